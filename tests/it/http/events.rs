@@ -42,7 +42,7 @@ impl Events {
                 continue;
             }
             let more = timeout(WAIT_TIMEOUT, self.stream.chunk()).await;
-            let more = more.expect("something comes").unwrap()?;
+            let more = more.expect("timed out waiting for an event").unwrap()?;
             self.text.push_str(std::str::from_utf8(&more).unwrap());
         }
     }

@@ -4,10 +4,11 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
+use highwater::chaos::{ClusterSize, LocalCluster};
 use serde_json::Value;
 
-use crate::support::cluster::{HttpResponse, send};
-use crate::support::node::{Node, serve_args, wait_until_ready};
+use crate::support::cluster::{HttpResponse, WAIT_TIMEOUT, program, send, wait_for_readyz};
+use crate::support::node::{Node, serve_args, wait_until, wait_until_ready};
 
 static DOCUMENT: LazyLock<Value> =
     LazyLock::new(|| serde_json::from_str(include_str!("../../../docs/openapi.json")).unwrap());
@@ -123,4 +124,49 @@ async fn served_and_printed_documents_match_checked_in_one() {
     assert_eq!((served.status, printed.exit), (200, 0));
     assert_eq!(served.json(), *DOCUMENT);
     assert_eq!(printed.out, served.text);
+}
+
+#[test]
+fn reference_page_has_a_section_for_every_operation() {
+    let page = include_str!("../../../docs/http-api.md");
+    let headings = page.lines().filter_map(|line| line.strip_prefix("### `"));
+    let documented: BTreeSet<_> = headings
+        .map(|heading| heading.trim_end_matches('`').to_owned())
+        .collect();
+
+    let mut operations = BTreeSet::new();
+    for (path, methods) in DOCUMENT["paths"].as_object().unwrap() {
+        for method in methods.as_object().unwrap().keys() {
+            operations.insert(format!("{} {path}", method.to_ascii_uppercase()));
+        }
+    }
+
+    assert_eq!(documented, operations);
+}
+
+#[tokio::test]
+async fn healthz_matches_readyz_and_needs_no_token() {
+    let directory = tempfile::tempdir().unwrap();
+    let token = directory.path().join("admin.token");
+    let mut cluster =
+        LocalCluster::create(directory.path(), ClusterSize::Three, program()).unwrap();
+    cluster.serve_with(&["--admin-token-file", token.to_str().unwrap()]);
+    cluster.start_all().unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    let url = cluster.url(1).unwrap();
+    let healthz = format!("{url}/healthz");
+
+    wait_until("/healthz returns 200", async || {
+        let response = send("GET", &healthz, "", &[]).await;
+        (response.status, response.text.as_str()) == (200, "ok\n")
+    })
+    .await;
+
+    cluster.kill(&[2, 3]).await.unwrap();
+    wait_for_readyz(&url, 503, "no leader\n").await;
+    let response = send("GET", &healthz, "", &[]).await;
+    assert_eq!(
+        (response.status, response.text.as_str()),
+        (503, "no leader\n")
+    );
 }

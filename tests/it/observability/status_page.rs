@@ -8,7 +8,8 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 
 use crate::support::browser::Page;
-use crate::support::cluster::{self, WAIT_TIMEOUT, create_sequence, program};
+use crate::support::cluster::{self, WAIT_TIMEOUT, create_sequence, program, send};
+use crate::support::node::{Node, serve_args, wait_until_ready};
 
 /// Starts three nodes with these flags. The heartbeat is slow, because the browser uses much of a
 /// small machine.
@@ -30,11 +31,14 @@ async fn page_shows_live_state_and_fails_over() {
 
     let leads = format!("Node {leader}");
     page.wait_for("#leader .answer", |text| text == leads).await;
-    page.wait_for("#loss .answer", |text| text == "Yes, one")
+    page.wait_for("#loss .answer", |text| text == "1 node can fail")
         .await;
-    page.wait_for("#disk .answer", |text| text == "Yes").await;
-    page.wait_for("#events", |text| text.contains(&format!("{leads} leads")))
+    page.wait_for("#disk .answer", |text| text == "Healthy")
         .await;
+    page.wait_for("#events", |text| {
+        text.contains(&format!("{leads} became leader"))
+    })
+    .await;
 
     let seconds = "[0, 75, 600, 9180, 93600, 31557600, 4e9, null]";
     let words =
@@ -66,11 +70,13 @@ async fn page_shows_live_state_and_fails_over() {
             text.starts_with("Node") && text != leads
         })
         .await;
-    page.wait_for("#loss .answer", |text| text == "No").await;
-    page.wait_for("#events", |text| text.contains(&format!("{next} leads")))
-        .await;
+    page.wait_for("#loss .answer", |text| text == "None").await;
     page.wait_for("#events", |text| {
-        text.contains(&format!("{leads} does not answer"))
+        text.contains(&format!("{next} became leader"))
+    })
+    .await;
+    page.wait_for("#events", |text| {
+        text.contains(&format!("{leads} is unreachable"))
     })
     .await;
     assert_eq!(page.errors, [Value::Null; 0]);
@@ -79,11 +85,11 @@ async fn page_shows_live_state_and_fails_over() {
     // When the node that serves the page dies, the browser moves to another member's page.
     cluster.start(&[leader]).unwrap();
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
-    page.wait_for("#loss .answer", |text| text == "Yes, one")
+    page.wait_for("#loss .answer", |text| text == "1 node can fail")
         .await;
     cluster.kill(&[own]).await.unwrap();
 
-    let gone = format!("Node {own} stopped answering.");
+    let gone = format!("Node {own} stopped responding");
     page.wait_for("#trouble", |text| text.starts_with(&gone))
         .await;
     page.wait_for("#leader .answer", |text| text.starts_with("Node"))
@@ -99,21 +105,99 @@ async fn page_requires_token_and_keeps_it_only_in_tab() {
     let token = std::fs::read_to_string(&file).unwrap();
 
     let mut page = Page::open(&cluster.urls()[0]).await;
-    page.wait_for("#token-form", |text| text.contains("asks for a token"))
+    page.wait_for("#token-form", |text| text.contains("requires a token"))
         .await;
     assert_eq!(page.text("#cluster").await, "");
     let give = |token: &str| {
         let value = format!("document.querySelector('#token').value = {token:?};");
         format!("{value} document.querySelector('#token-form button').click()")
     };
+    page.run(&give("hwt_wrong")).await;
+    page.wait_for("#token-rejected", |text| text.contains("invalid"))
+        .await;
     page.run(&give(&token)).await;
 
     page.wait_for("#leader .answer", |text| text.starts_with("Node"))
         .await;
-    page.wait_for("#events", |text| text.contains("leads"))
+    page.wait_for("#events", |text| text.contains("became leader"))
         .await;
     let elsewhere = "localStorage.length + document.cookie + location.hash + location.search";
-    assert_eq!(page.run(elsewhere).await, "0", "only the tab keeps it");
+    assert_eq!(
+        page.run(elsewhere).await,
+        "0",
+        "the token must stay in the tab"
+    );
+}
+
+#[tokio::test]
+async fn page_reports_lost_quorum() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = start_cluster(directory.path(), &[]).await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    let own = leader % 3 + 1;
+    let gone = [leader, own % 3 + 1];
+    let mut page = Page::open(&cluster.url(own).unwrap()).await;
+    page.wait_for("#health", |text| text == "Healthy").await;
+
+    cluster.kill(&gone).await.unwrap();
+
+    let lost = "Quorum lost: 2 of 3 voters are unreachable";
+    page.wait_for("#outage", |text| text.starts_with(lost))
+        .await;
+    assert_eq!(page.text("#health").await, "Quorum lost");
+    assert_eq!(page.text("#leader .answer").await, "No leader");
+    assert_eq!(page.text("#loss .answer").await, "Quorum lost");
+    assert_eq!(page.text("#disk .answer").await, "Unknown");
+    for node in gone {
+        let cell = |column| format!("#members tr:nth-child({node}) td:nth-child({column})");
+        assert_eq!(page.text(&cell(2)).await, "Unreachable");
+        assert_eq!(page.text(&cell(4)).await, "Unknown");
+    }
+
+    cluster.start(&gone).unwrap();
+    page.wait_for("#health", |text| text == "Healthy").await;
+    assert_eq!(page.text("#outage").await, "");
+}
+
+#[tokio::test]
+async fn page_shows_exact_ids_and_every_column_at_any_width() {
+    let directory = tempfile::tempdir().unwrap();
+    let data_dir = directory.path().join("data");
+    let _node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
+    let url = wait_until_ready(&data_dir).await;
+    let import = serde_json::json!([{
+        "sequence": "w".repeat(128),
+        "at_least": "9223372036854775804",
+        "max_value": "18446744073709551615",
+    }]);
+    let imported = send(
+        "POST",
+        &format!("{url}/v1/sequences"),
+        &import.to_string(),
+        &[],
+    )
+    .await;
+    assert_eq!(imported.status, 200, "{}", imported.text);
+
+    let mut page = Page::open(&url).await;
+
+    let current = "#sequences td:nth-child(2)";
+    page.wait_for(current, |text| text == "9,223,372,036,854,775,804")
+        .await;
+    let remaining = page.text("#sequences td:nth-child(3)").await;
+    assert_eq!(remaining, "9,223,372,036,854,775,811");
+    let rates = "import('/page/words.js').then(words => [999999, 1.5e6, 9.22e18].map(words.count).join(' '))";
+    assert_eq!(page.run(rates).await, "999,999 1.5M 9.22e18");
+
+    page.wait_for("#members", |text| text.contains("Leader"))
+        .await;
+    let clipped = "[...document.querySelectorAll('td, .detail, #events li')].filter(cell => \
+        !cell.checkVisibility() || cell.clientWidth < cell.scrollWidth && !cell.matches('.role') \
+        || innerWidth < cell.getBoundingClientRect().right).map(cell => cell.textContent).join()";
+    for width in [390, 1200] {
+        page.set_width(width).await;
+        assert_eq!(page.run(clipped).await, "", "clipped at {width} px");
+    }
 }
 
 /// Asserts that the content security policy blocks an injected script and style, and that `Page`

@@ -88,7 +88,7 @@ impl Page {
             let mut said = Vec::new();
             let read = self.responses.read_until(0, &mut said);
             timeout(WAIT_TIMEOUT, read).await.expect(method).unwrap();
-            assert_eq!(said.pop(), Some(0), "chromium has ended: is it installed?");
+            assert_eq!(said.pop(), Some(0), "chromium exited: is it installed?");
             let said: Value = serde_json::from_slice(&said).unwrap();
             if said["id"] == self.last_id {
                 // A command sent during navigation returns no result, or this error.
@@ -108,6 +108,12 @@ impl Page {
     pub(crate) async fn run(&mut self, script: &str) -> Value {
         let params = json!({"expression": script, "returnByValue": true, "awaitPromise": true});
         self.call("Runtime.evaluate", params).await["result"]["value"].clone()
+    }
+
+    /// Sets the width of the viewport in CSS pixels.
+    pub(crate) async fn set_width(&mut self, width: u32) {
+        let size = json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false});
+        self.call("Emulation.setDeviceMetricsOverride", size).await;
     }
 
     /// Returns the visible text of the first element that matches `selector`.
@@ -132,7 +138,7 @@ impl Page {
                 return text;
             }
             let (is_late, complaints) = (deadline < Instant::now(), &self.errors);
-            assert!(!is_late, "{selector} says {text:?}, and {complaints:?}");
+            assert!(!is_late, "{selector} is {text:?}; errors: {complaints:?}");
             sleep(POLL_INTERVAL).await;
         }
     }

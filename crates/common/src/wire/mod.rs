@@ -337,7 +337,8 @@ pub struct Problem {
     pub outcome: ProblemOutcome,
     /// Whether the same request may succeed if it is retried later.
     pub retryable: bool,
-    /// The request's id. The node logs it for 5xx responses, at debug level.
+    /// The id that identifies the request in the node's log: the `X-Request-Id` header if the
+    /// client sent one, and otherwise a generated id.
     pub request_id: String,
     /// The suggested next step.
     pub hint: String,

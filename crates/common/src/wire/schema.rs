@@ -24,8 +24,9 @@ macro_rules! schema {
 }
 
 schema!(Number, {
-    "description": "An integer, never rounded. Answers have a number where the sequence's max_value is at most 2^53 - 1, and else a \
-                    string of its digits. Requests may have either.",
+    "description": "An exact integer. In a response it is a JSON number if the sequence's \
+                    max_value is at most 2^53 - 1, and otherwise a string of digits. A request may \
+                    use either form.",
     "oneOf": [
         {"type": "integer", "minimum": 0, "maximum": u64::MAX},
         {"type": "string", "pattern": "^[0-9]{1,20}$"},
@@ -57,7 +58,7 @@ schema!(TokenName, {
 });
 
 schema!(Scopes, {
-    "description": "What a token is good for: read, lease:NAME, lease:PREFIX* or admin.",
+    "description": "The scopes of a token. Each is read, lease:NAME, lease:PREFIX* or admin.",
     "type": "array",
     "minItems": 1,
     "maxItems": 16,

@@ -254,7 +254,10 @@ mod tests {
     async fn reader_waits_for_events_and_stops_after_close() {
         let events = Events::default();
         let mut reader = events.subscribe_after(None);
-        assert!(reader.next().now_or_never().is_none(), "it waits");
+        assert!(
+            reader.next().now_or_never().is_none(),
+            "the reader must wait"
+        );
 
         events.publish(Event::DiskFull);
         events.close();

@@ -74,7 +74,7 @@ impl Route {
 
 // Keep one route per line: an integration test parses these lines and checks each permission.
 #[rustfmt::skip]
-pub(super) fn all() -> [Route; 32] {
+pub(super) fn all() -> [Route; 33] {
     [
         route(Permission::ReadSequence, GET, "/v1/sequences/{name}", reads::show),
         route(Permission::Admin, PUT, "/v1/sequences/{name}", sequences::create),
@@ -103,6 +103,7 @@ pub(super) fn all() -> [Route; 32] {
         route(Permission::Admin, PUT, "/v1/tokens/{name}/sequence-limit", tokens::set_limit),
         route(Permission::Nothing, GET, "/livez", cluster::live),
         route(Permission::Nothing, GET, "/readyz", cluster::ready),
+        route(Permission::Nothing, GET, "/healthz", cluster::ready),
         route(Permission::Read, GET, "/metrics", metrics::show),
         route(Permission::Read, GET, "/v1/events", events::stream),
         route(Permission::Page, GET, "/", status_page::show),

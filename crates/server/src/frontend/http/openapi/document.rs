@@ -51,7 +51,7 @@ fn document() -> String {
         let route = routes
             .iter()
             .find(matches_operation)
-            .expect("a route that is there");
+            .expect("every operation must have a route");
         let described = components.operation(&operation, route.permission);
         let of_path = document.paths.entry(operation.path.to_owned());
         let method = method(&operation).to_owned();
@@ -80,7 +80,7 @@ fn method(operation: &Operation) -> &'static str {
         (DELETE, "delete"),
     ];
     let named = names.iter().find(|(method, _)| *method == operation.method);
-    named.expect("a method of the API").1
+    named.expect("unsupported HTTP method").1
 }
 
 fn reference(kind: &str, name: &str) -> Value {
@@ -108,10 +108,11 @@ impl Components {
         let path = path_parameter(operation.path).map(|(parameter, _)| parameter);
         let parameters = path.iter().chain(operation.options);
         let parameters = parameters.map(|name| reference("parameters", name));
+        let scope = permission_description(permission);
         let mut text = json!({
             "operationId": operation.id,
             "summary": operation.summary,
-            "description": permission_description(permission),
+            "description": format!("{} {scope}", operation.details).trim_start(),
             "parameters": parameters.collect::<Vec<_>>(),
             "responses": self.responses(operation, permission),
         });
@@ -156,7 +157,7 @@ impl Components {
             };
             let response = responses.entry(status.to_string()).or_insert_with(|| {
                 json!({
-                    "description": operation.summary,
+                    "description": status_description(*status),
                     "headers": headers(*status, operation.options),
                     "content": {},
                 })
@@ -177,7 +178,7 @@ impl Components {
             let name = codes.join(".");
             responses.insert(status.to_string(), reference("responses", &name));
             let response = json!({
-                "description": codes.join(", "),
+                "description": format!("Error codes: {}.", codes.join(", ")),
                 "headers": headers(status, &[]),
                 "content": {PROBLEM: content},
             });
@@ -197,6 +198,11 @@ impl Components {
             ("schemas".to_owned(), Value::Object(schemas)),
         ]
     }
+}
+
+fn status_description(status: u16) -> &'static str {
+    let status = http::StatusCode::from_u16(status).unwrap();
+    status.canonical_reason().unwrap()
 }
 
 fn headers(status: u16, options: &[&str]) -> Value {
@@ -237,17 +243,13 @@ fn without_null(schema: &mut Value) {
 
 fn permission_description(permission: Permission) -> &'static str {
     match permission {
-        Permission::Nothing | Permission::Page => "Needs no token.",
-        Permission::Token => "Needs any token, where the cluster asks for tokens.",
-        Permission::Read => "Needs the scope read, where the cluster asks for tokens.",
-        Permission::ReadSequence => {
-            "Needs the scope read, or the lease of the sequence, where the cluster asks for tokens."
-        }
-        Permission::Lease => "Needs the lease of the sequence, where the cluster asks for tokens.",
-        Permission::Leases => {
-            "Needs the lease of all the sequences, where the cluster asks for tokens."
-        }
-        Permission::Admin => "Needs the scope admin, where the cluster asks for tokens.",
+        Permission::Nothing | Permission::Page => "No token is required.",
+        Permission::Token => "Required scope: any.",
+        Permission::Read => "Required scope: `read`.",
+        Permission::ReadSequence => "Required scope: `read`, or `lease` for the sequence.",
+        Permission::Lease => "Required scope: `lease` for the sequence.",
+        Permission::Leases => "Required scope: `lease` for every sequence in the request.",
+        Permission::Admin => "Required scope: `admin`.",
     }
 }
 
@@ -321,9 +323,9 @@ fn routes_and_operations_match_one_to_one() {
     let missing: Vec<_> = routes.iter().filter(|route| !is_described(route)).collect();
     assert!(
         missing.is_empty(),
-        "describe them in openapi/operations.rs: {missing:?}"
+        "routes missing from openapi/operations.rs: {missing:?}"
     );
-    assert_eq!(routes.len(), described.len(), "some operation has no route");
+    assert_eq!(routes.len(), described.len(), "an operation has no route");
 }
 
 #[test]
@@ -337,6 +339,6 @@ fn checked_in_document_is_up_to_date() {
     }
     assert!(
         document == OPENAPI,
-        "docs/openapi.json is another: write it with HIGHWATER_TEST_GOLDEN=write cargo nextest run openapi"
+        "docs/openapi.json is out of date: regenerate it with HIGHWATER_TEST_GOLDEN=write cargo nextest run openapi"
     );
 }

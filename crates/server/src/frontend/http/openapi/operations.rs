@@ -38,6 +38,8 @@ pub(super) struct Operation {
     pub(super) path: &'static str,
     pub(super) id: &'static str,
     pub(super) summary: &'static str,
+    /// The behavior that the summary leaves out, in full sentences. May be empty.
+    pub(super) details: &'static str,
     /// Names of the operation's parameters, except those in the path.
     pub(super) options: &'static [&'static str],
     pub(super) body: RequestBody,
@@ -54,6 +56,7 @@ impl Operation {
             path,
             id,
             summary: "",
+            details: "",
             options: &[],
             body: RequestBody::Nothing,
             responses: Vec::new(),
@@ -63,6 +66,10 @@ impl Operation {
 
     fn summary(self, summary: &'static str) -> Self {
         Self { summary, ..self }
+    }
+
+    fn details(self, details: &'static str) -> Self {
+        Self { details, ..self }
     }
 
     fn options(self, options: &'static [&'static str]) -> Self {
@@ -114,9 +121,10 @@ const LEASE_ERRORS: &[ProblemCode] = &[
 
 const RANGE: ResponseBody = ResponseBody::Other(
     "text/plain",
-    "The first and the last value, on a line for each lease.",
+    "The first and last id, separated by a space. One line per lease.",
 );
-const SHORT_TEXT: ResponseBody = ResponseBody::Other("text/plain", "In a word or two.");
+const SHORT_TEXT: ResponseBody =
+    ResponseBody::Other("text/plain", "`ok`, or the reason for the failure.");
 
 pub(super) fn all() -> Vec<Operation> {
     [
@@ -139,12 +147,12 @@ fn sequences() -> Vec<Operation> {
     const ALL: &str = "/v1/sequences";
     vec![
         Operation::new((GET, SEQUENCE), "showSequence")
-            .summary("A sequence's settings, and how far it has come")
+            .summary("Get a sequence's settings and state")
             .options(&["timeout", "consistency"])
             .responses(200, ResponseBody::Json(typed!(SequenceBody)))
             .errors(&[UnknownSequence]),
         Operation::new((GET, ALL), "listSequences")
-            .summary("A page of the sequences, in the order of their names")
+            .summary("List sequences in name order")
             .options(&[
                 "prefix",
                 "after",
@@ -155,14 +163,16 @@ fn sequences() -> Vec<Operation> {
             ])
             .responses(200, ResponseBody::Json(typed!(SequencesBody))),
         Operation::new((POST, ALL), "importSequences")
-            .summary("Creates what is not there, and raises all marks, each by itself")
+            .summary("Import sequences with their high-water marks")
+            .details("Creates missing sequences and raises marks. Each entry has its own result.")
             .options(&["timeout", "dry_run"])
             .request_body(RequestBody::List(typed!(ImportBody), IMPORT_PARTS_MAX))
             .responses(200, ResponseBody::Json(typed!(ImportsBody)))
             .errors(COMMIT_ERRORS)
             .errors(&[InvalidName, UpgradeUnfinished]),
         Operation::new((POST, "/v1/sequences/{name}/advance"), "advanceSequence")
-            .summary("Raises a sequence's mark: no value up to it is granted afterwards")
+            .summary("Raise a sequence's high-water mark")
+            .details("Later leases get only higher ids. The mark never decreases.")
             .options(&["timeout", "dry_run", "idempotency_key"])
             .request_body(RequestBody::Object(typed!(AdvanceBody)))
             .responses(200, ResponseBody::Json(typed!(AdvancedBody)))
@@ -175,7 +185,8 @@ fn settings() -> Vec<Operation> {
     let sequence = ResponseBody::Json(typed!(SequenceBody));
     vec![
         Operation::new((PUT, SEQUENCE), "createSequence")
-            .summary("Creates a sequence. 200 where it is there with these settings")
+            .summary("Create a sequence")
+            .details("Returns 200 if the sequence already exists with the same settings.")
             .options(&["timeout", "dry_run"])
             .request_body(RequestBody::Optional(typed!(CreateBody)))
             .responses(201, sequence)
@@ -189,7 +200,7 @@ fn settings() -> Vec<Operation> {
                 UpgradeUnfinished,
             ]),
         Operation::new((PATCH, SEQUENCE), "alterSequence")
-            .summary("Changes a sequence's settings, never below what is granted")
+            .summary("Change a sequence's settings")
             .options(&["timeout", "dry_run"])
             .request_body(RequestBody::Object(typed!(AlterBody)))
             .responses(200, sequence)
@@ -202,7 +213,8 @@ fn settings() -> Vec<Operation> {
                 UpgradeUnfinished,
             ]),
         Operation::new((DELETE, SEQUENCE), "retireSequence")
-            .summary("Ends a sequence. Its name keeps its mark for ever")
+            .summary("Retire a sequence")
+            .details("Later leases fail. The name and its high-water mark are kept permanently.")
             .options(&["timeout", "dry_run"])
             .responses(200, sequence)
             .errors(COMMIT_ERRORS)
@@ -213,7 +225,7 @@ fn settings() -> Vec<Operation> {
 fn leases() -> Vec<Operation> {
     vec![
         Operation::new((POST, "/v1/sequences/{name}/leases"), "lease")
-            .summary("Leases the next values of a sequence")
+            .summary("Lease a range of ids")
             .options(&["count", "timeout", "idempotency_key"])
             .request_body(RequestBody::Optional(typed!(LeaseBody)))
             .responses(201, ResponseBody::Json(typed!(GrantBody)))
@@ -221,7 +233,8 @@ fn leases() -> Vec<Operation> {
             .errors(COMMIT_ERRORS)
             .errors(LEASE_ERRORS),
         Operation::new((POST, "/v1/leases"), "leaseAll")
-            .summary("Leases of several sequences in one commit, all or none")
+            .summary("Lease ranges from several sequences atomically")
+            .details("Either every lease is granted, in one commit, or none is.")
             .options(&["timeout", "idempotency_key"])
             .request_body(RequestBody::List(typed!(LeasePartBody), GRANT_PARTS_MAX))
             .responses(201, ResponseBody::Json(typed!(GrantsBody)))
@@ -235,26 +248,32 @@ fn leases() -> Vec<Operation> {
 fn cluster() -> Vec<Operation> {
     vec![
         Operation::new((GET, "/v1/cluster"), "showCluster")
-            .summary("Who leads, who the members are, and how each of them is")
+            .summary("Get the cluster status")
             .options(&["timeout"])
             .responses(200, ResponseBody::Json(typed!(ClusterStatusBody))),
         Operation::new((POST, "/v1/cluster/transfer-leader"), "transferLeader")
-            .summary("Has the leader hand over. Requests wait meanwhile, and none fails")
+            .summary("Transfer leadership")
+            .details("Other requests wait during the transfer and do not fail.")
             .options(&["timeout"])
             .request_body(RequestBody::Optional(typed!(TransferBody)))
             .responses(200, ResponseBody::Json(typed!(TransferredBody)))
             .errors(&[UnknownVoter, NoSuccessor, TimedOut]),
         Operation::new((POST, "/v1/cluster/finish-restore"), "finishRestore")
-            .summary("Stops applying the advance of a restore to new sequences")
+            .summary("Finish a restore")
+            .details("Sequences created afterwards are no longer advanced by the restore.")
             .options(&["timeout"])
             .responses(200, ResponseBody::Json(typed!(FinishedRestoreBody)))
             .errors(COMMIT_ERRORS),
         Operation::new((GET, "/v1/backup"), "backup")
-            .summary("Every sequence as it was at one moment after the request was sent")
+            .summary("Download a backup")
+            .details("The backup includes every change acknowledged before the request.")
             .options(&["timeout"])
             .responses(
                 200,
-                ResponseBody::Other("application/octet-stream", "A file for highwater restore."),
+                ResponseBody::Other(
+                    "application/octet-stream",
+                    "A backup file for `highwater restore`.",
+                ),
             ),
     ]
 }
@@ -264,36 +283,40 @@ fn members() -> Vec<Operation> {
     let changed = ResponseBody::Json(typed!(MemberChangedBody));
     vec![
         Operation::new((GET, ALL), "listMembers")
-            .summary("The members, by id")
+            .summary("List the cluster's members")
             .options(&["timeout"])
             .responses(200, ResponseBody::Json(typed!(MembersBody))),
         Operation::new((POST, ALL), "admitMember")
-            .summary("Gives a new node its id, as serve --join asks for it")
+            .summary("Assign an id to a joining node")
+            .details("`highwater serve --join` sends this request.")
             .options(&["timeout"])
             .request_body(RequestBody::Object(typed!(AdmitBody)))
             .responses(200, ResponseBody::Json(typed!(AdmittedBody)))
             .errors(COMMIT_ERRORS)
             .errors(&[OlderNode, TooManyNodes]),
         Operation::new((DELETE, "/v1/cluster/members/{id}"), "removeMember")
-            .summary("Removes a node for good: its id is never used again")
+            .summary("Remove a member")
+            .details("Removal is permanent, and the node id is never reused.")
             .options(&["timeout"])
             .responses(200, changed)
             .errors(MEMBERSHIP_ERRORS)
             .errors(&[NoSuccessor]),
         Operation::new((POST, "/v1/cluster/members/{id}/promote"), "promoteMember")
-            .summary("Has a learner vote, once it has caught up")
+            .summary("Promote a learner to voter")
+            .details("Waits until the learner has caught up with the leader.")
             .options(&["timeout"])
             .responses(200, changed)
             .errors(MEMBERSHIP_ERRORS)
             .errors(&[MemberLeft]),
         Operation::new((POST, "/v1/cluster/members/{id}/demote"), "demoteMember")
-            .summary("Has a voter be a learner")
+            .summary("Demote a voter to learner")
             .options(&["timeout"])
             .responses(200, changed)
             .errors(MEMBERSHIP_ERRORS)
             .errors(&[MemberLeft, NoSuccessor]),
         Operation::new((POST, "/v1/cluster/members/{id}/replace"), "replaceMember")
-            .summary("Has a learner vote instead of this node, which is removed for good")
+            .summary("Replace a member with a learner")
+            .details("The learner becomes a voter, and the member is removed permanently.")
             .options(&["timeout"])
             .request_body(RequestBody::Object(typed!(ReplaceBody)))
             .responses(200, changed)
@@ -309,16 +332,18 @@ fn tokens() -> Vec<Operation> {
     let token = ResponseBody::Json(typed!(TokenBody));
     vec![
         Operation::new((GET, "/v1/tokens"), "listTokens")
-            .summary("All tokens, expired ones too, without their texts")
+            .summary("List tokens")
+            .details("Includes expired tokens. Secrets are never returned.")
             .options(&["timeout"])
             .responses(200, ResponseBody::Json(typed!(TokensBody))),
         Operation::new((GET, NAME), "showToken")
-            .summary("What is known of a token")
+            .summary("Get a token's metadata")
             .options(&["timeout"])
             .responses(200, token)
             .errors(&[UnknownToken]),
         Operation::new((PUT, NAME), "putToken")
-            .summary("Makes a token, or gives it another secret, of which only the hash is sent")
+            .summary("Create or rotate a token")
+            .details("The client generates the secret and sends only its hash.")
             .options(&["timeout"])
             .request_body(RequestBody::Object(typed!(PutTokenBody)))
             .responses(200, token)
@@ -331,18 +356,18 @@ fn tokens() -> Vec<Operation> {
                 UpgradeUnfinished,
             ]),
         Operation::new((DELETE, NAME), "revokeToken")
-            .summary("Ends a token at every node at once")
+            .summary("Revoke a token")
             .options(&["timeout"])
             .responses(200, ResponseBody::Json(typed!(RevokedTokenBody)))
             .errors(COMMIT_ERRORS)
             .errors(&[UnknownToken, UpgradeUnfinished]),
         Operation::new((GET, LIMIT), "showSequenceLimit")
-            .summary("How many sequences a token has created, and may create")
+            .summary("Get a token's sequence limit and usage")
             .options(&["timeout"])
             .responses(200, limit)
             .errors(&[UnknownToken]),
         Operation::new((PUT, LIMIT), "setSequenceLimit")
-            .summary("Sets how many sequences a token may create")
+            .summary("Set a token's sequence limit")
             .options(&["timeout"])
             .request_body(RequestBody::Object(typed!(SetSequenceLimitBody)))
             .responses(200, limit)
@@ -354,31 +379,36 @@ fn tokens() -> Vec<Operation> {
 fn node() -> Vec<Operation> {
     let metrics = ResponseBody::Other(
         "application/openmetrics-text",
-        "OpenMetrics, as Prometheus reads it.",
+        "Metrics in the OpenMetrics text format, for Prometheus.",
     );
     vec![
         Operation::new((GET, "/livez"), "live")
-            .summary("The process serves")
+            .summary("Check liveness")
             .responses(200, SHORT_TEXT),
         Operation::new((GET, "/readyz"), "ready")
-            .summary("A request sent now would be served")
+            .summary("Check readiness")
+            .details("Returns 200 if the node has a leader with a quorum and a healthy disk.")
+            .responses(200, SHORT_TEXT)
+            .responses(503, SHORT_TEXT),
+        Operation::new((GET, "/healthz"), "health")
+            .summary("Check readiness (alias of /readyz)")
             .responses(200, SHORT_TEXT)
             .responses(503, SHORT_TEXT),
         Operation::new((GET, "/v1/events"), "events")
-            .summary("What happened lately to the node and its cluster, and what happens")
+            .summary("Stream node and cluster events")
             .options(&["last_event_id"])
             .responses(
                 200,
                 ResponseBody::Other(
                     "text/event-stream",
-                    "Server-sent events, for a minute at most.",
+                    "Server-sent events. The node closes the stream after 60 seconds.",
                 ),
             ),
         Operation::new((GET, "/metrics"), "metrics")
-            .summary("What this node counted")
+            .summary("Get this node's metrics")
             .responses(200, metrics),
         Operation::new((GET, "/openapi.json"), "openapi")
-            .summary("This description")
+            .summary("Get this OpenAPI document")
             .responses(
                 200,
                 ResponseBody::Json(typed!(serde_json::Map<String, serde_json::Value>)),

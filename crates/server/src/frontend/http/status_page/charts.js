@@ -1,26 +1,24 @@
 // The last minutes of the whole cluster, drawn by uPlot.
 
-import { count, milliseconds } from "./words.js";
+import { abbreviated, count, milliseconds } from "./words.js";
 
-// Ten minutes, at a look each two seconds.
-const LOOKS_MAX = 300;
-// The first looks stand at the right end of so many seconds.
-const SECONDS_MIN = 60;
+// The time span of a chart.
+const SECONDS = 600;
 const HEIGHT = 130;
 
 const sum = (values) => values.reduce((total, value) => total + value, 0);
 const slowest = (values) => Math.max(...values);
 const CHARTS = [
-    { title: "Grants a second", write: count, lines: [
+    { title: "Leases per second", write: count, lines: [
         { label: "granted", figure: "grants_per_second", of: sum },
-        { label: "refused", figure: "refusals_per_second", of: sum },
+        { label: "errors", figure: "refusals_per_second", of: sum },
     ] },
-    { title: "Answer time in ms, slowest node", write: milliseconds, lines: [
+    { title: "Lease latency (ms, slowest node)", write: milliseconds, lines: [
         { label: "p50", figure: "p50_ms", of: slowest },
         { label: "p99", figure: "p99_ms", of: slowest },
     ] },
-    { title: "Disk sync in ms, slowest node", write: milliseconds, lines: [
-        { label: "sync", figure: "sync_ms", of: slowest },
+    { title: "Fsync latency (ms, slowest node)", write: milliseconds, lines: [
+        { label: "p50", figure: "sync_ms", of: slowest },
     ] },
 ];
 const COLOURS = ["first", "second"];
@@ -62,16 +60,17 @@ function draw({ title, write, lines }, place) {
         legend: { show: false },
         cursor: { y: false, drag: { x: false, y: false } },
         scales: {
-            x: { range: (_plot, first, last) => [Math.min(first, last - SECONDS_MIN), last] },
+            x: { range: (_plot, _first, last) => [last - SECONDS, last] },
             y: { range: (_plot, _low, high) => [0, Math.max(high * 1.1, 1)] },
         },
         axes: [
-            { ...axis, grid: { show: false }, size: 28, space: 70, values: (_plot, times) => times.map(clock) },
-            { ...axis, grid: { stroke: colour("line"), width: 1 }, size: 46, space: 32 },
+            { ...axis, grid: { show: false }, size: 28, space: 56, incrs: [60, 120, 300], values: (_plot, times) => times.map(clock) },
+            { ...axis, grid: { stroke: colour("line"), width: 1 }, size: 46, space: 28, values: (_plot, ticks) => ticks.map(abbreviated) },
         ],
         series: [{}, ...lines.map((_line, index) => ({
             stroke: colour(COLOURS[index]),
-            width: 2,
+            fill: index === 0 ? colour("area") : undefined,
+            width: 1.5,
             points: { show: false },
         }))],
         hooks: { setCursor: [tell] },
@@ -84,7 +83,7 @@ function draw({ title, write, lines }, place) {
             const known = members.map((member) => member[figure]).filter(Number.isFinite);
             data[index + 1].push(known.length === 0 ? null : of(known));
         });
-        if (LOOKS_MAX < data[0].length) {
+        while (data[0][0] < data[0].at(-1) - SECONDS) {
             data.forEach((line) => line.shift());
         }
         plot.setData(data);
@@ -94,5 +93,5 @@ function draw({ title, write, lines }, place) {
 }
 
 function clock(seconds) {
-    return new Date(seconds * 1000).toLocaleTimeString("en-GB");
+    return new Date(seconds * 1000).toLocaleTimeString("en-GB", { timeStyle: "short" });
 }

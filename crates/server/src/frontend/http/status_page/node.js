@@ -10,13 +10,17 @@ const TOKEN = "highwater-token";
 // The node answered, and refused.
 export class Refused extends Error {
     constructor(status, problem) {
-        super(problem.detail ?? `The node answered ${status}.`);
+        super(problem.detail ?? `The node returned HTTP ${status}.`);
         this.status = status;
     }
 }
 
 export function keepToken(token) {
     sessionStorage.setItem(TOKEN, token.trim());
+}
+
+export function hasToken() {
+    return sessionStorage.getItem(TOKEN) !== null;
 }
 
 export async function ask(path) {

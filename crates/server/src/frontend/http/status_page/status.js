@@ -1,7 +1,7 @@
 // The status page: looks at the cluster through the node that it came from, and goes on with another one when that is gone.
 
 import { charts } from "./charts.js";
-import { Refused, ask, events, firstThere, keepToken, pageOf } from "./node.js";
+import { Refused, ask, events, firstThere, hasToken, keepToken, pageOf } from "./node.js";
 import * as summary from "./summary.js";
 import { byEnd, showEvent, showMembers, showSequences } from "./tables.js";
 
@@ -17,7 +17,7 @@ const SILENT_LOOKS_MAX = 2;
 const find = (selector) => document.querySelector(selector);
 // What another member's page goes on with.
 const state = new URLSearchParams(location.hash.slice(1));
-const seen = { cluster: null, events: [], silent: 0, nearEnd: [], nearEndAt: 0 };
+const seen = { cluster: null, events: [], unreachable: new Set(), silent: 0, nearEnd: [], nearEndAt: 0 };
 // What is wrong, by what found it.
 const troubles = new Map();
 let addToCharts = null;
@@ -43,11 +43,40 @@ function answer(id, [state, answer, detail]) {
     }
 }
 
+function showState(selector, state, text) {
+    const place = find(selector);
+    place.hidden = !text;
+    place.classList.remove("ok", "warn", "bad");
+    place.classList.add(state);
+    if (place.textContent !== text) {
+        place.textContent = text;
+    }
+}
+
+// Only a leader reports reachability. Without one, use the state of this node's own connections.
+function withReachability(cluster) {
+    const fill = (member) => ({ ...member, reachable: member.reachable ?? (seen.unreachable.has(member.id) ? false : null) });
+    return { ...cluster, members: cluster.members.map(fill) };
+}
+
+function trackReachability({ event, node }) {
+    if (event === "started") {
+        seen.unreachable.clear();
+    } else if (event === "member_unreachable") {
+        seen.unreachable.add(node);
+    } else if (event === "member_reachable") {
+        seen.unreachable.delete(node);
+    }
+}
+
 function showCluster(cluster) {
     seen.cluster = cluster;
     find("#cluster").hidden = false;
-    find("#seen").textContent = `Cluster ${cluster.cluster.slice(0, 8)}, seen by node ${cluster.node} at ${new Date().toLocaleTimeString("en-GB")}`;
-    document.title = cluster.leader === null ? "No leader – Highwater" : "Highwater";
+    find("#seen").textContent = `Cluster ${cluster.cluster.slice(0, 8)} · Connected to node ${cluster.node} · Updated ${new Date().toLocaleTimeString("en-GB")}`;
+    const [level, health] = summary.health(cluster);
+    document.title = level === "ok" ? "Highwater" : `${health} – Highwater`;
+    showState("#health", level, health);
+    showState("#outage", "bad", summary.outage(cluster));
     answer("leader", summary.leader(cluster, seen.events));
     answer("loss", summary.loss(cluster));
     answer("disk", summary.disk(cluster));
@@ -57,11 +86,11 @@ function showCluster(cluster) {
 }
 
 async function look() {
-    showCluster(await ask("/v1/cluster"));
+    showCluster(withReachability(await ask("/v1/cluster")));
     seen.silent = 0;
     const { members, node } = seen.cluster;
     const gone = members.find(({ id, reachable }) => `${id}` === state.get("from") && reachable !== true);
-    say(goOn, gone ? `Node ${gone.id} stopped answering. This is what node ${node} sees.` : "");
+    say(goOn, gone ? `Node ${gone.id} stopped responding, so this page switched to node ${node}.` : "");
 }
 
 async function list() {
@@ -97,10 +126,10 @@ function nothingFound(error) {
 
 function more({ sequences, next }) {
     if (next !== null) {
-        return `There are more than ${LIST_LIMIT.toLocaleString("en")}. Those near their end are here; find others by how their names begin.`;
+        return `More than ${LIST_LIMIT.toLocaleString("en")} sequences match. Filter by prefix to find one that is not listed.`;
     }
     const [shown, there] = [find("#sequences").rows.length, sequences.length];
-    return there === 0 ? "There is none." : shown < there ? `${shown} of ${there}: those that end first.` : "";
+    return there === 0 ? "No sequences found." : shown < there ? `Showing the ${shown} of ${there} sequences that are closest to exhaustion.` : "";
 }
 
 // What changes is seen without it, too, only later.
@@ -108,6 +137,7 @@ async function watch() {
     const last = seen.events[0]?.id;
     for await (const event of events(last)) {
         seen.events.unshift(event);
+        trackReachability(event);
         showEvent(event);
         nudge();
     }
@@ -131,8 +161,9 @@ async function every(interval, work) {
 
 async function failed(work, error) {
     if (error instanceof Refused) {
-        const needsToken = error.status === 401;
+        const needsToken = error.status === 401 || error.status === 403 && hasToken();
         find("#token-form").hidden &&= !needsToken;
+        find("#token-rejected").hidden &&= !(needsToken && hasToken());
         say(work, needsToken || work === watch ? "" : error.message);
         return;
     }
@@ -143,12 +174,13 @@ async function failed(work, error) {
 }
 
 async function goOn() {
+    showState("#health", "bad", "Disconnected");
     if (!seen.cluster) {
-        say(goOn, "This node does not answer.");
+        say(goOn, "This node is not responding.");
         return;
     }
     const { members, node } = seen.cluster;
-    say(goOn, `Node ${node} does not answer. Looking for another one…`);
+    say(goOn, `Node ${node} is not responding. Trying the other nodes…`);
     const others = members.filter(({ id }) => id !== node);
     const next = await firstThere(others.map((member) => pageOf(member, members, node))).catch(() => null);
     if (next) {
@@ -156,7 +188,7 @@ async function goOn() {
         next.hash = state;
         location.replace(next);
     } else {
-        say(goOn, `Node ${node} does not answer, and neither does another one. What is shown is old.`);
+        say(goOn, "No node is responding. The data below is out of date.");
     }
 }
 

@@ -1,6 +1,6 @@
 // What an operator wants to know first, in words: each question gives an answer, a detail, and whether that is well.
 
-import { count, duration, milliseconds, percent } from "./words.js";
+import { count, duration, exact, milliseconds, percent } from "./words.js";
 
 const DAY = 86_400;
 // A sync is a part of every grant, and grants have some milliseconds.
@@ -8,57 +8,93 @@ const SYNC_MS_SLOW = 100;
 // Worth a look, however slowly it is used.
 const FULL = 0.8;
 
-export function leader({ leader, term, members }, events) {
-    if (leader === null) {
-        return ["bad", "Nobody", "Nothing is granted until a majority of the voters elects a leader."];
+// The table of sequences shows the full name.
+const shortened = (name) => name.length <= 32 ? name : `${name.slice(0, 20)}…${name.slice(-8)}`;
+const nodes = (members) => `${members.length === 1 ? "Node" : "Nodes"} ${members.map(({ id }) => id).join(", ")}`;
+
+// A leader can keep its role after it loses its quorum, so this counts the voters.
+function voting({ members }) {
+    const voters = members.filter(({ role }) => role !== "learner");
+    const silent = voters.filter(({ reachable }) => reachable === false);
+    const quorum = Math.floor(voters.length / 2) + 1;
+    return { voters, silent, quorum, isLost: voters.length - silent.length < quorum };
+}
+
+// Returns the reason why the cluster cannot grant ids, or "" if it can.
+export function outage(cluster) {
+    const { voters, silent, quorum, isLost } = voting(cluster);
+    if (isLost) {
+        return `Quorum lost: ${silent.length} of ${voters.length} voters are unreachable from node ${cluster.leader ?? cluster.node}. `
+            + `Leases fail until ${quorum} voters can reach each other.`;
+    }
+    return cluster.leader === null ? `Node ${cluster.node} cannot reach a leader. Leases wait for an election or time out.` : "";
+}
+
+export function health(cluster) {
+    if (outage(cluster)) {
+        return ["bad", voting(cluster).isLost ? "Quorum lost" : "No leader"];
+    }
+    const isWell = (member) => member.reachable && member.disk === "fit" && !isSlow(member);
+    return cluster.members.every(isWell) ? ["ok", "Healthy"] : ["warn", "Degraded"];
+}
+
+export function leader(cluster, events) {
+    const { leader, term, members } = cluster;
+    if (leader === null || voting(cluster).isLost) {
+        return ["bad", "No leader", "Electing a leader requires a majority of the voters."];
     }
     const api = members.find(({ id }) => id === leader)?.api;
     const elected = events.find(({ event, term: since }) => event === "leader" && since === term);
-    const since = elected ? `, since ${new Date(elected.at).toLocaleTimeString("en-GB")}` : "";
+    const since = elected ? ` since ${new Date(elected.at).toLocaleTimeString("en-GB")}` : "";
     return ["ok", `Node ${leader}`, `${api}, term ${term}${since}`];
 }
 
-export function loss({ members, tolerates_loss_of: spare }) {
-    const voters = members.filter(({ role }) => role !== "learner");
-    const silent = voters.filter(({ reachable }) => reachable !== true).map(({ id }) => id);
-    const quorum = Math.floor(voters.length / 2) + 1;
+export function loss(cluster) {
+    const { voters, silent, quorum, isLost } = voting(cluster);
+    const spare = cluster.tolerates_loss_of;
     const answering = silent.length === 0
-        ? `All ${voters.length} voters answer`
-        : `Node ${silent.join(", ")} does not answer`;
+        ? `All ${voters.length} voters are reachable.`
+        : `${nodes(silent)} ${silent.length === 1 ? "is" : "are"} unreachable.`;
+    if (isLost) {
+        return ["bad", "Quorum lost", `${answering} A quorum is ${quorum} of ${voters.length}.`];
+    }
     if (spare === null) {
-        return ["bad", "No", "There is no leader now."];
+        return ["warn", "Unknown", "No leader is available to report it."];
     }
     if (voters.length === 1) {
-        return ["warn", "No", "This is the only node that votes."];
+        return ["warn", "None", "The cluster has only one voter."];
     }
     if (spare === 0) {
-        return ["bad", "No", `${answering}: if another one fails, all grants stop.`];
+        return ["bad", "None", `${answering} If one more fails, leases stop.`];
     }
     const state = silent.length === 0 ? "ok" : "warn";
-    return [state, `Yes, ${spare === 1 ? "one" : spare}`, `${answering}; grants need ${quorum}.`];
+    return [state, `${spare} ${spare === 1 ? "node" : "nodes"} can fail`, answering];
+}
+
+// Returns "bad" or "warn" for a sequence that is exhausted or close to it, and otherwise "".
+export function urgency({ retired, remaining, used_ratio: ratio, exhausted_in_seconds: seconds }) {
+    const left = Number(remaining) === 0 ? 0 : seconds ?? Infinity;
+    return retired ? "" : left < DAY ? "bad" : left < 14 * DAY || FULL <= ratio ? "warn" : "";
 }
 
 // Of these sequences, sorted by what ends first.
 export function end(sequences) {
-    const first = sequences.find(({ remaining }) => Number(remaining) !== 0);
     const ended = sequences.filter(({ remaining }) => Number(remaining) === 0);
-    const seconds = first?.exhausted_in_seconds ?? null;
     if (0 < ended.length) {
         const others = ended.length === 1 ? "" : ` and ${ended.length - 1} more`;
-        const next = seconds === null ? "" : ` Next: ${first.sequence}, in ${duration(seconds)}.`;
-        return ["bad", `${ended[0].sequence}${others}: no value left`, `Leases are refused.${next}`];
+        return ["bad", `${exact(ended.length)} exhausted`, `Leases fail for ${shortened(ended[0].sequence)}${others}.`];
     }
+    const first = sequences.find(urgency) ?? sequences[0];
     if (!first) {
-        return ["", "None", "There is no sequence yet."];
+        return ["", "No sequences", "Create one with: highwater sequence create NAME"];
     }
-    const used = `${percent(first.used_ratio)} used, ${count(first.remaining)} left`;
-    if (seconds === null) {
-        return first.used_ratio < FULL
-            ? ["ok", "None soon", `The fullest is ${first.sequence}: ${used}.`]
-            : ["warn", `${first.sequence} is nearly full`, `${used}. Its pace is not known.`];
+    const [state, seconds] = [urgency(first), first.exhausted_in_seconds ?? Infinity];
+    const used = `${shortened(first.sequence)} is ${percent(first)} used`;
+    if (!state) {
+        return ["ok", "OK", seconds === Infinity ? `Fullest: ${used}.` : `${used}, with ${duration(seconds)} left.`];
     }
-    const state = seconds < DAY ? "bad" : seconds < 14 * DAY ? "warn" : "ok";
-    return [state, `${first.sequence}, in ${duration(seconds)}`, `${used}.`];
+    const left = seconds < 14 * DAY ? `${duration(seconds)} left` : "Nearly exhausted";
+    return [state, left, `${used}, with ${exact(first.remaining)} remaining.`];
 }
 
 export function isSlow({ sync_ms: sync }) {
@@ -66,54 +102,57 @@ export function isSlow({ sync_ms: sync }) {
 }
 
 export function disk({ members }) {
-    const of = (state) => members.filter(({ disk }) => disk === state).map(({ id }) => id).join(", ");
-    if (of("stuck")) {
-        return ["bad", `No: node ${of("stuck")}`, "Its disk has not answered for seconds."];
+    const of = (state) => members.filter(({ disk }) => disk === state);
+    if (0 < of("stuck").length) {
+        return ["bad", "Stalled", `${nodes(of("stuck"))}: a disk write has been pending for seconds.`];
     }
-    if (of("full")) {
-        return ["bad", `No: node ${of("full")}`, "Less is free on its disk than the floor."];
+    if (0 < of("full").length) {
+        return ["bad", "Full", `${nodes(of("full"))}: free space is below --disk-free-mib-min.`];
     }
     const known = members.filter(({ sync_ms: sync }) => Number.isFinite(sync));
     const slowest = known.sort((one, other) => other.sync_ms - one.sync_ms)[0];
-    if (!slowest) {
-        return of("fit") ? ["ok", "Yes", "None is full, and all answer."] : ["", "–", "No node says."];
+    const sync = slowest && `Slowest fsync: ${milliseconds(slowest.sync_ms)} on node ${slowest.id}.`;
+    if (slowest && isSlow(slowest)) {
+        return ["warn", "Slow", sync];
     }
-    const sync = `${count(slowest.sync_ms)} ms`;
-    if (isSlow(slowest)) {
-        return ["warn", `Slow: node ${slowest.id}`, `A sync takes ${sync} there.`];
+    if (of("fit").length === 0) {
+        return ["", "Unknown", "Disk status is unavailable without a quorum and a leader."];
     }
-    return ["ok", "Yes", `The slowest sync takes ${sync}, at node ${slowest.id}.`];
+    if (0 < of(null).length) {
+        return ["warn", `${of("fit").length} of ${members.length} healthy`, `${nodes(of(null))}: status unknown.`];
+    }
+    return ["ok", "Healthy", sync ?? "No disk is full or stalled."];
 }
 
 export function happened(event) {
     const { event: kind, id: _id, at: _at, ...rest } = event;
     switch (kind) {
         case "started":
-            return `Node ${event.node} serves, version ${event.version}`;
+            return `Node ${event.node} started (version ${event.version})`;
         case "draining":
-            return `Node ${event.node} was told to end`;
+            return `Node ${event.node} is shutting down`;
         case "leader":
-            return `Node ${event.leader} leads, term ${event.term}`;
+            return `Node ${event.leader} became leader in term ${event.term}`;
         case "member":
-            return event.votes ? `Node ${event.node} votes` : `Node ${event.node} is a learner`;
+            return `Node ${event.node} became a ${event.votes ? "voter" : "learner"}`;
         case "member_left":
-            return `Node ${event.node} is no member any more`;
+            return `Node ${event.node} was removed from the cluster`;
         case "member_unreachable":
-            return `Node ${event.node} does not answer`;
+            return `Node ${event.node} is unreachable`;
         case "member_reachable":
-            return `Node ${event.node} answers again`;
+            return `Node ${event.node} is reachable again`;
         case "near_exhaustion":
-            return `${event.sequence}: ${event.used_percent} % are used up`;
+            return `Sequence ${event.sequence} has used ${event.used_percent}% of its ids`;
         case "burn_rate":
-            return `${event.sequence} is used up ten times as fast as over the last day: ${count(event.ids_per_second)} a second`;
+            return `Sequence ${event.sequence} is using ${count(event.ids_per_second)} ids per second, over 10 times its rate of the last day`;
         case "disk_slow":
-            return `This node's disk is slow: a sync took ${milliseconds(event.took_ms)}`;
+            return `This node's disk is slow: a write or fsync took ${milliseconds(event.took_ms)}`;
         case "disk_full":
             return "This node's disk is full";
         case "disk_stuck":
-            return "This node's disk does not answer";
+            return "This node's disk has stalled";
         case "disk_fit":
-            return "This node's disk is well again";
+            return "This node's disk is healthy again";
         default: {
             // A newer program may tell more than this page knows.
             const facts = Object.entries(rest).map(([name, value]) => `${name.replaceAll("_", " ")} ${value}`);

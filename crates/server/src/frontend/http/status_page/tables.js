@@ -1,20 +1,20 @@
 // The tables and the list of events. What did not change is not written again, so that a selected text stays selected.
 
-import { happened, isSlow } from "./summary.js";
-import { count, duration, milliseconds, percent } from "./words.js";
+import { happened, isSlow, outage, urgency } from "./summary.js";
+import { count, duration, exact, milliseconds, percent } from "./words.js";
 
 const ROWS_MAX = 100;
 const P99_MS_SLOW = 1_000;
 const ROLES = { leader: "Leader", follower: "Follower", learner: "Learner" };
 
-export function showMembers({ members }, pageOf) {
-    fill(document.querySelector("#members"), members.map((member) => [
-        { text: `${member.id}`, small: member.api, link: pageOf(member).href },
-        member.reachable === false ? { text: "Does not answer", state: "bad" } : { text: ROLES[member.role] },
-        number(count(member.lag)),
+export function showMembers(cluster, pageOf) {
+    fill(document.querySelector("#members"), cluster.members.map((member) => [
+        { text: `Node ${member.id}`, small: member.api, link: pageOf(member).href },
+        role(member, cluster),
+        number(member.reachable ? exact(member.lag) : "–"),
         disk(member),
         number(milliseconds(member.sync_ms)),
-        number(count(member.grants_per_second)),
+        rate(member.grants_per_second),
         number(milliseconds(member.p99_ms), P99_MS_SLOW <= member.p99_ms ? "warn" : ""),
         number(duration(member.uptime_seconds)),
         { text: member.version ?? "–", small: member.insecure ? "--insecure" : "" },
@@ -24,10 +24,11 @@ export function showMembers({ members }, pageOf) {
 export function showSequences(sequences) {
     fill(document.querySelector("#sequences"), sequences.slice(0, ROWS_MAX).map((sequence) => [
         { text: sequence.sequence, small: sequence.retired ? "retired" : "" },
-        number(sequence.retired ? "–" : duration(sequence.exhausted_in_seconds)),
-        { text: percent(sequence.used_ratio), meter: sequence.used_ratio },
-        number(count(sequence.ids_per_second)),
-        number(count(sequence.remaining)),
+        { text: exact(sequence.high), kind: "number wide" },
+        { text: exact(sequence.remaining), kind: "number wide" },
+        { text: percent(sequence), meter: sequence.used_ratio, state: urgency(sequence) },
+        rate(sequence.ids_per_second),
+        number(timeLeft(sequence)),
     ]));
 }
 
@@ -36,6 +37,7 @@ export function byEnd(one, other) {
     const left = (sequence) => Number(sequence.remaining) === 0 ? 0 : sequence.exhausted_in_seconds ?? Infinity;
     const [first, second] = [one, other].map(left);
     return one.retired - other.retired
+        || !urgency(one) - !urgency(other)
         || (first === second ? other.used_ratio - one.used_ratio : first - second);
 }
 
@@ -45,9 +47,11 @@ export function showEvent(event) {
     time.dateTime = event.at;
     time.title = at.toLocaleString("en-GB");
     const isToday = at.toDateString() === new Date().toDateString();
-    time.textContent = isToday ? at.toLocaleTimeString("en-GB") : at.toLocaleDateString("en-GB");
+    time.textContent = isToday ? at.toLocaleTimeString("en-GB") : at.toLocaleDateString("en", { month: "short", day: "numeric" });
     const row = document.createElement("li");
-    row.append(time, happened(event));
+    const text = document.createElement("span");
+    text.textContent = happened(event);
+    row.append(time, text);
     const list = document.querySelector("#events");
     list.prepend(row);
     while (ROWS_MAX < list.children.length) {
@@ -59,16 +63,32 @@ function number(text, state) {
     return { text, kind: "number", state };
 }
 
+function rate(value) {
+    return { ...number(count(value)), title: 1e6 <= value ? exact(Math.round(value)) : undefined };
+}
+
+function timeLeft({ retired, remaining, exhausted_in_seconds: seconds }) {
+    return retired ? "–" : Number(remaining) === 0 ? "Exhausted" : duration(seconds);
+}
+
+function role({ role, reachable }, cluster) {
+    if (reachable === false) {
+        return { text: "Unreachable", kind: "role", state: "bad" };
+    }
+    const text = outage(cluster) && role !== "learner" ? "Voter" : ROLES[role];
+    return { text, kind: text === ROLES.leader ? "role leads" : "role" };
+}
+
 function disk(member) {
     switch (member.disk) {
         case "fit":
-            return isSlow(member) ? { text: "Slow", state: "warn" } : { text: "OK" };
+            return isSlow(member) ? { text: "Slow", state: "warn" } : { text: "Healthy" };
         case "full":
             return { text: "Full", state: "bad" };
         case "stuck":
-            return { text: "Does not answer", state: "bad" };
+            return { text: "Stalled", state: "bad" };
         default:
-            return { text: "–" };
+            return { text: "Unknown" };
     }
 }
 
@@ -90,6 +110,9 @@ function write(place, cell) {
         return;
     }
     place.dataset.shown = now;
+    // A narrow screen has no header row, so each cell shows its column's name.
+    place.dataset.label = place.closest("table").tHead.rows[0].cells[place.cellIndex].textContent;
+    place.title = cell.title ?? "";
     place.className = [cell.kind, cell.state].filter(Boolean).join(" ");
     const text = document.createElement(cell.link ? "a" : "span");
     text.textContent = cell.text;

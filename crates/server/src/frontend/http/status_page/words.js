@@ -6,23 +6,37 @@ const YEARS_MAX = 100;
 const WHOLE = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const SHORT = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 const SMALL = new Intl.NumberFormat("en", { maximumSignificantDigits: 2 });
+// The largest suffix, T, covers numbers below this.
+const SHORT_MAX = 999.5e12;
+const SCIENTIFIC = new Intl.NumberFormat("en", { notation: "scientific", maximumSignificantDigits: 3 });
 
+// Formats a rate or a measurement. Use `exact` for ids.
 export function count(value) {
     if (value === null || value === undefined) {
         return "–";
     }
-    const number = Number(value); // Values above 2^53 come as text.
-    const form = 0 < number && number < 10 ? SMALL : number < 1e6 ? WHOLE : SHORT;
-    return form.format(number);
+    const number = Number(value);
+    const form = 0 < number && number < 10 ? SMALL : number < 1e6 ? WHOLE : null;
+    return form ? form.format(number) : abbreviated(number);
+}
+
+export function abbreviated(number) {
+    return number < SHORT_MAX ? SHORT.format(number) : SCIENTIFIC.format(number).toLowerCase();
+}
+
+// Formats an integer with all its digits. The API sends a string if it may be above 2^53.
+export function exact(value) {
+    return value === null || value === undefined ? "–" : WHOLE.format(BigInt(value));
 }
 
 export function milliseconds(value) {
     return Number.isFinite(value) ? `${count(value)} ms` : "–";
 }
 
-export function percent(ratio) {
-    const parts = ratio * 100;
-    return 0 < parts && parts < 1 ? "< 1 %" : `${Math.floor(parts)} %`;
+// The ratio is a float, so it reaches 1 before a large sequence is exhausted.
+export function percent({ used_ratio: ratio, remaining }) {
+    const parts = Number(remaining) === 0 ? 100 : Math.min(ratio * 100, 99);
+    return 0 < parts && parts < 1 ? "< 1%" : `${Math.floor(parts)}%`;
 }
 
 // Two units while the first is small: "2 hours 33 min".
