@@ -98,7 +98,7 @@ mod tests {
         let events = streams.open(None).ok().unwrap();
         let mut events = std::pin::pin!(events);
 
-        assert!(events.next().now_or_never().is_none(), "the stream must stay open");
+        assert!(events.next().now_or_never().is_none(), "must stay open");
         sleep(EVENT_STREAM_TIME_MAX).await;
 
         assert!(events.next().await.is_none());
