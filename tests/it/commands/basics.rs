@@ -58,54 +58,57 @@ fn unused_address() -> String {
 
 #[test]
 fn usage_error_exits_2_with_hint_on_stderr() {
-    let help = "--help tells more";
+    let help = "see --help";
     for (arguments, what, hint) in [
         (
             &["lease"][..],
             "the following required arguments were not provided: <NAME>",
-            "write highwater lease <NAME> [COUNT]; --help tells more",
+            "usage: highwater lease <NAME> [COUNT]; see --help",
         ),
         (
             &["leese", "photos"],
             "unrecognized subcommand 'leese'",
-            "write lease; --help tells more",
+            "did you mean lease? Otherwise see --help",
         ),
         (
             &["lease", "photos", "--urk", "127.0.0.1:7101"],
             "unexpected argument '--urk' found",
-            "write --url; --help tells more",
+            "did you mean --url? Otherwise see --help",
         ),
         (
             &["completions", "bsh"],
-            "invalid value 'bsh' for '<SHELL>' [possible values: bash, elvish, fish, powershell, zsh]",
-            "write bash; --help tells more",
+            "invalid value 'bsh' for '<SHELL>' [possible values: bash, elvish, fish, powershell, \
+             zsh]",
+            "did you mean bash? Otherwise see --help",
         ),
         (
             &["lease", "photos", "0"],
-            "invalid value '0' for '[COUNT]': 0 is not a count: lease 1 to 4294967295 values at once",
+            "invalid value '0' for '[COUNT]': invalid count 0: expected an integer from 1 to \
+             4294967295",
             help,
         ),
         (
             &["lease", "photos", "--timeout", "5"],
-            "invalid value '5' for '--timeout <TIME>': \"5\" is not a time: write a number and ms, s, m, h or d, for \
-             example 500ms or 20s",
+            "invalid value '5' for '--timeout <TIME>': \"5\" is not a duration; use a whole \
+             number and a unit (ms, s, m, h or d), such as 20s",
             help,
         ),
         (
             &["demo", "--nodes", "4"],
-            "invalid value '4' for '--nodes <N>': use 3 or 5",
+            "invalid value '4' for '--nodes <N>': the number of nodes must be 3 or 5",
             help,
         ),
         (
             &["demo", "--duration", "1s"],
-            "invalid value '1s' for '--duration <TIME>': 1s is too short to kill a leader: use 2s or more",
+            "invalid value '1s' for '--duration <TIME>': 1s is too short to kill a leader: the \
+             minimum is 2s",
             help,
         ),
     ] {
         let said = highwater(arguments);
 
         assert_eq!(said.exit, 2, "{arguments:?}");
-        let output = format!("highwater: {what}\n  do: {hint}\n");
+        let output = format!("highwater: {what}\n  hint: {hint}\n");
         assert_eq!((said.out.as_str(), said.err), ("", output));
     }
 }
@@ -115,11 +118,12 @@ fn invalid_url_or_timeout_is_usage_error() {
     for (arguments, line) in [
         (
             &["lease", "photos", "--timeout", "2m"][..],
-            "highwater: a deadline of 120s is out of bounds: use 50ms to 60s\n",
+            "highwater: timeout 120s is out of range: use 50ms to 60s\n",
         ),
         (
             &["lease", "photos", "--url", "ftp://127.0.0.1:7101"],
-            "highwater: \"ftp://127.0.0.1:7101\" is not a node's address: only http:// and https:// are spoken\n",
+            "highwater: invalid node address \"ftp://127.0.0.1:7101\": the scheme must be http:// \
+             or https://\n",
         ),
     ] {
         let said = highwater(arguments);
@@ -136,16 +140,12 @@ fn invalid_sequence_name_is_usage_error() {
     assert_eq!(said.exit, 2);
     assert!(
         said.err.starts_with(
-            "highwater: invalid value '../photos' for '<NAME>': a sequence name has '.'"
+            "highwater: invalid value '../photos' for '<NAME>': invalid character '.' at byte 0"
         ),
         "{}",
         said.err
     );
-    assert!(
-        said.err.ends_with("\n  do: --help tells more\n"),
-        "{}",
-        said.err
-    );
+    assert!(said.err.ends_with("\n  hint: see --help\n"), "{}", said.err);
 }
 
 #[test]
@@ -167,12 +167,18 @@ fn unreachable_cluster_exits_8_as_not_applied() {
     let [what, why, hint] = text.err.lines().collect::<Vec<_>>()[..] else {
         panic!("{}", text.err)
     };
-    let begins = "highwater: photos: no node served this within 1s (";
+    let begins = "highwater: photos: the request failed after ";
     assert!(what.starts_with(begins), "{what}");
-    assert!(what.ends_with(" attempts), nothing was changed"), "{what}");
-    let connected = format!("  why: http://{address} could not be reached (");
+    assert!(
+        what.ends_with(" attempts in 1s and was not applied"),
+        "{what}"
+    );
+    let connected = format!("  cause: http://{address} is unreachable: ");
     assert!(why.starts_with(&connected), "{why}");
-    assert!(hint.starts_with("  do: check that a majority"), "{hint}");
+    assert!(
+        hint.starts_with("  hint: no node is running at this address"),
+        "{hint}"
+    );
     assert_eq!(json.exit, 8);
     let error: serde_json::Value = serde_json::from_str(&json.err).unwrap();
     assert_eq!(error["error"]["code"], "unavailable");
@@ -206,12 +212,12 @@ fn lost_response_exits_7_as_unknown_outcome() {
 
     assert_eq!((text.exit, text.out.as_str()), (7, ""), "{}", text.err);
     let line = format!(
-        "highwater: photos: the outcome is unknown, the request may have been applied\n  why: http://{address} lost the \
-         connection ("
+        "highwater: photos: the outcome is unknown: the request may have been applied\n  cause: \
+         http://{address} dropped the connection: "
     );
     assert!(text.err.starts_with(&line), "{}", text.err);
-    let way_out = ")\n  do: lease again, which gives other values and leaves at the worst a gap\n";
-    assert!(text.err.ends_with(way_out), "{}", text.err);
+    let fix = "; then retry the lease; if the first one was applied, its ids become a gap\n";
+    assert!(text.err.ends_with(fix), "{}", text.err);
     assert_eq!(json.exit, 7, "{}", json.err);
     let error: serde_json::Value = serde_json::from_str(&json.err).unwrap();
     assert_eq!(error["error"]["code"], "unknown_outcome");
@@ -236,20 +242,20 @@ fn verify_exits_0_for_valid_history() {
         rows,
         [
             ("grants", "1"),
-            ("replays under a key", "0"),
+            ("idempotent replays", "0"),
             ("reads", "0"),
             ("advances", "0"),
             ("not applied", "0"),
-            ("unknown", "0"),
-            ("granted twice (I1)", "0"),
+            ("unknown outcome", "0"),
+            ("duplicates (I1)", "0"),
             ("out of order (I2)", "0"),
             ("lost (I3)", "0"),
-            ("request keys with two ranges (I4)", "0"),
-            ("reads of another mark (I6)", "0"),
-            ("not what was asked for", "0"),
+            ("idempotency key conflicts (I4)", "0"),
+            ("stale reads (I6)", "0"),
+            ("malformed grants", "0"),
             ("gaps", "0"),
-            ("gaps without an explanation", "0"),
-            ("gaps not decided", "0"),
+            ("unexplained gaps", "0"),
+            ("undecided gaps", "0"),
             ("sequences", "1"),
         ]
     );
@@ -265,7 +271,8 @@ fn verify_exits_10_and_prints_conflicting_lines() {
     assert_eq!((text.exit, json.exit), (10, 10));
     assert!(text.out.starts_with("violated\n"));
     assert!(text.out.ends_with(&format!(
-        "I1: two grants of photos share values (1 such in all)\n  standard input:1 {GRANT}\n  standard input:2 {GRANT}\n"
+        "I1: two grants of photos overlap (1 in total)\n  standard input:1 {GRANT}\n  standard \
+         input:2 {GRANT}\n"
     )));
     let report: serde_json::Value = serde_json::from_str(&json.out).unwrap();
     assert_eq!(report["verdict"], "violated");
@@ -304,13 +311,13 @@ fn witness_file_reproduces_violation() {
     assert_eq!((said.exit, again.exit), (10, 10), "{}", said.err);
     let written = std::fs::read_to_string(&few).unwrap();
     assert_eq!(written, format!("{GRANT}\n{GRANT}\n"));
-    assert!(again.out.contains("I1: two grants of photos share values"));
+    assert!(again.out.contains("I1: two grants of photos overlap"));
     let replaced = highwater_with_stdin(&["verify", "-", "--witness", &few], &lines);
     assert_eq!(replaced.exit, 1);
     assert!(
         replaced
             .err
-            .contains("few.ndjson cannot be written\n  why: File exists"),
+            .contains(&format!("cannot write {few}\n  cause: File exists")),
         "{}",
         replaced.err
     );
@@ -324,9 +331,8 @@ fn verify_detects_lost_grant_from_final_read() {
 
     assert_eq!(said.exit, 10);
     assert!(
-        said.out.contains(
-            "I3: the final read of photos is below an acknowledged grant (1 such in all)"
-        ),
+        said.out
+            .contains("I3: the final read of photos is below an acknowledged grant (1 in total)"),
         "{}",
         said.out
     );
@@ -354,12 +360,13 @@ fn verify_exits_2_for_unreadable_history() {
     assert_eq!((damaged.exit, missing.exit), (2, 2));
     assert_eq!(
         damaged.err,
-        "highwater: standard input is no history\n  why: line 1: history version 3 is not known here: this program reads \
-         leases of version 1 and other operations of version 2\n"
+        "highwater: standard input is not a valid history\n  cause: line 1: history version 3 is \
+         not supported: this binary reads leases of version 1 and other operations of version 2\n"
     );
     assert_eq!(
         missing.err,
-        "highwater: /nonexistent/history cannot be opened\n  why: No such file or directory (os error 2)\n"
+        "highwater: cannot open /nonexistent/history\n  cause: No such file or directory (os \
+         error 2)\n"
     );
 }
 
@@ -392,7 +399,8 @@ fn unsecured_non_loopback_address_is_rejected() {
     assert_eq!(said.exit, 2);
     assert_eq!(
         said.err,
-        "highwater: address 192.0.2.1:0 is not loopback, and nothing protects it: give the node both a certificate, with --tls-cert and --tls-key, and an --admin-token-file, or accept the risk with --insecure\n"
+        "highwater: address 192.0.2.1:0 is not loopback and requires TLS and authentication; set \
+         --tls-cert, --tls-key and --admin-token-file, or accept the risk with --insecure\n"
     );
     assert!(!data.exists());
 }

@@ -173,7 +173,7 @@ async fn compare_reports_ratios_and_fails_below_threshold() {
     let unread = beside(&none, &[]);
 
     assert_eq!(shown.exit, 0, "{}", shown.err);
-    let heading = format!("\nas many times as good as {earlier}\ngrants_per_second");
+    let heading = format!("\ncompared with {earlier} (above 1 is better)\ngrants_per_second");
     assert!(shown.out.contains(&heading), "{}", shown.out);
     let compared = parse_results(&json)["compared"].clone();
     assert_eq!(json.exit, 0, "{compared}");
@@ -186,15 +186,16 @@ async fn compare_reports_ratios_and_fails_below_threshold() {
     assert_eq!(compared["differs"], json!([]));
     assert_eq!((worse.exit, reported_only.exit), (10, 0), "{}", worse.out);
     assert!(
-        worse.out.contains(", which had another load: clients\n"),
+        worse.out.contains("; load settings differ: clients\n"),
         "{}",
         worse.out
     );
     assert_eq!(unread.exit, 2);
     assert!(
-        unread
-            .err
-            .contains("none.json cannot be read\n  why: missing field"),
+        unread.err.contains(&format!(
+            "cannot read {none}\n  cause: it is not the output of highwater bench --json: missing \
+             field"
+        )),
         "{}",
         unread.err
     );
@@ -261,15 +262,18 @@ fn head(requests: &mut BufReader<TcpStream>) -> Option<String> {
 
 fn grant(first: u64) -> Value {
     json!({
-        "sequence": "load", "first": first, "last": first, "count": 1, "increment": 1, "epoch": 1, "cluster": "c",
+        "sequence": "load", "first": first, "last": first, "count": 1, "increment": 1,
+        "epoch": 1, "cluster": "c",
         "term": 1, "index": 1
     })
 }
 
 fn sequence() -> Value {
     json!({
-        "sequence": "load", "start": 1, "increment": 1, "max_value": 9_007_199_254_740_991_u64, "cache": 0,
-        "max_lease": 1_000_000, "high": null, "next": 1, "remaining": 9_007_199_254_740_991_u64, "used_ratio": 0.0,
+        "sequence": "load", "start": 1, "increment": 1, "max_value": 9_007_199_254_740_991_u64,
+        "cache": 0,
+        "max_lease": 1_000_000, "high": null, "next": 1, "remaining": 9_007_199_254_740_991_u64,
+        "used_ratio": 0.0,
         "retired": false, "index": null
     })
 }
@@ -297,7 +301,8 @@ fn detects_duplicate_grant() {
     assert_eq!(text.exit, 10);
     assert!(text.out.starts_with("violated\n"), "{}", text.out);
     assert!(
-        text.out.contains("granted before\n") || text.out.contains("asked for\n"),
+        text.out.contains(" overlaps the earlier grant ")
+            || text.out.contains("before this request was sent\n"),
         "{}",
         text.out
     );
@@ -370,7 +375,7 @@ fn open_loop_avoids_coordinated_omission() {
     for run in [&open, &closed] {
         assert!(STALL.as_micros() <= micros(run, "max").into(), "{run}");
     }
-    assert_eq!(open["grants"], 200, "none is dropped: {open}");
+    assert_eq!(open["grants"], 200, "no request is dropped: {open}");
     assert!(97 <= open["late"].as_u64().unwrap(), "{open}");
     // 10% of the requests were due in the first 100 ms of the stall.
     assert!(390_000 <= micros(&open, "p90"), "{open}");
@@ -489,7 +494,7 @@ async fn interrupted_run_reports_partial_results() {
         &url,
     ]);
     let running = running.spawn().unwrap();
-    wait_until("it leases", async || {
+    wait_until("the benchmark has leased ids", async || {
         let shown = send("GET", &format!("{url}/v1/sequences/load"), "", &[]).await;
         shown.status == 200 && shown.json()["high"].is_u64()
     })
@@ -499,7 +504,7 @@ async fn interrupted_run_reports_partial_results() {
     kill_process(pid, Signal::INT).unwrap();
     let ended = timeout(WAIT_TIMEOUT, running.wait_with_output()).await;
 
-    let ended = ended.expect("it ends").unwrap();
+    let ended = ended.expect("the benchmark exits").unwrap();
     assert_eq!(ended.status.code(), Some(0));
     let run: Value = serde_json::from_slice(&ended.stdout).unwrap();
     assert_eq!(run["verdict"], "holds");

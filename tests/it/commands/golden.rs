@@ -32,7 +32,7 @@ fn assert_golden(name: &str, text: &str) {
         return;
     }
     let golden = fs::read_to_string(&path).unwrap_or_default();
-    assert_eq!(text, golden, "{} has another text", path.display());
+    assert_eq!(text, golden, "the output differs from {}", path.display());
 }
 
 /// Returns the subcommands that a help text lists.
@@ -75,11 +75,11 @@ fn help_matches_golden_has_examples_and_fits_80_columns() {
         );
     }
 
-    assert!(20 < files.len(), "the walk finds the verbs: {files:?}");
+    assert!(20 < files.len(), "too few subcommands found: {files:?}");
     let there = fs::read_dir(folder("help")).unwrap();
     let there = there.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let there: BTreeSet<String> = there.collect();
-    assert_eq!(there, files, "a verb that is gone leaves no file");
+    assert_eq!(there, files, "each golden file belongs to a subcommand");
 }
 
 /// A single node, and a transcript of the commands run against it.
@@ -191,11 +191,7 @@ impl Shell {
             text = remove_field(&text, &format!(",\"{field}\":"));
         }
         text = mask_quoted(&text, "\"state_hash\":\"");
-        let attempts = text.split(" attempts)").map(|before| {
-            let kept = before.trim_end_matches(|sign: char| sign.is_ascii_digit());
-            kept.to_owned()
-        });
-        attempts.collect::<Vec<_>>().join("_ attempts)")
+        mask_digits(&text, "failed after ").replace("_ attempt in", "_ attempts in")
     }
 
     fn assert_golden(&self, name: &str) {

@@ -96,7 +96,7 @@ async fn wait_for_peak_memory(child: &mut Child, patience: Duration) -> u64 {
             sleep(POLL_INTERVAL).await;
         }
     };
-    timeout(patience, ended).await.expect("it ends");
+    timeout(patience, ended).await.expect("verify exits");
     peak
 }
 
@@ -120,7 +120,7 @@ async fn verify_checks_large_history_in_bounded_memory() {
 
     let status = verify.wait().await.unwrap();
     println!(
-        "{grants} grants, {} MiB: {:.0} s, {} MiB of memory at most",
+        "{grants} grants, {} MiB: {:.0} s, peak memory {} MiB",
         path.metadata().unwrap().len() >> 20,
         started.elapsed().as_secs_f64(),
         peak >> 20

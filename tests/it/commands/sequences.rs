@@ -60,10 +60,10 @@ impl Shell {
         let [what, why, hint] = said.lines().collect::<Vec<_>>()[..] else {
             panic!("{words}: {said}")
         };
-        let refused = "the cluster refused this, nothing was changed";
+        let refused = "the cluster rejected the request";
         assert!(what.ends_with(refused), "{words}: {what}");
-        assert!(hint.starts_with("  do: "), "{words}: {hint}");
-        why.strip_prefix("  why: ").unwrap().to_owned()
+        assert!(hint.starts_with("  hint: "), "{words}: {hint}");
+        why.strip_prefix("  cause: ").unwrap().to_owned()
     }
 
     fn json(&self, words: &str) -> Value {
@@ -112,7 +112,10 @@ async fn list_is_sorted_and_paginated() {
     );
     assert_eq!(cells(&prefix), [heading, gone]);
     assert_eq!(cells(&first.out), [heading, gone]);
-    assert_eq!(first.err, "there are more: --after eu.gone continues\n");
+    assert_eq!(
+        first.err,
+        "more sequences follow; continue with --after eu.gone\n"
+    );
     assert_eq!(cells(&rest), [heading, small, wide]);
 
     for page in 0..4 {
@@ -130,7 +133,10 @@ async fn list_is_sorted_and_paginated() {
         (1_024, "page.0.000", "page.3.255")
     );
     assert!(names.is_sorted());
-    let note = format!("there are more: --after {} continues\n", names[1_000]);
+    let note = format!(
+        "more sequences follow; continue with --after {}\n",
+        names[1_000]
+    );
     assert_eq!((some.exit, some.err), (0, note));
     let some: Value = serde_json::from_str(&some.out).unwrap();
     assert_eq!(some["sequences"].as_array().unwrap().len(), 1_001);
@@ -165,16 +171,17 @@ async fn alter_changes_settings_but_not_below_mark() {
     );
     assert_eq!(
         shell.rejection_reason("sequence alter p --max-value 9007199254740993", 4),
-        "max_value cannot become 9007199254740993: the sequence's ids are JSON numbers, so stay at 2^53 - 1 or below"
+        "cannot change max_value to 9007199254740993: the sequence's ids are JSON numbers, so \
+         max_value must stay at or below 2^53 - 1"
     );
     assert_eq!(
         shell.rejection_reason("sequence alter none --max-lease 5", 3),
-        "no such sequence: create it first"
+        "the sequence does not exist"
     );
     assert_eq!(
         shell.err("sequence alter p", 2),
         "highwater: the following required arguments were not provided: <--max-value <N>|--column <TYPE>|--cache <N>|--max-lease <N>>\n  \
-         do: write highwater sequence alter [OPTIONS] <NAME>; --help tells more\n"
+         hint: usage: highwater sequence alter [OPTIONS] <NAME>; see --help\n"
     );
     assert_eq!(shell.out("lease p 5"), "11 15\n");
 }
@@ -192,15 +199,18 @@ async fn retired_sequence_rejects_leases_and_resumes_when_recreated() {
 
     assert_eq!(
         retired,
-        "p is retired: created again, it continues above 10\n"
+        "p is retired; if you create it again, it continues above 10\n"
     );
     assert_eq!(again, retired);
-    assert_eq!(unused, "unused is retired: no value of it was granted\n");
-    let gives_nothing = "the sequence is retired: create it again, and it continues above its mark";
-    assert_eq!(shell.rejection_reason("lease p", 4), gives_nothing);
+    assert_eq!(unused, "unused is retired; it never granted an id\n");
+    let hint = shell.err("lease p", 4);
+    let recreate = "recreate this one with `highwater sequence create p`";
+    assert!(hint.contains(recreate), "{hint}");
+    let is_retired = "the sequence is retired";
+    assert_eq!(shell.rejection_reason("lease p", 4), is_retired);
     assert_eq!(
         shell.rejection_reason("sequence advance p 20", 4),
-        gives_nothing
+        is_retired
     );
     assert_eq!(
         shell.rejection_reason("sequence create p --max-value 9", 4),
@@ -208,7 +218,7 @@ async fn retired_sequence_rejects_leases_and_resumes_when_recreated() {
     );
     assert_eq!(
         shell.rejection_reason("sequence retire none", 3),
-        "no such sequence: create it first"
+        "the sequence does not exist"
     );
     assert_eq!(shell.json("sequence show p")["retired"], json!(true));
     assert_eq!(shell.out("sequence create p"), "p created\n");
@@ -224,10 +234,7 @@ async fn dry_run_previews_and_changes_nothing() {
     let would = |words: &str| {
         let said = shell.run(&format!("{words} --dry-run"));
         assert_eq!(said.exit, 0, "{words}: {}", said.err);
-        assert_eq!(
-            said.err,
-            "dry run: nothing was changed, this is what would be\n"
-        );
+        assert_eq!(said.err, "dry run: nothing was changed\n");
         said.out
     };
 
@@ -280,6 +287,6 @@ async fn reads_without_quorum_require_local_flag() {
     assert_eq!(cells(&list)[1], ["p", "10", "11", "30", "25.00 %", "no"]);
     for verb in ["show p", "list"] {
         let line = shell.err(&format!("sequence {verb} --timeout 1s"), 8);
-        assert!(line.contains("nothing was changed\n  why: http"), "{line}");
+        assert!(line.contains("was not applied\n  cause: http"), "{line}");
     }
 }

@@ -76,7 +76,7 @@ async fn wait_succeeds_when_ready_or_reports_what_is_missing() {
     let nobody = wait(&["--timeout", "300ms"]);
     cluster.start(&[1]).unwrap();
     let alone = ["wait", "--ready", "--url", &cluster.urls()[0]];
-    wait_until("the node says that it starts", async || {
+    wait_until("the node reports that it is starting", async || {
         highwater(&[&alone[..], &["--timeout", "200ms"]].concat()).exit == 7
     })
     .await;
@@ -85,7 +85,7 @@ async fn wait_succeeds_when_ready_or_reports_what_is_missing() {
     let waiting = waiting.spawn().unwrap();
     cluster.start(&[2, 3]).unwrap();
     let waited = timeout(WAIT_TIMEOUT, waiting.wait_with_output()).await;
-    let waited = waited.expect("it ends by itself").unwrap();
+    let waited = waited.expect("the wait command exits").unwrap();
     let json = wait(&["--members", "3", "--json"]);
     cluster.kill(&[3]).await.unwrap();
     cluster.leader(WAIT_TIMEOUT).await.unwrap();
@@ -95,14 +95,14 @@ async fn wait_succeeds_when_ready_or_reports_what_is_missing() {
 
     assert_eq!((nobody.exit, nobody.out.as_str()), (8, ""));
     let (what, why) = nobody.err.split_once('\n').unwrap();
-    assert_eq!(what, "highwater: no node answered within 300ms");
-    assert!(why.contains(" could not be reached ("), "{why}");
+    assert_eq!(what, "highwater: no node responded within 300ms");
+    assert!(why.contains(" is unreachable: "), "{why}");
     assert_eq!(alone.exit, 7, "{}", alone.err);
-    assert!(alone.err.contains(" answered starting: "), "{}", alone.err);
+    assert!(alone.err.contains(" returned starting: "), "{}", alone.err);
     let said = String::from_utf8(waited.stdout).unwrap();
     assert_eq!(waited.status.code(), Some(0), "{said}");
     assert!(
-        said.ends_with(" leads, and 3 of 3 voters answer\n"),
+        said.ends_with(" is the leader; 3 of 3 voters reachable\n"),
         "{said}"
     );
     let reached: Value = serde_json::from_str(&json.out).unwrap();
@@ -115,19 +115,19 @@ async fn wait_succeeds_when_ready_or_reports_what_is_missing() {
     assert_eq!((three.exit, three.out.as_str()), (7, ""));
     assert_eq!(
         three.err,
-        "highwater: the cluster is not ready after 300ms\n  \
-         why: of 3 voters 2 answer, and 3 must; node 3 does not\n  \
-         do: start what is missing, or give it longer: --timeout\n"
+        "highwater: the cluster is not ready after 300ms\n  cause: 2 of 3 voters reachable, 3 required; node 3 is unreachable\n  \
+         hint: start the missing nodes, or raise --timeout\n"
     );
     let error: Value = serde_json::from_str(&three_json.err).unwrap();
     assert_eq!(
         error["error"],
         json!({
             "code": "not_ready", "exit": 7, "outcome": null,
-            "text": "the cluster is not ready after 300ms: of 3 voters 2 answer, and 3 must; node 3 does not",
+            "text": "the cluster is not ready after 300ms: 2 of 3 voters reachable, 3 required; \
+             node 3 is unreachable",
             "what": "the cluster is not ready after 300ms",
-            "why": "of 3 voters 2 answer, and 3 must; node 3 does not",
-            "hint": "start what is missing, or give it longer: --timeout",
+            "why": "2 of 3 voters reachable, 3 required; node 3 is unreachable",
+            "hint": "start the missing nodes, or raise --timeout",
         })
     );
 }
@@ -211,7 +211,10 @@ async fn color_is_used_only_on_terminal_unless_disabled() {
         coloured.starts_with("\x1b[1;31mhighwater:\x1b[0m photos: "),
         "{coloured:?}"
     );
-    assert!(coloured.contains("\x1b[1;31mwhy:\x1b[0m "), "{coloured:?}");
+    assert!(
+        coloured.contains("\x1b[1;31mcause:\x1b[0m "),
+        "{coloured:?}"
+    );
     assert!(coloured.contains("Usage:\x1b[0m"), "{coloured:?}");
     for plain in [no_color, dumb] {
         assert!(plain.starts_with("highwater: photos: "), "{plain:?}");
@@ -232,10 +235,7 @@ async fn wait_updates_status_line_on_terminal() {
     let dumb = run_on_terminal(&[&wait], &[("TERM", "dumb")]).await;
     let piped = highwater(&wait.split(' ').collect::<Vec<_>>());
 
-    let line = format!(
-        "\rwaiting: http://{} could not be reached (",
-        port.address()
-    );
+    let line = format!("\rwaiting: http://{} is unreachable: ", port.address());
     assert!(watched.starts_with(&line), "{watched:?}");
     assert!(
         watched.contains("\r\x1b[K\x1b[1;31mhighwater:\x1b[0m no node"),

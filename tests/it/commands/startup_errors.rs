@@ -24,7 +24,7 @@ use crate::support::node::{
 };
 
 const RECOVERY_HINT: &str =
-    "put the whole directory back as it last was, or replace the node by a new one";
+    "put back the data directory exactly as the node left it, or replace the node with a new one";
 
 // --- Data directory
 
@@ -52,10 +52,11 @@ async fn non_directory_path_is_rejected() {
 
     let no_directory = |path: &Path| {
         let path = path.display().to_string().replace('\n', " ");
-        format!("{path} is not a directory: move it away, or choose another data directory")
+        format!("{path} is not a directory; move it, or choose another data directory")
     };
     let leads_nowhere = format!(
-        "{} is a link to {}, where nothing is: mount or make that, or choose another data directory",
+        "{} is a symlink to {}, which does not exist; mount or create the target, or choose \
+         another data directory",
         link.display(),
         target.display()
     );
@@ -91,7 +92,7 @@ fn without_capabilities() -> Vec<String> {
 async fn permission_error_names_the_path() {
     let guard = tempfile::tempdir().unwrap();
     let whole = populated_data_dir(guard.path(), "whole").await;
-    let user = "give it to the user that runs this node: Permission denied (os error 13)";
+    let cause = "Permission denied (os error 13); give this node's user access to it";
 
     // Columns: the path to restrict, its mode, the data directory, and the action and path that the
     // error names.
@@ -121,7 +122,7 @@ async fn permission_error_names_the_path() {
         let path = copy.path().join(refused);
         let refusal = runtime_failure(
             "directory_refused",
-            format!("cannot {what} {}: {user}", path.display()),
+            format!("cannot {what} {}: {cause}", path.display()),
         );
         let arguments = serve_args(&copy.path().join(data_dir));
         let wrapper = without_capabilities();
@@ -167,7 +168,7 @@ async fn read_only_file_system_is_rejected() {
     let guard = tempfile::tempdir().unwrap();
     let data_dir = populated_data_dir(guard.path(), "data").await;
     let before = read_tree(guard.path());
-    let advice = "mount its disk for writing, or choose another data directory: Read-only file system (os error 30)";
+    let advice = "Read-only file system (os error 30); mount the file system read-write";
 
     for (data_dir, what) in [
         (data_dir.clone(), "write"),
@@ -220,7 +221,8 @@ async fn directory_of_other_node_or_cluster_is_rejected_unchanged() {
             member_args(&file, 2, &own),
             &own,
             "cluster_refused",
-            "this directory belongs to node 1, not to node 2: start it as before, with --node 1 or --join, or give node 2 its own directory"
+            "this data directory belongs to node 1, not node 2: restart it with --node 1 or \
+             --join as before, or use a separate data directory for node 2"
                 .to_owned(),
         ),
         (
@@ -228,7 +230,7 @@ async fn directory_of_other_node_or_cluster_is_rejected_unchanged() {
             &mixed,
             "directory_refused",
             format!(
-                "{} belongs to another cluster ({}) than the identity file beside it ({}): {RECOVERY_HINT}",
+                "{} belongs to cluster {}, but the identity file has cluster {}; {RECOVERY_HINT}",
                 superblock.display(),
                 cluster_of(&other),
                 cluster_of(&own)
@@ -239,7 +241,8 @@ async fn directory_of_other_node_or_cluster_is_rejected_unchanged() {
             &unformed,
             "directory_refused",
             format!(
-                "{} belongs to another incarnation ({}) than the identity file beside it ({new}): {RECOVERY_HINT}",
+                "{} belongs to incarnation {}, but the identity file has incarnation {new}; \
+                 {RECOVERY_HINT}",
                 unformed_superblock.display(),
                 incarnation_of(&own)
             ),
@@ -247,7 +250,11 @@ async fn directory_of_other_node_or_cluster_is_rejected_unchanged() {
     ] {
         let before = read_tree(data_dir);
         let refusal = runtime_failure(code, line);
-        assert_fails_with(|more| highwater_command(with_args(arguments.clone(), more)), &refusal).await;
+        assert_fails_with(
+            |more| highwater_command(with_args(arguments.clone(), more)),
+            &refusal,
+        )
+        .await;
         assert_unchanged(data_dir, &before);
     }
 }
@@ -307,7 +314,7 @@ async fn newer_format_is_rejected_unchanged() {
         let files = read_tree(&data_dir);
 
         let line = format!(
-            "{} was written by a later version: start that version, or {RECOVERY_HINT}",
+            "{} was written by a newer version of highwater; run that version, or {RECOVERY_HINT}",
             file.display()
         );
         let refusal = runtime_failure("directory_refused", line);
@@ -341,7 +348,7 @@ async fn directory_in_use_is_rejected_and_its_node_unaffected() {
     let before = lease_photos(std::slice::from_ref(&url)).await;
 
     let line = format!(
-        "{} is in use by another process: stop it, or choose another data directory",
+        "{} is in use by another process; stop that process, or choose another data directory",
         data_dir.display()
     );
     let refusal = runtime_failure("directory_refused", line);
@@ -388,13 +395,14 @@ async fn foreign_directory_is_rejected_when_peers_are_running() {
     // well.
     let said: Vec<&str> = said
         .lines()
-        .filter(|line| !line.contains("peer refused"))
+        .filter(|line| !line.contains("peer rejected"))
         .collect();
     assert_eq!(
         said,
         [format!(
-            "highwater: this directory belongs to cluster {own}, but the nodes in the cluster file to cluster {other}: \
-             give node 1 its own data directory, or its own cluster's file"
+            "highwater: this data directory belongs to cluster {own}, but the nodes in the \
+             cluster file belong to cluster {other}: start node 1 with the matching data \
+             directory or cluster file"
         )]
     );
     assert_unchanged(&data_dir, &before);
@@ -421,14 +429,14 @@ async fn foreign_directory_is_rejected_when_peers_start_later() {
     let ended = wait_for_node_exit(&mut cluster).await;
 
     assert_eq!((ended.node, ended.code), (1, Some(1)), "{ended:?}");
-    let line = "but the nodes in the cluster file to cluster";
+    let line = "but the nodes in the cluster file belong to cluster";
     assert!(ended.last_line.contains(line), "{ended:?}");
     lease_photos(&cluster.urls()[1..]).await;
 }
 
 async fn wait_until_died(cluster: &mut LocalCluster) -> HarnessError {
     let mut died = None;
-    wait_until("a node ends by itself", async || {
+    wait_until("a node exits", async || {
         died = cluster.check_alive().err();
         died.is_some()
     })
@@ -447,7 +455,7 @@ fn reset_to_bootstrap_record(data_dir: &Path) {
     assert_eq!(
         body.pop(),
         Some(1),
-        "the last field says that a store was made"
+        "the last field records that a store exists"
     );
     body.push(0);
     let sum = crc32c::crc32c_append(crc32c::crc32c(mark), &body);
@@ -475,9 +483,10 @@ async fn bootstrap_blocked_by_wiped_member_logs_recovery_steps() {
     cluster.start_all().unwrap();
     let refused = wait_until_died(&mut cluster).await;
     let log = guard.path().join("node-1.log");
-    let line = "waiting for a member to form the cluster node=3 error=\"does not answer: start it; if it lost its \
-                directory and the cluster never served, empty the directories of all members and start them again\"";
-    wait_until("node 1 says what it waits for", async || {
+    let line = "waiting for a member to form the cluster node=3 error=\"unreachable: start the \
+     node; if it lost its data directory and the cluster has never served requests, empty the \
+     data directories of all members and restart them\"";
+    wait_until("node 1 logs that node 3 is unreachable", async || {
         fs::read_to_string(&log).unwrap().contains(line)
     })
     .await;
@@ -512,8 +521,9 @@ async fn port_in_use_fails_before_creating_files() {
         let mut arguments = os_args(&["serve", flag, &address, other, "127.0.0.1:0", "--data-dir"]);
         arguments.push(guard.path().join("data").into());
         let line = format!(
-            "{what} address {address} cannot be listened on: stop what listens there, or choose another by {flag} or \
-             in the cluster file: Address already in use (os error 98)"
+            "cannot listen on {what} address {address}: Address already in use (os error 98); \
+             stop the process that is using it, or set another address with {flag} or in the \
+             cluster file"
         );
         let refusal = runtime_failure("cannot_listen", line);
         assert_fails_with(
@@ -538,8 +548,9 @@ async fn unusable_address_fails_before_creating_files() {
             "127.0.0.1:443",
             1,
             "cannot_listen",
-            "peer address 127.0.0.1:443 cannot be listened on: give the node the right to it (ports below 1024 need one), \
-             or choose another by --peer-listen or in the cluster file: Permission denied (os error 13)",
+            "cannot listen on peer address 127.0.0.1:443: Permission denied (os error 13); grant \
+             CAP_NET_BIND_SERVICE for a port below 1024, or set another address with \
+             --peer-listen or in the cluster file",
         ),
         (
             &[],
@@ -547,15 +558,16 @@ async fn unusable_address_fails_before_creating_files() {
             "192.0.2.1:7201",
             1,
             "cannot_listen",
-            "peer address 192.0.2.1:7201 cannot be listened on: give this machine that address, or choose another by \
-             --peer-listen or in the cluster file: Cannot assign requested address (os error 99)",
+            "cannot listen on peer address 192.0.2.1:7201: Cannot assign requested address (os \
+             error 99); assign the address to this machine, or set another address with \
+             --peer-listen or in the cluster file",
         ),
         (
             &[],
             "no-such-host.invalid:7201",
             2,
             "invalid_config",
-            "address no-such-host.invalid:7201 does not resolve: correct its host, or make this machine know it: ",
+            "cannot resolve address no-such-host.invalid:7201 (check the host name and DNS): ",
         ),
     ] {
         let mut arguments = os_args(&["serve", "--insecure", "--listen", "127.0.0.1:0"]);
@@ -594,62 +606,77 @@ async fn invalid_cluster_file_fails_before_creating_files() {
     let head = "[cluster]\nname = \"local\"\n".to_owned();
     let two = head.clone() + &node(1, 7101, 7201) + &node(2, 7102, 7202);
     let ten: String = (1..=10).map(|id| node(id, 7100 + id, 7200 + id)).collect();
-    let help = "(highwater serve --help shows a cluster file)";
+    let help = "(see highwater serve --help for an example cluster file)";
 
     for (text, line) in [
         (
             None,
             format!(
-                "{path} cannot be read: name the cluster file with --cluster: No such file or directory (os error 2)"
+                "cannot read the cluster file {path} (set by --cluster): No such file or \
+                 directory (os error 2)"
             ),
         ),
         (
             Some("cluster: local".to_owned()),
-            format!("{path}: line 1: key with no value, expected `=` {help}"),
+            format!(
+                "{path}: line 1: this is YAML, but the file must be TOML; write key = \"value\" \
+                 instead of key: value {help}"
+            ),
         ),
         (
             Some(two.replace("id = 2", "id = 2\nrack = 7")),
             format!(
-                "{path}: line 9: unknown field `rack`, expected one of `id`, `api`, `peer` {help}"
+                "{path}: line 9: unknown key \"rack\"; this section takes id, api, peer {help}"
             ),
         ),
         (
             Some(head.clone() + &node(1, 7101, 7201) + &node(1, 7102, 7202)),
-            format!("{path}: node id 1 is given twice: every node needs its own"),
+            format!("{path}: duplicate node id 1; give each node a unique id"),
         ),
         (
             Some(head.clone() + &node(1, 7101, 7201) + &node(2, 7101, 7202)),
-            format!("{path}: address 127.0.0.1:7101 is given twice: every listener needs its own"),
+            format!(
+                "{path}: duplicate address 127.0.0.1:7101; give each listener a unique address"
+            ),
         ),
         (
             Some(head.clone() + &node(1, 7101, 7201) + &node(2, 7102, 7101)),
-            format!("{path}: address 127.0.0.1:7101 is given twice: every listener needs its own"),
+            format!(
+                "{path}: duplicate address 127.0.0.1:7101; give each listener a unique address"
+            ),
         ),
         (
             Some(head.clone() + &node(1, 7101, 7101)),
-            format!("{path}: address 127.0.0.1:7101 is given twice: every listener needs its own"),
+            format!(
+                "{path}: duplicate address 127.0.0.1:7101; give each listener a unique address"
+            ),
         ),
         (
             Some(head.clone() + &node(0, 7101, 7201)),
-            format!("{path}: node id 0 is no id: number the nodes from 1 on"),
+            format!("{path}: node id 0 is not valid; node ids start at 1"),
         ),
         (
             Some(head.clone() + &node(1, 0, 7201)),
             format!(
-                "{path}: address 127.0.0.1:0 has port 0: the other nodes must know the port, so choose one"
+                "{path}: address 127.0.0.1:0 has port 0; set a fixed port so that other nodes can \
+                 connect"
             ),
         ),
         (
             Some(head.clone()),
-            format!("{path}: 0 nodes are named: name 1 to 9, best 3 or 5"),
+            format!("{path}: the cluster file lists 0 nodes; list 1 to 9 (3 or 5 are recommended)"),
         ),
         (
             Some(head.clone() + &ten),
-            format!("{path}: 10 nodes are named: name 1 to 9, best 3 or 5"),
+            format!(
+                "{path}: the cluster file lists 10 nodes; list 1 to 9 (3 or 5 are recommended)"
+            ),
         ),
         (
             Some(head + &node(2, 7102, 7202) + &node(3, 7103, 7203)),
-            "the cluster file has no node 1, only 2, 3: correct --node or the file".to_owned(),
+            "node 1 is not in the cluster file, which lists 2, 3; correct --node or the \
+             file"
+                .to_owned(),
         ),
     ] {
         if let Some(text) = &text {
@@ -675,14 +702,15 @@ async fn invalid_cluster_file_fails_before_creating_files() {
 #[tokio::test]
 async fn invalid_configuration_fails_before_creating_files() {
     let guard = tempfile::tempdir().unwrap();
-    let both = "--cluster and --node go together: give both or neither (--help tells more)";
+    let no_node = "--cluster requires --node, the id of this node in the cluster file (see --help)";
+    let no_cluster = "--node requires --cluster, the file that lists the nodes (see --help)";
     let config_file = guard.path().join("settings.toml");
     fs::write(config_file, "node = 1\nlisten = 7101\n").unwrap();
 
     for (arguments, environment, code, line) in [
-        (&["--cluster", "c.toml"][..], None, "usage", both),
-        (&["--node", "1"], None, "usage", both),
-        (&[], Some(("HIGHWATER_NODE", "1")), "usage", both),
+        (&["--cluster", "c.toml"][..], None, "usage", no_node),
+        (&["--node", "1"], None, "usage", no_cluster),
+        (&[], Some(("HIGHWATER_NODE", "1")), "usage", no_cluster),
         (
             &[
                 "--listen",
@@ -692,44 +720,46 @@ async fn invalid_configuration_fails_before_creating_files() {
             ],
             None,
             "invalid_config",
-            "address 127.0.0.1:7301 is given twice: every listener needs its own",
+            "duplicate address 127.0.0.1:7301; give each listener a unique address",
         ),
         (
             &["--heartbeat-ms", "5"],
             None,
             "invalid_config",
-            "a heartbeat of 5 ms is out of bounds: use 10 to 10000 ms",
+            "heartbeat interval 5 ms is out of range; use 10 to 10000 ms",
         ),
         (
             &["--listen", "7101"],
             None,
             "usage",
-            "invalid value '7101' for '--listen <ADDR>': \"7101\" is not an address: write host:port, for example \
-             127.0.0.1:7101 (--help tells more)",
+            "invalid --listen: \"7101\" is not a valid address; use host:port, for example \
+             127.0.0.1:7101",
         ),
         (
             &["--node", "1", "--node", "2"],
             None,
             "usage",
-            "the argument '--node <N>' cannot be used multiple times Usage: highwater serve [OPTIONS] (--help tells more)",
+            "the argument '--node <N>' cannot be used multiple times Usage: highwater serve \
+             [OPTIONS] (see --help)",
         ),
         (
             &[],
             Some(("HIGHWATER_INSECURE", "perhaps")),
             "usage",
-            "invalid value 'perhaps' for '--insecure[=<BOOL>]': value was not a boolean (--help tells more)",
+            "invalid value \"perhaps\" for HIGHWATER_INSECURE: use true or false",
         ),
         (
             &["--config", "nothing.toml"],
             None,
             "cannot_open",
-            "nothing.toml cannot be opened: No such file or directory (os error 2)",
+            "cannot open nothing.toml: No such file or directory (os error 2)",
         ),
         (
             &["--config", "settings.toml"],
             None,
             "usage",
-            "settings.toml: line 2: invalid type: integer `7101`, expected a string (--help tells more)",
+            "settings.toml: line 2: invalid listen: \"7101\" is not a valid address; use \
+             host:port, for example 127.0.0.1:7101",
         ),
     ] {
         let before = read_tree(guard.path());
@@ -754,11 +784,11 @@ async fn only_even_cluster_size_logs_warning() {
         (1_u64, None),
         (
             2,
-            Some("2 nodes tolerate the loss of none, no more than 1 would"),
+            Some("2 nodes tolerate no more failures than 1 (failures tolerated: 0)"),
         ),
         (
             4,
-            Some("4 nodes tolerate the loss of 1, no more than 3 would"),
+            Some("4 nodes tolerate no more failures than 3 (failures tolerated: 1)"),
         ),
     ] {
         let guard = tempfile::tempdir().unwrap();
@@ -854,7 +884,10 @@ async fn second_signal_skips_draining() {
     // The connection may end with EOF or a reset. Either way, the lease got no response.
     drop(ended.expect("the node closes the connection"));
     let rest = String::from_utf8_lossy(&rest);
-    assert!(!rest.contains("HTTP/1.1"), "it was waited for: {rest}");
+    assert!(
+        !rest.contains("HTTP/1.1"),
+        "the lease must get no response: {rest}"
+    );
     let ended = wait_for_node_exit(&mut cluster).await;
     assert_eq!((ended.node, ended.code), (1, Some(0)), "{ended:?}");
 }

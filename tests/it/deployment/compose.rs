@@ -123,7 +123,7 @@ impl Compose {
     pub(crate) async fn wait_until_healthy(&self, service: &str) {
         let check = strings(&self.spec["services"][service]["healthcheck"]["test"]);
         assert_eq!(check[..2], ["CMD", "highwater"]);
-        wait_until("it is healthy", async || {
+        wait_until("the health check passes", async || {
             run_to_exit(self.run(service, &check[2..]))
                 .await
                 .status

@@ -193,7 +193,7 @@ async fn node_notifies_ready_while_waiting_for_bootstrap() {
 
     let node = supervisor.start(machine.exec_start(&[]), &guard.path().join("stderr"));
 
-    let waits = "READY=1\nSTATUS=waits for the other nodes of its cluster\n";
+    let waits = "READY=1\nSTATUS=waiting for the other cluster members\n";
     supervisor.wait_for_notification(waits).await;
     assert!(!machine.data_dir().join("ready.json").exists());
     node.kill().await;
@@ -278,7 +278,7 @@ async fn syscall_filter_allows_every_traced_call() {
     let mut child = command.spawn().unwrap();
     let (client, photos) = (machine.client(), "photos".parse().unwrap());
     let settings = CreateBody::default();
-    wait_until("it serves", async || {
+    wait_until("the node accepts requests", async || {
         client.create_sequence(&photos, &settings).await.is_ok()
     })
     .await;
