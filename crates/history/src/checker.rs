@@ -12,6 +12,9 @@ use crate::source::Source;
 
 /// The default memory budget, beyond which lines spill to temporary files.
 const MEMORY_BYTES: usize = 256 * 1024 * 1024;
+/// The maximum number of sequences in a history, which is also the maximum in a cluster. The
+/// checker keeps a summary of each one in memory.
+const SEQUENCES_MAX: usize = 1_000_000;
 /// The number of lines between progress reports.
 const PROGRESS_INTERVAL_LINES: u64 = 10_000;
 /// The memory budget for evaluating the lines of one witness.
@@ -63,7 +66,7 @@ impl Checker {
         self.check_telling(&|_lines| {})
     }
 
-    /// Checks the history like [`Checker::check`], and periodically calls `tell` with the number of
+    /// Checks the history like [`Checker::check`], and periodically calls `report_progress` with the number of
     /// lines read.
     ///
     /// # Errors
@@ -76,11 +79,16 @@ impl Checker {
         for source in &mut self.sources {
             let name = source.name().to_owned();
             let mut reader = open(source)?;
-            while let Some((_, line)) = reader.next_line().map_err(|source| CheckError::Read {
-                name: name.clone(),
-                source,
-            })? {
+            while let Some((number, line)) =
+                reader.next_line().map_err(|source| CheckError::Read {
+                    name: name.clone(),
+                    source,
+                })?
+            {
                 evaluator.add(entry, &line).map_err(spill_error)?;
+                if SEQUENCES_MAX < evaluator.sequence_count() {
+                    return Err(too_many_sequences(name, number));
+                }
                 entry += 1;
                 if entry.is_multiple_of(PROGRESS_INTERVAL_LINES) {
                     report_progress(entry);
@@ -95,7 +103,7 @@ impl Checker {
             let witnesses = witnesses.cloned().collect();
             let (text, count) = (&found.text, found.count);
             report.violations.push(Violation {
-                text: format!("{text} ({count} such in all)"),
+                text: format!("{text} ({count} in total)"),
                 witnesses: minimize_witness(self.gap_rule, &found, witnesses),
                 kind: found.kind,
                 sequence: found.sequence,
@@ -125,11 +133,13 @@ impl Checker {
                 let name = source.name().to_owned();
                 let mut reader = open(source)?;
                 while let Some(entry) = wanted.next_if(|entry| entry < end) {
-                    let number = entry - begin + 1;
-                    let line = reader.line(number).map_err(|source| CheckError::Read {
-                        name: name.clone(),
-                        source,
-                    })?;
+                    let (number, line) =
+                        reader
+                            .record(entry - begin)
+                            .map_err(|source| CheckError::Read {
+                                name: name.clone(),
+                                source,
+                            })?;
                     let witness = Witness {
                         source: name.clone(),
                         number,
@@ -149,6 +159,15 @@ fn open(source: &mut Source) -> Result<LineReader<Box<dyn io::BufRead + '_>>, Ch
     match source.open() {
         Ok(opened) => Ok(LineReader::new(opened)),
         Err(source) => Err(CheckError::Open { name, source }),
+    }
+}
+
+fn too_many_sequences(name: String, number: u64) -> CheckError {
+    let reason = format!("a history can name at most {SEQUENCES_MAX} sequences");
+    let source = io::Error::new(io::ErrorKind::FileTooLarge, reason);
+    CheckError::Read {
+        name,
+        source: ReadError::Io { number, source },
     }
 }
 
@@ -196,7 +215,7 @@ fn reproduces(gap_rule: GapRule, found: &RawViolation, lines: &[Witness]) -> boo
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
     /// A source cannot be opened.
-    #[error("{name} cannot be opened")]
+    #[error("cannot open {name}")]
     Open {
         /// The name of the source.
         name: String,
@@ -212,7 +231,7 @@ pub enum CheckError {
         source: ReadError,
     },
     /// Temporary files cannot be created, written or read.
-    #[error("temporary files of {directory} cannot be used: name another directory in TMPDIR", directory = directory.display())]
+    #[error("cannot use temporary files in {directory}: set TMPDIR to another directory", directory = directory.display())]
     Aside {
         /// The directory for temporary files.
         directory: std::path::PathBuf,

@@ -60,6 +60,11 @@ impl Evaluator {
         self.ingester.add(entry, line)
     }
 
+    /// Returns the number of distinct sequences so far.
+    pub(crate) fn sequence_count(&self) -> usize {
+        self.ingester.sequence_count()
+    }
+
     /// Returns a report with all counts, and the violations to list in it.
     pub(crate) fn evaluate(self) -> io::Result<(Report, Vec<RawViolation>)> {
         let (mut sequences, mut streams) = self.ingester.sorted()?;

@@ -208,7 +208,7 @@ struct ReadRecord {
 
 #[expect(
     clippy::trivially_copy_pass_by_ref,
-    reason = "serde hands over references"
+    reason = "serde passes a reference"
 )]
 fn is_false(value: &bool) -> bool {
     !value
@@ -430,7 +430,7 @@ mod tests {
             assert_eq!(
                 error.to_string(),
                 format!(
-                    "history version {version} is not known here: this program reads leases of version 1 and other \
+                    "history version {version} is not supported: this binary reads leases of version 1 and other \
                      operations of version 2"
                 )
             );
@@ -448,12 +448,12 @@ mod tests {
             (
                 "granted",
                 "unknown",
-                "first, last and increment belong to the outcome granted only",
+                "first, last and increment are valid only if the outcome is granted",
             ),
             (
                 "\"sent_ns\":10",
                 "\"sent_ns\":21",
-                "received at 20 ns, before it was sent at 21 ns: both must be one machine's CLOCK_MONOTONIC",
+                "received_ns 20 is before sent_ns 21: take both from one machine's CLOCK_MONOTONIC",
             ),
         ] {
             let error = Line::parse(&GRANTED.replace(from, to)).unwrap_err();
@@ -499,7 +499,7 @@ mod tests {
                 EMPTY,
                 ",\"start\":1",
                 "",
-                "high is null, but start is missing: it is the sequence's first value",
+                "start, the first id of the sequence, is required if high is null",
             ),
             (
                 ADVANCED,
@@ -511,14 +511,14 @@ mod tests {
                 ADVANCED,
                 "\"advanced\"",
                 "\"unknown\"",
-                "previous and high belong to the outcome advanced only",
+                "previous and high are valid only if the outcome is advanced",
             ),
             (
                 READ,
                 "\"read\"",
                 "\"lease\"",
-                "op \"lease\" is not known in version 2: use read, final_read or advance; a lease is of version 1 and \
-                 has none",
+                "op \"lease\" is not valid in version 2: use read, final_read or advance; a lease has version 1 and \
+                 has no op",
             ),
         ] {
             let error = Line::parse(&text.replace(from, to)).unwrap_err();

@@ -114,6 +114,11 @@ impl Ingester {
         self.sort(op)
     }
 
+    /// Returns the number of distinct sequences so far.
+    pub(crate) fn sequence_count(&self) -> usize {
+        self.sequences.len()
+    }
+
     fn number(&mut self, name: &SequenceName) -> u32 {
         if let Some(number) = self.numbers.get(name) {
             return *number;
@@ -298,10 +303,8 @@ impl SequenceSummary {
         let name = &self.name;
         self.malformed.add(&[reference, op], || {
             let what = match op.kind {
-                OpKind::Advance | OpKind::Read => {
-                    "an advance of {} left another mark than was asked for"
-                }
-                _ => "a grant of {} is not the range asked for, or not on the sequence's lattice",
+                OpKind::Advance | OpKind::Read => "an advance of {} left the wrong mark",
+                _ => "a grant of {} does not match the requested count, or the start and increment",
             };
             what.replace("{}", name.as_str())
         });

@@ -84,7 +84,7 @@ impl KeyGroup {
                 .find(|other| within_window(other, grant));
             if let Some(other) = other {
                 conflicts.add(&[other, grant], || {
-                    format!("I4: a request key of {name} got two ranges")
+                    format!("I4: one idempotency key of {name} received two different ranges")
                 });
             }
         }

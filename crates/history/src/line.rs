@@ -128,7 +128,7 @@ pub enum LineError {
     },
     /// The line has an unsupported format version.
     #[error(
-        "history version {found} is not known here: this program reads leases of version {LEASE_VERSION} and other \
+        "history version {found} is not supported: this binary reads leases of version {LEASE_VERSION} and other \
          operations of version {VERSION}"
     )]
     Version {
@@ -137,8 +137,8 @@ pub enum LineError {
     },
     /// A version 2 line has a missing or unknown `op`.
     #[error(
-        "op {found} is not known in version {VERSION}: use read, final_read or advance; a lease is of version \
-         {LEASE_VERSION} and has none"
+        "op {found} is not valid in version {VERSION}: use read, final_read or advance; a lease has version \
+         {LEASE_VERSION} and has no op"
     )]
     Operation {
         /// The `op` in the line.
@@ -148,20 +148,20 @@ pub enum LineError {
     #[error("the outcome is granted, but first, last or increment is missing")]
     RangeMissing,
     /// A lease that was not granted has `first`, `last` or `increment`.
-    #[error("first, last and increment belong to the outcome granted only")]
+    #[error("first, last and increment are valid only if the outcome is granted")]
     RangeGiven,
     /// A successful advance lacks `previous` or `high`.
     #[error("the outcome is advanced, but previous or high is missing")]
     MarksMissing,
     /// An unsuccessful advance has `previous` or `high`.
-    #[error("previous and high belong to the outcome advanced only")]
+    #[error("previous and high are valid only if the outcome is advanced")]
     MarksGiven,
     /// A read has neither a mark nor a `start`.
-    #[error("high is null, but start is missing: it is the sequence's first value")]
+    #[error("start, the first id of the sequence, is required if high is null")]
     StartMissing,
     /// The receive time is before the send time.
     #[error(
-        "received at {received_ns} ns, before it was sent at {sent_ns} ns: both must be one machine's CLOCK_MONOTONIC"
+        "received_ns {received_ns} is before sent_ns {sent_ns}: take both from one machine's CLOCK_MONOTONIC"
     )]
     Clock {
         /// The send time.

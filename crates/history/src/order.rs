@@ -91,12 +91,14 @@ pub(crate) fn sweep_by_time(
             (OpKind::OpenLease | OpKind::OpenAdvance, ..) => {}
             (OpKind::Grant, Some(earlier), _) => findings.order.add(&[earlier, &later], || {
                 format!(
-                    "I2: a grant of {name} is not above one that was received before it was sent"
+                    "I2: a grant of {name} is not above a grant that completed before it started"
                 )
             }),
             (OpKind::Grant, None, Some(read)) if is_dense => {
                 findings.reads.add(&[read, &later], || {
-                    format!("I6: a grant of {name} is not above what a read had shown before it was sent")
+                    format!(
+                        "I6: a grant of {name} is not above a read that completed before it started"
+                    )
                 });
             }
             (OpKind::Grant, None, _) => {}
@@ -106,15 +108,13 @@ pub(crate) fn sweep_by_time(
             (OpKind::Advance | OpKind::Read, Some(earlier), _) => {
                 findings.reads.add(&[earlier, &later], || {
                     format!(
-                        "I6: a read of {name} is below what was acknowledged before it was sent"
+                        "I6: a read of {name} is below a write that completed before it started"
                     )
                 });
             }
             (OpKind::Advance | OpKind::Read | OpKind::FinalRead, None, Some(earlier)) => {
                 findings.reads.add(&[earlier, &later], || {
-                    format!(
-                        "I6: a read of {name} is below what a read had shown before it was sent"
-                    )
+                    format!("I6: a read of {name} is below a read that completed before it started")
                 });
             }
             (OpKind::Advance | OpKind::Read | OpKind::FinalRead, None, None) => {}

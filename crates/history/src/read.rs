@@ -10,7 +10,7 @@ pub const LINE_BYTES_MAX: u64 = 64 * 1024;
 
 /// Returns an iterator over the lines of a history and their line numbers, starting at 1.
 ///
-/// The iterator ends after the first error, because a partial history cannot be checked.
+/// Blank lines and byte order marks are skipped. The iterator ends after the first error, because a partial history cannot be checked.
 pub fn read_history(source: impl BufRead) -> impl Iterator<Item = Result<(u64, Line), ReadError>> {
     let mut reader = LineReader::new(source);
     let mut ended = false;
@@ -28,7 +28,10 @@ pub fn read_history(source: impl BufRead) -> impl Iterator<Item = Result<(u64, L
 pub(crate) struct LineReader<R> {
     source: R,
     text: String,
+    /// The number of lines read.
     number: u64,
+    /// The number of those that are not blank.
+    records: u64,
 }
 
 impl<R: BufRead> LineReader<R> {
@@ -37,6 +40,7 @@ impl<R: BufRead> LineReader<R> {
             source,
             text: String::new(),
             number: 0,
+            records: 0,
         }
     }
 
@@ -49,20 +53,36 @@ impl<R: BufRead> LineReader<R> {
         Ok(Some((number, line)))
     }
 
-    /// Skips to line `number` and parses it, without parsing the skipped lines. The line must have
-    /// existed in the first pass.
-    pub(crate) fn line(&mut self, number: u64) -> Result<Line, ReadError> {
-        while self.number + 1 < number && self.next_text()?.is_some() {}
-        match self.next_line()? {
-            Some((_, line)) => Ok(line),
-            None => Err(ReadError::Changed { number }),
-        }
+    /// Returns the record at `index`, which counts non-blank lines from 0, with its line number.
+    /// Earlier lines are skipped without parsing. The record must have existed in the first pass.
+    pub(crate) fn record(&mut self, index: u64) -> Result<(u64, Line), ReadError> {
+        while self.records < index && self.next_text()?.is_some() {}
+        let record = self.next_line()?;
+        record.ok_or(ReadError::Changed {
+            number: self.number + 1,
+        })
     }
 
-    /// Returns the next line's number and raw text, without the line break.
-    pub(super) fn next_text(&mut self) -> Result<Option<(u64, &str)>, ReadError> {
+    /// Returns the number and text of the next line that is not blank.
+    fn next_text(&mut self) -> Result<Option<(u64, &str)>, ReadError> {
+        while self.read_line()?.is_some() {
+            if !self.trimmed().is_empty() {
+                self.records += 1;
+                return Ok(Some((self.number, self.trimmed())));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the current line without surrounding whitespace. Any line of concatenated files can
+    /// start with a byte order mark.
+    fn trimmed(&self) -> &str {
+        self.text.trim_start_matches('\u{feff}').trim()
+    }
+
+    /// Reads one line into the buffer. Returns `None` at the end of the input.
+    fn read_line(&mut self) -> Result<Option<()>, ReadError> {
         let number = self.number.saturating_add(1);
-        self.number = number;
         self.text.clear();
         let read = self
             .source
@@ -76,7 +96,8 @@ impl<R: BufRead> LineReader<R> {
         if LINE_BYTES_MAX < u64::try_from(read).unwrap_or(u64::MAX) {
             return Err(ReadError::TooLong { number });
         }
-        Ok(Some((number, self.text.trim_end_matches(['\n', '\r']))))
+        self.number = number;
+        Ok(Some(()))
     }
 }
 
@@ -84,7 +105,7 @@ impl<R: BufRead> LineReader<R> {
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// Reading failed, or the data is not valid UTF-8.
-    #[error("line {number} cannot be read")]
+    #[error("cannot read line {number}")]
     Io {
         /// The line number.
         number: u64,
@@ -92,13 +113,13 @@ pub enum ReadError {
         source: io::Error,
     },
     /// A line is longer than [`LINE_BYTES_MAX`].
-    #[error("line {number} is longer than {LINE_BYTES_MAX} bytes: this is not a history")]
+    #[error("line {number} is longer than {LINE_BYTES_MAX} bytes, the limit for a history line")]
     TooLong {
         /// The line number.
         number: u64,
     },
     /// A line that existed in the first pass is missing in the second.
-    #[error("line {number} is gone: the history was changed while it was read")]
+    #[error("line {number} is missing: the history changed while it was being read")]
     Changed {
         /// The line number.
         number: u64,
@@ -146,10 +167,13 @@ mod tests {
             error.source().map(ToString::to_string).as_deref(),
             Some("this is not a history line of version 1 or 2")
         );
-        assert!(matches!(
-            read(&format!("{LINE}\n\n{LINE}")).unwrap_err(),
-            ReadError::Line { number: 2, .. }
-        ));
+    }
+
+    #[test]
+    fn blank_lines_and_byte_order_marks_are_skipped() {
+        let text = format!("\u{feff}{LINE}\r\n\r\n \t\n\u{feff}{LINE} \n\n");
+
+        assert_eq!(read(&text).unwrap(), [1, 4]);
     }
 
     #[test]
@@ -159,7 +183,7 @@ mod tests {
         assert!(matches!(error, ReadError::TooLong { number: 1 }));
         assert_eq!(
             error.to_string(),
-            "line 1 is longer than 65536 bytes: this is not a history"
+            "line 1 is longer than 65536 bytes, the limit for a history line"
         );
     }
 

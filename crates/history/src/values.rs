@@ -104,9 +104,9 @@ impl Sweep<'_> {
             let name = &self.sequence.name;
             self.findings.overlaps.add(&[&below, &op], || {
                 if (below.kind, op.kind) == (OpKind::Grant, OpKind::Grant) {
-                    format!("I1: two grants of {name} share values")
+                    format!("I1: two grants of {name} overlap")
                 } else {
-                    format!("I1: a grant of {name} has values that an advance passed over")
+                    format!("I1: a grant of {name} contains ids that an advance skipped")
                 }
             });
         } else if op.kind == OpKind::Advance && self.rule == GapRule::MustBeExplained {
@@ -144,9 +144,11 @@ impl Sweep<'_> {
             let lines: Vec<&Op> = [&by, &op].into_iter().chain(lattice.evidence()).collect();
             self.findings.marks.add(&lines, || {
                 if observed < mark {
-                    format!("I6: a read of {name} shows a mark inside a range")
+                    format!("I6: a read of {name} returned a mark inside a granted range")
                 } else {
-                    format!("I6: a read of {name} shows a mark that no request leads to")
+                    format!(
+                        "I6: a read of {name} returned a mark that no request can have produced"
+                    )
                 }
             });
             return;
@@ -191,8 +193,8 @@ impl Sweep<'_> {
                     let lines: Vec<&Op> = [below, above].into_iter().chain(evidence).collect();
                     self.findings.unexplained.add(&lines, || {
                         format!(
-                            "lost grant: the values {first}..={last} of {name} were given to nobody, and no request \
-                             without an answer explains it"
+                            "lost grant: no worker received ids {first} to {last} of {name}, and no \
+                             request with an unknown outcome explains the gap"
                         )
                     });
                 }

@@ -146,7 +146,7 @@ fn overlap_is_reported_with_two_lines() {
     assert_eq!(reported(&report), [(ViolationKind::Overlap, vec![1, 3])]);
     assert_eq!(
         report.violations[0].to_string(),
-        "I1: two grants of s share values (1 such in all)\n  \
+        "I1: two grants of s overlap (1 in total)\n  \
          h:1 {\"v\":1,\"worker\":\"w\",\"node\":1,\"sequence\":\"s\",\"count\":10,\"key\":null,\"sent_ns\":1,\
          \"received_ns\":9,\"outcome\":\"granted\",\"first\":1,\"last\":10,\"increment\":1}\n  \
          h:3 {\"v\":1,\"worker\":\"w\",\"node\":1,\"sequence\":\"s\",\"count\":1,\"key\":null,\"sent_ns\":2,\
@@ -227,7 +227,7 @@ fn later_request_with_lower_range_violates_order() {
     assert!(
         report.violations[0]
             .text
-            .starts_with("I2: a grant of s is not above one that was received before it was sent")
+            .starts_with("I2: a grant of s is not above a grant that completed before it started")
     );
 }
 
@@ -248,7 +248,7 @@ fn gap_without_unknown_request_is_a_lost_grant() {
     assert!(
         report.violations[0]
             .text
-            .contains("the values 4..=6 of s were given to nobody")
+            .contains("no worker received ids 4 to 6 of s")
     );
 }
 
@@ -356,7 +356,7 @@ fn read_below_acknowledged_grant_is_stale() {
     assert!(
         stale.violations[0]
             .text
-            .starts_with("I6: a read of s is below what was acknowledged before it was sent")
+            .starts_with("I6: a read of s is below a write that completed before it started")
     );
 }
 
@@ -409,7 +409,7 @@ fn read_inside_a_range_is_a_violation() {
     assert!(
         torn.violations[0]
             .text
-            .starts_with("I6: a read of s shows a mark inside a range")
+            .starts_with("I6: a read of s returned a mark inside a granted range")
     );
 }
 

@@ -1,10 +1,12 @@
 //! `highwater verify`: runs the checker on recorded histories and prints its report.
 
+mod history_file;
+
 use std::fs::OpenOptions;
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use highwater_history::{Checker, GapRule, Report, Source, Verdict, Violation};
+use highwater_history::{Checker, GapRule, Report, Verdict, Violation};
 use serde_json::{Value, json};
 
 use super::error::{CliError, Exit};
@@ -13,37 +15,39 @@ use super::output::{Output, Table};
 const EXAMPLES: &str = "\
 Examples:
   highwater demo --history demo.ndjson && highwater verify demo.ndjson
-  highwater verify worker-*.ndjson   all workers of one machine, judged together
+  highwater verify worker-*.ndjson   check all workers of one machine together
   cat worker-*.ndjson | highwater verify -
   highwater verify demo.ndjson --witness few.ndjson; highwater verify few.ndjson
 
-A history is one JSON object a line, one line a request. A lease:
+A history has one JSON object per line, and one line per request. A lease:
   {\"v\":1,\"worker\":\"w1\",\"node\":2,\"sequence\":\"photos\",\"count\":3,\"key\":null,
    \"sent_ns\":1,\"received_ns\":2,\"outcome\":\"granted\",
    \"first\":1,\"last\":3,\"increment\":1}
-A read, or the final_read when all else has ended; before the first grant,
-high is null and start is the sequence's first value:
+A read (use final_read if all other requests have finished; before the first
+grant, high is null and start is the first id of the sequence):
   {\"v\":2,\"op\":\"read\",\"worker\":\"w1\",\"node\":2,\"sequence\":\"photos\",
    \"sent_ns\":3,\"received_ns\":4,\"high\":3}
 An advance:
   {\"v\":2,\"op\":\"advance\",\"worker\":\"w1\",\"node\":2,\"sequence\":\"photos\",
    \"to\":9,\"sent_ns\":5,\"received_ns\":6,\"outcome\":\"advanced\",
    \"previous\":3,\"high\":9}
-Outcomes are granted or advanced, not_applied and unknown; times are one
-machine's CLOCK_MONOTONIC. Exit code 10 means that a guarantee is broken; the
-lines that show it are printed. What does not fit into memory is sorted in
-temporary files below TMPDIR, about a fifth as large as the history.";
+The outcome is granted or advanced, not_applied, or unknown. All times come from
+one machine's CLOCK_MONOTONIC.
+
+If the history violates a guarantee, the command prints the lines that prove it
+and exits with code 10. A line is limited to 64 KiB, and a history to 1,000,000
+sequences. A large history needs about 20% of its size in TMPDIR.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
-    /// Histories to judge together; - is standard input
+    /// Histories to check together; - reads standard input
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
-    /// Only count gaps: for sequences with a cache, and where others lease as well
+    /// Count gaps but do not treat them as violations; use this for cached sequences, or if other clients also leased ids
     #[arg(long)]
     allow_gaps: bool,
-    /// Where a guarantee is broken, write the few lines that show it to this file, a history as well
+    /// Write the lines that prove each violation to this new file, as a history
     #[arg(long, value_name = "FILE")]
     witness: Option<PathBuf>,
 }
@@ -54,17 +58,16 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     } else {
         GapRule::MustBeExplained
     };
-    let sources = args.files.iter().map(|file| {
-        if file == Path::new("-") {
-            Source::stream("standard input", io::stdin())
-        } else {
-            Source::file(file)
-        }
-    });
-    let checker = sources.fold(Checker::new(rule), Checker::source);
+    let mut checker = Checker::new(rule);
+    for file in &args.files {
+        checker = checker.source(history_file::source(file)?);
+    }
     let report = checker.check_telling(&|lines| output.progress(format_args!("{lines} lines")));
     output.progress("");
-    let report = report?;
+    let report = report.map_err(history_file::explain)?;
+    if report.sequences == 0 {
+        return Err(history_file::empty(&args.files));
+    }
     output.data(text(&report), &value(&report))?;
     match report.verdict() {
         Verdict::Holds => Ok(Exit::Ok),
@@ -101,20 +104,20 @@ pub(super) fn text(report: &Report) -> String {
     };
     let counts = [
         ("grants", report.grants),
-        ("replays under a key", report.replays),
+        ("idempotent replays", report.replays),
         ("reads", report.reads),
         ("advances", report.advances),
         ("not applied", report.not_applied),
-        ("unknown", report.unknown),
-        ("granted twice (I1)", report.overlaps),
+        ("unknown outcome", report.unknown),
+        ("duplicates (I1)", report.overlaps),
         ("out of order (I2)", report.order_violations),
         ("lost (I3)", report.lost),
-        ("request keys with two ranges (I4)", report.key_conflicts),
-        ("reads of another mark (I6)", report.read_violations),
-        ("not what was asked for", report.malformed),
+        ("idempotency key conflicts (I4)", report.key_conflicts),
+        ("stale reads (I6)", report.read_violations),
+        ("malformed grants", report.malformed),
         ("gaps", report.gaps),
-        ("gaps without an explanation", report.gaps_unexplained),
-        ("gaps not decided", report.gaps_undecided),
+        ("unexplained gaps", report.gaps_unexplained),
+        ("undecided gaps", report.gaps_undecided),
         ("sequences", report.sequences),
     ];
     let table = counts
