@@ -71,6 +71,7 @@ install_test_packages() {
     [[ -x /usr/sbin/mariadbd ]] || wanted+=(mariadb-server-core)
     command -v mariadb >/dev/null || wanted+=(mariadb-client-core)
     compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || wanted+=(postgresql)
+    command -v redis-server >/dev/null || wanted+=(redis-server)
     install_debian "${wanted[@]}"
 }
 

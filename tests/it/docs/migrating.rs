@@ -9,13 +9,14 @@ use tokio::process::Command;
 
 use super::pages::console_examples;
 use crate::support::cluster::rounds;
-use crate::support::databases::{Database, Writer, maria_db, postgres};
+use crate::support::databases::{Database, Redis, Writer, maria_db, postgres};
 use crate::support::node::{Node, run_to_exit, serve_args, wait_until_ready};
 
 const TICKETS: &str = "MySQL ticket table";
 const AUTO_INCREMENT: &str = "MySQL AUTO_INCREMENT column";
 const LEAF: &str = "Leaf";
 const TINY_ID: &str = "TinyId";
+const REDIS: &str = "Redis INCR";
 const SEQUENCES: &str = "PostgreSQL sequences";
 const APPLICATION: &str = "Ids computed by the application";
 
@@ -53,7 +54,11 @@ impl Recipe {
     async fn start(heading: &str, clients: &str) -> Self {
         let text = &sections()[heading];
         let directory = tempfile::tempdir().unwrap();
-        for block in text.split("```sql\n").skip(1) {
+        for block in text
+            .replace("```lua\n", "```sql\n")
+            .split("```sql\n")
+            .skip(1)
+        {
             let (sql, _) = block.split_once("```").unwrap();
             let name = sql.lines().next().unwrap().strip_prefix("-- ").unwrap();
             fs::write(directory.path().join(name), sql).unwrap();
@@ -181,6 +186,7 @@ fn every_recipe_is_tested() {
             AUTO_INCREMENT,
             TICKETS,
             SEQUENCES,
+            REDIS,
             TINY_ID
         ]
     );
@@ -372,6 +378,44 @@ async fn tiny_id_recipe_is_safe() {
     source
         .assert_safe(&maria_db(directory.path(), "tinyid").await)
         .await;
+}
+
+/// Sets the counters of the Redis recipe, and returns the recipe.
+async fn redis_recipe(server: &Redis) -> Recipe {
+    server.run("MSET id:photos 5000 id:albums 17").await;
+    let socket = server.socket.display();
+    Recipe::start(REDIS, &format!("alias redis-cli='redis-cli -s {socket}'")).await
+}
+
+#[tokio::test]
+async fn redis_recipe_is_safe_and_repeatable() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = Redis::start(directory.path()).await;
+
+    redis_recipe(&server).await.assert_documented_output().await;
+    for _ in 0..cutovers() {
+        let recipe = redis_recipe(&server).await;
+        let writers = (0..WRITERS)
+            .map(|_| server.writer("INCR id:photos"))
+            .collect();
+        recipe
+            .assert_safe_under_load("id:photos", writers, "not an integer")
+            .await;
+        recipe.cut_over().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn redis_import_fails_if_a_key_is_missing() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = Redis::start(directory.path()).await;
+    let recipe = redis_recipe(&server).await;
+    server.run("DEL id:albums").await;
+
+    let error = recipe.cut_over().await.unwrap_err();
+
+    assert!(error.contains("id:albums"), "{error}");
+    recipe.assert_nothing_imported().await;
 }
 
 const SEQUENCE_STOPPED: &str = "reached maximum value";

@@ -6,3 +6,4 @@ pub(crate) mod pages;
 mod range_size;
 mod reference;
 mod scaling;
+mod tutorial;

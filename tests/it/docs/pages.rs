@@ -1,29 +1,28 @@
-//! Runs the shell examples in the README and the docs, and checks their documented output. Also has
+//! Runs the shell examples in the docs, and checks their documented output. Also has
 //! the helpers that other documentation tests use.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-use highwater::chaos::{ClusterSize, LocalCluster};
 use tokio::time::{sleep, timeout};
 
-use crate::support::cluster::{self, POLL_INTERVAL, WAIT_TIMEOUT, three_nodes};
+use crate::support::cluster::{POLL_INTERVAL, WAIT_TIMEOUT, three_nodes};
 use crate::support::node::{Node, lease_photos, os_args, serve_args, wait_until_ready, with_args};
 
 /// A documented command and its output.
 #[derive(Debug, PartialEq)]
-struct Example {
+pub(super) struct Example {
     /// The heading of the enclosing section.
     section: String,
-    command: String,
-    /// `None` for a command that runs until it is stopped.
-    output: Option<String>,
+    pub(super) command: String,
+    /// `None` for a command in an `sh` block, which shows no output.
+    pub(super) output: Option<String>,
 }
 
 /// Parses the `console` and `sh` blocks of a page, in order. A line that starts with `> ` continues
 /// a command.
-fn examples(page: &str) -> Vec<Example> {
+pub(super) fn examples(page: &str) -> Vec<Example> {
     let mut found: Vec<Example> = Vec::new();
     let mut section = "";
     let mut block = None;
@@ -82,19 +81,47 @@ pub(crate) fn console_examples(page: &str) -> Vec<(String, String)> {
 pub(crate) fn run(directory: &Path, urls: &str, command: &str) -> (String, String) {
     let binary = env!("CARGO_BIN_EXE_highwater");
     let script = format!("highwater() {{ {binary} \"$@\"; }}; {command}");
-    let said = Command::new("sh")
+    let stderr = Command::new("sh")
         .args(["-c", &script])
         .env("HIGHWATER_URL", urls)
         .current_dir(directory)
         .output()
         .unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
-    (text(said.stdout), text(said.stderr))
+    (text(stderr.stdout), text(stderr.stderr))
 }
 
 pub(crate) fn assert_prints(directory: &Path, url: &str, command: &str, output: &str) {
-    let (printed, said) = run(directory, url, command);
-    assert_eq!(printed, output, "{command}: {said}");
+    let (printed, stderr) = run(directory, url, command);
+    assert!(
+        matches(&printed, output),
+        "{command} printed:\n{printed}{stderr}\nThe page shows:\n{output}"
+    );
+}
+
+/// Returns whether `printed` is the documented output, in which `…` stands for any text. A line
+/// that has only `…` stands for any number of lines.
+pub(crate) fn matches(printed: &str, documented: &str) -> bool {
+    let documented = format!("\n{documented}").replace("\n…\n", "\n…");
+    let printed = format!("\n{printed}");
+    let mut parts = documented.split('…');
+    let Some(rest) = printed.strip_prefix(parts.next().unwrap()) else {
+        return false;
+    };
+    let Some(last) = parts.next_back() else {
+        return rest.is_empty();
+    };
+    let rest = parts.try_fold(rest, |rest, part| Some(rest.split_once(part)?.1));
+    rest.is_some_and(|rest| rest.ends_with(last))
+}
+
+#[test]
+fn documented_output_matches_only_with_its_literal_parts() {
+    assert!(matches("id 17\nend\n", "id …\nend\n"));
+    assert!(matches("a\nb\nc\n", "a\n…\nc\n"));
+    assert!(!matches("id 17\n", "id …\nend\n"));
+    assert!(!matches("a\nb\n", "a\n"));
+    assert!(!matches("b a\n", "…a…b…"));
 }
 
 /// Asserts that a command prints `output`. Retries a status command until it does, and runs any
@@ -105,12 +132,12 @@ async fn wait_until_printed(directory: &Path, (command, output): (&str, &str), u
         .iter()
         .any(|verb| command.contains(verb));
     loop {
-        let (printed, said) = run(directory, urls, command);
-        if printed == output {
+        let (printed, stderr) = run(directory, urls, command);
+        if matches(&printed, output) {
             return;
         }
         let waits = only_shows && Instant::now() < deadline;
-        assert!(waits, "{command} printed {printed}: {said}");
+        assert!(waits, "{command} printed {printed}: {stderr}");
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -152,25 +179,7 @@ pub(crate) async fn run_page(
 async fn wait_until_exited(nodes: &mut [(PathBuf, Node)], is_selected: impl Fn(&Path) -> bool) {
     for (_, node) in nodes.iter_mut().filter(|(path, _)| is_selected(path)) {
         let ended = timeout(WAIT_TIMEOUT, node.child.wait()).await;
-        ended.expect("it ends").unwrap();
-    }
-}
-
-#[tokio::test]
-async fn readme_examples_print_documented_output() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut cluster =
-        LocalCluster::create(directory.path(), ClusterSize::Three, cluster::program()).unwrap();
-    cluster.start_all().unwrap();
-    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
-    let url = cluster.urls().remove(0);
-
-    let console_examples = console_examples(include_str!("../../../README.md"));
-
-    assert!(6 <= console_examples.len(), "the page has its examples");
-    for (command, output) in console_examples {
-        let command = command.replace("http://127.0.0.1:7101", &url);
-        assert_prints(directory.path(), &url, &command, &output);
+        ended.expect("the node exits").unwrap();
     }
 }
 
@@ -184,15 +193,12 @@ fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
 }
 
 #[test]
-fn readme_programs_match_tested_examples() {
-    let readme = include_str!("../../../README.md");
+fn rust_example_on_the_clients_page_is_the_tested_one() {
     let clients = include_str!("../../../docs/clients.md");
     let example = include_str!("../../../examples/worker.rs");
     let (_about, example) = example.split_once("\n\n").unwrap();
 
-    assert_eq!(blocks(readme, "rust"), [example]);
     assert_eq!(blocks(clients, "rust")[0], example);
-    assert_eq!(blocks(readme, "python"), blocks(clients, "python")[..1]);
 }
 
 #[tokio::test]

@@ -1,5 +1,5 @@
-//! Test helpers that run the system's MariaDB and PostgreSQL, each as a child process on a private
-//! Unix socket.
+//! Test helpers that run the system's MariaDB, PostgreSQL and Redis, each as a child process on a
+//! private Unix socket.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, chown};
@@ -70,7 +70,7 @@ fn server_uid_gid() -> Option<(u32, u32)> {
     let mut rows = users.lines().map(|row| row.split(':').collect::<Vec<_>>());
     let row = rows
         .find(|row| row[0] == NOBODY)
-        .expect("somebody is nobody");
+        .expect("the user nobody exists");
     Some((row[2].parse().unwrap(), row[3].parse().unwrap()))
 }
 
@@ -330,4 +330,63 @@ pub(crate) async fn postgres(directory: &Path, name: &str) -> Database {
     };
     database.wait_until_reachable().await;
     database
+}
+
+/// A running Redis server, killed on drop.
+pub(crate) struct Redis {
+    /// The socket path for clients.
+    pub(crate) socket: PathBuf,
+    _server: Child,
+}
+
+impl Redis {
+    pub(crate) async fn start(directory: &Path) -> Self {
+        let socket = directory.join("redis.sock");
+        let mut server = program("redis-server");
+        server
+            .current_dir(directory)
+            .args(["--port", "0", "--unixsocket"])
+            .arg(&socket);
+        let redis = Self {
+            socket,
+            _server: spawn_with_log(server, &directory.join("redis.log")),
+        };
+        wait_until("Redis accepts connections", async || {
+            redis
+                .client("PING")
+                .output()
+                .await
+                .unwrap()
+                .status
+                .success()
+        })
+        .await;
+        redis
+    }
+
+    /// Builds a client that exits at the first error.
+    fn client(&self, arguments: &str) -> Command {
+        let mut client = program("redis-cli");
+        client
+            .args(["-e", "-s"])
+            .arg(&self.socket)
+            .args(arguments.split(' '));
+        client
+    }
+
+    /// Runs a command that must succeed.
+    pub(crate) async fn run(&self, command: &str) {
+        run_checked(self.client(command)).await;
+    }
+
+    /// Starts a client that repeats `command`, which returns an id, until it fails.
+    pub(crate) fn writer(&self, command: &str) -> Writer {
+        let ids = tempfile::NamedTempFile::new().unwrap();
+        let mut client = self.client(&format!("-r -1 -i 0.001 {command}"));
+        client.stdout(ids.reopen().unwrap()).stderr(Stdio::piped());
+        Writer {
+            client: client.spawn().unwrap(),
+            ids,
+        }
+    }
 }
