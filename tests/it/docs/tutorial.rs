@@ -13,15 +13,21 @@ use crate::support::namespaces::enter_private_network;
 const SEPARATOR: &str = "--- exit code ";
 
 /// The commands that are not run: they build or test the project, or need a terminal.
-const NOT_RUN: [&str; 4] = ["cargo ", "cd highwater", "scripts/test", "highwater top"];
+const NOT_RUN: [&str; 3] = ["cargo ", "scripts/test", "highwater top"];
 
-/// Returns the commands of a page. A `python` block is saved as `example.py`.
-fn commands(page: &str, directory: &Path) -> Vec<Example> {
-    if let Some((_, rest)) = page.split_once("```python\n") {
-        let (program, _) = rest.split_once("```").unwrap();
-        fs::write(directory.join("example.py"), program).unwrap();
+/// Returns the commands of a page. A `python` block becomes a command, and the next `text` block
+/// is its output.
+fn commands(page: &str) -> Vec<Example> {
+    let mut page = page.to_owned();
+    if let Some((before, rest)) = page.split_once("```python\n") {
+        let (program, rest) = rest.split_once("```\n").unwrap();
+        let (_, rest) = rest.split_once("```text\n").unwrap();
+        let program: String = program.lines().map(|line| format!("> {line}\n")).collect();
+        page = format!(
+            "{before}```console\n$ PYTHONPATH=clients/python python3 - << 'END'\n{program}> END\n{rest}"
+        );
     }
-    let mut commands = examples(page);
+    let mut commands = examples(&page);
     commands.retain(|example| {
         !NOT_RUN
             .iter()
@@ -41,7 +47,7 @@ fn follow(page: &str) {
         )
         .unwrap();
     }
-    let commands = commands(page, &home);
+    let commands = commands(page);
     assert!(5 <= commands.len(), "the page has its commands");
     let steps = commands.iter().map(|Example { command, .. }| {
         format!("{command}\nstatus=$?; echo \"{SEPARATOR}$status\"; (exit $status)\n")
