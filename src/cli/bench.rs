@@ -1,8 +1,7 @@
 //! `highwater bench`: measures the throughput and latency of a running cluster, and checks every
 //! grant for uniqueness and ordering.
 
-use std::fs::File;
-use std::io::{self, BufReader};
+use std::io;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,11 +12,15 @@ use highwater_common::wire::CreateBody;
 
 use super::args::{Connect, parse_count, parse_duration};
 use super::error::{CliError, Exit};
+use super::input;
 use super::output::{Output, Table};
 use crate::bench::{
     ArrivalKind, Comparison, LoadMode, LoadPlan, LoadReport, LoadResult, Progress, Rate, Source,
     Verdict, run_load,
 };
+
+/// The maximum size of the report that `--compare` reads.
+const BASELINE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -194,14 +197,12 @@ impl Args {
 
 /// Reads the results of an earlier run.
 fn read_baseline(path: &Path) -> Result<LoadReport, CliError> {
-    let name = || path.display().to_string();
-    let file = File::open(path).map_err(|source| CliError::Open {
-        name: name(),
-        source,
-    })?;
-    serde_json::from_reader(BufReader::new(file)).map_err(|error| CliError::Read {
-        name: name(),
-        source: io::Error::from(error),
+    let text = input::read_text(path, BASELINE_BYTES_MAX)?;
+    serde_json::from_str(&text).map_err(|error| CliError::Read {
+        name: input::display_name(path),
+        source: io::Error::other(format!(
+            "it is not the output of highwater bench --json: {error}"
+        )),
     })
 }
 
