@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use crate::support::browser::Page;
 use crate::support::cluster::{self, WAIT_TIMEOUT, create_sequence, program, send};
-use crate::support::node::{Node, serve_args, wait_until_ready};
+use crate::support::node::{Node, serve_args, wait_until, wait_until_ready};
 
 /// Starts three nodes with these flags. The heartbeat is slow, because the browser uses much of a
 /// small machine.
@@ -198,6 +198,51 @@ async fn page_shows_exact_ids_and_every_column_at_any_width() {
         page.set_width(width).await;
         assert_eq!(page.run(clipped).await, "", "clipped at {width} px");
     }
+}
+
+#[tokio::test]
+async fn charts_show_load_from_before_the_page_opened() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = start_cluster(directory.path(), &[]).await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    create_sequence(&cluster, "albums").await;
+    let leases = format!(
+        "{}/v1/sequences/albums/leases",
+        cluster.url(leader).unwrap()
+    );
+    // This node serves no leases itself, so its history must include the leader's.
+    let url = cluster.url(leader % 3 + 1).unwrap();
+    let history = format!("{url}/v1/cluster/history");
+    wait_until("the history has 3 samples with leases", async || {
+        send("POST", &leases, "", &[]).await;
+        let body = send("GET", &history, "", &[]).await.json();
+        let samples = body["samples"].as_array().unwrap().iter();
+        3 <= samples
+            .filter(|sample| sample["p50_ms"].is_number())
+            .count()
+    })
+    .await;
+
+    let mut page = Page::open(&url).await;
+
+    page.wait_for(".charts", |text| text.contains("granted"))
+        .await;
+    // The charts are canvases, so capture the data that the reloaded page passes to uPlot.
+    page.reload_with(
+        "plotted = []; addEventListener('DOMContentLoaded', () => { \
+            uPlot = new Proxy(uPlot, { construct: (plot, [options, data, place]) => \
+                (plotted.push(structuredClone(data)), new plot(options, data, place)) }); })",
+    )
+    .await;
+    let latencies = "globalThis.plotted?.[1]?.[1].filter(Number.isFinite).length";
+    wait_until(
+        "the latency chart starts with the recorded samples",
+        async || {
+            let plotted = page.run(latencies).await.as_u64();
+            plotted.is_some_and(|plotted| 3 <= plotted)
+        },
+    )
+    .await;
 }
 
 /// Asserts that the content security policy blocks an injected script and style, and that `Page`

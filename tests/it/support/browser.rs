@@ -110,6 +110,14 @@ impl Page {
         self.call("Runtime.evaluate", params).await["result"]["value"].clone()
     }
 
+    /// Reloads the page, and runs `script` before the page's own scripts.
+    pub(crate) async fn reload_with(&mut self, script: &str) {
+        let source = json!({"source": script});
+        self.call("Page.addScriptToEvaluateOnNewDocument", source)
+            .await;
+        self.call("Page.reload", json!({})).await;
+    }
+
     /// Sets the width of the viewport in CSS pixels.
     pub(crate) async fn set_width(&mut self, width: u32) {
         let size = json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false});

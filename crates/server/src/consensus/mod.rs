@@ -105,7 +105,7 @@ use crate::store::{
     Disk, FormationRecord, LogSize, LogStore, SnapshotInbox, StateMachine, TableReader,
 };
 use crate::table::FeatureLevel;
-use crate::telemetry::metrics::{LoadSampler, Metrics};
+use crate::telemetry::metrics::{LoadHistory, LoadSampler, Metrics};
 use crate::types::{Leadership, LogId, Member, NodeId, TypeConfig};
 
 /// The facade of this module. Clones share the components, whose methods document each contract.
@@ -310,6 +310,10 @@ impl Consensus {
 
     pub(crate) fn recent(&self) -> &LoadSampler {
         self.monitor.recent()
+    }
+
+    pub(crate) fn load_history(&self) -> &LoadHistory {
+        &self.monitor.history
     }
 
     pub(crate) fn progress(&self) -> Progress {

@@ -7,11 +7,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::error::unexpected_outcome;
-use super::{Permission, RequestContext, Service, ServiceError, ServiceHandle, now_ms};
+use super::{Caller, Permission, RequestContext, Service, ServiceError, ServiceHandle, now_ms};
 use crate::batcher::SubmitError;
 use crate::consensus::{ClusterView, MemberChange, MemberChangeOutcome};
 use crate::store::{Backup, DiskState};
 use crate::table::{Command, FeatureLevel, NodeInfo, Outcome, RestoreSteps};
+use crate::telemetry::metrics::Load;
 use crate::types::{ClusterId, NodeId};
 
 /// How long to wait for the members' status: longer than a slow fsync, but short enough for
@@ -80,6 +81,15 @@ impl ServiceHandle {
             level: service.consensus.level(),
             view,
         })
+    }
+
+    /// Returns the cluster's recent load with the age of each sample, even during recovery.
+    pub(crate) fn load_history(
+        &self,
+        caller: &Caller,
+    ) -> Result<Vec<(Duration, Load)>, ServiceError> {
+        caller.check(Permission::Read)?;
+        Ok(self.running()?.consensus.load_history().samples())
     }
 
     /// Calls `read` with the restore steps in this node's table, if the store is open.

@@ -51,7 +51,7 @@ impl Monitor {
         }
     }
 
-    /// Compares state hashes with all members once.
+    /// Compares state hashes with all members once, and records the load that they report.
     pub(crate) async fn check_divergence(&self) -> Option<DivergenceError> {
         let mut view = self.local_view();
         let deadline = Instant::now() + INTERVAL;
@@ -60,6 +60,11 @@ impl Monitor {
             .iter_mut()
             .map(|(id, member)| self.query_status(*id, member, deadline));
         join_all(queries).await;
+        let statuses = view
+            .members
+            .values()
+            .filter_map(|member| member.status.as_ref());
+        self.history.record(statuses.map(|status| status.load));
         let differing = differing(self.handle.node(), &view);
         self.handle.metrics().raft.differing(differing);
         find_divergence(self.handle.node(), &view)

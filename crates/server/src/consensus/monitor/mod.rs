@@ -19,7 +19,7 @@ use super::handle::RaftHandle;
 use super::read::limiter::ReadLimiter;
 use crate::store::{Disk, LogSize};
 use crate::table::FeatureLevel;
-use crate::telemetry::metrics::LoadSampler;
+use crate::telemetry::metrics::{LoadHistory, LoadSampler};
 
 /// The component that reports the status of this node and of the cluster.
 #[derive(Debug)]
@@ -31,6 +31,7 @@ pub(super) struct Monitor {
     /// The highest feature level that this node supports.
     level_max: FeatureLevel,
     recent: LoadSampler,
+    pub(super) history: LoadHistory,
 }
 
 impl Monitor {
@@ -49,6 +50,7 @@ impl Monitor {
             log_size,
             level_max,
             recent,
+            history: LoadHistory::default(),
         }
     }
 

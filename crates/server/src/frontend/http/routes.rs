@@ -74,7 +74,7 @@ impl Route {
 
 // Keep one route per line: an integration test parses these lines and checks each permission.
 #[rustfmt::skip]
-pub(super) fn all() -> [Route; 33] {
+pub(super) fn all() -> [Route; 34] {
     [
         route(Permission::ReadSequence, GET, "/v1/sequences/{name}", reads::show),
         route(Permission::Admin, PUT, "/v1/sequences/{name}", sequences::create),
@@ -106,6 +106,7 @@ pub(super) fn all() -> [Route; 33] {
         route(Permission::Nothing, GET, "/healthz", cluster::ready),
         route(Permission::Read, GET, "/metrics", metrics::show),
         route(Permission::Read, GET, "/v1/events", events::stream),
+        route(Permission::Read, GET, "/v1/cluster/history", status_page::history::show),
         route(Permission::Page, GET, "/", status_page::show),
         route(Permission::Page, GET, "/page/{file}", status_page::file),
         route(Permission::Token, GET, "/openapi.json", openapi::show),

@@ -5,6 +5,7 @@
 //! their number (bounded resources, I9).
 
 mod gauges;
+mod history;
 mod leases;
 mod load;
 mod raft;
@@ -20,6 +21,7 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
 pub(crate) use self::gauges::{GaugeSet, Label};
+pub(crate) use self::history::LoadHistory;
 pub(crate) use self::leases::LeaseMetrics;
 pub(crate) use self::load::{Load, LoadSampler};
 pub(crate) use self::raft::RaftMetrics;

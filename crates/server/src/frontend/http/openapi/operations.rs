@@ -8,6 +8,7 @@ use highwater_common::wire::*;
 use schemars::{Schema, SchemaGenerator};
 
 use crate::frontend::http::routes::{DELETE, GET, PATCH, POST, PUT};
+use crate::frontend::http::status_page::history::HistoryBody;
 use crate::table::GRANT_PARTS_MAX;
 
 /// A function that generates a type's schema.
@@ -404,6 +405,9 @@ fn node() -> Vec<Operation> {
                     "Server-sent events. The node closes the stream after 60 seconds.",
                 ),
             ),
+        Operation::new((GET, "/v1/cluster/history"), "showLoadHistory")
+            .summary("Get the cluster's load over the last 10 minutes")
+            .responses(200, ResponseBody::Json(typed!(HistoryBody))),
         Operation::new((GET, "/metrics"), "metrics")
             .summary("Get this node's metrics")
             .responses(200, metrics),

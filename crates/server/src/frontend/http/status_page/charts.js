@@ -24,15 +24,16 @@ const CHARTS = [
 const COLOURS = ["first", "second"];
 
 // Makes the charts in this place. What is returned adds a look at the cluster to all of them.
-export function charts(place) {
-    const all = CHARTS.map((chart) => draw(chart, place));
+// They start with the node's recorded samples.
+export function charts(place, samples) {
+    const all = CHARTS.map((chart) => draw(chart, place, samples));
     matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => {
         all.forEach(({ plot }) => plot.redraw());
     });
     return ({ members }) => all.forEach(({ add }) => add(members));
 }
 
-function draw({ title, write, lines }, place) {
+function draw({ title, write, lines }, place, samples) {
     const figure = document.createElement("figure");
     const caption = document.createElement("figcaption");
     const heading = document.createElement("strong");
@@ -47,7 +48,11 @@ function draw({ title, write, lines }, place) {
     figure.append(caption);
     place.append(figure);
 
-    const data = [[], ...lines.map(() => [])];
+    const now = Date.now();
+    const data = [
+        samples.map(({ age_ms: age }) => (now - age) / 1000),
+        ...lines.map(({ figure }) => samples.map((sample) => sample[figure])),
+    ];
     // Where the pointer is, and else now.
     const tell = ({ cursor }) => values.forEach((value, index) => {
         value.textContent = write(data[index + 1].at(cursor.idx ?? -1));

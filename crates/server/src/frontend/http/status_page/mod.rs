@@ -1,6 +1,8 @@
 //! `GET /`: the status page. Its files are static and hold no cluster data, so they need no token.
 //! The page's scripts fetch the data through the API like any other client.
 
+pub(super) mod history;
+
 use axum::http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
 };

@@ -17,7 +17,7 @@ const SILENT_LOOKS_MAX = 2;
 const find = (selector) => document.querySelector(selector);
 // What another member's page goes on with.
 const state = new URLSearchParams(location.hash.slice(1));
-const seen = { cluster: null, events: [], unreachable: new Set(), silent: 0, nearEnd: [], nearEndAt: 0 };
+const seen = { cluster: null, samples: null, events: [], unreachable: new Set(), silent: 0, nearEnd: [], nearEndAt: 0 };
 // What is wrong, by what found it.
 const troubles = new Map();
 let addToCharts = null;
@@ -81,11 +81,12 @@ function showCluster(cluster) {
     answer("loss", summary.loss(cluster));
     answer("disk", summary.disk(cluster));
     showMembers(cluster, (member) => pageOf(member, cluster.members, cluster.node));
-    addToCharts ??= charts(find(".charts"));
+    addToCharts ??= charts(find(".charts"), seen.samples);
     addToCharts(cluster);
 }
 
 async function look() {
+    seen.samples ??= (await ask("/v1/cluster/history")).samples;
     showCluster(withReachability(await ask("/v1/cluster")));
     seen.silent = 0;
     const { members, node } = seen.cluster;
