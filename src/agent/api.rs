@@ -35,6 +35,7 @@ pub(super) fn router(handles: Arc<Handles>) -> Router {
         .route("/v1/sequences/{name}/discard", post(discard))
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
+        .route("/healthz", get(ready))
         .fallback(|| async { RequestError::UnknownPath })
         .method_not_allowed_fallback(|| async { RequestError::MethodNotAllowed })
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))

@@ -1,6 +1,6 @@
 //! Formats errors for users, in three parts: the problem, its cause and the fix.
 
-mod hints;
+pub(super) mod hints;
 
 use std::error::Error;
 use std::fmt::{self, Display};

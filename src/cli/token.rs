@@ -256,7 +256,8 @@ fn create(args: CreateArgs, output: &Output) -> Result<(), CliError> {
     let scopes = Scopes::try_from(args.scopes);
     let scopes = scopes.map_err(|error| CliError::usage(&error.to_string()))?;
     if let Some(path) = args.secret.out.as_ref().filter(|path| path.exists()) {
-        let source = ErrorKind::AlreadyExists.into();
+        let reason = "the file already exists; choose another name for --out";
+        let source = std::io::Error::new(ErrorKind::AlreadyExists, reason);
         let path = path.clone();
         return Err(BuildError::Token(SecretError::Unwritable { path, source }).into());
     }

@@ -123,7 +123,8 @@ fn for_connection(failure: ConnectionFailure) -> &'static str {
     }
 }
 
-fn for_problem(problem: &Problem) -> String {
+/// Returns the fix for an error response, or an empty string if its detail already has the fix.
+pub(in crate::cli) fn for_problem(problem: &Problem) -> String {
     let hint = match problem.code.as_str() {
         "unauthenticated" if problem.detail.contains("has no token") => {
             "pass a token with --token-file or HIGHWATER_TOKEN_FILE"
@@ -137,7 +138,7 @@ fn for_problem(problem: &Problem) -> String {
             "if the node has --admin-listen, set --url to that address; otherwise check that the \
              node runs the same version as this command"
         }
-        _ if problem.hint.contains("/openapi.json") => "run the command with --help for usage",
+        _ if problem.hint.contains("/openapi.json") => "",
         _ => return to_commands(&problem.hint),
     };
     hint.to_owned()

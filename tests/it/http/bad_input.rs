@@ -511,7 +511,8 @@ async fn invalid_settings_marks_and_keys_are_rejected() {
             create("{\"cycle\":true}").expect_error(
                 400,
                 "unknown_field",
-                "invalid request body: unknown field `cycle`: did you mean `cache`?",
+                "invalid request body: unknown field `cycle`: expected one of `start`, `increment`, \
+                 `max_value`, `column`, `cache`, `max_lease`",
             ),
             lease("")
                 .header(&format!("Idempotency-Key: {}", "k".repeat(256)))

@@ -262,8 +262,8 @@ async fn server_side_rejection_names_its_line() {
     assert_eq!((said.exit, said.out.as_str()), (2, ""));
     let line = format!(
         "highwater: {}:302: cached: the cluster rejected the request\n  cause: at position 44: \
-         cache is out of range: expected 0 to 2^32 - 1\n  hint: run the command with --help for \
-         usage; correct this line and rerun the import (256 already imported)\n",
+         cache is out of range: expected 0 to 2^32 - 1\n  hint: \
+         correct this line and rerun the import (256 already imported)\n",
         list.display()
     );
     assert_eq!(said.err, line);

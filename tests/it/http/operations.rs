@@ -732,13 +732,8 @@ async fn auto_create_creates_sequence_on_first_granted_lease() {
     let large = send("POST", &format!("{photos}/leases?count=1000001"), "", &[]).await;
     let still = send("GET", &photos, "", &[]).await;
     let first = send("POST", &format!("{photos}/leases?count=3"), "", &[]).await;
-    let second = send(
-        "POST",
-        &format!("{photos}/leases"),
-        "",
-        &["accept: text/plain"],
-    )
-    .await;
+    let leases = format!("{photos}/leases");
+    let second = send("POST", &leases, "", &["accept: text/plain"]).await;
     let shown = send("GET", &photos, "", &[]).await;
 
     assert_rejected(

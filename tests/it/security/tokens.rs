@@ -16,7 +16,7 @@ use crate::support::node::{Node, serve_args, wait_until, wait_until_ready, with_
 /// Every route: its required permission, method, path template and a request body.
 /// `route_permissions_match_expected_table` fails if a route is missing here or requires a
 /// different permission.
-const ROUTES: [(&str, &str, &str, &str); 32] = [
+const ROUTES: [(&str, &str, &str, &str); 34] = [
     ("ReadSequence", "GET", "/v1/sequences/{name}", ""),
     ("Admin", "PUT", "/v1/sequences/{name}", ""),
     (
@@ -79,8 +79,10 @@ const ROUTES: [(&str, &str, &str, &str); 32] = [
     ),
     ("Nothing", "GET", "/livez", ""),
     ("Nothing", "GET", "/readyz", ""),
+    ("Nothing", "GET", "/healthz", ""),
     ("Read", "GET", "/metrics", ""),
     ("Read", "GET", "/v1/events", ""),
+    ("Read", "GET", "/v1/cluster/history", ""),
     ("Page", "GET", "/", ""),
     ("Page", "GET", "/page/{file}", ""),
     ("Token", "GET", "/openapi.json", ""),

@@ -111,20 +111,7 @@ fn most_similar<'a>(name: &str, valid_names: impl Iterator<Item = &'a str>) -> O
         return None;
     }
     let name = name.to_ascii_lowercase();
-    let scored = valid_names.map(|valid| (edit_distance(&name, valid), valid));
+    let scored = valid_names.map(|valid| (strsim::osa_distance(&name, valid), valid));
     let (distance, valid) = scored.min()?;
-    (distance <= 2 && distance < valid.len()).then_some(valid)
-}
-
-/// Returns the Levenshtein distance between the bytes of two strings.
-fn edit_distance(from: &str, to: &str) -> usize {
-    let mut row: Vec<usize> = (1..=to.len()).collect();
-    for (index, from_byte) in from.bytes().enumerate() {
-        let (mut diagonal, mut left) = (index, index + 1);
-        for (cell, to_byte) in row.iter_mut().zip(to.bytes()) {
-            left = (diagonal + usize::from(from_byte != to_byte)).min(left.min(*cell) + 1);
-            diagonal = std::mem::replace(cell, left);
-        }
-    }
-    row.last().copied().unwrap_or(from.len())
+    (distance <= 2 && 3 * distance <= valid.len()).then_some(valid)
 }
