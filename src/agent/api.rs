@@ -184,13 +184,15 @@ type CountQuery = Result<Query<CountFields>, axum::extract::rejection::QueryReje
 
 fn count(query: CountQuery, body: &Bytes) -> Result<RangeCount, RequestError> {
     let invalid = |reason: String| RequestError::InvalidCount { reason };
-    let Query(query) = query.map_err(|error| invalid(error.body_text()))?;
+    let Query(query) = query.map_err(|_rejection| {
+        invalid("the only query parameter is count, and it can appear once".to_owned())
+    })?;
     let in_body = match body.as_ref() {
         [] => None,
         body => {
             serde_json::from_slice::<LeaseBody>(body)
-                .map_err(|error| RequestError::InvalidBody {
-                    reason: error.to_string(),
+                .map_err(|_error| RequestError::InvalidBody {
+                    reason: r#"expected no body, or JSON such as {"count": 10}"#.to_owned(),
                 })?
                 .count
         }

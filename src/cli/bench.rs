@@ -243,7 +243,7 @@ fn text(figures: &LoadReport) -> String {
         rows.push((code, count.to_string()));
     }
     rows.extend([
-        ("granted twice (I1)", figures.duplicates.to_string()),
+        ("duplicates (I1)", figures.duplicates.to_string()),
         ("out of order (I2)", figures.order_violations.to_string()),
         ("seconds", format!("{:.1}", figures.seconds)),
     ]);

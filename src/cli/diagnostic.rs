@@ -160,7 +160,7 @@ impl CliError {
             | Self::Runtime { .. }
             | Self::Check(CheckError::Open { .. } | CheckError::Aside { .. }) => with_source(self),
             Self::Check(CheckError::Read { name, source }) => {
-                Diagnostic::new(format_args!("{name} is not a valid history file"))
+                Diagnostic::new(format_args!("{name} is not a valid history"))
                     .because(one_line(source))
             }
             Self::Nodes(BuildError::Authorities(error)) => {
@@ -219,7 +219,9 @@ fn clap_message(error: &clap::Error) -> String {
     let lines = rendered
         .trim_start_matches("error: ")
         .lines()
-        .take_while(|line| !line.starts_with("For more information"));
+        .take_while(|line| {
+            !line.starts_with("For more information") && !line.starts_with("Usage:")
+        });
     collapse_whitespace(&lines.collect::<Vec<_>>().join(" "))
 }
 

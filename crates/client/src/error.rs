@@ -72,7 +72,7 @@ impl ClientError {
     #[must_use]
     pub fn what(&self) -> String {
         match self {
-            Self::Refused { .. } => "the cluster rejected the request".to_owned(),
+            Self::Refused { .. } => "the request was rejected and not applied".to_owned(),
             Self::Unavailable {
                 deadline, attempts, ..
             } => {

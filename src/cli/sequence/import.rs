@@ -11,6 +11,7 @@ use highwater_common::wire::{ImportBody, ImportResult, ImportedBody};
 use serde::Serialize;
 
 use super::super::args::{Connect, block_on};
+use super::super::diagnostic::hints;
 use super::super::error::{CliError, Exit, problem_exit};
 use super::super::output::{Format, Output};
 use super::DRY_RUN_NOTE;
@@ -127,6 +128,10 @@ async fn import(
                 } = mark;
                 let (detail, code) = (&problem.detail, &problem.code);
                 output.note(format_args!("{location}: {sequence}: {detail} ({code})"));
+                let hint = hints::for_problem(problem).replace("NAME", sequence.as_str());
+                if !hint.is_empty() {
+                    output.note(format_args!("  hint: {hint}"));
+                }
             }
         }
         results.extend(response);

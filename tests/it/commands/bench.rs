@@ -96,7 +96,7 @@ async fn closed_and_open_loop_runs_report_verified_results() {
             "max",
             "late",
             "never sent",
-            "granted twice (I1)",
+            "duplicates (I1)",
             "out of order (I2)",
             "seconds"
         ]

@@ -60,7 +60,7 @@ impl Shell {
         let [what, why, hint] = said.lines().collect::<Vec<_>>()[..] else {
             panic!("{words}: {said}")
         };
-        let refused = "the cluster rejected the request";
+        let refused = "the request was rejected and not applied";
         assert!(what.ends_with(refused), "{words}: {what}");
         assert!(hint.starts_with("  hint: "), "{words}: {hint}");
         why.strip_prefix("  cause: ").unwrap().to_owned()

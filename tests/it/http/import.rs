@@ -178,8 +178,15 @@ async fn marks_only_advance_and_rejections_name_their_line() {
             at(6)
         ),
     ];
-    let said: Vec<&str> = partly.err.lines().collect();
-    assert_eq!(said, refused);
+    let (hints, errors): (Vec<_>, Vec<_>) = partly
+        .err
+        .lines()
+        .partition(|line| line.starts_with("  hint: "));
+    assert_eq!(errors, refused);
+    assert!(
+        hints[1].contains("highwater sequence create gone"),
+        "{hints:?}"
+    );
     assert_eq!(
         partly.out,
         "1 created, 2 advanced, 1 unchanged, 3 refused: correct the rejected lines and repeat the \
@@ -261,7 +268,7 @@ async fn server_side_rejection_names_its_line() {
 
     assert_eq!((said.exit, said.out.as_str()), (2, ""));
     let line = format!(
-        "highwater: {}:302: cached: the cluster rejected the request\n  cause: at position 44: \
+        "highwater: {}:302: cached: the request was rejected and not applied\n  cause: at position 44: \
          cache is out of range: expected 0 to 2^32 - 1\n  hint: \
          correct this line and rerun the import (256 already imported)\n",
         list.display()

@@ -576,7 +576,7 @@ async fn rejection_is_returned_with_its_problem_without_retry() {
     let error = lease(&client_for(&[&stub])).await.unwrap_err();
 
     assert_eq!(error.to_string(), "the detail of unknown_sequence");
-    assert_eq!(error.what(), "the cluster rejected the request");
+    assert_eq!(error.what(), "the request was rejected and not applied");
     assert_eq!(error.why(), "the detail of unknown_sequence");
     assert_eq!(error.way_out(), error.problem().unwrap().hint);
     assert_eq!(error.problem().unwrap().code, "unknown_sequence");
