@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::builder::BoolishValueParser;
 use highwater_server::config::{
-    FreeSpaceThreshold, LEVEL_MAX_DEFAULT, QuotaRule, SnapshotInterval, Timing,
+    ADVERTISED_LEVEL_DEFAULT, FreeSpaceThreshold, QuotaRule, SnapshotInterval, Timing,
 };
 use highwater_server::cross_site::WebOrigin;
 use highwater_server::types::{Address, ClusterId, NodeId};
@@ -66,7 +66,7 @@ pub(in crate::cli) struct Options {
     /// Advertise at most this feature level. The cluster enables a level only when all members
     /// support it, so a lower level keeps a downgrade possible; 1 up to the default
     #[arg(long, value_name = "N", env = "HIGHWATER_FEATURE_LEVEL_MAX", help_heading = CLUSTER,
-        default_value = LEVEL_MAX_DEFAULT.to_string())]
+        default_value = ADVERTISED_LEVEL_DEFAULT.to_string())]
     pub(super) feature_level_max: u32,
 
     /// Require tokens, and read the initial admin token from this file, which is created if it is

@@ -109,13 +109,13 @@ fn oversized_input_files_are_rejected_under_a_memory_cap() {
         ("verify - < /dev/zero".to_owned(), "65536 bytes"),
         ("restore huge --data-dir restored".to_owned(), "not a"),
         ("bench photos --compare huge".to_owned(), "limit"),
-        ("lease photos --token-file huge".to_owned(), "64 KiB"),
+        ("lease photos --token-file huge".to_owned(), "65536 bytes"),
         (
             "lease photos --url https://127.0.0.1:1 --ca-cert huge".to_owned(),
             "MiB",
         ),
-        (format!("{serve} --admin-token-file huge"), "64 KiB"),
-        (format!("{serve} --cluster-secret-file huge"), "64 KiB"),
+        (format!("{serve} --admin-token-file huge"), "65536 bytes"),
+        (format!("{serve} --cluster-secret-file huge"), "65536 bytes"),
         (format!("{serve} --tls-cert huge --tls-key huge"), "MiB"),
     ] {
         let command = format!("ulimit -d 1048576; highwater {arguments}");

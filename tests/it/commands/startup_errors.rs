@@ -739,8 +739,7 @@ async fn invalid_configuration_fails_before_creating_files() {
             &["--node", "1", "--node", "2"],
             None,
             "usage",
-            "the argument '--node <N>' cannot be used multiple times Usage: highwater serve \
-             [OPTIONS] (see --help)",
+            "the argument '--node <N>' cannot be used multiple times (see --help)",
         ),
         (
             &[],

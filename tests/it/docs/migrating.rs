@@ -533,7 +533,7 @@ async fn postgres_sequence_is_exhausted_at_its_narrowest_limit() {
     for name in ["narrow_id_seq", "by_default", "by_owner", "limited"] {
         let lease = format!("highwater lease public.{name} 20");
         let error = recipe.shell(&lease).await.unwrap_err();
-        assert!(error.contains("7 are left"), "{name}: {error}");
+        assert!(error.contains("7 remaining"), "{name}: {error}");
     }
     server.stop_postgres().await;
 }
@@ -579,10 +579,7 @@ async fn postgres_recipe_fails_if_it_cannot_give_a_safe_mark() {
             "another role: s",
         ),
         ("RESET ROLE; CREATE SEQUENCE s", "another role: s"),
-        (
-            "CREATE SEQUENCE s MINVALUE -9",
-            "invalid value: string \"-9\"",
-        ),
+        ("CREATE SEQUENCE s MINVALUE -9", "\"-9\", which is negative"),
         (
             "CREATE SEQUENCE s START 9007199254740992",
             "above_max_value",
@@ -622,7 +619,7 @@ async fn postgres_final_marks_cannot_be_imported_before_the_stop() {
         "psql -X --csv shop -c 'TABLE highwater.final_marks' | highwater sequence import -";
     let error = recipe.shell(export).await.unwrap_err();
 
-    assert!(error.contains("missing field `at_least`"), "{error}");
+    assert!(error.contains("is NULL or empty"), "{error}");
     server.stop_postgres().await;
 }
 
@@ -687,7 +684,7 @@ async fn application_import_fails_if_old_role_can_still_insert() {
 
     let error = recipe.cut_over().await.unwrap_err();
 
-    assert!(error.contains("missing field `at_least`"), "{error}");
+    assert!(error.contains("is NULL or empty"), "{error}");
     recipe.assert_nothing_imported().await;
     server.stop_postgres().await;
 }

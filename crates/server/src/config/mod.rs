@@ -36,7 +36,7 @@ pub const API_LISTEN_DEFAULT: &str = "127.0.0.1:7101";
 /// The default peer address.
 pub const PEER_LISTEN_DEFAULT: &str = "127.0.0.1:7201";
 /// The default for the highest feature level that a node advertises.
-pub const LEVEL_MAX_DEFAULT: FeatureLevel = FeatureLevel::LATEST;
+pub const ADVERTISED_LEVEL_DEFAULT: FeatureLevel = FeatureLevel::LATEST;
 /// The allowed heartbeat intervals, in milliseconds.
 const HEARTBEAT_MS: std::ops::RangeInclusive<u64> = 10..=10_000;
 
@@ -146,7 +146,7 @@ impl Config {
             auto_create: AutoCreate::Off,
             disk_free_min: FreeSpaceThreshold::default(),
             snapshot_interval: SnapshotInterval::default(),
-            level_max: LEVEL_MAX_DEFAULT,
+            level_max: ADVERTISED_LEVEL_DEFAULT,
             threads: Threads::default(),
             quotas: Vec::new(),
             allowed_origins: Vec::new(),
