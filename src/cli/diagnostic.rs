@@ -86,7 +86,6 @@ pub(super) const SEE_HELP: &str = "see --help";
 impl CliError {
     /// Converts a clap error to a usage error, without clap's multi-line layout.
     pub(super) fn from_clap(mut error: clap::Error) -> Self {
-        let text = clap_message(&error);
         let suggested = [
             ContextKind::SuggestedSubcommand,
             ContextKind::SuggestedArg,
@@ -107,10 +106,14 @@ impl CliError {
             }
             (None, None) => String::new(),
         };
+        let what = clap_message(&error);
+        let text = match instead.strip_suffix("? Otherwise ") {
+            Some(question) => format!("{what}; {question}?"),
+            None => what.clone(),
+        };
         Self::Usage {
             text,
-            diagnostic: Diagnostic::new(clap_message(&error))
-                .hint(format_args!("{instead}{SEE_HELP}")),
+            diagnostic: Diagnostic::new(what).hint(format_args!("{instead}{SEE_HELP}")),
         }
     }
 
@@ -223,6 +226,18 @@ fn clap_message(error: &clap::Error) -> String {
             !line.starts_with("For more information") && !line.starts_with("Usage:")
         });
     collapse_whitespace(&lines.collect::<Vec<_>>().join(" "))
+        .replace(
+            "invalid digit found in string",
+            "expected a whole number in digits",
+        )
+        .replace(
+            "cannot parse integer from empty string",
+            "expected a whole number",
+        )
+        .replace(
+            "number too large to fit in target type",
+            "the number is too large",
+        )
 }
 
 fn collapse_whitespace(text: &str) -> String {

@@ -16,7 +16,7 @@ use crate::cli::logging::{LogFormat, LogLevelArg};
 const NODE: &str = "  Node";
 const CLUSTER: &str = "  Cluster";
 pub(super) const SECURITY: &str = "  Security";
-const LEASES: &str = "  Leases";
+const LEASES: &str = "  Lease";
 const TUNING: &str = "  Tuning";
 const LOGGING: &str = "  Logging";
 
