@@ -72,6 +72,8 @@ pub fn read_bounded(mut file: File) -> io::Result<Vec<u8>> {
 
 /// Parses the certificates in PEM data. Returns an empty list if any of them is corrupt.
 pub fn certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
+    // A UTF-8 byte order mark would hide the first PEM block.
+    let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem);
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     found.unwrap_or_default()
 }
@@ -283,4 +285,18 @@ fn words(name: &str) -> String {
         previous = letter;
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_certificate_is_read_after_a_bom() {
+        let pem = "\u{feff}-----BEGIN CERTIFICATE-----\r\nAQID\r\n-----END CERTIFICATE-----\r\n";
+
+        let found = certificates(pem.as_bytes());
+
+        assert_eq!(found, [CertificateDer::from(vec![1_u8, 2, 3])]);
+    }
 }
