@@ -56,13 +56,14 @@ impl CommandLine {
         let mut line = Self::default();
         let mut words = words.iter().peekable();
         let mut command = root;
+        let mut leading_json = None;
         while command.has_subcommands() {
             let word = words.next()?;
             if let Some(subcommand) = command.find_subcommand(word) {
                 command = subcommand;
                 line.path.push(command.get_name().to_owned());
             } else if word == "--json" {
-                line.rest.push(word.clone());
+                leading_json = Some(word);
             } else {
                 line.leading.push(take_flag(root, word, &mut words)?);
             }
@@ -77,6 +78,12 @@ impl CommandLine {
             }
         }
         line.rest.extend(words.cloned());
+        // clap accepts a global flag once per subcommand level, and `rest` is a single level.
+        if let Some(word) = leading_json
+            && !line.requests_json()
+        {
+            line.rest.insert(0, word.clone());
+        }
         Some(line)
     }
 

@@ -69,6 +69,9 @@ pub(super) fn run(args: Args, settings: &Settings) -> Result<Exit, CliError> {
     }
     raise_open_files_limit();
     let config = config::build(args.options)?;
+    for error in config.check_member_urls()? {
+        tracing::warn!(%error, "invalid member address");
+    }
     let runtime = runtime(config.threads.count()).map_err(|source| CliError::Runtime { source })?;
     // Never drop the runtime: that would wait for threads and tasks that are blocked on a hung
     // disk.

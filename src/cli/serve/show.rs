@@ -54,6 +54,9 @@ pub(in crate::cli) fn run(
     let cluster_file = args.options.cluster.clone();
     let cluster_file = cluster_file.map(|path| path.display().to_string());
     let config = config::build(args.options)?;
+    for warning in config.check_member_urls()? {
+        output.note(format_args!("highwater: warning: {warning}"));
+    }
     let is_member = matches!(config.mode, ClusterMode::Formation { .. });
 
     let mut rows = Vec::new();

@@ -44,8 +44,11 @@ pub(super) fn merge(
             let problem = format!("{key} is already set on line {first}; remove one of the two");
             return Err(usage(problem));
         }
-        let values = values(arg, &entry).map_err(usage)?;
         let is_overridden = settings.source(&name).is_some();
+        if is_overridden && scalar(entry.value).is_some_and(|text| value::clean(&text).is_empty()) {
+            continue;
+        }
+        let values = values(arg, &entry).map_err(usage)?;
         if let Err(invalid) = value::check(arg, &values)
             && (invalid.code == "usage" || !is_overridden)
         {

@@ -512,6 +512,40 @@ async fn url_in_place_of_an_address_is_explained() {
     }
 }
 
+// Release 0.1.0 runs with this file, because --listen replaces the address.
+#[tokio::test]
+async fn url_in_cluster_file_is_a_warning_if_the_node_listens_elsewhere() {
+    let scratch = Scratch::new();
+    let text = CLUSTER.replace("api = \"", "api = \"http://");
+    scratch.write("cluster.toml", text);
+
+    let words = "config --cluster cluster.toml --node 1 --listen 127.0.0.1:7111";
+    let output = scratch.run(words, &[]).await;
+
+    assert_eq!(output.exit, 0, "{}", output.err);
+    assert!(output.err.contains("drop http://"), "{}", output.err);
+}
+
+#[tokio::test]
+async fn blank_key_is_ignored_if_a_flag_overrides_it() {
+    let scratch = Scratch::new();
+    scratch.write("node.toml", "data_dir = \"\"");
+
+    let options = "--config node.toml --data-dir data";
+    let settings = scratch.settings(options, &[]).await;
+
+    assert_eq!(settings["data_dir"]["value"], "data");
+}
+
+#[test]
+fn json_flag_may_be_given_before_and_after_the_subcommand() {
+    let once = highwater(&["--json", "errors"]);
+    let twice = highwater(&["--json", "errors", "--json"]);
+
+    serde_json::from_str::<Value>(&once.out).unwrap();
+    assert_eq!((twice.exit, twice.out), (0, once.out));
+}
+
 #[tokio::test]
 async fn endless_toml_file_is_rejected_under_a_memory_cap() {
     let cap = ["sh", "-c", "ulimit -v 2000000 && exec \"$@\"", "sh"].map(str::to_owned);

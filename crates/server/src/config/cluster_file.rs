@@ -112,12 +112,9 @@ fn node(
     })?;
     let address = |(entry, text): (Entry<'_>, String)| {
         let invalid = |reason| entry.locate(&format!("invalid {}: {reason}", entry.key));
-        match url_advice(&text) {
-            Some(advice) => Err(invalid(advice)),
-            None => text
-                .parse::<Address>()
-                .map_err(|error| invalid(error.to_string())),
-        }
+        // A URL that parses as an address is left to `Config::check_member_urls`.
+        text.parse::<Address>()
+            .map_err(|error| invalid(url_advice(&text).unwrap_or_else(|| error.to_string())))
     };
     let (api, peer) = (address(api)?, address(peer)?);
     Ok((id, MemberConfig { api, peer }))

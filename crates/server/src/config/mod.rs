@@ -191,6 +191,28 @@ impl Config {
         })
     }
 
+    /// Returns a warning for each URL that the cluster file has in place of an address. Fails if
+    /// this node would listen on one. Release 0.1.0 runs with any other, so it is not an error.
+    pub fn check_member_urls(&self) -> Result<Vec<String>, ConfigError> {
+        let ClusterMode::Formation { members, .. } = &self.mode else {
+            return Ok(Vec::new());
+        };
+        let mut warnings = Vec::new();
+        for MemberConfig { api, peer } in members.values() {
+            for address in [api, peer] {
+                let Some(advice) = url_advice(address.as_str()) else {
+                    continue;
+                };
+                let reason = format!("in the cluster file, {advice}");
+                if *address == self.api_listen || *address == self.peer_listen {
+                    return Err(ConfigError::Syntax { reason });
+                }
+                warnings.push(reason);
+            }
+        }
+        Ok(warnings)
+    }
+
     /// Resolves the address to bind for a listener. Also fails if the listener would be exposed and
     /// `--insecure` is not set.
     pub(crate) fn bind_address(&self, kind: ListenerKind) -> Result<SocketAddr, ConfigError> {
