@@ -19,9 +19,9 @@ pub(super) use self::config_file::TOML_BYTES_MAX;
 pub(super) use self::value::{check_addresses, clean, is_boolean};
 use super::error::CliError;
 
-/// The settings whose absence turns off a protection or can start a new cluster. A blank value for
-/// one of them is never ignored silently.
-const SAFETY_SETTINGS: [&str; 14] = [
+/// The settings whose absence turns off a protection, can start a new cluster or can rule out a
+/// downgrade. A blank value for one of them is never ignored silently.
+const SAFETY_SETTINGS: [&str; 15] = [
     "admin-listen",
     "admin-token-file",
     "cluster",
@@ -29,6 +29,7 @@ const SAFETY_SETTINGS: [&str; 14] = [
     "cluster-secret-file",
     "config",
     "data-dir",
+    "feature-level-max",
     "join",
     "peer-tls-ca",
     "peer-tls-cert",

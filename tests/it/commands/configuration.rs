@@ -288,6 +288,7 @@ async fn safety_setting_is_never_turned_off_silently() {
     for key in [
         "require_init",
         "cluster_id",
+        "feature_level_max",
         "admin_token_file",
         "tls_cert",
         "peer_tls_ca",
