@@ -99,6 +99,12 @@ impl Settings {
             config_file::merge(Path::new(&path), command, &mut settings)?;
         }
         for (name, variable) in blank {
+            // In the default directory, a node would start a new cluster and reissue ids.
+            if matches!(name, "data-dir" | "config") && settings.source("data-dir").is_none() {
+                return Err(CliError::usage(&format!(
+                    "{variable} is blank and no data directory is set; give it a value, or unset it"
+                )));
+            }
             if SAFETY_SETTINGS.contains(&name) && settings.source(name).is_none() {
                 let warning = format!("{variable} is blank, so --{name} is not set");
                 settings.warnings.push(warning);

@@ -548,6 +548,21 @@ fn json_flag_may_be_given_before_and_after_the_subcommand() {
 }
 
 #[tokio::test]
+async fn blank_variable_does_not_select_the_default_data_directory() {
+    let scratch = Scratch::new();
+    for variable in ["HIGHWATER_DATA_DIR", "HIGHWATER_CONFIG"] {
+        let variables = [(variable, "")];
+
+        scratch
+            .assert_rejected("--threads 1", &variables, "usage", "is blank")
+            .await;
+        let settings = scratch.settings("--data-dir data", &variables).await;
+
+        assert_eq!(settings["data_dir"]["value"], "data");
+    }
+}
+
+#[tokio::test]
 async fn endless_toml_file_is_rejected_under_a_memory_cap() {
     let cap = ["sh", "-c", "ulimit -v 2000000 && exec \"$@\"", "sh"].map(str::to_owned);
     for words in [
