@@ -70,6 +70,9 @@ pub(super) fn parse(cells: &[Cell<'_>]) -> Result<Entry, Problem> {
     if ["Total", "TOTAL", "Totals", "Sum", "SUM"].contains(&sequence.as_str()) {
         warnings.push(Warning::Total(sequence.clone()));
     }
+    if is_null(sequence.as_str()) {
+        warnings.push(Warning::NullName(sequence.clone()));
+    }
     Ok(Entry {
         sequence,
         body,

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use super::columns::{Column, Field};
+use super::lines;
 use super::number::{is_digits, may_be_split};
 use super::report::{Excerpt, Problem, Warning};
 
@@ -31,6 +32,29 @@ impl Layout {
             [Column::Field(Sequence), Column::Field(AtLeast), ..]
         )
     }
+}
+
+/// Rejects a row that ends inside a quoted number or before its right border, as the last row of
+/// a truncated file does.
+pub(super) fn check_complete(layout: &Layout, text: &str) -> Result<(), Problem> {
+    let text = lines::trim(text);
+    let has_right_border =
+        layout.separator != b'|' || layout.columns.last() == Some(&Column::Unnamed);
+    if has_right_border && text.starts_with('|') && !text.ends_with('|') {
+        return Err(Problem::new(
+            format!("{} has no right border", Excerpt(text)),
+            "check that the file is not truncated",
+        ));
+    }
+    if let Some((before, after)) = text.rsplit_once('"')
+        && before.matches('"').count().is_multiple_of(2)
+        && before
+            .ends_with(|sign: char| sign == char::from(layout.separator) || "\t;| =".contains(sign))
+        && after.starts_with(|sign: char| sign.is_ascii_digit())
+    {
+        return Err(lines::unclosed_quote());
+    }
+    Ok(())
 }
 
 /// Detects a mark such as `41,999` whose unquoted digit grouping has split it into several cells.

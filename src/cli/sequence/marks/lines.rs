@@ -131,6 +131,11 @@ impl Splitter {
         cells.map(|cell| unwrap_cell(cell).to_owned()).collect()
     }
 
+    /// Returns whether a cell with line breaks contains a line that could be an entry.
+    pub(super) fn hides_an_entry(&mut self, cells: &[String], separator: u8) -> bool {
+        (cells.iter()).any(|cell| cell.contains('\n') && self.could_be_entry(cell, separator))
+    }
+
     /// Returns whether any line of `text` has a cell that is a name and another that is a number.
     /// Spaces separate cells only if `separator` is a space.
     pub(super) fn could_be_entry(&mut self, text: &str, separator: u8) -> bool {
@@ -207,11 +212,14 @@ pub(super) fn is_border(line: &str) -> bool {
 
 /// Returns the text of a comment line. A spreadsheet error such as `#REF!` is not a comment.
 pub(super) fn comment(line: &str) -> Option<&str> {
-    const ERRORS: [&str; 7] = [
-        "#N/A", "#NV", "#REF!", "#NAME?", "#VALUE!", "#DIV/0!", "#NUM!",
-    ];
     let line = trim(line);
-    if ERRORS.iter().any(|error| line.starts_with(error)) {
+    // Spreadsheets translate their errors, but keep the capitals and the final punctuation.
+    let cell = line
+        .split([',', ';', '\t', '|', ' '])
+        .next()
+        .unwrap_or(line);
+    let is_error = cell.ends_with(['!', '?']) && !cell.contains(char::is_lowercase);
+    if cell.starts_with('#') && (is_error || cell.starts_with("#N/") || cell == "#NV") {
         return None;
     }
     (["#", "--", "//"].into_iter()).find_map(|marker| line.strip_prefix(marker))

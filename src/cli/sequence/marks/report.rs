@@ -68,6 +68,8 @@ pub(super) enum Warning {
     BelowStart(SequenceName, u64, u64),
     #[error("{0} is read as a sequence name; delete the row if it is a total")]
     Total(SequenceName),
+    #[error("{0} is read as a sequence name; check that the export has not lost the name")]
+    NullName(SequenceName),
 }
 
 /// The first error, the number of errors, and the first warnings of each kind.

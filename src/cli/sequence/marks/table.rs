@@ -7,9 +7,9 @@ use highwater_common::sequence::IdForm;
 
 use super::columns::{self, Column, Field};
 use super::entry::{self, Cell, Entry};
-use super::layout::{Layout, check_grouping, check_width};
+use super::layout::{Layout, check_complete, check_grouping, check_width};
 use super::lines::{self, Footer, Records, SEPARATORS, Splitter};
-use super::number::is_digits;
+use super::number::{self, is_digits};
 use super::report::{Excerpt, Problem, Warning};
 use super::{LINES_MAX, List, Purpose};
 
@@ -124,6 +124,9 @@ impl Table<'_> {
             if !columns::is_header(&names) {
                 continue;
             }
+            if self.splitter.hides_an_entry(&names, separator) {
+                return Err(lines::unclosed_quote());
+            }
             let columns = columns::identify(&names, self.list.purpose)?;
             let is_new = columns != self.layout.columns;
             for column in &columns {
@@ -150,7 +153,7 @@ impl Table<'_> {
             self.comment(line, text);
             return Ok(());
         }
-        if self.splitter.could_be_entry(text, self.layout.separator) {
+        if self.could_be_entry(text) {
             let why = format!("{} is above the header row", Excerpt(text));
             let fix = "move the line below the header row, or delete it if it is not an entry";
             return Err((line, Problem::new(why, fix)));
@@ -162,9 +165,32 @@ impl Table<'_> {
     /// Skips a comment, with a warning if it could be an entry.
     fn comment(&mut self, line: usize, text: &str) {
         let content = lines::comment(text).unwrap_or(text);
-        if self.splitter.could_be_entry(content, self.layout.separator) {
+        if self.could_be_entry(content) {
             (self.list.report).warn(line, Warning::CommentedEntry(text.to_owned()));
         }
+    }
+
+    /// Returns whether a title or a comment has a name and a number, in any form that the list
+    /// accepts.
+    fn could_be_entry(&mut self, text: &str) -> bool {
+        let is_floor = |cells: Vec<String>| {
+            cells.len() == 2
+                && cells
+                    .last()
+                    .is_some_and(|value| number::parse(value).is_ok())
+        };
+        self.splitter.could_be_entry(text, self.layout.separator)
+            || (self.list.purpose == Purpose::Floors && self.pair(text).is_some_and(is_floor))
+    }
+
+    /// Returns whether stray quotes, such as ditto marks, have joined several rows into one record.
+    fn joins_rows(&mut self, text: &str) -> bool {
+        if !text.contains('\n') {
+            return false;
+        }
+        let unquoted = text.replace('"', "");
+        let rows = (unquoted.lines()).filter(|row| self.has_name(row) && self.could_be_entry(row));
+        1 < rows.count()
     }
 
     /// Reads one record below the header.
@@ -266,15 +292,14 @@ impl Table<'_> {
 
     /// Parses a row. Returns `None` for a blank row that has only a row number.
     fn row(&mut self, text: &str) -> Result<Option<Entry>, Problem> {
+        check_complete(&self.layout, text)?;
         let cells = self.cells(text);
+        if self.joins_rows(text) || self.splitter.hides_an_entry(&cells, self.layout.separator) {
+            return Err(lines::unclosed_quote());
+        }
         let Layout {
             separator, columns, ..
         } = &self.layout;
-        let swallows_a_row =
-            |cell: &String| cell.contains('\n') && self.splitter.could_be_entry(cell, *separator);
-        if cells.iter().any(swallows_a_row) {
-            return Err(lines::unclosed_quote());
-        }
         if let ([Column::Unnamed, ..], [index, rest @ ..]) = (columns.as_slice(), cells.as_slice())
             && is_digits(index)
             && cells.len() == columns.len()
@@ -323,9 +348,14 @@ fn declared_separator(text: &str) -> Option<u8> {
 }
 
 /// Returns whether the first line of a floors file is a header with any name for the values, such
-/// as `name,floor`. It must have no digits, so that a mistyped floor is not skipped.
+/// as `name,floor`. It must have no digits, so that a mistyped floor is not skipped. It must have
+/// only one other column, which is not a setting, so that the wrong column is not read as floors.
 fn is_floors_header(text: &str) -> bool {
-    let first = text.split([',', '\t', ';', '|']).next().unwrap_or(text);
-    ["sequence", "name"].contains(&columns::normalize(first).as_str())
+    let mut names = text.split([',', '\t', ';', '|']).map(columns::normalize);
+    let first = names.next().unwrap_or_default();
+    let second = names.next().unwrap_or_default();
+    ["sequence", "name"].contains(&first.as_str())
+        && !["start", "increment", "cache", "maxlease"].contains(&second.as_str())
+        && names.all(|name| name.is_empty())
         && !text.contains(|sign: char| sign.is_ascii_digit())
 }

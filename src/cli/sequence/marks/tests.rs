@@ -30,6 +30,7 @@ fn output_of_common_tools_equals_the_clean_list() {
         "Marks for 2024,,\n,,\n,sequence,at_least\n,photos,\"1,234,567\"\n,,\n,albums,41\n",
         "sequence,at_least,,\nphotos,=\"1234567\",,\nalbums,\"=\"\"41\"\"\",,checked\n",
         "sequence,note,at_least\nphotos,\"two\nlines, \"\"quoted\"\"\",1234567\nalbums,,41\n",
+        "sequence,at_least,note\nphotos,1234567,\"a\nb, c, d\"\nalbums,41,5\" disk\n",
         "#,sequence,at_least\n#1,photos,1234567\n#2,albums,41\n",
         // psql.
         " sequence | at_least \n----------+----------\n photos   |  1234567\n albums   |       41\n(2 rows)\n\nTime: 0.4 ms\n",
@@ -178,6 +179,15 @@ fn doubtful_list_is_rejected_with_its_line_and_cause() {
         ("at_least,sequence\n1,234,p", 2, "one number"),
         ("sequence,at_least,n\np,1,\"a\nq,2,b", 2, "not closed"),
         ("sequence,at_least,n\np,1,\"a\nq,2,b\"", 2, "not closed"),
+        ("sequence,n,at_least\np,\",100\nq,\",2", 2, "not closed"),
+        ("sequence,at_least,n\np,100,\"\nq,2,\"", 2, "not closed"),
+        ("sequence,at_least,\"n\np,1,x\"\nq,2,y", 1, "not closed"),
+        ("sequence|at_least\np|\"1234", 2, "not closed"),
+        ("sequence,at_least\np, \"1,234", 2, "not closed"),
+        ("| sequence | at_least |\n| p | 41", 2, "no right border"),
+        ("sequence,at_least\n#SPILL!,5\nq,2", 2, "invalid name"),
+        ("sequence;at_least\n#BEZUG!;5\nq;2", 2, "invalid name"),
+        ("sequence;at_least\n#N/D;5\nq;2", 2, "invalid name"),
         ("sequence at_least\nphotos_lo... 5", 2, "truncated"),
         (
             "sequence at_least note\n-------- -------- ----\np                 5",
@@ -217,6 +227,7 @@ fn suspicious_list_is_accepted_with_a_warning() {
         ("sequence,at_least\np,7\nTotal,7", "if it is a total"),
         ("sequence,at_least\np,7\n#q,8", "looks like an entry"),
         ("sequence|at_least\np|7\n(2 rows)", "counts 2 rows"),
+        ("sequence,at_least\nNULL,7", "lost the name"),
         ("My marks\nsequence,at_least\np,7", "above the header"),
     ] {
         let (_, warnings) = parse(Purpose::Marks, text).unwrap();
@@ -238,6 +249,8 @@ fn floors_need_no_header() {
         assert_eq!(entries(Purpose::Floors, text), BOTH, "{text}");
     }
     assert_eq!(entries(Purpose::Floors, "name,3"), "name=3");
+    let (_, warnings) = parse(Purpose::Floors, "#photos=500\nalbums=41").unwrap();
+    assert!(warnings.concat().contains("looks like an entry"));
     for text in [
         "",
         "photos\nalbums,41",
@@ -246,6 +259,12 @@ fn floors_need_no_header() {
         "photos,41,999",
         "photos,,5",
         "photos 41 999",
+        "photos=\"1,234",
+        "| photos | 500 |\n| albums | 41",
+        "photos=500\nsequence,at_least\nalbums,41",
+        "photos 500\nsequence,at_least\nalbums,41",
+        "sequence,increment\nphotos,1",
+        "name,first,floor\nphotos,1,",
         "sequence,at_least,start\nphotos,41,999",
     ] {
         assert!(parse(Purpose::Floors, text).is_err(), "{text}");
