@@ -160,8 +160,9 @@ impl BackupSummary {
             ..
         } = self;
         let index = or_dash(*index);
+        let plural = if *sequences == 1 { "" } else { "s" };
         format!(
-            "{file}: {sequences} sequences of cluster {cluster}, epoch {epoch}, up to log entry {index}, {bytes} bytes"
+            "{file}: {sequences} sequence{plural} of cluster {cluster}, epoch {epoch}, up to log entry {index}, {bytes} bytes"
         )
     }
 }

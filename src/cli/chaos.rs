@@ -214,7 +214,7 @@ fn text(result: &RunResult<ChaosSummary>) -> String {
         ("network faults", tally.links),
         ("bits flipped", tally.flips),
         ("data directories rejected", tally.refused),
-        ("damaged directories recovered", tally.healed),
+        ("corrupt directories recovered", tally.healed),
         ("nodes joined", tally.joined),
         ("nodes removed", tally.left),
     ] {

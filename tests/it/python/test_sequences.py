@@ -21,7 +21,7 @@ class Limits(Case):
             taken = take(client.sequence(name), wanted // 2) + client.sequence(name).next_ids(wanted // 2)
 
             self.assertEqual(taken, list(range(1, wanted + 1)))
-            with self.assertRaisesRegex(highwater.Refused, "too large"):
+            with self.assertRaisesRegex(highwater.Refused, "exceeds the quota"):
                 client.lease(name, limit + 1)
 
     def test_ranges_fit_the_quota_of_a_node_and_the_max_lease_of_a_sequence(self):

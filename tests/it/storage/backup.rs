@@ -135,7 +135,7 @@ async fn existing_file_is_replaced_only_with_force() {
     assert!(
         forced
             .out
-            .starts_with(&format!("{path}: 1 sequences of cluster ")),
+            .starts_with(&format!("{path}: 1 sequence of cluster ")),
         "{}",
         forced.out
     );

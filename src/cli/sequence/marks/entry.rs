@@ -103,8 +103,8 @@ fn is_null(text: &str) -> bool {
 fn no_mark(sequence: &SequenceName) -> Problem {
     Problem::new(
         format!("at_least of {sequence} is NULL or empty"),
-        "write 0 if the counter was never used, or delete the line if it is not a counter; \
-         a database also returns NULL for a counter that you may not read",
+        "check that the old counter is stopped and that you may read it, then export again; \
+         write 0 only if the counter was never used",
     )
 }
 
