@@ -55,9 +55,13 @@ pub(super) fn build(options: Options) -> Result<Config, CliError> {
     }
     config.admin_token_file = options.admin_token_file;
     config.allowed_origins = options.allowed_origin;
+    config.trusted_proxies = options.trusted_proxy;
     config.audit_log = options.audit_log;
     config.grant_log = options.grant_log;
     config.timing = Timing::from_heartbeat_ms(options.heartbeat_ms)?;
+    if let Some(millis) = options.election_timeout_ms {
+        config.timing = config.timing.with_election_timeout_ms(millis)?;
+    }
     config.disk_free_min = FreeSpaceThreshold::from_mib(options.disk_free_mib_min)?;
     if let Some(threads) = options.threads {
         config.threads = Threads::from_count(threads)?;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::builder::BoolishValueParser;
 use highwater_server::config::{
-    ADVERTISED_LEVEL_DEFAULT, FreeSpaceThreshold, QuotaRule, SnapshotInterval, Timing,
+    ADVERTISED_LEVEL_DEFAULT, FreeSpaceThreshold, QuotaRule, SnapshotInterval, Timing, TrustedProxy,
 };
 use highwater_server::cross_site::WebOrigin;
 use highwater_server::types::{Address, ClusterId, NodeId};
@@ -80,6 +80,11 @@ pub(in crate::cli) struct Options {
     #[arg(long, value_name = "ORIGIN,…", env = "HIGHWATER_ALLOWED_ORIGIN",
         help_heading = SECURITY, value_delimiter = ',')]
     pub(super) allowed_origin: Vec<WebOrigin>,
+    /// Take the client's address from X-Forwarded-For in requests from these addresses or
+    /// networks, for example 10.0.0.0/8
+    #[arg(long, value_name = "CIDR,…", env = "HIGHWATER_TRUSTED_PROXY",
+        help_heading = SECURITY, value_delimiter = ',')]
+    pub(super) trusted_proxy: Vec<TrustedProxy>,
     /// Allow listening on a non-loopback address without TLS and authentication
     #[arg(long, value_name = "BOOL", env = "HIGHWATER_INSECURE", help_heading = SECURITY,
         value_parser = BoolishValueParser::new(), num_args = 0..=1, require_equals = true,
@@ -99,11 +104,15 @@ pub(in crate::cli) struct Options {
         value_delimiter = ',')]
     pub(super) quota: Vec<QuotaRule>,
 
-    /// Raft heartbeat interval in milliseconds, 10 to 10000; the election timeout is 3 to 6
-    /// heartbeats
+    /// Raft heartbeat interval in milliseconds, 10 to 10000
     #[arg(long, value_name = "N", env = "HIGHWATER_HEARTBEAT_MS", help_heading = TUNING,
         default_value_t = Timing::HEARTBEAT_MS_DEFAULT)]
     pub(super) heartbeat_ms: u64,
+    #[arg(long, value_name = "N", env = "HIGHWATER_ELECTION_TIMEOUT_MS", help_heading = TUNING,
+        help = "Election timeout in milliseconds, 2 heartbeats to 60000; a follower starts an \
+            election after 3 to 4 timeouts without a heartbeat, or later on a slow network or disk \
+            [default: 3 heartbeats]")]
+    pub(super) election_timeout_ms: Option<u64>,
     /// Free disk space in MiB below which the node transfers leadership and stops proposing
     /// writes, 0 (no threshold) to 1048576
     #[arg(long, value_name = "N", env = "HIGHWATER_DISK_FREE_MIB_MIN", help_heading = TUNING,

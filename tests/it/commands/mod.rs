@@ -4,6 +4,7 @@ pub(crate) mod basics;
 mod bench;
 mod configuration;
 mod golden;
+mod health;
 mod hints;
 mod input_files;
 mod large_history;

@@ -2,4 +2,7 @@
 
 mod compose;
 mod deploy;
+mod package;
+mod proxies;
 mod scripts;
+mod signals;

@@ -1,10 +1,12 @@
 //! Bootstrap, membership, restarts and feature levels.
 
+mod addresses;
 mod bootstrap;
 mod crash;
 mod feature_levels;
 mod formation;
 mod join;
+mod latency;
 mod members;
 mod quorum;
 mod restarts;

@@ -5,8 +5,10 @@
 mod bootstrap;
 mod cluster_file;
 mod numbers;
+mod proxy;
 mod quota;
 mod security;
+mod timing;
 pub mod toml_file;
 
 pub use bootstrap::BootstrapGuard;
@@ -20,13 +22,16 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
-use std::time::Duration;
 
 use highwater_common::secrets::SecretError;
 
 use self::cluster_file::NODES_MAX;
 use self::numbers::{DISK_FREE_MIB_MAX, SNAPSHOT_ENTRIES, THREADS};
+pub use self::proxy::TrustedProxy;
 use self::quota::QUOTA_RULES_MAX;
+pub(crate) use self::timing::Latency;
+pub use self::timing::Timing;
+use self::timing::{HEARTBEAT_MS, LONGEST_ELECTION_MS};
 use crate::cross_site::WebOrigin;
 use crate::table::FeatureLevel;
 use crate::types::{Address, NodeId};
@@ -37,8 +42,6 @@ pub const API_LISTEN_DEFAULT: &str = "127.0.0.1:7101";
 pub const PEER_LISTEN_DEFAULT: &str = "127.0.0.1:7201";
 /// The default for the highest feature level that a node advertises.
 pub const ADVERTISED_LEVEL_DEFAULT: FeatureLevel = FeatureLevel::LATEST;
-/// The allowed heartbeat intervals, in milliseconds.
-const HEARTBEAT_MS: std::ops::RangeInclusive<u64> = 10..=10_000;
 
 /// The configuration of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,6 +79,8 @@ pub struct Config {
     pub(crate) quotas: Vec<QuotaRule>,
     /// The origins of web pages that may send requests.
     pub allowed_origins: Vec<WebOrigin>,
+    /// The reverse proxies that may name the client in `X-Forwarded-For`.
+    pub trusted_proxies: Vec<TrustedProxy>,
     /// The file that records who changed what, if any.
     pub audit_log: Option<PathBuf>,
     /// The file that records who was granted which values, if any.
@@ -150,6 +155,7 @@ impl Config {
             threads: Threads::default(),
             quotas: Vec::new(),
             allowed_origins: Vec::new(),
+            trusted_proxies: Vec::new(),
             audit_log: None,
             grant_log: None,
             admin_token_file: None,
@@ -274,6 +280,11 @@ pub enum ConfigError {
     /// The heartbeat interval is out of range.
     #[error("heartbeat interval {millis} ms is out of range; use {} to {} ms", HEARTBEAT_MS.start(), HEARTBEAT_MS.end())]
     Heartbeat { millis: u64 },
+    /// The election timeout is out of range.
+    #[error(
+        "election timeout {millis} ms is out of range; use {shortest} (2 heartbeats) to {LONGEST_ELECTION_MS} ms"
+    )]
+    ElectionTimeout { millis: u64, shortest: u128 },
     /// The free-space threshold is out of range.
     #[error(
         "free-space threshold {mib} MiB is out of range; use 0 (disabled) to {DISK_FREE_MIB_MAX} \
@@ -317,64 +328,6 @@ pub enum ConfigError {
          --insecure"
     )]
     PeersExposed { address: Address },
-}
-
-/// The Raft timeouts, all derived from the heartbeat interval.
-///
-/// The ratios are chosen to avoid needless elections. The election timeout is 3 to 6 heartbeats.
-/// The leader checks its quorum every 12, because openraft requires at least twice the longest
-/// election timeout.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Timing {
-    heartbeat: Duration,
-}
-
-impl Timing {
-    /// The default heartbeat interval, in milliseconds.
-    pub const HEARTBEAT_MS_DEFAULT: u64 = 40;
-
-    /// Returns the timeouts for this heartbeat interval. Fails below 10 ms, which a busy machine
-    /// cannot sustain, and above 10 s.
-    pub fn from_heartbeat_ms(millis: u64) -> Result<Self, ConfigError> {
-        if !HEARTBEAT_MS.contains(&millis) {
-            return Err(ConfigError::Heartbeat { millis });
-        }
-        Ok(Self {
-            heartbeat: Duration::from_millis(millis),
-        })
-    }
-
-    /// Returns the interval between the leader's heartbeats.
-    #[must_use]
-    pub(crate) const fn heartbeat(self) -> Duration {
-        self.heartbeat
-    }
-
-    /// Returns the minimum election timeout.
-    #[must_use]
-    pub(crate) fn election_min(self) -> Duration {
-        self.heartbeat * 3
-    }
-
-    /// Returns the maximum election timeout.
-    #[must_use]
-    pub(crate) fn election_max(self) -> Duration {
-        self.heartbeat * 6
-    }
-
-    /// Returns how often the leader checks that it can still reach a quorum (CheckQuorum).
-    #[must_use]
-    pub(crate) fn quorum_check(self) -> Duration {
-        self.heartbeat * 12
-    }
-}
-
-impl Default for Timing {
-    fn default() -> Self {
-        Self {
-            heartbeat: Duration::from_millis(Self::HEARTBEAT_MS_DEFAULT),
-        }
-    }
 }
 
 #[cfg(test)]

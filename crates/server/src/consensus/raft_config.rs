@@ -18,7 +18,7 @@ pub(super) fn raft_config(timing: Timing, retention: Retention) -> Result<Config
         heartbeat_interval: millis(timing.heartbeat()),
         election_timeout_min: millis(timing.election_min()),
         election_timeout_max: millis(timing.election_max()),
-        quorum_loss_probe_interval: Some(millis(timing.quorum_check())),
+        quorum_loss_probe_interval: Some(millis(timing.stall_time())),
         enable_pre_vote: Some(true),
         // A restarted leader must win a new election, because it may have been replaced in the
         // meantime (databendlabs/openraft#1511).

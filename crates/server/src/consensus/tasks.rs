@@ -44,7 +44,7 @@ impl Consensus {
         tasks.spawn(self.clone().maintain_peer_connections());
         tasks.spawn(self.recent().clone().run());
         tasks.spawn(self.clone().trigger_snapshots_by_size());
-        let (raft, interval) = (self.raft().clone(), self.timing().quorum_check());
+        let (raft, interval) = (self.raft().clone(), self.timing().stall_time());
         tasks.spawn(pause_ticks_while_blocked(raft, interval));
         let this = self.clone();
         tasks.spawn(async move { this.transfer.transfer_on_disk_fault().await });

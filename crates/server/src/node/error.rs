@@ -282,6 +282,7 @@ mod tests {
         ConfigError::Threads { .. } => [ConfigError::Threads { threads: 100 }],
         ConfigError::TooManyQuotas { .. } => [ConfigError::TooManyQuotas { found: 65 }],
         ConfigError::FeatureLevel { .. } => [ConfigError::FeatureLevel { level: 9 }],
+        ConfigError::ElectionTimeout { .. } => [ConfigError::ElectionTimeout { millis: 50, shortest: 80 }],
         ConfigError::Heartbeat { .. } => [ConfigError::Heartbeat { millis: 5 }],
         ConfigError::Secret(_) => [
             ConfigError::Secret(SecretError::Unreadable { path: "FILE".into(), source: os(13) }),

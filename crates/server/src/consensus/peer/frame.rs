@@ -54,9 +54,9 @@ impl Limits {
 
 impl From<Timing> for Limits {
     fn from(timing: Timing) -> Self {
-        let silence = Self::SILENCE_MIN.max(timing.quorum_check() * 2);
+        let silence = Self::SILENCE_MIN.max(timing.stall_time() * 2);
         Self {
-            connect: Self::CONNECT_MIN.max(timing.quorum_check()),
+            connect: Self::CONNECT_MIN.max(timing.stall_time()),
             ping: silence / 6,
             silence,
             retry_min: timing.heartbeat() / 2,

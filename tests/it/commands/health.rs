@@ -1,0 +1,1 @@
+//! Tests what the status commands report about an unhealthy cluster.

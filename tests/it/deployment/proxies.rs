@@ -1,0 +1,1 @@
+//! Tests nodes behind nginx and haproxy.

@@ -1,0 +1,1 @@
+//! Tests the drain delay and the signals that a node handles.

@@ -1,0 +1,1 @@
+//! Tests advertised addresses, and host names that resolve late.

@@ -1,0 +1,1 @@
+//! Tests clusters on slow networks and slow disks, with default settings.
