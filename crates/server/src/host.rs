@@ -14,6 +14,19 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::types::Address;
 
+/// Returns advice for the operator about an OS error.
+pub(crate) fn advice_for(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::PermissionDenied => "give this node's user access to it",
+        io::ErrorKind::ReadOnlyFilesystem => "mount the file system read-write",
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "free disk space",
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory | io::ErrorKind::IsADirectory => {
+            "check the path"
+        }
+        _ => "check the disk and its mount options",
+    }
+}
+
 /// The nice value of background threads, which gives them about 10% of a competing thread's CPU
 /// time. They must not starve, because the log grows until a snapshot is built.
 const NICENESS: i32 = 10;

@@ -17,7 +17,7 @@ use super::handle::RaftHandle;
 use super::peer::messages::{Call, LeaderReply, LevelRefusal, LevelReply, ReadIndexReply, Reply};
 use super::read::Reads;
 use crate::table::FeatureLevel;
-use crate::types::{Member, NodeId};
+use crate::types::{LogId, Member, NodeId};
 
 /// Maximum time for querying the nodes' feature levels.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -76,9 +76,14 @@ impl LevelCheck {
         // Use at most half of the remaining time. An unresponsive node consumes all of that, and
         // the caller still has to act on the result.
         let until = Instant::now() + (left / 2).min(STATUS_TIMEOUT);
-        let ReadIndexReply::Confirmed { .. } = self.reads.read_index(until).await else {
+        let ReadIndexReply::Confirmed { read } = self.reads.read_index(until).await else {
             return LeaderReply::NotLeader;
         };
+        // A new leader may not have applied the admission of a node yet.
+        let applied = self.reads.await_applied(LogId::from(read).index(), until);
+        if applied.await.is_err() {
+            return LeaderReply::NotLeader;
+        }
         // A membership change is in progress. `NotLeader` makes the caller wait and retry.
         let Some(membership) = self.handle.applied_membership() else {
             return LeaderReply::NotLeader;

@@ -8,8 +8,9 @@ use super::join::JoinError;
 use super::start_mode::BootstrapError;
 use crate::config::{ConfigError, ListenerKind};
 use crate::consensus::{ConsensusError, DivergenceError, FormationError, RejectedByPeer};
+use crate::host::advice_for;
 use crate::security::SecurityError;
-use crate::store::{DirectoryLost, FailureReceiver, StoreError, StoreFailure, advice_for};
+use crate::store::{DirectoryLost, FailureReceiver, StoreError, StoreFailure};
 use crate::types::Address;
 
 /// The reason why a node failed to start or had to exit.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use highwater_common::trust::FILE_BYTES_MAX;
 
 use super::secret::{SECRET_BYTES_MIN, SECRETS_MAX};
-use crate::store::advice_for;
+use crate::host::advice_for;
 
 /// The reason why a certificate, key or secret file is unusable. Each message says how to fix it.
 #[derive(Debug, thiserror::Error)]

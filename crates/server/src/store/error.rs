@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::db::record::RecordError;
 use super::disk::frame::FrameError;
 use super::snapshot::format::SnapshotError;
+use crate::host::advice_for;
 use crate::table::UnsupportedLevel;
 use crate::types::{LogId, NodeId};
 
@@ -334,19 +335,6 @@ pub(super) fn error_chain(error: &dyn Error) -> String {
         cause = source.source();
     }
     line
-}
-
-/// Returns advice for the operator about an OS error.
-pub(crate) fn advice_for(error: &io::Error) -> &'static str {
-    match error.kind() {
-        io::ErrorKind::PermissionDenied => "give this node's user access to it",
-        io::ErrorKind::ReadOnlyFilesystem => "mount the file system read-write",
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "free disk space",
-        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory | io::ErrorKind::IsADirectory => {
-            "check the path"
-        }
-        _ => "check the disk and its mount options",
-    }
 }
 
 /// Formats a log id, or "none" for `None`.

@@ -52,7 +52,7 @@ pub use disk::init::{InitError, init};
 #[cfg(test)]
 pub(crate) use disk::io_hook::IoHook;
 pub(crate) use disk::space::DiskSpace;
-pub(crate) use error::{RECOVERY_ADVICE, StoreError, advice_for};
+pub(crate) use error::{RECOVERY_ADVICE, StoreError};
 pub(crate) use failure::{FailureReceiver, StoreFailure};
 pub use inspect::report::{EntryView, Inspection, Verdict, VoteView};
 pub use inspect::{InspectError, inspect};

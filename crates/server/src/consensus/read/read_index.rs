@@ -92,7 +92,7 @@ impl Reads {
     }
 
     /// Waits until this node has applied the entry at `index`.
-    pub(super) async fn await_applied(
+    pub(crate) async fn await_applied(
         &self,
         index: u64,
         deadline: Instant,

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::OPENAPI;
-use super::operations::{self, Operation, RequestBody, ResponseBody};
+use super::operation::{Operation, RequestBody, ResponseBody};
+use super::operations;
 use crate::frontend::http::routes::{self, DELETE, GET, PATCH, POST, PUT, Route};
 use crate::service::Permission;
 

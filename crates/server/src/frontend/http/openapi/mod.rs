@@ -7,6 +7,8 @@
 #[cfg(test)]
 mod document;
 #[cfg(test)]
+mod operation;
+#[cfg(test)]
 mod operations;
 
 use axum::http::header::CONTENT_TYPE;

@@ -1,96 +1,15 @@
 //! The parts of the OpenAPI document that cannot be derived from the code: each operation's
 //! summary, parameters, responses and errors.
 
-use axum::routing::MethodFilter;
 use highwater_common::sequence::IMPORT_PARTS_MAX;
 use highwater_common::wire::ProblemCode::*;
 use highwater_common::wire::*;
-use schemars::{Schema, SchemaGenerator};
+use schemars::SchemaGenerator;
 
+use super::operation::{Operation, RequestBody, ResponseBody};
 use crate::frontend::http::routes::{DELETE, GET, PATCH, POST, PUT};
 use crate::frontend::http::status_page::history::HistoryBody;
 use crate::table::GRANT_PARTS_MAX;
-
-/// A function that generates a type's schema.
-pub(super) type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
-
-/// The shape of a request body.
-#[derive(Clone, Copy)]
-pub(super) enum RequestBody {
-    /// No body.
-    Nothing,
-    /// An optional object.
-    Optional(SchemaFn),
-    Object(SchemaFn),
-    /// A list of at least one element and at most the given number.
-    List(SchemaFn, usize),
-}
-
-/// The shape of a response body.
-#[derive(Clone, Copy)]
-pub(super) enum ResponseBody {
-    Json(SchemaFn),
-    /// A non-JSON body: its media type and description.
-    Other(&'static str, &'static str),
-}
-
-pub(super) struct Operation {
-    pub(super) method: MethodFilter,
-    pub(super) path: &'static str,
-    pub(super) id: &'static str,
-    pub(super) summary: &'static str,
-    /// The behavior that the summary leaves out, in full sentences. May be empty.
-    pub(super) details: &'static str,
-    /// Names of the operation's parameters, except those in the path.
-    pub(super) options: &'static [&'static str],
-    pub(super) body: RequestBody,
-    pub(super) responses: Vec<(u16, ResponseBody)>,
-    /// Errors specific to this operation, in addition to those that follow from its permission,
-    /// path and method.
-    pub(super) errors: Vec<ProblemCode>,
-}
-
-impl Operation {
-    fn new((method, path): (MethodFilter, &'static str), id: &'static str) -> Self {
-        Self {
-            method,
-            path,
-            id,
-            summary: "",
-            details: "",
-            options: &[],
-            body: RequestBody::Nothing,
-            responses: Vec::new(),
-            errors: Vec::new(),
-        }
-    }
-
-    fn summary(self, summary: &'static str) -> Self {
-        Self { summary, ..self }
-    }
-
-    fn details(self, details: &'static str) -> Self {
-        Self { details, ..self }
-    }
-
-    fn options(self, options: &'static [&'static str]) -> Self {
-        Self { options, ..self }
-    }
-
-    fn request_body(self, body: RequestBody) -> Self {
-        Self { body, ..self }
-    }
-
-    fn responses(mut self, status: u16, body: ResponseBody) -> Self {
-        self.responses.push((status, body));
-        self
-    }
-
-    fn errors(mut self, codes: &[ProblemCode]) -> Self {
-        self.errors.extend(codes);
-        self
-    }
-}
 
 /// Expands to the `SchemaFn` of a type.
 macro_rules! typed {
