@@ -45,11 +45,12 @@ fuzzing         | fuzzing            | shared store consensus frontend
 /// The layers inside `consensus`, lowest first. `below` and `above` are the rest of the server crate.
 const CONSENSUS: &str = "
 below         | codec config cross_site formats host injected_bugs panic_guard security store table tasks telemetry types |
-peer          | consensus::peer consensus::ticks            | below
+peer          | consensus::peer consensus::ticks consensus::latency | below
 handle        | consensus::handle                           | below peer
 forward       | consensus::forward                          | below peer handle
 retention     | consensus::retention consensus::raft_config | below peer handle
 bootstrap     | consensus::bootstrap                        | below peer handle
+election      | consensus::election                         | below peer handle
 read          | consensus::read                             | below peer handle
 cached        | consensus::cached                           | below peer handle read
 monitor       | consensus::monitor                          | below peer handle read
@@ -57,8 +58,8 @@ leadership    | consensus::leadership                       | below peer handle 
 feature_level | consensus::feature_level                    | below peer handle forward read
 membership    | consensus::membership                       | below peer handle forward read monitor leadership
 proposer      | consensus::proposer                         | below peer handle cached leadership
-inbound       | consensus::inbound                          | below peer handle read cached monitor leadership feature_level membership
-above         | consensus batcher service frontend node offline fuzzing | below peer handle forward retention bootstrap read cached monitor leadership feature_level membership proposer inbound
+inbound       | consensus::inbound                          | below peer handle election read cached monitor leadership feature_level membership
+above         | consensus batcher service frontend node offline fuzzing | below peer handle forward retention bootstrap election read cached monitor leadership feature_level membership proposer inbound
 ";
 
 /// The layers of the root package, lowest first.

@@ -19,6 +19,8 @@ mod large;
 #[cfg(test)]
 mod large_join;
 #[cfg(test)]
+mod latency;
+#[cfg(test)]
 mod leader_transfer;
 #[cfg(test)]
 mod lease_load;

@@ -69,7 +69,8 @@ impl TestCluster {
         Self::start(cluster, directory).await
     }
 
-    async fn start(cluster: LocalCluster, directory: tempfile::TempDir) -> Self {
+    /// Starts the nodes of `cluster` and creates the sequence `p`.
+    pub(crate) async fn start(cluster: LocalCluster, directory: tempfile::TempDir) -> Self {
         let mut world = Self { cluster, directory };
         world.restart().await;
         let settings = CreateBody::default();

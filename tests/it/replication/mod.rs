@@ -6,7 +6,6 @@ mod crash;
 mod feature_levels;
 mod formation;
 mod join;
-mod latency;
 mod members;
 mod quorum;
 mod restarts;

@@ -381,7 +381,7 @@ pub(super) fn encode(commands: Vec<Command>, header: BatchHeader) -> Bytes {
 /// again without its abandoned requests.
 fn propose_by(first: Instant, timing: Timing) -> Instant {
     let left = first.saturating_duration_since(Instant::now());
-    first - timing.heartbeat().min(left / 4)
+    first - timing.reply_time().min(left / 4)
 }
 
 /// Returns the BLAKE3 hash of the encoded commands, truncated to 128 bits.

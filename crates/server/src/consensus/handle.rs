@@ -15,6 +15,7 @@ use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
 use tokio::time::Instant;
 
+use super::latency::LatencyTracker;
 use super::peer::messages::{Call, Reply};
 use super::peer::pool::{CallError, Peers};
 use crate::config::Timing;
@@ -41,7 +42,7 @@ pub(super) struct RaftHandle {
     raft: Raft<TypeConfig, StateMachine>,
     peers: Peers,
     tables: TableReader,
-    timing: Timing,
+    latency: LatencyTracker,
     metrics: Metrics,
     last_append: LastAppend,
 }
@@ -66,7 +67,7 @@ impl RaftHandle {
             raft,
             peers,
             tables,
-            timing,
+            latency: LatencyTracker::new(timing),
             metrics,
             last_append: LastAppend::default(),
         }
@@ -82,9 +83,14 @@ impl RaftHandle {
         *self.raft.node_id()
     }
 
-    /// Returns the heartbeat interval and the timeouts derived from it.
+    /// Returns the heartbeat interval and the timeouts for the measured latency.
     pub(super) fn timing(&self) -> Timing {
-        self.timing
+        self.latency.timing()
+    }
+
+    /// Returns the measurements that the timeouts follow.
+    pub(super) fn latency(&self) -> &LatencyTracker {
+        &self.latency
     }
 
     /// Returns the reader for this node's applied state.
@@ -147,7 +153,7 @@ impl RaftHandle {
             }
         };
         // The caller checks again after either a timeout or a change.
-        drop(tokio::time::timeout(self.timing.heartbeat(), changed).await);
+        drop(tokio::time::timeout(self.timing().heartbeat(), changed).await);
     }
 
     /// Resolves when a leader other than `leader` is known.
@@ -166,7 +172,7 @@ impl RaftHandle {
     /// maximum election timeout, this node was acknowledged by a quorum as the leader or accepted
     /// an append as a follower.
     pub(super) fn has_leader_contact(&self) -> bool {
-        let limit = self.timing.election_max();
+        let limit = self.timing().election_max();
         match self.raft.as_leader() {
             // A sole voter needs no acknowledgment.
             Ok(_) if self.raft.voter_ids().eq([self.node()]) => true,

@@ -19,6 +19,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::cached::WindowCache;
+use super::election::prepare_for_candidate;
 use super::feature_level::LevelCheck;
 use super::handle::RaftHandle;
 use super::leadership::LeaderTransfer;
@@ -86,6 +87,8 @@ impl PeerService for Inbound {
         &self,
         request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
+        // Raft decides, because a leadership transfer overrides the current leader.
+        prepare_for_candidate(&self.handle).await?;
         self.handle.raft().vote(request).await
     }
 
@@ -93,7 +96,10 @@ impl PeerService for Inbound {
         &self,
         request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
-        self.handle.raft().pre_vote(request).await
+        match prepare_for_candidate(&self.handle).await? {
+            Some(rejection) => Ok(rejection),
+            None => self.handle.raft().pre_vote(request).await,
+        }
     }
 
     async fn transfer_leader(

@@ -10,9 +10,11 @@
 //! | Part | Purpose |
 //! |---|---|
 //! | `peer/`, `ticks` | The peer protocol and all its messages; a workaround for openraft's ticks |
+//! | `latency` | The measured latency, which extends the timeouts |
 //! | `handle` | `RaftHandle`: Raft, the peers, the applied state and the known leader |
 //! | `forward`, `retention` | Admin calls that only the leader serves; the limits of the log |
 //! | `bootstrap/`, `raft_config` | The first start of a cluster; openraft's configuration |
+//! | `election` | The election timer, and the rejection of needless candidates |
 //! | `read/` | `Reads`: leadership confirmation and linearizable reads |
 //! | `cached/` | `WindowCache`: windows of cached sequences, granted from memory |
 //! | `leadership/` | `LeaderTransfer`: leadership transfer and disk failover |
@@ -36,10 +38,12 @@
 
 mod bootstrap;
 mod cached;
+mod election;
 mod feature_level;
 mod forward;
 mod handle;
 mod inbound;
+mod latency;
 mod leadership;
 mod membership;
 mod monitor;

@@ -160,7 +160,10 @@ impl Proposer {
     /// node is not the leader or its disk is full, and any batch that requires a different
     /// leadership.
     fn stage(&mut self, mut group: Vec<DecodedBatch>) -> Option<StagedEntry> {
-        let Leader::Local(leadership) = self.handle.leader() else {
+        // Without a quorum, the outcome of an appended entry would be unknown.
+        let (Leader::Local(leadership), true) =
+            (self.handle.leader(), self.handle.has_leader_contact())
+        else {
             answer_all(group, &not_leader(&self.handle));
             return None;
         };

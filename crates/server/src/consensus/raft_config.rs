@@ -12,13 +12,20 @@ const APPEND_ENTRIES_MAX: u64 = 64;
 /// Sized for the snapshot of a million sequences on a slow link.
 const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The shortest election timeout that openraft is given. It is the time limit of a vote request,
+/// the leader's lease, and a fallback for the real timeout, which `election` applies.
+const FALLBACK_ELECTION: Duration = Duration::from_secs(3);
+
 pub(super) fn raft_config(timing: Timing, retention: Retention) -> Result<Config, ConfigError> {
+    let fallback = FALLBACK_ELECTION.max(timing.election_max() * 2);
+    let lease = fallback + timing.election_min();
     let config = Config {
         cluster_name: "highwater".to_owned(),
         heartbeat_interval: millis(timing.heartbeat()),
-        election_timeout_min: millis(timing.election_min()),
-        election_timeout_max: millis(timing.election_max()),
-        quorum_loss_probe_interval: Some(millis(timing.stall_time())),
+        election_timeout_min: millis(fallback),
+        election_timeout_max: millis(lease),
+        // A leader without a quorum pauses its heartbeats, so that its followers can vote.
+        quorum_loss_probe_interval: Some(millis(lease * 2)),
         enable_pre_vote: Some(true),
         // A restarted leader must win a new election, because it may have been replaced in the
         // meantime (databendlabs/openraft#1511).

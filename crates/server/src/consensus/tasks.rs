@@ -27,6 +27,12 @@ impl Consensus {
         self.handle.maintain_peer_connections().await;
     }
 
+    /// Starts an election whenever the leader has been silent for too long.
+    pub(super) async fn run_election_timer(self) {
+        // This fails only if Raft has stopped, and then the process exits.
+        super::election::run_timer(&self.handle).await.ok();
+    }
+
     /// Limits the size of the log.
     pub(super) async fn trigger_snapshots_by_size(self) {
         self.snapshot_trigger.run().await;
@@ -42,6 +48,7 @@ impl Consensus {
         own: Option<Member>,
     ) {
         tasks.spawn(self.clone().maintain_peer_connections());
+        tasks.spawn(self.clone().run_election_timer());
         tasks.spawn(self.recent().clone().run());
         tasks.spawn(self.clone().trigger_snapshots_by_size());
         let (raft, interval) = (self.raft().clone(), self.timing().stall_time());

@@ -28,6 +28,10 @@ const RECOVERY_TIME_MAX: Duration = Duration::from_secs(30);
 const SAMPLE_TICKS: u32 = 20;
 /// How long a machine stays off after a power cut during a write.
 const OFF_TIME: Duration = Duration::from_millis(300);
+/// Every seed that is a multiple of this runs on a slow network, and must recover on slow disks.
+const SLOW_SEED_INTERVAL: u64 = 8;
+const SLOW_ROUND_TRIP: Duration = Duration::from_millis(200);
+const SLOW_FSYNC: Duration = Duration::from_millis(250);
 const WORKERS: u64 = 8;
 const OPERATOR: &str = "operator";
 const PROBER: &str = "prober";
@@ -82,6 +86,7 @@ pub(super) fn run(seed: u64) -> Run {
         delay: None,
         probing: Rc::default(),
         stop: Rc::default(),
+        recovery_fsync: None,
     };
     for id in 1..=nodes {
         let data_dir = directory.path().join(id.to_string());
@@ -92,6 +97,9 @@ pub(super) fn run(seed: u64) -> Run {
             directory: data_dir,
             board: world.board.clone(),
         });
+    }
+    if seed.is_multiple_of(SLOW_SEED_INTERVAL) {
+        world.slow_down();
     }
     world.add_workers(&mut chance, nodes);
     let steps = faults::draw(&mut chance, nodes, LENGTH);
@@ -132,6 +140,8 @@ struct Simulation {
     probing: Rc<Cell<bool>>,
     /// Set when the fault phase is over.
     stop: Rc<Cell<bool>>,
+    /// The longest fsync after the fault phase, if the disks are slow then.
+    recovery_fsync: Option<Duration>,
 }
 
 impl Simulation {
@@ -140,6 +150,17 @@ impl Simulation {
         self.sim
             .host(machine::name(machine.id), move || host.clone().run());
         self.machines.push(machine);
+    }
+
+    /// Adds latency that lasts until the end, so that liveness (I10) is checked while it applies.
+    fn slow_down(&mut self) {
+        for one in 1..=self.nodes() {
+            for other in 1..one {
+                let (one, other) = (machine::name(one), machine::name(other));
+                self.sim.set_link_latency(one, other, SLOW_ROUND_TRIP / 2);
+            }
+        }
+        self.recovery_fsync = Some(SLOW_FSYNC);
     }
 
     fn add_workers(&mut self, chance: &mut StdRng, nodes: u64) {
@@ -374,7 +395,7 @@ impl Simulation {
         }
         for node in 1..=self.nodes() {
             self.restore_power(node);
-            self.disk(node).slow_down(None);
+            self.disk(node).slow_down(self.recovery_fsync);
         }
         self.board.note(self.sim.elapsed(), "fault injection ended");
     }

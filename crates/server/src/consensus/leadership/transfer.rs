@@ -82,7 +82,7 @@ pub(crate) type LeaderTransferError = LeaderError<LeaderTransferRefusal>;
 
 impl LeaderTransfer {
     /// Transfers this node's leadership to `to`, or to any eligible voter, and returns the new
-    /// leader. A voter is eligible if its disk is healthy, it replies within one heartbeat and it
+    /// leader. A voter is eligible if its disk is healthy, it replies promptly and it
     /// has the last entry.
     ///
     /// Each phase has a timeout, so the call returns within about 5 times the maximum election
@@ -215,9 +215,9 @@ impl LeaderTransfer {
         }
     }
 
-    /// Returns a voter's disk state, or `None` if it does not reply within one heartbeat.
+    /// Returns a voter's disk state, or `None` if it does not reply promptly.
     async fn query_disk_state(&self, id: NodeId, member: &Member) -> Option<DiskState> {
-        let deadline = Instant::now() + self.handle.timing().heartbeat();
+        let deadline = Instant::now() + self.handle.timing().reply_time();
         match self.handle.call(id, member, Call::Status, deadline).await {
             Ok(Reply::Status(status)) => Some(status.disk),
             Ok(_) | Err(_) => {

@@ -14,6 +14,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::Monitor;
+use crate::consensus::latency::Sample;
 use crate::consensus::peer::messages::{ClusterView, NodeStatus};
 use crate::table::StateHash;
 use crate::types::{LogId, NodeId};
@@ -51,15 +52,11 @@ impl Monitor {
         }
     }
 
-    /// Compares state hashes with all members once, and records the load that they report.
+    /// Compares state hashes with all members once, and records their load and latency.
     pub(crate) async fn check_divergence(&self) -> Option<DivergenceError> {
         let mut view = self.local_view();
-        let deadline = Instant::now() + INTERVAL;
-        let queries = view
-            .members
-            .iter_mut()
-            .map(|(id, member)| self.query_status(*id, member, deadline));
-        join_all(queries).await;
+        self.query_and_measure(&mut view, Instant::now() + INTERVAL)
+            .await;
         let statuses = view
             .members
             .values()
@@ -68,6 +65,24 @@ impl Monitor {
         let differing = differing(self.handle.node(), &view);
         self.handle.metrics().raft.differing(differing);
         find_divergence(self.handle.node(), &view)
+    }
+
+    async fn query_and_measure(&self, view: &mut ClusterView, deadline: Instant) {
+        let queries = view.members.iter_mut().map(|(id, member)| async move {
+            let sent = Instant::now();
+            self.query_status(*id, member, deadline).await;
+            let status = member.status.as_ref();
+            let sample = Sample {
+                is_voter: member.votes,
+                round_trip: status.map(|_| sent.elapsed()),
+                fsync: status.and_then(|status| status.load.sync_us.map(Duration::from_micros)),
+            };
+            (*id, sample)
+        });
+        let samples = join_all(queries).await.into_iter().collect();
+        let mut round_trips = self.handle.latency().record(&samples);
+        round_trips.retain(|(id, _)| *id != self.handle.node());
+        self.handle.metrics().raft.set_round_trips(&round_trips);
     }
 }
 

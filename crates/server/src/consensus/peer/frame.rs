@@ -33,8 +33,10 @@ pub(super) type FrameWriter = FramedWrite<Box<dyn WriteStream>, LengthDelimitedC
 /// The timeouts and retry delays of a peer connection.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
-    /// Timeout for connecting and completing the handshake.
+    /// Timeout for opening a TCP connection.
     pub(crate) connect: Duration,
+    /// Timeout for authentication and the handshake, which take up to 4 round trips.
+    pub(crate) handshake: Duration,
     /// Idle time after which the peer is pinged.
     pub(crate) ping: Duration,
     /// Idle time after which the connection is closed.
@@ -55,8 +57,10 @@ impl Limits {
 impl From<Timing> for Limits {
     fn from(timing: Timing) -> Self {
         let silence = Self::SILENCE_MIN.max(timing.stall_time() * 2);
+        let connect = Self::CONNECT_MIN.max(timing.stall_time());
         Self {
-            connect: Self::CONNECT_MIN.max(timing.stall_time()),
+            connect,
+            handshake: connect * 2,
             ping: silence / 6,
             silence,
             retry_min: timing.heartbeat() / 2,

@@ -228,16 +228,19 @@ pub(crate) async fn dial(
     address: &Address,
     hello: PeerHello,
 ) -> Result<Connection, HandshakeError> {
-    Ok(dial_with_boot_info(peer_auth, address, hello).await?.0)
+    let socket = Socket::connect(address).await?;
+    Ok(greet(socket, peer_auth, address, hello).await?.0)
 }
 
-/// Connects to a peer, completes the handshake and also returns the peer's [`BootInfo`].
-pub(super) async fn dial_with_boot_info(
+/// Completes the handshake on a connected socket, and also returns the peer's [`BootInfo`].
+pub(super) async fn greet(
+    socket: Socket,
     peer_auth: &PeerAuth,
     address: &Address,
     hello: PeerHello,
 ) -> Result<(Connection, BootInfo), HandshakeError> {
-    let (connection, reply) = exchange_hello(peer_auth, address, &Hello::Peer(hello)).await?;
+    let (connection, reply) =
+        exchange_hello(socket, peer_auth, address, &Hello::Peer(hello)).await?;
     match reply {
         HelloReply::Accepted(boot_info) => Ok((connection.admit(), boot_info)),
         HelloReply::Refused(refusal) => Err(refusal.into()),
@@ -245,15 +248,14 @@ pub(super) async fn dial_with_boot_info(
     }
 }
 
-/// Connects, authenticates, sends `hello` and reads the reply.
+/// Authenticates, sends `hello` and reads the reply.
 pub(super) async fn exchange_hello(
+    socket: Socket,
     peer_auth: &PeerAuth,
     address: &Address,
     hello: &Hello,
 ) -> Result<(Connection, HelloReply), HandshakeError> {
-    let socket = peer_auth
-        .connect(Socket::connect(address).await?, address)
-        .await?;
+    let socket = peer_auth.connect(socket, address).await?;
     let mut connection = Connection::new(socket, HELLO_REPLY_BYTES_MAX);
     connection.send(with_preamble(hello)).await?;
     let reply = connection.receive().await.map_err(|error| {

@@ -15,6 +15,7 @@ use super::channel::Channel;
 use super::frame::{Connection, Limits};
 use super::handshake::{self, HandshakeError, PeerHello, PeerRefusal, Purpose};
 use super::rollback_guard::{PeerProcessGuard, RollbackGuard};
+use crate::host::Socket;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
 use crate::security::PeerAuth;
@@ -146,8 +147,7 @@ struct Reconnector {
 impl Reconnector {
     async fn run(mut self) {
         loop {
-            let dialed = timeout(self.limits.connect, self.dial()).await;
-            let down = match dialed.unwrap_or(Err(HandshakeError::TimedOut)) {
+            let down = match self.dial().await {
                 Ok((connection, _process_guard)) => {
                     let down = self.run_connection(connection).await;
                     #[cfg(test)]
@@ -171,8 +171,13 @@ impl Reconnector {
     }
 
     async fn dial(&self) -> Result<(Connection, Option<PeerProcessGuard>), HandshakeError> {
-        let (connection, boot_info) =
-            handshake::dial_with_boot_info(&self.peer_auth, &self.address, self.hello).await?;
+        let timed_out = |_elapsed| HandshakeError::TimedOut;
+        let socket = timeout(self.limits.connect, Socket::connect(&self.address));
+        let socket = socket.await.map_err(timed_out)??;
+        let greeted = handshake::greet(socket, &self.peer_auth, &self.address, self.hello);
+        let (connection, boot_info) = timeout(self.limits.handshake, greeted)
+            .await
+            .map_err(timed_out)??;
         let to = self.hello.to;
         self.rollback_guard.record_acceptance(to.node);
         let process_guard = self

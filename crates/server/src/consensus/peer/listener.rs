@@ -121,7 +121,7 @@ impl<S: PeerService> PeerAcceptor<S> {
     async fn admit(self, socket: Socket, handshake: CancellationToken) {
         let result = {
             let _done = handshake.clone().drop_guard();
-            let result = timeout(self.limits.connect, self.run_handshake(socket));
+            let result = timeout(self.limits.handshake, self.run_handshake(socket));
             handshake.run_until_cancelled(result).await
         };
         let admitted = match result {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::handshake::{self, HandshakeError, Hello, HelloReply};
+use crate::host::Socket;
 use crate::security::PeerAuth;
 use crate::store::FormationRecord;
 use crate::types::{Address, Incarnation, NodeId};
@@ -66,8 +67,11 @@ pub(crate) async fn probe(
     within: Duration,
 ) -> Result<ProbeReply, ProbeError> {
     let hello = Hello::Probe(probe);
-    let Ok(result) = timeout(within, handshake::exchange_hello(peer_auth, peer, &hello)).await
-    else {
+    let exchange = async {
+        let socket = Socket::connect(peer).await?;
+        handshake::exchange_hello(socket, peer_auth, peer, &hello).await
+    };
+    let Ok(result) = timeout(within, exchange).await else {
         return Err(ProbeError::TimedOut {
             peer: peer.clone(),
             within,

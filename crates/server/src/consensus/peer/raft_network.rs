@@ -5,13 +5,13 @@
 //! openraft creates a new client for every vote and every replication task, inside its core, so
 //! creating a client never waits for a connection. A client costs nothing until it is used. Votes
 //! use the pool's open connections, and a client's first append opens a connection of its own.
-//! Heartbeats therefore never queue behind entries, neither queues behind a snapshot, and the
-//! defaults of `new_heartbeat_client` and `new_snapshot_client` are correct.
+//! Heartbeats therefore never queue behind entries, and neither queues behind a snapshot.
 
 use std::future::Future;
+use std::pin::pin;
 
 use futures::future::{BoxFuture, Either, select};
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -20,9 +20,10 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::append::{self, Append, AppendResult, LagLimit, StreamProgress};
+use super::append::{self, Append, AppendResult, Heartbeats, LagLimit, StreamProgress};
 use super::handler::Snapshot;
 use super::handshake::{PeerIdentity, Purpose};
 use super::link::{Link, Retry};
@@ -58,6 +59,14 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             member: node.clone(),
             appends: None,
             last_stream: 0,
+            heartbeats: None,
+        }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: NodeId, node: &Member) -> PeerClient {
+        PeerClient {
+            heartbeats: Some(Mutex::default()),
+            ..self.new_client(target, node).await
         }
     }
 }
@@ -73,6 +82,8 @@ pub(crate) struct PeerClient {
     appends: Option<(Address, Link)>,
     /// The number of the latest append stream. The follower uses it to distinguish streams.
     last_stream: u64,
+    /// Set if this client sends only heartbeats. The mutex only makes the client `Sync`.
+    heartbeats: Option<Mutex<Heartbeats>>,
 }
 
 impl PeerClient {
@@ -127,6 +138,18 @@ impl PeerClient {
             Err(error) => return Err(Unreachable::new(&error).into()),
         };
         let guarded_peer = (self.peers.rollback_guard().clone(), self.peer_identity());
+        if let Some(heartbeats) = &mut self.heartbeats {
+            let result = match pin!(requests).next().await {
+                Some(request) => {
+                    heartbeats
+                        .get_mut()
+                        .send(&channel, stream, guarded_peer, &request)
+                        .await
+                }
+                None => None,
+            };
+            return Ok(stream::iter(result).boxed());
+        }
         let Some(lag) = self.lag.clone() else {
             return Ok(append::send(channel, stream, guarded_peer, requests).boxed());
         };

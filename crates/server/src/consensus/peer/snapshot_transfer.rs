@@ -90,10 +90,13 @@ pub(super) async fn send(
     };
     let Connection {
         reader, mut writer, ..
-    } = timeout(limits.connect, handshake::dial(peer_auth, address, hello))
-        .await
-        .unwrap_or(Err(HandshakeError::TimedOut))
-        .map_err(|error| StreamingError::from(Unreachable::new(&error)))?;
+    } = timeout(
+        limits.connect + limits.handshake,
+        handshake::dial(peer_auth, address, hello),
+    )
+    .await
+    .unwrap_or(Err(HandshakeError::TimedOut))
+    .map_err(|error| StreamingError::from(Unreachable::new(&error)))?;
     let _transfer = snapshot.snapshot.transfer();
     let header = SnapshotHeader::new(vote, &snapshot);
     let reply = pin!(read_reply(reader));

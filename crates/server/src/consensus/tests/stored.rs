@@ -194,6 +194,7 @@ impl NodeSlot {
         };
         tasks.spawn(listener.serve(TcpListener::bind(self.address).await.unwrap()));
         consensus.run();
+        tasks.spawn(consensus.clone().run_election_timer());
         tasks.spawn(consensus.clone().run_leader_checks());
         tasks.spawn(consensus.clone().maintain_peer_connections());
         tasks.spawn(consensus.clone().trigger_snapshots_by_size());

@@ -4,11 +4,13 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
 use super::Timings;
+use crate::types::NodeId;
 
 /// Metrics for commits, forwarded batches, leader changes and replica divergence.
 #[derive(Debug, Clone)]
@@ -19,6 +21,7 @@ pub(crate) struct RaftMetrics {
     leaderships: Counter,
     failover: Gauge<f64, AtomicU64>,
     differences: Counter,
+    round_trips: Family<[(&'static str, u64); 1], Gauge<f64, AtomicU64>>,
 }
 
 impl RaftMetrics {
@@ -33,6 +36,16 @@ impl RaftMetrics {
         let requests = u32::try_from(requests).unwrap_or(u32::MAX);
         self.entry_requests.observe(requests.into());
         self.commits.record(took);
+    }
+
+    /// Replaces the round-trip times to the other members.
+    pub(crate) fn set_round_trips(&self, round_trips: &[(NodeId, Duration)]) {
+        self.round_trips.clear();
+        for (peer, time) in round_trips {
+            self.round_trips
+                .get_or_create(&[("peer", peer.get())])
+                .set(time.as_secs_f64());
+        }
     }
 
     /// Records a batch forwarded to the leader.
@@ -66,6 +79,11 @@ impl RaftMetrics {
             self.forwards.clone(),
         );
         registry.register(
+            "peer_round_trip_seconds",
+            "Round-trip time to another member, as the lowest of the last 3 status queries",
+            self.round_trips.clone(),
+        );
+        registry.register(
             "leaderships",
             "Leader changes observed by this node",
             self.leaderships.clone(),
@@ -96,6 +114,7 @@ impl Default for RaftMetrics {
             leaderships: Counter::default(),
             failover: Gauge::default(),
             differences: Counter::default(),
+            round_trips: Family::default(),
         }
     }
 }

@@ -10,6 +10,7 @@
 //! for as long as Raft accepts the requests. Once Raft rejects a request, no further request of
 //! that stream is passed to Raft.
 
+mod heartbeats;
 mod lag_limit;
 mod sender;
 
@@ -26,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+pub(super) use self::heartbeats::Heartbeats;
 pub(crate) use self::lag_limit::LagLimit;
 pub(super) use self::lag_limit::StreamProgress;
 pub(super) use self::sender::{AppendResult, receive, send};

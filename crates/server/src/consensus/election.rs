@@ -1,0 +1,194 @@
+//! Decides when a follower gives up on its leader and starts an election.
+//!
+//! openraft fixes its timeouts at startup, and uses one value for three purposes: the follower's
+//! timeout, the leader's lease and the time limit of a vote request. No single value suits both a
+//! fast failover and a slow network. openraft therefore gets a long timeout (see `raft_config`),
+//! and this module applies the real one, which follows the measured latency.
+//!
+//! Invariant: this module only starts pre-votes, rejects pre-votes, and ends the period in which
+//! Raft ignores candidates. Raft is safe under any such timing, and no read relies on a lease.
+
+use std::time::Duration;
+
+use openraft::ServerState;
+use openraft::async_runtime::{Instant as _, WatchReceiver as _};
+use openraft::errors::Fatal;
+use openraft::raft::{TransferLeaderRequest, VoteResponse};
+use rand::Rng as _;
+use tokio::time::{Instant, timeout_at};
+
+use super::handle::RaftHandle;
+use crate::config::Timing;
+use crate::types::{LogId, TypeConfig, Vote};
+
+/// The number of times that consecutive failed elections double the timeout.
+const DOUBLINGS: u32 = 4;
+
+/// The part of Raft's state that elections depend on.
+#[derive(Debug, Clone, Copy)]
+struct VoteState {
+    vote: Vote,
+    /// The time since the vote changed or the leader was last heard from.
+    silence: Duration,
+    last_log_id: Option<LogId>,
+    is_leader: bool,
+}
+
+impl VoteState {
+    /// Reads the state from the Raft core, after the messages that are already queued there.
+    async fn read(handle: &RaftHandle) -> Result<Self, Fatal<TypeConfig>> {
+        let state = handle.raft().with_raft_state(|state| Self {
+            vote: *state.vote_ref(),
+            silence: (state.vote_last_modified()).map_or(Duration::ZERO, |at| at.elapsed()),
+            last_log_id: state.log_ids.last().copied(),
+            is_leader: state.server_state == ServerState::Leader,
+        });
+        state.await
+    }
+
+    /// Returns whether this node follows a leader, and has heard from one since it started.
+    fn is_following(&self, handle: &RaftHandle) -> bool {
+        self.vote.is_committed()
+            && self.vote.leader_id().node_id != handle.node()
+            && handle.last_append().at().is_some()
+    }
+
+    /// Lets Raft vote for another node before openraft's own lease of the leader expires.
+    ///
+    /// A transfer request that names another node does nothing else. The lease stays off until the
+    /// vote changes, so [`prepare_for_candidate`] protects a leader that comes back.
+    async fn drop_lease(&self, handle: &RaftHandle) -> Result<(), Fatal<TypeConfig>> {
+        let leader = self.vote.leader_id().node_id;
+        if self.vote.is_committed() && leader != handle.node() {
+            let request = TransferLeaderRequest::new(self.vote, leader, None);
+            // Only the named node can reject the request.
+            handle.raft().handle_transfer_leader(request).await?.ok();
+        }
+        Ok(())
+    }
+}
+
+/// Prepares Raft for a vote or pre-vote request. If this node still hears from its leader, returns
+/// the rejection for a pre-vote, which keeps one isolated node from deposing a healthy leader.
+pub(super) async fn prepare_for_candidate(
+    handle: &RaftHandle,
+) -> Result<Option<VoteResponse<TypeConfig>>, Fatal<TypeConfig>> {
+    let state = VoteState::read(handle).await?;
+    if state.is_following(handle) && state.silence < handle.timing().election_max() {
+        return Ok(Some(VoteResponse::new(
+            state.vote,
+            state.last_log_id,
+            false,
+        )));
+    }
+    state.drop_lease(handle).await?;
+    Ok(None)
+}
+
+/// Starts a pre-vote whenever the election timeout expires. Fails when Raft has stopped.
+pub(super) async fn run_timer(handle: &RaftHandle) -> Result<(), Fatal<TypeConfig>> {
+    let mut changes = handle.changes();
+    let mut timer = Timer::new(VoteState::read(handle).await?.vote);
+    loop {
+        let state = VoteState::read(handle).await?;
+        timer.observe(state.vote);
+        let timing = handle.timing();
+        let lease = if state.is_following(handle) {
+            timing.election_max()
+        } else {
+            Duration::ZERO
+        };
+        let mut wait = timer.remaining(timing, lease, state.silence);
+        // openraft elects a sole voter without a timeout.
+        if state.is_leader || handle.raft().voter_ids().eq([handle.node()]) {
+            wait = timing.election_max();
+        } else if wait.is_zero() {
+            state.drop_lease(handle).await?;
+            handle.raft().trigger().elect(true).await?;
+            timer.restart();
+            continue;
+        }
+        if let Ok(Err(_closed)) = timeout_at(Instant::now() + wait, changes.changed()).await {
+            return Ok(());
+        }
+    }
+}
+
+/// The election timeout of one node, with its random part and its backoff.
+#[derive(Debug)]
+struct Timer {
+    vote: Vote,
+    /// When this node last started a pre-vote, or saw its vote change. Raft's own timestamp is
+    /// taken before the vote's fsync, which must not count against the timeout.
+    started: Instant,
+    /// A random factor from 1 to 2, so that nodes do not campaign at the same time.
+    jitter: f64,
+    /// The number of terms that have begun since this node last knew a leader.
+    elections: u32,
+}
+
+impl Timer {
+    fn new(vote: Vote) -> Self {
+        Self {
+            vote,
+            started: Instant::now(),
+            jitter: rand::rng().random_range(1.0..2.0),
+            elections: 0,
+        }
+    }
+
+    fn restart(&mut self) {
+        *self = Self {
+            elections: self.elections,
+            ..Self::new(self.vote)
+        };
+    }
+
+    /// Restarts the timer if the vote has changed.
+    fn observe(&mut self, vote: Vote) {
+        if vote == self.vote {
+            return;
+        }
+        if vote.is_committed() {
+            self.elections = 0;
+        } else if vote.leader_id().term != self.vote.leader_id().term {
+            self.elections = self.elections.saturating_add(1);
+        }
+        self.vote = vote;
+        self.restart();
+    }
+
+    /// Returns the time until the next pre-vote. It follows the leader's `lease`, which began
+    /// `silence` ago.
+    fn remaining(&self, timing: Timing, lease: Duration, silence: Duration) -> Duration {
+        let backoff = 1 << self.elections.saturating_sub(1).min(DOUBLINGS);
+        let timeout = timing.election_min().mul_f64(self.jitter);
+        // An election takes about twice as long as a leader needs for its first acknowledgment.
+        let extension = timing.extension() * if self.elections == 0 { 1 } else { 2 };
+        let round = ((timeout + extension) * backoff).saturating_sub(self.started.elapsed());
+        round.max((lease + timeout).saturating_sub(silence))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::NodeId;
+
+    #[tokio::test(start_paused = true)]
+    async fn timeout_doubles_with_each_failed_election_and_resets_with_a_leader() {
+        let candidate = |term| Vote::new(term, NodeId::from(2));
+        let mut timer = Timer::new(candidate(0));
+        let mut timeout_after = |vote| {
+            timer.observe(vote);
+            timer.jitter = 1.0;
+            let remaining = timer.remaining(Timing::default(), Duration::ZERO, Duration::ZERO);
+            remaining.as_millis()
+        };
+
+        let timeouts = [1, 2, 3, 4, 5, 6].map(|term| timeout_after(candidate(term)));
+
+        assert_eq!(timeouts, [120, 240, 480, 960, 1_920, 1_920]);
+        assert_eq!(timeout_after(Vote::new_committed(6, NodeId::from(2))), 120);
+    }
+}

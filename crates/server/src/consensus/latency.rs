@@ -1,0 +1,155 @@
+//! Estimates the latency of the network and of the voters' disks, from the periodic status queries.
+//! The Raft timeouts follow this estimate.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use highwater_common::sync::IgnorePoison as _;
+
+use crate::config::{Latency, Timing};
+use crate::types::NodeId;
+
+/// The number of queries of which the fastest counts, so that one slow reply changes nothing.
+const SAMPLES: usize = 3;
+/// The highest round trip or fsync time that extends the timeouts. It keeps a hung disk from
+/// delaying the next failover.
+const LATENCY_MAX: Duration = Duration::from_millis(500);
+
+/// The result of one status query.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Sample {
+    pub(super) is_voter: bool,
+    /// `None` if the member did not reply.
+    pub(super) round_trip: Option<Duration>,
+    /// `None` if the member has not written recently.
+    pub(super) fsync: Option<Duration>,
+}
+
+/// The configured timeouts and the measurements that extend them.
+#[derive(Debug)]
+pub(super) struct LatencyTracker(Mutex<State>);
+
+#[derive(Debug)]
+struct State {
+    timing: Timing,
+    members: BTreeMap<NodeId, Member>,
+    has_warned: bool,
+}
+
+/// The last known latency of a member. It outlasts the member's failure, because the election that
+/// follows needs it.
+#[derive(Debug, Default)]
+struct Member {
+    round_trips: VecDeque<Duration>,
+    fsync: Duration,
+}
+
+impl Member {
+    fn round_trip(&self) -> Option<Duration> {
+        self.round_trips.iter().min().copied()
+    }
+}
+
+impl LatencyTracker {
+    pub(super) fn new(timing: Timing) -> Self {
+        Self(Mutex::new(State {
+            timing,
+            members: BTreeMap::new(),
+            has_warned: false,
+        }))
+    }
+
+    /// Returns the timeouts for the current estimate.
+    pub(super) fn timing(&self) -> Timing {
+        self.0.lock().ignore_poison().timing
+    }
+
+    /// Records one query of all members, and returns each member's round trip if it is known.
+    pub(super) fn record(&self, samples: &BTreeMap<NodeId, Sample>) -> Vec<(NodeId, Duration)> {
+        let mut state = self.0.lock().ignore_poison();
+        state.members.retain(|id, _| samples.contains_key(id));
+        let mut slowest = Latency::default();
+        for (id, sample) in samples {
+            let member = state.members.entry(*id).or_default();
+            member.round_trips.extend(sample.round_trip);
+            if SAMPLES < member.round_trips.len() {
+                member.round_trips.pop_front();
+            }
+            member.fsync = sample.fsync.unwrap_or(member.fsync);
+            if sample.is_voter {
+                let round_trip = member.round_trip().unwrap_or_default();
+                slowest.round_trip = slowest.round_trip.max(round_trip.min(LATENCY_MAX));
+                slowest.fsync = slowest.fsync.max(member.fsync.min(LATENCY_MAX));
+            }
+        }
+        state.timing = state.timing.with_latency(slowest);
+        if 1 < samples.len() {
+            state.warn_once(slowest);
+        }
+        let members = state.members.iter();
+        members
+            .filter_map(|(id, member)| Some((*id, member.round_trip()?)))
+            .collect()
+    }
+}
+
+impl State {
+    /// Warns when the latency starts to extend the timeouts. Warns again only after it has fallen
+    /// well below that point.
+    fn warn_once(&mut self, latency: Latency) {
+        let (needed, configured) = (latency.first_acknowledgment(), self.timing.election_min());
+        if configured < needed && !self.has_warned {
+            tracing::warn!(
+                round_trip_ms = latency.round_trip.as_millis(),
+                fsync_ms = latency.fsync.as_millis(),
+                election_timeout_ms = configured.as_millis(),
+                suggested_ms = needed.as_millis(),
+                "network or disk latency is close to --election-timeout-ms; extending the timeout"
+            );
+        }
+        self.has_warned = configured < needed || (self.has_warned && configured / 2 < needed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Records one round in which node 2 has this sample, and returns the extension in ms.
+    fn extension_after(tracker: &LatencyTracker, sample: Sample) -> u128 {
+        tracker.record(&[(NodeId::from(2), sample)].into());
+        tracker.timing().extension().as_millis()
+    }
+
+    fn voter(round_trip: Option<u64>, fsync: Option<u64>) -> Sample {
+        Sample {
+            is_voter: true,
+            round_trip: round_trip.map(Duration::from_millis),
+            fsync: fsync.map(Duration::from_millis),
+        }
+    }
+
+    #[test]
+    fn estimate_ignores_a_spike_and_survives_a_failure() {
+        let tracker = LatencyTracker::new(Timing::default());
+        let round_trips = [Some(1), Some(200), Some(200), Some(200), None, Some(1)];
+
+        let extensions = round_trips.map(|millis| extension_after(&tracker, voter(millis, None)));
+
+        assert_eq!(extensions, [0, 0, 0, 680, 680, 0]);
+    }
+
+    #[test]
+    fn hung_disk_extends_the_timeout_only_up_to_the_limit_and_a_learner_not_at_all() {
+        let tracker = LatencyTracker::new(Timing::default());
+        let hung = voter(None, Some(60_000));
+
+        assert_eq!(extension_after(&tracker, hung), 880);
+        let learner = Sample {
+            is_voter: false,
+            ..hung
+        };
+        assert_eq!(extension_after(&tracker, learner), 0);
+    }
+}

@@ -1,0 +1,143 @@
+//! Tests that a cluster with default settings forms, keeps its leader and fails over on a slow
+//! network and with slow disks.
+
+use std::time::{Duration, Instant};
+
+use highwater::chaos::{
+    ClusterSize, DiskAction, DiskFault, FaultyDisk, FlowFault, LocalCluster, Program,
+    compile_faults,
+};
+use tokio::time::sleep;
+
+use crate::support::recorded_load::RecordedLoad;
+use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
+use crate::test_cluster::TestCluster;
+
+const ROUND_TRIP: Duration = Duration::from_millis(200);
+const SLOW_FSYNC: DiskFault<'_> = DiskFault {
+    call: "fsync,fdatasync",
+    path: "node-",
+    nth: 1,
+    action: DiskAction::Slow(250),
+};
+const WARNING: &str = "latency is close to --election-timeout-ms";
+
+/// Starts three nodes with this round trip between them. Returns the control of their disks too.
+async fn start(round_trip: Duration) -> (TestCluster, FaultyDisk) {
+    let directory = tempfile::tempdir().unwrap();
+    let disks = FaultyDisk::new(directory.path().join("fault"));
+    let (variable, control) = disks.variable();
+    let library = compile_faults(directory.path()).unwrap();
+    let program = Program {
+        path: "/usr/bin/env".into(),
+        arguments: vec![
+            format!("LD_PRELOAD={}", library.display()).into(),
+            format!("{}={}", variable.display(), control.display()).into(),
+            env!("CARGO_BIN_EXE_highwater").into(),
+        ],
+    };
+    let cluster = LocalCluster::create_with_network(directory.path(), ClusterSize::Three, program);
+    let cluster = cluster.await.unwrap();
+    cluster
+        .network()
+        .unwrap()
+        .set_all(FlowFault::Delay(round_trip / 2));
+    (TestCluster::start(cluster, directory).await, disks)
+}
+
+/// Waits until every node has extended its timeouts.
+async fn wait_until_adapted(world: &TestCluster) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while !(1..=3).all(|node| world.log_of(node).contains(WARNING)) {
+        assert!(
+            Instant::now() < deadline,
+            "a node did not warn about the latency"
+        );
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Checks that `work` causes no election.
+async fn assert_keeps_leader(world: &TestCluster, work: impl Future<Output = ()>) {
+    let term = async || world.client().cluster().await.unwrap().term;
+    let before = term().await;
+    work.await;
+    assert_eq!(term().await, before, "an election took place");
+}
+
+/// Kills the leader, and checks that the other nodes grant and log the new leader. Then restarts
+/// the node and checks the whole history.
+async fn assert_fails_over(mut world: TestCluster, load: RecordedLoad) {
+    let leader = world.leader().await;
+    let changes = |world: &TestCluster, node| world.log_of(node).matches("leader changed").count();
+    let others: Vec<_> = (1..=3).filter(|node| *node != leader).collect();
+    let before: Vec<_> = others.iter().map(|node| changes(&world, *node)).collect();
+
+    world.cluster.kill(&[leader]).await.unwrap();
+
+    for (node, before) in others.into_iter().zip(before) {
+        load.lease_at(&world, node).await;
+        assert!(
+            before < changes(&world, node),
+            "node {node} did not log the new leader"
+        );
+    }
+    world.cluster.start(&[leader]).unwrap();
+    load.lease_at(&world, leader).await;
+    load.stop_and_check(&world).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn distant_idle_cluster_keeps_its_leader_transfers_it_and_fails_over() {
+    let (mut world, _disks) = start(ROUND_TRIP).await;
+    wait_until_adapted(&world).await;
+
+    // Each status query takes at least one round trip, and writes nothing.
+    assert_keeps_leader(&world, async {
+        for _ in 0..15 {
+            world.client().cluster().await.unwrap();
+        }
+    })
+    .await;
+
+    let metrics = reqwest::get(format!("{}/metrics", world.url(1))).await;
+    let metrics = metrics.unwrap().text().await.unwrap();
+    assert!(
+        metrics.contains("highwater_peer_round_trip_seconds{peer=\"2\"} "),
+        "{metrics}"
+    );
+    let successor = world.leader().await % 3 + 1;
+    world
+        .client()
+        .transfer_leader(Some(successor))
+        .await
+        .unwrap();
+    assert_eq!(world.leader().await, successor);
+    let load = RecordedLoad::at_each(&world, 1);
+    assert_fails_over(world, load).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn distant_cluster_with_slow_disks_keeps_its_leader_under_load_and_fails_over() {
+    let (world, disks) = start(ROUND_TRIP).await;
+    wait_until_adapted(&world).await;
+    let load = RecordedLoad::at_each(&world, 2);
+
+    assert_keeps_leader(&world, async {
+        disks.plant(SLOW_FSYNC).unwrap();
+        load.wait_until_granted(30).await;
+    })
+    .await;
+
+    assert_fails_over(world, load).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn election_succeeds_on_disks_that_became_slow_while_idle() {
+    let (world, disks) = start(Duration::ZERO).await;
+
+    disks.plant(SLOW_FSYNC).unwrap();
+
+    let load = RecordedLoad::at_each(&world, 0);
+    assert_fails_over(world, load).await;
+}

@@ -1,1 +1,0 @@
-//! Tests clusters on slow networks and slow disks, with default settings.
