@@ -112,11 +112,17 @@ fn oversized_input_files_are_rejected_under_a_memory_cap() {
         ("lease photos --token-file huge".to_owned(), "65536 bytes"),
         (
             "lease photos --url https://127.0.0.1:1 --ca-cert huge".to_owned(),
-            "MiB",
+            "1048576 bytes",
         ),
         (format!("{serve} --admin-token-file huge"), "65536 bytes"),
-        (format!("{serve} --cluster-secret-file huge"), "65536 bytes"),
-        (format!("{serve} --tls-cert huge --tls-key huge"), "MiB"),
+        (
+            format!("{serve} --cluster-secret-file huge"),
+            "1048576 bytes",
+        ),
+        (
+            format!("{serve} --tls-cert huge --tls-key huge"),
+            "1048576 bytes",
+        ),
     ] {
         let command = format!("ulimit -d 1048576; highwater {arguments}");
 
