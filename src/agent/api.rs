@@ -8,11 +8,11 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, Path, Query, State};
-use axum::http::header::ACCEPT;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::{get, post};
 use highwater_client::{ClientError, IdempotencyKey, NextError};
+use highwater_common::accept::wants_text;
 use highwater_common::sequence::{Range, RangeCount, SequenceName};
 use highwater_common::wire::{KEY_HEADER, LeaseBody, NextBody, Number};
 use serde::{Deserialize, Serialize};
@@ -217,13 +217,8 @@ fn key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, RequestError> {
     };
     let invalid = |reason: String| RequestError::InvalidKey { reason };
     let text = value.to_str().map_err(|error| invalid(error.to_string()))?;
-    let key = text.parse::<IdempotencyKey>();
+    let key = IdempotencyKey::from_header(text);
     Ok(Some(key.map_err(|error| invalid(error.to_string()))?))
-}
-
-fn wants_text(headers: &HeaderMap) -> bool {
-    let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
-    accept.is_some_and(|accept| accept.trim().starts_with("text/plain"))
 }
 
 fn is_unknown_or_retired(error: &NextError) -> bool {

@@ -3,6 +3,7 @@
 //!
 //! This crate is internal. The `highwater` crate re-exports its public part.
 
+pub mod accept;
 pub mod connection;
 pub mod secrets;
 pub mod sequence;

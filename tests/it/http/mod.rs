@@ -5,6 +5,7 @@ mod bad_requests;
 mod boundaries;
 mod cached;
 mod column_types;
+mod conventions;
 mod events;
 mod idempotency;
 mod import;

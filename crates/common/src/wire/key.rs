@@ -30,11 +30,41 @@ impl IdempotencyKey {
         Self(format!("{:032x}", OsRng.unwrap_err().random::<u128>()))
     }
 
+    /// Parses the value of an `Idempotency-Key` header, which may be a quoted string (RFC 8941
+    /// §3.3.3).
+    ///
+    /// The quotes stay part of the key, because release 0.1.0 stores them. Without them, a retry
+    /// would miss its stored response during a rolling upgrade. They are removed only if the key
+    /// does not fit with them, and 0.1.0 never stored such a value.
+    ///
+    /// # Errors
+    /// [`IdempotencyKeyError`] if the value is not a valid key in either form.
+    #[doc(hidden)]
+    pub fn from_header(value: &str) -> Result<Self, IdempotencyKeyError> {
+        let unquoted = || unquote(value).ok_or(IdempotencyKeyError)?.parse::<Self>();
+        value.parse::<Self>().or_else(|_too_long| unquoted())
+    }
+
     /// Returns the key as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
+}
+
+fn unquote(value: &str) -> Option<String> {
+    let mut characters = value.strip_prefix('"')?.strip_suffix('"')?.chars();
+    let mut text = String::new();
+    while let Some(character) = characters.next() {
+        text.push(match character {
+            '"' => return None,
+            '\\' => characters
+                .next()
+                .filter(|next| matches!(next, '"' | '\\'))?,
+            plain => plain,
+        });
+    }
+    Some(text)
 }
 
 impl FromStr for IdempotencyKey {

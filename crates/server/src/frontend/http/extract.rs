@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
-use axum::http::header::{ACCEPT, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
+use axum::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
@@ -299,12 +299,6 @@ async fn collect_body(body: Body) -> Result<Result<Bytes, axum::Error>, Elapsed>
         Poll::Pending => pending!(),
     }
     timeout(BODY_TIMEOUT, reading).await
-}
-
-/// Returns true if the client requests plain text.
-pub(super) fn wants_text(headers: &HeaderMap) -> bool {
-    let accept = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
-    accept.is_some_and(|accept| accept.trim_start().starts_with("text/plain"))
 }
 
 /// Returns the message of the innermost error, which is serde's text without the wrappers'

@@ -53,7 +53,7 @@ pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyK
         return Ok(None);
     };
     let text = first.to_str().ok().filter(|_| given.next().is_none());
-    let key = text.and_then(|text| text.parse().ok());
+    let key = text.and_then(|text| IdempotencyKey::from_header(text).ok());
     key.map(Some).ok_or(ApiError::InvalidKey)
 }
 

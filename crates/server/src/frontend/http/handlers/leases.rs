@@ -4,12 +4,13 @@
 
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
+use highwater_common::accept::wants_text;
 use highwater_common::sequence::RangeCount;
 use highwater_common::wire::{GrantBody, GrantsBody, LeaseBody, LeasePartBody, Number};
 use serde::{Deserialize, Serialize};
 
 use crate::frontend::http::error::ApiError;
-use crate::frontend::http::extract::{Name, Timeout, WriteOptions, WriteRequest, wants_text};
+use crate::frontend::http::extract::{Name, Timeout, WriteOptions, WriteRequest};
 use crate::frontend::http::headers::mark_replayed;
 use crate::frontend::http::json::{self, List, Object};
 use crate::service::{Execution, GrantedLease, Service};
