@@ -15,9 +15,10 @@ fn lost(reason: &str) -> String {
     format!("highwater_window_values_lost_total{{reason=\"{reason}\"}}")
 }
 
-/// Returns the body of a node's `/metrics`.
+/// Returns the body of a node's `/metrics` in the OpenMetrics format.
 async fn shown(url: &str) -> String {
-    let answer = send("GET", &format!("{url}/metrics"), "", &[]).await;
+    let accept = ["Accept: application/openmetrics-text"];
+    let answer = send("GET", &format!("{url}/metrics"), "", &accept).await;
     let kind = answer.headers["content-type"].to_str().unwrap();
     assert_eq!(answer.status, 200);
     assert!(
@@ -122,7 +123,7 @@ async fn documented_metrics_are_exported_in_every_node_state() {
     let page = include_str!("../../../docs/metrics.md");
     let words = page.lines().filter(|line| line.starts_with("| `"));
     let words = words.flat_map(|line| line.split('|').nth(1).unwrap().split('`'));
-    let page = words.filter(|word| word.starts_with("highwater_"));
+    let page = words.filter(|word| word.starts_with("highwater_") || word.starts_with("process_"));
     let page: BTreeSet<String> = page.map(str::to_owned).collect();
     // A labeled metric appears only with its first sample.
     let labelled = ["certificate", "peer", "refusals", "sequence"];

@@ -1,6 +1,7 @@
 //! Tests of the shipped dashboard and alert rules, evaluated by a real Prometheus that scrapes real
 //! nodes.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use highwater::RangeCount;
@@ -9,8 +10,9 @@ use serde_json::{Value, json};
 
 use crate::commands::basics::highwater;
 use crate::support::cluster::{self, WAIT_TIMEOUT, send};
-use crate::support::node::wait_until;
+use crate::support::node::{run_to_exit, wait_until};
 use crate::support::preload::FaultInjector;
+use crate::support::process::http_client;
 use crate::support::prometheus::{Prometheus, job};
 
 const ALERTS: &str = include_str!("../../../cluster/deploy/prometheus/alerts.yml");
@@ -93,6 +95,57 @@ fn dashboard_queries(job: &str) -> Vec<(String, String)> {
     assert_eq!(queries.len(), DASHBOARD.matches("\"expr\"").count());
     assert!(queries.iter().any(|(title, _)| title == TOLERANCE_PANEL));
     queries
+}
+
+#[tokio::test]
+async fn both_metric_formats_have_the_same_series_and_pass_promtool() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = create(directory.path(), ClusterSize::Three);
+    let prometheus = Prometheus::start(directory.path(), ALERTS, &[job("three", &cluster)]);
+    cluster.serve_with(&[SLOW_HEARTBEAT]);
+    start(&mut cluster).await;
+    cluster::create_sequence(&cluster, "p").await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    let url = format!("{}/metrics", cluster.url(leader).unwrap());
+    let scrape = async |accept: &str| {
+        let request = http_client().get(&url).header("accept", accept);
+        request.send().await.unwrap().text().await.unwrap()
+    };
+    let names = |text: &str| -> BTreeSet<String> {
+        let samples = text.lines().filter(|line| !line.starts_with('#'));
+        let names = samples.map(|line| line.split(['{', ' ']).next().unwrap());
+        names.map(str::to_owned).collect()
+    };
+
+    for query in [
+        "highwater_build_info == 1",
+        "highwater_sequence_remaining",
+        "process_cpu_seconds_total > 0",
+        "process_resident_memory_bytes > 1e6 < process_virtual_memory_bytes",
+        "process_open_fds > 3 < process_max_fds",
+        "process_threads > 1",
+        "abs(time() - process_start_time_seconds) < 3600",
+    ] {
+        prometheus.wait_for(query).await;
+    }
+    let mut classic = String::new();
+    // A labeled metric may get its first sample between two scrapes.
+    wait_until("both formats have the same series", async || {
+        // This is the header that curl sends.
+        classic = scrape("*/*").await;
+        let open = scrape("application/openmetrics-text;version=1.0.0,text/plain;q=0.5").await;
+        assert!(open.ends_with("# EOF\n") && !classic.contains("# EOF"));
+        names(&classic) == names(&open)
+    })
+    .await;
+    let file = directory.path().join("metrics.txt");
+    std::fs::write(&file, classic).unwrap();
+    let mut promtool = tokio::process::Command::new("promtool");
+    promtool
+        .args(["check", "metrics"])
+        .stdin(std::fs::File::open(file).unwrap());
+    let output = run_to_exit(promtool).await;
+    assert!(output.status.success(), "{output:?}");
 }
 
 #[tokio::test]

@@ -205,7 +205,8 @@ async fn service_counts_and_logs_every_grant() {
         .lease_many(context, part("photos", 4).into(), None);
     many.await.unwrap();
 
-    let metrics = node.handle.metrics_text(&node.admin).await.unwrap();
+    let format = crate::telemetry::metrics::TextFormat::OpenMetrics;
+    let metrics = node.handle.metrics_text(&node.admin, format).await.unwrap();
     for line in ["highwater_grants_total 2\n", "highwater_ids_total 7\n"] {
         assert!(metrics.contains(line), "{line} is not in {metrics}");
     }

@@ -1,4 +1,4 @@
-//! The node's counters and current gauges in OpenMetrics format. They are available in every node
+//! The node's counters and current gauges for `/metrics`. They are available in every node
 //! state, including startup, and always have the same metric names.
 
 use std::sync::Arc;
@@ -8,11 +8,15 @@ use super::{Caller, Permission, Service, ServiceError, ServiceHandle};
 use crate::consensus::{Consensus, Progress};
 use crate::store::DiskState;
 use crate::table::Table;
-use crate::telemetry::metrics::{GaugeSet, Label};
+use crate::telemetry::metrics::{GaugeSet, Label, TextFormat};
 
 impl ServiceHandle {
     /// Returns all metrics. Requires the `read` scope.
-    pub(crate) async fn metrics_text(&self, caller: &Caller) -> Result<String, ServiceError> {
+    pub(crate) async fn metrics_text(
+        &self,
+        caller: &Caller,
+        format: TextFormat,
+    ) -> Result<String, ServiceError> {
         caller.check(Permission::Read)?;
         let service = self.running().ok();
         let service = service.as_deref();
@@ -29,7 +33,7 @@ impl ServiceHandle {
             None => Arc::default(),
         };
         add_sequence_gauges(&mut gauges, &overview);
-        Ok(self.metrics.text(&gauges))
+        Ok(self.metrics.encode(&gauges, format))
     }
 }
 

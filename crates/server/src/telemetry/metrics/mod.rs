@@ -8,12 +8,15 @@ mod gauges;
 mod history;
 mod leases;
 mod load;
+mod process;
 mod raft;
 mod timings;
 mod windows;
 
 use std::sync::Arc;
+use std::time::SystemTime;
 
+use prometheus_client::encoding::prometheus_text;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -28,13 +31,20 @@ pub(crate) use self::raft::RaftMetrics;
 pub(crate) use self::timings::Timings;
 pub(crate) use self::windows::{Loss, WindowMetrics};
 
-/// The content type of the OpenMetrics text format.
-pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+/// An exposition format. Both have the same series.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TextFormat {
+    /// The Prometheus text format, version 0.0.4.
+    Prometheus,
+    /// OpenMetrics 1.0.0.
+    OpenMetrics,
+}
 
 /// All metrics of one node. Clones share the counters.
 #[derive(Debug, Clone)]
 pub(crate) struct Metrics {
     registry: Arc<Registry>,
+    started: SystemTime,
     /// Grants and errors returned by this node.
     pub(crate) leases: LeaseMetrics,
     /// Commits, forwarded batches and leader changes.
@@ -52,18 +62,31 @@ impl Metrics {
         self.certificates.get_or_create(&[("port", port)]).set(at);
     }
 
-    /// Encodes the registered metrics and `gauges` in the OpenMetrics text format.
+    /// Encodes the registered metrics, `gauges` and the process metrics.
     #[expect(
         clippy::expect_used,
         reason = "encoding fails only if the writer fails, and writing to a String cannot fail"
     )]
-    pub(crate) fn text(&self, gauges: &GaugeSet) -> String {
+    pub(crate) fn encode(&self, gauges: &GaugeSet, format: TextFormat) -> String {
+        let process = process::registry(self.started);
+        let mut registries = [&*self.registry, gauges.registry(), &process].into_iter();
         let mut text = String::new();
-        let written = encode_registry(&mut text, &self.registry)
-            .and_then(|()| encode_registry(&mut text, gauges.registry()))
-            .and_then(|()| encode_eof(&mut text));
+        let written = match format {
+            TextFormat::Prometheus => {
+                registries.try_for_each(|registry| prometheus_text::encode(&mut text, registry))
+            }
+            TextFormat::OpenMetrics => registries
+                .try_for_each(|registry| encode_registry(&mut text, registry))
+                .and_then(|()| encode_eof(&mut text)),
+        };
         written.expect("writing to a String cannot fail");
         text
+    }
+
+    /// Encodes all metrics in the OpenMetrics format.
+    #[cfg(test)]
+    pub(crate) fn text(&self, gauges: &GaugeSet) -> String {
+        self.encode(gauges, TextFormat::OpenMetrics)
     }
 }
 
@@ -92,6 +115,7 @@ impl Default for Metrics {
         );
         Self {
             registry: Arc::new(registry),
+            started: SystemTime::now(),
             leases,
             raft,
             disk_syncs,

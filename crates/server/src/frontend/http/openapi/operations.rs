@@ -297,9 +297,10 @@ fn tokens() -> Vec<Operation> {
 }
 
 fn node() -> Vec<Operation> {
-    let metrics = ResponseBody::Other(
+    let metrics = ResponseBody::Other("text/plain", "Metrics in the Prometheus text format.");
+    let open_metrics = ResponseBody::Other(
         "application/openmetrics-text",
-        "Metrics in the OpenMetrics text format, for Prometheus.",
+        "Metrics in the OpenMetrics text format, if the Accept header prefers it or is absent.",
     );
     vec![
         Operation::new((GET, "/livez"), "live")
@@ -329,7 +330,8 @@ fn node() -> Vec<Operation> {
             .responses(200, ResponseBody::Json(typed!(HistoryBody))),
         Operation::new((GET, "/metrics"), "metrics")
             .summary("Get this node's metrics")
-            .responses(200, metrics),
+            .responses(200, metrics)
+            .responses(200, open_metrics),
         Operation::new((GET, "/openapi.json"), "openapi")
             .summary("Get this OpenAPI document")
             .responses(
