@@ -359,7 +359,7 @@ class Client:
             hint = "this client has no token: pass token= or token_file=, or set HIGHWATER_TOKEN_FILE"
         return Refused(f"{problem.get('detail')}; {hint}" if hint else str(problem.get("detail")), problem)
 
-    def _check_nodes(self, until: float) -> None:
+    def _check_nodes(self, until: float, in_background: bool = False) -> None:
         """Raises `Fenced` unless all listed nodes that respond belong to one acceptable cluster."""
         begun = time.monotonic()
         wait_until = begun + min((until - begun) / 2, CHECK_WAIT_MAX)
@@ -410,15 +410,16 @@ class Client:
                 raise _unavailable(last)
             _sleep(max(resume - time.monotonic(), 0.0))
             pending = list(retried)
+        deferred = False
         if clusters:
             node, (epoch, cluster) = next(iter(clusters.items()))
             self._fence.expect(node, epoch, cluster)
             with suppress(ValueError, LookupError, TypeError):
-                self._add_members(bodies[node]["members"])
+                deferred = not self._add_members(bodies[node], may_probe=in_background)
         with self._lock:
             self._mismatch = {}
             self._nodes = sorted(self._nodes, key=lambda node: node in listed and node not in bodies)
-            if clusters or not confirmed:
+            if (clusters and not deferred) or not confirmed:
                 self._members_after = time.monotonic() + (MEMBERS_INTERVAL if confirmed else CHECK_INTERVAL)
             # The check also repeats while nodes are skipped, so that the client uses them again after their repair.
             self._foreign, self._confirmed, self._checked = set(foreign), confirmed and not foreign, True
@@ -521,12 +522,12 @@ class Client:
                 return self._check_nodes_again()
             body = self._call(_Request("GET", "/v1/cluster")).body
             if not (_names_cluster(body) and self._fence.objection(body["epoch"], body["cluster"])):
-                self._add_members(body["members"])
+                self._add_members(body, may_probe=True)
 
     def _check_nodes_again(self) -> None:
         """Stops the client if a node that was unreachable during the first check belongs to another cluster."""
         try:
-            self._check_nodes(time.monotonic() + self.deadline)
+            self._check_nodes(time.monotonic() + self.deadline, in_background=True)
         except Fenced:
             if self._fence.pinned:
                 return  # all of its buffered ids are from the pinned cluster
@@ -534,14 +535,27 @@ class Client:
             for name in list(self._sequences):
                 self.discard(name)
 
-    def _add_members(self, members: Iterable[Mapping[str, Any]]) -> None:
+    def _add_members(self, cluster: Mapping[str, Any], may_probe: bool) -> bool:
+        """Adds the members' addresses, unless this client is behind a reverse proxy: a given URL has a path prefix, or the
+        responding node is unreachable at its advertised address. Returns False if that takes a probe and `may_probe` is false."""
+        if any(urllib.parse.urlsplit(node).path for node in self._given):
+            return True
+        members = cluster["members"]
         is_local = any(_place(node) == "loopback" for node in self._given)
         called = {"network", "loopback"} if is_local else {"network"}
         scheme = self._given[0].partition("://")[0]
         learned = [_address(f"{scheme}://{member['api']}") for member in members]
+        for member, node in zip(members, learned):
+            if "node" in cluster and member.get("id") == cluster["node"] and _place(node) in called and node not in self._nodes:
+                if not may_probe:
+                    return False
+                # The probe carries no token, because the address may belong to another server.
+                if self._attempt(node, _Request("GET", "/livez"), min(2 * FIRST_SHARE, self.deadline), None).status != 200:
+                    return True
         known = self._given + [node for node in learned if _place(node) in called]
         with self._lock:  # those that are known keep their places
             self._nodes = list(dict.fromkeys([node for node in self._nodes if node in known] + known))[:NODES_MAX]
+        return True
 
     def _detect_fork(self) -> None:
         """Resets the client in a forked child. A fork from C, as in uWSGI, runs no Python hooks. Call this before any lock."""
@@ -1052,7 +1066,7 @@ class _Connection:
     def __init__(self, node: str, timeout: float, trust: _Trust) -> None:
         parts = urllib.parse.urlsplit(node)
         host, port = parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)
-        self.node, self.owner = node, _socket_owner()
+        self.node, self.owner, self._prefix = node, _socket_owner(), parts.path
         self._http = http.client.HTTPConnection(host, port)
         self.bypasses_patch = _must_bypass_patch()
         sock: Any = (_connect_unpatched if self.bypasses_patch else socket.create_connection)((host, port), timeout)
@@ -1078,7 +1092,7 @@ class _Connection:
         if token:
             headers["Authorization"] = f"Bearer {token}"
         body = None if request.body is None else json.dumps(request.body).encode()
-        self._http.request(request.method, f"{request.path}?timeout={timeout_ms}ms", body, headers)
+        self._http.request(request.method, f"{self._prefix}{request.path}?timeout={timeout_ms}ms", body, headers)
         response = self._http.getresponse()
         answer = response.read(ANSWER_BYTES_MAX)
         if response.length or not response.isclosed():
@@ -1242,12 +1256,15 @@ def _secret(path: str) -> str:
 
 
 def _address(text: str) -> str:
-    """`https://host:port` or `http://host:port`, the latter also of `host:port`."""
+    """`https://host:port` or `http://host:port`, the latter also of `host:port`. A proxy's URL may have a path prefix."""
     parts = urllib.parse.urlsplit(text if "://" in text else f"http://{text}")
-    bare = parts.path in ("", "/") and not parts.query and not parts.fragment and "@" not in parts.netloc
+    prefix = parts.path.rstrip("/")
+    # Other paths are mistakes: a file name or a mistyped scheme, two URLs, or an API path.
+    is_prefix = "://" in text and re.fullmatch(r"(?!/v1(/|$))(/[!-.0-~]+)+", prefix)
+    bare = (not prefix or is_prefix) and not parts.query and not parts.fragment and "@" not in parts.netloc
     if parts.scheme not in ("http", "https") or not parts.hostname or parts.port == 0 or not bare:
         raise ValueError(f"{text!r} is not a valid node URL: use http://host:port or https://host:port, such as http://127.0.0.1:7101")
-    return f"{parts.scheme}://{parts.netloc}"
+    return f"{parts.scheme}://{parts.netloc}{prefix}"
 
 
 def _place(node: str) -> str:

@@ -59,7 +59,8 @@ enum Token {
 
 impl ClientBuilder {
     /// Adds node API addresses: `https://host:port`, `http://host:port`, or `host:port`, which
-    /// means HTTP. Calls start at the first address.
+    /// means HTTP. The URL of a reverse proxy may have a path prefix, as in `https://host/ids`.
+    /// Calls start at the first address.
     #[must_use]
     pub fn nodes(mut self, nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.nodes.extend(nodes.into_iter().map(Into::into));

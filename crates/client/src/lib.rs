@@ -13,6 +13,7 @@ mod changes;
 mod cluster_check;
 pub mod connections;
 mod credentials;
+mod discovery;
 mod error;
 mod fake;
 mod fence;
@@ -128,23 +129,6 @@ impl Client {
     /// the dropped ids.
     pub fn discard(&self, sequence: &SequenceName) -> Vec<Range> {
         self.shared().handles.discard(sequence)
-    }
-
-    /// Fetches the cluster's members and uses their addresses in addition to the configured ones.
-    /// After its first [`Sequence`] handle is opened, a client does this automatically once a
-    /// minute.
-    ///
-    /// # Errors
-    /// [`ClientError::Unavailable`] if no node responds.
-    pub async fn learn_members(&self) -> Result<(), ClientError> {
-        let members = self.cluster().await?.members;
-        let first = self.first_node();
-        self.shared().nodes.learn(
-            members
-                .iter()
-                .filter_map(|member| first.with_address(&member.api)),
-        );
-        Ok(())
     }
 
     fn deadline(&self) -> Duration {

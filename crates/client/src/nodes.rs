@@ -23,7 +23,8 @@ const BACKOFF_FIRST: Duration = Duration::from_millis(20);
 /// duration.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// The address of a node's HTTP API: `http://host:port` or `https://host:port`.
+/// The address of a node's HTTP API: `http://host:port` or `https://host:port`. The address of a
+/// reverse proxy may have a path prefix, as in `https://host/ids`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeUrl(Url);
 
@@ -40,8 +41,13 @@ impl NodeUrl {
 
     pub(crate) fn join(&self, path: &str) -> Url {
         let mut url = self.0.clone();
-        url.set_path(path);
+        url.set_path(&format!("{}{path}", self.prefix()));
         url
+    }
+
+    /// Returns the path prefix without a trailing slash. It is empty for a node's own address.
+    fn prefix(&self) -> &str {
+        self.0.path().trim_end_matches('/')
     }
 }
 
@@ -81,18 +87,26 @@ impl FromStr for NodeUrl {
         } else {
             format!("http://{text}")
         };
-        let url = Url::parse(&full).map_err(|_reason| invalid(NodeUrlFault::Syntax))?;
+        let mut url = Url::parse(&full).map_err(|_reason| invalid(NodeUrlFault::Syntax))?;
         if !["http", "https"].contains(&url.scheme()) {
             return Err(invalid(NodeUrlFault::Scheme));
         }
-        let bare = url.path() == "/"
-            && url.query().is_none()
+        let bare = url.query().is_none()
             && url.fragment().is_none()
             && url.username().is_empty()
             && url.password().is_none();
         if !bare || !url.has_host() {
             return Err(invalid(NodeUrlFault::Parts));
         }
+        let prefix = url.path().trim_end_matches('/').to_owned();
+        // These paths are mistakes: a file name or a mistyped scheme, two URLs, or an API path.
+        let is_mistake = !text.contains("://")
+            || prefix.contains("//")
+            || prefix.split('/').nth(1) == Some("v1");
+        if !prefix.is_empty() && is_mistake {
+            return Err(invalid(NodeUrlFault::Path));
+        }
+        url.set_path(&prefix);
         Ok(Self(url))
     }
 }
@@ -117,8 +131,10 @@ enum NodeUrlFault {
     Syntax,
     #[error("the scheme must be http:// or https://")]
     Scheme,
-    #[error("expected http://HOST:PORT with no path, query or user name")]
+    #[error("expected http://HOST:PORT with no query or user name")]
     Parts,
+    #[error("expected http://HOST:PORT, or http://HOST:PORT/PREFIX for a proxy, without /v1")]
+    Path,
 }
 
 /// A client's nodes, and the position at which the next call starts.
@@ -224,23 +240,33 @@ impl Nodes {
     /// always remain.
     pub(crate) fn learn(&self, members: impl IntoIterator<Item = NodeUrl>) {
         let mut known = self.configured.clone();
-        let is_local = self
-            .configured
-            .iter()
-            .any(|configured| configured.scope() == AddressScope::Loopback);
         for member in members {
-            let is_reachable = match member.scope() {
-                AddressScope::Network => true,
-                // A remote node's loopback address would lead to some other process on this host.
-                AddressScope::Loopback => is_local,
-                AddressScope::Unspecified => false,
-            };
             let is_new = !known.iter().any(|known| *known == member);
-            if is_reachable && is_new && known.rest.len() + 1 < NODES_MAX {
+            if self.may_reach(&member) && is_new && known.rest.len() + 1 < NODES_MAX {
                 known.rest.push(member);
             }
         }
         *self.known.write().ignore_poison() = Arc::new(known);
+    }
+
+    /// Returns whether a configured URL has a path prefix, and therefore leads to a proxy.
+    pub(crate) fn has_prefix(&self) -> bool {
+        self.configured.iter().any(|url| !url.prefix().is_empty())
+    }
+
+    /// Returns whether `member` is an address that `learn` accepts and that is not yet known.
+    pub(crate) fn would_learn(&self, member: &NodeUrl) -> bool {
+        self.may_reach(member) && !self.known().iter().any(|known| known == member)
+    }
+
+    fn may_reach(&self, member: &NodeUrl) -> bool {
+        let is_loopback = |url: &NodeUrl| url.scope() == AddressScope::Loopback;
+        match member.scope() {
+            AddressScope::Network => true,
+            // A remote node's loopback address would lead to some other process on this host.
+            AddressScope::Loopback => self.configured.iter().any(is_loopback),
+            AddressScope::Unspecified => false,
+        }
     }
 
     /// Returns the node order for one call.
@@ -435,6 +461,7 @@ mod tests {
             ("localhost:7101", "http://localhost:7101"),
             ("http://[::1]:7101", "http://[::1]:7101"),
             ("https://a.example:7101/", "https://a.example:7101"),
+            ("https://a.example/api/v1/", "https://a.example/api/v1"),
         ] {
             assert_eq!(text.parse::<NodeUrl>().unwrap().to_string(), expected);
         }
@@ -457,11 +484,11 @@ mod tests {
             ),
             (
                 "http://127.0.0.1:7101/v1",
-                "expected http://HOST:PORT with no path, query or user name",
+                "expected http://HOST:PORT, or http://HOST:PORT/PREFIX for a proxy, without /v1",
             ),
             (
                 "http://me@127.0.0.1:7101",
-                "expected http://HOST:PORT with no path, query or user name",
+                "expected http://HOST:PORT with no query or user name",
             ),
         ] {
             let error = text.parse::<NodeUrl>().unwrap_err();

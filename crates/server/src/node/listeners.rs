@@ -79,6 +79,7 @@ impl Node {
         let listener = socket.listener()?;
         let middleware = middleware.with_logs(self.audit.clone(), &self.grant_log);
         let middleware = middleware.with_browsers(self.browser_policy());
+        let middleware = middleware.with_proxies(&self.config.trusted_proxies);
         let (http, tls) = (self.http.clone(), self.tls.clone());
         self.api_tasks.spawn(async move {
             let served = http::serve(listener, middleware, http, connections, tls);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName};
+use axum::response::IntoResponse;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use futures::{Stream, StreamExt as _};
 use tokio::sync::Semaphore;
@@ -17,6 +18,8 @@ use crate::telemetry::events::Events;
 
 /// The header with which a reconnecting client resumes its stream.
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
+/// The header that stops nginx from buffering a response, which would hold back the events.
+const PROXY_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 /// Maximum concurrent streams per node. Streams serve operators, and each holds a connection.
 const EVENT_STREAMS_MAX: usize = 64;
 /// Maximum duration of a stream. The client must then reconnect, which checks its token again.
@@ -62,11 +65,12 @@ impl EventStreams {
 pub(crate) async fn stream(
     State(api): State<Api>,
     headers: HeaderMap,
-) -> Result<Sse<impl Stream<Item = Result<Event, axum::Error>>>, ApiError> {
+) -> Result<impl IntoResponse, ApiError> {
     let after = headers.get(LAST_EVENT_ID);
     let after = after.and_then(|id| id.to_str().ok());
     let events = api.shared.streams.open(after)?;
-    Ok(Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL)))
+    let events = Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL));
+    Ok(([(PROXY_BUFFERING, "no")], events))
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ const ENTRIES_MAX: usize = 16;
 /// The body field that is never logged: a token's hash.
 const REDACTED_FIELD: &str = "hash";
 
-/// A service factory that gives each connection a `Middleware` with the client's address.
+/// A service factory that gives each connection a `Middleware` with its remote address.
 #[derive(Debug, Clone)]
 pub(crate) struct MakeMiddleware(pub(crate) Middleware);
 
@@ -43,7 +43,7 @@ impl Service<SocketAddr> for MakeMiddleware {
     }
 
     fn call(&mut self, from: SocketAddr) -> Self::Future {
-        ready(Ok(self.0.clone().for_client(from)))
+        ready(Ok(self.0.clone().for_peer(from)))
     }
 }
 

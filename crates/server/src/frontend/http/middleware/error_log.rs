@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::mem;
+use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -21,13 +22,21 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of lines per error code and interval.
 const LINES_PER_CODE_MAX: u64 = 20;
 
-/// A request's method and URI, kept in case it fails. Copying them does not allocate.
+/// A request's method, URI and client, kept in case it fails. Copying them does not allocate.
 #[derive(Debug)]
-pub(crate) struct RequestLine(Method, Uri);
+pub(crate) struct RequestLine {
+    method: Method,
+    uri: Uri,
+    client: Option<SocketAddr>,
+}
 
 impl RequestLine {
-    pub(super) fn of<B>(request: &Request<B>) -> Self {
-        Self(request.method().clone(), request.uri().clone())
+    pub(super) fn of<B>(request: &Request<B>, client: Option<SocketAddr>) -> Self {
+        Self {
+            method: request.method().clone(),
+            uri: request.uri().clone(),
+            client,
+        }
     }
 }
 
@@ -51,19 +60,24 @@ impl ErrorLog {
             return;
         }
         let request_id = redacted_text(&problem.request_id);
-        let method = request.map(|RequestLine(method, _)| redacted_text(method.as_str()));
-        let path = request.map(|RequestLine(_, uri)| redacted_text(uri.path()));
+        let method = request.map(|request| redacted_text(request.method.as_str()));
+        let path = request.map(|request| redacted_text(request.uri.path()));
+        let from = request.and_then(|request| request.client);
+        let from = from.map(|client| client.to_string());
         let status = problem.status;
         if code.status().is_server_error() {
             let (code, error) = (code.name(), &problem.detail);
             warn!(
                 request_id,
-                code, status, method, path, error, "request failed"
+                code, status, method, path, from, error, "request failed"
             );
         } else {
             // Omit the detail: it may quote the query or the body, and so a misplaced secret.
             let code = code.name();
-            info!(request_id, code, status, method, path, "request rejected");
+            info!(
+                request_id,
+                code, status, method, path, from, "request rejected"
+            );
         }
     }
 

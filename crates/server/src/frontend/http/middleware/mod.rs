@@ -13,6 +13,7 @@
 pub(super) mod audit;
 pub(super) mod body_budget;
 pub(super) mod error_log;
+mod forwarded;
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -37,6 +38,7 @@ use super::Api;
 use super::error::{ApiError, ProblemExtension, problem_body};
 use super::headers::RequestId;
 use super::routes::is_lease;
+use crate::config::TrustedProxy;
 use crate::cross_site::{BrowserPolicy, CrossSite};
 use crate::telemetry::audit::{Audit, GrantLog};
 use crate::telemetry::trace::Span;
@@ -60,8 +62,9 @@ pub(crate) struct Middleware {
     /// Whether requests need a `ClientAddress`. Adding one allocates.
     logs_grants: bool,
     browsers: Arc<BrowserPolicy>,
-    /// The client's address. Set once this value serves a connection.
-    client: Option<SocketAddr>,
+    proxies: Arc<[TrustedProxy]>,
+    /// The address of the client or of its proxy. Set once this value serves a connection.
+    peer: Option<SocketAddr>,
 }
 
 impl Middleware {
@@ -74,7 +77,8 @@ impl Middleware {
             error_log: Arc::default(),
             logs_grants: false,
             browsers: Arc::default(),
-            client: None,
+            proxies: Arc::default(),
+            peer: None,
         }
     }
 
@@ -95,22 +99,29 @@ impl Middleware {
         Self { browsers, ..self }
     }
 
+    /// Sets the proxies that may report a client's address for the logs.
+    pub(crate) fn with_proxies(self, proxies: &[TrustedProxy]) -> Self {
+        let proxies = proxies.into();
+        Self { proxies, ..self }
+    }
+
     /// Applies the browser policy. Only the host name is checked for the status page, whose files
     /// hold no data: other sites may link to it, and the pages of other members load its icon to
     /// find a node that is up.
     fn check_browser(&self, request: &Request) -> Result<(), CrossSite> {
         let is_page = |path: &str| path == "/" || path.starts_with("/page/");
-        if request.method() == Method::GET && is_page(request.uri().path()) {
+        let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+        if is_read && is_page(request.uri().path()) {
             self.browsers.check_host(request.headers())
         } else {
             self.browsers.check(request.method(), request.headers())
         }
     }
 
-    /// Sets the client address for one connection.
-    pub(super) fn for_client(self, client: SocketAddr) -> Self {
-        let client = Some(client);
-        Self { client, ..self }
+    /// Sets the remote address of one connection.
+    pub(super) fn for_peer(self, peer: SocketAddr) -> Self {
+        let peer = Some(peer);
+        Self { peer, ..self }
     }
 }
 
@@ -134,7 +145,11 @@ where
         let admitted =
             check_single_host(&request).and_then(|()| budget.reserve_request(request.body()));
         let id = RequestId::from_headers(request.headers());
-        let (error_log, line) = (Arc::clone(&self.error_log), RequestLine::of(&request));
+        let client_behind =
+            |peer| forwarded::client_address(peer, request.headers(), &self.proxies);
+        let client = self.peer.map(client_behind);
+        let line = RequestLine::of(&request, client);
+        let error_log = Arc::clone(&self.error_log);
         let body_permit = match admitted {
             Ok(body_permit) => body_permit,
             Err(error) => {
@@ -144,9 +159,9 @@ where
         };
         let is_read = request.method() == Method::GET;
         let audit = self.audit.is_enabled().then(|| self.audit.clone());
-        let record = audit.map(|audit| (audit, AuditedRequest::new(&mut request, self.client)));
+        let record = audit.map(|audit| (audit, AuditedRequest::new(&mut request, client)));
         if self.logs_grants
-            && let Some(client) = self.client
+            && let Some(client) = client
         {
             request.extensions_mut().insert(ClientAddress(client));
         }
@@ -227,11 +242,11 @@ fn sampled_span<B>(request: &Request<B>) -> Option<(Span, String)> {
     ))
 }
 
-/// Rejects an HTTP/1.1 request without exactly one `Host` header, since two parsers could disagree
-/// on its host (RFC 9112 §3.2).
+/// Rejects a request without exactly one `Host` header, since two parsers could disagree on its
+/// host. HTTP/1.0 may omit the header (RFC 9112 §3.2).
 fn check_single_host<B>(request: &Request<B>) -> Result<(), ApiError> {
     let count = request.headers().get_all(HOST).iter().count();
-    if request.version() == Version::HTTP_11 && count != 1 {
+    if 1 < count || (count == 0 && request.version() == Version::HTTP_11) {
         return Err(ApiError::Hosts { count });
     }
     Ok(())

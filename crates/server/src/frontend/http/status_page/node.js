@@ -4,8 +4,11 @@
 const ANSWER_TIME_MAX = 5_000;
 // A picture of another member's page either comes soon, or that member is no better.
 const PICTURE_TIME_MAX = 3_000;
+// A reverse proxy may serve this page under a path prefix.
+export const PREFIX = location.pathname.replace(/\/+$/, "");
 // The browser forgets what is kept here with this tab, and shows it to this address only.
-const TOKEN = "highwater-token";
+// Clusters behind one proxy share an origin, so each prefix has its own token.
+const TOKEN = `highwater-token${PREFIX}`;
 
 // The node answered, and refused.
 export class Refused extends Error {
@@ -53,7 +56,7 @@ function field(line) {
 async function request(path, headers, signal) {
     const token = sessionStorage.getItem(TOKEN);
     const shown = token ? { Authorization: `Bearer ${token}` } : {};
-    const answer = await fetch(path, { headers: { ...headers, ...shown }, cache: "no-store", signal });
+    const answer = await fetch(`.${path}`, { headers: { ...headers, ...shown }, cache: "no-store", signal });
     if (!answer.ok) {
         throw new Refused(answer.status, await answer.json().catch(() => ({})));
     }
@@ -65,7 +68,7 @@ export function pageOf(member, members, own) {
     const { protocol, port } = location;
     const url = new URL(`${protocol}//${member.api}/`);
     const ownApi = members.find(({ id }) => id === own)?.api;
-    if (ownApi && new URL(`${protocol}//${ownApi}/`).port !== port) {
+    if (!PREFIX && ownApi && new URL(`${protocol}//${ownApi}/`).port !== port) {
         // This page is at an address for administrators. Theirs are usually at the same port.
         url.port = port;
     }

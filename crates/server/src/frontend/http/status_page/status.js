@@ -1,7 +1,7 @@
 // The status page: looks at the cluster through the node that it came from, and goes on with another one when that is gone.
 
 import { charts } from "./charts.js";
-import { Refused, ask, events, firstThere, hasToken, keepToken, pageOf } from "./node.js";
+import { PREFIX, Refused, ask, events, firstThere, hasToken, keepToken, pageOf } from "./node.js";
 import * as summary from "./summary.js";
 import { byEnd, showEvent, showMembers, showSequences } from "./tables.js";
 
@@ -176,6 +176,10 @@ async function failed(work, error) {
 
 async function goOn() {
     showState("#health", "bad", "Disconnected");
+    if (PREFIX) {
+        say(goOn, "The proxy is not responding.");
+        return;
+    }
     if (!seen.cluster) {
         say(goOn, "This node is not responding.");
         return;

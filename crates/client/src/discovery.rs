@@ -1,0 +1,55 @@
+//! Member discovery, which adds the members' advertised addresses to the configured ones.
+//!
+//! A configured URL may lead to a reverse proxy. The advertised addresses may then be unreachable
+//! or use another scheme, and trying them would waste a call's deadline or fail the call.
+
+use highwater_common::wire::ClusterBody;
+use reqwest::Method;
+use tokio::time::Instant;
+
+use crate::call::{Effect, FIRST_ATTEMPT_BUDGET, Request};
+use crate::response::AttemptOutcome;
+use crate::{Client, ClientError};
+
+impl Client {
+    /// Fetches the cluster's members and uses their addresses in addition to the configured ones.
+    /// After its first [`Sequence`](crate::Sequence) handle is opened, a client does this
+    /// automatically once a minute.
+    ///
+    /// A client behind a reverse proxy learns no addresses. That is the case if a configured URL
+    /// has a path prefix, or if the responding node is unreachable at its advertised address.
+    ///
+    /// # Errors
+    /// [`ClientError::Unavailable`] if no node responds.
+    pub async fn learn_members(&self) -> Result<(), ClientError> {
+        let cluster = self.cluster().await?;
+        let nodes = &self.shared().nodes;
+        if !nodes.has_prefix() && self.reaches_directly(&cluster).await {
+            let first = self.first_node();
+            let members = cluster.members.iter();
+            nodes.learn(members.filter_map(|member| first.with_address(&member.api)));
+        }
+        Ok(())
+    }
+
+    /// Returns false if the node that sent `cluster` does not respond at its advertised address.
+    /// The probe carries no token, because the address may belong to another server.
+    async fn reaches_directly(&self, cluster: &ClusterBody) -> bool {
+        let mut members = cluster.members.iter();
+        let responder = members.find(|member| member.id == cluster.node);
+        let url = responder.and_then(|member| self.first_node().with_address(&member.api));
+        let Some(url) = url.filter(|url| self.shared().nodes.would_learn(url)) else {
+            return true;
+        };
+        let request = Request::new(Method::GET, "/livez".to_owned(), Effect::None);
+        let budget = self.deadline.min(FIRST_ATTEMPT_BUDGET * 2);
+        let deadline = Instant::now() + budget;
+        match self
+            .attempt((&request, &None), budget, &url, deadline)
+            .await
+        {
+            AttemptOutcome::Success(response) => response.node_id() == Some(cluster.node),
+            _ => false,
+        }
+    }
+}
