@@ -14,9 +14,8 @@ name: highwater
 
 x-container: &container
   image: highwater
-  build:
-    context: ../..
-    dockerfile: cluster/deploy/Containerfile
+  # The `keys` service builds the image. Never pull an image of the same name from a registry.
+  pull_policy: never
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
@@ -54,6 +53,11 @@ services:
   # give each node its own certificate.
   keys:
     <<: *container
+    # Only this service builds, because concurrent builds of one tag conflict. The nodes depend on
+    # it, so the image exists before they start.
+    build:
+      context: ../..
+      dockerfile: cluster/deploy/Containerfile
     entrypoint: ["/bin/sh", "-euc"]
     command:
       - |

@@ -224,6 +224,22 @@ fn published_ports_match_listen_ports() {
     }
 }
 
+#[test]
+fn one_service_builds_the_image_for_all() {
+    let described: Value = serde_saphyr::from_str(&file("cluster/deploy/compose.yaml")).unwrap();
+    let services = described["services"].as_object().unwrap();
+    let builders = services.iter().filter(|(_, it)| !it["build"].is_null());
+    let builders: Vec<_> = builders.map(|(name, _)| name).collect();
+
+    assert_eq!(builders, ["keys"]);
+    for (name, service) in services {
+        assert_eq!(service["image"], services["keys"]["image"], "{name}");
+        assert_eq!(service["pull_policy"], "never", "{name}");
+        let waits_for_image = service["depends_on"]["keys"].is_object();
+        assert!(name == "keys" || waits_for_image, "{name}");
+    }
+}
+
 /// Returns the arguments of each Containerfile instruction called `name`, in order.
 fn instructions<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
     let lines = text
