@@ -23,6 +23,7 @@ mod inspect;
 mod lease;
 #[cfg(feature = "cli")]
 mod logging;
+mod man;
 mod member;
 mod next;
 mod openapi;
@@ -139,6 +140,8 @@ enum CliCommand {
     Openapi(openapi::Args),
     /// Print a shell completion script
     Completions(completions::Args),
+    /// Write the man pages to a directory
+    Man(man::Args),
     /// Print the version
     #[command(after_help = VERSION_EXAMPLES)]
     Version,
@@ -241,6 +244,7 @@ fn run(invocation: Invocation, output: &Output) -> Result<Exit, CliError> {
         CliCommand::Errors(args) => errors::run(&args, output),
         CliCommand::Openapi(_) => openapi::run(output),
         CliCommand::Completions(args) => completions::run(&args, output),
+        CliCommand::Man(args) => man::run(&args, output),
     }
 }
 

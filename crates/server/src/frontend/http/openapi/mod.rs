@@ -14,8 +14,9 @@ mod operations;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 
-/// The checked-in OpenAPI document.
-pub const OPENAPI: &str = include_str!("../../../../../../docs/openapi.json");
+/// The checked-in OpenAPI document. The path is a symlink to `docs/openapi.json`, because a
+/// packaged crate contains only the files in its own directory.
+pub const OPENAPI: &str = include_str!("../../../../openapi.json");
 
 pub(super) async fn show() -> impl IntoResponse {
     ([(CONTENT_TYPE, "application/json")], OPENAPI)
