@@ -1,6 +1,7 @@
 //! The errors of all subcommands, with their exit codes and machine-readable codes. The
 //! `diagnostic` module formats them for users.
 
+use std::error::Error as _;
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -14,6 +15,8 @@ use highwater_history::CheckError;
 use highwater_server::config::ConfigError;
 use highwater_server::node::ServerError;
 use highwater_server::offline::{BackupError, InitError, InspectError, RestoreError};
+use highwater_server::security::SecurityError;
+use rustix::io::Errno;
 
 use super::diagnostic::{Diagnostic, SEE_HELP};
 use super::input::Location;
@@ -216,6 +219,7 @@ impl CliError {
     /// Returns the exit code for this error.
     pub(super) fn exit(&self) -> Exit {
         match self {
+            _ if self.is_temporary_setup_failure() => Exit::Internal,
             Self::Client(source) | Self::Sequence { source, .. } => client_exit(source),
             Self::NotImported { source, .. } => client_exit(source),
             Self::Usage { .. }
@@ -247,6 +251,27 @@ impl CliError {
             | Self::Init(_)
             | Self::Server(_)
             | Self::Inspect(_) => Exit::Internal,
+        }
+    }
+
+    /// Returns whether a valid configuration could cause this failure to use a file or an address.
+    /// It must not have exit code 2, after which systemd does not restart a node.
+    fn is_temporary_setup_failure(&self) -> bool {
+        match self {
+            Self::Server(ServerError::Config(ConfigError::Unresolved { .. })) => true,
+            Self::Server(ServerError::Security(SecurityError::Unreadable { cause, .. })) => {
+                is_temporary(cause)
+            }
+            Self::Open { .. }
+            | Self::Read { .. }
+            | Self::Nodes(_)
+            | Self::Config(_)
+            | Self::Server(ServerError::Config(_)) => {
+                let causes = std::iter::successors(self.source(), |&cause| cause.source());
+                let mut causes = causes.filter_map(|cause| cause.downcast_ref::<io::Error>());
+                causes.any(is_temporary)
+            }
+            _ => false,
         }
     }
 
@@ -299,6 +324,23 @@ impl CliError {
             _ => None,
         }
     }
+}
+
+/// Returns whether the system failed, for example for lack of space or with an I/O error, as opposed
+/// to a wrong path, wrong permissions or invalid content.
+fn is_temporary(error: &io::Error) -> bool {
+    const PERMANENT: [Errno; 9] = [
+        Errno::NOENT,
+        Errno::NOTDIR,
+        Errno::ISDIR,
+        Errno::LOOP,
+        Errno::NAMETOOLONG,
+        Errno::INVAL,
+        Errno::NXIO,
+        Errno::ACCESS,
+        Errno::PERM,
+    ];
+    Errno::from_io_error(error).is_some_and(|errno| !PERMANENT.contains(&errno))
 }
 
 fn join_ids(ids: &[u64]) -> String {

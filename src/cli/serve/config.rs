@@ -47,6 +47,8 @@ pub(super) fn build(options: Options) -> Result<Config, CliError> {
     config.peer_listen = options.peer_listen.unwrap_or(config.peer_listen);
     config.admin_listen = options.admin_listen;
     config.check_distinct_addresses()?;
+    config.set_advertised(options.advertise, options.peer_advertise)?;
+    config.drain_delay = options.drain_delay;
     if options.insecure {
         config.exposure = Exposure::Insecure;
     }

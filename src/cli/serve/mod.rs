@@ -1,7 +1,8 @@
 //! `highwater serve`: runs one node.
 //!
 //! Builds a `Config` from the options, builds the runtime, and calls `node::run`. The first SIGTERM
-//! or SIGINT starts a graceful shutdown, and a second one exits immediately.
+//! or SIGINT starts a graceful shutdown, and a second one exits immediately. SIGHUP reloads
+//! certificates and reopens logs.
 
 mod config;
 mod options;
@@ -19,7 +20,7 @@ use highwater_server::node;
 use rustix::process::{Resource, Rlimit, Signal, getpid, getrlimit, kill_process, setrlimit};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::{self, unix::SignalKind};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 pub(super) use self::config::address;
 use self::options::Options;
@@ -101,17 +102,19 @@ fn runtime(threads: usize) -> io::Result<Runtime> {
 async fn serve(config: Config) -> Result<Exit, CliError> {
     let mut signals = Signals::listen().map_err(|source| CliError::Runtime { source })?;
     let (stop, stopped) = oneshot::channel();
+    let reloads = signals.reloads.subscribe();
     let node = node::run(
         config,
         Box::pin(async move {
             // The sender outlives the node, so this cannot fail early.
             stopped.await.ok();
         }),
+        reloads,
     );
     let second_signal = async {
-        signals.next().await;
+        signals.next_shutdown().await;
         stop.send(()).ok();
-        signals.next().await;
+        signals.next_shutdown().await;
     };
     match select(pin!(node), pin!(second_signal)).await {
         Either::Left((result, _)) => result.map(|()| Exit::Ok).map_err(CliError::Server),
@@ -119,10 +122,12 @@ async fn serve(config: Config) -> Result<Exit, CliError> {
     }
 }
 
-/// The shutdown signals: SIGTERM from a supervisor and SIGINT from a terminal.
+/// The signals that a node handles: SIGTERM and SIGINT to shut down, and SIGHUP to reload.
 struct Signals {
     terminate: signal::unix::Signal,
     interrupt: signal::unix::Signal,
+    hangup: signal::unix::Signal,
+    reloads: watch::Sender<()>,
 }
 
 impl Signals {
@@ -130,11 +135,20 @@ impl Signals {
         Ok(Self {
             terminate: signal::unix::signal(SignalKind::terminate())?,
             interrupt: signal::unix::signal(SignalKind::interrupt())?,
+            hangup: signal::unix::signal(SignalKind::hangup())?,
+            reloads: watch::Sender::new(()),
         })
     }
 
-    async fn next(&mut self) {
-        select(pin!(self.terminate.recv()), pin!(self.interrupt.recv())).await;
+    /// Waits for a shutdown signal, and requests a reload for each SIGHUP until then.
+    async fn next_shutdown(&mut self) {
+        loop {
+            tokio::select! {
+                _ = self.terminate.recv() => return,
+                _ = self.interrupt.recv() => return,
+                Some(()) = self.hangup.recv() => self.reloads.send_replace(()),
+            }
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! The settings of a node. Each field defines a flag, a variable and a TOML key.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::builder::BoolishValueParser;
 use highwater_server::config::{
@@ -10,6 +11,7 @@ use highwater_server::cross_site::WebOrigin;
 use highwater_server::types::{Address, ClusterId, NodeId};
 
 use super::security::SecurityFiles;
+use crate::cli::args::parse_duration;
 use crate::cli::logging::{LogFormat, LogLevelArg};
 
 // The headings are indented, so that the help shows them as parts of its "Options" section.
@@ -19,6 +21,9 @@ pub(super) const SECURITY: &str = "  Security";
 const LEASES: &str = "  Lease";
 const TUNING: &str = "  Tuning";
 const LOGGING: &str = "  Logging";
+
+/// The longest drain delay. systemd can extend its stop timeout by little more.
+const DRAIN_DELAY_MAX: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Options {
@@ -37,10 +42,23 @@ pub(in crate::cli) struct Options {
         help = "Address for the other nodes, as host:port \
             [default: peer in the cluster file, or 127.0.0.1:7201]")]
     pub(super) peer_listen: Option<Address>,
+    #[arg(long, value_name = "ADDR", env = "HIGHWATER_ADVERTISE", help_heading = NODE,
+        help = "Address that clients connect to, if it differs from --listen, as host:port \
+            [default: api in the cluster file, or --listen]")]
+    pub(super) advertise: Option<Address>,
+    #[arg(long, value_name = "ADDR", env = "HIGHWATER_PEER_ADVERTISE", help_heading = NODE,
+        help = "Address that the other nodes connect to, if it differs from --peer-listen, as \
+            host:port [default: peer in the cluster file, or --peer-listen]")]
+    pub(super) peer_advertise: Option<Address>,
     /// Serve the endpoints that need the read or admin scope (changes, lists, /metrics, backups)
     /// only at this address
     #[arg(long, value_name = "ADDR", env = "HIGHWATER_ADMIN_LISTEN", help_heading = NODE)]
     pub(super) admin_listen: Option<Address>,
+    /// Time to keep serving after SIGTERM while /readyz fails, so that load balancers remove the
+    /// node first, for example 10s; at most 1h
+    #[arg(long, value_name = "TIME", env = "HIGHWATER_DRAIN_DELAY", help_heading = NODE,
+        default_value = "0s", value_parser = parse_drain_delay)]
+    pub(super) drain_delay: Duration,
 
     /// Cluster file that lists the initial members, at most 1 MiB; requires --node
     #[arg(long, value_name = "FILE", env = "HIGHWATER_CLUSTER", help_heading = CLUSTER)]
@@ -141,4 +159,15 @@ pub(in crate::cli) struct Options {
     /// line; rotated at 256 MiB
     #[arg(long, value_name = "FILE", env = "HIGHWATER_GRANT_LOG", help_heading = LOGGING)]
     pub(super) grant_log: Option<PathBuf>,
+}
+
+fn parse_drain_delay(text: &str) -> Result<Duration, String> {
+    if text == "0" {
+        return Ok(Duration::ZERO);
+    }
+    match parse_duration(text) {
+        Ok(delay) if delay <= DRAIN_DELAY_MAX => Ok(delay),
+        Ok(_) => Err("use at most 1h".to_owned()),
+        Err(error) => Err(error.to_string()),
+    }
 }

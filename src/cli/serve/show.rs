@@ -22,7 +22,11 @@ Examples:
 Takes the same flags, variables and config file as highwater serve. It starts
 nothing and creates no file. highwater config show is the same command.
 
-Exit codes: 0 the configuration is valid, 2 it is not";
+Exit codes: 0 the configuration is valid, 2 it is not, 1 a check failed for a
+reason that may be temporary, such as a host name that does not resolve";
+
+/// The settings whose default is in the cluster file, if there is one.
+const CLUSTER_FILE_SETTINGS: [&str; 4] = ["listen", "peer-listen", "advertise", "peer-advertise"];
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -65,7 +69,7 @@ pub(in crate::cli) fn run(
             Some(Source::Flag) => ("flag", Some(format!("--{name}"))),
             Some(Source::Variable(variable)) => ("variable", Some(variable.clone())),
             Some(Source::File(location)) => ("file", Some(location.clone())),
-            None if is_member && matches!(name, "listen" | "peer-listen") => {
+            None if is_member && CLUSTER_FILE_SETTINGS.contains(&name) => {
                 ("cluster_file", cluster_file.clone())
             }
             None => ("default", None),
@@ -121,6 +125,8 @@ fn computed(name: &str, config: &Config) -> Value {
         "data-dir" => json!(config.data_dir.to_string_lossy()),
         "listen" => json!(config.api_listen),
         "peer-listen" => json!(config.peer_listen),
+        "advertise" => json!(config.api_advertise),
+        "peer-advertise" => json!(config.peer_advertise),
         "threads" => json!(config.threads.count()),
         "log-level" => json!("info"),
         _ => Value::Null,

@@ -554,34 +554,19 @@ async fn unusable_address_fails_before_creating_files() {
         ),
         (
             &[],
-            // A documentation address, which no machine has.
-            "192.0.2.1:7201",
-            1,
-            "cannot_listen",
-            "cannot listen on peer address 192.0.2.1:7201: Cannot assign requested address (os \
-             error 99); assign the address to this machine, or set another address with \
-             --peer-listen or in the cluster file",
-        ),
-        (
-            &[],
-            "no-such-host.invalid:7201",
+            // The node waits for a name that does not resolve, but this one never can.
+            "[node]:7201",
             2,
             "invalid_config",
-            "cannot resolve address no-such-host.invalid:7201 (check the host name and DNS): ",
+            "invalid address [node]:7201 for --peer-listen: the host is not a valid name or \
+             unicast IP address",
         ),
     ] {
         let mut arguments = os_args(&["serve", "--insecure", "--listen", "127.0.0.1:0"]);
         arguments.extend(os_args(&["--peer-listen", address, "--data-dir"]));
         arguments.push(guard.path().join("data").into());
-        let mut line = line.to_owned();
-        if exit == 2 {
-            // The resolver's message differs between machines.
-            let output = run_to_exit(highwater_command(arguments.clone())).await;
-            let said = String::from_utf8(output.stderr).unwrap();
-            assert!(said.starts_with(&format!("highwater: {line}")), "{said}");
-            line = said.trim_end().trim_start_matches("highwater: ").to_owned();
-        }
 
+        let line = line.to_owned();
         let refusal = ExpectedFailure { exit, code, line };
         assert_fails_with(
             |more| wrapped_command(wrapper, with_args(arguments.clone(), more)),
@@ -589,6 +574,37 @@ async fn unusable_address_fails_before_creating_files() {
         )
         .await;
         assert_eq!(fs::read_dir(guard.path()).unwrap().count(), 0);
+    }
+}
+
+// systemd never restarts a node after exit code 2.
+#[tokio::test]
+async fn temporary_failure_to_read_a_file_exits_with_code_1() {
+    let guard = tempfile::tempdir().unwrap();
+    let file = guard.path().join("file");
+    fs::write(&file, "").unwrap();
+    let file = file.to_str().unwrap();
+
+    for flags in [
+        &["--config"][..],
+        &["--node", "1", "--cluster"],
+        &["--admin-token-file"],
+        &["--cluster-secret-file"],
+        &["--tls-key", file, "--tls-cert"],
+        &["--join", "https://127.0.0.1:9", "--ca-cert"],
+    ] {
+        for (errno, exit) in [("EIO", 1), ("ENFILE", 1), ("EACCES", 2)] {
+            let strace =
+                format!("strace -f -qq -o /dev/null -P {file} -e inject=openat:error={errno}");
+            let strace: Vec<String> = strace.split(' ').map(Into::into).collect();
+            let arguments = with_args(serve_args(&guard.path().join("data")), flags);
+
+            let output = run_to_exit(wrapped_command(&strace, with_args(arguments, &[file]))).await;
+
+            let said = String::from_utf8(output.stderr).unwrap();
+            assert!(said.contains("(os error "), "{flags:?}: {said}");
+            assert_eq!(output.status.code(), Some(exit), "{flags:?}: {said}");
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! The command line builds a [`Config`], and the node reads it at startup.
 
+mod advertised;
 mod bootstrap;
 mod cluster_file;
 mod numbers;
@@ -11,6 +12,7 @@ mod security;
 mod timing;
 pub mod toml_file;
 
+pub use advertised::AddressFault;
 pub use bootstrap::BootstrapGuard;
 pub use cluster_file::{ClusterFile, url_advice};
 pub use numbers::{FreeSpaceThreshold, SnapshotInterval, Threads};
@@ -22,6 +24,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use highwater_common::secrets::SecretError;
 
@@ -52,13 +55,18 @@ pub struct Config {
     pub mode: ClusterMode,
     /// Whether the node may start a new cluster.
     pub bootstrap: BootstrapGuard,
-    /// The address to listen on for clients. The address that they connect to comes from the
-    /// cluster file.
+    /// The address to listen on for clients.
     pub api_listen: Address,
     /// The address to listen on for operators. If `None`, they use the API address.
     pub admin_listen: Option<Address>,
     /// The address to listen on for peers.
     pub peer_listen: Address,
+    /// The address that clients connect to, from `--advertise` or the cluster file.
+    pub api_advertise: Option<Address>,
+    /// The address that peers connect to, from `--peer-advertise` or the cluster file.
+    pub peer_advertise: Option<Address>,
+    /// How long the node keeps serving after it starts to report that it is shutting down.
+    pub drain_delay: Duration,
     /// TLS for clients, and authentication for peers.
     pub security: SecurityConfig,
     /// Whether the node may listen on a non-loopback address without being secured.
@@ -145,6 +153,9 @@ impl Config {
             api_listen,
             admin_listen: None,
             peer_listen,
+            api_advertise: None,
+            peer_advertise: None,
+            drain_delay: Duration::ZERO,
             security: SecurityConfig::default(),
             exposure: Exposure::Secure,
             timing: Timing::default(),
@@ -193,12 +204,14 @@ impl Config {
                 node,
                 members: file.members.clone(),
             },
+            api_advertise: Some(own.api.clone()),
+            peer_advertise: Some(own.peer.clone()),
             ..Self::new(data_dir, own.api.clone(), own.peer.clone())
         })
     }
 
-    /// Returns a warning for each URL that the cluster file has in place of an address. Fails if
-    /// this node would listen on one. Release 0.1.0 runs with any other, so it is not an error.
+    /// Returns a warning for each address in the cluster file that other machines cannot use. Fails
+    /// if this node would listen on a URL. Release 0.1.0 runs with any other, so it is not an error.
     pub fn check_member_urls(&self) -> Result<Vec<String>, ConfigError> {
         let ClusterMode::Formation { members, .. } = &self.mode else {
             return Ok(Vec::new());
@@ -207,6 +220,8 @@ impl Config {
         for MemberConfig { api, peer } in members.values() {
             for address in [api, peer] {
                 let Some(advice) = url_advice(address.as_str()) else {
+                    let warning = |fault| format!("in the cluster file, {address}: {fault}");
+                    warnings.extend(address.fault().map(warning));
                     continue;
                 };
                 let reason = format!("in the cluster file, {advice}");
@@ -223,6 +238,14 @@ impl Config {
     /// `--insecure` is not set.
     pub(crate) fn bind_address(&self, kind: ListenerKind) -> Result<SocketAddr, ConfigError> {
         let listen = self.listen_address(kind);
+        // Such a host will never resolve, so the node must not wait for it.
+        if let Some(fault @ (AddressFault::Url | AddressFault::Host)) = listen.fault() {
+            return Err(ConfigError::InvalidAddress {
+                flag: kind.flag(),
+                address: listen.clone(),
+                fault,
+            });
+        }
         let unresolved = |source| ConfigError::Unresolved {
             address: listen.clone(),
             source,
@@ -267,6 +290,13 @@ pub enum ConfigError {
     /// it.
     #[error("address {address} has port 0; set a fixed port so that other nodes can connect")]
     NoPort { address: Address },
+    /// An address cannot serve the purpose of its option.
+    #[error("invalid address {address} for {flag}: {fault}")]
+    InvalidAddress {
+        flag: &'static str,
+        address: Address,
+        fault: AddressFault,
+    },
     /// The cluster file does not list this node.
     #[error(
         "node {node} is not in the cluster file, which lists {known}; correct --node or the file"

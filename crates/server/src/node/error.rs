@@ -277,6 +277,11 @@ mod tests {
         ConfigError::DuplicateId { .. } => [ConfigError::DuplicateId { id: node(1) }],
         ConfigError::DuplicateAddress { .. } => [ConfigError::DuplicateAddress { address: address() }],
         ConfigError::NoPort { .. } => [ConfigError::NoPort { address: "127.0.0.1:0".parse().unwrap() }],
+        ConfigError::InvalidAddress { .. } => [ConfigError::InvalidAddress {
+            flag: "--advertise",
+            address: "0.0.0.0:7101".parse().unwrap(),
+            fault: crate::config::AddressFault::Wildcard,
+        }],
         ConfigError::UnknownNode { .. } => [ConfigError::UnknownNode { node: node(4), known: "1, 2, 3".to_owned() }],
         ConfigError::FreeSpaceThreshold { .. } => [ConfigError::FreeSpaceThreshold { mib: 2_000_000 }],
         ConfigError::SnapshotInterval { .. } => [ConfigError::SnapshotInterval { entries: 99 }],

@@ -14,6 +14,7 @@ use highwater_common::wire::{AdmitBody, AdmittedBody, AdmittedMemberBody};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
+use super::join_addresses::wait_for_addresses;
 use super::{Node, ServerError};
 use crate::config::{ClusterMode, Config, JoinConfig};
 use crate::consensus::{Consensus, InitialMembers, LogThrottle, MemberAddresses};
@@ -21,9 +22,9 @@ use crate::store::{FormationRecord, Identity};
 use crate::types::{ClusterId, Member, NodeId};
 
 /// The deadline for one request to the `--join` nodes.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between attempts.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a node cannot join.
 #[derive(Debug, thiserror::Error)]
@@ -82,7 +83,7 @@ pub enum JoinError {
 
 /// Builds a client for the `--join` nodes. It presents the initial admin token, which all nodes
 /// share.
-fn client(
+pub(super) fn client(
     JoinConfig { urls, ca_file }: &JoinConfig,
     token: Option<&TokenSecret>,
 ) -> Result<Client, BuildError> {
@@ -103,7 +104,8 @@ impl Node {
         join_config: &JoinConfig,
         identity: &watch::Sender<Identity>,
     ) -> Result<InitialMembers, ServerError> {
-        let MemberAddresses { api, peer } = self.sockets.advertised_addresses();
+        let own = self.sockets.advertised_addresses();
+        let MemberAddresses { api, peer } = wait_for_addresses(&own, &join_config.urls).await;
         let own = Member {
             api,
             peer,

@@ -7,8 +7,11 @@ mod check;
 pub(crate) mod engine;
 mod error;
 mod join;
+mod join_addresses;
 mod listeners;
 mod open_files;
+mod prerequisites;
+mod signals;
 mod sockets;
 mod start_mode;
 mod supervisor;
@@ -37,7 +40,7 @@ use crate::telemetry::audit::{Audit, GrantLog};
 use highwater_common::secrets::{self, TokenSecret};
 
 use self::sockets::Sockets;
-use crate::security::{ApiTls, NodeCredentials, PeerAuth};
+use crate::security::{ApiTls, PeerAuth};
 use crate::store::{
     DataDir, DirectoryWatch, DiskSpace, FailureReceiver, FormationRecord, StoreClosed,
 };
@@ -58,35 +61,49 @@ const RAFT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for the store to close its files.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs a node until `stop` resolves. Returns an error if the node cannot or must not continue; the
-/// process should then exit with code 1.
+/// Runs a node until `stop` resolves. Returns an error if the node cannot or must not continue. At
+/// each notification on `reloads`, the node reloads its certificates and reopens its logs.
 ///
 /// Both futures are boxed so that the node is compiled in this crate, with its optimization level.
-pub fn run(config: Config, stop: BoxFuture<'_, ()>) -> BoxFuture<'_, Result<(), ServerError>> {
-    Box::pin(run_until_stopped(config, stop))
+pub fn run(
+    config: Config,
+    stop: BoxFuture<'_, ()>,
+    reloads: watch::Receiver<()>,
+) -> BoxFuture<'_, Result<(), ServerError>> {
+    Box::pin(run_until_stopped(config, stop, reloads))
 }
 
 async fn run_until_stopped(
     config: Config,
     stop: impl Future<Output = ()>,
+    reloads: watch::Receiver<()>,
 ) -> Result<(), ServerError> {
-    let mut node = Node::listen(config)?;
-    let (audit, grant_log) = (node.audit.clone(), node.grant_log.clone());
     let mut stop = pin!(stop);
-    let started = match select(stop.as_mut(), pin!(node.start())).await {
+    let mut node = match select(stop.as_mut(), pin!(Node::listen(config, reloads))).await {
         Either::Left(((), _)) => {
             tracing::info!("stopping");
+            return Ok(());
+        }
+        Either::Right((node, _)) => node?,
+    };
+    let (audit, grant_log, drain) = (node.audit.clone(), node.grant_log.clone(), node.drain());
+    let started = match select(stop.as_mut(), pin!(node.start())).await {
+        Either::Left(((), _)) => {
+            drain.begin();
             Ok(None)
         }
         Either::Right((started, _)) => started.map(Some),
     };
     let (consensus, ended) = match started {
         Ok(Some(started)) => {
-            let ended = match select(stop, pin!(node.wait_for_failure(&started))).await {
-                Either::Left(((), _)) => {
-                    tracing::info!("stopping");
-                    Ok(())
-                }
+            // The node serves during the drain delay, so a fatal error must still stop it.
+            let drained = async {
+                stop.await;
+                drain.begin();
+                drain.wait(&started.0).await;
+            };
+            let ended = match select(pin!(drained), pin!(node.wait_for_failure(&started))).await {
+                Either::Left(((), _)) => Ok(()),
                 Either::Right((ended, _)) => Err(ended),
             };
             (Some(started.0), ended)
@@ -96,9 +113,7 @@ async fn run_until_stopped(
     };
     match &ended {
         Ok(()) => {
-            supervisor::notify_stopping();
-            node.stopping.cancel();
-            node.report_draining();
+            // After a drain delay, the node may have been elected again.
             if let Some(consensus) = &consensus {
                 consensus.resign().await;
             }
@@ -148,15 +163,15 @@ struct Node {
 }
 
 impl Node {
-    fn listen(config: Config) -> Result<Self, ServerError> {
+    async fn listen(config: Config, reloads: watch::Receiver<()>) -> Result<Self, ServerError> {
         // Validate the configuration before creating the data directory.
         let connections_max = open_files::connections_max()?;
         let admin_token = config.admin_token_file.as_deref();
         let admin_token = admin_token.map(secrets::read_or_create_token);
         let admin_token = admin_token.transpose().map_err(ConfigError::from)?;
         let metrics = Metrics::default();
-        let credentials = NodeCredentials::load(&config.security, metrics.clone())?;
-        let sockets = Sockets::bind(&config)?;
+        let credentials = prerequisites::load_credentials(&config, &metrics).await?;
+        let sockets = prerequisites::wait_for_sockets(&config).await?;
         let dir = start_mode::open_directory(&config)?;
         let audit = match &config.audit_log {
             Some(path) => Audit::open(path).map_err(ServerError::audit_log(path))?,
@@ -167,8 +182,8 @@ impl Node {
             None => GrantLog::default(),
         };
         let tasks = Tasks::default();
-        tasks.spawn(credentials.reloader.run());
-        Ok(Self {
+        tasks.spawn(credentials.reloader.run(reloads.clone()));
+        let node = Self {
             id: Arc::default(),
             config,
             dir,
@@ -191,13 +206,16 @@ impl Node {
             foreign_dials: ForeignDials::default(),
             api_tasks: Tasks::default(),
             tasks,
-        })
+        };
+        node.reopen_logs_on(reloads);
+        Ok(node)
     }
 
     /// Starts the node from the outside in: the listeners, which respond with `starting`; cluster
     /// formation or joining; the store; Raft; and finally the service.
     async fn start(&mut self) -> Result<(Consensus, InitialMembers), ServerError> {
         self.sockets.warn_of_exposure();
+        self.sockets.warn_of_wildcards();
         let (identity, identity_receiver) = watch::channel(self.dir.identity().clone());
         let (inbound, inbound_receiver) = watch::channel(None);
         let start_mode = self.start_mode();
@@ -242,11 +260,15 @@ impl Node {
             .map_err(|error| ServerError::raft(error, self.failed.as_mut(), self.dir.path()))?;
         let service = Arc::new(service);
         self.check_join_before_serving(&consensus).await?;
+        self.announce_until_reached(&consensus);
         self.service.send_replace(Some(service));
         Ok((consensus, plan))
     }
 
-    fn engine(&self, plan: InitialMembers, record: FormationRecord) -> Engine {
+    fn engine(&self, mut plan: InitialMembers, record: FormationRecord) -> Engine {
+        // The engine announces this entry. The advertised addresses override the cluster file.
+        let own = self.sockets.advertised_addresses();
+        plan.members.insert(plan.node, own);
         Engine {
             plan,
             record,
@@ -362,11 +384,5 @@ impl Node {
                 version,
             });
         self.events.publish(Event::Started { node, version });
-    }
-
-    fn report_draining(&self) {
-        if let Some(node) = self.id.get() {
-            self.events.publish(Event::Draining { node: node.get() });
-        }
     }
 }

@@ -18,6 +18,8 @@ pub(super) struct Sockets {
     /// The admin socket, if operators have a separate address.
     pub(super) admin: Option<BoundSocket>,
     pub(super) peers: BoundSocket,
+    /// The addresses from `--advertise` and `--peer-advertise`, or from the cluster file.
+    advertised: (Option<Address>, Option<Address>),
     /// The listeners that are reachable from other machines without being secured.
     exposed: Vec<(ListenerKind, SocketAddr)>,
 }
@@ -43,6 +45,7 @@ impl Sockets {
         let all = [(ListenerKind::Peers, peers_at), (ListenerKind::Api, api_at)].into_iter();
         let all = all.chain(admin_at.map(|(_, at)| (ListenerKind::Admin, at)));
         Ok(Self {
+            advertised: (config.api_advertise.clone(), config.peer_advertise.clone()),
             exposed: all
                 .filter(|(port, at)| config.is_exposed(*port, *at))
                 .collect(),
@@ -74,12 +77,27 @@ impl Sockets {
         }
     }
 
-    /// Returns the addresses at which others reach this node. If a configured port is 0, the bound
-    /// address is used.
+    /// Returns the addresses at which others reach this node: the configured ones, or else those of
+    /// the listeners. The result can have wildcards, which must be replaced before it is recorded.
     pub(super) fn advertised_addresses(&self) -> MemberAddresses {
+        let (api, peer) = self.advertised.clone();
         MemberAddresses {
-            api: self.api.advertised_address(),
-            peer: self.peers.advertised_address(),
+            api: api.unwrap_or_else(|| self.api.address()),
+            peer: peer.unwrap_or_else(|| self.peers.address()),
+        }
+    }
+
+    /// Logs a warning for each wildcard listener that has no advertised address.
+    pub(super) fn warn_of_wildcards(&self) {
+        let MemberAddresses { api, peer } = self.advertised_addresses();
+        for (address, flag) in [(api, "--advertise"), (peer, "--peer-advertise")] {
+            if address.usable().is_none() {
+                let error = format!(
+                    "others cannot connect to {address}, so this node keeps its recorded address \
+                     or derives one from its route to the cluster; set {flag} to choose it"
+                );
+                tracing::warn!(error, "no advertised address");
+            }
         }
     }
 
@@ -169,9 +187,13 @@ impl BoundSocket {
         }
     }
 
-    fn advertised_address(&self) -> Address {
+    /// Returns the configured address if others can use it as written, and else the bound one. A
+    /// host name can resolve to a wildcard too.
+    fn address(&self) -> Address {
         match self.listener.local_addr() {
-            Ok(address) if self.configured.port() == 0 => Address::from(address),
+            Ok(bound) if self.configured.fault().is_some() || bound.ip().is_unspecified() => {
+                Address::from(bound)
+            }
             _ => self.configured.clone(),
         }
     }

@@ -12,6 +12,21 @@ use tokio::time::sleep;
 /// The minimum interval between watchdog pings, however short the watchdog's timeout is.
 const PING_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
+/// The time that a shutdown may take after the drain delay. It equals the unit's `TimeoutStopSec`.
+const STOP_ALLOWANCE: Duration = Duration::from_secs(30);
+
+/// Reports what the node is waiting for before it can start.
+pub(super) fn notify_status(status: &str) {
+    send(&[NotifyState::Status(status)]);
+}
+
+/// Asks the service manager to add the drain delay to its stop timeout.
+pub(super) fn extend_stop_timeout(delay: Duration) {
+    let micros = delay.saturating_add(STOP_ALLOWANCE).as_micros();
+    let micros = u32::try_from(micros).unwrap_or(u32::MAX);
+    send(&[NotifyState::ExtendTimeoutUsec(micros)]);
+}
+
 /// Reports that the node has started. The service manager displays `status` next to the service's
 /// name.
 pub(super) fn notify_ready(status: &str) {

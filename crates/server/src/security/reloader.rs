@@ -65,8 +65,9 @@ impl Reloader {
         Ok(latest)
     }
 
-    /// Polls the files until the future is dropped.
-    pub(crate) async fn run(mut self) {
+    /// Polls the files until the future is dropped. A notification on `reloads` starts a poll
+    /// immediately.
+    pub(crate) async fn run(mut self, mut reloads: watch::Receiver<()>) {
         while !self.watched.is_empty() {
             let polled = host::blocking(move || {
                 self.poll(now());
@@ -77,7 +78,15 @@ impl Reloader {
                 // The poll panicked, so the process is exiting.
                 Err(_) => return,
             }
-            sleep(POLL_INTERVAL).await;
+            tokio::select! {
+                () = sleep(POLL_INTERVAL) => {}
+                Ok(()) = reloads.changed() => {
+                    // The operator expects a result, so log a lasting error again.
+                    for watched in &mut self.watched {
+                        watched.last_error = None;
+                    }
+                }
+            }
         }
     }
 

@@ -335,14 +335,12 @@ fn first_record(initial: &InitialMembers, own: Incarnation, replies: &Replies) -
     let members = initial.members.iter().map(|(id, member)| {
         let incarnation = replies.get(id).map_or(own, |reply| reply.incarnation);
         let (api, peer) = (member.api.clone(), member.peer.clone());
-        (
-            *id,
-            Member {
-                api,
-                peer,
-                incarnation,
-            },
-        )
+        let member = Member {
+            api,
+            peer,
+            incarnation,
+        };
+        (*id, member.with_usable_addresses())
     });
     FormationRecord {
         cluster: ClusterId::generate(),

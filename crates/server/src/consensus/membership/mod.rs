@@ -9,15 +9,16 @@
 //! next leader's reconciler finishes the change.
 //!
 //! [`MembershipManager`] owns the lock that serializes changes. `plan` decides each step, this file
-//! executes it, and `reconciler` contains the background tasks.
+//! executes it, and `reconciler` and `announcer` contain the background tasks.
 //!
 //! Invariant: a step is written only if the membership that it was planned from is applied and is
 //! still the latest one in the log.
 
+mod announcer;
 mod plan;
 mod reconciler;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft::ChangeMembers;
@@ -33,6 +34,7 @@ use super::handle::RaftHandle;
 use super::leadership::LeaderTransfer;
 use super::leadership::transfer::TransferError;
 use super::monitor::Monitor;
+use super::peer::log_throttle::LogThrottle;
 use super::peer::messages::{
     Call, LeaderReply, MemberChange, MemberChangeOutcome, MemberRefusal, MemberReply,
     ReadIndexReply, Reply,
@@ -58,6 +60,8 @@ pub(super) struct MembershipManager {
     monitor: Arc<Monitor>,
     /// Held for the duration of a membership change.
     lock: Semaphore,
+    /// Limits the warnings about addresses, whose causes last.
+    warnings: Mutex<LogThrottle>,
 }
 
 impl MembershipManager {
@@ -73,6 +77,7 @@ impl MembershipManager {
             transfer,
             monitor,
             lock: Semaphore::new(1),
+            warnings: Mutex::default(),
         }
     }
 

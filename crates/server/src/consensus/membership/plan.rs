@@ -180,17 +180,21 @@ impl ClusterState {
 
     fn relocate(&self, node: NodeId, member: &Member) -> Result<Action, MemberReply> {
         let refused = |refusal| Err(LeaderReply::Refused(refusal));
-        match self.membership.get_node(&node) {
-            None => refused(MemberRefusal::NotMember { node }),
-            Some(known) if known == member => Ok(Action::Nothing),
-            Some(known) if known.incarnation != member.incarnation => {
-                refused(MemberRefusal::OtherIncarnation { node })
-            }
-            Some(_) => Ok(Action::change(
-                ChangeMembers::SetNodes([(node, member.clone())].into()),
-                FormerVoters::KeepAsLearners,
-            )),
+        let Some(known) = self.membership.get_node(&node) else {
+            return refused(MemberRefusal::NotMember { node });
+        };
+        if known.incarnation != member.incarnation {
+            return refused(MemberRefusal::OtherIncarnation { node });
         }
+        // A node of release 0.1.0 forwards a wildcard unchecked.
+        let member = member.or_recorded(known);
+        if member == *known {
+            return Ok(Action::Nothing);
+        }
+        Ok(Action::change(
+            ChangeMembers::SetNodes([(node, member)].into()),
+            FormerVoters::KeepAsLearners,
+        ))
     }
 
     fn voters(&self) -> BTreeSet<NodeId> {

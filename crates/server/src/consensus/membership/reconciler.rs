@@ -2,7 +2,6 @@
 //!
 //! - The leader adds admitted nodes as learners.
 //! - The leader finishes a membership change that its predecessor left incomplete.
-//! - A node whose addresses have changed announces them.
 //! - A node that has been removed detects it and exits.
 
 use std::collections::BTreeSet;
@@ -11,18 +10,16 @@ use std::time::Duration;
 use openraft::ChangeMembers;
 use tokio::time::{Instant, sleep};
 
+use super::MembershipManager;
 use super::plan::FormerVoters;
-use super::{MemberError, MembershipManager};
-use crate::consensus::handle::{Leader, left_ms};
-use crate::consensus::peer::messages::{Call, MemberChange, MemberChangeOutcome, Reply};
+use crate::consensus::handle::Leader;
 use crate::consensus::peer::rollback_guard::RejectedByPeer;
-use crate::types::{Member, NodeId};
 
 /// Interval at which the leader checks for admitted nodes and for an unfinished membership change.
-const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout of an address announcement, and the interval at which a node checks whether it is still
-/// a member.
-const SELF_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// a member with the right addresses.
+pub(super) const SELF_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl MembershipManager {
     /// Adds admitted nodes as learners and finishes an interrupted change, whenever this node is
@@ -47,6 +44,10 @@ impl MembershipManager {
         let joint = 1 < membership.membership().get_joint_config().len();
         let mut admitted = self.handle.admitted_nodes();
         admitted.retain(|id, _| membership.get_node(id).is_none());
+        // A node of release 0.1.0 admits a wildcard unchecked.
+        for member in admitted.values_mut() {
+            *member = member.with_usable_addresses();
+        }
         let changes = match (joint, admitted.is_empty()) {
             // An outgoing voter stays as a learner, because it is no longer known whether it was
             // being removed or only demoted.
@@ -84,60 +85,5 @@ impl MembershipManager {
             disowned = self.handle.peers().rollback_guard().wait_for_rejection() => disowned,
             () = removed => RejectedByPeer::Removed { node, reported_by: node },
         }
-    }
-
-    /// Updates this node's addresses in the membership if they differ from `own`. Returns once an
-    /// applied membership contains them.
-    pub(crate) async fn announce(&self, own: Member) {
-        let node = self.handle.node();
-        loop {
-            let membership = self.handle.membership();
-            let known = membership.get_node(&node);
-            if known == Some(&own) {
-                // Wait until the membership is applied, because another leader could undo an
-                // uncommitted entry.
-                if self.handle.applied_membership().as_ref() == Some(&membership) {
-                    return;
-                }
-            } else if known.is_some() {
-                for (id, member) in membership.nodes() {
-                    if self.announce_to(*id, member, &own).await {
-                        tracing::info!(%node, "announced this node's addresses to the cluster");
-                        break;
-                    }
-                }
-            }
-            // A node that is not a member yet will be added with these addresses.
-            sleep(RECONCILE_INTERVAL).await;
-        }
-    }
-
-    /// Asks one member to pass this node's addresses to the leader, and returns whether the leader
-    /// recorded them. The leader cannot reach this node, so it may be unknown here, or it may have
-    /// moved too.
-    async fn announce_to(&self, id: NodeId, member: &Member, own: &Member) -> bool {
-        let deadline = Instant::now() + SELF_CHECK_INTERVAL;
-        if id == self.handle.node() {
-            let is_leader = matches!(self.handle.leader(), Leader::Local(_));
-            return is_leader && self.move_member(id, own.clone(), deadline).await.is_ok();
-        }
-        let call = Call::Announce {
-            node: self.handle.node(),
-            member: own.clone(),
-            left_ms: left_ms(deadline),
-        };
-        let reply = self.handle.call(id, member, call, deadline).await;
-        matches!(reply, Ok(Reply::Announce { done: true }))
-    }
-
-    /// Asks the leader to record a member's new addresses.
-    pub(crate) async fn move_member(
-        &self,
-        node: NodeId,
-        member: Member,
-        deadline: Instant,
-    ) -> Result<MemberChangeOutcome, MemberError> {
-        let change = MemberChange::Move { node, member };
-        self.change_member(change, deadline).await
     }
 }

@@ -42,6 +42,13 @@ impl RotatingFile {
         })
     }
 
+    /// Opens the path again, so that lines go to a new file after another program has renamed the
+    /// current one. On error, the current file stays in use.
+    pub(super) fn reopen(&mut self) -> io::Result<()> {
+        *self = Self::open_with_limit(&self.path, self.bytes_max)?;
+        Ok(())
+    }
+
     /// Appends complete lines and fsyncs them, rotating the file first if they do not fit.
     pub(super) fn append(&mut self, text: &str) -> io::Result<()> {
         if self.may_have_partial_line {
@@ -49,6 +56,10 @@ impl RotatingFile {
             self.may_have_partial_line = false;
         }
         let length = text.len() as u64;
+        if self.bytes_max < self.bytes + length {
+            // Another program may have truncated the file, as logrotate's `copytruncate` does.
+            self.bytes = self.file.metadata()?.len();
+        }
         if 0 < self.bytes && self.bytes_max < self.bytes + length {
             self.rotate()?;
         }
@@ -60,20 +71,17 @@ impl RotatingFile {
     }
 
     fn rotate(&mut self) -> io::Result<()> {
-        for number in (1..OLD_FILES_MAX).rev() {
-            match fs::rename(self.rotated_path(number), self.rotated_path(number + 1)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
+        // Another program may have renamed the file already.
+        if self.path.try_exists()? {
+            for number in (1..OLD_FILES_MAX).rev() {
+                match fs::rename(self.rotated_path(number), self.rotated_path(number + 1)) {
+                    Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                    _ => {}
+                }
             }
+            fs::rename(&self.path, self.rotated_path(1))?;
         }
-        fs::rename(&self.path, self.rotated_path(1))?;
-        // The new file is empty, so it has no partial line.
-        let new = Self::open_with_limit(&self.path, self.bytes_max)?;
-        *self = Self {
-            may_have_partial_line: false,
-            ..new
-        };
-        Ok(())
+        self.reopen()
     }
 
     fn rotated_path(&self, number: u32) -> PathBuf {

@@ -83,6 +83,13 @@ impl GrantLog {
         }
     }
 
+    /// Makes the writer reopen the file, which another program may have renamed.
+    pub(crate) fn reopen(&self) {
+        if let Some(queue) = &self.0 {
+            queue.reopen();
+        }
+    }
+
     /// Waits until all queued records are written, but gives up if the disk hangs.
     pub(crate) async fn flush(&self) {
         if let Some(queue) = &self.0 {

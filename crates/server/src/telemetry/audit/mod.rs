@@ -91,6 +91,13 @@ impl Audit {
         }
     }
 
+    /// Makes the writer reopen the file, which another program may have renamed.
+    pub(crate) fn reopen(&self) {
+        if let Some(log) = &self.log {
+            log.queue.reopen();
+        }
+    }
+
     /// Waits until all queued events are written, but gives up if the disk hangs.
     pub(crate) async fn flush(&self) {
         if let Some(log) = &self.log {

@@ -6,7 +6,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 use std::time::{Duration, SystemTime};
@@ -37,6 +37,8 @@ pub(super) trait LogRecord: Send + 'static {
 pub(super) struct Queue<T> {
     entries: SyncSender<Entry<T>>,
     missing: Arc<Missing>,
+    /// A request to reopen the file. It is not an entry, because a full queue would drop it.
+    must_reopen: Arc<AtomicBool>,
 }
 
 #[derive(Debug)]
@@ -45,6 +47,8 @@ enum Entry<T> {
     Record(SystemTime, T),
     /// A request to be notified once all earlier entries are written.
     Flush(oneshot::Sender<()>),
+    /// An entry that only wakes the writer.
+    Wake,
 }
 
 /// Counts of dropped records that the file does not report yet.
@@ -59,14 +63,27 @@ impl<T: LogRecord> Queue<T> {
     pub(super) fn new(capacity: usize, file: RotatingFile) -> (Self, Writer<T>) {
         let (sender, entries) = sync_channel(capacity);
         let missing = Arc::new(Missing::default());
+        let must_reopen = Arc::new(AtomicBool::new(false));
         let writer = Writer {
             entries,
             file,
             missing: Arc::clone(&missing),
+            must_reopen: Arc::clone(&must_reopen),
             has_logged_error: false,
         };
-        let entries = sender;
-        (Self { entries, missing }, writer)
+        let queue = Self {
+            entries: sender,
+            missing,
+            must_reopen,
+        };
+        (queue, writer)
+    }
+
+    /// Makes the writer reopen the file before its next write. Does not block.
+    pub(super) fn reopen(&self) {
+        self.must_reopen.store(true, Ordering::Release);
+        // If the queue is full, the writer is awake.
+        drop(self.entries.try_send(Entry::Wake));
     }
 
     /// Queues a record without blocking. Drops and counts it if the queue is full.
@@ -98,6 +115,7 @@ pub(super) struct Writer<T> {
     entries: Receiver<Entry<T>>,
     file: RotatingFile,
     missing: Arc<Missing>,
+    must_reopen: Arc<AtomicBool>,
     /// Whether the current run of write failures has been reported in the node's own log.
     has_logged_error: bool,
 }
@@ -121,9 +139,15 @@ impl<T: LogRecord> Writer<T> {
                         text = text.and_then(|text: String| Ok(text + &record.lines(at)?));
                     }
                     Entry::Flush(waiter) => waiters.push(waiter),
+                    Entry::Wake => {}
                 }
                 let has_room = text.as_ref().is_ok_and(|text| text.len() < CHUNK_BYTES);
                 next = has_room.then(|| self.entries.try_recv().ok()).flatten();
+            }
+            if self.must_reopen.swap(false, Ordering::Acquire)
+                && let Err(error) = self.file.reopen()
+            {
+                tracing::error!(%error, log = T::NAME, "cannot reopen log; keeping the open file");
             }
             if 0 < count {
                 self.write(text, count);

@@ -1,5 +1,7 @@
 //! `/v1/cluster/members`: lists members and requests membership changes.
 
+use std::net::SocketAddr;
+
 use axum::Json;
 use axum::extract::{FromRequestParts, Path, State};
 use axum::http::request::Parts;
@@ -8,6 +10,7 @@ use highwater_common::wire::{
 };
 
 use super::cluster::{StatusOptions, describe};
+use crate::config::AddressFault;
 use crate::frontend::http::Api;
 use crate::frontend::http::error::ApiError;
 use crate::frontend::http::extract::{NoBody, Options, WriteRequest};
@@ -46,7 +49,7 @@ pub(crate) async fn admit(
     write: WriteRequest<StatusOptions, Object<AdmitBody>>,
 ) -> Result<Json<AdmittedBody>, ApiError> {
     write.reject_idempotency_key()?;
-    let node = node_info(&write.body.0)?;
+    let node = node_info(&write.body.0, write.context().peer)?;
     let (service, level_max) = (&write.service, level_max(&write.body.0));
     let admitted = service.admit(write.context(), node, level_max).await?;
     let member = |(id, node): (u64, NodeInfo)| AdmittedMemberBody {
@@ -118,16 +121,28 @@ fn level_max(body: &AdmitBody) -> Result<FeatureLevel, ApiError> {
     })
 }
 
-fn node_info(body: &AdmitBody) -> Result<NodeInfo, ApiError> {
-    let address = |text: &str| match text.parse::<Address>() {
-        Ok(address) if address.port() != 0 => Ok(address.to_string()),
-        Ok(_) => Err(ApiError::InvalidBody {
-            reason: format!("invalid address {text:?}: other nodes cannot connect to port 0"),
-        }),
-        Err(error) => Err(ApiError::InvalidBody {
-            reason: error.to_string(),
-        }),
+/// Validates an address of a joining node, whose request came from `sender` if that is known.
+fn member_address(text: &str, sender: Option<SocketAddr>) -> Result<String, ApiError> {
+    let invalid = |reason| ApiError::InvalidBody { reason };
+    let parsed = text.parse::<Address>();
+    let address = parsed.map_err(|error| invalid(error.to_string()))?;
+    let Some(fault) = address.fault() else {
+        return Ok(address.into());
     };
+    // Release 0.1.0 sends its listen addresses as they were configured.
+    let corrected = match fault {
+        AddressFault::Wildcard => match sender {
+            Some(sender) => address.with_ip(sender.ip()).usable(),
+            None => Some(address.on_loopback()),
+        },
+        AddressFault::NoBrackets => address.usable(),
+        AddressFault::Url | AddressFault::Host | AddressFault::NoPort => None,
+    };
+    let corrected = corrected.map(String::from);
+    corrected.ok_or_else(|| invalid(format!("invalid address {text:?}: {fault}")))
+}
+
+fn node_info(body: &AdmitBody, sender: Option<SocketAddr>) -> Result<NodeInfo, ApiError> {
     let incarnation: Incarnation =
         body.incarnation
             .parse()
@@ -136,7 +151,7 @@ fn node_info(body: &AdmitBody) -> Result<NodeInfo, ApiError> {
             })?;
     Ok(NodeInfo {
         incarnation: incarnation.bits(),
-        api: address(&body.api)?,
-        peer: address(&body.peer)?,
+        api: member_address(&body.api, sender)?,
+        peer: member_address(&body.peer, sender)?,
     })
 }
