@@ -1,5 +1,6 @@
 //! `highwater sequence`: create, show, list, alter, advance, retire, import, check.
 
+mod advance;
 mod check;
 mod column;
 mod import;
@@ -18,7 +19,7 @@ use highwater_common::wire::{
 use super::args::{Connect, block_on};
 use super::error::{CliError, Exit};
 use super::output::Output;
-use tables::{describe_advance, exhaustion_table, list_table, table};
+use tables::{exhaustion_table, list_table, table};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -60,7 +61,10 @@ Examples:
   highwater sequence advance photos 5000     # the next id is 5001
   highwater sequence advance photos 5000 --dry-run
 
-The high-water mark never decreases. A value at or below it has no effect.";
+The high-water mark never decreases. A value at or below it has no effect.
+
+On a terminal, an advance that would use up more than half of the remaining ids
+asks for confirmation. If you decline, the exit code is 2.";
 const RETIRE_EXAMPLES: &str = "\
 Examples:
   highwater sequence retire photos
@@ -106,7 +110,7 @@ enum SequenceCommand {
     Alter(Alter),
     /// Raise a sequence's high-water mark to skip ids
     #[command(after_help = ADVANCE_EXAMPLES)]
-    Advance(Advance),
+    Advance(advance::Args),
     /// Stop a sequence from granting ids; its name keeps its high-water mark
     #[command(visible_aliases = ["delete", "rm"], after_help = RETIRE_EXAMPLES)]
     Retire(Change),
@@ -217,21 +221,13 @@ struct Alterations {
     max_lease: Option<u64>,
 }
 
-#[derive(Debug, clap::Args)]
-struct Advance {
-    #[command(flatten)]
-    change: Change,
-    /// New high-water mark; only higher ids are granted afterward
-    to: u64,
-}
-
 pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
     match args.verb {
         SequenceCommand::Create(args) => create(&args, output)?,
         SequenceCommand::Show(args) => show(&args, output)?,
         SequenceCommand::List(args) => list(&args, output)?,
         SequenceCommand::Alter(args) => alter(&args, output)?,
-        SequenceCommand::Advance(args) => advance(&args, output)?,
+        SequenceCommand::Advance(args) => advance::run(&args, output)?,
         SequenceCommand::Retire(args) => retire(&args, output)?,
         SequenceCommand::Import(args) => return import::run(&args, output),
         SequenceCommand::Check(args) => return check::run(&args, output),
@@ -307,15 +303,6 @@ fn alter(args: &Alter, output: &Output) -> Result<(), CliError> {
     let text =
         format!("{sequence} altered: max_value {max_value}, cache {cache}, max_lease {max_lease}");
     args.change.print_result(output, text, &altered)
-}
-
-fn advance(args: &Advance, output: &Output) -> Result<(), CliError> {
-    let client = args.change.connect.client()?;
-    let changes = client.changes(args.change.run());
-    let advance = changes.advance(&args.change.sequence, args.to);
-    let advanced = args.change.with_context(block_on(advance)?)?;
-    args.change.note_dry_run(output);
-    output.data(describe_advance(&advanced, args.change.run()), &advanced)
 }
 
 fn retire(args: &Change, output: &Output) -> Result<(), CliError> {
