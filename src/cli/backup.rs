@@ -1,25 +1,30 @@
 //! `highwater backup`: writes a backup file from a running node, or from the data directory of a
 //! stopped one.
 //!
-//! The file appears under its final name only after it has been fsynced and verified.
+//! The file appears under its final name only after it has been fsynced and verified. A backup for
+//! standard output is verified in memory first, so it needs no writable directory.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Write as _};
+use std::io::{self, BufWriter, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 
 use highwater_client::Client;
-use highwater_server::offline::{Backup, salvage};
+use highwater_server::offline::{Backup, BackupError, salvage};
 use serde::Serialize;
-use tempfile::NamedTempFile;
 
 use super::args::{Connect, block_on};
 use super::error::{CliError, Exit};
-use super::output::{Output, or_dash};
+use super::output::{Format, Output, or_dash};
+
+/// Maximum size of a backup that is held in memory because it passes through a pipe. A backup of
+/// 1,000,000 sequences with the longest names is less than half as large.
+const PIPED_BYTES_MAX: usize = 1 << 30;
 
 const EXAMPLES: &str = "\
 Examples:
   highwater backup photos.backup              back up a running cluster
   highwater backup photos.backup --force      overwrite an existing file
+  highwater backup - | gzip > photos.gz       write to standard output
   highwater backup last.backup --from-dir ./data/2
                                               recover after losing the quorum
 
@@ -28,13 +33,16 @@ the feature level, from one point in time after the request. It does not cover
 later grants, so `highwater restore` must raise the marks. With --from-dir the
 node must be stopped. Its directory is verified as at startup, and not modified.
 
-Exit codes: 0 backup verified and on disk, 1 the directory failed verification,
+With -, nothing is written until the whole backup is verified, and the summary
+goes to standard error. Use `set -o pipefail` to see a failure in a pipeline.
+
+Exit codes: 0 backup verified and written, 1 verification or a write failed,
 4 FILE already exists, 8 no node sent a backup";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
-    /// Output file; created only after the backup is complete and verified
+    /// Output file, or - for standard output; written only after the backup is verified
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Overwrite FILE if it exists
@@ -48,6 +56,37 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
+    if args.file == Path::new("-") {
+        write_stdout(args, output)?;
+    } else {
+        write_file(args, output)?;
+    }
+    Ok(Exit::Ok)
+}
+
+fn write_stdout(args: &Args, output: &Output) -> Result<(), CliError> {
+    if io::stdout().is_terminal() {
+        return Err(CliError::usage(
+            "cannot write a backup to a terminal; redirect standard output, or name a file",
+        ));
+    }
+    let mut bytes = PipedBackup::default();
+    args.fetch(&mut bytes, |source| CliError::Output { source }, output)?;
+    let backup = bytes.decode(Path::new("received data"))?;
+    // Unlike other output, a backup is useless in part, so a closed pipe is an error.
+    let mut stdout = io::stdout().lock();
+    (stdout.write_all(&bytes.0))
+        .and_then(|()| stdout.flush())
+        .map_err(|source| CliError::Output { source })?;
+    let summary = BackupSummary::new(&args.file, &backup, bytes.0.len() as u64);
+    match output.format() {
+        Format::Text => output.note(summary.text("standard output")),
+        Format::Json => output.note(serde_json::json!(summary)),
+    }
+    Ok(())
+}
+
+fn write_file(args: &Args, output: &Output) -> Result<(), CliError> {
     let file = args.file.as_path();
     if !args.force && file.exists() {
         return Err(CliError::Exists { path: file.into() });
@@ -66,17 +105,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
         .prefix(".highwater-backup-")
         .tempfile_in(directory)
         .map_err(failed)?;
-    match &args.from_dir {
-        Some(directory) => salvage(directory)?
-            .write(BufWriter::new(temporary.as_file()))
-            .map_err(failed)?,
-        None => {
-            let client = args.connect.client()?;
-            let downloaded = block_on(download(&client, &mut temporary, (file, output)));
-            output.progress("");
-            downloaded??;
-        }
-    }
+    args.fetch(&mut temporary, failed, output)?;
     temporary.as_file().sync_all().map_err(failed)?;
     let backup = Backup::read(temporary.reopen().map_err(failed)?, file)?;
     let bytes = temporary.as_file().metadata().map_err(failed)?.len();
@@ -94,24 +123,38 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
         .and_then(|directory| directory.sync_all())
         .map_err(failed)?;
     let summary = BackupSummary::new(file, &backup, bytes);
-    output.data(summary.text(), &summary)?;
-    Ok(Exit::Ok)
+    output.data(summary.text(&summary.file), &summary)
+}
+
+impl Args {
+    /// Writes an unverified backup to `target`. `failed` describes an error of that writer.
+    fn fetch(
+        &self,
+        target: &mut impl Write,
+        failed: impl Fn(io::Error) -> CliError,
+        output: &Output,
+    ) -> Result<(), CliError> {
+        if let Some(directory) = &self.from_dir {
+            let written = salvage(directory)?.write(BufWriter::new(target));
+            return written.map_err(failed);
+        }
+        let client = self.connect.client()?;
+        let downloaded = block_on(download(&client, target, failed, output));
+        output.progress("");
+        downloaded?
+    }
 }
 
 async fn download(
     client: &Client,
-    temporary: &mut NamedTempFile,
-    (file, output): (&Path, &Output),
+    target: &mut impl Write,
+    failed: impl Fn(io::Error) -> CliError,
+    output: &Output,
 ) -> Result<(), CliError> {
     let mut stream = client.backup().await?;
     let mut received: u64 = 0;
     while let Some(piece) = stream.piece().await? {
-        temporary
-            .write_all(&piece)
-            .map_err(|source| CliError::Write {
-                path: file.into(),
-                source,
-            })?;
+        target.write_all(&piece).map_err(&failed)?;
         received = received.saturating_add(piece.len() as u64);
         output.progress(format_args!(
             "{} KiB from {}",
@@ -120,6 +163,33 @@ async fn download(
         ));
     }
     Ok(())
+}
+
+/// The bytes of a backup that passes through a pipe, up to [`PIPED_BYTES_MAX`].
+#[derive(Default)]
+pub(super) struct PipedBackup(Vec<u8>);
+
+impl PipedBackup {
+    /// Verifies and decodes the backup. An error names `source`.
+    pub(super) fn decode(&self, source: &Path) -> Result<Backup, BackupError> {
+        Backup::from_bytes(&self.0, source)
+    }
+}
+
+impl Write for PipedBackup {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if PIPED_BYTES_MAX < self.0.len().saturating_add(bytes.len()) {
+            let limit = PIPED_BYTES_MAX >> 20;
+            let reason =
+                format!("the backup exceeds the limit of {limit} MiB for a pipe; use a file");
+            return Err(io::Error::new(io::ErrorKind::FileTooLarge, reason));
+        }
+        self.0.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// A description of the backup that was written.
@@ -149,9 +219,8 @@ impl BackupSummary {
         }
     }
 
-    fn text(&self) -> String {
+    fn text(&self, file: &str) -> String {
         let Self {
-            file,
             bytes,
             cluster,
             epoch,

@@ -157,3 +157,13 @@ groups:
         annotations:
           summary: "A certificate on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           runbook_url: docs/alerts.md#highwatercertificateends
+      - alert: HighwaterBackupOverdue
+        # Fires 26 hours after the last backup: 2 hours here and 1 day in `for`, which also gives a
+        # new cluster 1 day for its first backup. A restart resets a node's gauge to 0, so the rule
+        # reads the gauge's history.
+        expr: time() - max by (job) (max_over_time(highwater_last_backup_timestamp_seconds[1d])) > 2 * 3600
+        for: 1d
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has not been backed up for more than a day"
+          runbook_url: docs/alerts.md#highwaterbackupoverdue

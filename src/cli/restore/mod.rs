@@ -6,10 +6,10 @@
 
 mod advice;
 mod floors;
+mod source;
 mod warnings;
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -39,6 +39,8 @@ Examples:
       --advance-suggested --old-cluster-is-stopped
   highwater restore photos.backup --data-dir ./restored \\
       --floor photos=5120000 --floors other-floors.csv --old-cluster-is-stopped
+  zcat photos.gz | highwater restore - --data-dir ./restored \\
+      --advance-suggested --old-cluster-is-stopped
   highwater serve --data-dir ./restored --require-init
 
 The backup lacks the ids granted after it, so every sequence must be raised: by
@@ -67,7 +69,7 @@ const FLOORS_LOGGED_MAX: usize = 1_000;
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
-    /// Backup file to restore
+    /// Backup file to restore, or - for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Data directory to create; must be empty or not exist
@@ -107,9 +109,12 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
-    let name = args.file.display().to_string();
-    let file = File::open(&args.file).map_err(|source| CliError::Open { name, source })?;
-    let backup = Backup::read(file, &args.file)?;
+    if args.file == Path::new("-") && args.floors_file.as_deref() == Some(Path::new("-")) {
+        return Err(CliError::usage(
+            "the backup and --floors cannot both come from standard input; name a file for one",
+        ));
+    }
+    let backup = source::read(&args.file)?;
     let raise = args.raise(&backup, output)?;
     let (Some(raise), true) = (&raise, args.old_cluster_is_stopped) else {
         let advice = Advice::of(&backup);

@@ -57,7 +57,7 @@ fn alert_rules_pass_promtool_tests() {
 
     let mut promtool = Command::new("promtool");
     promtool
-        .args(["test", "rules", "alerts.test.yml"])
+        .args(["test", "rules", "alerts.test.yml", "backups.test.yml"])
         .current_dir(folder);
     let tested = promtool.output().unwrap();
 

@@ -4,6 +4,8 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::path::Path;
+use std::process::{Command, Output};
+use std::time::SystemTime;
 
 use highwater::RangeCount;
 use serde_json::Value;
@@ -14,6 +16,9 @@ use crate::support::node::{
     Node, assert_fails_with, highwater_command, lease_photos, os_args, populated_data_dir,
     runtime_failure, serve_args, wait_until, wait_until_ready,
 };
+use crate::support::terminal::Terminal;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_highwater");
 
 /// Takes a backup from the node at `url` and returns the command's JSON output.
 pub(crate) fn take_backup(url: &str, file: &Path) -> Value {
@@ -142,6 +147,103 @@ async fn existing_file_is_replaced_only_with_force() {
     assert_eq!(marks(&file), [("photos".to_owned(), 3.into())]);
 }
 
+/// Runs a bash script in `directory`, with the binary as `$hw`.
+fn shell(directory: &Path, url: &str, script: &str) -> Output {
+    let mut bash = Command::new("bash");
+    bash.args(["-o", "pipefail", "-c", script]);
+    bash.envs([("hw", PROGRAM), ("HIGHWATER_URL", url)]);
+    bash.current_dir(directory).output().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_and_restore_work_through_pipes() {
+    let guard = tempfile::tempdir().unwrap();
+    let (_node, url) = start_node_with_lease(guard.path()).await;
+    let files = tempfile::tempdir().unwrap();
+    let restore = "$hw restore --advance-by 10 --old-cluster-is-stopped --data-dir";
+
+    for (script, exit, text) in [
+        (
+            "$hw backup - > piped".to_owned(),
+            0,
+            "standard output: 1 sequence of",
+        ),
+        (
+            "$hw backup - --json > piped".to_owned(),
+            0,
+            r#""sequences":1"#,
+        ),
+        (format!("$hw backup - | {restore} one - >&2"), 0, " 14 "),
+        (format!("{restore} two <(cat piped) >&2"), 0, " 14 "),
+        (
+            format!("head -c -1 piped | {restore} none -"),
+            1,
+            "standard input: the backup is corrupt",
+        ),
+        (
+            format!("{restore} none - --floors - < piped"),
+            2,
+            "cannot both come from",
+        ),
+        (
+            "$hw backup - > /dev/full".to_owned(),
+            1,
+            "cannot write to standard output",
+        ),
+        // The pipe's reader has exited before the backup starts.
+        (
+            "exec > >(:); wait $!; $hw backup -".to_owned(),
+            1,
+            "cannot write to standard output",
+        ),
+    ] {
+        let output = shell(files.path(), &url, &script);
+
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert_eq!(output.status.code(), Some(exit), "{script}: {error}");
+        assert!(error.contains(text), "{script}: {error}");
+    }
+    assert_eq!(names(files.path()), ["one", "piped", "two"]);
+    assert_eq!(
+        marks(&files.path().join("piped")),
+        [("photos".to_owned(), 3.into())]
+    );
+}
+
+#[test]
+fn terminal_is_rejected_in_place_of_a_pipe() {
+    let guard = tempfile::tempdir().unwrap();
+    let directory = guard.path().display();
+    for command in ["backup - --from-dir data", "restore - --data-dir data"] {
+        let command = format!("cd {directory} && {PROGRAM} {command}");
+
+        let (status, screen) = Terminal::run(&command, &[]).ended();
+
+        assert_eq!(status.code(), Some(2), "{}", screen.lines);
+        assert!(screen.lines.contains("a terminal"), "{}", screen.lines);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn metric_reports_time_of_last_complete_backup() {
+    let guard = tempfile::tempdir().unwrap();
+    let (_node, url) = start_node_with_lease(guard.path()).await;
+    let metric = async || {
+        let text = send("GET", &format!("{url}/metrics"), "", &[]).await.text;
+        let name = "highwater_last_backup_timestamp_seconds ";
+        let value = text.lines().find_map(|line| line.strip_prefix(name));
+        value.unwrap().parse::<u64>().unwrap()
+    };
+    let now = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    assert_eq!(metric().await, 0);
+
+    let before = now();
+    take_backup(&url, &guard.path().join("photos.backup"));
+
+    let taken = metric().await;
+    assert!((before..=now()).contains(&taken), "{taken}");
+}
+
 /// Starts a stub server that sends `answer` in response to one request, and returns its URL.
 fn start_one_shot_stub(answer: Vec<u8>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -185,6 +287,15 @@ async fn truncated_download_leaves_existing_file_untouched() {
         (answer(bytes.len(), 100), 8, "dropped the connection"),
         (answer(100, 100), 1, "corrupt or truncated"),
     ] {
+        let url = start_one_shot_stub(answer.clone());
+        let piped = highwater(&["backup", "-", "--url", &url, "--timeout", "1s"]);
+        assert_eq!(
+            (piped.exit, piped.out.as_str()),
+            (exit, ""),
+            "{}",
+            piped.err
+        );
+
         let url = start_one_shot_stub(answer);
         let said = highwater(&["backup", path, "--force", "--url", &url, "--timeout", "1s"]);
 

@@ -92,6 +92,13 @@ impl ServiceHandle {
         Ok(self.running()?.consensus.load_history().samples())
     }
 
+    /// Returns a function that records in the metrics that a backup has been sent in full. It does
+    /// not hold the service, so a slow reader cannot delay shutdown.
+    pub(crate) fn backup_recorder(&self) -> impl FnOnce() + Send + use<> {
+        let metrics = self.metrics.clone();
+        move || metrics.set_last_backup(i64::try_from(now_ms() / 1_000).unwrap_or(i64::MAX))
+    }
+
     /// Calls `read` with the restore steps in this node's table, if the store is open.
     pub(crate) fn with_restore_steps<T>(&self, read: impl FnOnce(&RestoreSteps) -> T) -> Option<T> {
         Some(

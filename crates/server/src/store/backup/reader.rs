@@ -47,9 +47,24 @@ type GrowthFormat = Vec<(SequenceName, u64)>;
 impl Backup {
     /// Verifies the checksum, then decodes the backup. Fails if the file is not a backup, is
     /// corrupt or truncated, or was written by a newer version.
-    pub fn read(mut file: File, path: &Path) -> Result<Self, BackupError> {
+    pub fn read(file: File, path: &Path) -> Result<Self, BackupError> {
+        let length = file.metadata().map(|metadata| metadata.len());
+        Self::read_from(file, length, path)
+    }
+
+    /// Verifies and decodes a backup in memory, with the errors of [`Backup::read`]. They name
+    /// `source` as the file.
+    pub fn from_bytes(bytes: &[u8], source: &Path) -> Result<Self, BackupError> {
+        Self::read_from(io::Cursor::new(bytes), Ok(bytes.len() as u64), source)
+    }
+
+    fn read_from(
+        mut file: impl Read + Seek,
+        length: io::Result<u64>,
+        path: &Path,
+    ) -> Result<Self, BackupError> {
         let read = || {
-            let body_bytes = verify(&mut file)?;
+            let body_bytes = verify(&mut file, length.map_err(Fault::Read)?)?;
             file.rewind().map_err(Fault::Read)?;
             let mut body = BufReader::new(file).take(body_bytes);
             Self::read_body(&mut body).map_err(|error| match error {
@@ -97,8 +112,7 @@ impl Backup {
 
 /// Verifies the magic, checksum and format version. Returns the number of bytes before the
 /// checksum.
-fn verify(file: &mut File) -> Result<u64, Fault> {
-    let length = file.metadata().map_err(Fault::Read)?.len();
+fn verify(file: &mut (impl Read + Seek), length: u64) -> Result<u64, Fault> {
     let length_min = (MAGIC.len() + CHECKSUM_BYTES) as u64;
     if length < length_min {
         return Err(Fault::Corrupt);

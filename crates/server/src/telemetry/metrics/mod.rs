@@ -54,12 +54,19 @@ pub(crate) struct Metrics {
     /// Values reserved and lost in cache windows.
     pub(crate) windows: WindowMetrics,
     certificates: Family<[(&'static str, &'static str); 1], Gauge>,
+    last_backup: Gauge,
 }
 
 impl Metrics {
     /// Sets the expiry time of the certificate at `port`, in seconds since the Unix epoch.
     pub(crate) fn set_certificate_expiry(&self, port: &'static str, at: i64) {
         self.certificates.get_or_create(&[("port", port)]).set(at);
+    }
+
+    /// Sets the time at which this node last finished sending a backup, in seconds since the Unix
+    /// epoch.
+    pub(crate) fn set_last_backup(&self, at: i64) {
+        self.last_backup.set(at);
     }
 
     /// Encodes the registered metrics, `gauges` and the process metrics.
@@ -113,6 +120,12 @@ impl Default for Metrics {
             "Expiry of the certificate that this node presents on a port, in Unix seconds",
             certificates.clone(),
         );
+        let last_backup = Gauge::default();
+        registry.register(
+            "last_backup_timestamp_seconds",
+            "Time at which this node last finished sending a backup, in Unix seconds, or 0",
+            last_backup.clone(),
+        );
         Self {
             registry: Arc::new(registry),
             started: SystemTime::now(),
@@ -121,6 +134,7 @@ impl Default for Metrics {
             disk_syncs,
             windows,
             certificates,
+            last_backup,
         }
     }
 }

@@ -52,17 +52,26 @@ pub(crate) async fn download(
     let write_backup = service.backup(context).await?;
 
     let (chunks, sent) = mpsc::channel(CHUNKS_MAX);
-    tokio::task::spawn_blocking(move || {
+    let encoder = tokio::task::spawn_blocking(move || {
         let file = BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(chunks));
+        let written = write_backup(file);
         // A write fails only if the client has disconnected.
-        if let Err(error) = write_backup(file) {
+        if let Err(error) = &written {
             tracing::debug!(%error, "backup transfer failed");
         }
         drop(permit);
+        written
     });
-    let body = futures::stream::unfold(sent, async |mut sent| {
-        let chunk = sent.recv().await?;
-        Some((io::Result::Ok(chunk), sent))
+    let state = (sent, encoder, api.handle().backup_recorder());
+    let body = futures::stream::unfold(state, |(mut sent, encoder, record)| async move {
+        if let Some(chunk) = sent.recv().await {
+            return Some((io::Result::Ok(chunk), (sent, encoder, record)));
+        }
+        // The connection has taken the last chunk. An abandoned download never gets here.
+        if matches!(encoder.await, Ok(Ok(()))) {
+            record();
+        }
+        None
     });
     let kind = [(CONTENT_TYPE, "application/octet-stream")];
     Ok((kind, Body::from_stream(body)).into_response())
