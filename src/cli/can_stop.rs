@@ -1,10 +1,11 @@
 //! `highwater cluster status --can-stop N`: decides whether the cluster keeps a healthy quorum
 //! without node N.
 
-use highwater_common::wire::{ClusterBody, MemberBody, MemberRole};
+use highwater_common::wire::{ClusterBody, MemberBody, MemberDisk};
 use serde::Serialize;
 
 use super::error::Exit;
+use super::health::{Failure, Health, voters};
 
 /// A voter that lags by more entries than this is still catching up. Grants would wait for it if
 /// another voter stopped.
@@ -47,36 +48,36 @@ impl CanStop {
 
 fn evaluate(node: u64, cluster: &ClusterBody) -> (bool, String) {
     if cluster.leader.is_none() {
-        return (
-            false,
-            "the cluster has no leader, so voter health is unknown".to_owned(),
-        );
+        return (false, Health::of(cluster).reason());
     }
-    let voters = || (cluster.members.iter()).filter(|member| member.role != MemberRole::Learner);
-    let (count, needed) = (voters().count(), voters().count() / 2 + 1);
-    let others = voters().filter(|member| member.id != node);
+    let count = voters(cluster).count();
+    let needed = count / 2 + 1;
+    let others = voters(cluster).filter(|member| member.id != node);
     let (healthy, unhealthy): (Vec<&MemberBody>, Vec<&MemberBody>) =
         others.partition(|member| is_healthy(member));
     let remaining = healthy.len();
     let mut reason =
         format!("{remaining} of {count} voters would remain, and a quorum needs {needed}");
     for member in unhealthy {
-        let why = if member.reachable == Some(true) {
-            "is lagging"
-        } else {
-            "is unreachable"
-        };
+        let why = Failure::of(member).map_or("is lagging", Failure::text);
         reason.push_str(&format!("; node {} {why}", member.id));
+    }
+    // A voter with a full disk persists entries, but as the leader it would reject writes.
+    let is_full = |member: &&MemberBody| member.disk == Some(MemberDisk::Full);
+    if needed <= remaining && healthy.iter().all(is_full) {
+        return (false, format!("{reason}, but all of them have a full disk"));
     }
     (needed <= remaining, reason)
 }
 
 fn is_healthy(member: &MemberBody) -> bool {
-    member.reachable == Some(true) && member.lag.is_some_and(|lag| lag <= LAG_MAX)
+    Failure::of(member).is_none() && member.lag.is_some_and(|lag| lag <= LAG_MAX)
 }
 
 #[cfg(test)]
 mod tests {
+    use highwater_common::wire::MemberRole;
+
     use super::*;
 
     /// Builds a member with the given lag, or an unreachable one for `None`.
@@ -152,6 +153,16 @@ mod tests {
 
         assert!(!can);
         assert!(text.ends_with("; node 3 is lagging"), "{text}");
+    }
+
+    #[test]
+    fn last_voter_with_free_space_cannot_stop() {
+        let mut members = three([Some(0); 3]);
+        members[1].disk = Some(MemberDisk::Full);
+        members[2].disk = Some(MemberDisk::Full);
+
+        assert!(!decide(1, members.clone()).0);
+        assert!(decide(2, members).0);
     }
 
     #[test]

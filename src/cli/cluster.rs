@@ -9,6 +9,7 @@ use highwater_common::wire::{
 use super::args::{Connect, block_on};
 use super::can_stop::CanStop;
 use super::error::{CliError, Exit};
+use super::health::Health;
 use super::output::{Output, Table, or_dash};
 
 const STATUS_EXAMPLES: &str = "\
@@ -16,7 +17,11 @@ Examples:
   highwater cluster status
   highwater cluster status --url http://127.0.0.1:7102
   highwater cluster status --json
+  highwater cluster status --check
   highwater cluster status --can-stop 2 && systemctl stop highwater
+
+Exit codes with --check: 0 healthy, 10 granting ids but degraded, 8 unable to
+grant ids, or no node responded
 
 Exit codes with --can-stop: 0 a healthy quorum would remain, 8 it would not,
 3 the node is not a member";
@@ -54,6 +59,10 @@ enum ClusterCommand {
     /// Show the leader, term and members
     #[command(after_help = STATUS_EXAMPLES)]
     Status {
+        /// Check only the cluster's health: exit with 10 if it is degraded, or 8 if it is
+        /// unavailable
+        #[arg(long, conflicts_with = "can_stop")]
+        check: bool,
         /// Check only whether node N can be stopped without losing quorum
         #[arg(long, value_name = "N")]
         can_stop: Option<u64>,
@@ -79,8 +88,17 @@ enum ClusterCommand {
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     match &args.verb {
-        ClusterCommand::Status { can_stop, connect } => {
+        ClusterCommand::Status {
+            check,
+            can_stop,
+            connect,
+        } => {
             let status = block_on(connect.client()?.cluster_status())??;
+            if *check {
+                let health = Health::of(&status.cluster);
+                output.data(health.text(), &health)?;
+                return Ok(health.exit());
+            }
             let Some(node) = *can_stop else {
                 let restore = status.restore.as_ref().map(restore_text);
                 let text = text(&status.cluster) + &restore.unwrap_or_default();
@@ -156,8 +174,12 @@ fn text(cluster: &ClusterBody) -> String {
     let leader = leader.map_or_else(|| "no leader".to_owned(), |id| format!("leader {id}"));
     let mut text =
         format!("cluster {id}, epoch {epoch}, {leader}, term {term}, reported by node {node}\n");
-    if let Some(losses) = tolerates_loss_of {
+    let health = Health::of(cluster);
+    if let Some(losses) = tolerates_loss_of.filter(|_| health.is_serving()) {
         text.push_str(&format!("voter failures tolerated: {losses}\n"));
+    }
+    if health.exit() != Exit::Ok {
+        text.push_str(&format!("{}\n", health.text()));
     }
     if let Some(levels) = levels(*feature_level, members) {
         text.push_str(&levels);
@@ -258,6 +280,7 @@ mod tests {
         assert_eq!(
             text(&cluster),
             "cluster c, epoch 1, no leader, term 3, reported by node 2\n\
+             unavailable: the cluster has no leader\n\
              feature level 1 in use; node 1 has not reported a level\n\
              ID  ROLE      API             PEER            REACHABLE  MATCH  LAG  VERSION\n\
              1   follower  127.0.0.1:7101  127.0.0.1:7201  -          17     -    -\n"

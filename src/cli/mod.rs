@@ -17,6 +17,7 @@ mod demo;
 mod diagnostic;
 mod error;
 mod errors;
+mod health;
 mod init;
 mod input;
 mod inspect;
@@ -66,6 +67,7 @@ const STATUS_EXAMPLES: &str = "\
 Examples:
   highwater status
   highwater status --url http://127.0.0.1:7102 --json
+  highwater status --check
   highwater status --can-stop 2 && systemctl stop highwater";
 const VERSION_EXAMPLES: &str = "\
 Examples:

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use highwater_client::{Client, ClientError, SetbackReason};
-use highwater_common::wire::{ClusterBody, MemberBody, MemberRole};
+use highwater_common::wire::ClusterBody;
 use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 
 use super::args::{NodeUrls, block_on, parse_duration};
 use super::error::{CliError, Exit};
+use super::health::{Failure, failed_voters, voters};
 use super::output::{Output, or_dash};
 
 const EXAMPLES: &str = "\
@@ -18,7 +19,8 @@ Examples:
   highwater wait --ready --timeout 2m && ./start-workers
 
 The command polls the cluster until the condition holds. On a timeout it prints
-the unmet condition. A voter is reachable if it responds to the leader.
+the unmet condition. A voter counts if it responds to the leader and its disk is
+not stalled.
 
 Exit codes: 0 the condition holds, 7 timed out, 8 no node responded";
 
@@ -59,6 +61,9 @@ struct Readiness {
     reachable: usize,
     #[serde(skip)]
     silent: Vec<u64>,
+    /// The reachable voters that cannot persist entries.
+    #[serde(skip)]
+    stalled: Vec<u64>,
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
@@ -116,38 +121,50 @@ impl Condition {
             voters,
             reachable,
             silent,
+            stalled,
         } = readiness;
         let majority = if self.ready { voters / 2 + 1 } else { 0 };
         let needed = self.members.unwrap_or(0).max(majority);
+        let available = reachable.saturating_sub(stalled.len());
+        let silent = clause(silent, Failure::Unreachable);
         if leader.is_none() {
-            return Some("the cluster has no leader".to_owned());
+            return Some(format!("the cluster has no leader{silent}"));
         }
-        if needed <= *reachable {
+        if needed <= available {
             return None;
         }
-        let silent: Vec<String> = silent.iter().map(u64::to_string).collect();
-        let suffix = match &silent[..] {
-            [] => String::new(),
-            [one] => format!("; node {one} is unreachable"),
-            several => format!("; nodes {} are unreachable", several.join(", ")),
+        let state = if stalled.is_empty() {
+            "reachable"
+        } else {
+            "available"
         };
+        let stalled = clause(stalled, Failure::StalledDisk);
         Some(format!(
-            "{reachable} of {voters} voters reachable, {needed} required{suffix}"
+            "{available} of {voters} voters {state}, {needed} required{silent}{stalled}"
         ))
+    }
+}
+
+/// Returns a clause that names the nodes with this failure, or nothing if there are none.
+fn clause(nodes: &[u64], failure: Failure) -> String {
+    let nodes: Vec<String> = nodes.iter().map(u64::to_string).collect();
+    match (&nodes[..], failure) {
+        ([], _) => String::new(),
+        ([one], _) => format!("; node {one} {}", failure.text()),
+        (_, Failure::Unreachable) => format!("; nodes {} are unreachable", nodes.join(", ")),
+        (_, Failure::StalledDisk) => format!("; nodes {} have stalled disks", nodes.join(", ")),
     }
 }
 
 impl Readiness {
     fn of(cluster: &ClusterBody) -> Self {
-        let voters =
-            || (cluster.members.iter()).filter(|member| member.role != MemberRole::Learner);
-        let is_reachable = |member: &&MemberBody| member.reachable == Some(true);
-        let silent = voters().filter(|member| !is_reachable(member));
+        let reachable = voters(cluster).filter(|member| member.reachable == Some(true));
         Self {
             leader: cluster.leader,
-            voters: voters().count(),
-            reachable: voters().filter(is_reachable).count(),
-            silent: silent.map(|member| member.id).collect(),
+            voters: voters(cluster).count(),
+            reachable: reachable.count(),
+            silent: failed_voters(cluster, Failure::Unreachable),
+            stalled: failed_voters(cluster, Failure::StalledDisk),
         }
     }
 
@@ -159,7 +176,8 @@ impl Readiness {
             ..
         } = self;
         let leader = or_dash(*leader);
-        format!("node {leader} is the leader; {reachable} of {voters} voters reachable")
+        let stalled = clause(&self.stalled, Failure::StalledDisk);
+        format!("node {leader} is the leader; {reachable} of {voters} voters reachable{stalled}")
     }
 }
 
@@ -179,6 +197,7 @@ mod tests {
             voters,
             reachable: voters - silent.len(),
             silent: silent.to_vec(),
+            stalled: Vec::new(),
         }
     }
 

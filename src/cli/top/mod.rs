@@ -12,8 +12,7 @@ use std::io;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use futures::future::join_all;
-use highwater_client::{Client, ClientBuilder, ClientError, Consistency, ListQuery};
+use highwater_client::{Client, ClientError, Consistency, ListQuery};
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{ClusterBody, SequenceBody};
 use highwater_harness::interrupted;
@@ -50,8 +49,6 @@ const SHOWN_MAX: usize = 100;
 const LOADS_MAX: usize = 300;
 /// Minimum refresh interval. Each refresh queries all members.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// Time after which a member that does not respond to a probe is shown as unreachable.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -127,43 +124,6 @@ impl Poller {
     }
 }
 
-/// Probes each member directly. Only a leader reports which members are reachable, so without this
-/// an election and a lost quorum would look the same.
-async fn probe_members(cluster: &mut ClusterBody, client: &Client, builder: &ClientBuilder) {
-    let is_https = client
-        .nodes()
-        .first()
-        .is_some_and(|url| url.to_string().starts_with("https:"));
-    let scheme = if is_https { "https" } else { "http" };
-    let responder = cluster.node;
-    let mut probes = Vec::new();
-    for member in &mut cluster.members {
-        let builder = builder
-            .clone()
-            .nodes([format!("{scheme}://{}", member.api)]);
-        probes.push(async move {
-            member.reachable = Some(member.id == responder || responds(builder).await);
-        });
-    }
-    join_all(probes).await;
-}
-
-/// Returns whether the builder's node responds to a request that needs no leader.
-async fn responds(builder: ClientBuilder) -> bool {
-    let Ok(client) = builder.deadline(PROBE_TIMEOUT).build() else {
-        return false;
-    };
-    let query = ListQuery {
-        limit: Some(NonZeroU32::MIN),
-        ..ListQuery::default()
-    };
-    let response = client
-        .reads(Consistency::Local)
-        .list_sequences(&query)
-        .await;
-    matches!(response, Ok(_) | Err(ClientError::Refused { .. }))
-}
-
 /// Sorts the active sequences by time to exhaustion, then by usage, and keeps the first
 /// `SHOWN_MAX`. If a name appears twice, the later entry wins.
 fn sort_by_exhaustion(known: impl Iterator<Item = SequenceBody>) -> Vec<SequenceBody> {
@@ -231,11 +191,10 @@ impl Args {
         })?;
         let (updates, dashboard) = channel(Dashboard::default());
         let (client, interval) = (poller.client.clone(), self.interval);
-        let builder = self.connect.builder();
         runtime.spawn(async move {
             tokio::select! {
                 () = interrupted => {}
-                () = poll_loop(poller, &builder, interval, &updates) => {}
+                () = poll_loop(poller, interval, &updates) => {}
                 () = events::follow(&client, interval, &updates) => {}
             }
         });
@@ -285,21 +244,11 @@ impl Dashboard {
     }
 }
 
-async fn poll_loop(
-    mut poller: Poller,
-    builder: &ClientBuilder,
-    interval: Duration,
-    updates: &Sender<Dashboard>,
-) {
+async fn poll_loop(mut poller: Poller, interval: Duration, updates: &Sender<Dashboard>) {
     let mut has_members = false;
     loop {
         let next = Instant::now() + interval;
-        let mut sample = poller.sample().await;
-        if let Ok(Sample { cluster, .. }) = &mut sample
-            && cluster.leader.is_none()
-        {
-            probe_members(cluster, &poller.client, builder).await;
-        }
+        let sample = poller.sample().await;
         let succeeded = sample.is_ok();
         updates.send_modify(|dashboard| match sample {
             Ok(sample) => dashboard.add(sample),

@@ -1,10 +1,11 @@
 //! The summary at the top of `highwater top`: leader, quorum, next exhaustion and disk health.
 
-use highwater_common::wire::{ClusterBody, MemberDisk, MemberRole, SequenceBody};
+use highwater_common::wire::{ClusterBody, MemberDisk, SequenceBody};
 use ratatui::style::{Color, Modifier};
 use ratatui::text::{Line, Span};
 
 use super::{Dashboard, Sample};
+use crate::cli::health::{Failure, failed_voters, voters};
 use crate::cli::screen::{Colours, fit};
 
 /// An fsync that takes at least this long is shown as slow, as on the status page.
@@ -49,14 +50,19 @@ pub(super) fn lines(
 
 /// Returns the lines that name the leader and show how many more nodes can fail.
 fn quorum_lines(cluster: &ClusterBody, colours: Colours) -> [Line<'static>; 2] {
-    let voters = || (cluster.members.iter()).filter(|member| member.role != MemberRole::Learner);
-    let reachable = voters().filter(|member| member.reachable == Some(true));
-    let (reachable, voters) = (reachable.count(), voters().count());
+    let voters = voters(cluster).count();
+    let silent = failed_voters(cluster, Failure::Unreachable).len();
+    let stalled = failed_voters(cluster, Failure::StalledDisk).len();
+    let reachable = voters.saturating_sub(silent);
+    let available = reachable.saturating_sub(stalled);
     let quorum = voters / 2 + 1;
-    let counts = format!(" Voters reachable: {reachable} of {voters}.");
+    let counts = match stalled {
+        0 => format!(" Voters reachable: {reachable} of {voters}."),
+        _ => format!(" Voters that can write: {available} of {voters}."),
+    };
     let alarm = |text: String| Line::styled(text, colours.alarm());
     // A leader that has lost its quorum still reports itself as leader, so check the quorum first.
-    let Some(spare) = reachable.checked_sub(quorum) else {
+    let Some(spare) = available.checked_sub(quorum) else {
         return [
             alarm(" Quorum lost: the cluster cannot grant ids.".to_owned()),
             alarm(format!("{counts} A quorum needs {quorum}.")),
@@ -64,6 +70,9 @@ fn quorum_lines(cluster: &ClusterBody, colours: Colours) -> [Line<'static>; 2] {
     };
     let Some(leader) = cluster.leader else {
         let text = " No leader: the cluster cannot grant ids until one is elected.";
+        // Without a leader, a 0.1.0 node does not report which members are reachable.
+        let is_known = (cluster.members.iter()).all(|member| member.reachable.is_some());
+        let counts = if is_known { counts } else { String::new() };
         return [alarm(text.to_owned()), Line::raw(counts)];
     };
     let tolerance = match spare {

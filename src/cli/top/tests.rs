@@ -111,7 +111,7 @@ fn problems_are_described_in_text() {
     let cluster = &mut sample.cluster;
     cluster.tolerates_loss_of = Some(0);
     cluster.members[2].reachable = Some(false);
-    cluster.members[0].disk = Some(MemberDisk::Stuck);
+    cluster.members[0].disk = Some(MemberDisk::Full);
     let dashboard = Dashboard {
         sample: Some(sample),
         ..Dashboard::default()
@@ -121,11 +121,26 @@ fn problems_are_described_in_text() {
 
     for text in [
         "Voters reachable: 2 of 3. One more failure loses the quorum.",
-        "Disk stalled on node 1.",
+        "Disk full on node 1.",
         "3     unreachable",
     ] {
         assert!(shown.contains(text), "{shown}");
     }
+}
+
+#[test]
+fn stalled_disk_reduces_the_fault_tolerance() {
+    let (mut dashboard, mut sample) = (Dashboard::default(), sample());
+    sample.cluster.members[0].disk = Some(MemberDisk::Stuck);
+    dashboard.add(sample);
+
+    let shown = shown(&dashboard);
+
+    assert!(
+        shown.contains("can write: 2 of 3. One more failure"),
+        "{shown}"
+    );
+    assert!(shown.contains("Disk stalled on node 1."), "{shown}");
 }
 
 #[test]

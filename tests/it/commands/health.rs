@@ -1,1 +1,178 @@
-//! Tests what the status commands report about an unhealthy cluster.
+//! Tests what the status commands report about an unhealthy cluster, and the confirmation of a large
+//! advance.
+
+use highwater::RangeCount;
+use highwater::chaos::{ClusterSize, DiskAction, DiskFault, LocalCluster};
+use serde_json::{Value, json};
+
+use super::basics::highwater;
+use crate::support::cluster::{self, WAIT_TIMEOUT, send, three_nodes, three_nodes_with};
+use crate::support::node::{Node, serve_args, wait_until, wait_until_ready};
+use crate::support::preload::FaultInjector;
+use crate::support::terminal::Terminal;
+
+/// Runs a command against one node. Returns its exit code and both of its outputs.
+fn run(url: &str, command: &str) -> (i32, String) {
+    let arguments: Vec<&str> = command.split(' ').chain(["--url", url]).collect();
+    let output = highwater(&arguments);
+    (output.exit, output.out + &output.err)
+}
+
+/// Waits until `status --check` exits with this code and prints this line.
+async fn wait_for_check(url: &str, exit: i32, line: &str) {
+    let expected = (exit, format!("{line}\n"));
+    wait_until(line, async || run(url, "status --check") == expected).await;
+}
+
+async fn status(url: &str) -> Value {
+    let response = send("GET", &format!("{url}/v1/cluster"), "", &[]).await;
+    response.json()
+}
+
+/// Waits until some node, as the leader, exports this value of `highwater_peer_answers`.
+async fn wait_for_peer_answers(urls: &[String], peer: u64, value: u8) {
+    let line = format!("highwater_peer_answers{{peer=\"{peer}\",role=\"follower\"}} {value}");
+    wait_until(&line, async || {
+        let mut text = String::new();
+        for url in urls {
+            text += &send("GET", &format!("{url}/metrics"), "", &[]).await.text;
+        }
+        text.contains(&line)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn voter_with_hung_disk_does_not_count_toward_fault_tolerance() {
+    let directory = tempfile::tempdir().unwrap();
+    let faults = FaultInjector::new(directory.path());
+    let mut cluster = three_nodes_with(directory.path(), faults.program(&[])).await;
+    let sequence = cluster::create_sequence(&cluster, "p").await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    let (hung, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let url = cluster.url(leader).unwrap();
+    wait_for_check(&url, 0, "healthy").await;
+
+    faults.inject(DiskFault {
+        call: "fdatasync",
+        path: &format!("/node-{hung}/"),
+        nth: 1,
+        action: DiskAction::Hang,
+    });
+    let client = cluster::client(&cluster);
+    client.lease(&sequence, RangeCount::ONE).await.unwrap();
+
+    let problem = format!("node {hung} has a stalled disk");
+    wait_for_check(&url, 10, &format!("degraded: {problem}")).await;
+    assert_eq!(status(&url).await["tolerates_loss_of"], 0);
+    for (command, expected) in [
+        (format!("status --can-stop {other}"), 8),
+        ("wait --members 3 --timeout 2s".to_owned(), 7),
+        ("wait --ready".to_owned(), 0),
+    ] {
+        let (exit, text) = run(&url, &command);
+        assert_eq!(exit, expected, "{command}: {text}");
+        assert!(text.contains(&problem), "{command}: {text}");
+    }
+    wait_for_peer_answers(&cluster.urls(), hung, 0).await;
+
+    faults.clear();
+    wait_for_check(&url, 0, "healthy").await;
+    wait_for_peer_answers(&cluster.urls(), hung, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn surviving_follower_reports_dead_nodes_and_lost_quorum() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    let survivor = cluster.leader(WAIT_TIMEOUT).await.unwrap() % 3 + 1;
+    let url = cluster.url(survivor).unwrap();
+    let mut dead = cluster.ids();
+    dead.retain(|id| *id != survivor);
+
+    cluster.kill(&dead).await.unwrap();
+
+    let problems = [
+        "quorum lost: 1 of 3 voters available, and a quorum needs 2".to_owned(),
+        format!("node {} is unreachable", dead[0]),
+        format!("node {} is unreachable", dead[1]),
+    ];
+    let line = format!("unavailable: {}", problems.join("; "));
+    wait_for_check(&url, 8, &line).await;
+    let (exit, text) = run(&url, "cluster status");
+    assert!(exit == 0 && text.contains(&line), "{text}");
+    let (exit, text) = run(&url, "cluster status --check --json");
+    let expected = json!({"health": "unavailable", "problems": problems});
+    assert_eq!(
+        (exit, serde_json::from_str::<Value>(&text).unwrap()),
+        (8, expected)
+    );
+    for member in status(&url).await["members"].as_array().unwrap() {
+        assert_eq!(member["reachable"], member["id"] == survivor, "{member}");
+    }
+}
+
+// A frozen node keeps its connections open, so every query to it runs into a timeout.
+#[tokio::test(flavor = "multi_thread")]
+async fn follower_reports_only_frozen_nodes_as_unreachable() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster =
+        LocalCluster::create(directory.path(), ClusterSize::Three, cluster::program()).unwrap();
+    // Keeps the connections open and delays the election.
+    cluster.serve_with(&["--heartbeat-ms", "1000"]);
+    cluster.start_all().unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    let (frozen, follower) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let url = cluster.url(follower).unwrap();
+    wait_for_check(&url, 0, "healthy").await;
+
+    cluster.freeze(frozen, WAIT_TIMEOUT).await.unwrap();
+    let degraded = format!("degraded: node {frozen} is unreachable\n");
+    assert_eq!(run(&url, "status --check"), (10, degraded));
+
+    cluster.thaw(frozen).unwrap();
+    wait_for_check(&url, 0, "healthy").await;
+    cluster.freeze(leader, WAIT_TIMEOUT).await.unwrap();
+    for member in status(&url).await["members"].as_array().unwrap() {
+        assert_eq!(member["reachable"], member["id"] != leader, "{member}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_advance_requires_confirmation_only_on_a_terminal() {
+    let directory = tempfile::tempdir().unwrap();
+    let data_dir = directory.path().join("data");
+    let _node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
+    let url = wait_until_ready(&data_dir).await;
+    let create = "sequence create p --start 10 --increment 10 --max-value 1000";
+    assert_eq!(run(&url, create).0, 0);
+    let program = env!("CARGO_BIN_EXE_highwater");
+
+    // Each case continues from the mark of the one before it.
+    for (arguments, reply, exit, high) in [
+        ("509", None, 0, 509),
+        ("760", Some("\n"), 2, 509),
+        ("760", Some("\u{4}"), 2, 509),
+        ("760 --dry-run", None, 0, 509),
+        ("1001", None, 4, 509),
+        ("760", Some("y\n"), 0, 760),
+        ("900 --yes", None, 0, 900),
+        ("990 < /dev/null", None, 0, 990),
+    ] {
+        let command = format!("{program} sequence advance --url {url} p {arguments}");
+        let mut terminal = Terminal::run(&command, &[]);
+        if reply.is_some() {
+            terminal.wait_for("the question", |screen| {
+                screen.lines.find("uses up 26 of its 50 remaining ids")?;
+                screen.lines.find("[y/N]")
+            });
+        }
+        terminal.press(reply.unwrap_or("n\n"));
+        let (status, screen) = terminal.ended();
+
+        assert_eq!(status.code(), Some(exit), "{arguments}: {}", screen.lines);
+        let sequence = send("GET", &format!("{url}/v1/sequences/p"), "", &[]).await;
+        assert_eq!(sequence.json()["high"], high, "{arguments}");
+    }
+}

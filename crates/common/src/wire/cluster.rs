@@ -18,8 +18,8 @@ pub struct ClusterBody {
     pub term: u64,
     /// All members, ordered by id.
     pub members: Vec<MemberBody>,
-    /// The number of additional voters that can fail without losing the quorum. Null if there is no
-    /// leader.
+    /// The number of additional voters that can fail without losing the quorum. A voter that is
+    /// unreachable or has a stalled disk counts as failed. Null if there is no leader.
     pub tolerates_loss_of: Option<u64>,
     /// The active feature level, which determines the commands that the log may contain.
     pub feature_level: u32,
@@ -39,7 +39,8 @@ pub struct MemberBody {
     pub api: String,
     /// The address on which the node accepts peer connections.
     pub peer: String,
-    /// Whether the node responded to the leader just now.
+    /// Whether the node responded just now to the leader or, without a leader, to the responding
+    /// node.
     pub reachable: Option<bool>,
     /// The last log index known to be on the node's disk.
     pub match_index: Option<u64>,

@@ -1,10 +1,13 @@
 //! Collects the status of all members for operators. It backs `/v1/cluster`.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
+use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
+use highwater_common::sync::IgnorePoison as _;
 use openraft::async_runtime::WatchReceiver;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::Monitor;
 use crate::config::Exposure;
@@ -13,30 +16,62 @@ use crate::consensus::peer::messages::{
     Call, ClusterView, LogStatus, MemberView, NodeStatus, Reply,
 };
 use crate::consensus::read::ReadError;
-use crate::store::LogSpan;
+use crate::store::{DiskState, LogSpan};
 use crate::types::{Member, NodeId};
 
+/// How long before its deadline the leader stops waiting for members. The peer server abandons a
+/// call at the deadline, which would discard the status of the members that did reply.
+const REPLY_MARGIN: Duration = Duration::from_millis(2);
+
 impl Monitor {
-    /// Returns the leader's view of the cluster, or this node's own if no leader replies before the
-    /// deadline. Fails with [`ReadError::Overloaded`] if too many queries are in flight.
+    /// Returns the leader's view of the cluster. If no leader replies, this node queries the members
+    /// itself. Fails with [`ReadError::Overloaded`] if too many queries are in flight.
     pub(crate) async fn cluster(&self, deadline: Instant) -> Result<ClusterView, ReadError> {
         let _permit = self.limiter.acquire_status_query(deadline).await?;
         Ok(self.view(deadline).await)
     }
 
     async fn view(&self, deadline: Instant) -> ClusterView {
-        match self.handle.leader() {
-            Leader::Local(_) => self.collect_status(deadline).await,
+        let reported = match self.handle.leader() {
+            Leader::Local(_) => Some(self.collect_status(deadline).await),
             Leader::Remote(id, member) => {
-                let call = Call::Cluster {
-                    left_ms: left_ms(deadline),
-                };
-                match self.handle.call(id, &member, call, deadline).await {
-                    Ok(Reply::Cluster(view)) => view,
-                    Ok(_) | Err(_) => self.local_view(),
+                // The leader waits for a silent member until its own deadline, so give it only half
+                // of the time. Its reply then arrives before this node gives up.
+                let now = Instant::now();
+                let halfway = now + deadline.saturating_duration_since(now) / 2;
+                let mut reply = pin!(self.query_leader((id, &member), halfway, deadline));
+                match timeout_at(halfway, &mut reply).await {
+                    Ok(reported) => reported,
+                    // The leader itself may be silent, so use the other half for the members too.
+                    Err(_elapsed) => {
+                        let own = self.query_members(self.local_view(), deadline);
+                        let (reported, own) = join(reply, own).await;
+                        return reported.filter(|view| view.leader.is_some()).unwrap_or(own);
+                    }
                 }
             }
-            Leader::Unknown => self.local_view(),
+            Leader::Unknown => None,
+        };
+        match reported {
+            Some(view) if view.leader.is_some() => view,
+            _ => self.query_members(self.local_view(), deadline).await,
+        }
+    }
+
+    /// Requests the status that the leader can collect by `collect_by`, and waits for it until
+    /// `deadline`.
+    async fn query_leader(
+        &self,
+        (id, member): (NodeId, &Member),
+        collect_by: Instant,
+        deadline: Instant,
+    ) -> Option<ClusterView> {
+        let call = Call::Cluster {
+            left_ms: left_ms(collect_by),
+        };
+        match self.handle.call(id, member, call, deadline).await {
+            Ok(Reply::Cluster(view)) => Some(view),
+            Ok(_) | Err(_) => None,
         }
     }
 
@@ -94,6 +129,12 @@ impl Monitor {
             member.leader_last = last;
             member.matched = if own { last } else { matched.get(id).copied() };
         }
+        let deadline = deadline.checked_sub(REPLY_MARGIN).unwrap_or(deadline);
+        self.query_members(view, deadline).await
+    }
+
+    /// Queries all members of `view` concurrently and adds their status.
+    async fn query_members(&self, mut view: ClusterView, deadline: Instant) -> ClusterView {
         join_all(
             view.members
                 .iter_mut()
@@ -118,6 +159,19 @@ impl Monitor {
             }
         };
         view.reachable = Some(view.status.is_some());
+        if let Some(status) = &view.status {
+            self.record_disk(id, status.disk);
+        }
+    }
+
+    /// Remembers whether a member's disk is stalled, for [`Monitor::progress`].
+    fn record_disk(&self, id: NodeId, disk: DiskState) {
+        let mut stalled = self.stalled.lock().ignore_poison();
+        if disk != DiskState::Stuck {
+            stalled.remove(&id);
+        } else if stalled.insert(id) {
+            stalled.retain(|id| !self.handle.has_left(*id));
+        }
     }
 
     /// Returns the members according to this node, without their status.

@@ -13,13 +13,15 @@ mod leader_events;
 mod peer_events;
 pub(super) mod progress;
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
 
 use super::handle::RaftHandle;
 use super::read::limiter::ReadLimiter;
 use crate::store::{Disk, LogSize};
 use crate::table::FeatureLevel;
 use crate::telemetry::metrics::{LoadHistory, LoadSampler};
+use crate::types::NodeId;
 
 /// The component that reports the status of this node and of the cluster.
 #[derive(Debug)]
@@ -31,6 +33,9 @@ pub(super) struct Monitor {
     /// The highest feature level that this node supports.
     level_max: FeatureLevel,
     recent: LoadSampler,
+    /// The members whose latest status reported a stalled disk. The divergence check refreshes it
+    /// every second.
+    stalled: Mutex<BTreeSet<NodeId>>,
     pub(super) history: LoadHistory,
 }
 
@@ -50,6 +55,7 @@ impl Monitor {
             log_size,
             level_max,
             recent,
+            stalled: Mutex::default(),
             history: LoadHistory::default(),
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use highwater_common::sync::IgnorePoison as _;
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver;
 
@@ -34,7 +35,8 @@ pub(crate) struct PeerProgress {
     pub(crate) lag: u64,
     /// Whether the member is a voter.
     pub(crate) is_voter: bool,
-    /// Whether the member responded within the maximum election timeout.
+    /// Whether the member responded within the maximum election timeout and can persist entries. A
+    /// member with a stalled disk may still respond to heartbeats.
     pub(crate) is_responsive: bool,
 }
 
@@ -49,6 +51,7 @@ impl Monitor {
 
     /// Returns this node's Raft progress.
     pub(crate) fn progress(&self) -> Progress {
+        let stalled = self.stalled.lock().ignore_poison().clone();
         let metrics = self.handle.raft().metrics();
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
@@ -68,7 +71,7 @@ impl Monitor {
             let peer = PeerProgress {
                 lag: last.saturating_sub(matched(&id).unwrap_or(0)),
                 is_voter: members.voter_ids().any(|voter| voter == id),
-                is_responsive: is_responsive(&id).unwrap_or(false),
+                is_responsive: is_responsive(&id).unwrap_or(false) && !stalled.contains(&id),
             };
             (id, peer)
         });

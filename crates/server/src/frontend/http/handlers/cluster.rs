@@ -81,13 +81,16 @@ pub(super) fn describe(status: ClusterStatus) -> ClusterBody {
     let view = status.view;
     let leader = view.leader;
     let voters = view.members.values().filter(|member| member.votes).count();
-    let reachable = view
+    // Only a reachable member has a status. One with a full disk still persists entries.
+    let available = view
         .members
         .values()
-        .filter(|member| member.votes && member.reachable == Some(true))
+        .filter(|member| member.votes)
+        .filter_map(|member| member.status.as_ref())
+        .filter(|status| status.disk != DiskState::Stuck)
         .count();
     let quorum = voters / 2 + 1;
-    let spare = u64::try_from(reachable.saturating_sub(quorum)).unwrap_or(u64::MAX);
+    let spare = u64::try_from(available.saturating_sub(quorum)).unwrap_or(u64::MAX);
     ClusterBody {
         cluster: status.cluster.to_string(),
         epoch: status.epoch,
