@@ -35,7 +35,9 @@ async fn wait_for_peer_answers(urls: &[String], peer: u64, value: u8) {
     wait_until(&line, async || {
         let mut text = String::new();
         for url in urls {
-            text += &send("GET", &format!("{url}/metrics"), "", &[]).await.text;
+            let accept = ["accept: application/openmetrics-text"];
+            let response = send("GET", &format!("{url}/metrics"), "", &accept).await;
+            text += &response.text;
         }
         text.contains(&line)
     })

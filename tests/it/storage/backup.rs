@@ -229,7 +229,11 @@ async fn metric_reports_time_of_last_complete_backup() {
     let guard = tempfile::tempdir().unwrap();
     let (_node, url) = start_node_with_lease(guard.path()).await;
     let metric = async || {
-        let text = send("GET", &format!("{url}/metrics"), "", &[]).await.text;
+        let (url, accept) = (
+            format!("{url}/metrics"),
+            ["accept: application/openmetrics-text"],
+        );
+        let text = send("GET", &url, "", &accept).await.text;
         let name = "highwater_last_backup_timestamp_seconds ";
         let value = text.lines().find_map(|line| line.strip_prefix(name));
         value.unwrap().parse::<u64>().unwrap()
