@@ -1,6 +1,7 @@
 //! Runs the configurations in `docs/proxies.md` with Debian's nginx and HAProxy, on top of the
 //! default configuration that each package installs.
 
+use std::cell::Cell;
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -247,6 +248,40 @@ async fn status_page_works_under_a_path_prefix() {
         drop(proxy);
         page.wait_for("#trouble", |text| text == "The proxy is not responding.")
             .await;
+    }
+}
+
+#[tokio::test]
+async fn rolling_restart_behind_haproxy_loses_no_request() {
+    let directory = tempfile::tempdir().unwrap();
+    let settings = ["--drain-delay", "3s"];
+    assert!(PAGE.contains(&settings.join(" ")));
+    let mut cluster = start_cluster(directory.path(), ClusterSize::Three, &settings).await;
+    let haproxy = Proxy::haproxy(directory.path(), &cluster.urls()).await;
+    let leases = format!("{}/v1/sequences/photos/leases", haproxy.url());
+    let (http, last_node) = (http_client(), Cell::new(0));
+    let lease_without_retries = async || {
+        loop {
+            let response = http.post(&leases).send().await.unwrap();
+            let (status, headers) = (response.status(), response.headers().clone());
+            let body = response.text().await.unwrap();
+            assert_eq!(status, 201, "{body}");
+            last_node.set(headers["highwater-node"].to_str().unwrap().parse().unwrap());
+        }
+    };
+    let restart_each_node = async {
+        for node in 1..=3_u64 {
+            cluster.terminate(&[node], WAIT_TIMEOUT).await.unwrap();
+            cluster.start(&[node]).unwrap();
+            let is_back = async || last_node.get() == node;
+            wait_until("HAProxy uses the node again", is_back).await;
+        }
+    };
+
+    tokio::select! {
+        () = restart_each_node => {}
+        () = lease_without_retries() => {}
+        () = lease_without_retries() => {}
     }
 }
 
