@@ -1,14 +1,15 @@
 //! Tests leadership transfer on request, and that a failed transfer causes no client errors.
 
 use std::num::NonZeroU64;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use highwater::chaos::{ClusterSize, Connection, FlowFault, RawAnswer};
 use serde_json::{Value, json};
 
 use crate::lease_load::{self, LeaseLoad};
+use crate::support::recorded_load::RecordedLoad;
 use crate::support::settings::setting;
-use crate::support::timeouts::WAIT_TIMEOUT;
+use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
 use crate::test_cluster::TestCluster;
 
 /// Requests a leadership transfer at the node with this URL.
@@ -123,4 +124,36 @@ async fn transfer_to_lagging_voter_keeps_cluster_available() {
     }
 
     world.check(values).await;
+}
+
+async fn wait_until_leader_is(world: &mut TestCluster, node: u64) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while world.leader().await != node {
+        assert!(
+            Instant::now() < deadline,
+            "node {node} did not become the leader"
+        );
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leadership_moves_to_the_running_node_with_the_highest_priority() {
+    let mut world = TestCluster::new().await;
+    let load = RecordedLoad::at_each(&world, 1);
+    let lowest = world.leader().await;
+    let (middle, highest) = (lowest % 3 + 1, (lowest + 1) % 3 + 1);
+
+    for (node, priority) in [(middle, "1"), (highest, "2")] {
+        world.cluster.kill(&[node]).await.unwrap();
+        world.cluster.serve_with(&["--leader-priority", priority]);
+        world.cluster.start(&[node]).unwrap();
+        wait_until_leader_is(&mut world, node).await;
+    }
+    world.cluster.kill(&[highest]).await.unwrap();
+    wait_until_leader_is(&mut world, middle).await;
+    world.cluster.start(&[highest]).unwrap();
+    wait_until_leader_is(&mut world, highest).await;
+
+    load.stop_and_check(&world).await;
 }

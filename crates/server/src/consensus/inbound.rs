@@ -170,6 +170,10 @@ impl PeerService for Inbound {
         self.monitor.status()
     }
 
+    fn leader_priority(&self) -> u32 {
+        self.transfer.priority()
+    }
+
     async fn latest_leadership(&self) -> Option<Leadership> {
         self.reads.latest_leadership().await
     }

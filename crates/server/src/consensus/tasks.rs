@@ -33,6 +33,13 @@ impl Consensus {
         super::election::run_timer(&self.handle).await.ok();
     }
 
+    /// Sets this node's leader priority, and yields leadership to voters with a higher one.
+    pub(crate) fn spawn_leader_priority(&self, tasks: &Tasks, priority: u32) {
+        self.transfer.set_priority(priority);
+        let this = self.clone();
+        tasks.spawn(async move { this.transfer.transfer_to_preferred().await });
+    }
+
     /// Limits the size of the log.
     pub(super) async fn trigger_snapshots_by_size(self) {
         self.snapshot_trigger.run().await;

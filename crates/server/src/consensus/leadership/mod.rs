@@ -1,15 +1,18 @@
-//! Leadership transfer: on request, before shutdown or after a disk fault.
+//! Leadership transfer: on request, before shutdown, after a disk fault or to a preferred node.
 //!
 //! [`LeaderTransfer`] owns the proposal lock and the state of the disk failover. `transfer` runs
-//! one transfer, and `disk_failover` starts one if the leader's disk is full or hangs.
+//! one transfer, and `disk_failover` starts one if the leader's disk is full or hangs. `priority`
+//! starts one if another voter has a higher leader priority.
 //!
 //! Invariant: a transfer holds back proposals only while it holds the lock, and each of its phases
 //! has a timeout. A failed transfer therefore leaves a working leader (liveness, I10).
 
 mod disk_failover;
+mod priority;
 pub(super) mod transfer;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout_at};
@@ -25,6 +28,7 @@ pub(super) struct LeaderTransfer {
     disk: Disk,
     proposal_lock: ProposalLock,
     disk_failover: DiskFailover,
+    priority: AtomicU32,
 }
 
 impl LeaderTransfer {
@@ -34,6 +38,7 @@ impl LeaderTransfer {
             disk,
             proposal_lock: ProposalLock::default(),
             disk_failover: DiskFailover::default(),
+            priority: AtomicU32::new(0),
         }
     }
 

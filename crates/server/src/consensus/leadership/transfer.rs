@@ -150,6 +150,8 @@ impl LeaderTransfer {
     /// other nodes then continue without waiting for an election timeout. If the transfer fails,
     /// they elect a leader after this node exits.
     pub(crate) async fn resign(&self) {
+        // Leadership must not return to this node while it drains.
+        self.set_priority(0);
         if self.handle.raft().voter_ids().eq([self.handle.node()]) {
             return;
         }

@@ -110,6 +110,11 @@ pub(crate) trait PeerService: Clone + Send + Sync + 'static {
     /// Returns this node's status.
     fn status(&self) -> NodeStatus;
 
+    /// Returns this node's leader priority.
+    fn leader_priority(&self) -> u32 {
+        0
+    }
+
     /// Serves a leader-only call from the peer `from`.
     fn serve_as_leader(&self, from: NodeId, call: Call) -> impl Future<Output = Reply> + Send;
 

@@ -130,6 +130,7 @@ async fn dispatch<S: PeerService>(service: &S, from: NodeId, call: Call) -> Repl
             Some(latest) => Reply::LatestLeadership(latest.into()),
             None => failed("raft has stopped"),
         },
+        Call::LeaderPriority => Reply::LeaderPriority(service.leader_priority()),
         Call::Status => Reply::Status(service.status()),
         call @ (Call::RequestLeaderTransfer { .. }
         | Call::ChangeMember { .. }

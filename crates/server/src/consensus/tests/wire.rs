@@ -541,6 +541,12 @@ fn leadership_query_encoding_is_stable() {
 }
 
 #[test]
+fn leader_priority_encoding_is_stable() {
+    assert_encoding(&Call::LeaderPriority, "0d000000");
+    assert_encoding(&Reply::LeaderPriority(7), "0e000000 07000000");
+}
+
+#[test]
 fn cluster_status_encoding_is_stable() {
     assert_encoding(&Call::Cluster { left_ms: 5 }, "06000000 05000000");
     let member = MemberView {

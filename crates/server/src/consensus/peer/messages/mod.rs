@@ -97,6 +97,8 @@ pub(crate) enum Call {
     },
     /// Requests the latest leadership that the peer has seen or voted for.
     LatestLeadership,
+    /// Requests the peer's leader priority. Never sent to release 0.1.0, which cannot decode it.
+    LeaderPriority,
 }
 
 /// The reply to a [`Call`].
@@ -136,6 +138,8 @@ pub(crate) enum Reply {
     LeaseCached(CachedReplies),
     /// Reply to [`Call::LatestLeadership`].
     LatestLeadership(LeadershipFormat),
+    /// Reply to [`Call::LeaderPriority`].
+    LeaderPriority(u32),
 }
 
 /// The result of a forwarded batch.
