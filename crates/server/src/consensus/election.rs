@@ -5,8 +5,9 @@
 //! fast failover and a slow network. openraft therefore gets a long timeout (see `raft_config`),
 //! and this module applies the real one, which follows the measured latency.
 //!
-//! Invariant: this module only starts pre-votes, rejects pre-votes, and ends the period in which
-//! Raft ignores candidates. Raft is safe under any such timing, and no read relies on a lease.
+//! Invariant: this module only starts pre-votes, rejects candidates, pauses heartbeats, and ends
+//! the period in which Raft ignores candidates. Raft is safe under any such timing, and no read
+//! relies on a lease.
 
 use std::time::Duration;
 
@@ -21,7 +22,8 @@ use super::handle::RaftHandle;
 use crate::config::Timing;
 use crate::types::{LogId, TypeConfig, Vote};
 
-/// The number of times that consecutive failed elections double the timeout.
+/// The number of times that consecutive failed elections double the timeout. openraft's fallback
+/// timer cuts a wait short after about 3 s.
 const DOUBLINGS: u32 = 4;
 
 /// The part of Raft's state that elections depend on.
@@ -69,7 +71,7 @@ impl VoteState {
 }
 
 /// Prepares Raft for a vote or pre-vote request. If this node still hears from its leader, returns
-/// the rejection for a pre-vote, which keeps one isolated node from deposing a healthy leader.
+/// a rejection, which keeps one isolated node from deposing a healthy leader.
 pub(super) async fn prepare_for_candidate(
     handle: &RaftHandle,
 ) -> Result<Option<VoteResponse<TypeConfig>>, Fatal<TypeConfig>> {
@@ -89,10 +91,17 @@ pub(super) async fn prepare_for_candidate(
 pub(super) async fn run_timer(handle: &RaftHandle) -> Result<(), Fatal<TypeConfig>> {
     let mut changes = handle.changes();
     let mut timer = Timer::new(VoteState::read(handle).await?.vote);
+    let mut without_quorum_since = None;
     loop {
         let state = VoteState::read(handle).await?;
         timer.observe(state.vote);
         let timing = handle.timing();
+        let is_without_quorum = state.is_leader && !handle.has_leader_contact();
+        without_quorum_since =
+            is_without_quorum.then(|| without_quorum_since.unwrap_or_else(Instant::now));
+        let is_paused =
+            without_quorum_since.is_some_and(|since| pauses_heartbeats(since.elapsed(), timing));
+        handle.raft().runtime_config().heartbeat(!is_paused);
         let lease = if state.is_following(handle) {
             timing.election_max()
         } else {
@@ -112,6 +121,15 @@ pub(super) async fn run_timer(handle: &RaftHandle) -> Result<(), Fatal<TypeConfi
             return Ok(());
         }
     }
+}
+
+/// Returns whether a leader that has had no quorum for this long sends no heartbeats. It alternates:
+/// a pause lets the followers that it still reaches vote for another node, and the heartbeats in
+/// between find a quorum that has returned.
+fn pauses_heartbeats(without_quorum: Duration, timing: Timing) -> bool {
+    // Longer than a follower's lease and timeout together.
+    let period = timing.election_max() * 3;
+    without_quorum.as_millis() / period.as_millis().max(1) % 2 == 1
 }
 
 /// The election timeout of one node, with its random part and its backoff.
@@ -174,6 +192,16 @@ impl Timer {
 mod tests {
     use super::*;
     use crate::types::NodeId;
+
+    #[test]
+    fn leader_without_a_quorum_alternates_heartbeats_and_pauses() {
+        let pauses = |millis| pauses_heartbeats(Duration::from_millis(millis), Timing::default());
+
+        assert_eq!(
+            [0, 719, 720, 1_439, 1_440].map(pauses),
+            [false, false, true, true, false]
+        );
+    }
 
     #[tokio::test(start_paused = true)]
     async fn timeout_doubles_with_each_failed_election_and_resets_with_a_leader() {

@@ -87,9 +87,10 @@ impl PeerService for Inbound {
         &self,
         request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
-        // Raft decides, because a leadership transfer overrides the current leader.
-        prepare_for_candidate(&self.handle).await?;
-        self.handle.raft().vote(request).await
+        match prepare_for_candidate(&self.handle).await? {
+            Some(rejection) if !request.leadership_transfer => Ok(rejection),
+            _ => self.handle.raft().vote(request).await,
+        }
     }
 
     async fn pre_vote(

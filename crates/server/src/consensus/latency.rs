@@ -12,6 +12,8 @@ use crate::types::NodeId;
 
 /// The number of queries of which the fastest counts, so that one slow reply changes nothing.
 const SAMPLES: usize = 3;
+/// The number of unanswered queries after which a member's latency no longer counts.
+const SILENT_QUERIES: u32 = 10;
 /// The highest round trip or fsync time that extends the timeouts. It keeps a hung disk from
 /// delaying the next failover.
 const LATENCY_MAX: Duration = Duration::from_millis(500);
@@ -37,12 +39,14 @@ struct State {
     has_warned: bool,
 }
 
-/// The last known latency of a member. It outlasts the member's failure, because the election that
-/// follows needs it.
+/// The last known latency of a member. It outlasts the member's failure for a while, because the
+/// election that follows needs it.
 #[derive(Debug, Default)]
 struct Member {
     round_trips: VecDeque<Duration>,
     fsync: Duration,
+    /// The number of consecutive unanswered queries.
+    unanswered: u32,
 }
 
 impl Member {
@@ -72,6 +76,10 @@ impl LatencyTracker {
         let mut slowest = Latency::default();
         for (id, sample) in samples {
             let member = state.members.entry(*id).or_default();
+            member.unanswered = sample.round_trip.map_or(member.unanswered + 1, |_| 0);
+            if SILENT_QUERIES <= member.unanswered {
+                *member = Member::default();
+            }
             member.round_trips.extend(sample.round_trip);
             if SAMPLES < member.round_trips.len() {
                 member.round_trips.pop_front();
@@ -131,13 +139,23 @@ mod tests {
     }
 
     #[test]
-    fn estimate_ignores_a_spike_and_survives_a_failure() {
+    fn estimate_ignores_a_spike_and_survives_a_short_failure() {
         let tracker = LatencyTracker::new(Timing::default());
         let round_trips = [Some(1), Some(200), Some(200), Some(200), None, Some(1)];
 
         let extensions = round_trips.map(|millis| extension_after(&tracker, voter(millis, None)));
 
         assert_eq!(extensions, [0, 0, 0, 680, 680, 0]);
+    }
+
+    #[test]
+    fn dead_voter_is_forgotten() {
+        let tracker = LatencyTracker::new(Timing::default());
+        extension_after(&tracker, voter(Some(200), Some(250)));
+
+        let silent = (0..SILENT_QUERIES).map(|_| extension_after(&tracker, voter(None, None)));
+
+        assert!(silent.collect::<Vec<_>>().ends_with(&[1_180, 0]));
     }
 
     #[test]

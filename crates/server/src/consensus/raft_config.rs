@@ -24,8 +24,8 @@ pub(super) fn raft_config(timing: Timing, retention: Retention) -> Result<Config
         heartbeat_interval: millis(timing.heartbeat()),
         election_timeout_min: millis(fallback),
         election_timeout_max: millis(lease),
-        // A leader without a quorum pauses its heartbeats, so that its followers can vote.
-        quorum_loss_probe_interval: Some(millis(lease * 2)),
+        // `election` pauses the heartbeats of a leader without a quorum.
+        quorum_loss_probe_interval: None,
         enable_pre_vote: Some(true),
         // A restarted leader must win a new election, because it may have been replaced in the
         // meantime (databendlabs/openraft#1511).
