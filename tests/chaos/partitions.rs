@@ -199,6 +199,18 @@ async fn bridge_node_of_two_majorities_stays_available() {
     partitions.check().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_without_a_quorum_releases_the_follower_that_a_majority_needs() {
+    let mut partitions = Partitions::start(ClusterSize::Five).await;
+    let (leader, others) = partitions.leader_and_others().await;
+    let (majority, isolated) = others.split_at(3);
+    let split = |network: &Network| network.split(&[&[leader, majority[0]], majority, isolated]);
+
+    partitions.run_partition(split, majority, isolated).await;
+
+    partitions.check().await;
+}
+
 // No node may report that it is ready while there is no majority.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_node_grants_without_majority_and_all_recover() {
