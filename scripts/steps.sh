@@ -65,6 +65,13 @@ install_test_packages() {
     command -v uwsgi_python3 >/dev/null || wanted+=(uwsgi-plugin-python3)
     command -v node >/dev/null || wanted+=(nodejs)
     command -v chromium >/dev/null || wanted+=(chromium)
+    # The package tests build, install and read the Debian package.
+    command -v dpkg-shlibdeps >/dev/null || wanted+=(dpkg-dev)
+    command -v strip >/dev/null || wanted+=(binutils)
+    command -v man >/dev/null || wanted+=(man-db)
+    [[ -x /bin/kill ]] || wanted+=(procps)
+    [[ -x /usr/sbin/nginx ]] || wanted+=(nginx)
+    [[ -x /usr/sbin/haproxy ]] || wanted+=(haproxy)
     # Runs the alert rules and the dashboard queries.
     command -v promtool >/dev/null || wanted+=(prometheus)
     # The migration tests start these databases themselves.
@@ -203,7 +210,7 @@ check_shell() {
         echo "skipped: shellcheck is not installed; scripts/test-system installs it"
         return
     fi
-    shellcheck --external-sources scripts/* .ci/run
+    shellcheck --external-sources scripts/* .ci/run cluster/deploy/package/debian/p*
 }
 
 # python_tool NAME ARGUMENT…: runs a tool from the virtual environment, or skips it if that is not

@@ -57,6 +57,7 @@ pub(super) fn build(options: Options) -> Result<Config, CliError> {
     }
     config.admin_token_file = options.admin_token_file;
     config.allowed_origins = options.allowed_origin;
+    config.leader_priority = options.leader_priority;
     config.trusted_proxies = options.trusted_proxy;
     config.audit_log = options.audit_log;
     config.grant_log = options.grant_log;

@@ -81,6 +81,10 @@ pub(in crate::cli) struct Options {
     /// the id
     #[arg(long, value_name = "ID", env = "HIGHWATER_CLUSTER_ID", help_heading = CLUSTER)]
     pub(super) cluster_id: Option<ClusterId>,
+    /// Move leadership to this node if it is healthy and its priority is higher than the leader's
+    #[arg(long, value_name = "N", env = "HIGHWATER_LEADER_PRIORITY", help_heading = CLUSTER,
+        default_value_t = 0)]
+    pub(super) leader_priority: u32,
     /// Advertise at most this feature level. The cluster enables a level only when all members
     /// support it, so a lower level keeps a downgrade possible; 1 up to the default
     #[arg(long, value_name = "N", env = "HIGHWATER_FEATURE_LEVEL_MAX", help_heading = CLUSTER,

@@ -73,6 +73,8 @@ pub struct Config {
     pub exposure: Exposure,
     /// The Raft timeouts.
     pub timing: Timing,
+    /// Leadership moves to the healthy voter with the highest value.
+    pub leader_priority: u32,
     /// Whether a lease creates a missing sequence.
     pub auto_create: AutoCreate,
     /// The free space below which the node stops proposing writes.
@@ -159,6 +161,7 @@ impl Config {
             security: SecurityConfig::default(),
             exposure: Exposure::Secure,
             timing: Timing::default(),
+            leader_priority: 0,
             auto_create: AutoCreate::Off,
             disk_free_min: FreeSpaceThreshold::default(),
             snapshot_interval: SnapshotInterval::default(),

@@ -207,7 +207,6 @@ impl PeerService for Inbound {
     }
 
     async fn announce(&self, node: NodeId, member: Member, within: Duration) -> bool {
-        self.handle.peers().record_address(node, &member);
         let deadline = Instant::now() + within;
         let moved = self.membership.move_member(node, member, deadline);
         moved.await.is_ok()

@@ -57,6 +57,7 @@ pub(crate) struct Engine {
     pub(crate) exposure: Exposure,
     pub(crate) peer_auth: PeerAuth,
     pub(crate) timing: Timing,
+    pub(crate) leader_priority: u32,
     pub(crate) snapshot_interval: SnapshotInterval,
     pub(crate) metrics: Metrics,
     pub(crate) auto_create: AutoCreate,
@@ -126,6 +127,7 @@ impl Engine {
         let sinks = (self.audit.clone(), self.events.clone());
         let own = self.plan.own_member(self.incarnation);
         consensus.spawn_maintenance_tasks(&self.tasks, sinks, last_log_id, own);
+        consensus.spawn_leader_priority(&self.tasks, self.leader_priority);
         let recovered = self.watch_recovery(consensus.clone(), last_log_id);
         let rate_tracker = RateTracker::new(consensus.tables().clone());
         self.tasks

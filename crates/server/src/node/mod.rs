@@ -276,6 +276,7 @@ impl Node {
             exposure: self.sockets.exposure(),
             peer_auth: self.peer_auth.clone(),
             timing: self.config.timing,
+            leader_priority: self.config.leader_priority,
             snapshot_interval: self.config.snapshot_interval,
             metrics: self.metrics.clone(),
             auto_create: self.config.auto_create,

@@ -61,6 +61,7 @@ impl Fixture {
             record: record.clone(),
             incarnation: data.identity().incarnation,
             exposure: Exposure::Secure,
+            leader_priority: 0,
             peer_auth: PeerAuth::default(),
             timing: Timing::default(),
             snapshot_interval: SnapshotInterval::from_entries(1_000).unwrap(),

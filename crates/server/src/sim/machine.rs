@@ -98,6 +98,7 @@ impl Machine {
             record: record.clone(),
             incarnation: dir.identity().incarnation,
             exposure: Exposure::Secure,
+            leader_priority: 0,
             peer_auth: PeerAuth::default(),
             timing: Timing::default(),
             snapshot_interval: SnapshotInterval::from_entries(SNAPSHOT_ENTRIES).unwrap(),

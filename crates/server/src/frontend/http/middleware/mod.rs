@@ -160,7 +160,8 @@ where
         let is_read = request.method() == Method::GET;
         let audit = self.audit.is_enabled().then(|| self.audit.clone());
         let record = audit.map(|audit| (audit, AuditedRequest::new(&mut request, client)));
-        if self.logs_grants
+        // A join request needs the address too, if the node listens on a wildcard.
+        if (self.logs_grants || !is_lease(&request))
             && let Some(client) = client
         {
             request.extensions_mut().insert(ClientAddress(client));
