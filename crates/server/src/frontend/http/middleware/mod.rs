@@ -160,14 +160,14 @@ where
         let is_read = request.method() == Method::GET;
         let audit = self.audit.is_enabled().then(|| self.audit.clone());
         let record = audit.map(|audit| (audit, AuditedRequest::new(&mut request, client)));
+        let sampled_span = sampled_span(&request);
+        let mut request = request.map(Body::new);
         // A join request needs the address too, if the node listens on a wildcard.
         if (self.logs_grants || !is_lease(&request))
             && let Some(client) = client
         {
             request.extensions_mut().insert(ClientAddress(client));
         }
-        let sampled_span = sampled_span(&request);
-        let request = request.map(Body::new);
         let response = if let Err(rejected) = self.check_browser(&request) {
             Either::Right(ready(ApiError::from(rejected).into_response()).boxed())
         } else if is_lease(&request) {
