@@ -77,11 +77,21 @@ fn write_stdout(args: &Args, output: &Output) -> Result<(), CliError> {
     let mut stdout = io::stdout().lock();
     (stdout.write_all(&bytes.0))
         .and_then(|()| stdout.flush())
+        .and_then(|()| sync_if_file(&stdout))
         .map_err(|source| CliError::Output { source })?;
     let summary = BackupSummary::new(&args.file, &backup, bytes.0.len() as u64);
     match output.format() {
         Format::Text => output.note(summary.text("standard output")),
         Format::Json => output.note(serde_json::json!(summary)),
+    }
+    Ok(())
+}
+
+/// Makes redirected output durable, which also reveals a delayed write error.
+fn sync_if_file(output: &impl std::os::fd::AsFd) -> io::Result<()> {
+    let file = std::fs::File::from(output.as_fd().try_clone_to_owned()?);
+    if file.metadata()?.is_file() {
+        file.sync_all()?;
     }
     Ok(())
 }

@@ -147,7 +147,7 @@ async fn page_reports_lost_quorum() {
     assert_eq!(page.text("#health").await, "Quorum lost");
     assert_eq!(page.text("#leader .answer").await, "No leader");
     assert_eq!(page.text("#loss .answer").await, "Quorum lost");
-    assert_eq!(page.text("#disk .answer").await, "Unknown");
+    assert_eq!(page.text("#disk .answer").await, "1 of 3 healthy");
     for node in gone {
         let cell = |column| format!("#members tr:nth-child({node}) td:nth-child({column})");
         assert_eq!(page.text(&cell(2)).await, "Unreachable");

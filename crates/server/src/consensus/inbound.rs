@@ -172,7 +172,7 @@ impl PeerService for Inbound {
     }
 
     fn leader_priority(&self) -> u32 {
-        self.transfer.priority()
+        self.transfer.reported_priority()
     }
 
     async fn latest_leadership(&self) -> Option<Leadership> {

@@ -28,8 +28,21 @@ const RELEASE_WITHOUT_PRIORITIES: &str = "0.1.0";
 
 impl LeaderTransfer {
     /// Returns this node's leader priority.
-    pub(crate) fn priority(&self) -> u32 {
+    fn priority(&self) -> u32 {
         self.priority.load(Ordering::Relaxed)
+    }
+
+    /// Returns the priority to report to the leader. It is 0 unless this node is connected to a
+    /// majority of the voters, because it could not win the election otherwise.
+    pub(crate) fn reported_priority(&self) -> u32 {
+        let links = self.handle.peers().reachability();
+        let is_reachable = |id: &NodeId| *id == self.handle.node() || links.contains(&(*id, true));
+        let voters = || self.handle.raft().voter_ids();
+        if voters().count() < 2 * voters().filter(is_reachable).count() {
+            self.priority()
+        } else {
+            0
+        }
     }
 
     /// Sets this node's leader priority.
@@ -54,7 +67,7 @@ impl LeaderTransfer {
             passed.clear();
             match self.transfer_leader(Some(peer)).await {
                 Ok(_) => {
-                    tracing::info!(%peer, "transferred leadership to a node with a higher priority")
+                    tracing::info!(%peer, "transferred leadership to a node with a higher priority");
                 }
                 Err(error) => {
                     tracing::warn!(%peer, %error, "leadership transfer to a node with a higher priority failed");

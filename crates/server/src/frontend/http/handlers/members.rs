@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use axum::Json;
 use axum::extract::{FromRequestParts, Path, State};
+use axum::http::HeaderMap;
 use axum::http::request::Parts;
 use highwater_common::wire::{
     AdmitBody, AdmittedBody, AdmittedMemberBody, MemberChangedBody, MembersBody, ReplaceBody,
@@ -46,9 +47,17 @@ pub(crate) async fn list(
 
 /// Assigns an id to a joining node.
 pub(crate) async fn admit(
+    headers: HeaderMap,
     write: WriteRequest<StatusOptions, Object<AdmitBody>>,
 ) -> Result<Json<AdmittedBody>, ApiError> {
     write.reject_idempotency_key()?;
+    let AdmitBody { api, peer, .. } = &write.body.0;
+    if headers.contains_key("x-forwarded-for") && (is_wildcard(api) || is_wildcard(peer)) {
+        let reason = "a node that joins through a proxy cannot use a wildcard address";
+        return Err(ApiError::InvalidBody {
+            reason: reason.to_owned(),
+        });
+    }
     let node = node_info(&write.body.0, write.context().peer)?;
     let (service, level_max) = (&write.service, level_max(&write.body.0));
     let admitted = service.admit(write.context(), node, level_max).await?;
@@ -119,6 +128,11 @@ fn level_max(body: &AdmitBody) -> Result<FeatureLevel, ApiError> {
     FeatureLevel::from_number(number).ok_or_else(|| ApiError::InvalidBody {
         reason: "feature_level_max must be at least 1".to_owned(),
     })
+}
+
+fn is_wildcard(text: &str) -> bool {
+    let fault = text.parse().ok().as_ref().and_then(Address::fault);
+    matches!(fault, Some(AddressFault::Wildcard))
 }
 
 /// Validates an address of a joining node, whose request came from `sender` if that is known.

@@ -16,13 +16,18 @@ const nodes = (members) => `${members.length === 1 ? "Node" : "Nodes"} ${members
 function voting({ members }) {
     const voters = members.filter(({ role }) => role !== "learner");
     const silent = voters.filter(({ reachable }) => reachable === false);
+    const stalled = voters.filter(({ disk }) => disk === "stuck");
     const quorum = Math.floor(voters.length / 2) + 1;
-    return { voters, silent, quorum, isLost: voters.length - silent.length < quorum };
+    return { voters, silent, stalled, quorum, isLost: voters.length - silent.length - stalled.length < quorum };
 }
 
 // Returns the reason why the cluster cannot grant ids, or "" if it can.
 export function outage(cluster) {
-    const { voters, silent, quorum, isLost } = voting(cluster);
+    const { voters, silent, stalled, quorum, isLost } = voting(cluster);
+    if (isLost && 0 < stalled.length) {
+        return `Quorum lost: ${silent.length + stalled.length} of ${voters.length} voters have a stalled disk or are unreachable. `
+            + `Leases fail until ${quorum} voters can write.`;
+    }
     if (isLost) {
         return `Quorum lost: ${silent.length} of ${voters.length} voters are unreachable from node ${cluster.leader ?? cluster.node}. `
             + `Leases fail until ${quorum} voters can reach each other.`;
@@ -50,11 +55,13 @@ export function leader(cluster, events) {
 }
 
 export function loss(cluster) {
-    const { voters, silent, quorum, isLost } = voting(cluster);
+    const { voters, silent, stalled, quorum, isLost } = voting(cluster);
     const spare = cluster.tolerates_loss_of;
-    const answering = silent.length === 0
-        ? `All ${voters.length} voters are reachable.`
-        : `${nodes(silent)} ${silent.length === 1 ? "is" : "are"} unreachable.`;
+    const failures = [
+        silent.length && `${nodes(silent)} ${silent.length === 1 ? "is" : "are"} unreachable.`,
+        stalled.length && `${nodes(stalled)} ${stalled.length === 1 ? "has a stalled disk" : "have stalled disks"}.`,
+    ].filter(Boolean);
+    const answering = failures.join(" ") || `All ${voters.length} voters are reachable.`;
     if (isLost) {
         return ["bad", "Quorum lost", `${answering} A quorum is ${quorum} of ${voters.length}.`];
     }
@@ -67,7 +74,7 @@ export function loss(cluster) {
     if (spare === 0) {
         return ["bad", "None", `${answering} If one more fails, leases stop.`];
     }
-    const state = silent.length === 0 ? "ok" : "warn";
+    const state = failures.length === 0 ? "ok" : "warn";
     return [state, `${spare} ${spare === 1 ? "node" : "nodes"} can fail`, answering];
 }
 
