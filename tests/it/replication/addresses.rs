@@ -234,21 +234,24 @@ async fn join_request_with_a_wildcard_records_a_usable_address() {
     let url = wait_until_ready(&data_dir).await;
     let ports = ClaimedPort::claim(2).unwrap();
     let [api, peer] = [0, 1].map(|at| ports[at].address().port());
-    let admit = async |peer: &str| {
+    let admit = async |peer: &str, headers: &[&str]| {
         let api = format!("0.0.0.0:{api}");
         let body = json!({"incarnation": "7".repeat(32), "api": api, "peer": peer});
         let url = format!("{url}/v1/cluster/members");
-        send("POST", &url, &body.to_string(), &[]).await
+        send("POST", &url, &body.to_string(), headers).await
     };
 
     for (address, problem) in UNUSABLE {
         if !["a wildcard", "needs brackets"].contains(&problem) {
-            let response = admit(address).await;
+            let response = admit(address, &[]).await;
             assert_eq!(response.status, 400, "{}", response.text);
             assert!(response.text.contains(problem), "{}", response.text);
         }
     }
-    assert_eq!(admit(&format!("0:{peer}")).await.field("id"), "2");
+    let wildcard = format!("0:{peer}");
+    let proxied = admit(&wildcard, &["x-forwarded-for: 192.0.2.1"]).await;
+    assert_eq!(proxied.status, 400, "{}", proxied.text);
+    assert_eq!(admit(&wildcard, &[]).await.field("id"), "2");
 
     let [api, peer] = [api, peer].map(|port| format!("127.0.0.1:{port}"));
     wait_for_member(&url, 2, &api, &peer).await;
