@@ -89,7 +89,7 @@ fn write_stdout(args: &Args, output: &Output) -> Result<(), CliError> {
 
 /// Makes redirected output durable, which also reveals a delayed write error.
 fn sync_if_file(output: &impl std::os::fd::AsFd) -> io::Result<()> {
-    let file = std::fs::File::from(output.as_fd().try_clone_to_owned()?);
+    let file = File::from(output.as_fd().try_clone_to_owned()?);
     if file.metadata()?.is_file() {
         file.sync_all()?;
     }
