@@ -329,7 +329,9 @@ impl CliError {
 /// Returns whether the system failed, for example for lack of space or with an I/O error, as opposed
 /// to a wrong path, wrong permissions or invalid content.
 fn is_temporary(error: &io::Error) -> bool {
-    const PERMANENT: [Errno; 9] = [
+    const PERMANENT: [Errno; 11] = [
+        Errno::EXIST,
+        Errno::ROFS,
         Errno::NOENT,
         Errno::NOTDIR,
         Errno::ISDIR,
