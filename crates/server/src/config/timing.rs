@@ -28,7 +28,7 @@ impl Latency {
 /// The Raft timeouts.
 ///
 /// The configured values are the lower limits, and apply unchanged on a fast network. If the
-/// measured [`Latency`] exceeds the election timeout, the excess is added to the timeouts. No
+/// measured latency exceeds the election timeout, the excess is added to the timeouts. No
 /// guarantee depends on a timeout: a wrong one causes only elections or a slow failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
