@@ -192,12 +192,12 @@ async fn tls_failures_are_described_in_words() {
         params
     };
     let ca = scratch.certificate("ca", ca_params("ours"), None);
-    let stranger = scratch.certificate("stranger", ca_params("theirs"), None);
+    let other_ca = scratch.certificate("other-ca", ca_params("theirs"), None);
     let namesake = scratch.certificate("namesake", ca_params("ours"), None);
     let (mut expired, mut early) = (params("127.0.0.1"), params("127.0.0.1"));
     expired.not_after = date_time_ymd(2020, 1, 1);
     early.not_before = date_time_ymd(3000, 1, 1);
-    scratch.certificate("unknown", params("127.0.0.1"), Some(&stranger));
+    scratch.certificate("unknown", params("127.0.0.1"), Some(&other_ca));
     scratch.certificate("recreated", params("127.0.0.1"), Some(&namesake));
     scratch.certificate("elsewhere", params("n1.example"), Some(&ca));
     scratch.certificate("expired", expired, Some(&ca));

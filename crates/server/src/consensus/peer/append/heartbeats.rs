@@ -5,7 +5,7 @@
 //! the reply to a later heartbeat.
 //!
 //! openraft then dates the acknowledgment too late, by up to `REPLY_AGE_MAX`. That affects only how
-//! long the leader believes that it has a quorum. No commit or read relies on that belief.
+//! soon the leader detects a lost quorum. No commit or read depends on that time.
 
 use std::collections::VecDeque;
 use std::fmt;

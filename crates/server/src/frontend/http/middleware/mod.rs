@@ -4,7 +4,7 @@
 //! budget, rejects cross-site browser requests and starts a trace span if the client sampled one.
 //! It then passes a single lease directly to its guarded handler, and anything else to the router.
 //!
-//! On the way out, it writes the audit log, reserves budget for a large response, counts and logs
+//! For a response, it writes the audit log, reserves budget for a large response, counts and logs
 //! errors, and adds the node id and request id headers.
 //!
 //! It wraps the router instead of being a router layer, because a layer adds several microseconds
