@@ -15,6 +15,11 @@ pub fn wants_text(headers: &HeaderMap) -> bool {
 /// clients of release 0.1.0 rely on that order. If the client accepts neither type, `default` wins.
 #[must_use]
 pub fn prefers(headers: &HeaderMap, other: &str, default: &str) -> bool {
+    // Most clients send one of these or no header, and every lease response depends on the result.
+    let mut lines = headers.get_all(ACCEPT).into_iter();
+    if lines.all(|line| line == "*/*" || line == default) {
+        return false;
+    }
     let other_weight = weight(headers, other);
     let default_weight = weight(headers, default);
     let first = ranges(headers).next();

@@ -43,7 +43,7 @@ pub(crate) async fn serve(
     connections: Connections,
     tls: Option<ApiTls>,
 ) -> io::Result<()> {
-    let error_log = Arc::clone(&middleware.error_log);
+    let error_log = Arc::clone(middleware.error_log());
     let acceptor = ConnectionAcceptor {
         connections,
         error_log: Arc::clone(&error_log),

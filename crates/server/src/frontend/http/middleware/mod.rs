@@ -54,76 +54,71 @@ const TRACE_HEADER: HeaderName = HeaderName::from_static("traceparent");
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ClientAddress(pub(super) SocketAddr);
 
-/// The router, wrapped in the checks and logging common to all requests.
+/// The router, wrapped in the checks and logging common to all requests. The server clones it for
+/// every request, so the clones share everything but the address.
 #[derive(Debug, Clone)]
 pub(crate) struct Middleware {
+    shared: Arc<Shared>,
+    /// The address of the client or of its proxy. Set once this value serves a connection.
+    peer: Option<SocketAddr>,
+}
+
+#[derive(Debug, Clone)]
+struct Shared {
     api: Api,
     routes: Router,
     audit: Audit,
-    pub(super) error_log: Arc<ErrorLog>,
+    error_log: Arc<ErrorLog>,
     /// Whether requests need a `ClientAddress`. Adding one allocates.
     logs_grants: bool,
-    browsers: Arc<BrowserPolicy>,
-    proxies: Arc<[TrustedProxy]>,
-    /// The address of the client or of its proxy. Set once this value serves a connection.
-    peer: Option<SocketAddr>,
+    browsers: BrowserPolicy,
+    proxies: Vec<TrustedProxy>,
 }
 
 impl Middleware {
     /// Wraps `routes`, with no audit log and the default browser policy.
     pub(super) fn new(api: Api, routes: Router) -> Self {
-        Self {
+        let shared = Arc::new(Shared {
             api,
             routes,
             audit: Audit::default(),
             error_log: Arc::default(),
             logs_grants: false,
-            browsers: Arc::default(),
-            proxies: Arc::default(),
-            peer: None,
-        }
+            browsers: BrowserPolicy::default(),
+            proxies: Vec::new(),
+        });
+        Self { shared, peer: None }
     }
 
     /// Sets the audit log, which records admin actions and denied requests, and passes client
     /// addresses to the service if it writes a grant log.
-    pub(crate) fn with_logs(self, audit: Audit, grant_log: &GrantLog) -> Self {
-        let logs_grants = grant_log.is_enabled();
-        Self {
-            audit,
-            logs_grants,
-            ..self
-        }
+    pub(crate) fn with_logs(mut self, audit: Audit, grant_log: &GrantLog) -> Self {
+        let shared = Arc::make_mut(&mut self.shared);
+        shared.audit = audit;
+        shared.logs_grants = grant_log.is_enabled();
+        self
     }
 
     /// Sets the policy for browser requests.
-    pub(crate) fn with_browsers(self, browsers: BrowserPolicy) -> Self {
-        let browsers = Arc::new(browsers);
-        Self { browsers, ..self }
+    pub(crate) fn with_browsers(mut self, browsers: BrowserPolicy) -> Self {
+        Arc::make_mut(&mut self.shared).browsers = browsers;
+        self
     }
 
     /// Sets the proxies that may report a client's address for the logs.
-    pub(crate) fn with_proxies(self, proxies: &[TrustedProxy]) -> Self {
-        let proxies = proxies.into();
-        Self { proxies, ..self }
-    }
-
-    /// Applies the browser policy. Only the host name is checked for the status page, whose files
-    /// hold no data: other sites may link to it, and the pages of other members load its icon to
-    /// find a node that is up.
-    fn check_browser(&self, request: &Request) -> Result<(), CrossSite> {
-        let is_page = |path: &str| path == "/" || path.starts_with("/page/");
-        let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-        if is_read && is_page(request.uri().path()) {
-            self.browsers.check_host(request.headers())
-        } else {
-            self.browsers.check(request.method(), request.headers())
-        }
+    pub(crate) fn with_proxies(mut self, proxies: &[TrustedProxy]) -> Self {
+        Arc::make_mut(&mut self.shared).proxies = proxies.into();
+        self
     }
 
     /// Sets the remote address of one connection.
     pub(super) fn for_peer(self, peer: SocketAddr) -> Self {
         let peer = Some(peer);
         Self { peer, ..self }
+    }
+
+    pub(super) fn error_log(&self) -> &Arc<ErrorLog> {
+        &self.shared.error_log
     }
 }
 
@@ -142,45 +137,41 @@ where
     }
 
     fn call(&mut self, mut request: Request<B>) -> Self::Future {
-        let api = self.api.clone();
-        let budget = &api.shared.body_budget;
+        let shared = Arc::clone(&self.shared);
+        let budget = &shared.api.shared.body_budget;
         let admitted =
             check_single_host(&request).and_then(|()| budget.reserve_request(request.body()));
         let id = RequestId::from_headers(request.headers());
         let client_behind =
-            |peer| forwarded::client_address(peer, request.headers(), &self.proxies);
+            |peer| forwarded::client_address(peer, request.headers(), &shared.proxies);
         let client = self.peer.map(client_behind);
         let line = RequestLine::of(&request, client);
-        let error_log = Arc::clone(&self.error_log);
         let body_permit = match admitted {
             Ok(body_permit) => body_permit,
             Err(error) => {
-                let response = api.finish_response(error.into_response(), id, &line, &error_log);
+                let response = shared.finish_response(error.into_response(), id, &line);
                 return Box::pin(ready(Ok(response)));
             }
         };
         let is_read = request.method() == Method::GET;
-        let audit = self.audit.is_enabled().then(|| self.audit.clone());
-        let record = audit.map(|audit| (audit, AuditedRequest::new(&mut request, client)));
+        let is_audited = shared.audit.is_enabled();
+        let audited = is_audited.then(|| AuditedRequest::new(&mut request, client));
         let sampled_span = sampled_span(&request);
         let mut request = request.map(Body::new);
+        let is_lease = is_lease(&request);
         // A join request needs the address too, if the node listens on a wildcard.
-        if (self.logs_grants || !is_lease(&request))
+        if (shared.logs_grants || !is_lease)
             && let Some(client) = client
         {
             request.extensions_mut().insert(ClientAddress(client));
         }
-        let response = if let Err(rejected) = self.check_browser(&request) {
+        let response = if let Err(rejected) = shared.check_browser(&request) {
             Either::Right(ready(ApiError::from(rejected).into_response()).boxed())
-        } else if is_lease(&request) {
-            Either::Left(api.clone().lease(request))
+        } else if is_lease {
+            Either::Left(shared.api.clone().lease(request))
         } else {
-            Either::Right(
-                self.routes
-                    .call(request)
-                    .map(|Ok(response)| response)
-                    .boxed(),
-            )
+            let routed = shared.routes.clone().call(request);
+            Either::Right(routed.map(|Ok(response)| response).boxed())
         };
         let response = match sampled_span {
             None => Either::Left(response),
@@ -191,20 +182,33 @@ where
         };
         Box::pin(response.map(move |response| {
             drop(body_permit);
-            if let Some((audit, audited)) = record {
-                audited.record(&response, &audit);
+            if let Some(audited) = audited {
+                audited.record(&response, &shared.audit);
             }
             let response = if is_read {
-                api.shared.body_budget.reserve_response(response)
+                shared.api.shared.body_budget.reserve_response(response)
             } else {
                 response
             };
-            Ok(api.finish_response(response, id, &line, &error_log))
+            Ok(shared.finish_response(response, id, &line))
         }))
     }
 }
 
-impl Api {
+impl Shared {
+    /// Applies the browser policy. Only the host name is checked for the status page, whose files
+    /// hold no data: other sites may link to it, and the pages of other members load its icon to
+    /// find a node that is up.
+    fn check_browser(&self, request: &Request) -> Result<(), CrossSite> {
+        let is_page = |path: &str| path == "/" || path.starts_with("/page/");
+        let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+        if is_read && is_page(request.uri().path()) {
+            self.browsers.check_host(request.headers())
+        } else {
+            self.browsers.check(request.method(), request.headers())
+        }
+    }
+
     /// Adds the node id, once assigned, and the client's request id to the response. Counts and
     /// logs an error response.
     fn finish_response(
@@ -212,23 +216,23 @@ impl Api {
         mut response: Response,
         request_id: Option<RequestId>,
         request: &RequestLine,
-        error_log: &ErrorLog,
     ) -> Response {
+        let api = &self.api;
         if let Some(ProblemExtension { code, mut problem }) = response.extensions_mut().remove() {
-            self.handle().record_refusal(code, Protocol::Http);
+            api.handle().record_refusal(code, Protocol::Http);
             if let Some(id) = &request_id {
                 problem.request_id = id.text();
                 *response.body_mut() = problem_body(&problem);
                 // The length was that of the replaced body.
                 response.headers_mut().remove(CONTENT_LENGTH);
             }
-            error_log.record(code, &problem, Some(request));
+            self.error_log.record(code, &problem, Some(request));
         }
         if let Some(id) = request_id {
             id.echo(&mut response);
         }
-        if let Some(id) = self.handle().node() {
-            let id = self.shared.node_text.get_or_init(|| id.get().into());
+        if let Some(id) = api.handle().node() {
+            let id = api.shared.node_text.get_or_init(|| id.get().into());
             response.headers_mut().insert(NODE_HEADER, id.clone());
         }
         response
