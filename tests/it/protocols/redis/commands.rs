@@ -226,6 +226,29 @@ async fn every_command_needs_a_valid_token_with_its_scope() {
 }
 
 #[tokio::test]
+async fn repeated_leases_in_a_pipeline_each_need_the_scope_and_the_request_quota() {
+    let server = Server::start_with_tokens().await;
+    let mut wire = Wire::connect(server.address("redis")).await;
+    server.cli("sequence create a").await;
+    let options = "--scope lease:a --requests-per-second 10";
+    let token = server.create_token("app", options).await;
+    wire.expect(&[(&format!("AUTH {token}"), "+OK")]).await;
+
+    wire.expect(&[("INCR b", "-NOPERM"); 2]).await;
+    wire.send("INCR a\n".repeat(100)).await;
+
+    let mut granted = 0;
+    for _ in 0..100 {
+        let reply = wire.reply().await;
+        if !reply.ends_with("(quota, not applied)") {
+            granted += 1;
+            assert_eq!(reply, format!(":{granted}"));
+        }
+    }
+    assert!((2..100).contains(&granted), "{granted} were granted");
+}
+
+#[tokio::test]
 async fn http_request_closes_the_connection_before_its_body_runs() {
     let (server, mut wire) = start(&["--auto-create"]).await;
 

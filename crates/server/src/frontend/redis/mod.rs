@@ -134,7 +134,7 @@ impl Exchange {
         loop {
             let request = Request::parse(self.connection.input())?;
             let (parsed, bytes) = (Command::parse(&request), request.bytes);
-            self.connection.take(bytes);
+            self.connection.skip(bytes);
             if let Some(parsed) = parsed {
                 return Ok(parsed);
             }

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy, sink};
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -128,6 +128,12 @@ impl Connection {
     pub(crate) fn take(&mut self, length: usize) -> Bytes {
         self.command_deadline = None;
         self.input.split_to(length.min(self.input.len())).freeze()
+    }
+
+    /// Removes a command like [`Self::take`], but without the cost of sharing the buffer.
+    pub(crate) fn skip(&mut self, length: usize) {
+        self.command_deadline = None;
+        self.input.advance(length.min(self.input.len()));
     }
 
     /// Waits until the input has at least `needed` bytes, and sends the output before it waits.

@@ -3,6 +3,7 @@
 //! The node keeps no buffer of ids, so ordering (I2) holds across nodes and protocols.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use futures::future::join_all;
 use highwater_common::sequence::{Range, RangeCount, SequenceName};
@@ -92,6 +93,13 @@ impl Lease {
     }
 }
 
+/// The pipelined leases of one sequence, each with the place for its result.
+struct Group<'a> {
+    /// The request of the first lease. All leases are granted with its caller and deadline.
+    request: Request<'a>,
+    members: Vec<(&'a Lease, &'a mut Option<Result<Range, Failure>>)>,
+}
+
 impl Session {
     /// Leases one range.
     pub(crate) async fn lease(&self, lease: &Lease) -> Result<Range, Failure> {
@@ -121,28 +129,34 @@ impl Session {
 
     /// Serves pipelined leases, which share commits but succeed or fail individually. Returns one
     /// result per lease. The ids of each sequence increase in the order of `leases`.
-    pub(crate) async fn lease_each(&self, leases: &[Lease]) -> Vec<Result<Range, Failure>> {
+    pub(crate) async fn lease_each(
+        &self,
+        leases: &[Lease],
+    ) -> impl Iterator<Item = Result<Range, Failure>> + use<> {
         if let [lease] = leases {
-            return vec![self.lease(lease).await];
+            return vec![Some(self.lease(lease).await)].into_iter().flatten();
         }
-        let mut results = Vec::with_capacity(leases.len());
-        let mut groups: BTreeMap<&SequenceName, (Request<'_>, Vec<_>)> = BTreeMap::new();
-        for (position, lease) in leases.iter().enumerate() {
-            let request = self.request();
-            match request.and_then(|request| request.precheck(lease).map(|()| request)) {
-                Ok(request) => {
-                    let group = groups.entry(&lease.part.sequence);
-                    let (_, members) = group.or_insert((request, Vec::new()));
-                    members.push((position, lease));
+        let mut results = vec![None; leases.len()];
+        let mut groups: BTreeMap<&SequenceName, Group<'_>> = BTreeMap::new();
+        for (lease, result) in leases.iter().zip(&mut results) {
+            let group = match groups.entry(&lease.part.sequence) {
+                // An equal lease has just passed the precheck, which includes the scope.
+                Entry::Occupied(group) if group.get().ends_with(lease) => {
+                    self.authenticate(self.token).map(|_| group.into_mut())
                 }
-                Err(failure) => results.push((position, Err(failure))),
+                entry => self.request().and_then(|request| {
+                    request.precheck(lease)?;
+                    let members = Vec::new();
+                    Ok(entry.or_insert(Group { request, members }))
+                }),
+            };
+            match group {
+                Ok(group) => group.members.push((lease, result)),
+                Err(failure) => *result = Some(Err(failure)),
             }
         }
-        let granted = groups.values();
-        let granted = join_all(granted.map(|(request, members)| request.grant_group(members)));
-        results.extend(granted.await.into_iter().flatten());
-        results.sort_by_key(|(position, _)| *position);
-        results.into_iter().map(|(_, result)| result).collect()
+        join_all(groups.into_values().map(Group::grant)).await;
+        results.into_iter().flatten()
     }
 }
 
@@ -158,39 +172,38 @@ impl Request<'_> {
         let leased = self.service.lease(self.context(), part, None).await?;
         Ok(leased.granted.grant.range)
     }
+}
 
-    /// Grants the leases of one sequence as one range, and splits it. If their sum is too large,
-    /// grants them one after the other.
-    async fn grant_group(
-        &self,
-        members: &[(usize, &Lease)],
-    ) -> Vec<(usize, Result<Range, Failure>)> {
-        let counts = members.iter().map(|(_, lease)| lease.part.count.get());
+impl Group<'_> {
+    fn ends_with(&self, lease: &Lease) -> bool {
+        self.members.last().is_some_and(|(last, _)| *last == lease)
+    }
+
+    /// Grants the leases as one range, and splits it. If their sum is too large, grants them one
+    /// after the other. Sets the result of every lease.
+    async fn grant(self) {
+        let Self { request, members } = self;
+        let counts = members.iter().map(|(lease, _)| lease.part.count.get());
         let total = RangeCount::try_from(counts.map(u64::from).sum::<u64>());
-        let whole = match (members, total) {
-            ([(_, lease), _, ..], Ok(count)) => {
+        let whole = match (members.as_slice(), total) {
+            ([(lease, _), _, ..], Ok(count)) => {
                 let sequence = lease.part.sequence.clone();
-                Some(self.grant(GrantPart { sequence, count }).await)
+                Some(request.grant(GrantPart { sequence, count }).await)
             }
             _ => None,
         };
         let whole = whole.filter(|whole| !whole.as_ref().is_err_and(depends_on_count));
-        let mut results = Vec::with_capacity(members.len());
         let mut offset = 0;
-        for (position, lease) in members {
+        for (lease, result) in members {
             let count = lease.part.count;
             let range = match &whole {
                 Some(Ok(whole)) => part_of(*whole, offset, count),
                 Some(Err(failure)) => Err(failure.clone()),
-                None => Box::pin(self.grant(lease.part.clone())).await,
+                None => Box::pin(request.grant(lease.part.clone())).await,
             };
             offset += u64::from(count.get());
-            results.push((
-                *position,
-                range.and_then(|range| lease.check_granted(range)),
-            ));
+            *result = Some(range.and_then(|range| lease.check_granted(range)));
         }
-        results
     }
 }
 

@@ -172,16 +172,20 @@ impl Session {
     }
 
     fn request_with(&self, token: Option<TokenHash>) -> Result<Request<'_>, Failure> {
-        let handle = &self.listener.handle;
         // The service comes first, because only a recovered table shows whether tokens are required.
-        let service = handle.service()?;
-        let caller = handle.authenticate(token, Permission::Token, Some(self.permit.slot()))?;
+        let service = self.listener.handle.service()?;
         Ok(Request {
             session: self,
             service,
-            caller,
+            caller: self.authenticate(token)?,
             deadline: Instant::now() + REQUEST_TIMEOUT,
         })
+    }
+
+    /// Verifies the token and charges one command to its quotas.
+    fn authenticate(&self, token: Option<TokenHash>) -> Result<Caller, Failure> {
+        let handle = &self.listener.handle;
+        Ok(handle.authenticate(token, Permission::Token, Some(self.permit.slot()))?)
     }
 }
 
