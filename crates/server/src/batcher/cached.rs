@@ -11,15 +11,14 @@
 
 use std::pin::pin;
 
-use futures::StreamExt;
 use futures::future::{Either, select};
-use futures::stream::FuturesUnordered;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Committed, SubmitError};
 use crate::consensus::{
-    CachedLease, CachedReply, Call, CallError, Consensus, Leader, Reply, ValueUse, left_ms,
+    CachedLease, CachedReply, Call, CallError, Consensus, Leader, Pipeline, Reply, Step, ValueUse,
+    left_ms,
 };
 use crate::table::{EntryId, Grant, GrantPart, Outcome, TokenId};
 use crate::tasks::yield_for_batch;
@@ -28,7 +27,7 @@ use crate::tasks::yield_for_batch;
 const QUEUE_MAX: usize = 4_096;
 /// Number of leases at which a peer call is full.
 const CALL_LEASES_MAX: usize = 512;
-/// Maximum peer calls in flight. Leases that arrive meanwhile form the next call.
+/// Maximum peer calls in flight on a fast link. Leases that arrive meanwhile form the next call.
 const CALLS_IN_FLIGHT_MAX: usize = 2;
 
 /// A handle for leasing from cached sequences. Cheap to clone.
@@ -175,18 +174,19 @@ impl Relay {
     }
 
     async fn serve<C: Future<Output = ()>>(mut self, call: impl Fn(Vec<RelayRequest>) -> C) {
-        let mut in_flight = FuturesUnordered::new();
+        let mut calls = Pipeline::new(CALLS_IN_FLIGHT_MAX);
         let mut last_batch_size = 0;
         loop {
-            tokio::select! {
-                Some(()) = in_flight.next() => {}
-                first = self.queue.recv(), if in_flight.len() < CALLS_IN_FLIGHT_MAX => {
-                    let Some(first) = first else { return };
+            let round_trip = self.consensus.round_trip();
+            match calls.next(round_trip, self.queue.recv()).await {
+                Step::Start(Some(first)) => {
                     yield_for_batch(last_batch_size).await;
                     let batch = self.fill(first);
                     last_batch_size = batch.len();
-                    in_flight.push(call(batch));
+                    calls.start(call(batch));
                 }
+                Step::Start(None) => return,
+                Step::Finished(()) => {}
             }
         }
     }

@@ -5,8 +5,8 @@
 //! leader's proposer, which appends it to the Raft log. The outcomes return the same way once the
 //! entry is committed and applied. Leases from cached sequences take a separate path, in `cached`.
 //!
-//! Up to `BATCHES_IN_FLIGHT_MAX` batches are in flight. Commands that arrive meanwhile form the
-//! next batch, so there is no timer and no request waits for a batch to fill.
+//! Up to `BATCHES_IN_FLIGHT_MAX` batches are in flight, and more on a slow link (see [`Pipeline`]).
+//! Commands that arrive meanwhile form the next batch, so no request waits for a batch to fill.
 //!
 //! Invariants:
 //! - A batch is applied at most once. It has a number in this node's session, the table's record of
@@ -25,8 +25,6 @@ mod request;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
@@ -35,10 +33,10 @@ pub(crate) use self::cached::{CachedHandle, Relay};
 use self::forwarder::{BatchHeader, Delivery, Forwarder, OpenSessionResult};
 use self::queue::{Queue, size};
 use self::request::{AbandonOnDrop, PendingRequest, SendState};
-use crate::consensus::{Consensus, ForwardedBatch};
+use crate::consensus::{Consensus, ForwardedBatch, Pipeline, ROUNDS_IN_FLIGHT_MAX, Step};
 #[cfg(test)]
 use crate::injected_bugs::Bug;
-use crate::table::{Command, EntryId, Origin, Outcome, SessionId};
+use crate::table::{Command, EntryId, Origin, Outcome, RESULTS_MAX, SessionId};
 use crate::tasks::yield_for_batch;
 use crate::telemetry::trace::Span;
 
@@ -48,9 +46,13 @@ use crate::telemetry::trace::Span;
 const QUEUE_MAX: usize = 4_096;
 /// Maximum bytes of queued and in-flight commands.
 const QUEUE_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Maximum batches in flight. With only one, the first request after a response would be sent alone
-/// while all others waited for it. The leader merges concurrent batches into one entry anyway.
+/// Maximum batches in flight on a fast link. With only one, the first request after a response
+/// would be sent alone while all others waited for it. The leader merges concurrent batches into
+/// one entry anyway.
 const BATCHES_IN_FLIGHT_MAX: usize = 4;
+
+const _: () = assert!(ROUNDS_IN_FLIGHT_MAX < RESULTS_MAX);
+
 /// A command's outcome and the log entry that produced it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Committed {
@@ -233,31 +235,37 @@ impl Batcher {
 
     async fn serve(&mut self, session: SessionId) -> ServeExit {
         let mut numbers = BatchNumbers::new(session);
-        let mut in_flight = FuturesUnordered::new();
+        let mut batches = Pipeline::new(BATCHES_IN_FLIGHT_MAX);
         let mut is_session_over = false;
-        while !is_session_over || !in_flight.is_empty() {
-            tokio::select! {
-                Some((number, delivery)) = in_flight.next() => {
+        let forwarder = &self.forwarder;
+        loop {
+            let step = if is_session_over || !numbers.has_room() {
+                batches.finish().await.map(Step::Finished)
+            } else {
+                let round_trip = forwarder.consensus.round_trip();
+                Some(batches.next(round_trip, self.queue.next()).await)
+            };
+            match step {
+                Some(Step::Start(Some(first))) => {
+                    // Yield so that concurrent requests can join this batch instead of waiting
+                    // behind it. Once is enough, because the leader also merges batches.
+                    yield_for_batch(1).await;
+                    let (waiting, header) = (self.queue.fill(first), numbers.next());
+                    batches.start(async move {
+                        (header.number, forwarder.deliver(waiting, header).await)
+                    });
+                }
+                Some(Step::Finished((number, delivery))) => {
                     numbers.complete(number);
                     if let Delivery::SessionOver { not_applied } = delivery {
                         self.queue.put_back(not_applied);
                         is_session_over = true;
                     }
                 }
-                first = self.queue.next(), if !is_session_over && in_flight.len() < BATCHES_IN_FLIGHT_MAX => {
-                    let Some(first) = first else { return ServeExit::QueueClosed };
-                    // Yield so that concurrent requests can join this batch instead of waiting
-                    // behind it. Once is enough, because the leader also merges batches.
-                    yield_for_batch(1).await;
-                    let (waiting, header) = (self.queue.fill(first), numbers.next());
-                    let forwarder = &self.forwarder;
-                    in_flight.push(async move {
-                        (header.number, forwarder.deliver(waiting, header).await)
-                    });
-                }
+                Some(Step::Start(None)) => return ServeExit::QueueClosed,
+                None => return ServeExit::SessionOver,
             }
         }
-        ServeExit::SessionOver
     }
 }
 
@@ -287,6 +295,14 @@ impl BatchNumbers {
             last: 0,
             in_flight: BTreeSet::new(),
         }
+    }
+
+    /// Returns whether the session can store another result. It keeps the results of all batches
+    /// from the oldest one in flight, and a batch beyond its limit would end the session.
+    fn has_room(&self) -> bool {
+        self.in_flight.first().is_none_or(|oldest| {
+            usize::try_from(self.last - oldest + 1).is_ok_and(|kept| kept < RESULTS_MAX)
+        })
     }
 
     /// Allocates the next batch number. The header acknowledges all batches before the oldest one
@@ -377,6 +393,21 @@ mod tests {
             sequence: "s".parse().unwrap(),
             count: RangeCount::ONE,
         }
+    }
+
+    #[test]
+    fn batches_do_not_overtake_a_delayed_one_by_more_than_the_session_stores() {
+        let mut numbers = BatchNumbers::new(SessionId::NONE);
+        let delayed = numbers.next();
+        for _ in 1..RESULTS_MAX {
+            assert!(numbers.has_room());
+            let header = numbers.next();
+            numbers.complete(header.number);
+        }
+
+        assert!(!numbers.has_room());
+        numbers.complete(delayed.number);
+        assert!(numbers.has_room());
     }
 
     #[tokio::test]

@@ -93,6 +93,12 @@ impl RaftHandle {
         &self.latency
     }
 
+    /// Returns the network round trip that a request at this node has to wait for.
+    pub(super) fn round_trip(&self) -> Duration {
+        let leader = self.raft.server_metrics().borrow_watched().current_leader;
+        self.latency.round_trip(leader)
+    }
+
     /// Returns the reader for this node's applied state.
     pub(super) fn tables(&self) -> &TableReader {
         &self.tables

@@ -1,5 +1,6 @@
 //! Estimates the latency of the network and of the voters' disks, from the periodic status queries.
-//! The Raft timeouts follow this estimate.
+//! The Raft timeouts follow the slowest voter. The number of rounds in flight (`pipeline`) follows
+//! the fastest quorum.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
@@ -12,6 +13,9 @@ use crate::types::NodeId;
 
 /// The number of queries of which the fastest counts, so that one slow reply changes nothing.
 const SAMPLES: usize = 3;
+/// The number of queries of which the fastest counts as the latency of the link itself. A busy CPU
+/// rarely delays all of them.
+const LINK_SAMPLES: usize = 30;
 /// The number of unanswered queries after which a member's latency no longer counts.
 const SILENT_QUERIES: u32 = 10;
 /// The highest round trip or fsync time that extends the timeouts. It keeps a hung disk from
@@ -36,6 +40,8 @@ pub(super) struct LatencyTracker(Mutex<State>);
 struct State {
     timing: Timing,
     members: BTreeMap<NodeId, Member>,
+    /// The link latency within which a majority of the voters replies, or 0 if it is unknown.
+    quorum_round_trip: Duration,
     has_warned: bool,
 }
 
@@ -51,6 +57,10 @@ struct Member {
 
 impl Member {
     fn round_trip(&self) -> Option<Duration> {
+        self.round_trips.iter().rev().take(SAMPLES).min().copied()
+    }
+
+    fn link_round_trip(&self) -> Option<Duration> {
         self.round_trips.iter().min().copied()
     }
 }
@@ -60,6 +70,7 @@ impl LatencyTracker {
         Self(Mutex::new(State {
             timing,
             members: BTreeMap::new(),
+            quorum_round_trip: Duration::ZERO,
             has_warned: false,
         }))
     }
@@ -69,11 +80,20 @@ impl LatencyTracker {
         self.0.lock().ignore_poison().timing
     }
 
+    /// Returns the link latency to the fastest quorum or to `leader`, whichever is higher. Returns
+    /// 0 before the first measurement.
+    pub(super) fn round_trip(&self, leader: Option<NodeId>) -> Duration {
+        let state = self.0.lock().ignore_poison();
+        let to_leader = leader.and_then(|id| state.members.get(&id)?.link_round_trip());
+        state.quorum_round_trip.max(to_leader.unwrap_or_default())
+    }
+
     /// Records one query of all members, and returns each member's round trip if it is known.
     pub(super) fn record(&self, samples: &BTreeMap<NodeId, Sample>) -> Vec<(NodeId, Duration)> {
         let mut state = self.0.lock().ignore_poison();
         state.members.retain(|id, _| samples.contains_key(id));
         let mut slowest = Latency::default();
+        let mut links = Vec::new();
         for (id, sample) in samples {
             let member = state.members.entry(*id).or_default();
             member.unanswered = sample.round_trip.map_or(member.unanswered + 1, |_| 0);
@@ -81,17 +101,22 @@ impl LatencyTracker {
                 *member = Member::default();
             }
             member.round_trips.extend(sample.round_trip);
-            if SAMPLES < member.round_trips.len() {
+            if LINK_SAMPLES < member.round_trips.len() {
                 member.round_trips.pop_front();
             }
             member.fsync = sample.fsync.unwrap_or(member.fsync);
             if sample.is_voter {
+                links.extend(member.link_round_trip());
                 let round_trip = member.round_trip().unwrap_or_default();
                 slowest.round_trip = slowest.round_trip.max(round_trip.min(LATENCY_MAX));
                 slowest.fsync = slowest.fsync.max(member.fsync.min(LATENCY_MAX));
             }
         }
         state.timing = state.timing.with_latency(slowest);
+        // The samples include this node, so the voter at this position completes a majority.
+        let last_of_quorum = samples.values().filter(|sample| sample.is_voter).count() / 2;
+        links.sort_unstable();
+        state.quorum_round_trip = links.get(last_of_quorum).copied().unwrap_or_default();
         if 1 < samples.len() {
             state.warn_once(slowest);
         }
@@ -146,6 +171,37 @@ mod tests {
         let extensions = round_trips.map(|millis| extension_after(&tracker, voter(millis, None)));
 
         assert_eq!(extensions, [0, 0, 0, 680, 680, 0]);
+    }
+
+    /// Records one round with these round trips to the voters 1, 2 and so on. Returns the round
+    /// trip in ms for node 1 if `leader` leads.
+    fn round_trip_after(tracker: &LatencyTracker, millis: &[u64], leader: u64) -> u128 {
+        let samples = millis.iter().map(|millis| voter(Some(*millis), None));
+        tracker.record(&(1_u64..).map(NodeId::from).zip(samples).collect());
+        tracker.round_trip(Some(leader.into())).as_millis()
+    }
+
+    #[test]
+    fn round_trip_is_that_of_the_fastest_quorum_or_of_the_leader() {
+        let round_trip = |millis: &[u64], leader| {
+            round_trip_after(&LatencyTracker::new(Timing::default()), millis, leader)
+        };
+
+        assert_eq!(round_trip(&[0], 1), 0);
+        assert_eq!(round_trip(&[0, 80, 1], 1), 1);
+        assert_eq!(round_trip(&[0, 80, 1], 2), 80);
+        assert_eq!(round_trip(&[0, 80, 1, 20, 80], 1), 20);
+        assert_eq!(round_trip(&[0, 80, 1, 20, 80], 3), 20);
+    }
+
+    #[test]
+    fn round_trip_rises_only_after_many_slow_replies_and_falls_after_one_fast_reply() {
+        let tracker = LatencyTracker::new(Timing::default());
+        let after = |millis| round_trip_after(&tracker, &[0, millis, millis], 1);
+        after(1);
+
+        assert!((1..LINK_SAMPLES).all(|_| after(20) == 1));
+        assert_eq!([20, 2].map(after), [20, 2]);
     }
 
     #[test]

@@ -10,7 +10,7 @@
 //! | Part | Purpose |
 //! |---|---|
 //! | `peer/`, `ticks` | The peer protocol and all its messages; a workaround for openraft's ticks |
-//! | `latency` | The measured latency, which extends the timeouts |
+//! | `latency`, `pipeline` | The measured latency; the number of rounds in flight that it allows |
 //! | `handle` | `RaftHandle`: Raft, the peers, the applied state and the known leader |
 //! | `forward`, `retention` | Admin calls that only the leader serves; the limits of the log |
 //! | `bootstrap/`, `raft_config` | The first start of a cluster; openraft's configuration |
@@ -48,6 +48,7 @@ mod leadership;
 mod membership;
 mod monitor;
 pub(crate) mod peer;
+mod pipeline;
 mod proposer;
 mod raft_config;
 mod read;
@@ -58,6 +59,7 @@ mod tests;
 mod ticks;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use highwater_common::sequence::SequenceName;
 use openraft::Raft;
@@ -87,6 +89,7 @@ pub(crate) use peer::messages::{
 };
 pub(crate) use peer::pool::{CallError, LocalNode, Peers};
 pub(crate) use peer::rollback_guard::{BootInfo, DurablePosition, RejectedByPeer};
+pub(crate) use pipeline::{Pipeline, ROUNDS_IN_FLIGHT_MAX, Step};
 pub(crate) use proposer::Proposer;
 pub(crate) use read::ReadError;
 pub(crate) use read::apply_barrier::APPLY_BARRIER_TIMEOUT;
@@ -193,6 +196,10 @@ impl Consensus {
 
     pub(crate) fn timing(&self) -> Timing {
         self.handle.timing()
+    }
+
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.handle.round_trip()
     }
 
     pub(crate) fn tables(&self) -> &TableReader {

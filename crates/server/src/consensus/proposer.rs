@@ -5,9 +5,17 @@
 //! could close, and writes them to Raft as one entry. Raft stores and replicates the entry. Once it
 //! is committed and applied, the proposer sends each batch's outcomes back to its sender.
 //!
-//! One entry is in flight at a time, and there is no batching timer. The batches that arrive while
-//! an entry is in flight form the next one. A lone request therefore does not wait for others, and
-//! concurrent requests share one round of fsyncs.
+//! On a fast link one entry is in flight at a time. The batches that arrive meanwhile form the next
+//! one, so a lone request does not wait for others, and concurrent requests share one round of
+//! fsyncs. On a slow link entries overlap (see `pipeline`).
+//!
+//! Invariants:
+//!
+//! - This task alone collects batches, pauses windows and writes entries, one entry after the
+//!   other. The log therefore has the order in which windows were paused (ordering, I2).
+//! - No entry is written while windows are paused, so only the entry that paused them can resume
+//!   them.
+//! - Every entry in flight holds a share of the proposal lock, so a transfer waits for all of them.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,6 +25,7 @@ use futures::future::{Either, select};
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResponse;
+use openraft::type_config::alias::OneshotReceiverOf;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
@@ -25,6 +34,7 @@ use super::handle::{Leader, RaftHandle};
 use super::leadership::LeaderTransfer;
 use super::peer::handler::ForwardedBatch;
 use super::peer::messages::ForwardReply;
+use super::pipeline::{Pipeline, Step};
 use crate::codec;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
@@ -34,8 +44,8 @@ use crate::types::{
     BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, Leadership, PROPOSAL_BYTES_MAX, Proposal, TypeConfig,
 };
 
-/// Maximum number of batches waiting to be proposed. Each node has a few in flight, and the rest is
-/// spare capacity for more nodes.
+/// Maximum number of batches waiting to be proposed. It holds all the batches that 7 nodes can have
+/// in flight.
 const QUEUE_MAX: usize = 256;
 /// The overhead of each batch in a proposal: its length prefix.
 const BATCH_FRAME_BYTES: usize = 8;
@@ -108,26 +118,52 @@ impl Proposer {
         }
     }
 
-    /// Proposes entries until every sender of the queue is dropped.
-    ///
-    /// One entry is in flight at a time. More would not be faster, because the batches that wait
-    /// for one entry share the next.
+    /// Proposes entries until every sender of the queue is dropped, and then waits for the entries
+    /// in flight.
     pub(crate) async fn run(mut self) {
+        let (handle, cached) = (Arc::clone(&self.handle), Arc::clone(&self.cached));
         let transfer = Arc::clone(&self.transfer);
-        while let Some(first) = self.next().await {
+        let (handle, cached) = (&*handle, &*cached);
+        let mut entries = Pipeline::new(1);
+        loop {
+            let first = match entries.next(handle.round_trip(), self.next()).await {
+                Step::Start(Some(first)) => first,
+                Step::Start(None) => break,
+                Step::Finished(requests) => {
+                    self.last_batch_size = requests;
+                    continue;
+                }
+            };
             yield_for_batch(self.last_batch_size).await;
             let group = self.collect(first);
             // Propose nothing during a leadership transfer. The senders wait for the next leader.
-            let Some(_permit) = transfer.proposal_lock().try_acquire() else {
+            let Some(share) = transfer.proposal_lock().try_share() else {
                 answer_all(group, &ForwardReply::NotLeader { leader: None });
                 continue;
             };
-            if let Some(staged) = self.stage(group) {
-                self.last_batch_size = staged.serve(&self.handle, &self.cached).await;
+            let Some(staged) = self.stage(group) else {
+                continue;
+            };
+            #[cfg(test)]
+            let staged = staged.answer_early(handle);
+            if !entries.is_empty() {
+                handle.metrics().raft.pipelined();
+            }
+            let written = staged.write(handle, cached).await;
+            let has_paused = written.has_paused;
+            entries.start(async move {
+                let requests = written.finish(handle, cached).await;
+                drop(share);
+                requests
+            });
+            while has_paused && let Some(requests) = entries.finish().await {
+                self.last_batch_size = requests;
             }
         }
+        while entries.finish().await.is_some() {}
     }
 
+    /// Waits for the oldest batch. This method is cancel safe.
     async fn next(&mut self) -> Option<ForwardedBatch> {
         match self.deferred.take() {
             Some(deferred) => Some(deferred),
@@ -197,37 +233,51 @@ struct StagedEntry {
     group: Vec<DecodedBatch>,
 }
 
+/// An entry that has been submitted to Raft.
+struct WrittenEntry {
+    entry: StagedEntry,
+    start: Instant,
+    /// Whether windows are paused until the entry's outcome is known.
+    has_paused: bool,
+    /// `None` if Raft has stopped.
+    result: Option<OneshotReceiverOf<TypeConfig, WriteResult>>,
+}
+
 impl StagedEntry {
-    /// Commits the entry and sends each batch its outcomes, or the reason why there are none.
-    /// Returns the number of outcomes.
-    async fn serve(self, handle: &RaftHandle, cached: &WindowCache) -> usize {
-        #[cfg(test)]
-        if Bug::ReplyBeforeCommit.is_injected() {
-            self.answer_early(handle, cached).await;
-            return 0;
-        }
+    /// Pauses the windows that the entry could close, and submits it to Raft. Raft appends entries
+    /// in the order of these calls.
+    async fn write(self, handle: &RaftHandle, cached: &WindowCache) -> WrittenEntry {
         let start = Instant::now();
-        let refusal = match self.commit(handle, cached).await {
-            Ok(applied) if applied.batches.len() == self.group.len() => {
-                let took = start.elapsed();
-                let requests = answer_each(self.group, applied.batches, took);
-                handle.metrics().raft.committed(requests, took);
-                return requests;
-            }
-            Ok(_) => {
-                tracing::error!("log entry applied without outcomes");
-                ForwardReply::Unknown
-            }
-            Err(refusal) => refusal,
+        let has_paused = cached.pause(self.batches());
+        let batches = self
+            .group
+            .iter()
+            .map(|queued| queued.forwarded.batch.clone());
+        let proposal = Proposal {
+            elapsed_ms: self.elapsed_ms,
+            batches: batches.collect(),
         };
-        answer_all(self.group, &refusal);
-        0
+        let (responder, result) = ProgressResponder::complete_only();
+        let write = handle.raft().write(proposal);
+        let sent = write
+            .with_leader(self.leadership)
+            .responder(responder)
+            .await;
+        WrittenEntry {
+            entry: self,
+            start,
+            has_paused,
+            result: sent.ok().map(|()| result),
+        }
     }
 
-    /// Replies with the expected outcomes before proposing the entry. Used only by an injected bug.
+    /// Replies with the expected outcomes before proposing the entry, if that bug is injected.
     #[cfg(test)]
-    async fn answer_early(mut self, handle: &RaftHandle, cached: &WindowCache) {
+    fn answer_early(mut self, handle: &RaftHandle) -> Self {
         use crate::table::{EntryId, Position};
+        if !Bug::ReplyBeforeCommit.is_injected() {
+            return self;
+        }
         let (mut table, applied) = handle.tables().table_at();
         let batches: Vec<Batch> = self.batches().cloned().collect();
         let entry = EntryId {
@@ -242,37 +292,68 @@ impl StagedEntry {
             let reply_sender = std::mem::replace(&mut forwarded.reply, placeholder);
             reply_sender.send(reply(outcome)).ok();
         }
-        drop(self.commit(handle, cached).await);
-    }
-
-    /// Commits the entry. The windows that it could close are paused until its outcome shows
-    /// whether they may continue.
-    async fn commit(
-        &self,
-        handle: &RaftHandle,
-        cached: &WindowCache,
-    ) -> Result<EntryOutcome, ForwardReply> {
-        let is_paused = cached.pause(self.batches());
-        let committed = self.propose(handle).await;
-        if is_paused {
-            let (appended, outcomes) = match &committed {
-                Ok(applied) => (self.group.len(), applied.batches.as_slice()),
-                Err(ForwardReply::NotLeader { .. }) => (0, [].as_slice()),
-                Err(_) => (self.group.len(), [].as_slice()),
-            };
-            let batches = self.batches().take(appended).enumerate();
-            let batches = batches.map(|(position, batch)| (batch, outcomes.get(position)));
-            cached.resume(batches);
-        }
-        committed
+        self
     }
 
     fn batches(&self) -> impl Iterator<Item = &Batch> {
         self.group.iter().map(|queued| &queued.decoded)
     }
 
-    async fn propose(&self, handle: &RaftHandle) -> Result<EntryOutcome, ForwardReply> {
-        match self.write(handle).await? {
+    /// Resumes or closes the windows that the entry paused, depending on its outcome.
+    fn resume(&self, cached: &WindowCache, committed: &Result<EntryOutcome, ForwardReply>) {
+        let (appended, outcomes) = match committed {
+            Ok(applied) => (self.group.len(), applied.batches.as_slice()),
+            Err(ForwardReply::NotLeader { .. }) => (0, [].as_slice()),
+            Err(_) => (self.group.len(), [].as_slice()),
+        };
+        let batches = self.batches().take(appended).enumerate();
+        cached.resume(batches.map(|(position, batch)| (batch, outcomes.get(position))));
+    }
+}
+
+impl WrittenEntry {
+    /// Waits for the commit and sends each batch its outcomes, or the reason why there are none.
+    /// Returns the number of outcomes.
+    async fn finish(mut self, handle: &RaftHandle, cached: &WindowCache) -> usize {
+        let committed = self.wait_for_outcome(handle).await;
+        if self.has_paused {
+            self.entry.resume(cached, &committed);
+        }
+        let group = self.entry.group;
+        let refusal = match committed {
+            Ok(applied) if applied.batches.len() == group.len() => {
+                let took = self.start.elapsed();
+                let requests = answer_each(group, applied.batches, took);
+                handle.metrics().raft.committed(requests, took);
+                return requests;
+            }
+            Ok(_) => {
+                tracing::error!("log entry applied without outcomes");
+                ForwardReply::Unknown
+            }
+            Err(refusal) => refusal,
+        };
+        answer_all(group, &refusal);
+        0
+    }
+
+    /// Waits for Raft's result. `ForwardReply::Unknown` means that the entry may still commit.
+    async fn wait_for_outcome(
+        &mut self,
+        handle: &RaftHandle,
+    ) -> Result<EntryOutcome, ForwardReply> {
+        let result = self.result.take().ok_or(ForwardReply::Unknown)?;
+        // A partitioned leader's write hangs until the partition heals, so limit the wait. It ends
+        // one heartbeat after the deadline, when no caller is waiting and any rejection has
+        // arrived. It also ends with the leadership, because the next leader decides the entry's
+        // fate.
+        let end = self.entry.deadline + handle.timing().heartbeat();
+        let deposed = pin!(deposed(handle, self.entry.leadership));
+        let Ok(Either::Left((Ok(written), _))) = timeout_at(end, select(result, deposed)).await
+        else {
+            return Err(ForwardReply::Unknown);
+        };
+        match written {
             Ok(response) => Ok(response.data),
             // Nothing was appended: another node leads, or no quorum responded for an election
             // timeout. In the second case the same leadership may soon accept writes again, so the
@@ -283,38 +364,6 @@ impl StagedEntry {
                 | ClientWriteError::ChangeMembershipError(_)
                 | ClientWriteError::PreconditionFailed(_),
             ) => Err(ForwardReply::Unknown),
-        }
-    }
-
-    /// Submits the entry to Raft and waits for the result. The outer error means that the outcome
-    /// is unknown: the entry may still commit.
-    async fn write(&self, handle: &RaftHandle) -> Result<WriteResult, ForwardReply> {
-        let batches = self
-            .group
-            .iter()
-            .map(|queued| queued.forwarded.batch.clone());
-        let proposal = Proposal {
-            elapsed_ms: self.elapsed_ms,
-            batches: batches.collect(),
-        };
-        let (responder, answer) = ProgressResponder::complete_only();
-        let write = handle.raft().write(proposal);
-        let sent = write
-            .with_leader(self.leadership)
-            .responder(responder)
-            .await;
-        if sent.is_err() {
-            return Err(ForwardReply::Unknown);
-        }
-        // A partitioned leader's write hangs until the partition heals, so limit the wait. It ends
-        // one heartbeat after the deadline, when no caller is waiting and any rejection has
-        // arrived. It also ends with the leadership, because the next leader decides the entry's
-        // fate.
-        let end = self.deadline + handle.timing().heartbeat();
-        let deposed = pin!(deposed(handle, self.leadership));
-        match timeout_at(end, select(answer, deposed)).await {
-            Ok(Either::Left((Ok(written), _))) => Ok(written),
-            Ok(Either::Left((Err(_), _)) | Either::Right(_)) | Err(_) => Err(ForwardReply::Unknown),
         }
     }
 }

@@ -19,6 +19,7 @@ mod invariants;
 mod machine;
 mod observer;
 mod operator;
+mod pipelining;
 mod processes;
 mod run;
 mod transport;

@@ -54,6 +54,8 @@ pub(super) struct Observations {
     pub(super) trace: Vec<String>,
     /// The node that lost its store.
     pub(super) lost: Option<u64>,
+    /// Whether a leader has had several entries in flight.
+    pub(super) has_pipelined: bool,
     running: BTreeMap<u64, Consensus>,
     leaders: BTreeMap<u64, String>,
 }
@@ -111,6 +113,11 @@ impl Observer {
         self.0.borrow_mut().lost = Some(node);
     }
 
+    /// Returns the consensus component of a running node.
+    pub(super) fn consensus(&self, node: u64) -> Consensus {
+        self.seen().running[&node].clone()
+    }
+
     /// Returns the node that considers itself leader, preferring the highest term.
     pub(super) fn leader(&self) -> Option<u64> {
         let seen = self.seen();
@@ -132,9 +139,11 @@ impl Observer {
             running,
             applied,
             leaders,
+            has_pipelined,
             ..
         } = &mut *seen;
         for (node, consensus) in running.iter() {
+            *has_pipelined |= 0 < consensus.metrics().raft.count_pipelined();
             let (table, last) = consensus.tables().table_at();
             let index = last.map(|last| last.index());
             applied.extend(index.map(|index| AppliedState {

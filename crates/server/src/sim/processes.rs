@@ -46,6 +46,7 @@ impl SeedResult {
 pub(super) struct RunStats {
     pub(super) grants: usize,
     pub(super) requests: usize,
+    pub(super) has_pipelined: bool,
     pub(super) happened: BTreeMap<String, u64>,
 }
 
@@ -67,6 +68,7 @@ pub(super) fn write_results(run: &Run) {
     let stats = RunStats {
         grants: run.seen.lines.iter().filter(|line| line.is_grant()).count(),
         requests: run.seen.lines.len(),
+        has_pipelined: run.seen.has_pipelined,
         happened: happened.collect(),
     };
     fs::write(
@@ -121,6 +123,24 @@ pub(super) struct Outcome {
 /// Runs another test of this binary in a child process, with an optional injected bug.
 pub(super) fn run_test(test: &str, bug: Option<Bug>) -> Outcome {
     run_in(&mut command(test, bug))
+}
+
+/// Runs the calling test again in a child process with seeded randomness, which executes `body`.
+pub(super) fn run_seeded(body: impl FnOnce()) {
+    const CHILD: &str = "HIGHWATER_TEST_SIM_CHILD";
+    if std::env::var_os(CHILD).is_some() {
+        return body();
+    }
+    let directory = tempfile::tempdir().unwrap();
+    // The test harness names a test's thread after the test.
+    let mut command = command(thread::current().name().unwrap(), None);
+    command
+        .env("LD_PRELOAD", library(directory.path()))
+        .env(SEED, "1")
+        .env(CHILD, "1");
+    let Outcome { success, stderr } = run_in(&mut command);
+    eprint!("{stderr}");
+    assert!(success && !stderr.contains("panicked at"));
 }
 
 fn command(test: &str, bug: Option<Bug>) -> Command {
@@ -183,8 +203,11 @@ fn library(directory: &Path) -> PathBuf {
 /// This many seeds are expected to cover every kind of fault.
 const SEEDS_OF_ALL_KINDS: usize = 50;
 
-/// Prints the totals of these runs. Given enough seeds, asserts that every kind of fault occurred,
-/// so that coverage is not overstated.
+/// This many consecutive seeds include 3 whose network is slow enough for entries to overlap.
+const SEEDS_OF_ALL_NETWORKS: usize = 8;
+
+/// Prints the totals of these runs. Given enough seeds, asserts that every kind of fault occurred
+/// and that entries overlapped, so that coverage is not overstated.
 pub(super) fn tally(ended: &[SeedResult]) {
     let happened = |kind: &str| -> u64 {
         let counts = ended
@@ -207,6 +230,10 @@ pub(super) fn tally(ended: &[SeedResult]) {
         ended.len(),
         counts.join(", ")
     );
+    let pipelined = ended.iter().filter(|ended| ended.stats.has_pipelined);
+    let pipelined = pipelined.count();
+    println!("{pipelined} seeds had several entries in flight");
+    assert!(ended.len() < SEEDS_OF_ALL_NETWORKS || 0 < pipelined);
     let are_few = ended.len() < SEEDS_OF_ALL_KINDS;
     assert!(
         are_few || missing.is_empty(),

@@ -32,6 +32,8 @@ const OFF_TIME: Duration = Duration::from_millis(300);
 const SLOW_SEED_INTERVAL: u64 = 8;
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(200);
 const SLOW_FSYNC: Duration = Duration::from_millis(250);
+/// Half of the even seeds, none of them slow, run with this round trip, at which entries overlap.
+const REGIONAL_ROUND_TRIP: Duration = Duration::from_millis(20);
 const WORKERS: u64 = 8;
 const OPERATOR: &str = "operator";
 const PROBER: &str = "prober";
@@ -99,7 +101,10 @@ pub(super) fn run(seed: u64) -> Run {
         });
     }
     if seed.is_multiple_of(SLOW_SEED_INTERVAL) {
-        world.slow_down();
+        world.set_round_trip(SLOW_ROUND_TRIP);
+        world.recovery_fsync = Some(SLOW_FSYNC);
+    } else if seed % 4 == 2 {
+        world.set_round_trip(REGIONAL_ROUND_TRIP);
     }
     world.add_workers(&mut chance, nodes);
     let steps = faults::draw(&mut chance, nodes, LENGTH);
@@ -117,7 +122,7 @@ pub(super) fn run(seed: u64) -> Run {
 
 /// Creates a temporary directory, in memory if possible, so that the simulation never waits for a
 /// real disk.
-fn memory_directory() -> tempfile::TempDir {
+pub(super) fn memory_directory() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").unwrap_or_else(|_| tempfile::tempdir().unwrap())
 }
 
@@ -153,14 +158,13 @@ impl Simulation {
     }
 
     /// Adds latency that lasts until the end, so that liveness (I10) is checked while it applies.
-    fn slow_down(&mut self) {
+    fn set_round_trip(&self, round_trip: Duration) {
         for one in 1..=self.nodes() {
             for other in 1..one {
                 let (one, other) = (machine::name(one), machine::name(other));
-                self.sim.set_link_latency(one, other, SLOW_ROUND_TRIP / 2);
+                self.sim.set_link_latency(one, other, round_trip / 2);
             }
         }
-        self.recovery_fsync = Some(SLOW_FSYNC);
     }
 
     fn add_workers(&mut self, chance: &mut StdRng, nodes: u64) {

@@ -172,7 +172,7 @@ impl Worker {
     }
 
     /// Sends one plain HTTP lease to one node, without an idempotency key, and records its outcome.
-    async fn lease_without_retry(
+    pub(super) async fn lease_without_retry(
         &self,
         node: u64,
         sequence: &SequenceName,

@@ -41,8 +41,8 @@ pub(crate) use parts::{
 pub(crate) use refusal::{FixedSetting, Refusal, UNAUTHENTICATED};
 pub(crate) use state::{
     Credential, KEY_GRANTS_MAX, KEY_RETENTION_MIN_MS, KnownNode, NameRange, NameShare, NodeInfo,
-    Position, Reservable, RestoreStep, RestoreSteps, Session, StoredReply, StoredResult,
-    TableHeader, Token, TokenChange, TokenId, Tokens,
+    Position, RESULTS_MAX, Reservable, RestoreStep, RestoreSteps, Session, StoredReply,
+    StoredResult, TableHeader, Token, TokenChange, TokenId, Tokens,
 };
 pub use state::{Sequence, Skip, Table, TokenHash};
 pub(crate) use state_hash::StateHash;

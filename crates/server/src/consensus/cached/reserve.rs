@@ -1,5 +1,6 @@
 //! The task that reserves windows in the log, through the proposer's queue.
 
+use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -9,6 +10,7 @@ use super::windows::ReservationRequest;
 use crate::codec;
 use crate::consensus::peer::handler::ForwardedBatch;
 use crate::consensus::peer::messages::ForwardReply;
+use crate::consensus::pipeline::{Pipeline, Step};
 use crate::table::{Batch, BatchHash, Command, SessionId};
 use crate::types::Leadership;
 
@@ -16,25 +18,41 @@ use crate::types::Leadership;
 const RESERVATIONS_MAX: usize = 256;
 
 impl WindowCache {
-    /// Proposes the requested reservations. One batch is in flight at a time, and requests that
-    /// arrive meanwhile form the next batch.
+    /// Proposes the requested reservations. On a fast link one batch is in flight at a time, and
+    /// requests that arrive meanwhile form the next batch. A sequence waits for at most one
+    /// reservation, so batches may finish in any order.
     pub(crate) async fn reserve_windows(&self, proposals: mpsc::Sender<ForwardedBatch>) {
-        let mut changes = self.handle.changes();
+        let mut batches = Pipeline::new(1);
         loop {
-            let (owner, requests) = self.next_requests().await;
-            let replies = self.reserve(owner, &requests, &proposals).await;
-            if replies.is_none() {
-                // Pause before waking the waiters, because they retry immediately.
-                self.handle.wait_for_change(&mut changes).await;
-            }
-            let replies = replies.unwrap_or_else(|| vec![ProposalOutcome::Lost; requests.len()]);
-            let mut windows = self.windows();
-            for (request, reply) in requests.iter().zip(replies) {
-                windows.finish_reservation(owner, request, reply);
+            let step = batches.next(self.handle.round_trip(), self.next_requests());
+            if let Step::Start((owner, requests)) = step.await {
+                batches.start(self.serve_requests(owner, requests, &proposals));
             }
         }
     }
 
+    async fn serve_requests(
+        &self,
+        owner: Leadership,
+        requests: Vec<ReservationRequest>,
+        proposals: &mpsc::Sender<ForwardedBatch>,
+    ) {
+        let mut changes = self.handle.changes();
+        // A new receiver would report past changes, which would skip the pause below.
+        drop(changes.borrow_and_update());
+        let replies = self.reserve(owner, &requests, proposals).await;
+        if replies.is_none() {
+            // Pause before waking the waiters, because they retry immediately.
+            self.handle.wait_for_change(&mut changes).await;
+        }
+        let replies = replies.unwrap_or_else(|| vec![ProposalOutcome::Lost; requests.len()]);
+        let mut windows = self.windows();
+        for (request, reply) in requests.iter().zip(replies) {
+            windows.finish_reservation(owner, request, reply);
+        }
+    }
+
+    /// Waits for reservations to propose. This method is cancel safe.
     async fn next_requests(&self) -> (Leadership, Vec<ReservationRequest>) {
         loop {
             if let Some(requests) = self.windows().requests(RESERVATIONS_MAX) {

@@ -14,7 +14,7 @@ pub(super) mod transfer;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::time::{Instant, timeout_at};
 
 use self::disk_failover::DiskFailover;
@@ -42,30 +42,51 @@ impl LeaderTransfer {
         }
     }
 
-    /// Returns the lock that the proposer must hold while an entry is in flight.
+    /// Returns the lock that the proposer must hold for each entry in flight.
     pub(super) fn proposal_lock(&self) -> &ProposalLock {
         &self.proposal_lock
     }
 }
 
-/// The lock that excludes proposals during a leadership transfer. The proposer holds it while an
-/// entry is in flight, and a transfer holds it until it ends.
-#[derive(Debug)]
-pub(super) struct ProposalLock(Semaphore);
+/// The lock that excludes proposals during a leadership transfer. The entries in flight share it,
+/// and a transfer holds it exclusively until it ends.
+#[derive(Debug, Default)]
+pub(super) struct ProposalLock(RwLock<()>);
 
-impl Default for ProposalLock {
-    fn default() -> Self {
-        Self(Semaphore::new(1))
+impl ProposalLock {
+    /// Acquires a share for one entry, unless a transfer holds the lock or is waiting for it.
+    pub(super) fn try_share(&self) -> Option<RwLockReadGuard<'_, ()>> {
+        self.0.try_read().ok()
+    }
+
+    /// Blocks new entries, and waits for all entries in flight until the deadline.
+    pub(super) async fn acquire(&self, deadline: Instant) -> Option<RwLockWriteGuard<'_, ()>> {
+        timeout_at(deadline, self.0.write()).await.ok()
     }
 }
 
-impl ProposalLock {
-    /// Acquires the lock unless another task holds it or is waiting for it.
-    pub(super) fn try_acquire(&self) -> Option<SemaphorePermit<'_>> {
-        self.0.try_acquire().ok()
-    }
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::time::Duration;
 
-    async fn acquire(&self, deadline: Instant) -> Option<SemaphorePermit<'_>> {
-        timeout_at(deadline, self.0.acquire()).await.ok()?.ok()
+    use futures::poll;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn transfer_blocks_new_entries_and_waits_for_all_entries_in_flight() {
+        let lock = ProposalLock::default();
+        let entries = [(); 3].map(|()| lock.try_share().unwrap());
+        let mut transfer = pin!(lock.acquire(Instant::now() + Duration::from_secs(1)));
+
+        for entry in entries {
+            assert!(poll!(&mut transfer).is_pending());
+            assert!(lock.try_share().is_none());
+            drop(entry);
+        }
+
+        drop(transfer.await.unwrap());
+        assert!(lock.try_share().is_some());
     }
 }

@@ -44,7 +44,7 @@ pub(crate) enum TransferError {
         /// The problem with each candidate.
         why: String,
     },
-    /// The entry in flight did not commit in time.
+    /// An entry in flight did not commit in time.
     #[error("an in-flight log entry was not committed within {within:?}")]
     InFlight {
         /// The timeout.

@@ -96,11 +96,14 @@ async fn proposal_lock_blocks_both_proposals_and_transfers() {
     let roles = Roles::new().await;
     let leader = &roles.leader().consensus;
 
-    let permit = leader.transfer.proposal_lock().try_acquire().unwrap();
+    let lock = leader.transfer.proposal_lock();
+    let permit = lock.acquire(deadline()).await.unwrap();
     assert!(
         !roles.grants().await,
         "a proposal was applied during a transfer"
     );
+    drop(permit);
+    let permit = lock.try_share().unwrap();
     let result = with_timeout(leader.transfer.transfer_leader(None)).await;
 
     let within = leader.timing().election_max();

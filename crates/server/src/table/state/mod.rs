@@ -54,7 +54,7 @@ pub(crate) use purge::NameRange;
 pub use restore_steps::Skip;
 pub(crate) use restore_steps::{RestoreStep, RestoreSteps};
 pub use sequence::Sequence;
-pub(crate) use sessions::{Session, Sessions, StoredResult};
+pub(crate) use sessions::{RESULTS_MAX, Session, Sessions, StoredResult};
 pub use tokens::TokenHash;
 pub(crate) use tokens::{Credential, Token, TokenChange, TokenId, Tokens};
 

@@ -17,6 +17,7 @@ use crate::types::NodeId;
 pub(crate) struct RaftMetrics {
     commits: Timings,
     entry_requests: Histogram,
+    pipelined: Counter,
     forwards: Counter,
     leaderships: Counter,
     failover: Gauge<f64, AtomicU64>,
@@ -36,6 +37,16 @@ impl RaftMetrics {
         let requests = u32::try_from(requests).unwrap_or(u32::MAX);
         self.entry_requests.observe(requests.into());
         self.commits.record(took);
+    }
+
+    /// Records an entry that was proposed while another was in flight.
+    pub(crate) fn pipelined(&self) {
+        self.pipelined.inc();
+    }
+
+    #[cfg(test)]
+    pub(crate) fn count_pipelined(&self) -> u64 {
+        self.pipelined.get()
     }
 
     /// Replaces the round-trip times to the other members.
@@ -74,6 +85,11 @@ impl RaftMetrics {
             self.entry_requests.clone(),
         );
         registry.register(
+            "entries_pipelined",
+            "Log entries that this node proposed while another was in flight",
+            self.pipelined.clone(),
+        );
+        registry.register(
             "batches_forwarded",
             "Request batches forwarded by this node to the leader",
             self.forwards.clone(),
@@ -110,6 +126,7 @@ impl Default for RaftMetrics {
             // Buckets 1, 4, 16, ..., 4,096: the batches of three nodes can hold a few thousand
             // requests.
             entry_requests: Histogram::new(exponential_buckets(1.0, 4.0, 7)),
+            pipelined: Counter::default(),
             forwards: Counter::default(),
             leaderships: Counter::default(),
             failover: Gauge::default(),

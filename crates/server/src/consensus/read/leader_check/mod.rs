@@ -6,6 +6,9 @@
 //! count. If a quorum has seen no later leadership, no other node can have committed anything
 //! before the round began (ordering, I2; linearizable reads, I6; no grant without a quorum, I11).
 //!
+//! On a slow link rounds overlap (see `pipeline`). Each serves only the requests that it collected
+//! before it began.
+//!
 //! openraft's own check is not used. In 0.10.0-alpha.37 it credits a delayed acknowledgment with
 //! the send time of a later request, so a deposed leader can pass it.
 
@@ -24,6 +27,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use self::quorum::{QuorumPoll, is_quorum};
 use super::Reads;
 use crate::consensus::peer::messages::{Call, Reply};
+use crate::consensus::pipeline::{Pipeline, Step};
 #[cfg(test)]
 use crate::injected_bugs::Bug;
 use crate::tasks::yield_for_batch;
@@ -63,11 +67,19 @@ impl LeaderCheck {
         self.last_success().is_some_and(|at| at.elapsed() < limit)
     }
 
-    /// Runs one round at a time. Requests that arrive during a round share the next one.
-    async fn serve(&self, mut round: impl AsyncFnMut() -> Option<Confirmation>) {
+    /// Runs the rounds. Requests that arrive while no round may start share the next one.
+    async fn serve<R: Future<Output = Option<Confirmation>>>(
+        &self,
+        round_trip: impl Fn() -> Duration,
+        round: impl Fn() -> R,
+    ) {
+        let mut rounds = Pipeline::new(1);
         let mut last_batch_size = 0;
         loop {
-            self.requested.notified().await;
+            let step = rounds.next(round_trip(), self.requested.notified());
+            if let Step::Finished(()) = step.await {
+                continue;
+            }
             yield_for_batch(last_batch_size).await;
             // A round confirms leadership only as of its start, so collect its waiters first. For a
             // request that arrives later, a new leader may already have granted higher ids, which
@@ -77,21 +89,29 @@ impl LeaderCheck {
                 continue;
             }
             last_batch_size = waiters.len();
-            let result = round().await;
-            if result.is_some() {
-                *self.last_success() = Some(Instant::now());
-            }
-            #[cfg(test)]
-            let waiters = waiters
-                .into_iter()
-                .chain(match Bug::ProofTooEarly.is_injected() {
-                    true => mem::take(&mut *self.waiters()),
-                    false => Vec::new(),
-                });
-            for waiter in waiters {
-                // The request may have timed out.
-                waiter.send(result).ok();
-            }
+            rounds.start(self.answer(waiters, round()));
+        }
+    }
+
+    async fn answer(
+        &self,
+        waiters: Vec<Waiter>,
+        round: impl Future<Output = Option<Confirmation>>,
+    ) {
+        let result = round.await;
+        if result.is_some() {
+            *self.last_success() = Some(Instant::now());
+        }
+        #[cfg(test)]
+        let waiters = waiters
+            .into_iter()
+            .chain(match Bug::ProofTooEarly.is_injected() {
+                true => mem::take(&mut *self.waiters()),
+                false => Vec::new(),
+            });
+        for waiter in waiters {
+            // The request may have timed out.
+            waiter.send(result).ok();
         }
     }
 
@@ -107,11 +127,9 @@ impl LeaderCheck {
 impl Reads {
     /// Runs the rounds that reads and cached leases wait for.
     pub(crate) async fn run_leader_checks(self: Arc<Self>) {
-        // rustc cannot prove that the future is `Send` if the closure borrows `self`.
-        let reads = Arc::clone(&self);
-        let mut poll = QuorumPoll::default();
+        let poll = QuorumPoll::default();
         self.leader_check
-            .serve(async move || reads.run_round(&mut poll).await)
+            .serve(|| self.handle.round_trip(), || self.run_round(&poll))
             .await;
     }
 
@@ -141,7 +159,7 @@ impl Reads {
         latest.await.ok()
     }
 
-    async fn run_round(&self, poll: &mut QuorumPoll) -> Option<Confirmation> {
+    async fn run_round(&self, poll: &QuorumPoll) -> Option<Confirmation> {
         let deadline = Instant::now() + self.handle.timing().election_max();
         let (own, members) = self.local_leadership().await?;
         let members = members.membership();
@@ -211,7 +229,7 @@ mod tests {
     async fn requests_that_arrive_during_a_round_share_the_next_one() {
         let check = LeaderCheck::default();
         let (start, mut started) = mpsc::unbounded_channel();
-        let mut serving = pin!(check.serve(|| {
+        let mut serving = pin!(check.serve(Duration::default, || {
             let (finish, finished) = oneshot::channel();
             start.send(finish).unwrap();
             async { finished.await.unwrap() }
@@ -248,5 +266,38 @@ mod tests {
             started.try_recv().is_err(),
             "both reads must share one round"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn overlapping_round_answers_only_the_requests_that_it_collected() {
+        let check = LeaderCheck::default();
+        let (start, mut started) = mpsc::unbounded_channel();
+        let slow_link = || Duration::from_millis(20);
+        let mut serving = pin!(check.serve(slow_link, || {
+            let (finish, finished) = oneshot::channel();
+            start.send(finish).unwrap();
+            async { finished.await.unwrap() }
+        }));
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let mut requests = [(); 3].map(|()| Box::pin(check.confirm(deadline)));
+        for request in &mut requests {
+            assert!(poll!(request).is_pending());
+            poll_until_blocked(serving.as_mut()).await;
+        }
+        let [first_round, second_round, _third_round] =
+            [(); 3].map(|()| started.try_recv().unwrap());
+        let [first, second, mut third] = requests;
+
+        let leadership = Leadership::new(1, 2.into());
+        let confirmed = Confirmation {
+            leadership,
+            read_index: LogId::new(leadership, 7),
+        };
+        second_round.send(None).unwrap();
+        first_round.send(Some(confirmed)).unwrap();
+        poll_until_blocked(serving.as_mut()).await;
+
+        assert_eq!((first.await, second.await), (Some(confirmed), None));
+        assert!(poll!(&mut third).is_pending());
     }
 }

@@ -4,10 +4,12 @@
 //! a cluster of three. Time decides only which peers are asked, never whether a reply counts.
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use highwater_common::sync::IgnorePoison as _;
 use tokio::time::{Instant, timeout};
 
 use crate::types::{Leadership, NodeId};
@@ -17,9 +19,9 @@ const PREFERENCE_LIFETIME: Duration = Duration::from_millis(100);
 /// The preferred peers get twice their measured response time plus this margin.
 const TIMEOUT_MARGIN: Duration = Duration::from_millis(2);
 
-/// The fastest quorum, remembered between rounds.
+/// The fastest quorum, remembered between rounds. Overlapping rounds share it.
 #[derive(Debug, Default)]
-pub(super) struct QuorumPoll(Option<PreferredQuorum>);
+pub(super) struct QuorumPoll(Mutex<Option<Arc<PreferredQuorum>>>);
 
 #[derive(Debug)]
 struct PreferredQuorum {
@@ -32,12 +34,13 @@ impl QuorumPoll {
     /// Returns whether a quorum of `voters` has seen no leadership after `own`. The caller has
     /// checked the leader itself. `query` returns the latest leadership that a peer has seen.
     pub(super) async fn confirms<A: Future<Output = Option<Leadership>>>(
-        &mut self,
+        &self,
         own: Leadership,
         voters: &[BTreeSet<NodeId>],
         query: impl Fn(NodeId) -> A,
     ) -> bool {
-        if let Some(preferred) = &self.0
+        let preferred = self.0.lock().ignore_poison().clone();
+        if let Some(preferred) = &preferred
             && Instant::now() < preferred.expires
             && let quorum = collect(own, voters, &preferred.nodes, &query)
             && let Ok(Some(_)) = timeout(preferred.timeout, quorum).await
@@ -47,12 +50,14 @@ impl QuorumPoll {
         let start = Instant::now();
         let all = voters.iter().flatten().copied().collect();
         let quorum = collect(own, voters, &all, &query).await;
-        self.0 = quorum.map(|nodes| PreferredQuorum {
+        let is_confirmed = quorum.is_some();
+        let preferred = quorum.map(|nodes| PreferredQuorum {
             nodes,
             timeout: 2 * start.elapsed() + TIMEOUT_MARGIN,
             expires: Instant::now() + PREFERENCE_LIFETIME,
         });
-        self.0.is_some()
+        *self.0.lock().ignore_poison() = preferred.map(Arc::new);
+        is_confirmed
     }
 }
 
@@ -106,7 +111,7 @@ mod tests {
     }
 
     /// Runs a round for node 1 in term 5 on a paused clock. Returns the result and the peers asked.
-    async fn wait_for_round(poll: &mut QuorumPoll, peers: &[Peer]) -> (bool, Vec<u64>) {
+    async fn wait_for_round(poll: &QuorumPoll, peers: &[Peer]) -> (bool, Vec<u64>) {
         let queried = RefCell::new(Vec::new());
         let query = |node: NodeId| {
             queried.borrow_mut().push(node.get());
@@ -125,8 +130,8 @@ mod tests {
     }
 
     async fn preferring_node_3() -> QuorumPoll {
-        let mut poll = QuorumPoll::default();
-        let first = wait_for_round(&mut poll, &[(2, 9, OWN), (3, 4, OWN)]).await;
+        let poll = QuorumPoll::default();
+        let first = wait_for_round(&poll, &[(2, 9, OWN), (3, 4, OWN)]).await;
         assert_eq!(first, (true, vec![2, 3]));
         poll
     }
@@ -149,56 +154,50 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn sole_voter_confirms_without_a_message() {
-        let mut poll = QuorumPoll::default();
+        let poll = QuorumPoll::default();
 
-        assert_eq!(wait_for_round(&mut poll, &[]).await, (true, vec![]));
+        assert_eq!(wait_for_round(&poll, &[]).await, (true, vec![]));
     }
 
     #[tokio::test(start_paused = true)]
     async fn five_voters_need_two_peers() {
-        let mut poll = QuorumPoll::default();
+        let poll = QuorumPoll::default();
         let two = [(2, 9, OWN), (3, 1, OWN), (4, 0, None), (5, 2, OWN)];
         let one = [(2, 1, None), (3, 1, OWN), (4, 0, None), (5, 1, None)];
 
-        assert_eq!(
-            wait_for_round(&mut poll, &two).await,
-            (true, vec![2, 3, 4, 5])
-        );
-        assert_eq!(wait_for_round(&mut poll, &two).await, (true, vec![3, 5]));
-        assert!(!wait_for_round(&mut poll, &one).await.0);
+        assert_eq!(wait_for_round(&poll, &two).await, (true, vec![2, 3, 4, 5]));
+        assert_eq!(wait_for_round(&poll, &two).await, (true, vec![3, 5]));
+        assert!(!wait_for_round(&poll, &one).await.0);
     }
 
     #[tokio::test(start_paused = true)]
     async fn fastest_peer_is_asked_alone_until_the_preference_expires() {
-        let mut poll = preferring_node_3().await;
+        let poll = preferring_node_3().await;
         let peers = [(2, 1, OWN), (3, 6, OWN)];
 
-        assert_eq!(wait_for_round(&mut poll, &peers).await, (true, vec![3]));
+        assert_eq!(wait_for_round(&poll, &peers).await, (true, vec![3]));
         advance(PREFERENCE_LIFETIME).await;
-        assert_eq!(wait_for_round(&mut poll, &peers).await, (true, vec![2, 3]));
-        assert_eq!(wait_for_round(&mut poll, &peers).await, (true, vec![2]));
+        assert_eq!(wait_for_round(&poll, &peers).await, (true, vec![2, 3]));
+        assert_eq!(wait_for_round(&poll, &peers).await, (true, vec![2]));
     }
 
     #[tokio::test(start_paused = true)]
     async fn preferred_peer_that_does_not_reply_is_replaced_in_the_same_round() {
         for third in [(3, 60_000, OWN), (3, 0, None)] {
-            let mut poll = preferring_node_3().await;
+            let poll = preferring_node_3().await;
             let peers = [(2, 9, OWN), third];
 
-            assert_eq!(
-                wait_for_round(&mut poll, &peers).await,
-                (true, vec![3, 2, 3])
-            );
-            assert_eq!(wait_for_round(&mut poll, &peers).await, (true, vec![2]));
+            assert_eq!(wait_for_round(&poll, &peers).await, (true, vec![3, 2, 3]));
+            assert_eq!(wait_for_round(&poll, &peers).await, (true, vec![2]));
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn later_leadership_in_any_term_does_not_confirm() {
         for seen in [Some((6, 1)), Some((5, 2)), None] {
-            let mut poll = preferring_node_3().await;
+            let poll = preferring_node_3().await;
 
-            let (confirmed, _) = wait_for_round(&mut poll, &[(2, 1, seen), (3, 1, seen)]).await;
+            let (confirmed, _) = wait_for_round(&poll, &[(2, 1, seen), (3, 1, seen)]).await;
 
             assert!(!confirmed, "{seen:?}");
         }
@@ -206,9 +205,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn preferred_peer_that_is_no_longer_a_voter_does_not_count() {
-        let mut poll = preferring_node_3().await;
+        let poll = preferring_node_3().await;
 
-        let (confirmed, _) = wait_for_round(&mut poll, &[(2, 1, LATER), (4, 1, LATER)]).await;
+        let (confirmed, _) = wait_for_round(&poll, &[(2, 1, LATER), (4, 1, LATER)]).await;
 
         assert!(!confirmed);
     }
