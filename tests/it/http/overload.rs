@@ -20,6 +20,9 @@ use crate::support::node::{run_to_exit, serve_args};
 const BURST_SIZE: usize = 5_500;
 /// Maximum growth of a node's memory with `BURST_SIZE` connections that have one request each.
 const BURST_MEMORY_MAX: u64 = 192 * 1024 * 1024;
+/// Maximum anonymous memory of an idle node, in KiB. It excludes the binary, whose size depends on
+/// the build profile.
+const IDLE_ANONYMOUS_KIB_MAX: u64 = 16 * 1024;
 
 /// Raises the soft limit on open files to the hard limit, because each connection needs a
 /// descriptor.
@@ -273,4 +276,23 @@ async fn low_open_file_limit_fails_startup() {
                     ulimit -n or LimitNOFILE";
     assert!(said.contains(expected), "{said}");
     assert!(!data.exists());
+}
+
+// Each of the build settings under "Memory" in docs/internals.md saves more than this test allows.
+#[tokio::test]
+async fn idle_node_has_little_anonymous_memory_and_no_huge_pages() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = three_nodes(directory.path()).await;
+    cluster::create_sequence(&cluster, "p").await;
+
+    for id in cluster.ids() {
+        let pid = cluster.pid(id).unwrap();
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+        let number = |name: &str| -> u64 {
+            let mut words = status.split_whitespace().skip_while(|word| *word != name);
+            words.nth(1).unwrap().parse().unwrap()
+        };
+        assert!(number("RssAnon:") <= IDLE_ANONYMOUS_KIB_MAX, "{status}");
+        assert_eq!(number("THP_enabled:"), 0);
+    }
 }

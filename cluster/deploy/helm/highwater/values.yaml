@@ -51,10 +51,11 @@ service:
 # "required" puts each pod on its own machine. "preferred" lets pods share one if necessary.
 antiAffinity: required
 
+# Memory use grows with sequences and idempotency keys. See "Sizing" in docs/deployment.md.
 resources:
   requests:
     cpu: 250m
-    memory: 256Mi
+    memory: 128Mi
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""

@@ -14,8 +14,10 @@ use crate::store::error::StoreError;
 /// sled's segment size, which cannot change after the database is created. The limit on changes
 /// between two fsyncs derives from it.
 pub(super) const SEGMENT_BYTES: usize = 8 * 1024 * 1024;
-/// The size of sled's page cache. sled's default is 1 GiB.
-const CACHE_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// The size of sled's page cache. It is small because the log cache serves recent entries, and older
+/// ones are read once, in order. sled exceeds it: each of its 256 shards keeps at least one page,
+/// and evicts only after every 64 accesses.
+const CACHE_BYTES_MAX: u64 = 2 * 1024 * 1024;
 
 /// The bytes of a record or metadata value.
 pub(super) type Value = sled::IVec;

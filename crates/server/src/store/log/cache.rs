@@ -19,9 +19,9 @@ use super::size::{LogSpan, RecordSizes};
 use crate::store::db::Database;
 use crate::types::{Entry, LogId, Vote};
 
-/// The cache size above which checkpointed entries are evicted. With entries of a few hundred
-/// bytes, the whole log fits.
-pub(crate) const TAIL_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// The cache size above which checkpointed entries are evicted. It holds about 1,000 entries of
+/// 30 leases each, which is far more than a healthy follower lags.
+pub(crate) const TAIL_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The memory overhead of a cached entry, in addition to its encoded size.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
