@@ -116,7 +116,7 @@ install_bench_packages() {
     fi
     install_debian "${wanted[@]}"
     if [[ $tsoracle == missing ]]; then
-        cargo install tsoracle --version 2.3.3 --locked -p highwater --no-default-features --features openraft --root "$peers"
+        cargo install tsoracle --version 2.3.3 --locked --no-default-features --features openraft --root "$peers"
     fi
 }
 

@@ -1,67 +1,113 @@
-//! State shared by all measurements of a run: the servers' data directory, the highest values
-//! granted so far, and the samples.
+//! State shared by all measurements of one part of a run: the servers' data directory, the highest
+//! values granted so far, and the results.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
 use crate::checker::{Marks, Received};
 use crate::error::BenchError;
 use crate::load::{Observations, Workers};
+use crate::machine;
 use crate::measurement::Window;
 use crate::peers::Offer;
+use crate::plan::Plan;
 use crate::process::Server;
-use crate::report::data::{Load, Sample, Work};
+use crate::report::data::{Build, Load, Results, Sample, Work};
 use crate::usage::Meter;
 
 /// The length of one time slice. It is shorter than the election timeout, so pausing the servers
 /// causes no election.
 const TURN: Duration = Duration::from_millis(100);
 
-/// A benchmark run in progress.
-pub(crate) struct Bench {
+/// A part of a run that is in progress.
+pub(crate) struct Bench<'p> {
+    pub(crate) plan: &'p Plan,
     pub(crate) directory: PathBuf,
     /// The highest values received so far, by counter.
-    marks: BTreeMap<&'static str, Marks>,
-    /// The number of grants checked.
-    pub(crate) verified: u64,
-    pub(crate) samples: Vec<Sample>,
-    /// The warm-up time and the measurement time of each load.
-    times: (Duration, Duration),
+    marks: BTreeMap<(Build, &'static str), Marks>,
+    begun: Instant,
+    results: Results,
 }
 
-impl Bench {
-    pub(crate) fn new(directory: &Path, warm: Duration, measured: Duration) -> Self {
-        Self {
+impl<'p> Bench<'p> {
+    pub(crate) fn new(plan: &'p Plan, directory: &Path) -> Result<Self, BenchError> {
+        Ok(Self {
+            plan,
             directory: directory.to_owned(),
             marks: BTreeMap::new(),
-            verified: 0,
-            samples: Vec::new(),
-            times: (warm, measured),
-        }
+            begun: Instant::now(),
+            results: Results {
+                about: machine::about(plan, directory)?,
+                seconds: 0,
+                verified: 0,
+                failures: Vec::new(),
+                samples: Vec::new(),
+            },
+        })
     }
 
-    /// Checks all grants that the workers received from `offer`. Fails if any grant overlaps
-    /// another or is out of order.
+    pub(crate) fn finish(mut self) -> Results {
+        self.results.seconds = self.begun.elapsed().as_secs();
+        self.results
+    }
+
+    pub(crate) fn record(&mut self, sample: Sample) {
+        self.results.samples.push(sample);
+    }
+
+    pub(crate) fn record_version(&mut self, name: &str, version: &str) {
+        let versions = &mut self.results.about.versions;
+        versions.insert(format!("{name} {version}"));
+    }
+
+    /// Returns the value of `result`, or records its error, which fails the run at its end.
+    pub(crate) fn record_failure<T>(&mut self, result: Result<T, BenchError>) -> Option<T> {
+        if let Err(error) = &result {
+            let message = error.with_causes();
+            log_progress(&format!("FAILED: {message}"));
+            let first_line = message.lines().next().unwrap_or_default();
+            self.results.failures.push(first_line.to_owned());
+        }
+        result.ok()
+    }
+
+    /// Checks all grants that the workers received from `offer`, and returns their number. Fails if
+    /// any grant overlaps another or is out of order.
     pub(crate) fn check(
         &mut self,
         offer: &Offer,
         received: &mut [Received],
-    ) -> Result<(), BenchError> {
-        self.verified += u64::try_from(received.len()).unwrap_or(u64::MAX);
-        let checked = self.marks.entry(offer.counter).or_default().check(received);
+    ) -> Result<u64, BenchError> {
+        let marks = self.marks.entry((offer.build, offer.counter)).or_default();
         let subject = offer.subject;
-        checked.map_err(|findings| BenchError::InvalidGrants { subject, findings })
+        let checked = marks.check(received);
+        checked.map_err(|findings| BenchError::InvalidGrants { subject, findings })?;
+        let grants = u64::try_from(received.len()).unwrap_or(u64::MAX);
+        self.results.verified += grants;
+        Ok(grants)
+    }
+
+    /// Runs a load without recording a sample. Checks its grants and returns their number.
+    pub(crate) async fn count_grants(
+        &mut self,
+        offer: &Offer,
+        workers: usize,
+        time: Duration,
+    ) -> Result<u64, BenchError> {
+        let workers = offer.start_workers(workers).await?;
+        workers.run_for(time).await;
+        self.check(offer, &mut workers.stop().await.received)
     }
 
     /// Measures one load, checks its grants and records its sample.
-    pub(crate) async fn load(&mut self, asked: LoadSpec<'_>, round: u32) -> Result<(), BenchError> {
-        let (warm, measured) = self.times;
-        let mut load = ActiveLoad::start(asked, &self.directory).await?;
+    pub(crate) async fn load(&mut self, spec: LoadSpec<'_>, round: u32) -> Result<(), BenchError> {
+        let (warm, measured) = (self.plan.warm(), self.plan.measured());
+        let mut load = ActiveLoad::start(spec, &self.directory).await?;
         load.workers.run_for(warm).await;
         let begin_ns = load.workers.now_ns();
         let begin = read(&load.meter, Meter::read).await?;
@@ -70,7 +116,7 @@ impl Bench {
         let end = read(&load.meter, Meter::read).await?;
         load.window.add(begin_ns..end_ns, end.since(&begin));
         let (window, seen) = load.stop().await?;
-        self.record_sample(asked, &window, seen, round)
+        self.record_sample(spec, &window, seen, round)
     }
 
     /// Measures two loads in alternating time slices and records their samples. Each runs `longer`
@@ -84,7 +130,7 @@ impl Bench {
         longer: u32,
         round: u32,
     ) -> Result<(), BenchError> {
-        let (warm, measured) = self.times;
+        let (warm, measured) = (self.plan.warm(), self.plan.measured());
         let mut first = ActiveLoad::start(one, &self.directory).await?;
         let mut second = ActiveLoad::start(other, &self.directory).await?;
         second.workers.run_for(warm).await;
@@ -96,23 +142,23 @@ impl Bench {
         }
         both(Signal::CONT)?;
         let stopped = [(one, first.stop().await?), (other, second.stop().await?)];
-        for (asked, (window, seen)) in stopped {
-            self.record_sample(asked, &window, seen, round)?;
+        for (spec, (window, seen)) in stopped {
+            self.record_sample(spec, &window, seen, round)?;
         }
         Ok(())
     }
 
     fn record_sample(
         &mut self,
-        asked: LoadSpec<'_>,
+        spec: LoadSpec<'_>,
         window: &Window,
         mut seen: Observations,
         round: u32,
     ) -> Result<(), BenchError> {
-        self.check(asked.offer, &mut seen.received)?;
-        let load = window.sample(round, asked.work, seen);
+        self.check(spec.offer, &mut seen.received)?;
+        let load = window.sample(round, spec.work, seen);
         log_progress(&line(&load));
-        self.samples.push(Sample::Load(load));
+        self.record(Sample::Load(load));
         Ok(())
     }
 }
@@ -125,7 +171,21 @@ pub(crate) struct LoadSpec<'a> {
     pub(crate) servers: &'a [Server],
 }
 
-impl LoadSpec<'_> {
+impl<'a> LoadSpec<'a> {
+    pub(crate) fn new(offer: &'a Offer, workers: usize, servers: &'a [Server]) -> Self {
+        let work = Work {
+            build: offer.build,
+            leases: offer.leases,
+            follower: offer.follower,
+            ..Work::plain(offer.subject, workers)
+        };
+        Self {
+            offer,
+            work,
+            servers,
+        }
+    }
+
     fn signal(self, signal: Signal) -> Result<(), BenchError> {
         self.servers
             .iter()
@@ -141,24 +201,22 @@ struct ActiveLoad {
 }
 
 impl ActiveLoad {
-    async fn start(asked: LoadSpec<'_>, directory: &Path) -> Result<Self, BenchError> {
-        let subject = asked.work.subject;
-        let workers = Workers::start(Arc::clone(&asked.offer.source), asked.work.workers).await;
+    async fn start(spec: LoadSpec<'_>, directory: &Path) -> Result<Self, BenchError> {
         Ok(Self {
-            workers: workers.map_err(|fault| BenchError::Worker { subject, fault })?,
-            meter: Arc::new(Meter::new(asked.servers, directory)),
+            workers: spec.offer.start_workers(spec.work.workers).await?,
+            meter: Arc::new(Meter::new(spec.servers, directory)),
             window: Window::default(),
         })
     }
 
     /// Runs the load for one time slice. The whole slice is measured, because work that fell due
     /// during the pause runs at its start.
-    async fn take_turn(&mut self, asked: LoadSpec<'_>) -> Result<(), BenchError> {
+    async fn take_turn(&mut self, spec: LoadSpec<'_>) -> Result<(), BenchError> {
         let begin = read(&self.meter, Meter::read).await?;
         let begin_ns = self.workers.now_ns();
-        asked.signal(Signal::CONT)?;
+        spec.signal(Signal::CONT)?;
         self.workers.run_for(TURN).await;
-        asked.signal(Signal::STOP)?;
+        spec.signal(Signal::STOP)?;
         let end_ns = self.workers.now_ns();
         let end = read(&self.meter, Meter::read).await?;
         self.window.add(begin_ns..end_ns, end.since(&begin));
@@ -174,31 +232,31 @@ impl ActiveLoad {
 /// Reads the meter on a blocking thread so that the workers keep running.
 async fn read<T: Send + 'static>(
     meter: &Arc<Meter>,
-    what: fn(&Meter) -> T,
+    figure: fn(&Meter) -> T,
 ) -> Result<T, BenchError> {
     let meter = Arc::clone(meter);
-    let read = tokio::task::spawn_blocking(move || what(&meter)).await;
+    let read = tokio::task::spawn_blocking(move || figure(&meter)).await;
     read.map_err(|error| BenchError::file("/proc", "read")(error.into()))
 }
 
 fn line(load: &Load) -> String {
     let work = load.work;
-    let mut what = work.subject.title().to_owned();
+    let mut title = work.build.title(work.subject);
     if 1 < work.leases {
-        what.push_str(&format!(", {} leases", work.leases));
+        title.push_str(&format!(", {} leases", work.leases));
     }
-    if 1 < work.existing {
-        what.push_str(&format!(
-            ", {} of {} sequences",
-            work.sequences, work.existing
-        ));
+    if 1 < work.sequences {
+        title.push_str(&format!(", {} sequences", work.sequences));
+    }
+    if work.follower {
+        title.push_str(", at a follower");
     }
     if work.saving {
-        what.push_str(", during snapshots");
+        title.push_str(", during snapshots");
     }
     let faults: u64 = load.faults.values().sum();
     format!(
-        "round {} · {what} · c={} · {:.0}/s · p50 {:.3} ms · p99 {:.3} ms · CPU {:.1} µs · other CPU {:.0}% · errors {faults}",
+        "round {} · {title} · c={} · {:.0}/s · p50 {:.3} ms · p99 {:.3} ms · CPU {:.1} µs · other CPU {:.0}% · errors {faults}",
         load.round,
         work.workers,
         load.grants_per_second,

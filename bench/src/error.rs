@@ -1,4 +1,4 @@
-//! Errors that abort a run. A rejected or lost request is only counted and does not abort it.
+//! Errors that abort a measurement. A rejected or lost request is only counted.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use crate::checker::Findings;
 use crate::load::Fault;
-use crate::report::data::Subject;
+use crate::report::data::{Build, Subject};
 
-/// The reason a run was aborted.
+/// The reason a measurement was aborted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BenchError {
     #[error("cannot {action} {path}")]
@@ -36,15 +36,15 @@ pub(crate) enum BenchError {
         log: PathBuf,
         last_lines: String,
     },
-    #[error("{name} failed with {status}: {said}")]
+    #[error("{name} failed with {status}: {output}")]
     Failed {
         name: String,
         status: std::process::ExitStatus,
-        said: String,
+        output: String,
     },
     #[error("no free loopback port between {min} and {max}")]
     NoPort { min: u16, max: u16 },
-    #[error("{subject:?}: cannot start a worker: {fault}")]
+    #[error("{subject:?}: a request failed: {fault}")]
     Worker { subject: Subject, fault: Fault },
     #[error("{subject:?} returned duplicate or out-of-order ids: {findings:?}")]
     InvalidGrants {
@@ -64,9 +64,23 @@ pub(crate) enum BenchError {
     },
     #[error("{path} lacks the `generated from benchmarks.json` begin and end markers")]
     MissingMarkers { path: PathBuf },
+    #[error("no binary was given for the {build:?} build")]
+    NoBinary { build: Build },
+    #[error("a node does not export {metric}")]
+    NoMetric { metric: String },
+    #[error("some measurements failed; repeat them with --parts {}", parts.join(","))]
+    Incomplete { parts: Vec<&'static str> },
 }
 
 impl BenchError {
+    /// Returns the message, followed by those of its causes.
+    pub(crate) fn with_causes(&self) -> String {
+        let first: &dyn std::error::Error = self;
+        let causes = std::iter::successors(Some(first), |error| (*error).source());
+        let messages: Vec<String> = causes.map(ToString::to_string).collect();
+        messages.join(": ")
+    }
+
     /// Returns a function that attaches `path` to a JSON error.
     pub(crate) fn data(path: &Path) -> impl FnOnce(serde_json::Error) -> Self {
         let path = path.to_owned();

@@ -1,77 +1,146 @@
-//! Measures failover. The leader receives SIGKILL or SIGTERM while workers send requests to the
-//! other nodes.
+//! Measures failover. The leader receives a signal while workers send requests to the other nodes.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::bench::{Bench, log_progress};
 use crate::checker::Received;
 use crate::error::BenchError;
 use crate::load::Workers;
 use crate::measurement::rounded;
-use crate::peers::{self, Offer, Peer};
-use crate::process::{POLL_INTERVAL, Server, WAIT_TIMEOUT};
-use crate::report::data::{Ending, Failover, Sample};
+use crate::peers::{self, Offer, Peer, Setup};
+use crate::plan::System;
+use crate::process::{Server, WAIT_TIMEOUT};
+use crate::report::data::{Build, Failover, Failure, Sample};
 
 const WORKERS: usize = 8;
-/// How long the load runs before the signal, and again after the first grant that follows it.
+/// How long the load runs before the signal, and again after the recovery.
 const STEADY_TIME: Duration = Duration::from_millis(300);
 /// The time allowed for a restarted node to catch up and for all nodes to agree on the leader.
 const SETTLE_TIME: Duration = Duration::from_millis(1000);
+/// The interval at which workers are added during an outage. etcd holds a request that the old
+/// leader lost for 7 s, so with only the first workers it would seem to be down for that long.
+const ARRIVAL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long to wait for the leader to exit after SIGTERM. It transfers leadership first.
+const EXIT_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Stops the leader `losses` times with each signal. Fails if grants do not resume, overlap or are
-/// out of order.
-pub(crate) async fn run(
-    bench: &mut Bench,
-    peer: &mut dyn Peer,
-    losses: u32,
-) -> Result<(), BenchError> {
-    let mut servers = peers::start(peer).await?;
-    for ending in [Ending::Killed, Ending::Told] {
-        for _ in 0..losses {
-            sleep(SETTLE_TIME).await;
-            let leader = peers::leader(peer).await?;
-            let Some(offer) = peer.offers(leader).into_iter().next() else {
-                continue;
-            };
-            let Some(source) = peer.source_without(leader) else {
-                continue;
-            };
-            let offer = Offer { source, ..offer };
-            measure_failover(bench, &offer, servers.get(leader), ending).await?;
-            // The old process must exit before its replacement binds the same ports.
-            servers.remove(leader).stop(Signal::KILL).await?;
-            servers.insert(leader, peer.start(leader)?);
-            peer.ready(&mut servers).await?;
-        }
-    }
-    peers::stop(peer, servers).await
+/// A running cluster.
+struct Cluster {
+    peer: Box<dyn Peer>,
+    servers: Vec<Server>,
+    /// The cluster has a trial of each failure in every nth round.
+    intervals: Vec<(Failure, u32)>,
+    settled_at: Instant,
 }
 
-async fn measure_failover(
-    bench: &mut Bench,
+/// Runs the trials of all systems in interleaved rounds. A system that fails is left out of later
+/// rounds.
+pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+    use Failure::{Crash, Shutdown, Silence};
+
+    let mut systems: Vec<(Box<dyn Peer>, _)> = Vec::new();
+    for build in bench.plan.builds(&[Build::Dist, Build::Release]) {
+        let intervals = match build {
+            Build::Dist => vec![(Crash, 1), (Silence, 3), (Shutdown, 3)],
+            Build::Release | Build::Previous => vec![(Crash, 1)],
+        };
+        let cluster = peers::highwater(bench, build, Setup::Http)?;
+        systems.push((Box::new(cluster), intervals));
+    }
+    for system in bench.plan.systems(&[System::Etcd, System::Tsoracle]) {
+        let intervals = match system {
+            System::Etcd => vec![(Crash, 3), (Silence, 3), (Shutdown, 6)],
+            _ => vec![(Crash, 10), (Silence, 10), (Shutdown, 10)],
+        };
+        let created = peers::create(bench, system);
+        systems.extend(bench.record_failure(created).map(|peer| (peer, intervals)));
+    }
+    let mut clusters = Vec::new();
+    for (mut peer, intervals) in systems {
+        let started = peers::start(peer.as_mut()).await;
+        clusters.extend(bench.record_failure(started).map(|servers| Cluster {
+            peer,
+            servers,
+            intervals,
+            settled_at: Instant::now() + SETTLE_TIME,
+        }));
+    }
+    for round in 0..bench.plan.trials {
+        for failure in Failure::ALL {
+            for mut cluster in std::mem::take(&mut clusters) {
+                let measured = cluster.trial_if_due(bench, failure, round).await;
+                clusters.extend(bench.record_failure(measured).map(|()| cluster));
+            }
+        }
+    }
+    for mut cluster in clusters {
+        cluster
+            .servers
+            .iter_mut()
+            .try_for_each(Server::check_running)?;
+    }
+    Ok(())
+}
+
+impl Cluster {
+    /// Measures one failover and restarts the old leader.
+    async fn trial_if_due(
+        &mut self,
+        bench: &mut Bench<'_>,
+        failure: Failure,
+        round: u32,
+    ) -> Result<(), BenchError> {
+        let mut intervals = self.intervals.iter();
+        if !intervals.any(|(kind, nth)| *kind == failure && round.is_multiple_of(*nth)) {
+            return Ok(());
+        }
+        sleep_until(self.settled_at).await;
+        let leader = peers::leader(self.peer.as_ref()).await?;
+        let Some(source) = self.peer.source_without(leader) else {
+            return Ok(());
+        };
+        let offer = Offer {
+            source,
+            ..self.peer.main_offer(leader)
+        };
+        let mut server = self.servers.remove(leader);
+        measure(bench, &offer, &mut server, failure).await?;
+        // The old process must exit before its replacement binds the same ports.
+        server.stop(Signal::KILL).await?;
+        self.servers.insert(leader, self.peer.start(leader)?);
+        self.peer.ready(&mut self.servers).await?;
+        self.settled_at = Instant::now() + SETTLE_TIME;
+        Ok(())
+    }
+}
+
+/// Fails if grants do not resume, overlap or are out of order.
+async fn measure(
+    bench: &mut Bench<'_>,
     offer: &Offer,
-    leader: Option<&Server>,
-    ending: Ending,
+    leader: &mut Server,
+    failure: Failure,
 ) -> Result<(), BenchError> {
-    let subject = offer.subject;
-    let workers = Workers::start(Arc::clone(&offer.source), WORKERS).await;
-    let workers = workers.map_err(|fault| BenchError::Worker { subject, fault })?;
+    let (subject, build) = (offer.subject, offer.build);
+    let mut workers = offer.start_workers(WORKERS).await?;
     workers.run_for(STEADY_TIME).await;
     let lost_ns = workers.now_ns();
-    if let Some(leader) = leader {
-        leader.signal(match ending {
-            Ending::Killed => Signal::KILL,
-            Ending::Told => Signal::TERM,
-        })?;
+    match failure {
+        Failure::Crash => leader.signal(Signal::KILL)?,
+        Failure::Silence => leader.pause()?,
+        Failure::Shutdown => {
+            leader.signal(Signal::TERM)?;
+            let deadline = Instant::now() + EXIT_TIME_MAX;
+            while !leader.has_exited()? && Instant::now() < deadline {
+                sleep(ARRIVAL_INTERVAL).await;
+                workers.add();
+            }
+        }
     }
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while workers.latest_sent_ns() <= lost_ns && Instant::now() < deadline {
-        sleep(POLL_INTERVAL).await;
-    }
+    wait_for_grant(&mut workers).await;
+    let recovered_ns = workers.now_ns();
     workers.run_for(STEADY_TIME).await;
     let mut seen = workers.stop().await;
 
@@ -81,19 +150,36 @@ async fn measure_failover(
             within: WAIT_TIMEOUT,
         })?;
     bench.check(offer, &mut seen.received)?;
+    let stalled = seen.in_flight_ns.iter();
+    let stalled = stalled.filter(|sent_ns| **sent_ns < recovered_ns).count();
     log_progress(&format!(
-        "{} · {ending:?} · next grant after {next_grant_ms:.0} ms · longest pause {gap_ms:.0} ms · errors {:?}",
-        subject.title(),
+        "{} · {} · next grant after {next_grant_ms:.0} ms · longest pause {gap_ms:.0} ms · stalled {stalled} · errors {:?}",
+        build.title(subject),
+        failure.title(),
         seen.faults
     ));
-    bench.samples.push(Sample::Failover(Failover {
+    bench.record(Sample::Failover(Failover {
         subject,
-        ending,
+        build,
+        failure,
         next_grant_ms,
         gap_ms,
         faults: seen.faults.values().sum(),
+        stalled: u64::try_from(stalled).unwrap_or(u64::MAX),
     }));
     Ok(())
+}
+
+/// Adds workers until a request that is sent from now on succeeds, for up to [`WAIT_TIMEOUT`].
+async fn wait_for_grant(workers: &mut Workers) {
+    let (begun_ns, deadline) = (workers.now_ns(), Instant::now() + WAIT_TIMEOUT);
+    loop {
+        sleep(ARRIVAL_INTERVAL).await;
+        if begun_ns < workers.latest_sent_ns() || deadline <= Instant::now() {
+            return;
+        }
+        workers.add();
+    }
 }
 
 /// Returns the time from the leader's loss to the first response to a request sent after it, and
@@ -102,9 +188,9 @@ async fn measure_failover(
 fn failover_times(received: &[Received], lost_ns: u64) -> Option<(f64, f64)> {
     let later = received.iter().filter(|grant| lost_ns < grant.sent_ns);
     let next_ns = later.map(|grant| grant.received_ns).min()?;
-    let mut answers: Vec<u64> = received.iter().map(|grant| grant.received_ns).collect();
-    answers.sort_unstable();
-    let gaps = answers
+    let mut responses: Vec<u64> = received.iter().map(|grant| grant.received_ns).collect();
+    responses.sort_unstable();
+    let gaps = responses
         .windows(2)
         .filter_map(|pair| Some(pair.last()? - pair.first()?));
     let ms = |nanoseconds| rounded(Duration::from_nanos(nanoseconds).as_secs_f64() * 1000.0);

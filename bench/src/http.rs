@@ -11,8 +11,8 @@ use crate::load::Fault;
 
 /// More headers than any benchmarked server sends.
 const HEADERS_MAX: usize = 32;
-/// About 5 times the size of a response with 100 grants.
-const RESPONSE_BYTES_MAX: usize = 128 * 1024;
+/// Far more than a node's metrics or a response with 100 grants.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// A connection to a server.
 #[derive(Debug)]

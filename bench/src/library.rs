@@ -11,9 +11,8 @@ use crate::bench::{Bench, log_progress};
 use crate::error::BenchError;
 use crate::load::Fault;
 use crate::measurement::rounded;
-use crate::peers::{self, Highwater};
-use crate::plan::Plan;
-use crate::report::data::{Library, Sample, Subject};
+use crate::peers::{self, Setup};
+use crate::report::data::{Build, Library, Sample, Subject};
 
 const SEQUENCE: &str = "library";
 /// Ids taken between two clock reads. Reading the clock costs more than taking an id.
@@ -21,10 +20,9 @@ const IDS_PER_BATCH: u32 = 4096;
 
 /// Measures both configurations in every round. Checks that each handle's ids increase, and that
 /// the used and unused ids add up to the total granted.
-pub(crate) async fn run(bench: &mut Bench, plan: &Plan) -> Result<(), BenchError> {
-    let directory = bench.directory.join("library");
-    std::fs::create_dir_all(&directory).map_err(BenchError::file(&directory, "create"))?;
-    let mut cluster = Highwater::new(plan.program.clone(), directory)?;
+pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+    let plan = bench.plan;
+    let mut cluster = peers::highwater(bench, Build::Dist, Setup::Http)?;
     let servers = peers::start(&mut cluster).await?;
     let urls = cluster.addresses_from(peers::leader(&cluster).await?);
     let urls: Vec<String> = urls.iter().map(ToString::to_string).collect();
@@ -43,7 +41,7 @@ pub(crate) async fn run(bench: &mut Bench, plan: &Plan) -> Result<(), BenchError
                 "round {round} · client library · {handles} handles, one per thread · {:.1} million ids/s",
                 ids_per_second / 1e6
             ));
-            bench.samples.push(Sample::Library(Library {
+            bench.record(Sample::Library(Library {
                 round,
                 handles,
                 ids_per_second,

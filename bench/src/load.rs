@@ -107,10 +107,13 @@ pub(crate) struct Observations {
     pub(crate) received: Vec<Received>,
     /// The number of occurrences of each fault.
     pub(crate) faults: BTreeMap<String, u64>,
+    /// The send times of the requests that were in flight when the workers stopped.
+    pub(crate) in_flight_ns: Vec<u64>,
 }
 
 /// A set of workers that send requests until stopped.
 pub(crate) struct Workers {
+    source: Arc<dyn Source>,
     begun: Instant,
     latest_sent_ns: Arc<AtomicU64>,
     stop: watch::Sender<bool>,
@@ -135,26 +138,34 @@ impl Workers {
                 connections.push((worker, connection?));
             }
         }
-        let (stop, stopped) = watch::channel(false);
-        let mut tasks = JoinSet::new();
-        let begun = Instant::now();
-        let latest_sent_ns = Arc::new(AtomicU64::new(0));
+        let mut workers = Self {
+            source,
+            begun: Instant::now(),
+            latest_sent_ns: Arc::default(),
+            stop: watch::Sender::new(false),
+            tasks: JoinSet::new(),
+        };
         for (number, connection) in connections {
-            let worker = Worker {
-                number,
-                source: Arc::clone(&source),
-                begun,
-                latest_sent_ns: Arc::clone(&latest_sent_ns),
-                seen: Observations::default(),
-            };
-            tasks.spawn(worker.run(connection, stopped.clone()));
+            workers.spawn(number, Some(connection));
         }
-        Ok(Self {
-            begun,
-            latest_sent_ns,
-            stop,
-            tasks,
-        })
+        Ok(workers)
+    }
+
+    /// Adds a worker, which connects in the background as after a lost connection.
+    pub(crate) fn add(&mut self) {
+        self.spawn(self.tasks.len(), None);
+    }
+
+    fn spawn(&mut self, number: usize, connection: Option<Box<dyn Connection>>) {
+        let worker = Worker {
+            number,
+            source: Arc::clone(&self.source),
+            begun: self.begun,
+            latest_sent_ns: Arc::clone(&self.latest_sent_ns),
+            seen: Observations::default(),
+        };
+        self.tasks
+            .spawn(worker.run(connection, self.stop.subscribe()));
     }
 
     /// Returns the nanoseconds since the workers started, on the same clock as [`Received`].
@@ -175,10 +186,11 @@ impl Workers {
     /// Stops the workers without waiting for in-flight requests.
     pub(crate) async fn stop(self) -> Observations {
         // Sending fails only if all workers have already exited.
-        let _told = self.stop.send(true);
+        let _sent = self.stop.send(true);
         let mut all = Observations::default();
         for mut seen in self.tasks.join_all().await {
             all.received.append(&mut seen.received);
+            all.in_flight_ns.append(&mut seen.in_flight_ns);
             for (message, times) in seen.faults {
                 *all.faults.entry(message).or_default() += times;
             }
@@ -202,35 +214,35 @@ struct Worker {
 impl Worker {
     async fn run(
         mut self,
-        first: Box<dyn Connection>,
+        first: Option<Box<dyn Connection>>,
         mut stopped: watch::Receiver<bool>,
     ) -> Observations {
         {
             let stop = pin!(stopped.wait_for(|stop| *stop));
-            let ask = pin!(self.request_forever(first));
+            let requests = pin!(self.request_forever(first));
             tokio::select! {
                 // The sender outlives all workers. If it is dropped anyway, stop as well.
                 _stop = stop => {}
-                () = ask => {}
+                () = requests => {}
             }
         }
         self.seen
     }
 
-    async fn request_forever(&mut self, first: Box<dyn Connection>) {
-        let mut connection = first;
+    async fn request_forever(&mut self, first: Option<Box<dyn Connection>>) {
         let mut granted = Vec::new();
-        let mut attempt = 0;
-        loop {
+        if let Some(mut connection) = first {
             self.request_until_disconnected(&mut *connection, &mut granted)
                 .await;
-            connection = loop {
-                attempt += 1;
-                match self.source.connect(self.number, attempt).await {
-                    Ok(connection) => break connection,
-                    Err(fault) => self.record_fault(fault).await,
+        }
+        for attempt in 1.. {
+            match self.source.connect(self.number, attempt).await {
+                Ok(mut connection) => {
+                    self.request_until_disconnected(&mut *connection, &mut granted)
+                        .await;
                 }
-            };
+                Err(fault) => self.record_fault(fault).await,
+            }
         }
     }
 
@@ -242,7 +254,10 @@ impl Worker {
         loop {
             granted.clear();
             let sent_ns = nanoseconds_since(self.begun);
-            match connection.send_request(granted).await {
+            self.seen.in_flight_ns.push(sent_ns);
+            let response = connection.send_request(granted).await;
+            self.seen.in_flight_ns.clear();
+            match response {
                 Ok(()) => {
                     let received_ns = nanoseconds_since(self.begun);
                     self.latest_sent_ns.fetch_max(sent_ns, Ordering::Relaxed);

@@ -1,6 +1,6 @@
 //! Describes the machine that runs the benchmark.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -10,12 +10,8 @@ use crate::plan::Plan;
 use crate::process;
 use crate::report::data::About;
 
-/// Collects the hardware, software versions and parameters of the run.
-pub(crate) fn about(
-    plan: &Plan,
-    directory: &Path,
-    versions: BTreeMap<String, String>,
-) -> Result<About, BenchError> {
+/// Collects the hardware and the parameters of the run.
+pub(crate) fn about(plan: &Plan, directory: &Path) -> Result<About, BenchError> {
     let read = |path: &str| fs::read_to_string(path).map_err(BenchError::file(path, "read"));
     let processors = read("/proc/cpuinfo")?;
     let memory = read("/proc/meminfo")?;
@@ -33,7 +29,7 @@ pub(crate) fn about(
         memory_gib: kib.div_ceil(1 << 20),
         kernel: read("/proc/sys/kernel/osrelease")?.trim().to_owned(),
         filesystem: filesystem(directory, &read("/proc/self/mountinfo")?),
-        versions,
+        versions: BTreeSet::new(),
         rounds: plan.rounds,
         warm_ms: plan.warm_ms,
         measured_ms: plan.measured_ms(),

@@ -2,13 +2,16 @@
 //! machine, and generates the benchmark pages. `scripts/bench` installs missing dependencies,
 //! builds Highwater and this program, and runs it.
 //!
-//! A run has four parts: [`rounds`], [`sequences`], [`library`] and [`failover`]. Each part starts
-//! servers ([`peers`], [`process`]), sends requests ([`load`]), verifies every grant ([`checker`])
-//! and records samples. [`report`] turns the samples into tables and a plot.
+//! A run consists of independent parts, which [`measure`] lists. Each part starts servers
+//! ([`peers`], [`process`]), sends requests ([`load`]), verifies every grant ([`checker`]) and
+//! records samples. [`report`] turns the samples into tables and a plot.
 
+mod back_to_back;
 mod bench;
 mod checker;
+mod delay;
 mod docs;
+mod elections;
 mod error;
 mod failover;
 mod http;
@@ -18,6 +21,7 @@ mod limits;
 mod load;
 mod machine;
 mod measurement;
+mod memory;
 mod peers;
 mod plan;
 mod process;
@@ -26,92 +30,90 @@ mod rounds;
 mod sequences;
 mod usage;
 
-use std::collections::BTreeMap;
 use std::io::Write as _;
-use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Parser as _;
 
 use bench::{Bench, log_progress};
 use error::BenchError;
-use plan::{Arguments, BenchCommand, Part, Plan, System};
-use report::data::Run;
+use plan::{Arguments, BenchCommand, Plan};
+use report::data::{Part, Run};
 
 fn main() -> ExitCode {
-    let done = match Arguments::parse().verb {
-        BenchCommand::Run(plan) => measured(&plan),
+    let done = match Arguments::parse().command {
+        BenchCommand::Run(plan) => run(&plan),
         BenchCommand::Page { docs } => docs::regenerate(&docs),
         BenchCommand::Handler { listen } => handler(listen),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            let mut cause: Option<&dyn std::error::Error> = Some(&error);
-            while let Some(error) = cause {
-                log_progress(&error.to_string());
-                cause = error.source();
-            }
+            log_progress(&error.with_causes());
             ExitCode::FAILURE
         }
     }
 }
 
-/// Runs the benchmark and writes its results. All workers share one thread, which leaves most of a
-/// small machine to the servers.
-fn measured(plan: &Plan) -> Result<(), BenchError> {
+/// Runs the parts, and saves the results after each. A part that fails does not stop the others.
+///
+/// All workers share one thread, which leaves most of a small machine to the servers.
+fn run(plan: &Plan) -> Result<(), BenchError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
     let runtime = runtime.map_err(BenchError::file("the async runtime", "start"))?;
-    let directory =
-        tempfile::tempdir().map_err(BenchError::file("a temporary directory", "create"))?;
-    let run = runtime.block_on(run(plan, directory.path()));
-    let run = run.inspect_err(|_| {
-        let kept = directory.keep();
-        log_progress(&format!("logs and data are kept in {}", kept.display()));
-    })?;
+    if let Some(docs) = &plan.docs {
+        // Report an invalid data file or page before the measurements, not after them.
+        docs::update(docs, &Run::default())?;
+    }
+    let mut run = Run::default();
+    let mut failed = Vec::new();
+    // Data is deleted only at the end, because that can stall the disk.
+    let mut directories = Vec::new();
+    for &part in plan.parts() {
+        log_progress(&format!("part: {}", part.name()));
+        let directory =
+            tempfile::tempdir().map_err(BenchError::file("a temporary directory", "create"))?;
+        let mut bench = Bench::new(plan, directory.path())?;
+        let measured = runtime.block_on(measure(part, &mut bench));
+        bench.record_failure(measured);
+        let results = bench.finish();
+        if results.failures.is_empty() {
+            directories.push(directory);
+        } else {
+            let kept = directory.keep();
+            log_progress(&format!("logs and data are kept in {}", kept.display()));
+            failed.push(part.name());
+        }
+        if !results.samples.is_empty() {
+            run.parts.insert(part, results);
+        }
+        if let Some(docs) = &plan.docs {
+            docs::update(docs, &run)?;
+        }
+    }
     let written = std::io::stdout().write_all(report::tables(&run).as_bytes());
     written.map_err(BenchError::file("standard output", "write"))?;
-    match &plan.docs {
-        Some(docs) => docs::write(docs, &run),
-        None => Ok(()),
+    if failed.is_empty() {
+        Ok(())
+    } else {
+        Err(BenchError::Incomplete { parts: failed })
     }
 }
 
-async fn run(plan: &Plan, directory: &Path) -> Result<Run, BenchError> {
-    let mut versions = BTreeMap::new();
-    let mut all = Vec::new();
-    for who in plan.systems() {
-        log_progress(&format!("preparing {who:?}"));
-        all.push((who, peers::make(who, plan, directory, &mut versions)?));
+async fn measure(part: Part, bench: &mut Bench<'_>) -> Result<(), BenchError> {
+    match part {
+        Part::Load => rounds::run(bench).await,
+        Part::Builds => back_to_back::builds(bench).await,
+        Part::Protocols => back_to_back::protocols(bench).await,
+        Part::RoundTrip => back_to_back::round_trip(bench).await,
+        Part::Failover => failover::run(bench).await,
+        Part::Memory => memory::run(bench).await,
+        Part::Library => library::run(bench).await,
+        Part::Sequences => sequences::run(bench).await,
+        Part::Elections => elections::run(bench).await,
     }
-    let about = machine::about(plan, directory, versions)?;
-    let mut bench = Bench::new(directory, plan.warm(), plan.measured());
-    if plan.includes(Part::Load) {
-        rounds::run(&mut bench, plan, &mut all).await?;
-        rounds::back_to_back(&mut bench, plan, &mut all).await?;
-    }
-    if plan.includes(Part::Sequences) && plan.systems().any(|who| who == System::Ours) {
-        sequences::run(&mut bench, plan).await?;
-    }
-    if plan.includes(Part::Library) && plan.systems().any(|who| who == System::Ours) {
-        library::run(&mut bench, plan).await?;
-    }
-    if plan.includes(Part::Failover) {
-        for (who, peer) in all.iter_mut().filter(|(_, peer)| 1 < peer.nodes()) {
-            let losses = match who {
-                System::Ours => plan.losses,
-                _ => plan.losses.div_ceil(4),
-            };
-            failover::run(&mut bench, peer.as_mut(), losses).await?;
-        }
-    }
-    Ok(Run {
-        about,
-        verified: bench.verified,
-        samples: bench.samples,
-    })
 }
 
 /// Runs the baseline handler with one thread per CPU, like a typical server.

@@ -3,20 +3,23 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::PossibleValue;
 use clap::{Parser, Subcommand, ValueEnum};
+
+use crate::report::data::{Build, Part};
 
 /// Benchmark Highwater against hardware limits and other id generators
 #[derive(Debug, Parser)]
 #[command(name = "scripts/bench", bin_name = "scripts/bench")]
 pub(crate) struct Arguments {
     #[command(subcommand)]
-    pub(crate) verb: BenchCommand,
+    pub(crate) command: BenchCommand,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum BenchCommand {
     /// Run the benchmarks and print the results
-    Run(Plan),
+    Run(Box<Plan>),
     /// Regenerate the pages and the plot from benchmarks.json
     Page {
         /// Directory that contains benchmarks.json and the pages
@@ -30,16 +33,22 @@ pub(crate) enum BenchCommand {
 /// The options of a run.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Plan {
-    /// Path of the highwater binary to measure
+    /// The highwater binary to measure: the dist build
     #[arg(long, value_name = "FILE")]
-    pub(crate) program: PathBuf,
-    /// Systems to measure [default: all]
+    dist: PathBuf,
+    /// The release build, to compare with it
+    #[arg(long, value_name = "FILE")]
+    release: Option<PathBuf>,
+    /// The release build of version 0.1.0, to compare with it
+    #[arg(long, value_name = "FILE")]
+    previous: Option<PathBuf>,
+    /// Systems to measure; parts other than `load` always include Highwater [default: all]
     #[arg(long, value_name = "SYSTEM,…", value_delimiter = ',')]
     only: Vec<System>,
-    /// Benchmarks to run [default: all, or `load` with --only]
+    /// Parts to run [default: all, or `load` with --only]
     #[arg(long, value_name = "PART,…", value_delimiter = ',')]
     parts: Vec<Part>,
-    /// Number of interleaved rounds
+    /// Number of interleaved rounds; some parts run a multiple or a fraction of it
     #[arg(long, value_name = "N", default_value_t = 5)]
     pub(crate) rounds: u32,
     /// Duration of each measurement
@@ -48,19 +57,26 @@ pub(crate) struct Plan {
     /// Warm-up before each measurement, in milliseconds
     #[arg(long, value_name = "N", default_value_t = 300)]
     pub(crate) warm_ms: u64,
-    /// Numbers of concurrent workers, each with one request in flight
-    #[arg(long, value_name = "N,…", value_delimiter = ',', default_values_t = [1, 16, 64, 256, 1024])]
+    /// Numbers of concurrent workers in the `load` part
+    #[arg(long, value_name = "N,…", value_delimiter = ',', default_values_t = [1, 64, 256])]
     pub(crate) conc: Vec<usize>,
-    /// Failover trials per signal; other systems run 25% as many
-    #[arg(long, value_name = "N", default_value_t = 20)]
-    pub(crate) losses: u32,
+    /// Failover trials with SIGKILL; other signals and systems run fewer
+    #[arg(long, value_name = "N", default_value_t = 30)]
+    pub(crate) trials: u32,
+    /// Number of grants before memory is measured
+    #[arg(long, value_name = "N", default_value_t = 10_000_000)]
+    pub(crate) grants: u64,
+    /// Duration of the load during which elections are counted
+    #[arg(long, value_name = "SECONDS", default_value_t = 600)]
+    pub(crate) election_secs: u64,
     /// Number of sequences in the largest cluster
     #[arg(long, value_name = "N", default_value_t = 1_000_000)]
     pub(crate) sequences: u32,
     /// Path of the tsoracle binary
     #[arg(long, value_name = "FILE", default_value = "tsoracle")]
     pub(crate) tsoracle: PathBuf,
-    /// Write benchmarks.json to this directory and regenerate its pages and plot
+    /// Save each part to benchmarks.json in this directory, keep the file's other parts, and
+    /// regenerate the pages and the plot
     #[arg(long, value_name = "DIR")]
     pub(crate) docs: Option<PathBuf>,
 }
@@ -69,7 +85,7 @@ pub(crate) struct Plan {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum System {
     /// A 3-node Highwater cluster
-    Ours,
+    Highwater,
     /// The disk, the loopback network and an in-memory HTTP handler
     Limits,
     Tsoracle,
@@ -79,32 +95,43 @@ pub(crate) enum System {
     Mariadb,
 }
 
-/// A benchmark to run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Part {
-    /// Throughput, latency and cost per grant
-    Load,
-    /// Highwater's throughput with many sequences
-    Sequences,
-    /// Ids served from the client library's buffer
-    Library,
-    /// Recovery time after the leader stops
-    Failover,
+impl ValueEnum for Part {
+    fn value_variants<'a>() -> &'a [Self] {
+        &Self::ALL
+    }
+
+    fn to_possible_value(&self) -> Option<PossibleValue> {
+        Some(PossibleValue::new(self.name()))
+    }
 }
 
 impl Plan {
-    /// Returns the systems to measure, in order. Systems that are compared with each other are
-    /// adjacent.
-    pub(crate) fn systems(&self) -> impl Iterator<Item = System> {
-        let who = System::value_variants().iter().copied();
-        who.filter(|who| self.only.is_empty() || self.only.contains(who))
+    /// Returns the parts to run, in order.
+    pub(crate) fn parts(&self) -> &[Part] {
+        match (&self.parts[..], &self.only[..]) {
+            ([], []) => &Part::ALL,
+            ([], _) => &[Part::Load],
+            (parts, _) => parts,
+        }
     }
 
-    pub(crate) fn includes(&self, part: Part) -> bool {
-        match (&self.parts[..], self.only.is_empty()) {
-            ([], true) => true,
-            ([], false) => part == Part::Load,
-            (parts, _) => parts.contains(&part),
+    /// Returns those of `systems` that `--only` selects.
+    pub(crate) fn systems(&self, systems: &[System]) -> Vec<System> {
+        let is_selected = |system: &System| self.only.is_empty() || self.only.contains(system);
+        systems.iter().copied().filter(is_selected).collect()
+    }
+
+    /// Returns those of `builds` that have a binary.
+    pub(crate) fn builds(&self, builds: &[Build]) -> Vec<Build> {
+        let has_binary = |build: &Build| self.binary(*build).is_some();
+        builds.iter().copied().filter(has_binary).collect()
+    }
+
+    pub(crate) fn binary(&self, build: Build) -> Option<&PathBuf> {
+        match build {
+            Build::Dist => Some(&self.dist),
+            Build::Release => self.release.as_ref(),
+            Build::Previous => self.previous.as_ref(),
         }
     }
 

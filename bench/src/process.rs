@@ -11,14 +11,14 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use rand::Rng as _;
-use rustix::process::{Pid, Signal, getuid, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getuid, kill_process, waitid};
 use tokio::time::{Instant, sleep};
 
 use crate::error::BenchError;
 
 /// Below the ephemeral port range, which starts at 32768 on Linux.
-const PORT_MIN: u16 = 20_000;
-const PORT_MAX: u16 = 32_000;
+const PORT_MIN: u16 = 24_000;
+const PORT_MAX: u16 = 24_999;
 const PORT_TRIES: usize = 1_000;
 /// The interval between checks of a condition.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -84,7 +84,7 @@ pub(crate) fn run(name: &str, command: &mut Command) -> Result<String, BenchErro
         return Err(BenchError::Failed {
             name: name.to_owned(),
             status: output.status,
-            said: String::from_utf8_lossy(&output.stderr).into_owned(),
+            output: String::from_utf8_lossy(&output.stderr).into_owned(),
         });
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
@@ -182,15 +182,25 @@ impl Server {
     /// Sends a signal to the server.
     pub(crate) fn signal(&self, signal: Signal) -> Result<(), BenchError> {
         // The process id cannot be reused until the child has been reaped.
-        let pid = i32::try_from(self.pid()).ok().and_then(Pid::from_raw);
-        let sent = pid.map_or(Ok(()), |pid| kill_process(pid, signal));
+        let sent = kill_process(Pid::from_child(&self.child), signal);
         sent.map_err(io::Error::from)
             .map_err(process_error(&self.name, "signal"))
     }
 
+    /// Sends SIGSTOP and blocks until all threads have stopped, which is not immediate.
+    pub(crate) fn pause(&self) -> Result<(), BenchError> {
+        self.signal(Signal::STOP)?;
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        let stopped = waitid(WaitId::Pid(Pid::from_child(&self.child)), options);
+        stopped.map_err(|error| process_error(&self.name, "wait for")(error.into()))?;
+        Ok(())
+    }
+
     /// Sends `signal` and waits for the server to exit. Kills it after [`WAIT_TIMEOUT`].
     pub(crate) async fn stop(mut self, signal: Signal) -> Result<(), BenchError> {
-        self.signal(signal)?;
+        if !self.has_exited()? {
+            self.signal(signal)?;
+        }
         let deadline = Instant::now() + WAIT_TIMEOUT;
         while !self.has_exited()? && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
@@ -198,7 +208,7 @@ impl Server {
         Ok(())
     }
 
-    fn has_exited(&mut self) -> Result<bool, BenchError> {
+    pub(crate) fn has_exited(&mut self) -> Result<bool, BenchError> {
         let ended = self.child.try_wait();
         let ended = ended.map_err(process_error(&self.name, "wait for"))?;
         Ok(ended.is_some())
@@ -226,8 +236,8 @@ mod tests {
 
     #[test]
     fn free_address_never_repeats_a_port() {
-        let given: BTreeSet<_> = (0..1_000).map(|_| free_address().unwrap()).collect();
+        let given: BTreeSet<_> = (0..200).map(|_| free_address().unwrap()).collect();
 
-        assert_eq!(given.len(), 1_000);
+        assert_eq!(given.len(), 200);
     }
 }

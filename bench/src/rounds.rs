@@ -1,97 +1,43 @@
-//! Runs the measurement rounds. Each round starts every system in turn, measures it at each
-//! concurrency and stops it. Only the system under test is running, and a temporary slowdown of the
-//! machine affects all systems.
+//! Measures throughput, latency and cost. Each round starts every system in turn, measures it at
+//! each concurrency and stops it. Only the system under test is running, and a temporary slowdown
+//! of the machine affects all systems.
 
 use std::time::Duration;
+
+use clap::ValueEnum as _;
 
 use crate::bench::{Bench, LoadSpec, log_progress};
 use crate::error::BenchError;
 use crate::limits;
 use crate::peers::{self, Peer};
-use crate::plan::{Plan, System};
-use crate::process::Server;
-use crate::report::data::{LimitKind, Sample, Subject, Work};
+use crate::plan::System;
+use crate::report::data::{LimitKind, Sample, Subject};
 
 /// The machine's limits need less measurement time than a load.
-const LIMIT_TIME_MAX: Duration = Duration::from_millis(500);
-/// Back-to-back pairs per round. A single ratio varies by about 17%, which is more than the
-/// distance to the target.
-const PAIRS: u32 = 5;
+const LIMIT_TIME_MAX: Duration = Duration::from_millis(300);
 
-/// Measures all systems in turn, once per round.
-pub(crate) async fn run(
-    bench: &mut Bench,
-    plan: &Plan,
-    peers: &mut [(System, Box<dyn Peer>)],
-) -> Result<(), BenchError> {
-    for round in 1..=plan.rounds {
-        for (who, peer) in peers.iter_mut() {
-            if *who == System::Limits {
-                limits(bench, plan, round)?;
+/// Measures all systems in turn, once per round. A system that fails is left out of later rounds.
+pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+    let mut systems = Vec::new();
+    for system in bench.plan.systems(System::value_variants()) {
+        let created = peers::create(bench, system);
+        systems.extend(bench.record_failure(created).map(|peer| (system, peer)));
+    }
+    for round in 1..=bench.plan.rounds {
+        for (system, mut peer) in std::mem::take(&mut systems) {
+            if system == System::Limits {
+                limits(bench, round)?;
             }
-            measure(bench, plan, peer.as_mut(), round).await?;
-        }
-    }
-    for (_, peer) in peers {
-        if let Some((subject, why)) = peer.skipped() {
-            let what = subject.title().to_owned();
-            bench.samples.push(Sample::Skipped { what, why });
+            let measured = measure(bench, peer.as_mut(), round).await;
+            systems.extend(bench.record_failure(measured).map(|()| (system, peer)));
         }
     }
     Ok(())
 }
 
-/// Measures Highwater and etcd again, directly after each other. In a normal round they are about
-/// 30 s apart, and the machine's speed can change in that time.
-///
-/// Both systems run throughout. Pausing them would make etcd's timers fire more often per grant.
-pub(crate) async fn back_to_back(
-    bench: &mut Bench,
-    plan: &Plan,
-    peers: &mut [(System, Box<dyn Peer>)],
-) -> Result<(), BenchError> {
-    let is_compared = |who| matches!(who, System::Ours | System::Etcd);
-    if plan.systems().filter(|who| is_compared(*who)).count() < 2 {
-        return Ok(());
-    }
-    let mut running = Vec::new();
-    for (_, peer) in peers.iter_mut().filter(|(who, _)| is_compared(*who)) {
-        let servers = peers::start(peer.as_mut()).await?;
-        running.push((&**peer, servers));
-    }
-    for round in 1..=plan.rounds * PAIRS {
-        for (peer, servers) in &running {
-            half_of_pair(bench, *peer, servers, round).await?;
-        }
-    }
-    for (peer, servers) in running {
-        peers::stop(peer, servers).await?;
-    }
-    Ok(())
-}
-
-async fn half_of_pair(
-    bench: &mut Bench,
-    peer: &dyn Peer,
-    servers: &[Server],
-    round: u32,
-) -> Result<(), BenchError> {
-    for offer in &peer.offers(peers::leader(peer).await?) {
-        if let (Subject::Highwater | Subject::EtcdPut, 1) = (offer.subject, offer.leases) {
-            let asked = LoadSpec {
-                offer,
-                work: Work::back_to_back(offer.subject),
-                servers,
-            };
-            bench.load(asked, round).await?;
-        }
-    }
-    Ok(())
-}
-
-fn limits(bench: &mut Bench, plan: &Plan, round: u32) -> Result<(), BenchError> {
+fn limits(bench: &mut Bench<'_>, round: u32) -> Result<(), BenchError> {
     for kind in LimitKind::ALL {
-        let time = plan.measured().min(LIMIT_TIME_MAX);
+        let time = bench.plan.measured().min(LIMIT_TIME_MAX);
         let limit = limits::measure(kind, &bench.directory, time, round)?;
         log_progress(&format!(
             "round {round} · {} · {:.0}/s · p50 {:.3} ms · p99 {:.3} ms",
@@ -100,32 +46,21 @@ fn limits(bench: &mut Bench, plan: &Plan, round: u32) -> Result<(), BenchError> 
             limit.p50_us / 1000.0,
             limit.p99_us / 1000.0
         ));
-        bench.samples.push(Sample::Limit(limit));
+        bench.record(Sample::Limit(limit));
     }
     Ok(())
 }
 
-async fn measure(
-    bench: &mut Bench,
-    plan: &Plan,
-    peer: &mut dyn Peer,
-    round: u32,
-) -> Result<(), BenchError> {
+async fn measure(bench: &mut Bench<'_>, peer: &mut dyn Peer, round: u32) -> Result<(), BenchError> {
     let servers = peers::start(peer).await?;
-    let leader = peers::leader(peer).await?;
-    for offer in peer.offers(leader) {
-        let taken = |workers: &&usize| offer.workers.contains(workers);
-        for workers in plan.conc.iter().filter(taken).copied() {
-            let work = Work {
-                leases: offer.leases,
-                ..Work::plain(offer.subject, workers)
-            };
-            let asked = LoadSpec {
-                offer: &offer,
-                work,
-                servers: &servers,
-            };
-            bench.load(asked, round).await?;
+    let mut offers = peer.offers(peers::leader(peer).await?);
+    // Redis pipelines belong to the comparison of protocols.
+    offers.retain(|offer| offer.subject != Subject::Redis || offer.leases == 1);
+    for offer in &offers {
+        let concurrencies = bench.plan.conc.iter();
+        for workers in concurrencies.filter(|workers| offer.workers.contains(workers)) {
+            let spec = LoadSpec::new(offer, *workers, &servers);
+            bench.load(spec, round).await?;
         }
     }
     peers::stop(peer, servers).await

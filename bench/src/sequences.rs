@@ -14,16 +14,11 @@ use crate::http::{HttpConnection, request};
 use crate::leases::{HttpSource, RequestKind, spread_name};
 use crate::load::Fault;
 use crate::measurement::{mebibytes, rounded};
-use crate::peers::{self, Highwater, Offer};
-use crate::plan::Plan;
+use crate::peers::{self, Highwater, Offer, Setup};
 use crate::process::Server;
-use crate::report::data::{Sample, Subject, Work};
+use crate::report::data::{Build, Sample, Subject, WORKERS, Work};
 use crate::usage::Meter;
 
-/// The number of concurrent workers.
-const WORKERS: usize = 64;
-/// The number of sequences in the medium-sized table.
-const MEDIUM_SEQUENCES: u32 = 1000;
 /// The length of these loads as a multiple of a normal load. They must resolve a difference of 10%.
 const LONGER: u32 = 3;
 /// The length multiple for loads that run during snapshots. It covers a whole snapshot of a million
@@ -37,16 +32,16 @@ const SNAPSHOT_OPTIONS: &[&str] = &["--snapshot-entries", "100"];
 const IMPORT_BATCH: u32 = 128;
 const IMPORTERS: u32 = 16;
 
-/// Measures a table of 1,000 sequences and one of the configured size. Each alternates time slices
-/// with a single-sequence table, and each such pair gets its own round number.
-pub(crate) async fn run(bench: &mut Bench, plan: &Plan) -> Result<(), BenchError> {
-    let one = Table::create(bench, plan, 1, "the only sequence").await?;
-    let some = Table::create(bench, plan, MEDIUM_SEQUENCES, "some sequences").await?;
-    let mut many = Table::create(bench, plan, plan.sequences, "many sequences").await?;
-    let mut rounds = plan.rounds + 1..;
-    let tables = (0..plan.rounds).flat_map(|_| [&some, &many]);
-    for (table, round) in tables.zip(&mut rounds) {
-        let (base, table) = (one.start(bench).await?, table.start(bench).await?);
+/// Measures a table of the configured size, which alternates time slices with a single-sequence
+/// table. The last round runs during snapshots.
+pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+    let plan = bench.plan;
+    let one = Table::create(bench, 1, "the only sequence").await?;
+    let mut many = Table::create(bench, plan.sequences, "many sequences").await?;
+    // Time slices make a ratio precise, so a few rounds are enough.
+    let rounds = plan.rounds.div_ceil(2);
+    for round in 1..=rounds {
+        let (base, table) = (one.start(bench).await?, many.start(bench).await?);
         bench
             .loads_in_turns([base.load_spec(), table.load_spec()], LONGER, round)
             .await?;
@@ -56,19 +51,18 @@ pub(crate) async fn run(bench: &mut Bench, plan: &Plan) -> Result<(), BenchError
 
     many.cluster.options = SNAPSHOT_OPTIONS;
     let (base, table) = (one.start(bench).await?, many.start(bench).await?);
-    for (_, round) in (0..plan.rounds).zip(rounds) {
-        let before = many.cluster.snapshots();
-        bench
-            .loads_in_turns([base.load_spec(), table.load_spec()], LONGER_SAVING, round)
-            .await?;
-        if zip(before, many.cluster.snapshots())
-            .any(|(before, now)| before == now && !now.iter().any(|file| is_unfinished(file)))
-        {
-            return Err(BenchError::NoSnapshot);
-        }
+    let before = many.cluster.snapshots();
+    let loads = [base.load_spec(), table.load_spec()];
+    bench
+        .loads_in_turns(loads, LONGER_SAVING, rounds + 1)
+        .await?;
+    if zip(before, many.cluster.snapshots())
+        .any(|(before, now)| before == now && !now.iter().any(|file| is_unfinished(file)))
+    {
+        return Err(BenchError::NoSnapshot);
     }
     base.stop().await?;
-    table.stop().await
+    peers::stop(table.cluster, table.servers).await
 }
 
 /// A stopped cluster that holds exactly `existing` sequences.
@@ -81,14 +75,11 @@ struct Table {
 
 impl Table {
     async fn create(
-        bench: &Bench,
-        plan: &Plan,
+        bench: &mut Bench<'_>,
         existing: u32,
         counter: &'static str,
     ) -> Result<Self, BenchError> {
-        let directory = bench.directory.join(counter);
-        std::fs::create_dir_all(&directory).map_err(BenchError::file(&directory, "create"))?;
-        let cluster = Highwater::new(plan.program.clone(), directory)?;
+        let cluster = peers::highwater(bench, Build::Dist, Setup::Http)?;
         let servers = start_cluster(&cluster).await?;
         let begun = Instant::now();
         create_sequences(&cluster.addresses_from(0), existing).await?;
@@ -103,7 +94,7 @@ impl Table {
     }
 
     /// Starts the cluster and records its startup time and memory.
-    async fn start(&self, bench: &mut Bench) -> Result<RunningTable<'_>, BenchError> {
+    async fn start(&self, bench: &mut Bench<'_>) -> Result<RunningTable<'_>, BenchError> {
         let (cluster, existing) = (&self.cluster, self.existing);
         let begun = Instant::now();
         let servers = start_cluster(cluster).await?;
@@ -112,7 +103,7 @@ impl Table {
         log_progress(&format!(
             "{existing} sequences · started in {seconds:.2} s · {memory_mib:.0} MiB"
         ));
-        bench.samples.push(Sample::Start {
+        bench.record(Sample::Start {
             existing,
             seconds,
             memory_mib,
@@ -124,9 +115,7 @@ impl Table {
         let offer = Offer::new(Subject::Highwater, self.counter, source);
         let work = Work {
             sequences: existing,
-            existing,
             saving: cluster.options == SNAPSHOT_OPTIONS,
-            in_turns: true,
             ..Work::plain(Subject::Highwater, WORKERS)
         };
         Ok(RunningTable {
@@ -181,12 +170,12 @@ async fn start_cluster(cluster: &Highwater) -> Result<Vec<Server>, BenchError> {
 
 /// Creates all sequences through the import endpoint.
 async fn create_sequences(addresses: &[SocketAddr], existing: u32) -> Result<(), BenchError> {
-    let mut makers = JoinSet::new();
-    for (maker, address) in (0..IMPORTERS).zip(addresses.iter().cycle().copied()) {
-        makers.spawn(import_part(address, maker, existing));
+    let mut importers = JoinSet::new();
+    for (importer, address) in (0..IMPORTERS).zip(addresses.iter().cycle().copied()) {
+        importers.spawn(import_part(address, importer, existing));
     }
-    for made in makers.join_all().await {
-        made.map_err(|fault| BenchError::Worker {
+    for imported in importers.join_all().await {
+        imported.map_err(|fault| BenchError::Worker {
             subject: Subject::Highwater,
             fault,
         })?;
@@ -194,21 +183,21 @@ async fn create_sequences(addresses: &[SocketAddr], existing: u32) -> Result<(),
     Ok(())
 }
 
-async fn import_part(address: SocketAddr, maker: u32, existing: u32) -> Result<(), Fault> {
+async fn import_part(address: SocketAddr, importer: u32, existing: u32) -> Result<(), Fault> {
     let mut http = HttpConnection::open(address).await?;
     let all: Vec<u32> = (0..existing)
-        .filter(|number| number % IMPORTERS == maker)
+        .filter(|number| number % IMPORTERS == importer)
         .collect();
-    let at_once = usize::try_from(IMPORT_BATCH).unwrap_or(1);
-    for numbers in all.chunks(at_once) {
+    let batch = usize::try_from(IMPORT_BATCH).unwrap_or(1);
+    for numbers in all.chunks(batch) {
         let sequence = |number: &u32| json!({"sequence": spread_name(*number), "at_least": 0});
         let body: Vec<_> = numbers.iter().map(sequence).collect();
         let body = json!(body).to_string();
-        let (status, said) = http
+        let (status, response) = http
             .exchange(&request("POST", "/v1/sequences", &body))
             .await?;
         if status != 200 {
-            return Err(Fault::lost(String::from_utf8_lossy(said).into_owned()));
+            return Err(Fault::lost(String::from_utf8_lossy(response).into_owned()));
         }
     }
     Ok(())

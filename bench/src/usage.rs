@@ -11,14 +11,28 @@ use crate::process::Server;
 /// Cumulative resource usage at one instant.
 #[derive(Debug, Default)]
 pub(crate) struct Usage {
-    /// CPU nanoseconds of each server thread. A thread that exits drops out of the count.
-    servers: BTreeMap<u32, u64>,
-    /// CPU nanoseconds of each thread of this process, which runs the workers.
-    own: BTreeMap<u32, u64>,
+    /// CPU nanoseconds of the servers.
+    servers: PerThread,
+    /// CPU nanoseconds of this process, which runs the workers.
+    own: PerThread,
     /// CPU time of the whole machine.
     machine_us: u64,
     /// Disk activity of all processes, or `None` if the OS does not report it.
     disk: Option<Disk>,
+}
+
+/// A counter of each thread. A thread that exits drops out of the count.
+#[derive(Debug, Default)]
+pub(crate) struct PerThread(BTreeMap<u32, u64>);
+
+impl PerThread {
+    /// Returns the total increase since `begin`.
+    pub(crate) fn since(&self, begin: &Self) -> u64 {
+        let increases = self.0.iter().map(|(thread, count)| {
+            count.saturating_sub(begin.0.get(thread).copied().unwrap_or_default())
+        });
+        increases.sum()
+    }
 }
 
 /// Disk activity counters.
@@ -54,8 +68,8 @@ impl UsageDelta {
 impl Usage {
     /// Returns the usage since `begin`.
     pub(crate) fn since(&self, begin: &Self) -> UsageDelta {
-        let servers_us = microseconds_since(&self.servers, &begin.servers);
-        let own_us = microseconds_since(&self.own, &begin.own);
+        let servers_us = self.servers.since(&begin.servers) / 1000;
+        let own_us = self.own.since(&begin.own) / 1000;
         let machine_us = self.machine_us.saturating_sub(begin.machine_us);
         let disk = self.disk.zip(begin.disk).map(|(end, begin)| Disk {
             flushes: end.flushes.saturating_sub(begin.flushes),
@@ -68,13 +82,6 @@ impl Usage {
             disk,
         }
     }
-}
-
-fn microseconds_since(end: &BTreeMap<u32, u64>, begin: &BTreeMap<u32, u64>) -> u64 {
-    let used = end.iter().map(|(thread, nanoseconds)| {
-        nanoseconds.saturating_sub(begin.get(thread).copied().unwrap_or_default())
-    });
-    used.sum::<u64>() / 1000
 }
 
 /// A reader of the resource usage of servers and of their disk.
@@ -97,9 +104,9 @@ impl Meter {
     pub(crate) fn read(&self) -> Usage {
         Usage {
             machine_us: machine_us(),
-            own: threads(std::process::id()).collect(),
+            own: PerThread(cpu_times(std::process::id()).collect()),
             disk: self.disk.as_deref().and_then(disk),
-            servers: self.tree().into_iter().flat_map(threads).collect(),
+            servers: PerThread(self.tree().into_iter().flat_map(cpu_times).collect()),
         }
     }
 
@@ -155,19 +162,54 @@ fn field<T: std::str::FromStr>(fields: &str, index: usize) -> Option<T> {
 
 /// Returns the CPU nanoseconds of each thread of a process. The clock ticks in `/proc/PID/stat` are
 /// too coarse for hundreds of processes that each use less than a tick.
-fn threads(pid: u32) -> impl Iterator<Item = (u32, u64)> {
+fn cpu_times(pid: u32) -> impl Iterator<Item = (u32, u64)> {
+    thread_files(pid, "schedstat").filter_map(|(thread, text)| Some((thread, field(&text, 0)?)))
+}
+
+/// Returns the voluntary and involuntary context switches of each thread of a process.
+pub(crate) fn context_switches(pid: u32) -> PerThread {
+    let threads = thread_files(pid, "status").filter_map(|(thread, text)| {
+        let voluntary = named_field(&text, "voluntary_ctxt_switches:")?;
+        let involuntary = named_field(&text, "nonvoluntary_ctxt_switches:")?;
+        Some((thread, voluntary + involuntary))
+    });
+    PerThread(threads.collect())
+}
+
+/// Returns the id of each thread of a process, with the content of its file in `/proc`.
+fn thread_files(pid: u32, name: &'static str) -> impl Iterator<Item = (u32, String)> {
     let tasks = fs::read_dir(format!("/proc/{pid}/task"));
-    tasks.into_iter().flatten().flatten().filter_map(|task| {
-        let thread = task.file_name().to_str()?.parse().ok()?;
-        let text = fs::read_to_string(task.path().join("schedstat")).ok()?;
-        Some((thread, field(&text, 0)?))
-    })
+    tasks
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(move |task| {
+            let thread = task.file_name().to_str()?.parse().ok()?;
+            Some((thread, fs::read_to_string(task.path().join(name)).ok()?))
+        })
+}
+
+/// Returns the number that follows `name` at the start of a line.
+fn named_field(text: &str, name: &str) -> Option<u64> {
+    field(text.lines().find_map(|line| line.strip_prefix(name))?, 0)
+}
+
+pub(crate) fn resident_bytes(pid: u32) -> u64 {
+    size(pid, "status", "VmRSS:").unwrap_or_default()
+}
+
+pub(crate) fn peak_resident_bytes(pid: u32) -> u64 {
+    size(pid, "status", "VmHWM:").unwrap_or_default()
 }
 
 fn memory(pid: u32) -> Option<u64> {
-    let text = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?;
-    let proportional = text.lines().find_map(|line| line.strip_prefix("Pss:"))?;
-    Some(field::<u64>(proportional, 0)? * 1024)
+    size(pid, "smaps_rollup", "Pss:")
+}
+
+/// Returns a size in bytes from a file of the process in `/proc`.
+fn size(pid: u32, file: &str, name: &str) -> Option<u64> {
+    let text = fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?;
+    Some(named_field(&text, name)? * 1024)
 }
 
 fn ticks_us(ticks: u64) -> u64 {

@@ -124,15 +124,18 @@ impl Peer for Etcd {
         })
     }
 
+    fn main_offer(&self, leader: usize) -> Offer {
+        let source = EtcdSource::new(self.addresses_from(leader), RequestKind::Put);
+        Offer::new(Subject::EtcdPut, "etcd revision", source)
+    }
+
     fn offers(&self, leader: usize) -> Vec<Offer> {
-        let from = |form| EtcdSource::new(self.addresses_from(leader), form);
-        vec![
-            Offer::new(Subject::EtcdPut, "etcd revision", from(RequestKind::Put)),
-            Offer {
-                workers: 1..=SWAP_WORKERS_MAX,
-                ..Offer::new(Subject::EtcdSwap, "etcd counter", from(RequestKind::Swap))
-            },
-        ]
+        let source = EtcdSource::new(self.addresses_from(leader), RequestKind::Swap);
+        let swap = Offer {
+            workers: 1..=SWAP_WORKERS_MAX,
+            ..Offer::new(Subject::EtcdSwap, "etcd counter", source)
+        };
+        vec![self.main_offer(leader), swap]
     }
 
     fn source_without(&self, node: usize) -> Option<Arc<dyn Source>> {

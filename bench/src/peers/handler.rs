@@ -53,8 +53,8 @@ impl Peer for Handler {
         })
     }
 
-    fn offers(&self, _leader: usize) -> Vec<Offer> {
+    fn main_offer(&self, _leader: usize) -> Offer {
         let source = HttpSource::new(vec![self.address], RequestKind::Count);
-        vec![Offer::new(Subject::Handler, "handler", source)]
+        Offer::new(Subject::Handler, "handler", source)
     }
 }

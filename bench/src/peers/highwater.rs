@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,49 +9,65 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::{Offer, Peer, PeerFuture};
+use super::postgres::PostgresSource;
+use super::{Offer, Peer, PeerFuture, redis};
+use crate::delay;
 use crate::error::BenchError;
 use crate::http::{HttpConnection, request};
 use crate::leases::{HttpSource, RequestKind};
 use crate::load::{Fault, Source};
 use crate::process::{self, Server, User};
-use crate::report::data::Subject;
+use crate::report::data::{BATCH_LEASES, Build, PIPELINE, Subject, WORKERS};
 
 const NODES: usize = 3;
 /// The timeout of a setup or status request.
-const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The sequence that all workers lease from.
 const SEQUENCE: &str = "photos";
 const CACHED_SEQUENCE: &str = "cached";
 const CACHED_SETTINGS: &str = r#"{"cache":10000}"#;
-/// The leases per batched request, and the worker counts at which batching is measured.
-const BATCH_LEASES: u32 = 100;
-const BATCH_WORKERS: RangeInclusive<usize> = 16..=64;
+
+/// The way a cluster is deployed, which determines the operations that are measured.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Setup {
+    /// The default configuration.
+    Http,
+    /// With Redis and PostgreSQL listeners.
+    Protocols,
+    /// With this round trip between the nodes.
+    Delayed(Duration),
+}
 
 /// A cluster with its own directory.
 pub(crate) struct Highwater {
     program: PathBuf,
+    build: Build,
+    setup: Setup,
     directory: PathBuf,
     file: PathBuf,
-    apis: Vec<SocketAddr>,
-    /// Whether the cached sequence has been created.
-    cached: CreateStatus,
+    nodes: [Node; NODES],
     /// Extra command-line options for the nodes' next start.
     pub(crate) options: &'static [&'static str],
 }
 
-enum CreateStatus {
-    NotYet,
-    Yes,
-    /// The node rejected the settings with this message.
-    Unsupported(String),
+/// The listen addresses of a node.
+#[derive(Clone, Copy)]
+struct Node {
+    api: SocketAddr,
+    peer: SocketAddr,
+    redis: SocketAddr,
+    postgres: SocketAddr,
 }
 
-/// The fields of an error response that the benchmark reads.
-#[derive(Deserialize)]
-struct Problem {
-    code: String,
-    detail: String,
+impl Node {
+    fn new() -> Result<Self, BenchError> {
+        Ok(Self {
+            api: process::free_address()?,
+            peer: process::free_address()?,
+            redis: process::free_address()?,
+            postgres: process::free_address()?,
+        })
+    }
 }
 
 /// The leader according to one node.
@@ -63,34 +78,54 @@ struct ClusterBody {
 
 impl Highwater {
     /// Writes the cluster file. Starts no node.
-    pub(crate) fn new(program: PathBuf, directory: PathBuf) -> Result<Self, BenchError> {
+    pub(super) fn new(
+        program: PathBuf,
+        build: Build,
+        setup: Setup,
+        directory: PathBuf,
+    ) -> Result<Self, BenchError> {
+        let nodes = [Node::new()?, Node::new()?, Node::new()?];
         let mut text = "[cluster]\nname = \"local\"\n".to_owned();
-        let mut apis = Vec::new();
-        for id in 1..=NODES {
-            let (api, peer) = (process::free_address()?, process::free_address()?);
+        for (node, id) in nodes.iter().zip(1..) {
+            let peer = match setup {
+                Setup::Delayed(round_trip) => delay::proxy(node.peer, round_trip)?,
+                Setup::Http | Setup::Protocols => node.peer,
+            };
+            let api = node.api;
             text.push_str(&format!(
                 "\n[[node]]\nid = {id}\napi = \"{api}\"\npeer = \"{peer}\"\n"
             ));
-            apis.push(api);
         }
         let file = directory.join("cluster.toml");
         std::fs::write(&file, text).map_err(BenchError::file(&file, "write"))?;
         Ok(Self {
             program,
+            build,
+            setup,
             directory,
             file,
-            apis,
-            cached: CreateStatus::NotYet,
+            nodes,
             options: &[],
         })
     }
 
+    /// Returns the node with this index, modulo the number of nodes.
+    fn node(&self, index: usize) -> Node {
+        let mut nodes = self.nodes;
+        nodes.rotate_left(index % NODES);
+        let [node, ..] = nodes;
+        node
+    }
+
     /// Waits until every node reports that it is ready.
     pub(crate) async fn wait_until_ready(&self, servers: &mut [Server]) -> Result<(), BenchError> {
-        for (server, api) in servers.iter_mut().zip(&self.apis) {
+        for (server, node) in servers.iter_mut().zip(&self.nodes) {
             server
                 .wait_until_ready(async || {
-                    matches!(request_once(*api, "GET", "/readyz", "").await, Ok((200, _)))
+                    matches!(
+                        request_once(node.api, "GET", "/readyz", "").await,
+                        Ok((200, _))
+                    )
                 })
                 .await?;
         }
@@ -99,9 +134,9 @@ impl Highwater {
 
     /// Returns the API addresses of all nodes, starting with `node`.
     pub(crate) fn addresses_from(&self, node: usize) -> Vec<SocketAddr> {
-        let mut addresses = self.apis.clone();
-        addresses.rotate_left(node % NODES);
-        addresses
+        (node..node + NODES)
+            .map(|node| self.node(node).api)
+            .collect()
     }
 
     fn data(&self, node: usize) -> PathBuf {
@@ -121,42 +156,116 @@ impl Highwater {
         })
     }
 
+    /// Returns each node's value of an integer metric that has no labels.
+    pub(crate) async fn metric(&self, name: &str) -> Result<Vec<u64>, BenchError> {
+        let mut values = Vec::new();
+        for node in &self.nodes {
+            let response = request_once(node.api, "GET", "/metrics", "").await;
+            let (_, text) = response.map_err(request_error)?;
+            let value = text.lines().find_map(|line| {
+                // Gauges are written with a decimal point.
+                let value = line.strip_prefix(name)?.trim().trim_end_matches(".0");
+                value.parse::<u64>().ok()
+            });
+            values.push(value.ok_or_else(|| BenchError::NoMetric {
+                metric: name.to_owned(),
+            })?);
+        }
+        Ok(values)
+    }
+
     /// Creates a sequence unless it exists.
-    async fn create(&self, name: &str, settings: &str) -> Result<CreateStatus, BenchError> {
-        let failed = |fault| BenchError::Worker {
-            subject: Subject::Highwater,
-            fault,
-        };
+    async fn create(&self, name: &str, settings: &str) -> Result<(), BenchError> {
         let path = format!("/v1/sequences/{name}");
-        let api = self.addresses_from(0).swap_remove(0);
-        let (status, body) = request_once(api, "PUT", &path, settings)
-            .await
-            .map_err(failed)?;
-        if let 200 | 201 = status {
-            return Ok(CreateStatus::Yes);
+        let response = request_once(self.node(0).api, "PUT", &path, settings).await;
+        match response.map_err(request_error)? {
+            (200 | 201, _) => Ok(()),
+            (_, body) => Err(request_error(Fault::lost(body))),
         }
-        match serde_json::from_str::<Problem>(&body) {
-            Ok(problem) if problem.code == "unsupported_setting" => {
-                Ok(CreateStatus::Unsupported(problem.detail))
-            }
-            _ => Err(failed(Fault::lost(body))),
+    }
+
+    /// Returns the operation that leases from `sequence` over HTTP.
+    fn http_offer(&self, sequence: &'static str, addresses: Vec<SocketAddr>) -> Offer {
+        let subject = match sequence {
+            CACHED_SEQUENCE => Subject::HighwaterCached,
+            _ => Subject::Highwater,
+        };
+        let source = HttpSource::new(addresses, RequestKind::One(sequence));
+        Offer {
+            build: self.build,
+            ..Offer::new(subject, sequence, source)
         }
+    }
+
+    /// Returns the HTTP operations whose workers are spread over all nodes.
+    fn spread_offers(&self, leader: usize) -> Vec<Offer> {
+        let several = RequestKind::Several(SEQUENCE, BATCH_LEASES);
+        let batch = Offer {
+            leases: BATCH_LEASES,
+            workers: WORKERS..=WORKERS,
+            source: Arc::new(HttpSource::new(self.addresses_from(leader), several)),
+            ..self.main_offer(leader)
+        };
+        let cached = self.http_offer(CACHED_SEQUENCE, self.addresses_from(leader));
+        vec![self.main_offer(leader), cached, batch]
+    }
+
+    /// Returns the HTTP operations whose workers all connect to the leader, or all to a follower.
+    fn single_node_offers(&self, leader: usize) -> Vec<Offer> {
+        let offers = |sequence| {
+            [leader, leader + 1].map(|node| Offer {
+                follower: node != leader,
+                ..self.http_offer(sequence, vec![self.node(node).api])
+            })
+        };
+        let sequences = [SEQUENCE, CACHED_SEQUENCE].into_iter();
+        sequences.flat_map(offers).collect()
+    }
+
+    /// Returns the operations of the leader's Redis and PostgreSQL listeners.
+    fn protocol_offers(&self, leader: usize) -> Vec<Offer> {
+        use Subject::{PostgresListener, PostgresListenerCached};
+        use Subject::{RedisListener, RedisListenerCached};
+
+        let node = self.node(leader);
+        let nextval = |subject, sequence| {
+            Offer::new(
+                subject,
+                sequence,
+                PostgresSource::nextval(node.postgres, sequence),
+            )
+        };
+        let offers = [
+            redis::offer(RedisListener, node.redis, SEQUENCE, 1),
+            redis::offer(RedisListener, node.redis, SEQUENCE, PIPELINE),
+            redis::offer(RedisListenerCached, node.redis, CACHED_SEQUENCE, 1),
+            redis::offer(RedisListenerCached, node.redis, CACHED_SEQUENCE, PIPELINE),
+            nextval(PostgresListener, SEQUENCE),
+            nextval(PostgresListenerCached, CACHED_SEQUENCE),
+        ];
+        let build = self.build;
+        offers.map(|offer| Offer { build, ..offer }).into()
     }
 }
 
+fn request_error(fault: Fault) -> BenchError {
+    let subject = Subject::Highwater;
+    BenchError::Worker { subject, fault }
+}
+
 /// Sends one request to a node over a new connection.
-pub(crate) async fn request_once(
+async fn request_once(
     api: SocketAddr,
     method: &str,
     path: &str,
     body: &str,
 ) -> Result<(u16, String), Fault> {
-    let asked = tokio::time::timeout(REQUEST_TIMEOUT, async {
+    let response = tokio::time::timeout(REQUEST_TIMEOUT, async {
         let mut http = HttpConnection::open(api).await?;
         let (status, body) = http.exchange(&request(method, path, body)).await?;
         Ok((status, String::from_utf8_lossy(body).into_owned()))
     });
-    asked
+    response
         .await
         .unwrap_or_else(|_elapsed| Err(Fault::lost("request timed out")))
 }
@@ -172,6 +281,12 @@ impl Peer for Highwater {
         command.arg("serve").arg("--cluster").arg(&self.file);
         command.args(["--node", &id.to_string(), "--data-dir"]);
         command.arg(self.data(node)).args(self.options);
+        let own = self.node(node);
+        command.args(["--peer-listen", &own.peer.to_string()]);
+        if let Setup::Protocols = self.setup {
+            command.args(["--redis-listen", &own.redis.to_string()]);
+            command.args(["--postgres-listen", &own.postgres.to_string()]);
+        }
         Server::start(&format!("node-{id}"), &self.directory, command)
     }
 
@@ -179,21 +294,20 @@ impl Peer for Highwater {
         Box::pin(async {
             self.wait_until_ready(servers).await?;
             self.create(SEQUENCE, "").await?;
-            self.cached = self.create(CACHED_SEQUENCE, CACHED_SETTINGS).await?;
-            Ok(())
+            self.create(CACHED_SEQUENCE, CACHED_SETTINGS).await
         })
     }
 
     fn leader_now(&self) -> Pin<Box<dyn Future<Output = Option<usize>> + '_>> {
         Box::pin(async {
-            for (node, api) in self.apis.iter().enumerate() {
+            for (node, Node { api, .. }) in self.nodes.iter().enumerate() {
                 let Ok((200, body)) = request_once(*api, "GET", "/v1/cluster", "").await else {
                     continue;
                 };
-                let says: Option<ClusterBody> = serde_json::from_str(&body).ok();
+                let cluster: Option<ClusterBody> = serde_json::from_str(&body).ok();
                 // Node ids start at 1. Trust only the leader's own claim, because other nodes may
                 // have stale information.
-                let leader = says.and_then(|says| usize::try_from(says.leader?).ok());
+                let leader = cluster.and_then(|cluster| usize::try_from(cluster.leader?).ok());
                 if leader == Some(node + 1) {
                     return Some(node);
                 }
@@ -202,49 +316,20 @@ impl Peer for Highwater {
         })
     }
 
+    fn main_offer(&self, leader: usize) -> Offer {
+        self.http_offer(SEQUENCE, self.addresses_from(leader))
+    }
+
     fn offers(&self, leader: usize) -> Vec<Offer> {
-        let from = |node, form| HttpSource::new(self.addresses_from(node), form);
-        let one = RequestKind::One(SEQUENCE);
-        let mut offers = vec![
-            Offer::new(Subject::Highwater, SEQUENCE, from(leader, one)),
-            Offer {
-                workers: 1..=1,
-                ..Offer::new(Subject::HighwaterFollower, SEQUENCE, from(leader + 1, one))
-            },
-            Offer {
-                leases: BATCH_LEASES,
-                workers: BATCH_WORKERS,
-                ..Offer::new(
-                    Subject::Highwater,
-                    SEQUENCE,
-                    from(leader, RequestKind::Several(SEQUENCE, BATCH_LEASES)),
-                )
-            },
-        ];
-        if let CreateStatus::Yes = self.cached {
-            let source = from(leader, RequestKind::One(CACHED_SEQUENCE));
-            offers.push(Offer::new(
-                Subject::HighwaterCached,
-                CACHED_SEQUENCE,
-                source,
-            ));
+        match self.setup {
+            Setup::Http => self.spread_offers(leader),
+            Setup::Protocols => self.protocol_offers(leader),
+            Setup::Delayed(_) => self.single_node_offers(leader),
         }
-        offers
     }
 
     fn source_without(&self, node: usize) -> Option<Arc<dyn Source>> {
-        let mut addresses = self.apis.clone();
-        addresses.remove(node);
-        Some(Arc::new(HttpSource::new(
-            addresses,
-            RequestKind::One(SEQUENCE),
-        )))
-    }
-
-    fn skipped(&self) -> Option<(Subject, String)> {
-        match &self.cached {
-            CreateStatus::Unsupported(why) => Some((Subject::HighwaterCached, why.clone())),
-            CreateStatus::NotYet | CreateStatus::Yes => None,
-        }
+        let others = vec![self.node(node + 1).api, self.node(node + 2).api];
+        Some(self.http_offer(SEQUENCE, others).source)
     }
 }

@@ -125,13 +125,17 @@ impl Peer for Mariadb {
         })
     }
 
-    fn offers(&self, _leader: usize) -> Vec<Offer> {
+    fn main_offer(&self, _leader: usize) -> Offer {
+        Offer::new(
+            Subject::MariadbSegment,
+            "mariadb segments",
+            self.source(RequestKind::Segment),
+        )
+    }
+
+    fn offers(&self, leader: usize) -> Vec<Offer> {
         vec![
-            Offer::new(
-                Subject::MariadbSegment,
-                "mariadb segments",
-                self.source(RequestKind::Segment),
-            ),
+            self.main_offer(leader),
             // Run this last, because the server is still resolving deadlocks after the workers
             // disconnect.
             Offer {

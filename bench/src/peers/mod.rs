@@ -8,7 +8,6 @@ mod postgres;
 mod redis;
 mod tsoracle;
 
-use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -20,20 +19,21 @@ use rustix::process::Signal;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
 
+use crate::bench::Bench;
 use crate::error::BenchError;
-use crate::load::{Fault, Source};
-use crate::plan::{Plan, System};
+use crate::load::{Fault, Source, Workers};
+use crate::plan::System;
 use crate::process::{self, POLL_INTERVAL, Server, WAIT_TIMEOUT};
-use crate::report::data::Subject;
+use crate::report::data::{Build, Subject};
 use crate::usage::Meter;
 
-pub(crate) use highwater::Highwater;
+pub(crate) use highwater::{Highwater, Setup};
 
 /// The pause after stopping servers, per MiB of their memory. A virtual machine returns freed
 /// memory to its host, which stalls its disk for several seconds. Without the pause, the stalls
 /// would slow down the next system measured.
 const REST_PER_MIB: Duration = Duration::from_millis(10);
-const REST_MAX: Duration = Duration::from_secs(7);
+const REST_MAX: Duration = Duration::from_secs(3);
 
 /// A future whose error aborts the run.
 pub(crate) type PeerFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, BenchError>> + 'a>>;
@@ -54,8 +54,13 @@ pub(crate) trait Peer {
         Box::pin(async { Some(0) })
     }
 
-    /// Returns the operations to measure, given the current leader.
-    fn offers(&self, leader: usize) -> Vec<Offer>;
+    /// Returns the system's usual operation, given the current leader.
+    fn main_offer(&self, leader: usize) -> Offer;
+
+    /// Returns all operations to measure, given the current leader.
+    fn offers(&self, leader: usize) -> Vec<Offer> {
+        vec![self.main_offer(leader)]
+    }
 
     /// Returns the source to use while `node` is down, or `None` for a single-node system.
     fn source_without(&self, _node: usize) -> Option<Arc<dyn Source>> {
@@ -66,16 +71,14 @@ pub(crate) trait Peer {
     fn shutdown_signal(&self) -> Signal {
         Signal::TERM
     }
-
-    /// Returns a subject that cannot be measured, with the reason.
-    fn skipped(&self) -> Option<(Subject, String)> {
-        None
-    }
 }
 
 /// One operation that returns numbers.
 pub(crate) struct Offer {
     pub(crate) subject: Subject,
+    pub(crate) build: Build,
+    /// Whether all workers connect to one follower.
+    pub(crate) follower: bool,
     /// The counter behind the operation. Values must be unique across all operations on the same
     /// counter.
     pub(crate) counter: &'static str,
@@ -94,11 +97,20 @@ impl Offer {
     ) -> Self {
         Self {
             subject,
+            build: Build::Dist,
+            follower: false,
             counter,
             leases: 1,
             workers: 1..=usize::MAX,
             source: Arc::new(source),
         }
+    }
+
+    /// Connects the given number of workers and starts them.
+    pub(crate) async fn start_workers(&self, workers: usize) -> Result<Workers, BenchError> {
+        let subject = self.subject;
+        let workers = Workers::start(Arc::clone(&self.source), workers).await;
+        workers.map_err(|fault| BenchError::Worker { subject, fault })
     }
 }
 
@@ -146,51 +158,61 @@ pub(crate) async fn stop(peer: &dyn Peer, mut servers: Vec<Server>) -> Result<()
     Ok(())
 }
 
-/// Creates a system with its own subdirectory of `directory`, and records its version in
-/// `versions`.
-pub(crate) fn make(
-    who: System,
-    plan: &Plan,
-    directory: &Path,
-    versions: &mut BTreeMap<String, String>,
-) -> Result<Box<dyn Peer>, BenchError> {
-    let directory = directory.join(format!("{who:?}").to_lowercase());
-    std::fs::create_dir_all(&directory).map_err(BenchError::file(&directory, "create"))?;
-    if let Some((name, program)) = program(who, plan) {
-        versions.insert(name.to_owned(), version(name, &program)?);
-    }
-    Ok(match who {
-        System::Ours => Box::new(Highwater::new(plan.program.clone(), directory)?),
-        System::Limits => Box::new(handler::Handler::new(directory)?),
-        System::Tsoracle => Box::new(tsoracle::Tsoracle::new(plan.tsoracle.clone(), directory)?),
-        System::Etcd => Box::new(etcd::Etcd::new(directory)?),
-        System::Redis => Box::new(redis::Redis::new(directory)?),
-        System::Postgres => Box::new(postgres::Postgres::new(directory)?),
-        System::Mariadb => Box::new(mariadb::Mariadb::new(directory)?),
+/// Creates a system with a new data directory, and records its version.
+pub(crate) fn create(bench: &mut Bench<'_>, system: System) -> Result<Box<dyn Peer>, BenchError> {
+    let tsoracle = &bench.plan.tsoracle;
+    Ok(match system {
+        System::Highwater => Box::new(highwater(bench, Build::Dist, Setup::Http)?),
+        System::Limits => Box::new(handler::Handler::new(new_directory(bench, "baseline")?)?),
+        System::Tsoracle => {
+            let directory = prepare(bench, "tsoracle", tsoracle)?;
+            Box::new(tsoracle::Tsoracle::new(tsoracle.clone(), directory)?)
+        }
+        System::Etcd => Box::new(etcd::Etcd::new(prepare(bench, "etcd", "etcd")?)?),
+        System::Redis => Box::new(redis::Redis::new(prepare(bench, "Redis", "redis-server")?)?),
+        System::Postgres => {
+            let directory = prepare(bench, "PostgreSQL", postgres::programs().join("postgres"))?;
+            Box::new(postgres::Postgres::new(directory)?)
+        }
+        System::Mariadb => {
+            // This directory is usually only on root's `PATH`.
+            let directory = prepare(bench, "MariaDB", "/usr/sbin/mariadbd")?;
+            Box::new(mariadb::Mariadb::new(directory)?)
+        }
     })
 }
 
-/// Returns the system's name and binary, or `None` for the built-in baseline.
-fn program(who: System, plan: &Plan) -> Option<(&'static str, PathBuf)> {
-    Some(match who {
-        System::Ours => ("Highwater", plan.program.clone()),
-        System::Limits => return None,
-        System::Tsoracle => ("tsoracle", plan.tsoracle.clone()),
-        System::Etcd => ("etcd", "etcd".into()),
-        System::Redis => ("Redis", "redis-server".into()),
-        System::Postgres => ("PostgreSQL", postgres::programs().join("postgres")),
-        // This directory is usually only on root's `PATH`.
-        System::Mariadb => ("MariaDB", "/usr/sbin/mariadbd".into()),
-    })
+/// Creates a Highwater cluster with a new data directory, and records its version.
+pub(crate) fn highwater(
+    bench: &mut Bench<'_>,
+    build: Build,
+    setup: Setup,
+) -> Result<Highwater, BenchError> {
+    let binary = bench.plan.binary(build);
+    let binary = binary.ok_or(BenchError::NoBinary { build })?;
+    let directory = prepare(bench, "Highwater", binary)?;
+    Highwater::new(binary.clone(), build, setup, directory)
 }
 
-/// Returns the first word of the binary's `--version` output that starts with a digit.
-fn version(name: &str, program: &Path) -> Result<String, BenchError> {
-    let said = process::run(name, Command::new(program).arg("--version"))?;
-    let words = said.split([' ', '=', '-', '\n']);
-    let mut versions = words.filter(|word| word.starts_with(|c: char| c.is_ascii_digit()));
-    let version = versions.next().unwrap_or("(unknown version)");
-    Ok(version.to_owned())
+/// Records the version of a binary and returns a new directory for its data. The version is the
+/// first word of the `--version` output that starts with a digit.
+fn prepare(
+    bench: &mut Bench<'_>,
+    name: &str,
+    binary: impl AsRef<Path>,
+) -> Result<PathBuf, BenchError> {
+    let output = process::run(name, Command::new(binary.as_ref()).arg("--version"))?;
+    let mut words = output.split([' ', '=', '-', '\n']);
+    let version = words.find(|word| word.starts_with(|c: char| c.is_ascii_digit()));
+    bench.record_version(name, version.unwrap_or("(unknown version)"));
+    new_directory(bench, name)
+}
+
+fn new_directory(bench: &Bench<'_>, name: &str) -> Result<PathBuf, BenchError> {
+    let existing = bench.directory.read_dir().into_iter().flatten().count();
+    let directory = bench.directory.join(format!("{name}-{existing}"));
+    std::fs::create_dir(&directory).map_err(BenchError::file(&directory, "create"))?;
+    Ok(directory)
 }
 
 /// The number of connections that carry all workers' requests. gRPC clients are designed to be

@@ -20,7 +20,6 @@ const CONNECTIONS: &str = "max_connections=1100";
 const SCHEMA: &str = "CREATE SEQUENCE IF NOT EXISTS tickets; \
     CREATE TABLE IF NOT EXISTS counter (id int PRIMARY KEY, high bigint NOT NULL); \
     INSERT INTO counter VALUES (1, 0) ON CONFLICT DO NOTHING";
-const NEXTVAL: &str = "SELECT nextval('tickets')";
 const UPDATE: &str = "UPDATE counter SET high = high + 1 WHERE id = 1 RETURNING high";
 
 /// Returns Debian's binary directory for the newest installed version.
@@ -55,13 +54,6 @@ impl Postgres {
             directory,
             data,
         })
-    }
-
-    fn source(&self, statement: &'static str) -> PostgresSource {
-        PostgresSource {
-            address: self.address,
-            statement,
-        }
     }
 }
 
@@ -100,14 +92,19 @@ impl Peer for Postgres {
         })
     }
 
-    fn offers(&self, _leader: usize) -> Vec<Offer> {
+    fn main_offer(&self, _leader: usize) -> Offer {
+        let source = PostgresSource::nextval(self.address, "tickets");
+        Offer::new(Subject::PostgresNextval, "postgres sequence", source)
+    }
+
+    fn offers(&self, leader: usize) -> Vec<Offer> {
+        let update = PostgresSource {
+            address: self.address,
+            statement: UPDATE.to_owned(),
+        };
         vec![
-            Offer::new(
-                Subject::PostgresNextval,
-                "postgres sequence",
-                self.source(NEXTVAL),
-            ),
-            Offer::new(Subject::PostgresUpdate, "postgres row", self.source(UPDATE)),
+            self.main_offer(leader),
+            Offer::new(Subject::PostgresUpdate, "postgres row", update),
         ]
     }
 
@@ -118,15 +115,23 @@ impl Peer for Postgres {
     }
 }
 
-struct PostgresSource {
+/// A server that speaks the PostgreSQL protocol, and the prepared statement that workers run.
+pub(super) struct PostgresSource {
     address: SocketAddr,
-    statement: &'static str,
+    statement: String,
+}
+
+impl PostgresSource {
+    pub(super) fn nextval(address: SocketAddr, sequence: &str) -> Self {
+        let statement = format!("SELECT nextval('{sequence}')");
+        Self { address, statement }
+    }
 }
 
 impl Source for PostgresSource {
     fn connect(&self, _worker: usize, _attempt: usize) -> LoadFuture<'_, Box<dyn Connection>> {
         Box::pin(async {
-            let session = Session::open(self.address, Some(self.statement)).await?;
+            let session = Session::open(self.address, Some(&self.statement)).await?;
             Ok(Box::new(session) as Box<dyn Connection>)
         })
     }

@@ -10,9 +10,9 @@ use super::{Offer, Peer, PeerFuture};
 use crate::error::BenchError;
 use crate::load::{Connection, Fault, Grant, LoadFuture, Source};
 use crate::process::{self, Server, User};
-use crate::report::data::Subject;
+use crate::report::data::{PIPELINE, Subject};
 
-const INCREASE: &[u8] = b"*3\r\n$6\r\nINCRBY\r\n$7\r\ncounter\r\n$1\r\n1\r\n";
+const KEY: &str = "counter";
 
 pub(super) struct Redis {
     directory: PathBuf,
@@ -53,11 +53,10 @@ impl Peer for Redis {
 
     fn ready<'a>(&'a mut self, servers: &'a mut [Server]) -> PeerFuture<'a, ()> {
         Box::pin(async {
-            let counts = async || {
-                let Ok(mut counter) = Counter::open(self.address).await else {
-                    return false;
-                };
-                counter.send_request(&mut Vec::new()).await.is_ok()
+            let source = RedisSource::new(self.address, KEY, 1);
+            let counts = async || match source.connect(0, 0).await {
+                Ok(mut counter) => counter.send_request(&mut Vec::new()).await.is_ok(),
+                Err(_not_yet) => false,
             };
             for server in servers {
                 server.wait_until_ready(counts).await?;
@@ -66,57 +65,90 @@ impl Peer for Redis {
         })
     }
 
-    fn offers(&self, _leader: usize) -> Vec<Offer> {
-        vec![Offer::new(
-            Subject::Redis,
-            "redis",
-            RedisSource(self.address),
-        )]
+    fn main_offer(&self, _leader: usize) -> Offer {
+        offer(Subject::Redis, self.address, KEY, 1)
+    }
+
+    fn offers(&self, leader: usize) -> Vec<Offer> {
+        let pipelined = offer(Subject::Redis, self.address, KEY, PIPELINE);
+        vec![self.main_offer(leader), pipelined]
     }
 }
 
-struct RedisSource(SocketAddr);
+/// Returns the operation that sends pipelines of `INCRBY` commands to any server that speaks the
+/// Redis protocol.
+pub(super) fn offer(
+    subject: Subject,
+    address: SocketAddr,
+    key: &'static str,
+    commands: u32,
+) -> Offer {
+    Offer {
+        leases: commands,
+        ..Offer::new(subject, key, RedisSource::new(address, key, commands))
+    }
+}
+
+#[derive(Clone)]
+struct RedisSource {
+    address: SocketAddr,
+    request: String,
+    commands: usize,
+}
+
+impl RedisSource {
+    fn new(address: SocketAddr, key: &str, commands: u32) -> Self {
+        let command = format!(
+            "*3\r\n$6\r\nINCRBY\r\n${}\r\n{key}\r\n$1\r\n1\r\n",
+            key.len()
+        );
+        let commands = usize::try_from(commands).unwrap_or(1);
+        Self {
+            address,
+            request: command.repeat(commands),
+            commands,
+        }
+    }
+}
 
 impl Source for RedisSource {
     fn connect(&self, _worker: usize, _attempt: usize) -> LoadFuture<'_, Box<dyn Connection>> {
         Box::pin(async {
-            let counter = Counter::open(self.0).await?;
-            Ok(Box::new(counter) as Box<dyn Connection>)
+            let stream = TcpStream::connect(self.address).await?;
+            stream.set_nodelay(true)?;
+            Ok(Box::new(Counter {
+                source: self.clone(),
+                stream,
+                replies: Vec::with_capacity(4096),
+            }) as Box<dyn Connection>)
         })
     }
 }
 
 struct Counter {
+    source: RedisSource,
     stream: TcpStream,
-    answer: Vec<u8>,
-}
-
-impl Counter {
-    async fn open(address: SocketAddr) -> Result<Self, Fault> {
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
-        let answer = Vec::new();
-        Ok(Self { stream, answer })
-    }
+    replies: Vec<u8>,
 }
 
 impl Connection for Counter {
     fn send_request<'a>(&'a mut self, granted: &'a mut Vec<Grant>) -> LoadFuture<'a, ()> {
         Box::pin(async {
-            self.stream.write_all(INCREASE).await?;
-            self.answer.clear();
-            while !self.answer.ends_with(b"\r\n") {
-                if self.stream.read_buf(&mut self.answer).await? == 0 {
+            self.stream
+                .write_all(self.source.request.as_bytes())
+                .await?;
+            self.replies.clear();
+            // Each reply is one line, whether it is a number or an error.
+            let lines = |bytes: &[u8]| bytes.iter().filter(|byte| **byte == b'\n').count();
+            while lines(&self.replies) < self.source.commands {
+                if self.stream.read_buf(&mut self.replies).await? == 0 {
                     return Err(Fault::lost("connection closed"));
                 }
             }
-            let text = std::str::from_utf8(&self.answer)
-                .unwrap_or_default()
-                .trim_end();
-            let value = text
-                .strip_prefix(':')
-                .and_then(|number| number.parse().ok());
-            granted.push(Grant::one(value.ok_or_else(|| Fault::lost(text))?));
+            for reply in String::from_utf8_lossy(&self.replies).lines() {
+                let value = reply.strip_prefix(':').and_then(|text| text.parse().ok());
+                granted.push(Grant::one(value.ok_or_else(|| Fault::lost(reply))?));
+            }
             Ok(())
         })
     }

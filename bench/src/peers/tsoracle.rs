@@ -130,8 +130,8 @@ impl Peer for Tsoracle {
         })
     }
 
-    fn offers(&self, _leader: usize) -> Vec<Offer> {
-        vec![Offer::new(Subject::Tsoracle, "tsoracle", self.source())]
+    fn main_offer(&self, _leader: usize) -> Offer {
+        Offer::new(Subject::Tsoracle, "tsoracle", self.source())
     }
 
     /// Returns all endpoints, because the client finds the leader itself and needs the full list.
@@ -146,15 +146,19 @@ struct TsoracleSource {
 }
 
 impl Source for TsoracleSource {
-    fn connect(&self, worker: usize, _attempt: usize) -> LoadFuture<'_, Box<dyn Connection>> {
+    fn connect(&self, worker: usize, attempt: usize) -> LoadFuture<'_, Box<dyn Connection>> {
         Box::pin(async move {
-            let client = self.clients.get(worker, async |_number| {
-                let client = Client::connect(self.endpoints.clone())
-                    .await
-                    .map_err(fault)?;
-                Ok(Arc::new(client))
-            });
-            Ok(Box::new(Dense(client.await?)) as Box<dyn Connection>)
+            let new_client = async |_number: usize| {
+                let client = Client::connect(self.endpoints.clone()).await;
+                client.map(Arc::new).map_err(fault)
+            };
+            // A worker that joins during a failover gets its own client, because a shared one can
+            // remember the old leader for 30 s.
+            let client = match attempt {
+                0 => self.clients.get(worker, new_client).await?,
+                _ => new_client(worker).await?,
+            };
+            Ok(Box::new(Dense(client)) as Box<dyn Connection>)
         })
     }
 }

@@ -1,20 +1,84 @@
-//! The format of the benchmark data file: the environment of a run and all its samples.
+//! The format of the benchmark data file: the environment and the samples of each part.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-/// All results of one run.
-#[derive(Debug, Serialize, Deserialize)]
+/// The number of workers in loads that have only one concurrency.
+pub(crate) const WORKERS: usize = 64;
+/// The leases in a multi-lease request.
+pub(crate) const BATCH_LEASES: u32 = 100;
+/// The commands in a Redis pipeline.
+pub(crate) const PIPELINE: u32 = 16;
+/// The round trip between delayed nodes, and the numbers of workers that it is measured with.
+pub(crate) const ROUND_TRIP_MS: u64 = 20;
+pub(crate) const ROUND_TRIP_WORKERS: [usize; 2] = [1, 16];
+
+/// The latest results of each part.
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Run {
+    pub(crate) parts: BTreeMap<Part, Results>,
+}
+
+/// A benchmark that can run independently of the others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Part {
+    Load,
+    Builds,
+    Protocols,
+    RoundTrip,
+    Failover,
+    Memory,
+    Library,
+    Sequences,
+    Elections,
+}
+
+impl Part {
+    pub(crate) const ALL: [Self; 9] = [
+        Self::Load,
+        Self::Builds,
+        Self::Protocols,
+        Self::RoundTrip,
+        Self::Failover,
+        Self::Memory,
+        Self::Library,
+        Self::Sequences,
+        Self::Elections,
+    ];
+
+    /// Returns the name that `--parts` accepts.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Load => "load",
+            Self::Builds => "builds",
+            Self::Protocols => "protocols",
+            Self::RoundTrip => "round-trip",
+            Self::Failover => "failover",
+            Self::Memory => "memory",
+            Self::Library => "library",
+            Self::Sequences => "sequences",
+            Self::Elections => "elections",
+        }
+    }
+}
+
+/// The results of one part.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Results {
     pub(crate) about: About,
+    /// The duration of the part.
+    pub(crate) seconds: u64,
     /// The number of grants checked, including those outside measurement windows.
     pub(crate) verified: u64,
+    /// The errors that aborted measurements.
+    pub(crate) failures: Vec<String>,
     pub(crate) samples: Vec<Sample>,
 }
 
-/// The date, environment and parameters of the run.
-#[derive(Debug, Serialize, Deserialize)]
+/// The date, environment and parameters of a part.
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct About {
     /// The date in UTC.
     pub(crate) date: String,
@@ -24,8 +88,8 @@ pub(crate) struct About {
     pub(crate) kernel: String,
     /// The filesystem type of the servers' data directory.
     pub(crate) filesystem: String,
-    /// The version of each measured program, by name.
-    pub(crate) versions: BTreeMap<String, String>,
+    /// The name and version of each measured program.
+    pub(crate) versions: BTreeSet<String>,
     pub(crate) rounds: u32,
     pub(crate) warm_ms: u64,
     pub(crate) measured_ms: u64,
@@ -35,13 +99,14 @@ pub(crate) struct About {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Subject {
-    /// Three nodes. The first worker connects to the leader, and the others are spread over all
-    /// nodes.
+    /// Three nodes, over HTTP.
     Highwater,
-    /// Three nodes, with the worker connected to a follower.
-    HighwaterFollower,
-    /// Three nodes, with a cached sequence.
     HighwaterCached,
+    /// Highwater's listeners for other protocols.
+    RedisListener,
+    RedisListenerCached,
+    PostgresListener,
+    PostgresListenerCached,
     Tsoracle,
     EtcdPut,
     EtcdSwap,
@@ -54,10 +119,9 @@ pub(crate) enum Subject {
 }
 
 impl Subject {
-    /// All subjects, in table order.
-    pub(crate) const ALL: [Self; 12] = [
+    /// The subjects of the `load` part, in table order.
+    pub(crate) const ALL: [Self; 11] = [
         Self::Highwater,
-        Self::HighwaterFollower,
         Self::HighwaterCached,
         Self::Tsoracle,
         Self::EtcdPut,
@@ -74,8 +138,11 @@ impl Subject {
     pub(crate) const fn title(self) -> &'static str {
         match self {
             Self::Highwater => "Highwater",
-            Self::HighwaterFollower => "Highwater, via a follower",
             Self::HighwaterCached => "Highwater, cached sequence",
+            Self::RedisListener => "Highwater, INCRBY",
+            Self::RedisListenerCached => "Highwater, INCRBY, cached sequence",
+            Self::PostgresListener => "Highwater, nextval",
+            Self::PostgresListenerCached => "Highwater, nextval, cached sequence",
             Self::Tsoracle => "tsoracle, GetSeq",
             Self::EtcdPut => "etcd, revision of a put",
             Self::EtcdSwap => "etcd, compare and swap",
@@ -88,12 +155,25 @@ impl Subject {
         }
     }
 
+    pub(crate) const fn uses_postgres_protocol(self) -> bool {
+        matches!(
+            self,
+            Self::PostgresListener
+                | Self::PostgresListenerCached
+                | Self::PostgresNextval
+                | Self::PostgresUpdate
+        )
+    }
+
     /// Returns where a number is stored before the response is sent.
-    pub(crate) const fn kept(self) -> &'static str {
+    pub(crate) const fn storage(self) -> &'static str {
         match self {
             Self::Highwater
-            | Self::HighwaterFollower
             | Self::HighwaterCached
+            | Self::RedisListener
+            | Self::RedisListenerCached
+            | Self::PostgresListener
+            | Self::PostgresListenerCached
             | Self::Tsoracle
             | Self::EtcdPut
             | Self::EtcdSwap => "2 of 3 disks",
@@ -107,28 +187,49 @@ impl Subject {
     }
 }
 
+/// A Highwater binary. Samples of other systems have the value `Dist`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Build {
+    /// The `dist` profile, which packages ship.
+    Dist,
+    /// The `release` profile.
+    Release,
+    /// The `release` profile of version 0.1.0.
+    Previous,
+}
+
+impl Build {
+    pub(crate) const ALL: [Self; 3] = [Self::Dist, Self::Release, Self::Previous];
+
+    /// Returns the name of `subject` in this build.
+    pub(crate) fn title(self, subject: Subject) -> String {
+        let name = match self {
+            Self::Dist => "Highwater",
+            Self::Release => "Highwater (`release` build)",
+            Self::Previous => "Highwater 0.1.0",
+        };
+        subject.title().replace("Highwater", name)
+    }
+}
+
 /// The parameters of a load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Work {
     pub(crate) subject: Subject,
+    pub(crate) build: Build,
     /// The number of workers. Each has one connection and one request in flight.
     pub(crate) workers: usize,
-    /// The number of sequences in use. Each request picks one at random.
+    /// The number of sequences. Each request picks one at random.
     pub(crate) sequences: u32,
-    /// The number of sequences that exist.
-    pub(crate) existing: u32,
-    /// Leases per request.
+    /// Leases per request, or commands per pipeline.
     pub(crate) leases: u32,
     /// Whether all nodes built a snapshot during the load.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
     pub(crate) saving: bool,
-    /// Whether the load alternated time slices with the other load of its round.
+    /// Whether all workers connected to one follower.
     #[serde(skip_serializing_if = "std::ops::Not::not", default)]
-    pub(crate) in_turns: bool,
-    /// Whether the load ran directly before or after the other load of its round, with both systems
-    /// running.
-    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
-    pub(crate) back_to_back: bool,
+    pub(crate) follower: bool,
 }
 
 impl Work {
@@ -136,58 +237,36 @@ impl Work {
     pub(crate) const fn plain(subject: Subject, workers: usize) -> Self {
         Self {
             subject,
+            build: Build::Dist,
             workers,
             sequences: 1,
-            existing: 1,
             leases: 1,
             saving: false,
-            in_turns: false,
-            back_to_back: false,
-        }
-    }
-
-    /// Returns the load used to compare Highwater and etcd back to back.
-    pub(crate) const fn back_to_back(subject: Subject) -> Self {
-        Self {
-            back_to_back: true,
-            ..Self::plain(subject, 64)
-        }
-    }
-
-    /// Returns the single-sequence baseline for this load.
-    pub(crate) const fn of_one_sequence(self) -> Self {
-        Self {
-            sequences: 1,
-            existing: 1,
-            saving: false,
-            ..self
+            follower: false,
         }
     }
 }
 
 /// One measurement.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(tag = "sample", rename_all = "kebab-case")]
 pub(crate) enum Sample {
     Load(Load),
     Limit(Limit),
     Failover(Failover),
     Library(Library),
+    Memory(Memory),
+    Elections(Elections),
     /// The time for nodes restarted with existing data to become ready.
     Start {
         existing: u32,
         seconds: f64,
         memory_mib: f64,
     },
-    /// A subject that was not measured, with the reason.
-    Skipped {
-        what: String,
-        why: String,
-    },
 }
 
 /// The result of a closed-loop load.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Load {
     pub(crate) round: u32,
     #[serde(flatten)]
@@ -218,7 +297,7 @@ pub(crate) struct Load {
 }
 
 /// A measured limit of the machine.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Limit {
     pub(crate) round: u32,
     pub(crate) limit: LimitKind,
@@ -252,20 +331,23 @@ impl LimitKind {
 }
 
 /// The result of stopping the leader while workers send requests to the other nodes.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Failover {
     pub(crate) subject: Subject,
-    pub(crate) ending: Ending,
+    pub(crate) build: Build,
+    pub(crate) failure: Failure,
     /// The time from the signal to the first response to a request sent after it.
     pub(crate) next_grant_ms: f64,
     /// The longest time without any grant.
     pub(crate) gap_ms: f64,
     pub(crate) faults: u64,
+    /// Requests from before the recovery that had no response at the end of the trial.
+    pub(crate) stalled: u64,
 }
 
 /// The result of a client library measurement. Each handle takes ids one at a time on its own
 /// thread.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Library {
     pub(crate) round: u32,
     pub(crate) handles: u32,
@@ -276,9 +358,47 @@ pub(crate) struct Library {
 /// The way the leader is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Ending {
-    /// `kill -9`.
-    Killed,
-    /// SIGTERM.
-    Told,
+pub(crate) enum Failure {
+    Crash,
+    Silence,
+    Shutdown,
+}
+
+impl Failure {
+    pub(crate) const ALL: [Self; 3] = [Self::Crash, Self::Silence, Self::Shutdown];
+
+    pub(crate) const fn title(self) -> &'static str {
+        match self {
+            Self::Crash => "Crash (SIGKILL)",
+            Self::Silence => "Silent loss (SIGSTOP)",
+            Self::Shutdown => "Shutdown (SIGTERM)",
+        }
+    }
+}
+
+/// The footprint of one node. Each figure is the largest among the nodes.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Memory {
+    pub(crate) subject: Subject,
+    pub(crate) build: Build,
+    pub(crate) idle_mib: f64,
+    /// Context switches of all threads while idle.
+    pub(crate) wakeups_per_second: f64,
+    /// Resident memory at the end of the load.
+    pub(crate) loaded_mib: f64,
+    pub(crate) peak_mib: f64,
+    /// The size and duration of the load.
+    pub(crate) grants: u64,
+    pub(crate) seconds: f64,
+}
+
+/// The elections of a cluster under load.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Elections {
+    pub(crate) build: Build,
+    pub(crate) seconds: u64,
+    pub(crate) leader_changes: u64,
+    pub(crate) term_increases: u64,
+    pub(crate) grants: u64,
+    pub(crate) faults: u64,
 }

@@ -1,6 +1,6 @@
 //! Aggregates samples into medians with their minimum and maximum, and formats numbers.
 
-use super::data::{Failover, Limit, LimitKind, Load, Run, Sample, Work};
+use super::data::{Failover, Limit, LimitKind, Load, Memory, Results, Sample, Work};
 
 /// The median, minimum and maximum of a set of values.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -39,7 +39,7 @@ pub(crate) fn quantile(sorted: &[f64], percent: usize) -> Option<f64> {
     sorted.get(rank.saturating_sub(1)).copied()
 }
 
-impl Run {
+impl Results {
     /// Returns the samples of `work` in round order.
     pub(crate) fn loads(&self, work: Work) -> impl Iterator<Item = &Load> {
         self.all_loads().filter(move |load| load.work == work)
@@ -76,6 +76,13 @@ impl Run {
         })
     }
 
+    pub(crate) fn memories(&self) -> impl Iterator<Item = &Memory> {
+        self.samples.iter().filter_map(|sample| match sample {
+            Sample::Memory(memory) => Some(memory),
+            _ => None,
+        })
+    }
+
     /// Summarizes one figure of `work` over all rounds.
     pub(crate) fn spread(&self, work: Work, figure: impl Fn(&Load) -> f64) -> Option<Spread> {
         Spread::of(self.loads(work).map(figure))
@@ -94,6 +101,18 @@ impl Run {
         };
         Spread::of(self.loads(work).filter_map(pair))
     }
+}
+
+pub(crate) fn rate(load: &Load) -> f64 {
+    load.grants_per_second
+}
+
+pub(crate) fn p50_ms(load: &Load) -> f64 {
+    load.p50_us / 1000.0
+}
+
+pub(crate) fn p99_ms(load: &Load) -> f64 {
+    load.p99_us / 1000.0
 }
 
 /// Formats a number for display: `12,345`, `123`, `12.3`, `1.23`, `0.012`.

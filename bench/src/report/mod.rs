@@ -3,13 +3,19 @@
 //! A test in the main package also compiles this module, to check that the committed pages and plot
 //! match the committed data. The module may therefore depend only on serde.
 
+mod availability;
 pub(crate) mod data;
 mod figures;
-pub(crate) mod plot;
+mod headlines;
+mod markdown;
+mod plot;
 mod ratios;
-pub(crate) mod scale;
-pub(crate) mod tables;
+mod resources;
+mod scale;
+mod tables;
+mod throughput;
 
+pub(crate) use headlines::headlines;
 pub(crate) use plot::plot;
 pub(crate) use scale::scale;
 pub(crate) use tables::tables;

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::data::{Run, Subject, Work};
+use super::data::{Part, Results, Run, Subject, Work};
 
 /// All sizes are in SVG user units, which the viewer scales.
 const WIDTH: f64 = 960.0;
@@ -16,9 +16,9 @@ const BOTTOM: f64 = 60.0;
 const NAME_DISTANCE: f64 = 17.0;
 
 /// A color-blind-safe palette. The first color is Highwater's.
-const COLOURS: [&str; 12] = [
-    "#d55e00", "#e8a06a", "#8c3c00", "#0072b2", "#009e73", "#70c9ac", "#cc79a7", "#56b4e9",
-    "#7da7c4", "#b8960c", "#8a8a3c", "#555555",
+const COLOURS: [&str; 11] = [
+    "#d55e00", "#8c3c00", "#0072b2", "#009e73", "#70c9ac", "#cc79a7", "#56b4e9", "#7da7c4",
+    "#b8960c", "#8a8a3c", "#555555",
 ];
 
 /// One subject's medians, by increasing concurrency.
@@ -30,6 +30,9 @@ struct Line {
 
 /// Returns the SVG document, or an empty string if there is too little data.
 pub(crate) fn plot(run: &Run) -> String {
+    let Some(run) = run.parts.get(&Part::Load) else {
+        return String::new();
+    };
     let lines = lines(run);
     let points = || lines.iter().flat_map(|line| &line.points);
     let columns: Vec<f64> = sorted(points().map(|(workers, _)| *workers));
@@ -85,7 +88,7 @@ impl Axes {
     }
 }
 
-fn lines(run: &Run) -> Vec<Line> {
+fn lines(run: &Results) -> Vec<Line> {
     let mut lines = Vec::new();
     for (subject, colour) in Subject::ALL.into_iter().zip(COLOURS) {
         let mut workers: Vec<usize> = run

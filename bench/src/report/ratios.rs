@@ -1,88 +1,159 @@
-//! Generates the tables of derived figures: Highwater relative to other systems, and the client
-//! library's scaling.
+//! Generates the tables that compare loads with each other.
 
-use super::data::{LimitKind, Load, Run, Subject, Work};
-use super::figures::{Spread, number};
-use super::tables::table;
+use super::data::{
+    Build, LimitKind, PIPELINE, ROUND_TRIP_MS, ROUND_TRIP_WORKERS, Results, Subject, WORKERS, Work,
+};
+use super::figures::{Spread, p50_ms, rate};
+use super::markdown::{captioned, cell, row, table};
 
 /// Formats a two-column table of the figures that were measured.
-fn figures(head: [&str; 2], figures: &[(&str, Option<Spread>)]) -> String {
-    let mut rows = vec![head.map(str::to_owned).to_vec()];
-    for (name, spread) in figures {
-        if let Some(spread) = spread {
-            rows.push(vec![(*name).to_owned(), spread.written(number)]);
-        }
-    }
+fn figures(head: [&str; 2], figures: &[(String, Option<Spread>)]) -> String {
+    let mut rows = vec![row(head)];
+    let measured = figures.iter().filter(|(_, spread)| spread.is_some());
+    rows.extend(measured.map(|(name, spread)| row([name, &cell(*spread)])));
     table(&rows)
 }
 
-fn rate(load: &Load) -> f64 {
-    load.grants_per_second
-}
+/// Compares Highwater with other systems and with the machine's limits.
+pub(super) fn comparison(results: &Results) -> String {
+    use Subject::{EtcdPut, Handler, Highwater, Tsoracle};
 
-/// Returns the table that compares Highwater with other systems and with the machine's limits.
-pub(super) fn comparison(run: &Run) -> String {
-    use Subject::{EtcdPut, Handler, Highwater, HighwaterCached, Tsoracle};
-
-    let throughput = |subject: Subject, other: Subject, workers: usize| {
-        let works = (Work::plain(subject, workers), Work::plain(other, workers));
-        run.ratio(works, rate)
-    };
-    let pair = (Work::back_to_back(Highwater), Work::back_to_back(EtcdPut));
-    let append = Spread::of(run.limits(LimitKind::SyncAppend).map(|limit| limit.p50_us));
-    let latency = append
-        .and_then(|sync| run.spread(Work::plain(Highwater, 1), |load| load.p50_us / sync.median));
-    let costs = (Work::plain(Highwater, 64), Work::plain(Tsoracle, 64));
-    let cpu = run.ratio(costs, |load| load.server_cpu_us);
-    let rows = [
-        (
-            "Throughput vs. etcd put, c=1",
-            throughput(Highwater, EtcdPut, 1),
-        ),
-        (
-            "Throughput vs. etcd put, c=64",
-            throughput(Highwater, EtcdPut, 64),
-        ),
-        (
-            "Throughput vs. etcd put, c=64, back to back",
-            run.ratio(pair, rate),
-        ),
-        (
-            "Throughput vs. tsoracle, c=1",
-            throughput(Highwater, Tsoracle, 1),
-        ),
-        (
-            "Throughput vs. tsoracle, c=64",
-            throughput(Highwater, Tsoracle, 64),
-        ),
-        (
-            "Throughput vs. tsoracle, c=256",
-            throughput(Highwater, Tsoracle, 256),
-        ),
-        (
-            "Throughput vs. baseline, c=256",
-            throughput(Highwater, Handler, 256),
-        ),
-        (
-            "Cached throughput vs. baseline, c=64",
-            throughput(HighwaterCached, Handler, 64),
-        ),
-        ("p50 latency vs. one fdatasync, c=1", latency),
-        ("Server CPU per grant vs. tsoracle, c=64", cpu),
-    ];
+    let mut rows = Vec::new();
+    for (other, name) in [
+        (EtcdPut, "etcd put"),
+        (Tsoracle, "tsoracle"),
+        (Handler, "baseline"),
+    ] {
+        for workers in [1, WORKERS] {
+            let works = (Work::plain(Highwater, workers), Work::plain(other, workers));
+            let name = format!("Throughput vs. {name}, c={workers}");
+            rows.push((name, results.ratio(works, rate)));
+        }
+    }
+    let append = Spread::of(
+        results
+            .limits(LimitKind::SyncAppend)
+            .map(|limit| limit.p50_us),
+    );
+    let latency = append.and_then(|sync| {
+        results.spread(Work::plain(Highwater, 1), |load| load.p50_us / sync.median)
+    });
+    rows.push(("p50 latency vs. one fdatasync, c=1".to_owned(), latency));
     figures(["Comparison", "Ratio"], &rows)
 }
 
-/// Returns the table for the client library serving ids from its buffer.
-pub(super) fn library(run: &Run) -> String {
-    let one = Spread::of(run.library(1).map(|(_, rate)| rate / 1e6));
-    let two = run.library(2).filter_map(|(round, two)| {
-        let (_, one) = run.library(1).find(|(one, _)| *one == round)?;
+/// Compares the builds with release 0.1.0.
+pub(super) fn builds(results: &Results) -> String {
+    let work = |build| Work {
+        build,
+        ..Work::plain(Subject::Highwater, WORKERS)
+    };
+    let mut rows = vec![row([
+        "Build",
+        "Grants/s",
+        "Relative to 0.1.0",
+        "Server CPU per grant, µs",
+    ])];
+    for build in Build::ALL {
+        if let rates @ Some(_) = results.spread(work(build), rate) {
+            rows.push(vec![
+                build.title(Subject::Highwater),
+                cell(rates),
+                cell(results.ratio((work(build), work(Build::Previous)), rate)),
+                cell(results.spread(work(build), |load| load.server_cpu_us)),
+            ]);
+        }
+    }
+    captioned(
+        "HTTP at c=64. Version 0.1.0 is its own `release` build.",
+        &rows,
+    )
+}
+
+/// Compares the Redis and PostgreSQL listeners with Redis and PostgreSQL.
+pub(super) fn protocols(results: &Results) -> String {
+    use Subject::{PostgresListener, PostgresListenerCached, PostgresNextval};
+    use Subject::{Redis, RedisListener, RedisListenerCached};
+
+    let redis = [Redis, RedisListener, RedisListenerCached];
+    let postgres = [PostgresNextval, PostgresListener, PostgresListenerCached];
+    let mut rows = vec![row([
+        "System, c=64",
+        "Commands per pipeline",
+        "Grants/s",
+        "Ratio",
+    ])];
+    for (subjects @ [original, ..], leases) in [(redis, 1), (redis, PIPELINE), (postgres, 1)] {
+        let work = |(subject, build)| Work {
+            build,
+            leases,
+            ..Work::plain(subject, WORKERS)
+        };
+        let systems = subjects.map(|subject| Build::ALL.map(|build| (subject, build)));
+        for system in systems.into_iter().flatten().map(work) {
+            if let rates @ Some(_) = results.spread(system, rate) {
+                rows.push(vec![
+                    system.build.title(system.subject),
+                    leases.to_string(),
+                    cell(rates),
+                    cell(results.ratio((system, work((original, Build::Dist))), rate)),
+                ]);
+            }
+        }
+    }
+    let caption = "The same workers use Highwater's [listeners](protocols.md) and the original systems. The ratio is\n\
+        relative to Redis or PostgreSQL, each a single server without replication.";
+    captioned(caption, &rows)
+}
+
+/// Compares the latency of concurrent workers with that of one worker, between delayed nodes.
+pub(super) fn round_trip(results: &Results) -> String {
+    let mut rows = vec![row([
+        "System",
+        "Workers connect to",
+        "p50 at c=1, ms",
+        "p50 at c=16, ms",
+        "c=16 relative to c=1",
+    ])];
+    let subjects = [Subject::Highwater, Subject::HighwaterCached];
+    let systems = Build::ALL.map(|build| subjects.map(|subject| (subject, build)));
+    for (subject, build) in systems.into_iter().flatten() {
+        for (follower, node) in [(false, "the leader"), (true, "a follower")] {
+            let [one, many] = ROUND_TRIP_WORKERS.map(|workers| Work {
+                build,
+                follower,
+                ..Work::plain(subject, workers)
+            });
+            if let alone @ Some(_) = results.spread(one, p50_ms) {
+                rows.push(vec![
+                    build.title(subject),
+                    node.to_owned(),
+                    cell(alone),
+                    cell(results.spread(many, p50_ms)),
+                    cell(results.ratio((many, one), p50_ms)),
+                ]);
+            }
+        }
+    }
+    let caption = format!(
+        "The round trip between nodes is {ROUND_TRIP_MS} ms. Workers reach their node without a delay."
+    );
+    captioned(&caption, &rows)
+}
+
+/// Reports on the client library serving ids from its buffer.
+pub(super) fn library(results: &Results) -> String {
+    let one = Spread::of(results.library(1).map(|(_, rate)| rate / 1e6));
+    let two = results.library(2).filter_map(|(round, two)| {
+        let (_, one) = results.library(1).find(|(one, _)| *one == round)?;
         Some(two / one)
     });
     let rows = [
-        ("`next_id()` on 1 thread, million ids/s", one),
-        ("Speedup with 2 handles on 2 threads", Spread::of(two)),
+        ("`next_id()` on 1 thread, million ids/s".to_owned(), one),
+        (
+            "Speedup with 2 handles on 2 threads".to_owned(),
+            Spread::of(two),
+        ),
     ];
     figures(["Measurement", "Result"], &rows)
 }

@@ -1,9 +1,9 @@
 //! Generates the table of the scaling-out page: one cluster's throughput for each access pattern,
 //! and the number of clusters that a target rate needs.
 
-use super::data::{Run, Subject, Work};
+use super::data::{BATCH_LEASES, Part, Run, Subject, Work};
 use super::figures::{count, number};
-use super::tables::table;
+use super::markdown::table;
 
 /// Clusters are sized to run at 50% of capacity. The rest covers peaks and the loss of a node.
 const HEADROOM: f64 = 2.0;
@@ -46,7 +46,7 @@ const WAYS: [Way; 6] = [
     way(
         "100 leases of 1 id per request, c=64",
         Work {
-            leases: 100,
+            leases: BATCH_LEASES,
             ..Work::plain(Subject::Highwater, 64)
         },
         1,
@@ -65,6 +65,9 @@ const WAYS: [Way; 6] = [
 
 /// Returns the table, with one row per measured access pattern.
 pub(crate) fn scale(run: &Run) -> String {
+    let Some(run) = run.parts.get(&Part::Load) else {
+        return String::new();
+    };
     let mut head = vec![
         "Access pattern".to_owned(),
         "Ids/s per cluster".to_owned(),

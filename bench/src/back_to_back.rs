@@ -1,0 +1,93 @@
+//! Runs the parts in which all systems stay up and their loads directly follow each other. The
+//! machine's speed changes little between adjacent loads, so their ratios are precise.
+
+use std::time::Duration;
+
+use crate::bench::{Bench, LoadSpec};
+use crate::error::BenchError;
+use crate::peers::{self, Offer, Peer, Setup};
+use crate::plan::System;
+use crate::report::data::{Build, ROUND_TRIP_MS, ROUND_TRIP_WORKERS, Subject, WORKERS};
+
+/// Compares the builds over HTTP. Release 0.1.0 is in the middle, next to both others.
+pub(crate) async fn builds(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+    let builds = [Build::Dist, Build::Previous, Build::Release];
+    let systems = clusters(bench, &builds, Setup::Http)?;
+    // A single ratio varies by about 17%, which is more than the builds differ.
+    let rounds = bench.plan.rounds * 4;
+    let is_measured = |offer: &Offer| offer.subject == Subject::Highwater && offer.leases == 1;
+    run(bench, systems, rounds, &[WORKERS], is_measured).await
+}
+
+/// Compares the Redis and PostgreSQL listeners with Redis and PostgreSQL.
+pub(crate) async fn protocols(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+    let mut systems = clusters(bench, &[Build::Dist], Setup::Protocols)?;
+    for system in bench.plan.systems(&[System::Redis, System::Postgres]) {
+        systems.push(peers::create(bench, system)?);
+    }
+    systems.extend(clusters(bench, &[Build::Release], Setup::Protocols)?);
+    let rounds = bench.plan.rounds * 3 / 2;
+    let is_measured = |offer: &Offer| match offer.subject {
+        Subject::PostgresUpdate => false,
+        subject => !subject.uses_postgres_protocol() || offer.build == Build::Dist,
+    };
+    run(bench, systems, rounds, &[WORKERS], is_measured).await
+}
+
+/// Measures latency with a delay between the nodes.
+pub(crate) async fn round_trip(bench: &mut Bench<'_>) -> Result<(), BenchError> {
+    let setup = Setup::Delayed(Duration::from_millis(ROUND_TRIP_MS));
+    let systems = clusters(bench, &[Build::Dist, Build::Previous], setup)?;
+    // The delay dominates, so the rounds differ little.
+    let rounds = bench.plan.rounds.div_ceil(2);
+    run(bench, systems, rounds, &ROUND_TRIP_WORKERS, |_| true).await
+}
+
+fn clusters(
+    bench: &mut Bench<'_>,
+    builds: &[Build],
+    setup: Setup,
+) -> Result<Vec<Box<dyn Peer>>, BenchError> {
+    let mut clusters: Vec<Box<dyn Peer>> = Vec::new();
+    for build in bench.plan.builds(builds) {
+        clusters.push(Box::new(peers::highwater(bench, build, setup)?));
+    }
+    Ok(clusters)
+}
+
+async fn run(
+    bench: &mut Bench<'_>,
+    systems: Vec<Box<dyn Peer>>,
+    rounds: u32,
+    concurrencies: &[usize],
+    is_measured: impl Fn(&Offer) -> bool,
+) -> Result<(), BenchError> {
+    let mut running = Vec::new();
+    for mut peer in systems {
+        let servers = peers::start(peer.as_mut()).await?;
+        running.push((peer, servers));
+    }
+    for round in 1..=rounds {
+        let mut loads = Vec::new();
+        for (peer, servers) in &running {
+            let offers = peer.offers(peers::leader(peer.as_ref()).await?);
+            let offers = offers.into_iter().filter(&is_measured);
+            loads.extend(offers.map(|offer| (offer, servers)));
+        }
+        // Keep comparable loads together, and alternate their order.
+        loads.sort_by_key(|(offer, _)| (offer.subject.uses_postgres_protocol(), offer.leases));
+        if round.is_multiple_of(2) {
+            loads.reverse();
+        }
+        for (offer, servers) in &loads {
+            for workers in concurrencies {
+                let spec = LoadSpec::new(offer, *workers, servers);
+                bench.load(spec, round).await?;
+            }
+        }
+    }
+    for (peer, servers) in running {
+        peers::stop(peer.as_ref(), servers).await?;
+    }
+    Ok(())
+}

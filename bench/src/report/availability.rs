@@ -1,0 +1,94 @@
+//! Generates the tables of failovers and elections.
+
+use super::data::{Build, Failover, Failure, Results, Sample, Subject};
+use super::figures::{Spread, count, number};
+use super::markdown::{captioned, row};
+
+const SYSTEMS: [(Subject, Build); 4] = [
+    (Subject::Highwater, Build::Dist),
+    (Subject::Highwater, Build::Release),
+    (Subject::EtcdPut, Build::Dist),
+    (Subject::Tsoracle, Build::Dist),
+];
+
+fn trials(
+    results: &Results,
+    failure: Failure,
+    system: (Subject, Build),
+) -> impl Iterator<Item = &Failover> {
+    let all = results.failovers();
+    all.filter(move |trial| trial.failure == failure && (trial.subject, trial.build) == system)
+}
+
+/// Summarizes the outage in milliseconds. A leader still serves after SIGTERM, so the next grant
+/// does not show the outage of a shutdown.
+pub(super) fn outage(
+    results: &Results,
+    failure: Failure,
+    system: (Subject, Build),
+) -> Option<Spread> {
+    Spread::of(trials(results, failure, system).map(|trial| match failure {
+        Failure::Crash | Failure::Silence => trial.next_grant_ms,
+        Failure::Shutdown => trial.gap_ms,
+    }))
+}
+
+pub(super) fn failovers(results: &Results) -> String {
+    let mut rows = vec![row([
+        "Failure",
+        "System",
+        "Trials",
+        "Outage, ms",
+        "Relative to etcd",
+        "Errors",
+        "Stalled requests",
+    ])];
+    for failure in Failure::ALL {
+        let etcd = outage(results, failure, (Subject::EtcdPut, Build::Dist));
+        for system @ (subject, build) in SYSTEMS {
+            let Some(outage) = outage(results, failure, system) else {
+                continue;
+            };
+            let trials = || trials(results, failure, system);
+            rows.push(vec![
+                failure.title().to_owned(),
+                build.title(subject),
+                trials().count().to_string(),
+                outage.written(number),
+                etcd.map_or_else(String::new, |etcd| number(outage.median / etcd.median)),
+                count(trials().map(|trial| trial.faults).sum()),
+                count(trials().map(|trial| trial.stalled).sum()),
+            ]);
+        }
+    }
+    let caption = "The leader receives a signal while workers send requests to the other nodes. The outage is the\n\
+        time from the signal to the next grant. For a shutdown, it is the longest pause between grants.\n\
+        Errors and stalled requests are totals of all trials.";
+    captioned(caption, &rows)
+}
+
+pub(super) fn elections(results: &Results) -> String {
+    let mut rows = vec![row([
+        "System",
+        "Duration, s",
+        "Leader changes",
+        "Term increases",
+        "Grants",
+        "Errors",
+    ])];
+    for sample in &results.samples {
+        if let Sample::Elections(elections) = sample {
+            rows.push(vec![
+                elections.build.title(Subject::Highwater),
+                count(elections.seconds),
+                count(elections.leader_changes),
+                count(elections.term_increases),
+                count(elections.grants),
+                count(elections.faults),
+            ]);
+        }
+    }
+    let caption = "The clusters run at the same time, each with 64 workers, alongside 2 CPU-bound processes. No node\n\
+        fails, so every election is unnecessary.";
+    captioned(caption, &rows)
+}

@@ -1,0 +1,82 @@
+//! Generates the README's table of headline figures.
+
+use super::availability::outage;
+use super::data::{Build, Failure, Part, Run, Subject, WORKERS, Work};
+use super::figures::{Spread, count, number, p50_ms, rate};
+use super::markdown::{row, table};
+
+/// Returns the table, with one row per figure that was measured.
+pub(crate) fn headlines(run: &Run) -> String {
+    let headlines = [
+        (
+            "Throughput with 64 clients, each lease fsynced on a quorum",
+            throughput(run),
+        ),
+        ("Lease latency with 1 client", latency(run)),
+        ("Redis protocol with 64 clients", redis(run)),
+        (
+            "Ids from the Rust client's buffer, on 1 thread",
+            library(run),
+        ),
+        (
+            "Time to the next grant after the leader is killed",
+            failover(run),
+        ),
+        ("Memory of a node", memory(run)),
+    ];
+    let mut rows = vec![row(["Measurement", "Result"])];
+    for (name, figure) in headlines {
+        rows.extend(figure.map(|figure| row([name, &figure])));
+    }
+    format!("{}\n", table(&rows))
+}
+
+fn throughput(run: &Run) -> Option<String> {
+    let results = run.parts.get(&Part::Load)?;
+    let [own, etcd] = [Subject::Highwater, Subject::EtcdPut].map(|s| Work::plain(s, WORKERS));
+    let leases = number(results.spread(own, rate)?.median);
+    let ratio = number(results.ratio((own, etcd), rate)?.median);
+    Some(format!("{leases} leases per second, {ratio} × etcd"))
+}
+
+fn latency(run: &Run) -> Option<String> {
+    let results = run.parts.get(&Part::Load)?;
+    let latency = results.spread(Work::plain(Subject::Highwater, 1), p50_ms)?;
+    Some(format!("{} ms", number(latency.median)))
+}
+
+fn redis(run: &Run) -> Option<String> {
+    let results = run.parts.get(&Part::Protocols)?;
+    let [own, redis] = [Subject::RedisListener, Subject::Redis].map(|s| Work::plain(s, WORKERS));
+    let ids = number(results.spread(own, rate)?.median);
+    let ratio = number(results.ratio((own, redis), rate)?.median);
+    Some(format!(
+        "{ids} per second, {ratio} × one Redis with `appendfsync always`"
+    ))
+}
+
+fn library(run: &Run) -> Option<String> {
+    let results = run.parts.get(&Part::Library)?;
+    let millions = Spread::of(results.library(1).map(|(_, ids)| ids / 1e6))?;
+    Some(format!("{} million per second", number(millions.median)))
+}
+
+fn failover(run: &Run) -> Option<String> {
+    let results = run.parts.get(&Part::Failover)?;
+    let median = |subject| {
+        let outage = outage(results, Failure::Crash, (subject, Build::Dist))?;
+        Some(number(outage.median))
+    };
+    let (own, etcd) = (median(Subject::Highwater)?, median(Subject::EtcdPut)?);
+    Some(format!("{own} ms (etcd: {etcd} ms)"))
+}
+
+fn memory(run: &Run) -> Option<String> {
+    let mut all = run.parts.get(&Part::Memory)?.memories();
+    let own = all.find(|node| (node.subject, node.build) == (Subject::Highwater, Build::Dist))?;
+    let (idle, loaded) = (number(own.idle_mib), number(own.loaded_mib));
+    let grants = count(own.grants);
+    Some(format!(
+        "{idle} MiB idle, {loaded} MiB after {grants} grants"
+    ))
+}
