@@ -29,7 +29,7 @@ pub(crate) async fn protocols(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let rounds = bench.plan.rounds * 3 / 2;
     let is_measured = |offer: &Offer| match offer.subject {
         Subject::PostgresUpdate => false,
-        subject => !subject.uses_postgres_protocol() || offer.build == Build::Dist,
+        subject => !uses_postgres_protocol(subject) || offer.build == Build::Dist,
     };
     run(bench, systems, rounds, &[WORKERS], is_measured).await
 }
@@ -41,6 +41,12 @@ pub(crate) async fn round_trip(bench: &mut Bench<'_>) -> Result<(), BenchError> 
     // The delay dominates, so the rounds differ little.
     let rounds = bench.plan.rounds.div_ceil(2);
     run(bench, systems, rounds, &ROUND_TRIP_WORKERS, |_| true).await
+}
+
+fn uses_postgres_protocol(subject: Subject) -> bool {
+    use Subject::{PostgresListener, PostgresListenerCached, PostgresNextval};
+
+    [PostgresListener, PostgresListenerCached, PostgresNextval].contains(&subject)
 }
 
 fn clusters(
@@ -75,7 +81,7 @@ async fn run(
             loads.extend(offers.map(|offer| (offer, servers)));
         }
         // Keep comparable loads together, and alternate their order.
-        loads.sort_by_key(|(offer, _)| (offer.subject.uses_postgres_protocol(), offer.leases));
+        loads.sort_by_key(|(offer, _)| (uses_postgres_protocol(offer.subject), offer.leases));
         if round.is_multiple_of(2) {
             loads.reverse();
         }

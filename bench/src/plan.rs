@@ -55,7 +55,7 @@ pub(crate) struct Plan {
     #[arg(long, value_name = "SECONDS", default_value_t = 1.0)]
     secs: f64,
     /// Warm-up before each measurement, in milliseconds
-    #[arg(long, value_name = "N", default_value_t = 300)]
+    #[arg(long, value_name = "N", default_value_t = 200)]
     pub(crate) warm_ms: u64,
     /// Numbers of concurrent workers in the `load` part
     #[arg(long, value_name = "N,…", value_delimiter = ',', default_values_t = [1, 64, 256])]

@@ -39,7 +39,7 @@ pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let one = Table::create(bench, 1, "the only sequence").await?;
     let mut many = Table::create(bench, plan.sequences, "many sequences").await?;
     // Time slices make a ratio precise, so a few rounds are enough.
-    let rounds = plan.rounds.div_ceil(2);
+    let rounds = plan.rounds.div_ceil(3);
     for round in 1..=rounds {
         let (base, table) = (one.start(bench).await?, many.start(bench).await?);
         bench

@@ -1,5 +1,5 @@
-//! Checks that the tables and the plot on the benchmark and scaling pages match the checked-in
-//! data.
+//! Checks that the tables and the plot on the benchmark and scaling pages, and the README's
+//! figures, match the checked-in data.
 
 #[path = "../../bench/src/checker.rs"]
 mod checker;
@@ -24,6 +24,10 @@ fn benchmark_tables_and_plot_match_data() {
     assert!(!scale.is_empty());
     assert!(
         include_str!("../../docs/scaling-out.md").contains(&scale),
+        "{hint}"
+    );
+    assert!(
+        include_str!("../../README.md").contains(&report::headlines(&run)),
         "{hint}"
     );
     assert!(include_str!("../../docs/benchmarks.svg") == plot, "{hint}");

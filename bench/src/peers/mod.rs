@@ -33,7 +33,7 @@ pub(crate) use highwater::{Highwater, Setup};
 /// memory to its host, which stalls its disk for several seconds. Without the pause, the stalls
 /// would slow down the next system measured.
 const REST_PER_MIB: Duration = Duration::from_millis(10);
-const REST_MAX: Duration = Duration::from_secs(3);
+const REST_MAX: Duration = Duration::from_secs(2);
 
 /// A future whose error aborts the run.
 pub(crate) type PeerFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, BenchError>> + 'a>>;

@@ -155,16 +155,6 @@ impl Subject {
         }
     }
 
-    pub(crate) const fn uses_postgres_protocol(self) -> bool {
-        matches!(
-            self,
-            Self::PostgresListener
-                | Self::PostgresListenerCached
-                | Self::PostgresNextval
-                | Self::PostgresUpdate
-        )
-    }
-
     /// Returns where a number is stored before the response is sent.
     pub(crate) const fn storage(self) -> &'static str {
         match self {
