@@ -30,8 +30,8 @@ pub(crate) const UNAUTHENTICATED: u16 = 401;
 /// The most time that the client allows for a response to arrive after the node's own timeout.
 const MARGIN_MAX: Duration = Duration::from_millis(250);
 
-/// The time budget of the first attempt if there are several nodes. An election takes about half of
-/// it, so a node that has not responded by then may be partitioned. The budget doubles with each
+/// The time budget of the first attempt if there are several nodes. A failover takes less than
+/// that, so a node that has not responded may be partitioned. The budget doubles with each
 /// attempt, because all nodes may be busy, but never exceeds half of the remaining time.
 pub(crate) const FIRST_ATTEMPT_BUDGET: Duration = Duration::from_secs(1);
 

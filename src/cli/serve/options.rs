@@ -149,7 +149,7 @@ pub(in crate::cli) struct Options {
     pub(super) heartbeat_ms: u64,
     #[arg(long, value_name = "N", env = "HIGHWATER_ELECTION_TIMEOUT_MS", help_heading = TUNING,
         help = "Election timeout in milliseconds, 2 heartbeats to 60000; a follower starts an \
-            election after 3 to 4 timeouts without a heartbeat, or later on a slow network or disk \
+            election after 2 timeouts without a heartbeat, or later on a slow network or disk \
             [default: 3 heartbeats]")]
     pub(super) election_timeout_ms: Option<u64>,
     /// Free disk space in MiB below which the node transfers leadership and stops proposing

@@ -416,10 +416,13 @@ mod tests {
         let mut changes = consensus.changes();
         consensus.shutdown().await;
 
+        tokio::time::pause();
         let started = Instant::now();
-        consensus.wait_for_change(&mut changes).await;
+        for _ in 0..20 {
+            consensus.wait_for_change(&mut changes).await;
+        }
 
-        assert!(consensus.timing().heartbeat() <= started.elapsed());
+        assert!(consensus.timing().heartbeat() * 10 <= started.elapsed());
     }
 
     #[tokio::test]

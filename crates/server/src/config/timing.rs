@@ -109,6 +109,15 @@ impl Timing {
         self.election * 2 + self.extension()
     }
 
+    /// Returns the time between the pre-votes of two followers that have lost their leader. It is
+    /// enough for the first one's pre-vote, its fsync and its vote request, up to a limit that keeps
+    /// the last follower from waiting long on a slow network.
+    #[must_use]
+    pub(crate) fn election_stagger(self) -> Duration {
+        let needed = self.heartbeat / 8 + self.latency.round_trip * 2 + self.latency.fsync;
+        needed.min(self.election / 2)
+    }
+
     /// Returns the time after which a connection attempt or the Raft core counts as stalled.
     #[must_use]
     pub(crate) fn stall_time(self) -> Duration {

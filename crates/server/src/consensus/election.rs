@@ -5,6 +5,9 @@
 //! fast failover and a slow network. openraft therefore gets a long timeout (see `raft_config`),
 //! and this module applies the real one, which follows the measured latency.
 //!
+//! A follower gives up when the leader's lease expires, or immediately if the leader's process
+//! has exited. It rejects candidates until then, so an election needs a majority that has given up.
+//!
 //! Invariant: this module only starts pre-votes, rejects candidates, pauses heartbeats, and ends
 //! the period in which Raft ignores candidates. Raft is safe under any such timing, and no read
 //! relies on a lease.
@@ -16,7 +19,7 @@ use openraft::async_runtime::{Instant as _, WatchReceiver as _};
 use openraft::errors::Fatal;
 use openraft::raft::{TransferLeaderRequest, VoteResponse};
 use rand::Rng as _;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 use super::handle::RaftHandle;
 use crate::config::Timing;
@@ -55,6 +58,35 @@ impl VoteState {
             && handle.last_append().at().is_some()
     }
 
+    /// Returns the time until this node gives up on the leader that it follows, if it follows one.
+    /// The lease is measured from no earlier than `since`.
+    fn lease_left(&self, handle: &RaftHandle, since: Option<Instant>) -> Option<Duration> {
+        let silence = since.map_or(self.silence, |since| since.elapsed().min(self.silence));
+        let leader = self.vote.leader_id().node_id;
+        let lease = if handle.peers().crashes().has_crashed(leader) {
+            Duration::ZERO
+        } else {
+            handle.timing().election_max()
+        };
+        self.is_following(handle)
+            .then(|| lease.saturating_sub(silence))
+    }
+
+    /// Returns this node's place among the voters that may replace the leader. The highest id comes
+    /// first, because openraft prefers it if two candidates meet in one term.
+    fn rank(&self, handle: &RaftHandle) -> Rank {
+        let leader = self.vote.leader_id().node_id;
+        let crashes = handle.peers().crashes();
+        let mut rank = Rank::default();
+        for voter in handle.raft().voter_ids() {
+            if voter != leader && !crashes.has_crashed(voter) {
+                rank.candidates += 1;
+                rank.ahead += u32::from(handle.node() < voter);
+            }
+        }
+        rank
+    }
+
     /// Lets Raft vote for another node before openraft's own lease of the leader expires.
     ///
     /// A transfer request that names another node does nothing else. The lease stays off until the
@@ -76,7 +108,7 @@ pub(super) async fn prepare_for_candidate(
     handle: &RaftHandle,
 ) -> Result<Option<VoteResponse<TypeConfig>>, Fatal<TypeConfig>> {
     let state = VoteState::read(handle).await?;
-    if state.is_following(handle) && state.silence < handle.timing().election_max() {
+    if (state.lease_left(handle, None)).is_some_and(|left| !left.is_zero()) {
         return Ok(Some(VoteResponse::new(
             state.vote,
             state.last_log_id,
@@ -87,9 +119,11 @@ pub(super) async fn prepare_for_candidate(
     Ok(None)
 }
 
-/// Starts a pre-vote whenever the election timeout expires. Fails when Raft has stopped.
+/// Starts a pre-vote whenever this node has lost its leader or an election has timed out.
+/// Fails when Raft has stopped.
 pub(super) async fn run_timer(handle: &RaftHandle) -> Result<(), Fatal<TypeConfig>> {
     let mut changes = handle.changes();
+    let mut crashes = handle.peers().crashes().changes();
     let mut timer = Timer::new(VoteState::read(handle).await?.vote);
     let mut without_quorum_since = None;
     loop {
@@ -102,23 +136,37 @@ pub(super) async fn run_timer(handle: &RaftHandle) -> Result<(), Fatal<TypeConfi
         let is_paused =
             without_quorum_since.is_some_and(|since| pauses_heartbeats(since.elapsed(), timing));
         handle.raft().runtime_config().heartbeat(!is_paused);
-        let lease = if state.is_following(handle) {
-            timing.election_max()
-        } else {
-            Duration::ZERO
+        let mut wait = match state.lease_left(handle, Some(timer.started)) {
+            Some(Duration::ZERO) => timer.until_turn(timing, state.rank(handle)),
+            Some(left) => {
+                timer.turns = None;
+                // Wake early, to detect any pause of this process that lasts most of the lease.
+                left.min(timing.election_min())
+            }
+            None => timer.remaining(timing, state.silence),
         };
-        let mut wait = timer.remaining(timing, lease, state.silence);
         // openraft elects a sole voter without a timeout.
         if state.is_leader || handle.raft().voter_ids().eq([handle.node()]) {
             wait = timing.election_max();
         } else if wait.is_zero() {
             state.drop_lease(handle).await?;
             handle.raft().trigger().elect(true).await?;
-            timer.restart();
+            timer.record_pre_vote(timing, state.rank(handle));
             continue;
         }
-        if let Ok(Err(_closed)) = timeout_at(Instant::now() + wait, changes.changed()).await {
-            return Ok(());
+        let mut due = Instant::now() + wait;
+        tokio::select! {
+            biased;
+            changed = changes.changed() => if changed.is_err() {
+                return Ok(());
+            },
+            _ = crashes.changed() => {}
+            () = sleep_until(due) => {}
+        }
+        while timing.heartbeat() < due.elapsed() {
+            // This process was paused. Heartbeats may be unread, or the leader was paused too.
+            due = Instant::now() + timing.reply_time() * 2;
+            sleep_until(due).await;
         }
     }
 }
@@ -127,22 +175,38 @@ pub(super) async fn run_timer(handle: &RaftHandle) -> Result<(), Fatal<TypeConfi
 /// a pause lets the followers that it still reaches vote for another node, and the heartbeats in
 /// between find a quorum that has returned.
 fn pauses_heartbeats(without_quorum: Duration, timing: Timing) -> bool {
-    // Longer than a follower's lease and timeout together.
+    // Longer than a follower of release 0.1.0 waits before it starts an election.
     let period = timing.election_max() * 3;
     without_quorum.as_millis() / period.as_millis().max(1) % 2 == 1
+}
+
+/// A node's place in the order in which followers start their pre-votes.
+#[derive(Debug, Clone, Copy, Default)]
+struct Rank {
+    /// The number of followers that go first.
+    ahead: u32,
+    candidates: u32,
+}
+
+/// The pre-votes of a follower that has given up on its leader.
+#[derive(Debug, Clone, Copy)]
+struct Turns {
+    next: Instant,
+    taken: u32,
 }
 
 /// The election timeout of one node, with its random part and its backoff.
 #[derive(Debug)]
 struct Timer {
     vote: Vote,
-    /// When this node last started a pre-vote, or saw its vote change. Raft's own timestamp is
-    /// taken before the vote's fsync, which must not count against the timeout.
+    /// When this node saw its vote change, or last started a pre-vote without a leader. Raft's own
+    /// timestamp is taken before the vote's fsync, which must not count against the timeout.
     started: Instant,
     /// A random factor from 1 to 2, so that nodes do not campaign at the same time.
     jitter: f64,
     /// The number of terms that have begun since this node last knew a leader.
     elections: u32,
+    turns: Option<Turns>,
 }
 
 impl Timer {
@@ -152,6 +216,7 @@ impl Timer {
             started: Instant::now(),
             jitter: rand::rng().random_range(1.0..2.0),
             elections: 0,
+            turns: None,
         }
     }
 
@@ -176,15 +241,38 @@ impl Timer {
         self.restart();
     }
 
-    /// Returns the time until the next pre-vote. It follows the leader's `lease`, which began
-    /// `silence` ago.
-    fn remaining(&self, timing: Timing, lease: Duration, silence: Duration) -> Duration {
+    /// Returns the time until the next pre-vote of a follower that has given up on its leader.
+    fn until_turn(&mut self, timing: Timing, rank: Rank) -> Duration {
+        let now = Instant::now();
+        let first = Turns {
+            next: now + timing.election_stagger() * rank.ahead,
+            taken: 0,
+        };
+        let turns = self.turns.get_or_insert(first);
+        turns.next.saturating_duration_since(now)
+    }
+
+    /// Schedules the next pre-vote. A follower repeats it soon at first, because the other voters
+    /// may have been about to give up on the leader too.
+    fn record_pre_vote(&mut self, timing: Timing, rank: Rank) {
+        let Some(turns) = &mut self.turns else {
+            return self.restart();
+        };
+        let round = timing.election_stagger() * rank.candidates.max(1);
+        let pause = round * (1 << turns.taken.min(DOUBLINGS));
+        turns.next = Instant::now() + pause.min(round.max(timing.election_max()));
+        turns.taken = turns.taken.saturating_add(1);
+    }
+
+    /// Returns the time until the next pre-vote of a node that follows no leader. Its vote last
+    /// changed or was last repeated `silence` ago.
+    fn remaining(&self, timing: Timing, silence: Duration) -> Duration {
         let backoff = 1 << self.elections.saturating_sub(1).min(DOUBLINGS);
         let timeout = timing.election_min().mul_f64(self.jitter);
         // An election takes about twice as long as a leader needs for its first acknowledgment.
         let extension = timing.extension() * if self.elections == 0 { 1 } else { 2 };
         let round = ((timeout + extension) * backoff).saturating_sub(self.started.elapsed());
-        round.max((lease + timeout).saturating_sub(silence))
+        round.max(timeout.saturating_sub(silence))
     }
 }
 
@@ -204,13 +292,28 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn follower_waits_for_its_rank_and_then_backs_off() {
+        let mut timer = Timer::new(Vote::new_committed(1, NodeId::from(2)));
+        let (ahead, candidates) = (1, 2);
+        let rank = Rank { ahead, candidates };
+
+        let waits = [(); 7].map(|()| {
+            let wait = timer.until_turn(Timing::default(), rank);
+            timer.record_pre_vote(Timing::default(), rank);
+            wait.as_millis()
+        });
+
+        assert_eq!(waits, [5, 10, 20, 40, 80, 160, 160]);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn timeout_doubles_with_each_failed_election_and_resets_with_a_leader() {
         let candidate = |term| Vote::new(term, NodeId::from(2));
         let mut timer = Timer::new(candidate(0));
         let mut timeout_after = |vote| {
             timer.observe(vote);
             timer.jitter = 1.0;
-            let remaining = timer.remaining(Timing::default(), Duration::ZERO, Duration::ZERO);
+            let remaining = timer.remaining(Timing::default(), Duration::ZERO);
             remaining.as_millis()
         };
 

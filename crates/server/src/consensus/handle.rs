@@ -21,7 +21,10 @@ use super::peer::pool::{CallError, Peers};
 use crate::config::Timing;
 use crate::store::{StateMachine, TableReader};
 use crate::telemetry::metrics::Metrics;
-use crate::types::{Leadership, Member, NodeId, StoredMembership, TypeConfig};
+use crate::types::{Leadership, Member, NodeId, StoredMembership, TypeConfig, Vote};
+
+/// The shortest wait in [`RaftHandle::wait_for_change`].
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// A receiver that is notified when the leadership or membership changes.
 pub(super) type Changes = WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>;
@@ -45,6 +48,8 @@ pub(super) struct RaftHandle {
     latency: LatencyTracker,
     metrics: Metrics,
     last_append: LastAppend,
+    /// The vote that a waiting request saw last, and when one first saw it.
+    vote_seen: Mutex<(Option<Vote>, Instant)>,
 }
 
 impl std::fmt::Debug for RaftHandle {
@@ -70,6 +75,7 @@ impl RaftHandle {
             latency: LatencyTracker::new(timing),
             metrics,
             last_append: LastAppend::default(),
+            vote_seen: Mutex::new((None, Instant::now())),
         }
     }
 
@@ -150,7 +156,12 @@ impl RaftHandle {
 
     /// Waits for a leadership or membership change, but at most one heartbeat. A node that just
     /// rejected a request may accept it now, without any change visible here.
+    ///
+    /// The wait is shorter right after an election. A new leader rejects requests until a quorum
+    /// has acknowledged it, and other nodes cannot observe that moment.
     pub(super) async fn wait_for_change(&self, changes: &mut Changes) {
+        let age = self.leadership_age().unwrap_or(Duration::MAX);
+        let pause = (age / 2).clamp(RETRY_PAUSE_MIN, self.timing().heartbeat());
         let changed = async {
             if changes.changed().await.is_err() {
                 // Raft has stopped, so nothing will change. Wait for the timeout, or a caller that
@@ -159,7 +170,18 @@ impl RaftHandle {
             }
         };
         // The caller checks again after either a timeout or a change.
-        drop(tokio::time::timeout(self.timing().heartbeat(), changed).await);
+        drop(tokio::time::timeout(pause, changed).await);
+    }
+
+    /// Returns the time since a waiting request first saw the current leadership, or `None` during
+    /// an election.
+    fn leadership_age(&self) -> Option<Duration> {
+        let vote = self.changes().borrow_watched().vote;
+        let mut seen = self.vote_seen.lock().ignore_poison();
+        if seen.0 != Some(vote) {
+            *seen = (Some(vote), Instant::now());
+        }
+        vote.is_committed().then(|| seen.1.elapsed())
     }
 
     /// Resolves when a leader other than `leader` is known.

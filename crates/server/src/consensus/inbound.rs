@@ -25,6 +25,7 @@ use super::handle::RaftHandle;
 use super::leadership::LeaderTransfer;
 use super::membership::MembershipManager;
 use super::monitor::Monitor;
+use super::peer::crashes::InboundConnection;
 use super::peer::handler::{ForwardedBatch, PeerService, Snapshot};
 use super::peer::handshake::{PeerIdentity, PeerRefusal};
 use super::peer::messages::{Call, ClusterView, NodeStatus, ReadIndexReply, Reply};
@@ -81,6 +82,10 @@ impl PeerService for Inbound {
             .peers()
             .rollback_guard()
             .register_process(peer, boot_info, at)
+    }
+
+    fn register_connection(&self, peer: NodeId) -> Option<InboundConnection> {
+        Some(self.handle.peers().crashes().register_inbound(peer))
     }
 
     async fn vote(

@@ -27,7 +27,7 @@ impl Consensus {
         self.handle.maintain_peer_connections().await;
     }
 
-    /// Starts an election whenever the leader has been silent for too long.
+    /// Starts an election whenever the leader has exited or has been silent for too long.
     pub(super) async fn run_election_timer(self) {
         // This fails only if Raft has stopped, and then the process exits.
         super::election::run_timer(&self.handle).await.ok();

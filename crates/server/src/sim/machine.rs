@@ -1,15 +1,20 @@
 //! A simulated machine that runs a complete node. Only the process, the sockets and sled are
 //! replaced.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::error::Error;
+use std::future::pending;
 use std::path::PathBuf;
+use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
 use axum::ServiceExt;
 use axum::extract::Request;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use turmoil::Sim;
 use turmoil::net::{TcpListener, TcpStream};
 
 use super::disks::MachineDisk;
@@ -43,6 +48,42 @@ pub(super) struct Machine {
     pub(super) directory: PathBuf,
     pub(super) disk: MachineDisk,
     pub(super) board: Observer,
+    /// Returns the host at which the other nodes reach a node: its machine, or a proxy.
+    pub(super) peer_host: fn(u64) -> String,
+}
+
+/// The hosts whose process has been killed. Such a host refuses connections, whereas one that
+/// turmoil has crashed does not respond.
+#[derive(Debug, Clone, Default)]
+pub(super) struct KilledHosts(Rc<RefCell<BTreeSet<String>>>);
+
+impl KilledHosts {
+    /// Adds a host that runs this process unless it has been killed.
+    pub(super) fn add<F>(&self, sim: &mut Sim<'static>, host: String, run: impl Fn() -> F + 'static)
+    where
+        F: Future<Output = turmoil::Result> + 'static,
+    {
+        let killed = self.clone();
+        sim.host(host.clone(), move || {
+            let process = (!killed.0.borrow().contains(&host)).then(&run);
+            async move {
+                match process {
+                    Some(process) => process.await,
+                    None => pending().await,
+                }
+            }
+        });
+    }
+
+    pub(super) fn kill(&self, sim: &mut Sim<'static>, host: String) {
+        self.0.borrow_mut().insert(host.clone());
+        sim.bounce(host);
+    }
+
+    pub(super) fn restart(&self, sim: &mut Sim<'static>, host: String) {
+        self.0.borrow_mut().remove(&host);
+        sim.bounce(host);
+    }
 }
 
 /// Returns the host name of a node's machine.
@@ -122,7 +163,9 @@ impl Machine {
     fn plan(&self) -> InitialMembers {
         let member = |id: u64| MemberAddresses {
             api: format!("{}:{API_PORT}", name(id)).parse().unwrap(),
-            peer: format!("{}:{PEER_PORT}", name(id)).parse().unwrap(),
+            peer: format!("{}:{PEER_PORT}", (self.peer_host)(id))
+                .parse()
+                .unwrap(),
         };
         let members = (1..=self.nodes).map(|id| (NodeId::from(id), member(id)));
         InitialMembers {

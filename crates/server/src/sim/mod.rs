@@ -14,6 +14,7 @@
 mod bugs;
 mod delay;
 mod disks;
+mod failover;
 mod faults;
 mod invariants;
 mod machine;

@@ -120,6 +120,11 @@ impl Observer {
 
     /// Returns the node that considers itself leader, preferring the highest term.
     pub(super) fn leader(&self) -> Option<u64> {
+        self.leadership().map(|(_, id)| id)
+    }
+
+    /// Returns the term and the id of that node.
+    pub(super) fn leadership(&self) -> Option<(u64, u64)> {
         let seen = self.seen();
         let leads = |consensus: &Consensus| {
             let metrics = consensus.raft().metrics();
@@ -128,7 +133,7 @@ impl Observer {
         };
         let leaders = seen.running.iter();
         let leaders = leaders.filter_map(|(id, consensus)| Some((leads(consensus)?, *id)));
-        leaders.max().map(|(_, id)| id)
+        leaders.max()
     }
 
     /// Samples the state hash and role of every running node.

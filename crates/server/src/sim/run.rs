@@ -13,7 +13,7 @@ use turmoil::Sim;
 use super::delay::{Delay, Scope};
 use super::disks::MachineDisk;
 use super::faults::{self, Fault, ScheduledFault, Target};
-use super::machine::{self, Machine};
+use super::machine::{self, KilledHosts, Machine};
 use super::observer::{NodeExit, Observations, Observer};
 use super::operator::Operator;
 use super::processes::setting;
@@ -80,6 +80,7 @@ pub(super) fn run(seed: u64) -> Run {
         machines: Vec::new(),
         board: Observer::default(),
         down: BTreeSet::new(),
+        killed: KilledHosts::default(),
         restarts: Vec::new(),
         exits_handled: 0,
         cut_off: Vec::new(),
@@ -98,6 +99,7 @@ pub(super) fn run(seed: u64) -> Run {
             disk: MachineDisk::new(&data_dir),
             directory: data_dir,
             board: world.board.clone(),
+            peer_host: machine::name,
         });
     }
     if seed.is_multiple_of(SLOW_SEED_INTERVAL) {
@@ -132,6 +134,7 @@ struct Simulation {
     board: Observer,
     /// The machines without power.
     down: BTreeSet<u64>,
+    killed: KilledHosts,
     cut_off: Vec<Isolation>,
     /// The restart times of machines that lost power during a write.
     restarts: Vec<(Duration, u64)>,
@@ -152,8 +155,9 @@ struct Simulation {
 impl Simulation {
     fn add(&mut self, machine: Machine) {
         let host = machine.clone();
-        self.sim
-            .host(machine::name(machine.id), move || host.clone().run());
+        let name = machine::name(machine.id);
+        self.killed
+            .add(&mut self.sim, name, move || host.clone().run());
         self.machines.push(machine);
     }
 
@@ -410,7 +414,12 @@ impl Simulation {
             return false;
         }
         self.board.record_stopped(node);
-        self.sim.crash(machine::name(node));
+        // Half of the machines refuse connections while they are down, as after `kill -9`.
+        if self.sim.elapsed().as_millis().is_multiple_of(2) {
+            self.killed.kill(&mut self.sim, machine::name(node));
+        } else {
+            self.sim.crash(machine::name(node));
+        }
         self.disk(node).cut_power();
         true
     }
@@ -418,7 +427,7 @@ impl Simulation {
     fn restore_power(&mut self, node: u64) {
         self.disk(node).cancel_power_cut();
         if self.down.remove(&node) {
-            self.sim.bounce(machine::name(node));
+            self.killed.restart(&mut self.sim, machine::name(node));
         }
     }
 

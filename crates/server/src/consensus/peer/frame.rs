@@ -41,7 +41,9 @@ pub(crate) struct Limits {
     pub(crate) ping: Duration,
     /// Idle time after which the connection is closed.
     pub(crate) silence: Duration,
-    /// Delay after the first failed connection attempt. It doubles after each further failure.
+    /// Age from which a lost connection is reopened without a delay.
+    pub(crate) established: Duration,
+    /// Delay after the first failed Raft request. It doubles after each further failure.
     pub(crate) retry_min: Duration,
     /// Maximum delay between connection attempts.
     pub(crate) retry_max: Duration,
@@ -63,6 +65,7 @@ impl From<Timing> for Limits {
             handshake: connect * 2,
             ping: silence / 6,
             silence,
+            established: timing.heartbeat(),
             retry_min: timing.heartbeat() / 2,
             retry_max: timing.heartbeat() * 5,
         }

@@ -13,6 +13,7 @@ use openraft::raft::{
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
+use super::crashes::InboundConnection;
 use super::handshake::{PeerIdentity, PeerRefusal};
 use super::messages::{Call, ClusterView, ForwardReply, NodeStatus, ReadIndexReply, Reply};
 use super::rollback_guard::{BootInfo, PeerProcessGuard};
@@ -60,6 +61,11 @@ pub(crate) trait PeerService: Clone + Send + Sync + 'static {
         boot_info: BootInfo,
         at: SocketAddr,
     ) -> Result<PeerProcessGuard, PeerRefusal>;
+
+    /// Records an accepted connection from the peer for crash detection, until the result is dropped.
+    fn register_connection(&self, _peer: NodeId) -> Option<InboundConnection> {
+        None
+    }
 
     /// Handles Raft's RequestVote.
     fn vote(

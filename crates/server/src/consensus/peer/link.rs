@@ -2,6 +2,7 @@
 //! callers do not wait for a peer that is down.
 
 use std::future::pending;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{debug, info, warn};
 
 use super::channel::Channel;
+use super::crashes::CrashDetector;
 use super::frame::{Connection, Limits};
 use super::handshake::{self, HandshakeError, PeerHello, PeerRefusal, Purpose};
 use super::rollback_guard::{PeerProcessGuard, RollbackGuard};
@@ -21,6 +23,13 @@ use crate::injected_bugs::Bug;
 use crate::security::PeerAuth;
 use crate::tasks::Tasks;
 use crate::types::Address;
+
+/// The delay after a link's first failed attempt. A process that is exiting may still accept one
+/// connection, and only the refusal of the next one shows that it is gone.
+const FIRST_REDIAL: Duration = Duration::from_millis(1);
+
+/// The number of consecutive short connections from which a link no longer logs each one.
+const FLAPS_LOGGED: u32 = 3;
 
 /// A self-reconnecting connection to one peer for one purpose. Dropping it closes the connection.
 #[derive(Debug)]
@@ -54,7 +63,7 @@ impl Link {
         hello: PeerHello,
         limits: Limits,
         tasks: &Tasks,
-        rollback_guard: &RollbackGuard,
+        (rollback_guard, crashes): (&RollbackGuard, &CrashDetector),
     ) -> Self {
         let (sender, state) = watch::channel(State::Connecting);
         let end = CancellationToken::new();
@@ -64,10 +73,12 @@ impl Link {
             hello,
             limits,
             rollback_guard: rollback_guard.clone(),
+            crashes: (hello.purpose == Purpose::Calls).then(|| crashes.clone()),
             peer_auth,
             state: sender,
-            retry: Retry::new(limits),
+            retry: Retry::for_link(limits),
             reported: None,
+            flaps: 0,
         };
         tasks.spawn(async move {
             ended.run_until_cancelled_owned(reconnector.run()).await;
@@ -137,17 +148,23 @@ struct Reconnector {
     hello: PeerHello,
     limits: Limits,
     rollback_guard: RollbackGuard,
+    /// Set only for the permanent link, for calls.
+    crashes: Option<CrashDetector>,
     peer_auth: PeerAuth,
     state: watch::Sender<State>,
     retry: Retry,
     /// The last logged failure. A failure is logged when it changes, not on every attempt.
     reported: Option<String>,
+    /// The number of consecutive connections that were lost within the silence timeout.
+    flaps: u32,
 }
 
 impl Reconnector {
     async fn run(mut self) {
         loop {
-            let down = match self.dial().await {
+            let dialed = self.dial().await;
+            self.record_attempt(dialed.as_ref().err());
+            let down = match dialed {
                 Ok((connection, _process_guard)) => {
                     let down = self.run_connection(connection).await;
                     #[cfg(test)]
@@ -187,12 +204,25 @@ impl Reconnector {
         Ok((connection, is_kept.then_some(process_guard)))
     }
 
-    /// Runs a connection until it is lost. Returns `None` if it lasted for at least the silence
-    /// timeout, in which case the caller reconnects immediately. Otherwise returns the reason, and
+    /// Reports to the crash detector whether the peer's machine refused the connection.
+    fn record_attempt(&self, error: Option<&HandshakeError>) {
+        let Some(crashes) = &self.crashes else { return };
+        match error {
+            Some(HandshakeError::Connection(error))
+                if error.kind() == io::ErrorKind::ConnectionRefused =>
+            {
+                crashes.record_refusal(self.hello.to.node);
+            }
+            _ => crashes.clear_refusal(self.hello.to.node),
+        }
+    }
+
+    /// Runs a connection until it is lost. Returns `None` if it lasted for at least a heartbeat
+    /// interval, in which case the caller reconnects immediately. Otherwise returns the reason, and
     /// the caller backs off.
     async fn run_connection(&mut self, connection: Connection) -> Option<String> {
         let peer = self.hello.to.node;
-        if self.should_log() {
+        if self.should_log() && (self.flaps <= FLAPS_LOGGED || self.reported.is_some()) {
             info!(%peer, "peer connected");
         }
         self.reported = None;
@@ -200,13 +230,19 @@ impl Reconnector {
         let (channel, run) = Channel::open(connection, self.limits);
         self.state.send_replace(State::Up(channel));
         let ended = run.await;
-        if self.should_log() {
+        let is_flap = opened.elapsed() < self.limits.silence;
+        self.flaps = if is_flap {
+            self.flaps.saturating_add(1)
+        } else {
+            0
+        };
+        if self.should_log() && self.flaps <= FLAPS_LOGGED {
             warn!(%peer, error = %ended, "peer connection lost");
         }
-        if opened.elapsed() < self.limits.silence {
+        if opened.elapsed() < self.limits.established {
             return Some(ended.to_string());
         }
-        self.retry = Retry::new(self.limits);
+        self.retry = Retry::for_link(self.limits);
         None
     }
 
@@ -240,6 +276,12 @@ impl Reconnector {
     }
 }
 
+impl Drop for Reconnector {
+    fn drop(&mut self) {
+        self.record_attempt(None);
+    }
+}
+
 /// Exponential backoff delays up to a limit. Each is shortened by random jitter, so that nodes do
 /// not retry in lockstep.
 #[derive(Debug)]
@@ -253,6 +295,13 @@ impl Retry {
         Self {
             next: limits.retry_min,
             max: limits.retry_max,
+        }
+    }
+
+    fn for_link(limits: Limits) -> Self {
+        Self {
+            next: FIRST_REDIAL,
+            ..Self::new(limits)
         }
     }
 }

@@ -282,6 +282,7 @@ impl<S: PeerService> PeerAcceptor<S> {
         // Only the connection for calls keeps the guard. The others may go unread while the disk
         // hangs, and so outlive a dead peer.
         let _process_guard = (hello.purpose == Purpose::Calls).then_some(process_guard);
+        let _inbound = service.register_connection(from.node);
         match hello.purpose {
             Purpose::Calls => rpc_server::serve(connection, service, from, limits).await,
             Purpose::Append => append::serve(connection, service, from, limits).await,

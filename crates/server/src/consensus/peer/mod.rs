@@ -6,6 +6,7 @@
 //! - Inbound: `listener` accepts connections, and `rpc_server` passes calls to the trait in
 //!   `handler`. `foreign_dials` records connections from other clusters.
 //! - Both directions: `append` replicates the log, and `snapshot_transfer` copies snapshots.
+//!   `crashes` infers from the connections that a peer's process has exited.
 //!
 //! The state is the open connections and, in `rollback_guard`, what each peer has acknowledged.
 //! This is the lowest layer of `consensus`, and it imports nothing from the rest.
@@ -15,6 +16,7 @@
 
 pub(super) mod append;
 pub(super) mod channel;
+pub(super) mod crashes;
 pub(super) mod foreign_dials;
 pub(super) mod frame;
 #[cfg(any(fuzzing, test))]

@@ -10,6 +10,7 @@ use highwater_common::sync::IgnorePoison as _;
 use tokio::time::{Instant, timeout_at};
 
 use super::append::LagLimit;
+use super::crashes::CrashDetector;
 use super::frame::Limits;
 use super::handshake::{PeerHello, PeerIdentity, Purpose};
 use super::link::Link;
@@ -70,6 +71,7 @@ struct Shared {
     links: Mutex<BTreeMap<NodeId, (Member, Arc<Link>)>>,
     address_book: Mutex<AddressBook>,
     rollback_guard: RollbackGuard,
+    crashes: CrashDetector,
 }
 
 impl Peers {
@@ -84,6 +86,7 @@ impl Peers {
                 links: Mutex::default(),
                 address_book: Mutex::default(),
                 rollback_guard: RollbackGuard::default(),
+                crashes: CrashDetector::default(),
             }),
         }
     }
@@ -181,7 +184,7 @@ impl Peers {
             hello,
             self.limits(),
             &self.shared.tasks,
-            self.rollback_guard(),
+            (self.rollback_guard(), self.crashes()),
         )
     }
 
@@ -220,6 +223,11 @@ impl Peers {
     /// Returns the record of what each peer has acknowledged.
     pub(crate) fn rollback_guard(&self) -> &RollbackGuard {
         &self.shared.rollback_guard
+    }
+
+    /// Returns the record of the peers whose process has exited.
+    pub(crate) fn crashes(&self) -> &CrashDetector {
+        &self.shared.crashes
     }
 
     /// Returns this node's id.

@@ -272,7 +272,7 @@ impl Caller {
             hello,
             limits,
             &self.tasks,
-            &RollbackGuard::default(),
+            (&RollbackGuard::default(), self.peers.crashes()),
         )
     }
 

@@ -1,0 +1,216 @@
+//! Scripted faults that must, or must not, replace the leader. All times are simulated.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use highwater_common::sequence::RangeCount;
+use tokio::io::copy_bidirectional;
+use tokio::task::JoinSet;
+use turmoil::Sim;
+use turmoil::net::{TcpListener, TcpStream};
+
+use super::disks::MachineDisk;
+use super::machine::{KilledHosts, Machine, PEER_PORT, name};
+use super::observer::{Observer, wait_ms};
+use super::run::memory_directory;
+use super::workers;
+use crate::config::Timing;
+
+/// Enough for an election and a grant on this network, but not for a wait of one more heartbeat.
+const ELECTION_AND_GRANT: Duration = Duration::from_millis(50);
+
+fn proxy(id: u64) -> String {
+    format!("proxy-{id}")
+}
+
+/// A cluster with one client at each node, on a network with 1 ms of latency.
+struct Cluster {
+    sim: Sim<'static>,
+    board: Observer,
+    killed: KilledHosts,
+    grants: Rc<Cell<u64>>,
+    _directory: tempfile::TempDir,
+}
+
+impl Cluster {
+    fn start(nodes: u64, peer_host: fn(u64) -> String) -> Self {
+        let mut builder = turmoil::Builder::new();
+        builder
+            .simulation_duration(Duration::from_secs(60))
+            .min_message_latency(Duration::from_millis(1))
+            .max_message_latency(Duration::from_millis(1))
+            .tcp_capacity(4_096);
+        let directory = memory_directory();
+        let path = directory.path().to_owned();
+        let mut cluster = Self {
+            sim: builder.build(),
+            board: Observer::default(),
+            killed: KilledHosts::default(),
+            grants: Rc::default(),
+            _directory: directory,
+        };
+        for id in 1..=nodes {
+            let directory = path.join(id.to_string());
+            let machine = Machine {
+                id,
+                nodes,
+                disk: MachineDisk::new(&directory),
+                directory,
+                board: cluster.board.clone(),
+                peer_host,
+            };
+            let Self { sim, killed, .. } = &mut cluster;
+            killed.add(sim, name(id), move || machine.clone().run());
+            killed.add(sim, proxy(id), move || run_proxy(id));
+            let grants = Rc::clone(&cluster.grants);
+            let client = run_client(id, grants);
+            cluster.sim.client(format!("client-{id}"), client);
+        }
+        cluster.time_to_grants(20);
+        cluster.run_ms(500);
+        cluster
+    }
+
+    fn kill(&mut self, host: String) {
+        self.killed.kill(&mut self.sim, host);
+    }
+
+    fn restart(&mut self, host: String) {
+        self.killed.restart(&mut self.sim, host);
+    }
+
+    fn run_ms(&mut self, millis: u64) {
+        for _ in 0..millis {
+            self.sim.step().unwrap();
+        }
+    }
+
+    /// Runs until the clients have received this many more grants.
+    fn time_to_grants(&mut self, count: u64) -> Duration {
+        let (started, wanted) = (self.sim.elapsed(), self.grants.get() + count);
+        while self.grants.get() < wanted {
+            self.run_ms(1);
+        }
+        self.sim.elapsed() - started
+    }
+
+    /// Returns the time until the first grant that was not already on its way.
+    fn time_to_recover(&mut self) -> Duration {
+        self.run_ms(5);
+        Duration::from_millis(5) + self.time_to_grants(1)
+    }
+
+    /// Returns the current term and leader.
+    fn leadership(&self) -> (u64, u64) {
+        self.board.leadership().unwrap()
+    }
+
+    /// Applies a fault repeatedly. Asserts that the term stays the same and that grants continue.
+    fn assert_leader_survives(&mut self, mut fault: impl FnMut(&mut Self, u64, u64)) {
+        let (term, leader) = self.leadership();
+        let follower = leader % 3 + 1;
+        for _ in 0..4 {
+            let grants = self.grants.get();
+            fault(self, leader, follower);
+            assert_eq!(self.leadership(), (term, leader));
+            assert!(grants < self.grants.get());
+        }
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        // Drop the Raft handles before their runtimes.
+        self.board.take();
+    }
+}
+
+/// Forwards connections to a node's peer port.
+async fn run_proxy(id: u64) -> turmoil::Result {
+    let listener = TcpListener::bind(("0.0.0.0", PEER_PORT)).await?;
+    let mut connections = JoinSet::new();
+    loop {
+        let (mut client, _) = listener.accept().await?;
+        connections.spawn(async move {
+            let mut node = TcpStream::connect((name(id), PEER_PORT)).await?;
+            copy_bidirectional(&mut client, &mut node).await
+        });
+    }
+}
+
+async fn run_client(id: u64, grants: Rc<Cell<u64>>) -> turmoil::Result {
+    let client = workers::client([id].into_iter());
+    let sequence = "photos".parse()?;
+    loop {
+        if client.lease(&sequence, RangeCount::ONE).await.is_ok() {
+            grants.set(grants.get() + 1);
+        }
+        wait_ms(5).await;
+    }
+}
+
+#[test]
+fn crashed_leader_is_replaced_without_a_timeout() {
+    for nodes in [3, 5] {
+        let mut cluster = Cluster::start(nodes, name);
+        let (_, leader) = cluster.leadership();
+
+        cluster.board.record_stopped(leader);
+        cluster.kill(name(leader));
+
+        let pause = cluster.time_to_recover();
+        assert!(pause <= ELECTION_AND_GRANT, "{nodes} nodes: {pause:?}");
+    }
+}
+
+#[test]
+fn silent_leader_is_replaced_when_its_lease_expires() {
+    let mut cluster = Cluster::start(3, name);
+    let (_, leader) = cluster.leadership();
+
+    for other in (1..=3).filter(|id| *id != leader) {
+        cluster.sim.hold(name(leader), name(other));
+    }
+
+    let (pause, timing) = (cluster.time_to_recover(), Timing::default());
+    let lease = timing.election_max();
+    let expected = lease - timing.heartbeat()..=lease + ELECTION_AND_GRANT;
+    assert!(expected.contains(&pause), "{pause:?}");
+}
+
+#[test]
+fn leader_survives_proxies_that_close_all_connections() {
+    Cluster::start(3, proxy).assert_leader_survives(|cluster, _, _| {
+        for millis in [150, 150, 150, 300, 500] {
+            (1..=3).for_each(|id| cluster.restart(proxy(id)));
+            cluster.run_ms(millis);
+        }
+    });
+}
+
+#[test]
+fn leader_survives_while_only_its_own_proxy_refuses_connections() {
+    Cluster::start(3, proxy).assert_leader_survives(|cluster, leader, _| {
+        cluster.kill(proxy(leader));
+        cluster.run_ms(500);
+        cluster.restart(proxy(leader));
+        cluster.run_ms(300);
+    });
+}
+
+/// Without both proxies, the follower sees exactly what it would see after the leader's crash. It
+/// still reaches the other follower, which hears the leader.
+#[test]
+fn leader_survives_a_flapping_link_to_one_follower() {
+    Cluster::start(3, proxy).assert_leader_survives(|cluster, leader, follower| {
+        for millis in [30, 400] {
+            cluster.kill(proxy(leader));
+            cluster.kill(proxy(follower));
+            cluster.run_ms(millis);
+            cluster.restart(proxy(leader));
+            cluster.restart(proxy(follower));
+            cluster.run_ms(250);
+        }
+    });
+}
