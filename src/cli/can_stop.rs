@@ -8,8 +8,8 @@ use super::error::Exit;
 use super::health::{Failure, Health, voters};
 
 /// A voter that lags by more entries than this is still catching up. Grants would wait for it if
-/// another voter stopped.
-const LAG_MAX: u64 = 16;
+/// another voter stopped. The entries in flight to a distant voter count as lag.
+const LAG_MAX: u64 = 128;
 
 /// The decision and the vote count behind it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn lagging_voter_does_not_count_toward_quorum() {
-        let (can, text) = decide(2, three([Some(0), Some(0), Some(17)]));
+        let (can, text) = decide(2, three([Some(0), Some(0), Some(LAG_MAX + 1)]));
 
         assert!(!can);
         assert!(text.ends_with("; node 3 is lagging"), "{text}");

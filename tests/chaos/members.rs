@@ -174,7 +174,7 @@ async fn learner_is_promoted_only_after_catching_up() {
         .deadline(Duration::from_secs(3))
         .build()
         .unwrap();
-    for _ in 0..50 {
+    for _ in 0..150 {
         client.lease(&p(), RangeCount::ONE).await.unwrap();
     }
 

@@ -33,7 +33,7 @@ pub(crate) use self::cached::{CachedHandle, Relay};
 use self::forwarder::{BatchHeader, Delivery, Forwarder, OpenSessionResult};
 use self::queue::{Queue, size};
 use self::request::{AbandonOnDrop, PendingRequest, SendState};
-use crate::consensus::{Consensus, ForwardedBatch, Pipeline, ROUNDS_IN_FLIGHT_MAX, Step};
+use crate::consensus::{Consensus, ForwardedBatch, Pipeline, Step};
 #[cfg(test)]
 use crate::injected_bugs::Bug;
 use crate::table::{Command, EntryId, Origin, Outcome, RESULTS_MAX, SessionId};
@@ -50,8 +50,6 @@ const QUEUE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// would be sent alone while all others waited for it. The leader merges concurrent batches into
 /// one entry anyway.
 const BATCHES_IN_FLIGHT_MAX: usize = 4;
-
-const _: () = assert!(ROUNDS_IN_FLIGHT_MAX < RESULTS_MAX);
 
 /// A command's outcome and the log entry that produced it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -13,9 +13,9 @@ use crate::types::NodeId;
 
 /// The number of queries of which the fastest counts, so that one slow reply changes nothing.
 const SAMPLES: usize = 3;
-/// The number of queries of which the fastest counts as the latency of the link itself. A busy CPU
-/// rarely delays all of them.
-const LINK_SAMPLES: usize = 30;
+/// The number of queries of which the fastest counts as the latency of the link itself. They span
+/// 10 minutes, because a saturated CPU can delay every reply for a while.
+const LINK_SAMPLES: usize = 600;
 /// The number of unanswered queries after which a member's latency no longer counts.
 const SILENT_QUERIES: u32 = 10;
 /// The highest round trip or fsync time that extends the timeouts. It keeps a hung disk from
@@ -50,6 +50,8 @@ struct State {
 #[derive(Debug, Default)]
 struct Member {
     round_trips: VecDeque<Duration>,
+    /// The lowest of `round_trips`.
+    link_round_trip: Option<Duration>,
     fsync: Duration,
     /// The number of consecutive unanswered queries.
     unanswered: u32,
@@ -58,10 +60,6 @@ struct Member {
 impl Member {
     fn round_trip(&self) -> Option<Duration> {
         self.round_trips.iter().rev().take(SAMPLES).min().copied()
-    }
-
-    fn link_round_trip(&self) -> Option<Duration> {
-        self.round_trips.iter().min().copied()
     }
 }
 
@@ -84,7 +82,7 @@ impl LatencyTracker {
     /// 0 before the first measurement.
     pub(super) fn round_trip(&self, leader: Option<NodeId>) -> Duration {
         let state = self.0.lock().ignore_poison();
-        let to_leader = leader.and_then(|id| state.members.get(&id)?.link_round_trip());
+        let to_leader = leader.and_then(|id| state.members.get(&id)?.link_round_trip);
         state.quorum_round_trip.max(to_leader.unwrap_or_default())
     }
 
@@ -104,9 +102,10 @@ impl LatencyTracker {
             if LINK_SAMPLES < member.round_trips.len() {
                 member.round_trips.pop_front();
             }
+            member.link_round_trip = member.round_trips.iter().min().copied();
             member.fsync = sample.fsync.unwrap_or(member.fsync);
             if sample.is_voter {
-                links.extend(member.link_round_trip());
+                links.extend(member.link_round_trip);
                 let round_trip = member.round_trip().unwrap_or_default();
                 slowest.round_trip = slowest.round_trip.max(round_trip.min(LATENCY_MAX));
                 slowest.fsync = slowest.fsync.max(member.fsync.min(LATENCY_MAX));

@@ -89,7 +89,7 @@ pub(crate) use peer::messages::{
 };
 pub(crate) use peer::pool::{CallError, LocalNode, Peers};
 pub(crate) use peer::rollback_guard::{BootInfo, DurablePosition, RejectedByPeer};
-pub(crate) use pipeline::{Pipeline, ROUNDS_IN_FLIGHT_MAX, Step};
+pub(crate) use pipeline::{Pipeline, Step};
 pub(crate) use proposer::Proposer;
 pub(crate) use read::ReadError;
 pub(crate) use read::apply_barrier::APPLY_BARRIER_TIMEOUT;

@@ -13,8 +13,9 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep_until};
 
-/// Maximum number of rounds in flight per task, on any link.
-pub(crate) const ROUNDS_IN_FLIGHT_MAX: usize = 32;
+/// Maximum number of rounds in flight per task, on any link. An entry in flight counts as a
+/// follower's lag, and `--can-stop` of release 0.1.0 accepts a lag of 16.
+const ROUNDS_IN_FLIGHT_MAX: u32 = 16;
 /// The shortest round trip at which a link counts as slow. A busy CPU can add a millisecond or two
 /// to a measurement on loopback.
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(3);
@@ -90,18 +91,18 @@ impl<F: Future> Pipeline<F> {
     /// costs little batching. The second half of them is spread over one round trip. Otherwise a
     /// burst of requests would use up the limit, and later ones would wait for the first reply.
     fn spacing(&self, round_trip: Duration) -> Option<Duration> {
-        let in_flight = self.rounds.len();
-        if in_flight < self.fast_link_limit {
+        if self.rounds.len() < self.fast_link_limit {
             return Some(Duration::ZERO);
         }
-        let millis = usize::try_from(round_trip.as_millis()).unwrap_or(usize::MAX);
+        let in_flight = u32::try_from(self.rounds.len()).ok()?;
+        let millis = u32::try_from(round_trip.as_millis()).unwrap_or(u32::MAX);
         let half = millis.min(ROUNDS_IN_FLIGHT_MAX / 2);
         if round_trip < SLOW_ROUND_TRIP || 2 * half <= in_flight {
             None
         } else if in_flight < half {
             Some(Duration::ZERO)
         } else {
-            round_trip.checked_div(u32::try_from(half).ok()?)
+            round_trip.checked_div(half)
         }
     }
 }
@@ -139,10 +140,9 @@ mod tests {
     async fn slow_link_overlaps_a_limited_number_of_rounds_and_spreads_half_of_them() {
         assert_eq!(starts(1, SLOW_ROUND_TRIP).await, [0, 0, 0, 1, 2, 3]);
 
-        let starts = starts(1, Duration::from_millis(160)).await;
+        let starts = starts(1, Duration::from_millis(80)).await;
 
-        assert_eq!(starts.len(), ROUNDS_IN_FLIGHT_MAX);
-        assert_eq!(starts[..16], [0; 16]);
-        assert!(starts[16..].iter().copied().eq((10..=160).step_by(10)));
+        assert_eq!(starts[..8], [0; 8]);
+        assert_eq!(starts[8..], [10, 20, 30, 40, 50, 60, 70, 80]);
     }
 }

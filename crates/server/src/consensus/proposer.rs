@@ -44,7 +44,7 @@ use crate::types::{
     BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, Leadership, PROPOSAL_BYTES_MAX, Proposal, TypeConfig,
 };
 
-/// Maximum number of batches waiting to be proposed. It holds all the batches that 7 nodes can have
+/// Maximum number of batches waiting to be proposed. It holds all the batches that 16 nodes can have
 /// in flight.
 const QUEUE_MAX: usize = 256;
 /// The overhead of each batch in a proposal: its length prefix.

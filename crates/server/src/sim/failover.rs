@@ -10,9 +10,9 @@ use tokio::task::JoinSet;
 use turmoil::Sim;
 use turmoil::net::{TcpListener, TcpStream};
 
-use super::disks::MachineDisk;
 use super::machine::{KilledHosts, Machine, PEER_PORT, name};
 use super::observer::{Observer, wait_ms};
+use super::processes::run_seeded;
 use super::run::memory_directory;
 use super::workers;
 use crate::config::Timing;
@@ -51,14 +51,9 @@ impl Cluster {
             _directory: directory,
         };
         for id in 1..=nodes {
-            let directory = path.join(id.to_string());
             let machine = Machine {
-                id,
-                nodes,
-                disk: MachineDisk::new(&directory),
-                directory,
-                board: cluster.board.clone(),
                 peer_host,
+                ..Machine::new(id, nodes, &path, &cluster.board)
             };
             let Self { sim, killed, .. } = &mut cluster;
             killed.add(sim, name(id), move || machine.clone().run());
@@ -152,50 +147,58 @@ async fn run_client(id: u64, grants: Rc<Cell<u64>>) -> turmoil::Result {
 
 #[test]
 fn crashed_leader_is_replaced_without_a_timeout() {
-    for nodes in [3, 5] {
-        let mut cluster = Cluster::start(nodes, name);
-        let (_, leader) = cluster.leadership();
+    run_seeded(|| {
+        for nodes in [3, 5] {
+            let mut cluster = Cluster::start(nodes, name);
+            let (_, leader) = cluster.leadership();
 
-        cluster.board.record_stopped(leader);
-        cluster.kill(name(leader));
+            cluster.board.record_stopped(leader);
+            cluster.kill(name(leader));
 
-        let pause = cluster.time_to_recover();
-        assert!(pause <= ELECTION_AND_GRANT, "{nodes} nodes: {pause:?}");
-    }
-}
-
-#[test]
-fn silent_leader_is_replaced_when_its_lease_expires() {
-    let mut cluster = Cluster::start(3, name);
-    let (_, leader) = cluster.leadership();
-
-    for other in (1..=3).filter(|id| *id != leader) {
-        cluster.sim.hold(name(leader), name(other));
-    }
-
-    let (pause, timing) = (cluster.time_to_recover(), Timing::default());
-    let lease = timing.election_max();
-    let expected = lease - timing.heartbeat()..=lease + ELECTION_AND_GRANT;
-    assert!(expected.contains(&pause), "{pause:?}");
-}
-
-#[test]
-fn leader_survives_proxies_that_close_all_connections() {
-    Cluster::start(3, proxy).assert_leader_survives(|cluster, _, _| {
-        for millis in [150, 150, 150, 300, 500] {
-            (1..=3).for_each(|id| cluster.restart(proxy(id)));
-            cluster.run_ms(millis);
+            let pause = cluster.time_to_recover();
+            assert!(pause <= ELECTION_AND_GRANT, "{nodes} nodes: {pause:?}");
         }
     });
 }
 
 #[test]
+fn silent_leader_is_replaced_when_its_lease_expires() {
+    run_seeded(|| {
+        let mut cluster = Cluster::start(3, name);
+        let (_, leader) = cluster.leadership();
+
+        for other in (1..=3).filter(|id| *id != leader) {
+            cluster.sim.hold(name(leader), name(other));
+        }
+
+        let (pause, timing) = (cluster.time_to_recover(), Timing::default());
+        let lease = timing.election_max();
+        let expected = lease - timing.heartbeat()..=lease + ELECTION_AND_GRANT;
+        assert!(expected.contains(&pause), "{pause:?}");
+    });
+}
+
+#[test]
+fn leader_survives_proxies_that_close_all_connections() {
+    run_seeded(|| {
+        Cluster::start(3, proxy).assert_leader_survives(|cluster, _, _| {
+            for millis in [150, 150, 150, 300, 500] {
+                (1..=3).for_each(|id| cluster.restart(proxy(id)));
+                cluster.run_ms(millis);
+            }
+        });
+    });
+}
+
+#[test]
 fn leader_survives_while_only_its_own_proxy_refuses_connections() {
-    Cluster::start(3, proxy).assert_leader_survives(|cluster, leader, _| {
-        cluster.kill(proxy(leader));
-        cluster.run_ms(500);
-        cluster.restart(proxy(leader));
-        cluster.run_ms(300);
+    run_seeded(|| {
+        Cluster::start(3, proxy).assert_leader_survives(|cluster, leader, _| {
+            cluster.kill(proxy(leader));
+            cluster.run_ms(500);
+            cluster.restart(proxy(leader));
+            cluster.run_ms(300);
+        });
     });
 }
 
@@ -203,14 +206,16 @@ fn leader_survives_while_only_its_own_proxy_refuses_connections() {
 /// still reaches the other follower, which hears the leader.
 #[test]
 fn leader_survives_a_flapping_link_to_one_follower() {
-    Cluster::start(3, proxy).assert_leader_survives(|cluster, leader, follower| {
-        for millis in [30, 400] {
-            cluster.kill(proxy(leader));
-            cluster.kill(proxy(follower));
-            cluster.run_ms(millis);
-            cluster.restart(proxy(leader));
-            cluster.restart(proxy(follower));
-            cluster.run_ms(250);
-        }
+    run_seeded(|| {
+        Cluster::start(3, proxy).assert_leader_survives(|cluster, leader, follower| {
+            for millis in [30, 400] {
+                cluster.kill(proxy(leader));
+                cluster.kill(proxy(follower));
+                cluster.run_ms(millis);
+                cluster.restart(proxy(leader));
+                cluster.restart(proxy(follower));
+                cluster.run_ms(250);
+            }
+        });
     });
 }

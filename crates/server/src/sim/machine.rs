@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::error::Error;
 use std::future::pending;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 
@@ -97,6 +97,19 @@ pub(super) fn url(id: u64) -> String {
 }
 
 impl Machine {
+    /// Creates the machine of node `id` of `nodes`, with its data directory in `parent`.
+    pub(super) fn new(id: u64, nodes: u64, parent: &Path, board: &Observer) -> Self {
+        let directory = parent.join(id.to_string());
+        Self {
+            id,
+            nodes,
+            disk: MachineDisk::new(&directory),
+            directory,
+            board: board.clone(),
+            peer_host: name,
+        }
+    }
+
     /// Runs a node until its power is cut or it exits on its own. Records the reason for an exit.
     pub(super) async fn run(self) -> turmoil::Result {
         let tasks = Tasks::default();

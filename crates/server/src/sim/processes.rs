@@ -139,8 +139,7 @@ pub(super) fn run_seeded(body: impl FnOnce()) {
         .env(SEED, "1")
         .env(CHILD, "1");
     let Outcome { success, stderr } = run_in(&mut command);
-    eprint!("{stderr}");
-    assert!(success && !stderr.contains("panicked at"));
+    assert!(success && !stderr.contains("panicked at"), "{stderr}");
 }
 
 fn command(test: &str, bug: Option<Bug>) -> Command {
@@ -233,7 +232,8 @@ pub(super) fn tally(ended: &[SeedResult]) {
     let pipelined = ended.iter().filter(|ended| ended.stats.has_pipelined);
     let pipelined = pipelined.count();
     println!("{pipelined} seeds had several entries in flight");
-    assert!(ended.len() < SEEDS_OF_ALL_NETWORKS || 0 < pipelined);
+    let is_covered = ended.len() < SEEDS_OF_ALL_NETWORKS || 0 < pipelined;
+    assert!(is_covered, "no seed had several entries in flight");
     let are_few = ended.len() < SEEDS_OF_ALL_KINDS;
     assert!(
         are_few || missing.is_empty(),

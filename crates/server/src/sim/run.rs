@@ -32,7 +32,7 @@ const OFF_TIME: Duration = Duration::from_millis(300);
 const SLOW_SEED_INTERVAL: u64 = 8;
 const SLOW_ROUND_TRIP: Duration = Duration::from_millis(200);
 const SLOW_FSYNC: Duration = Duration::from_millis(250);
-/// Half of the even seeds, none of them slow, run with this round trip, at which entries overlap.
+/// Every 4th seed, starting at 2, runs with this round trip, at which entries overlap.
 const REGIONAL_ROUND_TRIP: Duration = Duration::from_millis(20);
 const WORKERS: u64 = 8;
 const OPERATOR: &str = "operator";
@@ -92,15 +92,7 @@ pub(super) fn run(seed: u64) -> Run {
         recovery_fsync: None,
     };
     for id in 1..=nodes {
-        let data_dir = directory.path().join(id.to_string());
-        world.add(Machine {
-            id,
-            nodes,
-            disk: MachineDisk::new(&data_dir),
-            directory: data_dir,
-            board: world.board.clone(),
-            peer_host: machine::name,
-        });
+        world.add(Machine::new(id, nodes, directory.path(), &world.board));
     }
     if seed.is_multiple_of(SLOW_SEED_INTERVAL) {
         world.set_round_trip(SLOW_ROUND_TRIP);

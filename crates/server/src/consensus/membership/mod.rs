@@ -43,8 +43,8 @@ use super::read::Reads;
 use crate::types::{LogId, Member, NodeId, StoredMembership};
 
 /// Maximum lag, in entries, at which a learner may be promoted. A quorum that depends on a lagging
-/// voter would have to wait for it.
-const LAG_MAX: u64 = 16;
+/// voter would have to wait for it. The entries in flight to a distant node count as lag.
+const LAG_MAX: u64 = 128;
 /// Maximum time for checking which members are reachable.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 

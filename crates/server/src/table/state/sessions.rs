@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::table::state_hash::{Part, PartsSum};
 use crate::table::{Batch, BatchHash, BatchResult, Origin, SessionId};
 
-/// The maximum number of stored results per session. An origin has fewer batches in flight. Further
-/// batches are treated as stale.
+/// The maximum number of stored results per session. Further batches are treated as stale, so an
+/// origin never sends a batch this far beyond its oldest one in flight.
 pub(crate) const RESULTS_MAX: usize = 64;
 /// The maximum number of sessions per node: one for the current process, and one for the previous
 /// process, whose batches may still be in flight.
