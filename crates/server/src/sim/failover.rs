@@ -17,11 +17,18 @@ use super::run::memory_directory;
 use super::workers;
 use crate::config::Timing;
 
-/// Enough for an election and a grant on this network, but not for a wait of one more heartbeat.
+/// Enough for an election and a grant on this network.
 const ELECTION_AND_GRANT: Duration = Duration::from_millis(50);
 
 fn proxy(id: u64) -> String {
     format!("proxy-{id}")
+}
+
+/// The state that all clients share.
+#[derive(Default)]
+struct Clients {
+    grants: Cell<u64>,
+    are_idle: Cell<bool>,
 }
 
 /// A cluster with one client at each node, on a network with 1 ms of latency.
@@ -29,7 +36,7 @@ struct Cluster {
     sim: Sim<'static>,
     board: Observer,
     killed: KilledHosts,
-    grants: Rc<Cell<u64>>,
+    clients: Rc<Clients>,
     _directory: tempfile::TempDir,
 }
 
@@ -47,7 +54,7 @@ impl Cluster {
             sim: builder.build(),
             board: Observer::default(),
             killed: KilledHosts::default(),
-            grants: Rc::default(),
+            clients: Rc::default(),
             _directory: directory,
         };
         for id in 1..=nodes {
@@ -58,8 +65,7 @@ impl Cluster {
             let Self { sim, killed, .. } = &mut cluster;
             killed.add(sim, name(id), move || machine.clone().run());
             killed.add(sim, proxy(id), move || run_proxy(id));
-            let grants = Rc::clone(&cluster.grants);
-            let client = run_client(id, grants);
+            let client = run_client(id, Rc::clone(&cluster.clients));
             cluster.sim.client(format!("client-{id}"), client);
         }
         cluster.time_to_grants(20);
@@ -83,8 +89,8 @@ impl Cluster {
 
     /// Runs until the clients have received this many more grants.
     fn time_to_grants(&mut self, count: u64) -> Duration {
-        let (started, wanted) = (self.sim.elapsed(), self.grants.get() + count);
-        while self.grants.get() < wanted {
+        let (started, wanted) = (self.sim.elapsed(), self.clients.grants.get() + count);
+        while self.clients.grants.get() < wanted {
             self.run_ms(1);
         }
         self.sim.elapsed() - started
@@ -101,15 +107,18 @@ impl Cluster {
         self.board.leadership().unwrap()
     }
 
-    /// Applies a fault repeatedly. Asserts that the term stays the same and that grants continue.
+    /// Applies a fault repeatedly, and asserts that the term stays the same and that grants follow.
+    /// The clients are idle in every other round, because only a follower whose log is complete can
+    /// win an election.
     fn assert_leader_survives(&mut self, mut fault: impl FnMut(&mut Self, u64, u64)) {
         let (term, leader) = self.leadership();
-        let follower = leader % 3 + 1;
-        for _ in 0..4 {
-            let grants = self.grants.get();
-            fault(self, leader, follower);
+        for are_idle in [true, false, true, false] {
+            self.clients.are_idle.set(are_idle);
+            self.run_ms(50);
+            fault(self, leader, leader % 3 + 1);
+            self.clients.are_idle.set(false);
+            self.time_to_grants(1);
             assert_eq!(self.leadership(), (term, leader));
-            assert!(grants < self.grants.get());
         }
     }
 }
@@ -134,12 +143,12 @@ async fn run_proxy(id: u64) -> turmoil::Result {
     }
 }
 
-async fn run_client(id: u64, grants: Rc<Cell<u64>>) -> turmoil::Result {
+async fn run_client(id: u64, clients: Rc<Clients>) -> turmoil::Result {
     let client = workers::client([id].into_iter());
     let sequence = "photos".parse()?;
     loop {
-        if client.lease(&sequence, RangeCount::ONE).await.is_ok() {
-            grants.set(grants.get() + 1);
+        if !clients.are_idle.get() && client.lease(&sequence, RangeCount::ONE).await.is_ok() {
+            clients.grants.set(clients.grants.get() + 1);
         }
         wait_ms(5).await;
     }
