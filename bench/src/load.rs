@@ -27,6 +27,25 @@ const FAULT_PAUSE: Duration = Duration::from_millis(2);
 pub(crate) trait Source: Send + Sync {
     /// Opens a connection for `worker`. `attempt` increases by 1 with each reconnect.
     fn connect(&self, worker: usize, attempt: usize) -> LoadFuture<'_, Box<dyn Connection>>;
+
+    /// Returns how long a worker waits before its next request.
+    fn think_time(&self) -> Duration {
+        Duration::ZERO
+    }
+}
+
+/// A source whose workers wait a random time up to this limit before each request. Without it,
+/// workers that receive their responses together would also send their next requests together.
+pub(crate) struct Staggered(pub(crate) Arc<dyn Source>, pub(crate) Duration);
+
+impl Source for Staggered {
+    fn connect(&self, worker: usize, attempt: usize) -> LoadFuture<'_, Box<dyn Connection>> {
+        self.0.connect(worker, attempt)
+    }
+
+    fn think_time(&self) -> Duration {
+        self.1.mul_f64(rand::random())
+    }
 }
 
 /// One worker's connection to a [`Source`].
@@ -253,6 +272,10 @@ impl Worker {
     ) {
         loop {
             granted.clear();
+            let think_time = self.source.think_time();
+            if !think_time.is_zero() {
+                sleep(think_time).await;
+            }
             let sent_ns = nanoseconds_since(self.begun);
             self.seen.in_flight_ns.push(sent_ns);
             let response = connection.send_request(granted).await;

@@ -15,7 +15,7 @@ use crate::delay;
 use crate::error::BenchError;
 use crate::http::{HttpConnection, request};
 use crate::leases::{HttpSource, RequestKind};
-use crate::load::{Fault, Source};
+use crate::load::{Fault, Source, Staggered};
 use crate::process::{self, Server, User};
 use crate::report::data::{BATCH_LEASES, Build, PIPELINE, Subject, WORKERS};
 
@@ -324,7 +324,13 @@ impl Peer for Highwater {
         match self.setup {
             Setup::Http => self.spread_offers(leader),
             Setup::Protocols => self.protocol_offers(leader),
-            Setup::Delayed(_) => self.single_node_offers(leader),
+            Setup::Delayed(round_trip) => {
+                let mut offers = self.single_node_offers(leader);
+                for offer in &mut offers {
+                    offer.source = Arc::new(Staggered(Arc::clone(&offer.source), round_trip));
+                }
+                offers
+            }
         }
     }
 
