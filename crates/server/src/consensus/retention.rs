@@ -2,7 +2,8 @@
 //! part, and how far a follower may lag before it is sent that snapshot.
 //!
 //! openraft takes a snapshot after a fixed number of entries, regardless of their size, so large
-//! batches would leave the log's size in bytes unbounded. `peer::append` enforces the lag limit.
+//! batches would leave the log's size in bytes unbounded. sled keeps most of the log in memory, so
+//! the limit in bytes is small while snapshots are cheap. `peer::append` enforces the lag limit.
 
 use std::sync::Arc;
 
@@ -12,12 +13,13 @@ use super::handle::RaftHandle;
 use crate::config::SnapshotInterval;
 use crate::store::{LogSize, LogSpan};
 
-/// Bytes of applied log after which a snapshot is taken, even if the entry count has not been
-/// reached.
+/// A snapshot is taken once the applied log is twice as large as the last snapshot, even if the
+/// entry count has not been reached. These are the bounds of that size.
+const LOG_BYTES_MIN: u64 = 4 * 1024 * 1024;
 const LOG_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Maximum number of entries kept below a snapshot for slightly lagging followers. The number kept
-/// is also limited to 10% of the snapshot interval. An entry is at most 64 KiB, so they take at
-/// most 64 MiB.
+/// is also limited to 10% of the snapshot interval, and their size to half of the log that
+/// triggers a snapshot.
 const KEPT_ENTRIES_MAX: u64 = 1_000;
 /// The lag, in snapshot intervals, at which a follower that blocks a purge is sent the snapshot,
 /// provided that the snapshot is no larger than the entries it lacks. It must exceed 1, or healthy
@@ -30,8 +32,10 @@ const LAG_BYTES_MAX: u64 = 4 * LOG_BYTES_MAX;
 /// The limits for snapshots and log retention.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Retention {
-    /// The amount of log applied after a snapshot that triggers the next one.
+    /// The most log applied after a snapshot before the next one is triggered.
     pub(super) snapshot: LogSpan,
+    /// The bytes of log that trigger the next snapshot if the last one was small.
+    pub(super) snapshot_bytes_min: u64,
     /// The number of entries kept below a snapshot.
     pub(super) kept: u64,
     /// The maximum lag of a follower that blocks a purge.
@@ -47,12 +51,21 @@ impl Retention {
                 entries,
                 bytes: LOG_BYTES_MAX,
             },
+            snapshot_bytes_min: LOG_BYTES_MIN,
             kept: KEPT_ENTRIES_MAX.min(entries / 10),
             lag: LogSpan {
                 entries: LAG_INTERVALS_MAX * entries,
                 bytes: LAG_BYTES_MAX,
             },
         }
+    }
+
+    /// Returns the bytes of applied log that trigger the successor of a snapshot of this size.
+    fn log_bytes(self, snapshot_bytes: u64) -> u64 {
+        let wanted = self
+            .snapshot_bytes_min
+            .max(snapshot_bytes.saturating_mul(2));
+        wanted.min(self.snapshot.bytes)
     }
 }
 
@@ -62,7 +75,7 @@ impl Default for Retention {
     }
 }
 
-/// The task that triggers snapshots by the size of the log.
+/// The task that triggers snapshots and purges by the size of the log.
 #[derive(Debug)]
 pub(super) struct SnapshotTrigger {
     handle: Arc<RaftHandle>,
@@ -79,21 +92,34 @@ impl SnapshotTrigger {
         }
     }
 
-    /// Triggers a snapshot whenever the bytes applied since the last one reach the limit. openraft
-    /// itself triggers snapshots by entry count.
+    /// Triggers a snapshot whenever the bytes applied since the last one reach the limit, and
+    /// limits the bytes kept below each snapshot. openraft itself does both by entry count.
     pub(super) async fn run(&self) {
         let mut changes = self.handle.raft().data_metrics();
         // The last request: the snapshot that was current, and how many multiples of the byte limit
         // had been applied. No snapshot is built while one is being sent, so the request is
         // repeated at each multiple.
         let mut requested = None;
+        let mut trimmed = None;
         loop {
-            let applied = changes.borrow_watched().last_applied;
+            let (applied, built) = {
+                let metrics = changes.borrow_watched();
+                (metrics.last_applied, metrics.snapshot)
+            };
+            let limit = self.retention.log_bytes(self.log_size.snapshot_bytes());
+            if trimmed != built {
+                trimmed = built;
+                if let Some(index) = self.log_size.purge_point(built, limit / 2)
+                    && self.handle.raft().trigger().purge_log(index).await.is_err()
+                {
+                    return;
+                }
+            }
             let snapshot = self.log_size.snapshot();
             let (after_snapshot, after_applied) =
                 (self.log_size.above(snapshot), self.log_size.above(applied));
             let bytes = after_snapshot.bytes.saturating_sub(after_applied.bytes);
-            let due = bytes.checked_div(self.retention.snapshot.bytes);
+            let due = bytes.checked_div(limit);
             if Some(0) < due && requested != Some((snapshot, due)) {
                 // This has no effect if a snapshot is already being built. The check runs again
                 // once that snapshot is current.
@@ -106,5 +132,17 @@ impl SnapshotTrigger {
                 return;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_may_grow_to_twice_the_snapshot_within_its_bounds() {
+        let mebibytes = |snapshot: u64| Retention::default().log_bytes(snapshot << 20) >> 20;
+
+        assert_eq!([0, 2, 3, 32, 500].map(mebibytes), [4, 4, 6, 64, 64]);
     }
 }

@@ -379,9 +379,7 @@ async fn only_the_diverged_node_reports_divergence() {
 #[tokio::test(flavor = "multi_thread")]
 async fn log_of_large_batches_is_purged_by_size() {
     let cluster = cluster(1).await;
-    let mut retention = Retention::default();
-    retention.snapshot.bytes /= 8;
-    retention.kept = 10;
+    let retention = Retention::default();
     let nodes = cluster.start(retention).await;
     let batch = large_batch(sequence(&nodes, &"n".repeat(32)).await);
 
@@ -396,7 +394,7 @@ async fn log_of_large_batches_is_purged_by_size() {
     }
 
     assert!(
-        longest < 2 * retention.snapshot.bytes,
+        longest < 3 * retention.snapshot_bytes_min,
         "{longest} bytes of log"
     );
 }
@@ -580,6 +578,7 @@ async fn follower_beyond_the_entry_lag_limit_does_not_block_a_purge() {
     };
     let retention = Retention {
         snapshot: log_span(100),
+        snapshot_bytes_min: u64::MAX,
         kept: 10,
         lag: log_span(200),
     };
@@ -593,6 +592,7 @@ async fn follower_beyond_the_byte_lag_limit_does_not_block_a_purge() {
             entries: 1_000_000,
             bytes: 512 * 1024,
         },
+        snapshot_bytes_min: u64::MAX,
         kept: 1,
         lag: LogSpan {
             entries: 1_000_000,

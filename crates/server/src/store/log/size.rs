@@ -109,6 +109,16 @@ impl LogSize {
         })
     }
 
+    /// Returns the index up to which the log must be purged, so that the remaining records up to
+    /// `log_id` take at most `bytes`. Returns `None` if they already do.
+    pub(crate) fn purge_point(&self, log_id: Option<LogId>, bytes: u64) -> Option<u64> {
+        let shared = self.shared.upgrade()?;
+        let (cache, end) = (shared.cache(), next_index(log_id));
+        let (all, above) = (cache.span_from(0), cache.span_from(end));
+        let first = end.saturating_sub(all.entries.saturating_sub(above.entries));
+        (first..end).rfind(|index| above.bytes + bytes < cache.span_from(*index).bytes)
+    }
+
     /// Returns the total size of the records appended since the store was opened.
     pub(crate) fn appended_bytes(&self) -> u64 {
         let shared = self.shared.upgrade();
