@@ -482,7 +482,12 @@ async fn follower_read_waits_until_the_read_index_is_applied() {
 #[tokio::test(flavor = "multi_thread")]
 async fn proposer_queue_and_entry_size_are_bounded() {
     let cluster = cluster(1).await;
-    let nodes = cluster.start(Retention::default()).await;
+    // The test counts the entries in the log, so none may be purged.
+    let retention = Retention {
+        snapshot_bytes_min: u64::MAX,
+        ..Retention::default()
+    };
+    let nodes = cluster.start(retention).await;
     let grant = sequence(&nodes, &"n".repeat(32)).await;
     // Two batches fit into an entry, but three do not.
     let count = BATCH_BYTES_MAX / 2 / codec::encode(&grant).len();
