@@ -69,13 +69,20 @@ impl Workers {
         workers
     }
 
-    /// Waits until the log has grown by `entries`.
+    /// Waits until the log has grown by `entries`. The timeout applies to each step, because a busy
+    /// machine can take longer for all of them.
     pub(crate) async fn wait_until_grown(&self, entries: u64) {
         let before = self.log.grown();
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        while self.log.grown() < before + entries {
-            assert!(Instant::now() < deadline, "grants have stalled");
+        let (mut grown, mut since) = (before, Instant::now());
+        while grown < before + entries {
+            assert!(
+                since.elapsed() < WAIT_TIMEOUT,
+                "grants have stalled at {grown}"
+            );
             tokio::time::sleep(POLL_INTERVAL).await;
+            if grown < self.log.grown() {
+                (grown, since) = (self.log.grown(), Instant::now());
+            }
         }
     }
 
