@@ -5,6 +5,7 @@ use std::fs;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
+use std::time::Instant;
 
 /// A snapshot of a process's resource usage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -82,14 +83,33 @@ pub(crate) fn is_frozen(pid: u32) -> io::Result<bool> {
     Ok(true)
 }
 
+/// The machine's TCP sockets. Reading them takes tens of milliseconds if there are thousands, so
+/// one read serves all connections that were accepted before it began.
+#[derive(Debug, Default)]
+pub(crate) struct SocketTable {
+    read_at: Option<Instant>,
+    text: String,
+}
+
+impl SocketTable {
+    /// Returns the contents of `/proc/net/tcp` as of a time after `time`.
+    pub(crate) fn after(&mut self, time: Instant) -> &str {
+        if self.read_at <= Some(time) {
+            self.read_at = Some(Instant::now());
+            self.text = fs::read_to_string("/proc/net/tcp").unwrap_or_default();
+        }
+        &self.text
+    }
+}
+
 /// Returns the node whose process dialed this TCP connection, given as (source, destination), if
-/// any did.
+/// any did. `table` comes from [`SocketTable::after`].
 pub(crate) fn dialer_of(
+    table: &str,
     connection: (SocketAddr, SocketAddr),
     pids: &BTreeMap<u64, u32>,
 ) -> Option<u64> {
-    let table = fs::read_to_string("/proc/net/tcp").ok()?;
-    let socket = format!("socket:[{}]", inode_of(&table, connection)?);
+    let socket = format!("socket:[{}]", inode_of(table, connection)?);
     let owns = |pid: u32| {
         let files = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
         // Skip descriptors that are closed during the scan.
@@ -110,8 +130,10 @@ fn inode_of(table: &str, (from, to): (SocketAddr, SocketAddr)) -> Option<&str> {
         format_proc_address(from)?,
         format_proc_address(to)?
     );
-    let line = table.lines().find(|line| line.contains(&endpoints))?;
-    line.split_whitespace().nth(9)
+    let (_, columns) = table.split_once(&endpoints)?;
+    // A socket that its process has closed has inode 0.
+    let inode = columns.split_whitespace().nth(6);
+    inode.filter(|inode| *inode != "0")
 }
 
 /// Formats an address as in `/proc/net/tcp`: hexadecimal, with the IP address in native byte order.
@@ -140,8 +162,11 @@ mod tests {
             .arg("600")
             .spawn()
             .unwrap();
-        let dialer =
-            |pids: &[(u64, u32)]| dialer_of((caller, address), &pids.iter().copied().collect());
+        let mut table = SocketTable::default();
+        let mut dialer = |pids: &[(u64, u32)]| {
+            let pids = pids.iter().copied().collect();
+            dialer_of(table.after(Instant::now()), (caller, address), &pids)
+        };
 
         assert_eq!(dialer(&[(1, sleeper.id()), (2, this)]), Some(2));
         assert_eq!(dialer(&[(1, sleeper.id()), (2, u32::MAX)]), None);
