@@ -11,10 +11,10 @@ use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use highwater_common::sync::IgnorePoison as _;
-use rand::Rng;
 use reqwest::Url;
 use tokio::time::Instant;
 
+use crate::retries::with_jitter;
 use crate::{NODES_MAX, Setback, SetbackReason, Spread};
 
 /// The backoff after a node's first failure, unless the node sends `Retry-After`.
@@ -376,10 +376,8 @@ impl<'a> Rotation<'a> {
         retry_after: Option<Duration>,
     ) {
         let wait = retry_after.unwrap_or_else(|| backoff(candidate.failures));
-        // Add jitter, so that workers that failed together do not retry together.
-        let wait = wait.mul_f64(rand::rng().random_range(1.0..1.25));
         let left = Candidate {
-            not_before: Instant::now() + wait,
+            not_before: Instant::now() + with_jitter(wait),
             failures: candidate.failures + 1,
             ..candidate
         };

@@ -1,11 +1,12 @@
-//! Value types, HTTP bodies, secret files, certificate trust, lock handling and platform-specific
-//! calls, shared by the Highwater crates.
+//! Value types, HTTP bodies, secret files, certificate trust, randomness, lock handling and
+//! platform-specific calls, shared by the Highwater crates.
 //!
 //! This crate is internal. The `highwater` crate re-exports its public part.
 
 pub mod accept;
 pub mod connection;
 pub mod platform;
+pub mod random;
 pub mod secrets;
 pub mod sequence;
 pub mod sync;

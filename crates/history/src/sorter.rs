@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek as _};
 use std::sync::Arc;
 
-use highwater_common::platform;
+use highwater_common::{platform, random};
 
 use crate::op::{Op, SortKey};
 
@@ -110,8 +110,8 @@ impl Sorter {
 /// Creates an unlinked temporary file. It disappears when it is closed, even if the process is
 /// killed.
 pub(crate) fn scratch_file() -> io::Result<File> {
-    let name = format!("highwater-verify-{:032x}", rand::random::<u128>());
-    let path = std::env::temp_dir().join(name);
+    let suffix = u128::from_le_bytes(random::bytes());
+    let path = std::env::temp_dir().join(format!("highwater-verify-{suffix:032x}"));
     let file = platform::new_private_file().read(true).open(&path)?;
     std::fs::remove_file(&path)?;
     Ok(file)

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 
 use highwater_common::sequence::RangeCount;
 use highwater_common::wire::Problem;
-use rand::Rng as _;
 use tokio::sync::oneshot;
 use tokio::time::sleep_until;
 
@@ -21,6 +20,7 @@ use super::buffer::Piece;
 use super::size::Sizer;
 use super::supply::Supply;
 use super::telemetry;
+use crate::retries::with_jitter;
 use crate::{ClientError, Grant, Setback, SetbackReason, quota};
 
 /// The backoff after the first failure. It is short because the failed call has already retried
@@ -228,8 +228,7 @@ impl Refill {
             let delay = BACKOFF_FIRST.saturating_mul(1 << failed_before.min(10));
             delay.min(BACKOFF_MAX)
         };
-        // Add jitter, so that workers that failed together do not retry together.
-        let until = Instant::now() + delay.mul_f64(rand::rng().random_range(1.0..1.25));
+        let until = Instant::now() + with_jitter(delay);
         // Wake by the earliest waiter's deadline, so that the next attempt can fail that waiter on
         // time.
         let until = self

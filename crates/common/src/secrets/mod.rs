@@ -11,7 +11,7 @@ use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
-use crate::platform;
+use crate::{platform, random};
 
 /// The maximum size of a secret file.
 const SECRET_BYTES_MAX: u64 = 64 * 1024;
@@ -93,7 +93,7 @@ impl StagedSecret {
     /// [`SecretError::Unwritable`] if the file cannot be written.
     pub fn write(path: &Path, secret: &str) -> Result<Self, SecretError> {
         let mut name = path.file_name().unwrap_or_default().to_owned();
-        name.push(format!(".{:016x}", rand::random::<u64>()));
+        name.push(format!(".{:016x}", u64::from_le_bytes(random::bytes())));
         let staged = Self {
             temp_path: path.with_file_name(name),
             path: path.to_path_buf(),

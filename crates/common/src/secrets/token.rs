@@ -4,8 +4,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use rand::rngs::OsRng;
-use rand::{Rng as _, TryRngCore as _};
+use crate::random;
 
 /// The prefix that identifies a string as a Highwater token.
 pub const PREFIX: &str = "hwt_";
@@ -24,8 +23,7 @@ impl TokenSecret {
     /// Generates a token with 256 random bits from the operating system.
     #[must_use]
     pub fn generate() -> Self {
-        // A forked child would repeat the output of its parent's thread-local generator.
-        let random = encode_base62(OsRng.unwrap_err().random::<[u8; 32]>(), RANDOM_DIGITS);
+        let random = encode_base62(random::bytes::<32>(), RANDOM_DIGITS);
         let check = check_digits(&random);
         Self(format!("{PREFIX}{random}{check}").into())
     }

@@ -4,6 +4,7 @@
 use http::StatusCode;
 
 use super::{Problem, ProblemOutcome};
+use crate::random;
 
 /// Defines `ProblemCode` from a list of error codes grouped by HTTP status.
 macro_rules! kinds {
@@ -147,7 +148,7 @@ impl ProblemCode {
             code: name.to_owned(),
             outcome: self.outcome(),
             retryable: self.status().is_server_error(),
-            request_id: format!("{:016x}", rand::random::<u64>()),
+            request_id: format!("{:016x}", u64::from_le_bytes(random::bytes())),
             hint: hint.to_owned(),
         }
     }

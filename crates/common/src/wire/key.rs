@@ -4,8 +4,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use rand::rngs::OsRng;
-use rand::{Rng as _, TryRngCore as _};
+use crate::random;
 
 /// The name of the request header.
 pub const KEY_HEADER: &str = "idempotency-key";
@@ -26,8 +25,7 @@ impl IdempotencyKey {
     /// Generates a unique key from 128 random bits.
     #[must_use]
     pub fn random() -> Self {
-        // A forked child would repeat the output of its parent's thread-local generator.
-        Self(format!("{:032x}", OsRng.unwrap_err().random::<u128>()))
+        Self(format!("{:032x}", u128::from_le_bytes(random::bytes())))
     }
 
     /// Parses the value of an `Idempotency-Key` header, which may be a quoted string (RFC 8941
