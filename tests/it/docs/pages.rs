@@ -193,12 +193,14 @@ fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
 }
 
 #[test]
-fn rust_example_on_the_clients_page_is_the_tested_one() {
-    let clients = include_str!("../../../docs/clients.md");
+fn documented_rust_example_is_the_tested_one() {
+    let page = include_str!("../../../docs/rust.md");
+    let readme = include_str!("../../../crates/client/README.md");
     let example = include_str!("../../../examples/worker.rs");
     let (_about, example) = example.split_once("\n\n").unwrap();
 
-    assert_eq!(blocks(clients, "rust")[0], example);
+    assert_eq!(blocks(page, "rust")[0], example);
+    assert_eq!(blocks(readme, "rust")[0], example);
 }
 
 #[tokio::test]
