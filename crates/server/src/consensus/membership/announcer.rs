@@ -3,6 +3,8 @@
 //! Invariant: an announcement never puts a wildcard or another unusable address into the
 //! membership.
 
+use std::time::Duration;
+
 use highwater_common::sync::IgnorePoison as _;
 use tokio::time::{Instant, sleep};
 
@@ -12,11 +14,15 @@ use crate::consensus::handle::{Leader, left_ms};
 use crate::consensus::peer::messages::{Call, MemberChange, MemberChangeOutcome, Reply};
 use crate::types::{Address, Member, NodeId, StoredMembership};
 
-/// Whether the leader has reached this process.
+/// How long a node that has lost its leader waits before it suspects its recorded address. An
+/// election takes much less time.
+const LOST_CONTACT_WAIT: Duration = Duration::from_secs(10);
+
+/// Whether the leader reaches this process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Contact {
-    /// The process has just started.
-    Awaited,
+    /// The process has just started or has lost its leader, and waits until this deadline.
+    Awaited(Instant),
     /// No leader has reached the process in time. The cluster may have a wrong address on record.
     /// This node's log cannot show that, because the entry was sent to the wrong address.
     Missing,
@@ -24,15 +30,26 @@ enum Contact {
     Established,
 }
 
+impl Contact {
+    /// Returns the state after a check that found no contact with a leader.
+    fn without_leader(self, now: Instant) -> Self {
+        match self {
+            // The leader may have switched to a wrong address that an earlier process announced.
+            Self::Established => Self::Awaited(now + LOST_CONTACT_WAIT),
+            Self::Awaited(deadline) if now < deadline => self,
+            Self::Awaited(_) | Self::Missing => Self::Missing,
+        }
+    }
+}
+
 impl MembershipManager {
     /// Announces this node's addresses whenever the membership may have others. A wildcard in `own`
     /// stands for a listener without an advertised address.
     pub(crate) async fn announce(&self, own: Member) {
         let node = self.handle.node();
-        let contact_deadline = Instant::now() + SELF_CHECK_INTERVAL;
-        let mut contact = Contact::Awaited;
+        let mut contact = Contact::Awaited(Instant::now() + SELF_CHECK_INTERVAL);
         loop {
-            contact = self.check_contact(contact, contact_deadline).await;
+            contact = self.check_contact(contact).await;
             let membership = self.handle.membership();
             let mut pause = RECONCILE_INTERVAL;
             // A node that is not a member yet will be added with the addresses that it joined with.
@@ -50,18 +67,18 @@ impl MembershipManager {
         }
     }
 
-    async fn check_contact(&self, before: Contact, deadline: Instant) -> Contact {
-        let has_contact = self.handle.has_leader_contact();
+    async fn check_contact(&self, before: Contact) -> Contact {
+        if !self.handle.has_leader_contact() {
+            return before.without_leader(Instant::now());
+        }
         match before {
-            Contact::Awaited if has_contact => Contact::Established,
-            Contact::Awaited if deadline <= Instant::now() => Contact::Missing,
             // The leader may be using an announced address that it has not recorded yet, so one
             // heartbeat is not enough. After a linearizable read, this node's log is current.
-            Contact::Missing if has_contact => {
+            Contact::Missing => {
                 let read = self.reads.linearize(Instant::now() + SELF_CHECK_INTERVAL);
                 read.await.map_or(before, |()| Contact::Established)
             }
-            _ => before,
+            Contact::Awaited(_) | Contact::Established => Contact::Established,
         }
     }
 
@@ -175,4 +192,20 @@ async fn wanted_address(own: &Address, recorded: &Address, remote: &[Address]) -
     }
     let recorded = recorded.filter(|at| at.port() == own.port());
     recorded.unwrap_or_else(|| own.on_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_contact_becomes_missing_after_a_wait() {
+        let lost = Instant::now();
+
+        let waiting = Contact::Established.without_leader(lost);
+
+        let after = |wait| waiting.without_leader(lost + wait);
+        assert_eq!(after(LOST_CONTACT_WAIT / 2), waiting);
+        assert_eq!(after(LOST_CONTACT_WAIT), Contact::Missing);
+    }
 }

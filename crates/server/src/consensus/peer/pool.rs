@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use highwater_common::sync::IgnorePoison as _;
 use tokio::time::{Instant, timeout_at};
@@ -21,6 +22,10 @@ use crate::config::{Exposure, Timing};
 use crate::security::PeerAuth;
 use crate::tasks::Tasks;
 use crate::types::{ClusterId, Incarnation, Member, NodeId};
+
+/// How long an announced address applies. A member repeats its announcement until the leader has
+/// recorded it, so an older one comes from a process that has exited.
+const ANNOUNCEMENT_LIFETIME: Duration = Duration::from_secs(10);
 
 /// This node's identity as presented to its peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -266,14 +271,17 @@ impl Peers {
 #[derive(Debug, Default)]
 struct AddressBook {
     members: BTreeMap<NodeId, Member>,
-    /// Addresses that members have announced. Each overrides the membership until that member's
-    /// entry in the membership changes.
-    announced: BTreeMap<NodeId, Member>,
+    /// Addresses that members have announced, and when they expire. Until then, each overrides the
+    /// membership, unless that member's entry in the membership changes.
+    announced: BTreeMap<NodeId, (Member, Instant)>,
 }
 
 impl AddressBook {
     fn get(&self, id: NodeId) -> Option<&Member> {
-        self.announced.get(&id).or_else(|| self.members.get(&id))
+        match self.announced.get(&id) {
+            Some((member, expires)) if Instant::now() < *expires => Some(member),
+            _ => self.members.get(&id),
+        }
     }
 
     fn set_members(&mut self, members: &BTreeMap<NodeId, Member>) {
@@ -286,7 +294,8 @@ impl AddressBook {
     fn record_announcement(&mut self, id: NodeId, member: &Member) {
         let known = self.members.get(&id);
         if known.is_some_and(|known| known.incarnation == member.incarnation) {
-            self.announced.insert(id, member.clone());
+            let expires = Instant::now() + ANNOUNCEMENT_LIFETIME;
+            self.announced.insert(id, (member.clone(), expires));
         }
     }
 }
@@ -295,13 +304,32 @@ impl AddressBook {
 mod tests {
     use super::*;
 
-    #[test]
-    fn announced_address_applies_until_the_membership_changes() {
-        let at = |port: u16| Member {
+    fn at(port: u16) -> Member {
+        Member {
             api: format!("127.0.0.1:{port}").parse().unwrap(),
             peer: format!("127.0.0.1:{}", port + 100).parse().unwrap(),
             incarnation: Incarnation::from_bits(7),
-        };
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn announced_address_expires_unless_it_is_repeated() {
+        let two = NodeId::from(2);
+        let mut address_book = AddressBook::default();
+        address_book.set_members(&[(two, at(1))].into());
+
+        for _ in 0..3 {
+            address_book.record_announcement(two, &at(2));
+            tokio::time::advance(ANNOUNCEMENT_LIFETIME / 2).await;
+            assert_eq!(address_book.get(two), Some(&at(2)));
+        }
+        tokio::time::advance(ANNOUNCEMENT_LIFETIME / 2).await;
+
+        assert_eq!(address_book.get(two), Some(&at(1)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn announced_address_applies_until_the_membership_changes() {
         let two = NodeId::from(2);
         let mut address_book = AddressBook::default();
         address_book.set_members(&[(two, at(1))].into());
