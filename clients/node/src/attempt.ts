@@ -1,0 +1,152 @@
+// Sends one request to one node, and classifies the result.
+
+import type { Token } from "./credentials.js";
+import { Closed, type Problem, Refused, Unavailable } from "./errors.js";
+import { type JsonObject, parseObject } from "./json.js";
+import { type HttpResponse, type NoResponse, TIMEOUT_HINT, type Transport } from "./transport.js";
+
+/** The shortest timeout that a node accepts. */
+export const NODE_TIMEOUT_MIN_MS = 10;
+/** The time for the first attempt if there are several nodes. It doubles with each attempt. */
+const FIRST_BUDGET_MS = 1_000;
+/** The most time that the client allows for a response to arrive after the node's own timeout. */
+const MARGIN_MAX_MS = 250;
+const CONNECT_TIMEOUT_MAX_MS = 1_000;
+const BACKOFF_FIRST_MS = 20;
+const BACKOFF_MAX_MS = 500;
+const RETRY_AFTER_MAX_MS = 60_000;
+
+export interface ApiRequest {
+  readonly method: "GET" | "PUT" | "POST" | "DELETE";
+  readonly path: string;
+  readonly body?: JsonObject;
+  readonly key?: string | undefined;
+  /** The timeout to send to the node, if it is shorter than the attempt's budget. */
+  readonly nodeTimeoutMs?: number;
+}
+
+export interface Success extends HttpResponse {
+  readonly kind: "success";
+  readonly body: JsonObject;
+}
+
+export interface Failure {
+  /** `rejected` is final. The other two may be retried, and after `unknown` the request may have been applied. */
+  readonly kind: "rejected" | "notApplied" | "unknown";
+  readonly message: string;
+  readonly hint: string;
+  readonly status?: number;
+  readonly problem?: Problem;
+  readonly retryAfterMs?: number | undefined;
+}
+
+/** Returns the time for an attempt. With several nodes, at least half of the time remains for the others. */
+export function attemptBudget(nodeCount: number, earlierAttempts: number, leftMs: number): number {
+  return nodeCount === 1 ? leftMs : Math.min(FIRST_BUDGET_MS * 2 ** earlierAttempts, leftMs / 2);
+}
+
+/** Returns how long to leave a node alone after a failure. */
+export function backoff(failure: Failure, earlierFailures: number): number {
+  return Math.max(failure.retryAfterMs ?? 0, Math.min(BACKOFF_FIRST_MS * 2 ** earlierFailures, BACKOFF_MAX_MS));
+}
+
+/** Returns the failure to report. A node's own error explains most, and a timeout explains least. */
+export function moreInformative(earlier: Failure | undefined, later: Failure): Failure {
+  const rank = (failure: Failure) => (failure.problem ? 2 : failure.hint === TIMEOUT_HINT ? 0 : 1);
+  return earlier && rank(earlier) > rank(later) ? earlier : later;
+}
+
+export function unavailable(last: Failure | undefined): Unavailable {
+  const cause = last ? `${last.message}; ${last.hint}` : "the deadline passed before any response; raise deadlineMs";
+  return new Unavailable(`nothing was changed: ${cause}`, last?.problem);
+}
+
+export function refused({ problem, hint }: Failure): Refused {
+  return new Refused(`${problem?.detail ?? problem?.code}; ${hint}`, problem);
+}
+
+export class Sender {
+  readonly #transport: Transport;
+  readonly #token: Token;
+  readonly #connectTimeoutMs: number;
+  #closed = false;
+
+  constructor(transport: Transport, token: Token, deadlineMs: number) {
+    this.#transport = transport;
+    this.#token = token;
+    this.#connectTimeoutMs = Math.min(CONNECT_TIMEOUT_MAX_MS, deadlineMs / 4);
+  }
+
+  /** Sends the request. If the node rejects the token and its file has a new one, the failure may be retried. */
+  async attempt(node: string, request: ApiRequest, budgetMs: number): Promise<Success | Failure> {
+    const secret = this.#token.secret;
+    const result = classify(node, await this.send(node, request, budgetMs, secret));
+    if (result.kind === "success" || result.problem?.code !== "unauthenticated") return result;
+    const hint = secret
+      ? "check that the token belongs to this cluster and has not expired or been revoked"
+      : "this client has no token: pass token or tokenFile, or set HIGHWATER_TOKEN_FILE";
+    return { ...result, hint, kind: this.#token.reload(secret) ? "notApplied" : result.kind };
+  }
+
+  /** Sends the request. The node's timeout is shorter than the budget, so that its own error arrives in time. */
+  async send(node: string, request: ApiRequest, budgetMs: number, secret?: string): Promise<HttpResponse | NoResponse> {
+    if (this.#closed) throw new Closed("the client is closed");
+    const nodeBudgetMs = budgetMs - Math.min(MARGIN_MAX_MS, budgetMs / 5);
+    const nodeTimeoutMs = Math.max(Math.min(nodeBudgetMs, request.nodeTimeoutMs ?? Infinity), NODE_TIMEOUT_MIN_MS);
+    const headers: Record<string, string> = {};
+    if (secret !== undefined) headers.authorization = `Bearer ${secret}`;
+    if (request.key !== undefined) headers["idempotency-key"] = request.key;
+    if (request.body !== undefined) headers["content-type"] = "application/json";
+    return this.#transport.send({
+      method: request.method,
+      url: `${node}${request.path}?timeout=${Math.floor(nodeTimeoutMs)}ms`,
+      headers,
+      body: request.body && JSON.stringify(request.body),
+      timeoutMs: budgetMs,
+      connectTimeoutMs: this.#connectTimeoutMs,
+    });
+  }
+
+  /** Closes all connections. Background work stops at its next request. */
+  close(): void {
+    this.#closed = true;
+    this.#transport.close();
+  }
+}
+
+function isProblem(body: JsonObject | undefined): body is JsonObject & Problem {
+  return typeof body?.code === "string" && typeof body.outcome === "string" && typeof body.retryable === "boolean";
+}
+
+function classify(node: string, response: HttpResponse | NoResponse): Success | Failure {
+  if ("cause" in response) {
+    const { sent, cause, hint } = response;
+    return sent
+      ? { kind: "unknown", message: `${node} sent no complete response (${cause})`, hint }
+      : { kind: "notApplied", message: `cannot connect to ${node} (${cause})`, hint };
+  }
+  const { status } = response;
+  const body = parseObject(response.text);
+  if (body && status >= 200 && status < 300) return { ...response, kind: "success", body };
+  const seconds = String(response.headers["retry-after"]);
+  const retryAfterMs = /^\d+$/.test(seconds) ? Math.min(Number(seconds) * 1000, RETRY_AFTER_MAX_MS) : undefined;
+  if (!isProblem(body)) {
+    return {
+      // A proxy may have forwarded the request, unless it redirected or rejected it.
+      kind: status >= 300 && status < 500 ? "notApplied" : "unknown",
+      message: `${node} returned HTTP ${status} without a Highwater response body`,
+      hint: "check that the URL points to a node's API port, and check any proxy in between",
+      status,
+      retryAfterMs,
+    };
+  }
+  const isFinal = !body.retryable && status < 500;
+  return {
+    kind: body.outcome !== "not_applied" ? "unknown" : isFinal ? "rejected" : "notApplied",
+    message: `${node} returned ${body.code}: ${body.detail}`,
+    hint: body.hint || `run \`highwater errors ${body.code}\` for the fix`,
+    status,
+    problem: body,
+    retryAfterMs,
+  };
+}

@@ -1,0 +1,115 @@
+// The retry loop: sends a request to one node after another until it succeeds, is rejected or reaches its deadline.
+
+import {
+  type ApiRequest,
+  attemptBudget,
+  backoff,
+  type Failure,
+  moreInformative,
+  NODE_TIMEOUT_MIN_MS,
+  refused,
+  type Sender,
+  type Success,
+  unavailable,
+} from "./attempt.js";
+import { now, sleep, withJitter } from "./clock.js";
+import { type Problem, Unavailable, UnknownOutcome } from "./errors.js";
+import type { Nodes } from "./nodes.js";
+import type { Topology } from "./topology.js";
+
+/** The limit for all calls of a client together. */
+const RETRIES_PER_SECOND_MAX = 50;
+/** A pending connection keeps the process alive. This pause lets an idle process exit before the next one. */
+const RETRY_PAUSE_MIN_MS = 5;
+
+export interface Call<T> extends ApiRequest {
+  /** Converts the response, and throws if it is malformed. */
+  readonly parse: (response: Success) => T;
+  /** The advice after an unknown outcome, if it is not simply to retry. */
+  readonly advice?: string | undefined;
+  /** Runs after each attempt that was or may have been applied, unless it returned a valid response. */
+  readonly onUnknown?: () => void;
+  /** Returns whether to treat this retryable error as a rejection, because the caller has a better request. */
+  readonly yieldsTo?: ((problem: Problem, earlierFailures: number) => boolean) | undefined;
+  /** Returns whether the result is no longer needed, which stops the retries. */
+  readonly isAbandoned?: (() => boolean) | undefined;
+}
+
+interface Candidate {
+  readonly node: string;
+  failures: number;
+  notBefore: number;
+}
+
+export class Caller {
+  readonly deadlineMs: number;
+  readonly #nodes: Nodes;
+  readonly #sender: Sender;
+  readonly #topology: Topology;
+  #retrySlot = -Infinity;
+
+  constructor(nodes: Nodes, sender: Sender, topology: Topology, deadlineMs: number) {
+    this.deadlineMs = deadlineMs;
+    this.#nodes = nodes;
+    this.#sender = sender;
+    this.#topology = topology;
+  }
+
+  async call<T>(call: Call<T>, until = now() + this.deadlineMs): Promise<T> {
+    await this.#topology.ensureChecked(until);
+    const candidates = this.#nodes.usable.map((node): Candidate => ({ node, failures: 0, notBefore: 0 }));
+    const latest = until - 2 * NODE_TIMEOUT_MIN_MS;
+    let last: Failure | undefined;
+    let unknown: Failure | undefined;
+    for (let attempts = 0; !call.isAbandoned?.(); attempts++) {
+      const candidate = candidates.reduce((best, other) => (other.notBefore < best.notBefore ? other : best));
+      if (attempts > 0 && !(await this.#waitToRetry(candidate.notBefore, latest))) break;
+      if (now() >= latest || call.isAbandoned?.()) break;
+      const budgetMs = attemptBudget(candidates.length, attempts, until - now());
+      const result = await this.#sender.attempt(candidate.node, call, budgetMs);
+      if (result.kind === "success") {
+        this.#topology.noteSuccess(candidate.node, this.deadlineMs);
+        return parse(call, candidate.node, result);
+      }
+      if (result.kind === "unknown" && call.method !== "GET") {
+        unknown = result;
+        call.onUnknown?.();
+      }
+      // After an unknown outcome, the earlier attempt may still be in flight and succeed.
+      if (result.kind === "rejected") throw unknown ? unknownOutcome(call, result) : refused(result);
+      if (!unknown && result.problem && call.yieldsTo?.(result.problem, candidate.failures)) throw refused(result);
+      last = moreInformative(last, result);
+      candidate.notBefore = now() + withJitter(backoff(result, candidate.failures++));
+      this.#nodes.demote(candidate.node);
+    }
+    this.#topology.noteOutage();
+    throw unknown ? unknownOutcome(call, unknown) : unavailable(last);
+  }
+
+  /** Waits for the node's backoff and the client's retry budget. Returns false if they last beyond `latest`. */
+  async #waitToRetry(notBefore: number, latest: number): Promise<boolean> {
+    // The unused budget of the last second is available immediately.
+    const slot = Math.max(this.#retrySlot, performance.now() - 1_000) + 1_000 / RETRIES_PER_SECOND_MAX;
+    const delayMs = Math.max(slot - performance.now(), notBefore - now(), RETRY_PAUSE_MIN_MS);
+    if (now() + delayMs >= latest) return false;
+    this.#retrySlot = slot;
+    await sleep(delayMs);
+    return true;
+  }
+}
+
+function parse<T>(call: Call<T>, node: string, response: Success): T {
+  try {
+    return call.parse(response);
+  } catch (error) {
+    const message = `${node} returned an invalid response (${(error as Error).message})`;
+    if (call.method === "GET") throw new Unavailable(`${message}; check that the URL points to a node's API port`);
+    call.onUnknown?.();
+    throw unknownOutcome(call, { message });
+  }
+}
+
+function unknownOutcome(call: Call<unknown>, { message, problem }: Pick<Failure, "message" | "problem">): Error {
+  const advice = call.advice ?? "it is safe to retry";
+  return new UnknownOutcome(`the request may have been applied: ${message}; ${advice}`, problem);
+}

@@ -1,0 +1,179 @@
+// The public client, which validates arguments and connects the parts.
+
+import { type ApiRequest, Sender, type Success } from "./attempt.js";
+import { Caller } from "./caller.js";
+import { keepAlive } from "./clock.js";
+import { CaFile, Token } from "./credentials.js";
+import { Closed } from "./errors.js";
+import { Fence } from "./fence.js";
+import { HttpTransport } from "./http.js";
+import type { JsonObject } from "./json.js";
+import { Leases, sequencePath } from "./leases.js";
+import { Nodes } from "./nodes.js";
+import {
+  checkClusterId,
+  checkCount,
+  checkInteger,
+  checkKey,
+  checkName,
+  checkOptions,
+  checkPath,
+  type ClientOptions,
+  ID_MAX,
+  type Integer,
+  type LeaseOptions,
+  type RangeOptions,
+  type SequenceSettings,
+  settingsBody,
+} from "./options.js";
+import { type Advanced, type Grant, type IdRange, type SequenceState, toAdvanced, toSequenceState } from "./results.js";
+import { Sequence } from "./sequence.js";
+import { type Bounds, DEFAULT_BOUNDS, toBounds } from "./sizer.js";
+import { Supply } from "./supply.js";
+import { Topology } from "./topology.js";
+import { TRANSPORT, type Transport } from "./transport.js";
+
+const DEFAULT_URL = "http://127.0.0.1:7101";
+const RANGE_OPTIONS = ["rangeMin", "rangeMax"];
+const CLIENT_OPTIONS = ["deadlineMs", "token", "tokenFile", "caFile", "clusterId", ...RANGE_OPTIONS];
+
+function createSender(nodes: Nodes, options: ClientOptions & { [TRANSPORT]?: Transport }, deadlineMs: number): Sender {
+  const fake = options[TRANSPORT];
+  // A test with a fake cluster must not depend on the credentials of its environment.
+  const fromEnvironment = (name: string) => (fake ? undefined : process.env[name] || undefined);
+  const defaultTokenFile = options.token === undefined ? fromEnvironment("HIGHWATER_TOKEN_FILE") : undefined;
+  const token = new Token(options.token, checkPath("tokenFile", options.tokenFile) ?? defaultTokenFile);
+  const caPath = checkPath("caFile", options.caFile) ?? fromEnvironment("HIGHWATER_CA_CERT");
+  const usesTls = nodes.configured.some((node) => node.startsWith("https:"));
+  const transport = fake ?? new HttpTransport(usesTls && caPath !== undefined ? new CaFile(caPath) : undefined);
+  return new Sender(transport, token, deadlineMs);
+}
+
+/** A client of one cluster. One is enough for a process. It connects on its first call. */
+export class Client {
+  readonly #bounds: Bounds;
+  readonly #sender: Sender;
+  readonly #fence: Fence;
+  readonly #caller: Caller;
+  readonly #leases: Leases;
+  readonly #handles = new Map<string, { readonly sequence: Sequence; readonly supply: Supply }>();
+  readonly #calls = new Set<Promise<unknown>>();
+  #closed = false;
+
+  /** `urls` is an array or a comma-separated list. It defaults to `HIGHWATER_URL`, then to `http://127.0.0.1:7101`. */
+  constructor(urls?: string | readonly string[], options: ClientOptions = {}) {
+    const nodes = new Nodes(urls === undefined ? (process.env.HIGHWATER_URL ?? DEFAULT_URL) : urls);
+    checkOptions(options, CLIENT_OPTIONS);
+    const { deadlineMs: deadline = 5_000, clusterId } = options;
+    const deadlineMs = Number(checkInteger("deadlineMs", deadline, 50, 60_000));
+    this.#bounds = toBounds(options, DEFAULT_BOUNDS);
+    this.#fence = new Fence(clusterId === undefined ? undefined : checkClusterId(clusterId));
+    this.#sender = createSender(nodes, options, deadlineMs);
+    const topology = new Topology(nodes, this.#sender, this.#fence, () => {
+      for (const name of this.#handles.keys()) this.discard(name);
+    });
+    this.#caller = new Caller(nodes, this.#sender, topology, deadlineMs);
+    this.#leases = new Leases(this.#caller, this.#fence, topology);
+  }
+
+  /** Returns the handle for a sequence. Every call returns the same handle until it is closed. */
+  sequence(name: string, options?: RangeOptions): Sequence {
+    const open = this.#handles.get(name);
+    if (open && options === undefined) return open.sequence;
+    this.#checkOpen();
+    if (options !== undefined) checkOptions(options, RANGE_OPTIONS);
+    const bounds = toBounds(options ?? {}, open?.supply.bounds ?? this.#bounds);
+    if (open) {
+      const { min, max } = open.supply.bounds;
+      if (min === bounds.min && max === bounds.max) return open.sequence;
+      throw new RangeError(`sequence ${name} is already open with ranges of ${min} to ${max} ids: close it first`);
+    }
+    const supply = new Supply(checkName(name), bounds, this.#leases, this.#caller.deadlineMs);
+    const sequence = new Sequence(this, supply, () => this.#handles.delete(name));
+    this.#handles.set(name, { sequence, supply });
+    return sequence;
+  }
+
+  /** Leases exactly `count` ids from the cluster, bypassing the buffer. */
+  async lease(name: string, count = 1, options: LeaseOptions = {}): Promise<Grant> {
+    checkOptions(options, ["key"]);
+    const key = options.key === undefined ? undefined : checkKey(options.key);
+    return this.#run(() => this.#leases.lease(checkName(name), checkCount("count", count), { key }));
+  }
+
+  /** Creates a sequence. Succeeds if it already exists with the same settings. */
+  async createSequence(name: string, settings: SequenceSettings = {}): Promise<SequenceState> {
+    const path = sequencePath(checkName(name));
+    return this.#change(name, { method: "PUT", path, body: settingsBody(settings) }, toSequenceState);
+  }
+
+  /** Returns a sequence's settings and state. */
+  async show(name: string): Promise<SequenceState> {
+    return this.#run(() => this.#leases.show(checkName(name)));
+  }
+
+  /** Raises the high-water mark to at least `to`, and discards this client's buffered ids of the sequence. */
+  async advance(name: string, to: Integer): Promise<Advanced> {
+    const path = `${sequencePath(checkName(name))}/advance`;
+    const body = { to: String(checkInteger("to", to, 0, ID_MAX)) };
+    return this.#change(name, { method: "POST", path, body }, toAdvanced);
+  }
+
+  /** Retires a sequence, and discards this client's buffered ids of it. */
+  async retire(name: string): Promise<SequenceState> {
+    return this.#change(name, { method: "DELETE", path: sequencePath(checkName(name)) }, toSequenceState);
+  }
+
+  /** Drops this client's buffered ids of a sequence and returns them. A refill in flight is dropped too. */
+  discard(name: string): IdRange[] {
+    this.#fence.forgetCache(checkName(name));
+    return this.#handles.get(name)?.supply.discard() ?? [];
+  }
+
+  /** Closes all handles, waits for calls in flight and disconnects. Returns the unused ids by sequence name. */
+  async close(): Promise<Record<string, IdRange[]>> {
+    this.#closed = true;
+    const closing = [...this.#handles].map(async ([name, { sequence }]) => [name, await sequence.close()] as const);
+    const unused = Promise.all(closing);
+    this.#calls.add(unused);
+    await Promise.allSettled(this.#calls);
+    this.#calls.delete(unused);
+    this.#sender.close();
+    return Object.fromEntries(await unused);
+  }
+
+  #checkOpen(): void {
+    if (this.#closed) throw new Closed("the client is closed: create a new one");
+  }
+
+  /** Runs a call, and keeps the process and the client's connections alive until it completes. */
+  async #run<T>(start: () => Promise<T>): Promise<T> {
+    this.#checkOpen();
+    const call = start();
+    const release = keepAlive();
+    this.#calls.add(call);
+    try {
+      return await call;
+    } finally {
+      this.#calls.delete(call);
+      release();
+    }
+  }
+
+  /** Sends a change, then discards the buffered ids unless the sequence is certainly unchanged. */
+  async #change<T>(name: string, request: ApiRequest, convert: (body: JsonObject) => T): Promise<T> {
+    let mayHaveChanged = false;
+    const onUnknown = () => (mayHaveChanged = true);
+    const parse = ({ status, body }: Success): T => {
+      mayHaveChanged ||= request.method !== "PUT" || status === 201;
+      // Another client may have just created the sequence.
+      this.#handles.get(name)?.supply.forgetFailure();
+      return convert(body);
+    };
+    try {
+      return await this.#run(() => this.#caller.call({ ...request, parse, onUnknown }));
+    } finally {
+      if (mayHaveChanged) this.discard(name);
+    }
+  }
+}

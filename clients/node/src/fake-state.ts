@@ -1,0 +1,112 @@
+// The sequences and idempotency keys of a fake cluster, behind the routes of the HTTP API that the client uses.
+
+import type { JsonObject } from "./json.js";
+import type { HttpRequest, HttpResponse } from "./transport.js";
+
+export const FAKE_CLUSTER_ID = "f".repeat(32);
+
+const DEFAULTS = { start: 1n, increment: 1n, max_value: 2n ** 53n - 1n, cache: 0n, max_lease: 1_000_000n };
+
+type Settings = typeof DEFAULTS;
+
+interface FakeSequence {
+  readonly settings: Settings;
+  high: bigint | null;
+  retired: boolean;
+}
+
+function respond(status: number, body: JsonObject): HttpResponse {
+  const text = JSON.stringify(body, (_, value: unknown) => (typeof value === "bigint" ? String(value) : value));
+  return { status, headers: {}, text };
+}
+
+function reject(status: number, code: string, detail: string): HttpResponse {
+  return respond(status, { status, code, detail, outcome: "not_applied", retryable: false });
+}
+
+/** Returns the first id above the high-water mark, and the number of ids from there to the maximum. */
+function headroom({ settings: { start, increment, max_value }, high }: FakeSequence) {
+  const used = high === null || high < start ? 0n : (high - start) / increment + 1n;
+  const total = (max_value - start) / increment + 1n;
+  return { next: start + used * increment, remaining: total - used, usedRatio: Number(used) / Number(total) };
+}
+
+function describe(status: number, name: string, sequence: FakeSequence): HttpResponse {
+  const { next, remaining, usedRatio } = headroom(sequence);
+  const { settings, high, retired } = sequence;
+  const state = { high, next: remaining > 0n ? next : null, remaining, used_ratio: usedRatio, retired };
+  return respond(status, { sequence: name, ...settings, ...state });
+}
+
+function advance(name: string, sequence: FakeSequence, to: bigint): HttpResponse {
+  const { high: previous, settings } = sequence;
+  if (to > settings.max_value) {
+    return reject(409, "above_max_value", `cannot advance to ${to}: max_value is ${settings.max_value}`);
+  }
+  if (previous === null || previous < to) sequence.high = to;
+  return respond(200, { sequence: name, previous, high: sequence.high, changed: sequence.high !== previous });
+}
+
+export class FakeState {
+  /** The number of granted leases, excluding replays. */
+  leases = 0;
+  readonly #sequences = new Map<string, FakeSequence>();
+  readonly #keys = new Map<string, { readonly request: string; readonly response: HttpResponse }>();
+
+  /** Serves a request. The client has already validated its arguments. */
+  handle(request: HttpRequest): HttpResponse {
+    const key = request.headers["idempotency-key"];
+    const path = new URL(request.url).pathname;
+    const fingerprint = `${path} ${request.body}`;
+    const stored = key === undefined ? undefined : this.#keys.get(key);
+    if (stored?.request === fingerprint) return { ...stored.response, headers: { "idempotency-replayed": "true" } };
+    if (stored) return reject(422, "key_reused", "the idempotency key was already used for a different request");
+    const fields = Object.entries(JSON.parse(request.body ?? "{}") as Record<string, string | number>);
+    const response = this.#route(request.method, path, Object.fromEntries(fields.map(([k, v]) => [k, BigInt(v)])));
+    if (key !== undefined && response.status === 201) this.#keys.set(key, { request: fingerprint, response });
+    return response;
+  }
+
+  #route(method: string, path: string, body: Record<string, bigint>): HttpResponse {
+    if (path === "/v1/cluster") return respond(200, { cluster: FAKE_CLUSTER_ID, epoch: 1 });
+    const [name = "", action] = path.split("/").slice(3);
+    if (method === "PUT") return this.#create(name, { ...DEFAULTS, ...body });
+    const sequence = this.#sequences.get(name);
+    if (!sequence) return reject(404, "unknown_sequence", "the sequence does not exist");
+    if (method === "DELETE") sequence.retired = true;
+    if (action === undefined) return describe(200, name, sequence);
+    if (sequence.retired) return reject(410, "retired", "the sequence is retired");
+    const { to = 0n, count = 1n } = body;
+    return action === "advance" ? advance(name, sequence, to) : this.#lease(name, sequence, count);
+  }
+
+  #create(name: string, settings: Settings): HttpResponse {
+    const { start, max_value } = settings;
+    if (max_value < start) return reject(400, "invalid_body", `max_value ${max_value} is below start ${start}`);
+    const existing = this.#sequences.get(name);
+    if (existing && !existing.retired) {
+      const isSame = Object.values(existing.settings).join() === Object.values(settings).join();
+      if (isSame) return describe(200, name, existing);
+      return reject(409, "sequence_exists", "the sequence already exists with different settings");
+    }
+    const high = existing?.high ?? null;
+    if (high !== null && max_value < high) {
+      return reject(409, "below_granted", `max_value ${max_value} is below the high-water mark ${high}`);
+    }
+    const sequence = { settings, high, retired: false };
+    this.#sequences.set(name, sequence);
+    return describe(201, name, sequence);
+  }
+
+  #lease(name: string, sequence: FakeSequence, count: bigint): HttpResponse {
+    const { increment, max_lease, cache } = sequence.settings;
+    const { next: first, remaining } = headroom(sequence);
+    if (count > max_lease) return reject(400, "invalid_count", `${count} ids exceed the max_lease of ${max_lease}`);
+    if (count > remaining) {
+      return reject(409, "exhausted", `the sequence is exhausted: ${count} requested, ${remaining} remaining`);
+    }
+    sequence.high = first + (count - 1n) * increment;
+    const origin = { cluster: FAKE_CLUSTER_ID, epoch: 1, term: 1, index: ++this.leases, cached: cache > 0n };
+    return respond(201, { sequence: name, first, last: sequence.high, count, increment, ...origin });
+  }
+}

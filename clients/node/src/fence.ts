@@ -1,0 +1,91 @@
+// Rejects grants that contradict earlier ones. They come from a cluster that was restored with too small an advance,
+// or from an old cluster that still runs alongside its successor.
+
+import { Fenced } from "./errors.js";
+import type { Grant } from "./results.js";
+
+/** The most sequences that the fence remembers. It forgets the least recently leased one first. */
+const SEQUENCES_MAX = 100_000;
+
+export interface ClusterIdentity {
+  readonly cluster: string;
+  readonly epoch: bigint;
+}
+
+interface SequenceHistory {
+  readonly highest: bigint;
+  cached: boolean;
+}
+
+export class Fence {
+  readonly pinned: string | undefined;
+  readonly #sequences = new Map<string, SequenceHistory>();
+  #current: ClusterIdentity | undefined;
+
+  constructor(pinned: string | undefined) {
+    this.pinned = pinned;
+  }
+
+  get cluster(): string | undefined {
+    return this.#current?.cluster;
+  }
+
+  history(sequence: string): Readonly<SequenceHistory> | undefined {
+    return this.#sequences.get(sequence);
+  }
+
+  hasGrantsFrom(cluster: string): boolean {
+    return this.#sequences.size > 0 && this.cluster === cluster;
+  }
+
+  /** Makes the next lease carry an idempotency key, because the sequence may no longer be cached. */
+  forgetCache(sequence: string): void {
+    const history = this.#sequences.get(sequence);
+    if (history) history.cached = false;
+  }
+
+  /** Returns why the client must not use this cluster, or `undefined` if it may. */
+  conflict({ cluster, epoch }: ClusterIdentity): string | undefined {
+    const current = this.#current ?? { cluster, epoch };
+    if (this.pinned !== undefined && cluster !== this.pinned) {
+      return `this client is pinned to cluster ${this.pinned}, not ${cluster}; check its node URLs and its clusterId`;
+    }
+    if (epoch < current.epoch) {
+      return `this client has seen epoch ${current.epoch}, so an old cluster is still running after a restore; stop it`;
+    }
+    if (epoch === current.epoch && cluster !== current.cluster) {
+      return `this client already uses cluster ${current.cluster}; list the nodes of only one cluster`;
+    }
+    return undefined;
+  }
+
+  /** Binds the client to the cluster that `node` reported. Until the first grant, the latest report takes effect. */
+  bind(node: string, identity: ClusterIdentity): void {
+    if (this.#sequences.size === 0) this.#current = undefined;
+    const conflict = this.conflict(identity);
+    if (conflict) throw new Fenced(`${node} must not be used: ${conflict}`);
+    this.#current = identity;
+  }
+
+  /**
+   * Records the grant, or throws `Fenced`. `floor` is the highest id known when the lease was sent, because responses
+   * to concurrent leases may arrive in any order.
+   */
+  accept(grant: Grant, floor: bigint | undefined): void {
+    let conflict = this.conflict(grant);
+    if (!conflict && floor !== undefined && grant.first <= floor) {
+      conflict = `${floor} was already granted, so a restore advanced the sequence too little; advance it past all ids`;
+    }
+    if (conflict) {
+      throw new Fenced(`${grant.first} to ${grant.last} of ${grant.sequence} must not be used: ${conflict}`);
+    }
+    this.#current = { cluster: grant.cluster, epoch: grant.epoch };
+    const earlier = this.#sequences.get(grant.sequence)?.highest ?? 0n;
+    this.#sequences.delete(grant.sequence);
+    this.#sequences.set(grant.sequence, { highest: earlier > grant.last ? earlier : grant.last, cached: grant.cached });
+    if (this.#sequences.size > SEQUENCES_MAX) {
+      const [oldest = ""] = this.#sequences.keys();
+      this.#sequences.delete(oldest);
+    }
+  }
+}

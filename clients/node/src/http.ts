@@ -1,0 +1,104 @@
+// The transport for real nodes: HTTP/1.1 with or without TLS, over pooled connections.
+
+import { Agent, type ClientRequest, type IncomingMessage, request as httpRequest } from "node:http";
+import { Agent as TlsAgent, request as tlsRequest } from "node:https";
+import type { Socket } from "node:net";
+
+import { setTimer } from "./clock.js";
+import type { CaFile } from "./credentials.js";
+import { type HttpRequest, type HttpResponse, type NoResponse, TIMEOUT_HINT, type Transport } from "./transport.js";
+
+const RESPONSE_BYTES_MAX = 1024 * 1024;
+const POOL = {
+  keepAlive: true,
+  // Shorter than a node's idle timeout, because a request on a closing connection has an unknown outcome.
+  timeout: 5_000,
+  maxSockets: 64,
+  maxFreeSockets: 8,
+  // Node 18 otherwise tries only one address of a name, such as ::1 for localhost.
+  autoSelectFamily: true,
+};
+
+const RESPONSE_HINT = "check that the node is running and that the URL has its API port and the right scheme";
+/** The fix for a failure to connect, by error code. The first match applies. */
+const CONNECT_HINTS: readonly (readonly [RegExp, string])[] = [
+  [/ECONNREFUSED/, "nothing is listening there: start the node, or correct the host and port"],
+  [/ENOTFOUND|EAI_/, "the host name does not resolve: check its spelling and DNS"],
+  [/CERT_HAS_EXPIRED|CERT_NOT_YET_VALID/, "renew the certificate, or correct this machine's clock"],
+  [/ALTNAME/, "use a host that the node's certificate lists, or reissue the certificate for this host"],
+  [/CERT|SIGNATURE/, "pass the cluster's CA certificate as caFile, or set HIGHWATER_CA_CERT"],
+  [/EPROTO|ERR_SSL/, "the TLS handshake failed: use http:// if the node runs without TLS"],
+];
+
+export class HttpTransport implements Transport {
+  readonly #plain = new Agent(POOL);
+  readonly #tls = new TlsAgent(POOL);
+  readonly #caFile: CaFile | undefined;
+
+  constructor(caFile: CaFile | undefined) {
+    this.#caFile = caFile;
+  }
+
+  send(request: HttpRequest): Promise<HttpResponse | NoResponse> {
+    const { method, headers, url } = request;
+    const outgoing = url.startsWith("https:")
+      ? tlsRequest(url, { method, headers, agent: this.#tls, ca: this.#caFile?.certificates() })
+      : httpRequest(url, { method, headers, agent: this.#plain });
+    return exchange(outgoing, request);
+  }
+
+  close(): void {
+    this.#plain.destroy();
+    this.#tls.destroy();
+  }
+}
+
+function exchange(outgoing: ClientRequest, request: HttpRequest): Promise<HttpResponse | NoResponse> {
+  return new Promise((resolve) => {
+    let sent = false;
+    let cancelConnectTimer: (() => void) | undefined;
+    const finish = (result: HttpResponse | NoResponse): void => {
+      cancelTimer();
+      cancelConnectTimer?.();
+      resolve(result);
+    };
+    const fail = (cause: string, hint: string): void => {
+      finish({ sent, cause, hint });
+      outgoing.destroy();
+    };
+    const failWith = (error: NodeJS.ErrnoException): void => {
+      const connectHint = CONNECT_HINTS.find(([pattern]) => pattern.test(error.code ?? ""))?.[1];
+      const hint = sent ? RESPONSE_HINT : (connectHint ?? "check the URL and the network path to the node");
+      fail(error.message.trim() || String(error.code), hint);
+    };
+    const timeOut = (): void => fail("timed out", TIMEOUT_HINT);
+    const cancelTimer = setTimer(request.timeoutMs, timeOut);
+
+    outgoing.on("socket", (socket: Socket) => {
+      const connected = (): void => {
+        sent = true;
+        cancelConnectTimer?.();
+        socket.unref();
+      };
+      if (socket.connecting) {
+        socket.unref().once(outgoing.protocol === "https:" ? "secureConnect" : "connect", connected);
+        cancelConnectTimer = setTimer(request.connectTimeoutMs, timeOut);
+      } else if (!socket.destroyed) {
+        connected();
+      }
+    });
+    outgoing.on("response", (response: IncomingMessage) => {
+      const chunks: Buffer[] = [];
+      let bytes = 0;
+      response.on("data", (chunk: Buffer) => {
+        bytes += chunk.length;
+        if (bytes > RESPONSE_BYTES_MAX) fail("the response exceeds 1 MiB", RESPONSE_HINT);
+        else chunks.push(chunk);
+      });
+      response.on("error", failWith).on("end", () => {
+        finish({ status: response.statusCode ?? 0, headers: response.headers, text: Buffer.concat(chunks).toString() });
+      });
+    });
+    outgoing.on("error", failWith).end(request.body);
+  });
+}

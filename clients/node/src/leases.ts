@@ -1,0 +1,123 @@
+// Leases ranges through the fence, and shrinks a refill until it fits the limits of the sequence and the quotas.
+
+import { randomUUID } from "node:crypto";
+
+import type { Success } from "./attempt.js";
+import type { Call, Caller } from "./caller.js";
+import { type Problem, Refused } from "./errors.js";
+import type { Fence } from "./fence.js";
+import { Grant, type SequenceState, toSequenceState } from "./results.js";
+import type { Topology } from "./topology.js";
+
+/** The divisor for a lease that competes with other workers for a rate quota. */
+const CONTENDED_DIVISOR = 4;
+
+export interface Refill {
+  readonly count: number;
+  readonly until: number;
+  readonly isAbandoned: () => boolean;
+  /** Receives the largest lease that the cluster allows. */
+  readonly onLimit: (count: number) => void;
+}
+
+type LeaseControls = Pick<Call<unknown>, "key" | "yieldsTo" | "isAbandoned"> & { readonly until?: number };
+
+export function sequencePath(name: string): string {
+  return `/v1/sequences/${name}`;
+}
+
+export class Leases {
+  readonly #caller: Caller;
+  readonly #fence: Fence;
+  readonly #topology: Topology;
+
+  constructor(caller: Caller, fence: Fence, topology: Topology) {
+    this.#caller = caller;
+    this.#fence = fence;
+    this.#topology = topology;
+  }
+
+  show(name: string, until?: number): Promise<SequenceState> {
+    const parse = ({ body }: Success) => toSequenceState(body);
+    return this.#caller.call({ method: "GET", path: sequencePath(name), parse }, until);
+  }
+
+  async lease(name: string, count: number, { key, until, ...controls }: LeaseControls): Promise<Grant> {
+    const history = this.#fence.history(name);
+    const call = {
+      ...controls,
+      method: "POST" as const,
+      path: `${sequencePath(name)}/leases`,
+      body: { count },
+      // A key would force a cached sequence to commit every lease.
+      key: key ?? (history?.cached ? undefined : randomUUID()),
+      advice: key === undefined ? "retry the lease, which returns new ids and at worst leaves a gap" : undefined,
+      parse: (response: Success) => parseLease(response, name, count),
+    };
+    const { grant, isReplay } = await this.#caller.call(call, until).catch((error: unknown) => {
+      // A cluster never forgets a sequence, so this error comes from another cluster.
+      if (history && error instanceof Refused && error.code === "unknown_sequence") this.#topology.repeatCheck();
+      throw error;
+    });
+    // A grant from a restored or foreign cluster means that some nodes must be excluded.
+    if (grant.cluster !== (this.#fence.cluster ?? grant.cluster)) this.#topology.repeatCheck();
+    // The caller's own key may replay a range that is older than this client's other grants.
+    this.#fence.accept(grant, key !== undefined && isReplay ? undefined : history?.highest);
+    return grant;
+  }
+
+  /** Leases `refill.count` ids, or fewer if a limit, a quota or the end of the sequence requires it. */
+  async refill(name: string, refill: Refill): Promise<Grant> {
+    const { until, isAbandoned } = refill;
+    let { count } = refill;
+    // A smaller lease is better than a wait if this one exceeds a second's quota, or if others used the quota first.
+    const yieldsTo = (problem: Problem, earlierFailures: number): boolean => {
+      const rate = quotaRate(problem);
+      return rate !== undefined && count > 1 && (rate < count || earlierFailures > 0);
+    };
+    for (;;) {
+      try {
+        return await this.lease(name, count, { until, isAbandoned, yieldsTo });
+      } catch (error) {
+        const problem = error instanceof Refused && count > 1 ? error.problem : undefined;
+        if (!problem || !["quota", "invalid_count", "exhausted"].includes(problem.code)) throw error;
+        // Every result is below `count`, so the loop ends.
+        count = problem.code === "quota" ? fitQuota(problem, count, refill) : await this.#fit(name, count, refill);
+        if (count === 0) throw error;
+      }
+    }
+  }
+
+  /** Returns the count to request after the sequence rejected `count`, or 0 if it is exhausted. */
+  async #fit(name: string, count: number, refill: Refill): Promise<number> {
+    const { maxLease, remaining, cache } = await this.show(name, refill.until);
+    if (maxLease < count) refill.onLimit(maxLease);
+    const half = Math.floor(count / 2);
+    // The last ids of a cached sequence are reserved, and do not count as remaining.
+    const allowed = Math.min(maxLease, remaining === 0n && cache > 0 ? half : Number(remaining));
+    // If the count fits now, the sequence has changed since the rejection.
+    return allowed < count ? allowed : half;
+  }
+}
+
+function parseLease({ body, headers }: Success, name: string, count: number): { grant: Grant; isReplay: boolean } {
+  const grant = new Grant(body);
+  if (grant.sequence !== name || grant.count !== count) throw new RangeError("the grant does not match the request");
+  return { grant, isReplay: "idempotency-replayed" in headers };
+}
+
+/** Returns the ids per second of a rate quota. A node reports a quota's limit only in the text of the error. */
+function quotaRate({ code, retryable, detail }: Problem): number | undefined {
+  const match = code === "quota" && retryable && /(\d+) (?:values|ids) (?:a|per) second/.exec(String(detail));
+  return match ? Number(match[1]) : undefined;
+}
+
+/** Returns the count to request after a quota rejected `count`. */
+function fitQuota(problem: Problem, count: number, refill: Refill): number {
+  const rate = quotaRate(problem);
+  if (rate !== undefined && count <= rate) return Math.ceil(count / CONTENDED_DIVISOR);
+  const reported = rate ?? Number(/at most (\d+)/.exec(String(problem.detail))?.[1]);
+  const limit = reported > 0 && reported < count ? reported : Math.floor(count / 2);
+  refill.onLimit(limit);
+  return limit;
+}

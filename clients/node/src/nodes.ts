@@ -1,0 +1,74 @@
+// The node URLs: those that the user configured, those that were discovered, and the order in which to try them.
+
+import { inspect } from "node:util";
+
+const NODES_MAX = 64;
+
+/** Normalizes a node URL. `host:port` means HTTP, and the URL of a reverse proxy may have a path prefix. */
+export function parseNodeUrl(text: string): string | undefined {
+  const hasScheme = text.includes("://");
+  if (/[\s?#@\\,]/.test(text) || (hasScheme && !/^https?:\/\/[^/]/i.test(text))) return undefined;
+  let url: URL;
+  try {
+    url = new URL(hasScheme ? text : `http://${text}`);
+  } catch {
+    return undefined;
+  }
+  const prefix = url.pathname.replace(/\/+$/, "");
+  // Any other path is a mistake: a file name, a mistyped scheme, two URLs or an API path.
+  const isValidPath = prefix === "" || (hasScheme && /^(?!\/v1(\/|$))(\/[^/]+)+$/.test(prefix));
+  // The URL parser would read a bare port number as an IPv4 address.
+  return isValidPath && url.port !== "0" && !/^\d+$/.test(text) ? url.origin + prefix : undefined;
+}
+
+function checkNodeUrl(text: unknown): string {
+  const url = typeof text === "string" ? parseNodeUrl(text.trim()) : undefined;
+  if (url !== undefined) return url;
+  const shown = typeof text === "string" ? inspect(text.replace(/[^/]*@/, "***@")) : `a value of type ${typeof text}`;
+  throw new TypeError(`${shown} is not a valid node URL: use http://host:port or https://host:port`);
+}
+
+export class Nodes {
+  readonly configured: readonly string[];
+  #known: string[];
+  #excluded: readonly string[] = [];
+
+  constructor(urls: unknown) {
+    const list: unknown = typeof urls === "string" ? urls.split(",").filter((url) => url.trim() !== "") : urls;
+    if (!Array.isArray(list)) {
+      throw new TypeError("the node URLs must be a string or an array: pass options as the second argument");
+    }
+    if (list.length < 1 || list.length > NODES_MAX) {
+      throw new RangeError(`got ${list.length} node URLs: pass 1 to ${NODES_MAX}, such as http://127.0.0.1:7101`);
+    }
+    this.configured = [...new Set(Array.from(list, checkNodeUrl))];
+    this.#known = [...this.configured];
+  }
+
+  /** All nodes, the preferred one first. */
+  get known(): readonly string[] {
+    return this.#known;
+  }
+
+  /** The nodes that a call may use, the preferred one first. */
+  get usable(): readonly string[] {
+    const usable = this.#known.filter((node) => !this.#excluded.includes(node));
+    return usable.length > 0 ? usable : this.#known;
+  }
+
+  /** Moves a node that failed to the end of the order. */
+  demote(node: string): void {
+    if (this.#known.includes(node)) this.#known = [...this.#known.filter((other) => other !== node), node];
+  }
+
+  /** Replaces the list of nodes that belong to another cluster. */
+  exclude(nodes: readonly string[]): void {
+    this.#excluded = nodes;
+  }
+
+  /** Replaces the discovered nodes. Nodes that remain keep their order. */
+  learn(members: readonly string[]): void {
+    const current = [...new Set([...this.configured, ...members])].slice(0, NODES_MAX);
+    this.#known = [...new Set([...this.#known.filter((node) => current.includes(node)), ...current])];
+  }
+}

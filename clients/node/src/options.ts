@@ -1,0 +1,117 @@
+// The options of the public API, and the validation of all arguments.
+
+import { inspect } from "node:util";
+
+/** An exact integer: a bigint, a safe integer, or decimal digits as database drivers return them. */
+export type Integer = bigint | number | string;
+
+/** Bounds on the size of buffered ranges. A limit set by the cluster takes precedence. */
+export interface RangeOptions {
+  /** The smallest range to lease. Default: 10. */
+  rangeMin?: number | undefined;
+  /** The largest range to lease. Default: 1,000,000. */
+  rangeMax?: number | undefined;
+}
+
+export interface ClientOptions extends RangeOptions {
+  /** How long a call may take, including retries, from 50 to 60,000. Default: 5,000. */
+  deadlineMs?: number | undefined;
+  /** The secret of a token. */
+  token?: string | undefined;
+  /** A file with the secret, reread when a node rejects the token. Default: `HIGHWATER_TOKEN_FILE`. */
+  tokenFile?: string | undefined;
+  /** A PEM file with the trusted CA certificates, reread when it changes. Default: `HIGHWATER_CA_CERT`. */
+  caFile?: string | undefined;
+  /** The only cluster to use, as `highwater cluster status` prints it. */
+  clusterId?: string | undefined;
+}
+
+export interface LeaseOptions {
+  /** An idempotency key. The same lease with the same key returns the same range for 10 minutes. */
+  key?: string | undefined;
+}
+
+export interface SequenceSettings {
+  /** The first id. Default: 1. */
+  start?: Integer | undefined;
+  /** The step between ids. Default: 1. */
+  increment?: Integer | undefined;
+  /** The highest id, up to 2^64 - 1. Default: 2^53 - 1. */
+  maxValue?: Integer | undefined;
+  /** The number of ids that the leader reserves per commit. Default: 0. */
+  cache?: Integer | undefined;
+  /** The most ids in one lease. Default: 1,000,000. */
+  maxLease?: Integer | undefined;
+}
+
+export const ID_MAX = 2n ** 64n - 1n;
+export const COUNT_MAX = 2 ** 32 - 1;
+
+/** The JSON field and the range of each setting. */
+const SETTINGS = [
+  ["start", "start", 0, ID_MAX],
+  ["increment", "increment", 1, ID_MAX],
+  ["maxValue", "max_value", 0, ID_MAX],
+  ["cache", "cache", 0, COUNT_MAX],
+  ["maxLease", "max_lease", 1, COUNT_MAX],
+] as const;
+
+/** Rejects unknown options, because a misspelled one would silently get its default. */
+export function checkOptions(options: unknown, known: readonly string[]): void {
+  if (typeof options !== "object" || options === null || Array.isArray(options)) {
+    throw new TypeError(`options must be an object with any of ${known.join(", ")}`);
+  }
+  const unknown = Object.keys(options).find((name) => !known.includes(name));
+  if (unknown !== undefined) throw new TypeError(`unknown option ${inspect(unknown)}: use ${known.join(", ")}`);
+}
+
+export function checkInteger(name: string, value: unknown, min: number, max: number | bigint): bigint {
+  if (typeof value === "number" && Number.isInteger(value) && !Number.isSafeInteger(value) && max === ID_MAX) {
+    throw new RangeError(`${name} ${value} is not a safe integer and may have been rounded: pass a bigint`);
+  }
+  const isDigits = typeof value === "string" && /^\d+$/.test(value);
+  if (!(typeof value === "bigint" || isDigits || (typeof value === "number" && Number.isInteger(value)))) {
+    throw new TypeError(`${name} must be an integer, not ${inspect(value)}`);
+  }
+  const integer = BigInt(value);
+  if (integer < min || integer > max) throw new RangeError(`${name} ${integer} is out of range: use ${min} to ${max}`);
+  return integer;
+}
+
+export function checkCount(name: string, value: unknown, max = COUNT_MAX): number {
+  return Number(checkInteger(name, value, 1, max));
+}
+
+function checkText(value: unknown, pattern: RegExp, kind: string, hint: string): string {
+  if (typeof value === "string" && pattern.test(value)) return value;
+  throw new TypeError(`${inspect(value)} is not a valid ${kind}: ${hint}`);
+}
+
+export function checkName(name: unknown): string {
+  const hint = "use 1 to 128 letters, digits or ._:- and start with a letter or digit";
+  return checkText(name, /^[A-Za-z0-9][A-Za-z0-9._:-]{0,127}$/, "sequence name", hint);
+}
+
+export function checkKey(key: unknown): string {
+  const hint = "use 1 to 255 printable ASCII characters, without a space at either end";
+  return checkText(key, /^(?! )[ -~]{1,255}(?<! )$/, "idempotency key", hint);
+}
+
+export function checkClusterId(id: unknown): string {
+  const hint = "use the 32 hex digits from `highwater cluster status`";
+  return checkText(id, /^[0-9a-f]{32}$/i, "cluster id", hint).toLowerCase();
+}
+
+export function checkPath(name: string, path: unknown): string | undefined {
+  return path === undefined ? undefined : checkText(path, /./, name, "pass the path of a file as a string");
+}
+
+/** Returns the request body for these settings. Every value is a string, so that JSON cannot round it. */
+export function settingsBody(settings: SequenceSettings): Record<string, string> {
+  checkOptions(settings, SETTINGS.map(([name]) => name));
+  const body: Record<string, string> = {};
+  for (const [name, field, min, max] of SETTINGS) {
+    if (settings[name] !== undefined) body[field] = String(checkInteger(name, settings[name], min, max));
+  }
+  return body;
+}

@@ -1,0 +1,79 @@
+// Chooses the size of each range from the recent usage rate, and the point at which to lease the next one.
+
+import { checkCount, type RangeOptions } from "./options.js";
+
+const RANGE_DURATION_MS = 10_000;
+/** A refill starts when this much time or this fraction of a range is left, whichever comes first. */
+const REFILL_LEAD_MS = 2_000;
+const REFILL_FRACTION = 0.2;
+const FIRST_SIZE = 100;
+/** How long a limit from the cluster applies. A larger lease then detects whether it was raised. */
+const LIMIT_AGE_MAX_MS = 30_000;
+
+export interface Bounds {
+  readonly min: number;
+  readonly max: number;
+}
+
+export const DEFAULT_BOUNDS: Bounds = { min: 10, max: 1_000_000 };
+
+/** Returns the bounds that `options` select. An omitted bound gives way to an explicit one. */
+export function toBounds({ rangeMin, rangeMax }: RangeOptions, defaults: Bounds): Bounds {
+  const explicitMax = rangeMax === undefined ? undefined : checkCount("rangeMax", rangeMax);
+  const explicitMin = rangeMin === undefined ? undefined : checkCount("rangeMin", rangeMin);
+  const min = explicitMin ?? Math.min(defaults.min, explicitMax ?? Infinity);
+  const max = explicitMax ?? Math.max(defaults.max, min);
+  if (min > max) throw new RangeError(`rangeMin ${min} is above rangeMax ${max}`);
+  return { min, max };
+}
+
+function clamp(value: number, min: number, max: number): number {
+  return Math.min(Math.max(value, min), max);
+}
+
+export class Sizer {
+  readonly #bounds: Bounds;
+  #size = FIRST_SIZE;
+  #idsPerMs = 0;
+  /** The start of the current measurement, and the total number of ids used by then. */
+  #mark: { readonly time: number; readonly used: number } | undefined;
+  #limit = { count: Infinity, expires: 0 };
+
+  constructor(bounds: Bounds) {
+    this.#bounds = bounds;
+  }
+
+  /** Adapts the size to the rate since the last measurement. `used` is the total number of ids used so far. */
+  measure(used: number): void {
+    const time = performance.now();
+    if (this.#mark) {
+      this.#idsPerMs = (used - this.#mark.used) / Math.max(time - this.#mark.time, 0.001);
+      // The size at most doubles, so that a burst is not mistaken for a sustained rate.
+      this.#size = Math.floor(clamp(this.#idsPerMs * RANGE_DURATION_MS, this.#size / 2, this.#size * 2));
+    }
+    this.#mark = { time, used };
+    this.#size = this.count(0);
+  }
+
+  /** Drops the current measurement, because the usage during an outage does not reflect demand. */
+  skipMeasurement(): void {
+    this.#mark = undefined;
+  }
+
+  /** Returns the number of ids to lease if waiting callers lack `missing` ids. */
+  count(missing: number): number {
+    const limit = performance.now() < this.#limit.expires ? this.#limit.count : Infinity;
+    return Math.min(clamp(Math.max(this.#size, missing), this.#bounds.min, this.#bounds.max), limit);
+  }
+
+  /** Records that the cluster allows at most `count` ids in one lease. */
+  limit(count: number): void {
+    this.#limit = { count, expires: performance.now() + LIMIT_AGE_MAX_MS };
+    this.#size = Math.min(this.#size, count);
+  }
+
+  /** Returns the number of buffered ids at which to refill after a range of `count` ids. */
+  lowWater(count: number): number {
+    return Math.floor(Math.max(count * REFILL_FRACTION, this.#idsPerMs * REFILL_LEAD_MS));
+  }
+}

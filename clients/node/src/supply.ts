@@ -1,0 +1,175 @@
+// Keeps one sequence's buffer filled, and serves waiting callers in the order of their arrival.
+//
+// At most one refill is current. A discard replaces it, and the range of a replaced refill never enters the buffer.
+// While any caller waits, a refill is in flight.
+
+import { IdBuffer } from "./buffer.js";
+import { keepAlive, now, withJitter } from "./clock.js";
+import { Closed, Fenced, isTransient, Refused, Unavailable } from "./errors.js";
+import type { Leases } from "./leases.js";
+import type { IdRange } from "./results.js";
+import { type Bounds, Sizer } from "./sizer.js";
+import { TIMEOUT_HINT } from "./transport.js";
+import { type Waiter, Waiters } from "./waiters.js";
+
+/** The pause after a failed refill, unless a caller is waiting. */
+const REFILL_PAUSE_MS = 1_000;
+/** A refill ends before its callers' deadline, so that they receive its error instead of a plain timeout. */
+const REFILL_DEADLINE_FRACTION = 0.9;
+
+export class Supply {
+  readonly name: string;
+  readonly bounds: Bounds;
+  readonly buffer = new IdBuffer();
+  readonly #leases: Leases;
+  readonly #deadlineMs: number;
+  readonly #waiters = new Waiters(() => this.#expire());
+  #sizer: Sizer;
+  #lowWater = 0;
+  /** The number of refills that have begun. It identifies the current one. */
+  #refills = 0;
+  #refill: Promise<void> | undefined;
+  #refillAfter = 0;
+  /** The error of the last refill, if it failed. */
+  #failure: unknown;
+  #closed = false;
+
+  constructor(name: string, bounds: Bounds, leases: Leases, deadlineMs: number) {
+    this.name = name;
+    this.bounds = bounds;
+    this.#leases = leases;
+    this.#deadlineMs = deadlineMs;
+    this.#sizer = new Sizer(bounds);
+  }
+
+  get closed(): boolean {
+    return this.#closed;
+  }
+
+  /** Returns whether a new caller may take `count` ids now. It must not overtake one that is waiting. */
+  has(count: number): boolean {
+    return this.buffer.size >= count && this.#waiters.demand === 0 && !this.#closed;
+  }
+
+  /** Begins a refill if the buffer is low, unless one is in flight or has just failed. */
+  refillIfLow(): void {
+    if (this.buffer.size > this.#lowWater || this.#refill || this.buffer.hasSpare) return;
+    if (performance.now() >= this.#refillAfter) this.#beginRefill();
+  }
+
+  /** Runs `take` when it is this caller's turn and the buffer has `count` ids. */
+  wait<T>(count: number, take: (buffer: IdBuffer) => T): Promise<T> {
+    return new Promise((resolve, reject) => {
+      this.checkOpen();
+      const serve = () => resolve(take(this.buffer));
+      this.#waiters.push({ count, until: now() + this.#deadlineMs, refillsBefore: this.#refills, serve, reject });
+      if (!this.#refill) this.#beginRefill();
+    });
+  }
+
+  checkOpen(): void {
+    if (this.#closed) throw this.#closedError();
+  }
+
+  /** Begins a refill for a caller that does not wait. Throws the last error if retrying alone cannot fix it. */
+  poll(): void {
+    this.checkOpen();
+    const failure = isTransient(this.#failure) || this.#refill ? undefined : this.#failure;
+    this.refillIfLow();
+    if (failure) throw failure;
+  }
+
+  forgetFailure(): void {
+    this.#failure = undefined;
+    this.#refillAfter = 0;
+  }
+
+  discard(): IdRange[] {
+    const unused = this.buffer.drain();
+    this.#refills++;
+    this.#refill = undefined;
+    // Start small again, or frequent discards would double the range each time.
+    this.#sizer = new Sizer(this.bounds);
+    this.forgetFailure();
+    if (this.#waiters.first) this.#beginRefill();
+    return unused;
+  }
+
+  /** Rejects the waiting callers and returns the unused ids, including those of a lease in flight. */
+  async close(): Promise<IdRange[]> {
+    this.#closed = true;
+    const error = this.#closedError();
+    this.#settle(() => error);
+    const release = keepAlive();
+    await this.#refill;
+    release();
+    return this.buffer.drain();
+  }
+
+  #closedError(): Closed {
+    return new Closed(`the handle for sequence ${this.name} is closed: get a new one from an open client`);
+  }
+
+  #beginRefill(): void {
+    const number = ++this.#refills;
+    const sizer = this.#sizer;
+    const isCurrent = () => number === this.#refills;
+    sizer.measure(this.buffer.used);
+    const lease = this.#leases.refill(this.name, {
+      count: sizer.count(this.#waiters.demand - this.buffer.size),
+      until: now() + this.#deadlineMs * REFILL_DEADLINE_FRACTION,
+      isAbandoned: () => this.#closed || !isCurrent(),
+      onLimit: (count) => sizer.limit(count),
+    });
+    this.#refill = lease.then(
+      (grant) => (isCurrent() ? this.#receive(grant) : undefined),
+      (error: unknown) => (isCurrent() ? this.#fail(error) : undefined),
+    );
+  }
+
+  #receive(range: IdRange): void {
+    const hadWaiters = this.#waiters.first !== undefined;
+    this.#refill = undefined;
+    this.forgetFailure();
+    this.buffer.put(range);
+    this.#lowWater = this.#sizer.lowWater(range.count);
+    this.#settle(() => undefined);
+    if (this.#waiters.first) this.#beginRefill();
+    else if (hadWaiters) this.refillIfLow();
+  }
+
+  #fail(error: unknown): void {
+    this.#refill = undefined;
+    this.#failure = error;
+    this.#refillAfter = performance.now() + withJitter(REFILL_PAUSE_MS);
+    this.#sizer.skipMeasurement();
+    if (error instanceof Refused && error.code === "retired") this.buffer.drain();
+    // A caller that arrived during this refill gets another one, because the error may predate its call.
+    this.#settle((waiter) => (waiter.refillsBefore < this.#refills || error instanceof Fenced ? error : undefined));
+    if (this.#waiters.first) this.#beginRefill();
+  }
+
+  #expire(): void {
+    const time = now();
+    const error = isTransient(this.#failure)
+      ? this.#failure
+      : new Unavailable(`timed out waiting for ids of ${this.name}; ${TIMEOUT_HINT}`);
+    this.#settle((waiter) => (waiter.until <= time ? error : undefined));
+  }
+
+  /** Serves callers in order. One that lacks ids is rejected with its error, or stops the pass if it has none. */
+  #settle(errorFor: (waiter: Waiter) => unknown): void {
+    for (let waiter = this.#waiters.first; waiter; waiter = this.#waiters.first) {
+      const canServe = waiter.count <= this.buffer.size && !this.#closed;
+      const error = canServe ? undefined : errorFor(waiter);
+      if (!canServe && !error) return;
+      this.#waiters.shift();
+      try {
+        if (canServe) waiter.serve();
+        else waiter.reject(error);
+      } catch (takeError) {
+        waiter.reject(takeError);
+      }
+    }
+  }
+}

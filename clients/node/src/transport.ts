@@ -1,0 +1,36 @@
+// The interface between the client and the network, which the fake cluster replaces.
+
+export interface HttpRequest {
+  readonly method: string;
+  readonly url: string;
+  readonly headers: Readonly<Record<string, string>>;
+  readonly body: string | undefined;
+  readonly timeoutMs: number;
+  readonly connectTimeoutMs: number;
+}
+
+export interface HttpResponse {
+  readonly status: number;
+  /** Header names are in lowercase. */
+  readonly headers: Readonly<Record<string, string | string[] | undefined>>;
+  readonly text: string;
+}
+
+/** The reason that a request got no complete response. */
+export interface NoResponse {
+  /** Whether the node may have received the request. */
+  readonly sent: boolean;
+  readonly cause: string;
+  readonly hint: string;
+}
+
+export interface Transport {
+  /** Sends one request, and resolves within its timeout. */
+  send(request: HttpRequest): Promise<HttpResponse | NoResponse>;
+  close(): void;
+}
+
+/** The private client option that replaces the transport. */
+export const TRANSPORT = Symbol("transport");
+
+export const TIMEOUT_HINT = "check the node's load and the network path to it, or raise deadlineMs";

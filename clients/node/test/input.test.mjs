@@ -1,0 +1,88 @@
+// Invalid arguments. No test here sends a request over the network.
+
+import assert from "node:assert/strict";
+import { chmodSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { test } from "node:test";
+import { inspect } from "node:util";
+
+import { Client } from "highwater-client";
+import { FakeCluster } from "highwater-client/testing";
+
+import { directory } from "./support.mjs";
+
+const NODE = "https://node.invalid";
+
+test("invalid node URLs are rejected", () => {
+  const urls = ["ftp://a", "http:/a", "http://", "a:0", "a:99999", "7101", "a/ids", "http://a/v1", "http://a?x", "a b"];
+  for (const url of [...urls, "http://a/http://b", "http://a,http://b", 7101, undefined]) {
+    assert.throws(() => new Client([url]), /is not a valid node URL/, String(url));
+  }
+  assert.throws(() => new Client([]), /got 0 node URLs/);
+  assert.throws(() => new Client({ deadlineMs: 100 }), /pass options as the second argument/);
+  assert.ok(new Client("a.invalid:7101, https://[::1]:7101/, http://b.invalid/ids/,"));
+});
+
+test("invalid and unknown options are rejected", () => {
+  for (const [options, message] of [
+    [{ deadline: 5 }, /unknown option 'deadline': use deadlineMs/],
+    [{ deadlineMs: 5 }, /deadlineMs 5 is out of range: use 50 to 60000/],
+    [{ deadlineMs: NaN }, /deadlineMs must be an integer/],
+    [{ clusterId: "production" }, /not a valid cluster id/],
+    [{ rangeMin: 0 }, /rangeMin 0 is out of range/],
+    [{ rangeMin: 9, rangeMax: 8 }, /rangeMin 9 is above rangeMax 8/],
+    [{ token: "" }, /does not contain a token/],
+    [{ token: "a", tokenFile: "b" }, /not both/],
+    [{ tokenFile: 0 }, /not a valid tokenFile/],
+    [null, /options must be an object/],
+  ]) {
+    assert.throws(() => new Client(NODE, options), message);
+  }
+});
+
+test("unusable credential files are rejected", () => {
+  const file = join(directory(), "file");
+  assert.throws(() => new Client(NODE, { tokenFile: file }), /cannot read the token file .*ENOENT/);
+  assert.throws(() => new Client(NODE, { caFile: file }), /cannot read the CA file .*ENOENT/);
+  writeFileSync(file, "secret\n");
+  chmodSync(file, 0o644);
+  assert.throws(() => new Client(NODE, { tokenFile: file }), /chmod 600/);
+  assert.throws(() => new Client(NODE, { caFile: file }), /contains no PEM certificate/);
+});
+
+test("errors and inspection do not reveal secrets", () => {
+  const hidesSecret = (value) => !inspect(value, { depth: null, showHidden: true }).includes("hunter2");
+
+  assert.throws(() => new Client("http://user:hunter2@node.invalid"), hidesSecret);
+  assert.throws(() => new Client(NODE, { token: "hunter2\nmore" }), hidesSecret);
+  assert.ok(hidesSecret(new Client(NODE, { token: "hunter2" })));
+});
+
+test("invalid arguments reject the call and change nothing", async () => {
+  const client = new FakeCluster().client();
+  await client.createSequence("photos");
+
+  for (const [call, message] of [
+    [() => client.advance("photos", 2 ** 53), /not a safe integer and may have been rounded: pass a bigint/],
+    [() => client.advance("photos", 2n ** 64n), /out of range/],
+    [() => client.advance("photos", -1), /out of range/],
+    [() => client.advance("photos", ""), /to must be an integer/],
+    [() => client.advance("photos"), /to must be an integer/],
+    [() => client.createSequence("a", { maxValue: 2 ** 63 }), /maxValue .* is not a safe integer/],
+    [() => client.createSequence("a", { max_value: 5 }), /unknown option 'max_value'/],
+    [() => client.createSequence("a", { start: null }), /start must be an integer/],
+    [() => client.retire("photos/../a"), /not a valid sequence name/],
+    [() => client.show(), /not a valid sequence name/],
+    [() => client.lease("photos", 0), /count 0 is out of range/],
+    [() => client.lease("photos", 1.5), /count must be an integer/],
+    [() => client.lease("photos", 1, "order-17"), /options must be an object/],
+    [() => client.lease("photos", 1, { key: "a\n" }), /not a valid idempotency key/],
+    [() => client.sequence("photos").nextIds(1_000_001), /out of range: use 1 to 1000000/],
+  ]) {
+    await assert.rejects(call(), message);
+  }
+  assert.throws(() => client.sequence(""), /not a valid sequence name/);
+  assert.throws(() => client.sequence("photos", { size: 5 }), /unknown option 'size'/);
+  assert.throws(() => new FakeCluster().setFault("slow"), /unknown fault 'slow'/);
+  assert.equal((await client.show("photos")).high, null);
+});
