@@ -76,7 +76,7 @@ class Discard(Case):
 
     def test_refill_that_outlives_its_deadline_is_replaced(self):
         # A green refill never finishes if the event loop of its OS thread stops running.
-        with mock.patch.object(highwater._Task, "start"), mock.patch.object(self.owner, "deadline", 0.0):
+        with mock.patch.object(highwater._threads.ThreadTask, "start"), mock.patch.object(self.owner, "deadline", 0.0):
             self.photos.try_next_id()
 
         self.assertEqual(self.photos.next_id(), 1)

@@ -18,7 +18,7 @@ from test_highwater import PATIENCE, Case, Handler, in_threads, wait_for_client_
 def in_child(work):
     """Returns the result of `work` in a forked child. The client's fork hook finds no clients to reset."""
     reader, writer = os.pipe()
-    with mock.patch.object(highwater, "_clients", []):
+    with mock.patch.object(highwater._fork, "detectors", []):
         child = os.fork()
     if child == 0:
         try:

@@ -24,6 +24,8 @@ from typing import Any, Callable, Iterator, NamedTuple, Optional
 from unittest import mock
 
 import highwater
+from highwater._protocol import Request, Response
+from highwater._runtime import run_blocking
 
 # Longer than anything takes on a busy machine.
 PATIENCE = 60.0
@@ -273,7 +275,7 @@ class Case(unittest.TestCase):
 
     def client(self, *addresses: str, deadline: float = PATIENCE) -> highwater.Client:
         client = highwater.Client(addresses, deadline=deadline)
-        client._members_after = float("inf")  # a test that wants them asks for them
+        client._discovery.refresh_after = float("inf")  # a test that wants them asks for them
         self.addCleanup(client._after_fork)  # it forgets its connections
         self.addCleanup(wait_for_client_threads)
         return client
@@ -360,8 +362,8 @@ class Hints(Case):
             (bad_certificate(62), "a host that the node's certificate lists"),
         ):
             with self.subTest(hint=hint), mock.patch("socket.create_connection", side_effect=error):
-                setback: Any = client._attempt(url, highwater._Request("GET", "/v1/cluster"), PATIENCE, None)
-                self.assertRegex(str(highwater._unavailable(setback)), f"cannot connect to {url} .*; .*{hint}")
+                setback: Any = run_blocking(client._router.attempt(url, Request("GET", "/v1/cluster"), PATIENCE, None))
+                self.assertRegex(str(setback.to_error()), f"cannot connect to {url} .*; .*{hint}")
 
     def test_silent_node(self) -> None:
         with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -382,7 +384,7 @@ class Hints(Case):
             node = self.node()
             node.other_faults["/v1/cluster"].append(say(problem(401, "unauthenticated")))
             client = self.client(node.address)
-            client._token = token
+            client._router.token.value = token
             self.assertRaisesRegex(highwater.Refused, hint, client.lease, "photos")
 
 
@@ -421,13 +423,13 @@ class Leases(Case):
     def test_where_nobody_listens_the_next_node_is_asked_at_once_and_first_from_then_on(self) -> None:
         node = self.node()
         client = self.client(self.unused_address(), node.address)
-        client._checked = True  # the node list check would reorder the nodes before the first lease
-        with mock.patch.object(highwater, "time", wraps=time) as clock:
+        client._discovery.is_checked = True  # the node list check would reorder the nodes before the first lease
+        with mock.patch.object(highwater._green, "time", wraps=time) as clock:
             client.lease("photos")
             client.lease("photos")
 
         self.assertLess(sum(call.args[0] for call in clock.sleep.call_args_list), highwater.BACKOFF_FIRST)
-        self.assertEqual(client._nodes[0], f"http://{node.address}")
+        self.assertEqual(client._router.nodes[0], f"http://{node.address}")
 
     def test_a_node_that_asks_to_be_left_alone_is(self) -> None:
         one, other = self.node(), self.node()
@@ -575,7 +577,7 @@ class Leases(Case):
         node = self.node()
         client = self.client(node.address)
         begun = time.monotonic()
-        slots = [client._next_retry() for _ in range(highwater.RETRIES_PER_SECOND_MAX * 3)]
+        slots = [client._router.reserve_retry() for _ in range(highwater.RETRIES_PER_SECOND_MAX * 3)]
 
         self.assertLessEqual(slots[highwater.RETRIES_PER_SECOND_MAX - 2], time.monotonic())
         self.assertGreater(slots[-1], begun + 1.9)
@@ -591,34 +593,34 @@ class Leases(Case):
         node.latency = 0.01
         in_threads(highwater.IDLE_CONNECTIONS_MAX * 2, lambda: check(client.lease("photos")))
 
-        self.assertLessEqual(len(client._idle), highwater.IDLE_CONNECTIONS_MAX)
+        self.assertLessEqual(len(client._transport._idle), highwater.IDLE_CONNECTIONS_MAX)
 
     def test_members_are_learned_and_those_given_stay(self) -> None:
         given, member = self.node(), self.node()
         given.members = [member.address, given.address]
         client = self.client(given.address)
-        client._learn_members()
+        run_blocking(client._discovery.refresh())
         client.close()
         given.close()
 
         client.lease("photos")
 
-        self.assertEqual(client._nodes, [f"http://{member.address}", f"http://{given.address}"])
+        self.assertEqual(client._router.nodes, [f"http://{member.address}", f"http://{given.address}"])
         self.assertEqual(len(member.leases), 1)
 
     def test_addresses_that_lead_to_another_machine_from_here_are_not_learned(self) -> None:
         elsewhere = ["127.0.0.1:7101", "localhost:7101", "[::1]:7101"]
         nowhere = ["0.0.0.0:7101", "[::]:7101"]
         members = [{"api": api} for api in [*elsewhere, *nowhere, "10.0.0.2:7101", "two.example:7101"]]
-        answer = highwater._Answer({"members": members}, HTTPMessage())
+        answer = Response({"members": members}, HTTPMessage())
 
         for given, learned in (("one.example:7101", []), ("127.0.0.1:7100", elsewhere)):
             client = self.client(given)
             with mock.patch.object(client, "_call", return_value=answer):
-                client._learn_members()
+                run_blocking(client._discovery.refresh())
 
             expected = [given, *learned, "10.0.0.2:7101", "two.example:7101"]
-            self.assertEqual(client._nodes, [f"http://{node}" for node in expected])
+            self.assertEqual(client._router.nodes, [f"http://{node}" for node in expected])
 
     def test_members_are_refreshed_in_the_background(self) -> None:
         given, member = self.node(), self.node()
@@ -626,8 +628,8 @@ class Leases(Case):
         asked = threading.Event()
         client = self.client(given.address)
         client.lease("photos")
-        client._members_after = 0.0
-        with mock.patch.object(client, "_learn_members", asked.set):
+        client._discovery.refresh_after = 0.0
+        with mock.patch.object(client._discovery, "refresh", side_effect=asked.set):
             client.lease("photos")
             self.assertTrue(asked.wait(PATIENCE))
 
@@ -786,7 +788,7 @@ class Buffers(Case):
     def test_a_range_aims_at_ten_seconds_of_use_and_changes_by_two_at_most(self) -> None:
         photos = self.photos()
         clock = [1000.0]
-        with mock.patch.object(highwater, "time", wraps=time, monotonic=lambda: clock[0]):
+        with mock.patch.object(time, "monotonic", lambda: clock[0]):
             for _ in range(40):  # 100 ids a second
                 photos.next_ids(10)
                 wait_for_refill(photos)
@@ -1060,8 +1062,8 @@ class Descriptions(unittest.TestCase):
         with mock.patch.dict(os.environ, clear=True):
             local = highwater.Client()
 
-        self.assertEqual(client._nodes, ["http://127.0.0.1:7101", "http://[::1]:7102"])
-        self.assertEqual((other._nodes, local._nodes), (["http://h:1"], ["http://127.0.0.1:7101"]))
+        self.assertEqual(client._router.nodes, ["http://127.0.0.1:7101", "http://[::1]:7102"])
+        self.assertEqual((other._router.nodes, local._router.nodes), (["http://h:1"], ["http://127.0.0.1:7101"]))
 
     def test_what_makes_no_client_is_refused_with_the_way_out(self) -> None:
         with self.assertRaisesRegex(ValueError, "pass 1 to 64"):
@@ -1127,8 +1129,8 @@ class Cluster(unittest.TestCase):
     def test_members_are_learned(self) -> None:
         named = (CLUSTER or "").split(",")
         client = highwater.Client(named[:1], deadline=PATIENCE)
-        client._learn_members()
-        self.assertEqual(sorted(client._nodes), sorted(named))
+        run_blocking(client._discovery.refresh())
+        self.assertEqual(sorted(client._router.nodes), sorted(named))
 
 
 if __name__ == "__main__":

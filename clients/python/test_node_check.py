@@ -4,6 +4,7 @@ import threading
 from unittest import mock
 
 import highwater
+from highwater._runtime import run_blocking
 from test_highwater import PATIENCE, Case, Handler, Marks, Reply, problem, say, wait_for_client_threads
 
 STATUS = "/v1/cluster"
@@ -117,9 +118,9 @@ class NodeCheck(Case):
         client.lease("photos")
         node.marks, node.members = Marks(cluster="new"), [self.unused_address()]
 
-        client._learn_members()
+        run_blocking(client._discovery.refresh())
 
-        self.assertEqual(client._nodes, [f"http://{node.address}"])
+        self.assertEqual(client._router.nodes, [f"http://{node.address}"])
 
     def test_pinned_client_rejects_grants_of_a_later_epoch(self):
         self.marks.cluster = "a" * 32
@@ -144,7 +145,7 @@ class NodeCheck(Case):
 
         wait_for_client_threads()
         wiped.marks = self.marks
-        client._learn_members()
+        run_blocking(client._discovery.refresh())
         healthy.faults.append(disconnect)
         client.lease("photos")
         self.assertEqual(len(wiped.leases), 1)

@@ -119,7 +119,8 @@ async fn discovered(directory: &Path, url: &str) -> [String; 2] {
     client.lease(&photos, RangeCount::ONE).await.unwrap();
     let rust: Vec<String> = client.nodes().iter().map(ToString::to_string).collect();
     let script = "import highwater; c = highwater.Client(); c.lease('photos'); \
-        c._learn_members(); print(*c._nodes, end='')";
+        highwater._runtime.run_blocking(c._discovery.refresh()); \
+        print(*c._router.nodes, end='')";
     let python = stdout_of(python(directory, url, &["-c", script])).await;
     [rust.join(" "), python]
 }

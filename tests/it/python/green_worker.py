@@ -96,7 +96,8 @@ def native_threads_verify_certificates():
     if url.startswith("http:"):
         photos.next_id()
         return
-    probe = photos._client._begin_probe(photos._client._given[0], 20)
+    discovery = photos._client._discovery
+    probe = highwater._runtime.run_blocking(discovery.start_probe(discovery.listed[0], 20))
     assert "CERTIFICATE_VERIFY_FAILED" in probe.result().text, probe.result()
 
 
@@ -169,20 +170,20 @@ def forked_while_connecting():
     patch()
     highwater, photos, parent = importlib.import_module("highwater"), connect(), os.getpid()
     photos.lease()
-    photos._client._idle.pop().close()
+    photos._client._transport._idle.pop().close()
 
-    class Connection(highwater._Connection):
+    class Connection(highwater._sockets.Connection):
         def __init__(self, *arguments):
             super().__init__(*arguments)
             if os.getpid() == parent and os.fork():
                 assert os.wait()[1] == 0, "the child used the parent's connection"
 
-        def ask(self, *arguments):
+        def exchange(self, *arguments):
             if os.getpid() != parent:
-                os._exit(self.owner[0] == parent)
-            return super().ask(*arguments)
+                os._exit(self.owner.pid == parent)
+            return super().exchange(*arguments)
 
-    highwater._Connection = Connection
+    highwater._sockets.Connection = Connection
     photos.lease()
 
 

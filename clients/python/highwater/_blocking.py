@@ -1,0 +1,85 @@
+"""The blocking client."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+
+from ._base_client import BaseClient
+from ._base_sequence import BaseSequence
+from ._credentials import TrustStore
+from ._errors import Closed
+from ._results import AdvanceResult, Grant, SequenceInfo
+from ._runtime import Scheduler, Transport, run_blocking
+from ._sockets import SocketTransport
+from ._threads import ThreadScheduler
+
+
+class Sequence(BaseSequence):
+    """A handle that serves a sequence's ids from memory. `Client.sequence` returns it, and threads can share it."""
+
+    def next_id(self) -> int:
+        """Returns the next id. It waits only if the buffer is empty, and at most until the client's deadline."""
+        value = self._take_fast()
+        return run_blocking(self._next_ids(1))[0] if value is None else value
+
+    def next_ids(self, count: int) -> list[int]:
+        """Returns the next `count` ids in ascending order. It waits like `next_id`, and takes no ids if it fails."""
+        return run_blocking(self._next_ids(count))
+
+    def ids(self) -> Iterator[int]:
+        """Yields ids until the handle is closed."""
+        with suppress(Closed):
+            while True:
+                yield self.next_id()
+
+    def lease(self, count: int = 1, key: str | None = None) -> Grant:
+        """Leases a separate range, like `Client.lease`. It lies above the buffered ids, which remain available."""
+        return run_blocking(self._client._lease(self.name, count, key, None))
+
+    def close(self) -> list[range]:
+        """Closes the handle and returns its unused ids, which become a gap. It waits for a refill in flight."""
+        return run_blocking(self._close())
+
+
+class Client(BaseClient[Sequence]):
+    """A client of one cluster. All threads of a process can share it, and a forked child leases its own ranges."""
+
+    _handle_type = Sequence
+
+    def _create_runtime(self, trust: TrustStore) -> tuple[Scheduler, Transport]:
+        return ThreadScheduler(), SocketTransport(trust)
+
+    def lease(self, sequence: str, count: int = 1, key: str | None = None, deadline: float | None = None) -> Grant:
+        """Leases `count` ids directly from the cluster.
+
+        The same `key` returns the same range for 10 minutes, even in another process. `deadline` is in seconds and
+        overrides the client's.
+        """
+        return run_blocking(self._lease(sequence, count, key, deadline))
+
+    def create_sequence(self, sequence: str, **settings: int) -> SequenceInfo:
+        """Creates a sequence, unless it exists with the same start, increment, max_value, cache and max_lease."""
+        return run_blocking(self._create_sequence(sequence, settings))
+
+    def advance(self, sequence: str, to: int) -> AdvanceResult:
+        """Raises the high-water mark to at least `to`. This client discards its buffered ids; others keep theirs."""
+        return run_blocking(self._advance(sequence, to))
+
+    def retire(self, sequence: str) -> SequenceInfo:
+        """Stops all grants until the sequence is created again. This client discards its buffered ids."""
+        return run_blocking(self._retire(sequence))
+
+    def show(self, sequence: str, deadline: float | None = None) -> SequenceInfo:
+        """Returns the sequence's settings and state, which reflect every request that completed earlier."""
+        return run_blocking(self._show(sequence, deadline))
+
+    def close(self) -> dict[str, list[range]]:
+        """Closes all handles and idle connections, and returns the unused ids of each sequence."""
+        return run_blocking(self._close())
+
+    def __enter__(self) -> Client:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()

@@ -1,0 +1,168 @@
+"""The sequence endpoints of a node, in memory."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+
+_EXACT_DOUBLE_MAX = 2**53 - 1
+_COUNT_MAX = 2**32 - 1
+
+
+class Reply(NamedTuple):
+    status: int
+    body: dict[str, Any]
+    is_replay: bool = False
+
+
+class _Rejection(Exception):
+    def __init__(self, status: int, code: str, detail: str) -> None:
+        problem = {"type": f"urn:highwater:problem:{code}", "title": code.replace("_", " "), "status": status}
+        outcome = {"code": code, "detail": detail, "outcome": "not_applied", "retryable": False}
+        self.reply = Reply(status, {**problem, **outcome})
+
+
+@dataclasses.dataclass(frozen=True)
+class _Settings:
+    start: int = 1
+    increment: int = 1
+    max_value: int = _EXACT_DOUBLE_MAX
+    cache: int = 0
+    max_lease: int = 1_000_000
+
+    @classmethod
+    def parse(cls, body: Mapping[str, Any]) -> _Settings:
+        names = [field.name for field in dataclasses.fields(cls)]
+        for name in body.keys() - names:
+            raise _Rejection(400, "unknown_field", f"unknown field {name}: the fake supports {', '.join(names)}")
+        settings = cls(**{name: _integer(body, name, "invalid_body") for name in body if body[name] is not None})
+        if settings.increment == 0:
+            raise _Rejection(400, "invalid_body", "increment must be at least 1")
+        if settings.max_value < settings.start:
+            raise _Rejection(400, "invalid_body", f"max_value {settings.max_value} is below start {settings.start}")
+        if not 1 <= settings.max_lease <= _COUNT_MAX:
+            raise _Rejection(400, "invalid_body", f"max_lease is out of range: expected 1 to {_COUNT_MAX}")
+        return settings
+
+    def count_up_to(self, value: int | None) -> int:
+        """Returns the number of the sequence's ids that are not above `value`."""
+        if value is None or value < self.start:
+            return 0
+        return (min(value, self.max_value) - self.start) // self.increment + 1
+
+
+@dataclasses.dataclass
+class _Sequence:
+    name: str
+    settings: _Settings
+    high: int | None = None
+    index: int | None = None
+    retired: bool = False
+
+    def describe(self) -> dict[str, Any]:
+        settings = self.settings
+        total, used = settings.count_up_to(settings.max_value), settings.count_up_to(self.high)
+        return {
+            "sequence": self.name,
+            **dataclasses.asdict(settings),
+            "high": self.high,
+            "next": settings.start + used * settings.increment if used < total else None,
+            "remaining": total - used,
+            "used_ratio": used / total,
+            "retired": self.retired,
+            "index": self.index,
+        }
+
+
+class FakeNode:
+    """The state of a fake cluster. It is not thread-safe."""
+
+    def __init__(self, cluster_id: str) -> None:
+        self._cluster = {"epoch": 1, "cluster": cluster_id}
+        self._sequences: dict[str, _Sequence] = {}
+        self._grants: dict[str, dict[str, Any]] = {}  # by idempotency key
+        self.leases = 0
+
+    def handle(self, method: str, path: str, body: Mapping[str, Any], key: str | None) -> Reply:
+        if path == "/v1/cluster":
+            return Reply(200, {**self._cluster, "members": []})
+        name, _, action = path.removeprefix("/v1/sequences/").partition("/")
+        try:
+            if action == "leases":
+                return self._lease(name, _integer(body, "count", "invalid_count"), key)
+            if action == "advance":
+                return self._advance(name, _integer(body, "to", "invalid_body"))
+            if method == "PUT":
+                return self._create(name, _Settings.parse(body))
+            sequence = self._find(name)
+            if method == "DELETE":
+                sequence.retired = True
+            return Reply(200, sequence.describe())
+        except _Rejection as rejection:
+            return rejection.reply
+
+    def _find(self, name: str) -> _Sequence:
+        if name not in self._sequences:
+            raise _Rejection(404, "unknown_sequence", f"sequence {name} does not exist")
+        return self._sequences[name]
+
+    def _find_active(self, name: str) -> _Sequence:
+        sequence = self._find(name)
+        if sequence.retired:
+            raise _Rejection(410, "retired", f"sequence {name} is retired")
+        return sequence
+
+    def _create(self, name: str, settings: _Settings) -> Reply:
+        sequence = self._sequences.get(name)
+        if sequence is not None and not sequence.retired:
+            if sequence.settings != settings:
+                raise _Rejection(409, "sequence_exists", f"sequence {name} already exists with different settings")
+            return Reply(200, sequence.describe())
+        sequence = self._sequences.setdefault(name, _Sequence(name, settings))
+        if settings.max_value < (sequence.high or 0):
+            detail = f"max_value {settings.max_value} is below the high-water mark {sequence.high}"
+            raise _Rejection(409, "below_granted", detail)
+        sequence.settings, sequence.retired = settings, False  # a recreated sequence keeps its high-water mark
+        return Reply(201, sequence.describe())
+
+    def _advance(self, name: str, to: int) -> Reply:
+        sequence = self._find_active(name)
+        if to > sequence.settings.max_value:
+            detail = f"cannot advance to {to}: max_value is {sequence.settings.max_value}"
+            raise _Rejection(409, "above_max_value", detail)
+        previous = sequence.high
+        high = sequence.high = max(to, previous or 0)
+        return Reply(200, {"sequence": name, "previous": previous, "high": high, "changed": high != previous})
+
+    def _lease(self, name: str, count: int, key: str | None) -> Reply:
+        if not 1 <= count <= _COUNT_MAX:
+            raise _Rejection(400, "invalid_count", f"invalid count {count}: expected 1 to {_COUNT_MAX}")
+        if key is not None and key in self._grants:
+            grant = self._grants[key]
+            if (grant["sequence"], grant["count"]) != (name, count):
+                raise _Rejection(422, "key_reused", "the idempotency key was already used for a different request")
+            return Reply(201, grant, is_replay=True)
+        sequence = self._find_active(name)
+        settings, state = sequence.settings, sequence.describe()
+        if count > settings.max_lease:
+            raise _Rejection(400, "invalid_count", f"count {count} exceeds the max_lease of {settings.max_lease}")
+        if count > state["remaining"]:
+            detail = f"sequence {name} is exhausted: {count} requested, {state['remaining']} remaining"
+            raise _Rejection(409, "exhausted", detail)
+        self.leases += 1
+        sequence.high, sequence.index = state["next"] + (count - 1) * settings.increment, self.leases
+        ids = {"first": state["next"], "last": sequence.high, "count": count, "increment": settings.increment}
+        origin = {**self._cluster, "term": 1, "index": self.leases}
+        grant = {"sequence": name, **ids, **origin, "cached": settings.cache > 0}
+        if key is not None:
+            self._grants[key] = grant
+        return Reply(201, grant)
+
+
+def _integer(body: Mapping[str, Any], name: str, code: str) -> int:
+    """Reads a number or a string of digits, or rejects the request with the error `code`."""
+    text = str(body[name])
+    if not (text.isascii() and text.isdigit() and int(text) < 2**64):
+        raise _Rejection(400, code, f"{name} must be an integer from 0 to 2^64 - 1, got {text}")
+    return int(text)

@@ -1,0 +1,73 @@
+"""Rejects grants that may repeat ids."""
+
+from __future__ import annotations
+
+import re
+import threading
+
+from ._errors import Fenced
+from ._results import Grant
+
+
+class Fence:
+    """Compares each grant with the client's earlier grants.
+
+    It detects a cluster that was restored with too small an advance, and an old cluster that still runs alongside its
+    restored copy. The responses to concurrent leases may arrive in any order.
+    """
+
+    def __init__(self, cluster_id: str | None) -> None:
+        if cluster_id is not None and not re.fullmatch(r"[0-9a-fA-F]{32}", cluster_id):
+            rule = "use the 32 hex digits from `highwater cluster status`"
+            raise ValueError(f"{cluster_id!r} is not a cluster id: {rule}")
+        self.lock = threading.Lock()
+        self.pinned = cluster_id and cluster_id.lower()
+        self._latest: tuple[int, str] | None = None  # the latest epoch and its cluster
+        self._highest: dict[str, int] = {}  # the highest granted id of each sequence
+        self._cached: dict[str, bool] = {}
+
+    def highest(self, sequence: str) -> int | None:
+        return self._highest.get(sequence)
+
+    def is_cached(self, sequence: str) -> bool:
+        return self._cached.get(sequence, False)
+
+    def forget_cache(self, sequence: str) -> None:
+        """Makes the next lease carry an idempotency key. The highest id stays, because no change lowers a sequence."""
+        self._cached.pop(sequence, None)
+
+    def rejection_reason(self, epoch: int, cluster: str) -> str | None:
+        """Returns why this client must not use the cluster, or None if it may."""
+        seen_epoch, seen_cluster = self._latest or (epoch, cluster)
+        if self.pinned not in (None, cluster):
+            fix = "check its nodes and its cluster_id"
+            return f"this client is pinned to the cluster {self.pinned}, not {cluster}; {fix}"
+        if epoch < seen_epoch:
+            cause = "the old cluster is still running after a restore"
+            return f"this client has seen epoch {seen_epoch}, so {cause}; stop it"
+        if epoch == seen_epoch and cluster != seen_cluster:
+            return f"this client already uses cluster {seen_cluster}; list the nodes of only one cluster"
+        return None
+
+    def bind(self, node: str, epoch: int, cluster: str) -> None:
+        """Binds the client to the cluster that `node` reported, or raises `Fenced`."""
+        with self.lock:
+            if not self._highest:
+                self._latest = None  # before the first grant, the latest check decides
+            reason = self.rejection_reason(epoch, cluster)
+            if reason:
+                raise Fenced(f"{node} must not be used: {reason}")
+            self._latest = (epoch, cluster)
+
+    def admit(self, grant: Grant, floor: int | None) -> None:
+        """Records the grant, or raises `Fenced`. `floor` was the sequence's highest id when the lease began."""
+        with self.lock:
+            reason = self.rejection_reason(grant.epoch, grant.cluster)
+            if not reason and floor is not None and grant.first <= floor:
+                cause = "a restore advanced the sequence too little"
+                reason = f"{floor} was already granted, so {cause}; advance it past all issued ids"
+            if reason:
+                raise Fenced(f"{grant.first} to {grant.last} of {grant.sequence} must not be used: {reason}")
+            self._latest = (grant.epoch, grant.cluster)
+            self._highest[grant.sequence] = max(grant.last, self._highest.get(grant.sequence, 0))
+            self._cached[grant.sequence] = grant.cached

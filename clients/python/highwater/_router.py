@@ -1,0 +1,120 @@
+"""Sends a request to one node after another until it succeeds or its deadline expires."""
+
+from __future__ import annotations
+
+import itertools
+import logging
+import random
+import time
+from collections import Counter
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from . import _constants
+from ._credentials import Token
+from ._errors import Refused, UnknownOutcome
+from ._log import log
+from ._protocol import Failure, Request, Response, Result, quota_limit
+from ._runtime import Attempt
+
+if TYPE_CHECKING:
+    from ._base_client import BaseClient
+
+# Has no state, so forked workers do not retry in lockstep.
+_random = random.SystemRandom()
+
+
+def jitter(seconds: float) -> float:
+    """Lengthens a pause by up to 25%, so that workers that failed together do not retry together."""
+    return seconds * _random.uniform(1.0, 1.25)
+
+
+def backoff(failures: int) -> float:
+    return min(_constants.BACKOFF_FIRST * 2.0 ** min(failures, 10), _constants.BACKOFF_MAX)
+
+
+def attempt_timeout(time_left: float, attempts: int, nodes: int) -> float:
+    """Returns the timeout of the next attempt. It leaves time for the other nodes, if there are any."""
+    return time_left if nodes == 1 else min(_constants.FIRST_SHARE * 2.0 ** min(attempts, 10), time_left / 2)
+
+
+def is_too_late(start: float, until: float) -> bool:
+    """Whether an attempt that begins at `start` has too little time to succeed."""
+    return start >= until - 2 * _constants.NODE_TIMEOUT_MIN
+
+
+class Router:
+    """A client's node order, token and retry budget. The client's lock guards the changes."""
+
+    def __init__(self, client: BaseClient[Any], nodes: list[str], token: Token) -> None:
+        self._client = client
+        self.nodes = nodes  # in the order in which the next call tries them
+        self.skipped: set[str] = set()  # listed nodes that are not in the pinned cluster
+        self.token = token
+        self._retry_slot = 0.0
+
+    async def call(self, request: Request, until: float, unknown_attempts: list[Failure]) -> Response:
+        """Appends each failed attempt that may have been applied to `unknown_attempts`."""
+        not_before = dict.fromkeys([node for node in self.nodes if node not in self.skipped] or self.nodes, 0.0)
+        failures: Counter[str] = Counter()
+        last = Failure("the deadline expired before a request was sent", hint="raise the deadline")
+        unknown: Failure | None = None
+        for attempts in itertools.count():
+            node = min(not_before, key=not_before.__getitem__)
+            now = time.monotonic()
+            start = max(now, not_before[node], self.reserve_retry() if attempts else now)
+            if is_too_late(start, until):
+                break
+            await self._client._scheduler.sleep(start - now)
+            token = self.token.value
+            result = await self.attempt(node, request, attempt_timeout(until - start, attempts, len(not_before)), token)
+            if isinstance(result, Response):
+                return result
+            last = result
+            if result.unknown:
+                unknown_attempts.append(result)
+            log(logging.DEBUG, "%s %s failed: %s", request.method, request.path, result.text)
+            if unknown is None and _should_shrink(request, result):
+                result = result._replace(final=True)
+            if result.is_unauthenticated and self.token.reload(token):
+                continue
+            if result.final and (unknown is None or not request.path.endswith("/leases")):
+                raise self.rejection(result.problem)
+            # An earlier attempt of a rejected lease may still be in transit, and may yet be granted.
+            if result.unknown or result.final:
+                unknown = result
+            if result.final:
+                break
+            pause = backoff(failures[node]) if result.retry_after is None else result.retry_after
+            failures[node] += 1
+            not_before[node] = time.monotonic() + jitter(pause)
+            with self._client._lock:
+                self.nodes = [other for other in self.nodes if other != node] + [node]
+        if unknown is not None and request.method != "GET":
+            text = f"the request may have been applied: {unknown.text}; {request.retry_hint}"
+            raise UnknownOutcome(text, unknown.problem)
+        raise last.to_error()
+
+    async def attempt(self, node: str, request: Request, timeout: float, token: str | None) -> Result:
+        connect_timeout = min(timeout, _constants.CONNECT_TIMEOUT_MAX, self._client.deadline / 4)
+        return await self._client._transport.send(Attempt(node, request, token, timeout, connect_timeout))
+
+    def reserve_retry(self) -> float:
+        """Returns the time at which the next retry may be sent. The budget allows a burst of one second's worth."""
+        with self._client._lock:
+            self._retry_slot = max(self._retry_slot, time.monotonic() - 1.0) + 1 / _constants.RETRIES_PER_SECOND_MAX
+            return self._retry_slot
+
+    def rejection(self, problem: Mapping[str, Any]) -> Refused:
+        """Builds the error for a rejected request, with the node's hint or this client's own."""
+        hint = problem.get("hint")
+        if problem.get("code") == "unauthenticated" and self.token.value:
+            hint = "check that the token belongs to this cluster and has not expired or been revoked"
+        elif problem.get("code") == "unauthenticated":
+            hint = "this client has no token: pass token= or token_file=, or set HIGHWATER_TOKEN_FILE"
+        return Refused(f"{problem.get('detail')}; {hint}" if hint else str(problem.get("detail")), problem)
+
+
+def _should_shrink(request: Request, failure: Failure) -> bool:
+    """Whether a smaller lease would pass a quota sooner than a retry of this one."""
+    return bool(request.shrinks and request.body and quota_limit(failure.problem, request.body["count"]))

@@ -1,0 +1,80 @@
+"""Chooses the size of each range from the recent usage rate."""
+
+from __future__ import annotations
+
+import time
+from typing import NamedTuple
+
+from . import _constants
+
+_LEASE_COUNT_MAX = 2**32 - 1
+
+
+class Bounds(NamedTuple):
+    """The smallest and largest range size. None stands for the default."""
+
+    range_min: int | None = None
+    range_max: int | None = None
+
+    def validated(self) -> Bounds:
+        for name, value in self._asdict().items():
+            if value is not None and (isinstance(value, bool) or not isinstance(value, int)):
+                raise TypeError(f"{name} must be an integer or None, not {value!r}")
+            if value is not None and not 1 <= value <= _LEASE_COUNT_MAX:
+                raise ValueError(f"{name} {value} is out of range: use 1 to {_LEASE_COUNT_MAX}")
+        if self.range_min and self.range_max and self.range_min > self.range_max:
+            raise ValueError(f"range_min {self.range_min} is greater than range_max {self.range_max}")
+        return self
+
+    def with_defaults(self, defaults: Bounds) -> Bounds:
+        """Fills in the missing bounds. A default that conflicts with a given bound takes that bound's value."""
+        smallest, largest = self.range_min or defaults.range_min, self.range_max or defaults.range_max
+        if smallest and largest and smallest > largest:
+            smallest = largest = self.range_min or largest
+        return Bounds(smallest, largest)
+
+    def resolve(self) -> tuple[int, int]:
+        """Returns the bounds that are in effect."""
+        largest = self.range_max or max(_constants.RANGE_MAX, self.range_min or 1)
+        return min(self.range_min or _constants.RANGE_MIN, largest), largest
+
+
+class Plan(NamedTuple):
+    """The size of one refill, and the measurement behind it."""
+
+    lease_count: int  # the ids to lease: `size`, or more if callers are waiting for more
+    size: int
+    rate: float  # in ids per second
+    time: float
+    used: int
+
+
+class Sizer:
+    """Aims for ranges that last `RANGE_SECONDS`. The size at most doubles or halves from one range to the next."""
+
+    def __init__(self, bounds: Bounds) -> None:
+        self._bounds = bounds
+        self._size = _constants.RANGE_FIRST
+        self._previous: Plan | None = None
+        self._limit = (0, 0.0)  # the largest lease that the cluster allows, and when that knowledge expires
+        self.threshold = 0  # a refill starts when no more than this many ids are left
+
+    def plan(self, used: int, needed: int) -> Plan:
+        """`used` is the total number of ids taken so far. `needed` is the number that waiting callers lack."""
+        now, size, rate = time.monotonic(), self._size, 0.0
+        if self._previous is not None:
+            rate = (used - self._previous.used) / max(now - self._previous.time, 1e-6)
+            size = min(max(int(rate * _constants.RANGE_SECONDS), size // 2), size * 2)
+        smallest, largest = self._bounds.resolve()
+        size = min(max(size, smallest), largest)
+        count = min(max(size, needed), largest)
+        limit, expires = self._limit
+        return Plan(min(count, limit) if now < expires else count, size, rate, now, used)
+
+    def record(self, plan: Plan, granted: int) -> None:
+        self._size, self._previous = min(plan.size, granted), plan
+        self.threshold = int(max(granted * _constants.AHEAD_PART, plan.rate * _constants.AHEAD_SECONDS))
+
+    def limit(self, count: int) -> None:
+        """Records the largest lease that the cluster allows. It takes precedence over the bounds."""
+        self._limit = (count, time.monotonic() + _constants.LIMIT_SECONDS)
