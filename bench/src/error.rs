@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::checker::Findings;
 use crate::load::Fault;
-use crate::report::data::{Build, Subject};
+use crate::report::data::{Build, Caller, Subject};
 
 /// The reason a measurement was aborted.
 #[derive(Debug, thiserror::Error)]
@@ -60,6 +60,11 @@ pub(crate) enum BenchError {
     #[error("{path} is not a valid benchmark data file")]
     Data {
         path: PathBuf,
+        source: serde_json::Error,
+    },
+    #[error("the {} caller printed an invalid report", caller.title())]
+    InvalidReport {
+        caller: Caller,
         source: serde_json::Error,
     },
     #[error("{path} lacks the `generated from benchmarks.json` begin and end markers")]

@@ -9,6 +9,7 @@
 mod back_to_back;
 mod bench;
 mod checker;
+mod clients;
 mod delay;
 mod docs;
 mod elections;
@@ -16,7 +17,6 @@ mod error;
 mod failover;
 mod http;
 mod leases;
-mod library;
 mod limits;
 mod load;
 mod machine;
@@ -110,7 +110,7 @@ async fn measure(part: Part, bench: &mut Bench<'_>) -> Result<(), BenchError> {
         Part::RoundTrip => back_to_back::round_trip(bench).await,
         Part::Failover => failover::run(bench).await,
         Part::Memory => memory::run(bench).await,
-        Part::Library => library::run(bench).await,
+        Part::Clients => clients::run(bench).await,
         Part::Sequences => sequences::run(bench).await,
         Part::Elections => elections::run(bench).await,
     }

@@ -23,7 +23,7 @@ const NODES: usize = 3;
 /// The timeout of a setup or status request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The sequence that all workers lease from.
-const SEQUENCE: &str = "photos";
+pub(crate) const SEQUENCE: &str = "photos";
 const CACHED_SEQUENCE: &str = "cached";
 const CACHED_SETTINGS: &str = r#"{"cache":10000}"#;
 
@@ -121,12 +121,7 @@ impl Highwater {
     pub(crate) async fn wait_until_ready(&self, servers: &mut [Server]) -> Result<(), BenchError> {
         for (server, node) in servers.iter_mut().zip(&self.nodes) {
             server
-                .wait_until_ready(async || {
-                    matches!(
-                        request_once(node.api, "GET", "/readyz", "").await,
-                        Ok((200, _))
-                    )
-                })
+                .wait_until_ready(async || is_ready(node.api).await)
                 .await?;
         }
         Ok(())
@@ -137,6 +132,28 @@ impl Highwater {
         (node..node + NODES)
             .map(|node| self.node(node).api)
             .collect()
+    }
+
+    /// Returns the API URLs of all nodes, starting with `node`.
+    pub(crate) fn urls_from(&self, node: usize) -> Vec<String> {
+        let addresses = self.addresses_from(node).into_iter();
+        addresses.map(|api| format!("http://{api}")).collect()
+    }
+
+    /// Starts an agent for the nodes at `urls`, and waits until it is ready.
+    pub(crate) async fn start_agent(
+        &self,
+        listen: SocketAddr,
+        urls: &[String],
+    ) -> Result<Server, BenchError> {
+        let mut command = process::command(&self.program, User::Own);
+        command.args(["agent", "--listen", &listen.to_string()]);
+        command.args(["--url", &urls.join(",")]);
+        let mut agent = Server::start("agent", &self.directory, command)?;
+        agent
+            .wait_until_ready(async || is_ready(listen).await)
+            .await?;
+        Ok(agent)
     }
 
     fn data(&self, node: usize) -> PathBuf {
@@ -251,6 +268,10 @@ impl Highwater {
 fn request_error(fault: Fault) -> BenchError {
     let subject = Subject::Highwater;
     BenchError::Worker { subject, fault }
+}
+
+async fn is_ready(api: SocketAddr) -> bool {
+    matches!(request_once(api, "GET", "/readyz", "").await, Ok((200, _)))
 }
 
 /// Sends one request to a node over a new connection.

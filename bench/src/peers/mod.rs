@@ -27,7 +27,8 @@ use crate::process::{self, POLL_INTERVAL, Server, WAIT_TIMEOUT};
 use crate::report::data::{Build, Subject};
 use crate::usage::Meter;
 
-pub(crate) use highwater::{Highwater, Setup};
+pub(crate) use highwater::{Highwater, SEQUENCE, Setup};
+pub(crate) use redis::{Durability, Redis};
 
 /// The pause after stopping servers, per MiB of their memory. A virtual machine returns freed
 /// memory to its host, which stalls its disk for several seconds. Without the pause, the stalls
@@ -169,7 +170,7 @@ pub(crate) fn create(bench: &mut Bench<'_>, system: System) -> Result<Box<dyn Pe
             Box::new(tsoracle::Tsoracle::new(tsoracle.clone(), directory)?)
         }
         System::Etcd => Box::new(etcd::Etcd::new(prepare(bench, "etcd", "etcd")?)?),
-        System::Redis => Box::new(redis::Redis::new(prepare(bench, "Redis", "redis-server")?)?),
+        System::Redis => Box::new(redis(bench, Durability::Fsync)?),
         System::Postgres => {
             let directory = prepare(bench, "PostgreSQL", postgres::programs().join("postgres"))?;
             Box::new(postgres::Postgres::new(directory)?)
@@ -192,6 +193,11 @@ pub(crate) fn highwater(
     let binary = binary.ok_or(BenchError::NoBinary { build })?;
     let directory = prepare(bench, "Highwater", binary)?;
     Highwater::new(binary.clone(), build, setup, directory)
+}
+
+/// Creates a Redis server with a new data directory, and records its version.
+pub(crate) fn redis(bench: &mut Bench<'_>, durability: Durability) -> Result<Redis, BenchError> {
+    Redis::new(prepare(bench, "Redis", "redis-server")?, durability)
 }
 
 /// Records the version of a binary and returns a new directory for its data. The version is the

@@ -1,4 +1,4 @@
-//! Redis `INCRBY`, with an append-only file that is fsynced before each response.
+//! Redis `INCRBY` on a single server.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -14,15 +14,29 @@ use crate::report::data::{PIPELINE, Subject};
 
 const KEY: &str = "counter";
 
-pub(super) struct Redis {
+/// The way Redis stores an increment.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Durability {
+    /// In an append-only file that is fsynced before each response.
+    Fsync,
+    /// In memory, with occasional snapshots, as in Redis's default configuration.
+    Default,
+}
+
+pub(crate) struct Redis {
     directory: PathBuf,
-    address: SocketAddr,
+    durability: Durability,
+    pub(crate) address: SocketAddr,
 }
 
 impl Redis {
-    pub(super) fn new(directory: PathBuf) -> Result<Self, BenchError> {
+    pub(super) fn new(directory: PathBuf, durability: Durability) -> Result<Self, BenchError> {
         let address = process::free_address()?;
-        Ok(Self { directory, address })
+        Ok(Self {
+            directory,
+            durability,
+            address,
+        })
     }
 }
 
@@ -39,14 +53,10 @@ impl Peer for Redis {
             "--bind",
             "127.0.0.1",
         ]);
-        command.args([
-            "--appendonly",
-            "yes",
-            "--appendfsync",
-            "always",
-            "--save",
-            "",
-        ]);
+        if let Durability::Fsync = self.durability {
+            command.args(["--appendonly", "yes", "--appendfsync", "always"]);
+            command.args(["--save", ""]);
+        }
         command.arg("--dir").arg(&self.directory);
         Server::start("redis", &self.directory, command)
     }

@@ -10,6 +10,8 @@ pub(crate) const WORKERS: usize = 64;
 pub(crate) const BATCH_LEASES: u32 = 100;
 /// The commands in a Redis pipeline.
 pub(crate) const PIPELINE: u32 = 16;
+/// The ids in a batch from the agent.
+pub(crate) const AGENT_BATCH: u64 = 1000;
 /// The round trip between delayed nodes, and the numbers of workers that it is measured with.
 pub(crate) const ROUND_TRIP_MS: u64 = 20;
 pub(crate) const ROUND_TRIP_WORKERS: [usize; 2] = [1, 16];
@@ -30,7 +32,7 @@ pub(crate) enum Part {
     RoundTrip,
     Failover,
     Memory,
-    Library,
+    Clients,
     Sequences,
     Elections,
 }
@@ -43,7 +45,7 @@ impl Part {
         Self::RoundTrip,
         Self::Failover,
         Self::Memory,
-        Self::Library,
+        Self::Clients,
         Self::Sequences,
         Self::Elections,
     ];
@@ -57,7 +59,7 @@ impl Part {
             Self::RoundTrip => "round-trip",
             Self::Failover => "failover",
             Self::Memory => "memory",
-            Self::Library => "library",
+            Self::Clients => "clients",
             Self::Sequences => "sequences",
             Self::Elections => "elections",
         }
@@ -244,7 +246,7 @@ pub(crate) enum Sample {
     Load(Load),
     Limit(Limit),
     Failover(Failover),
-    Library(Library),
+    IdRate(IdRate),
     Memory(Memory),
     Elections(Elections),
     /// The time for nodes restarted with existing data to become ready.
@@ -335,14 +337,50 @@ pub(crate) struct Failover {
     pub(crate) stalled: u64,
 }
 
-/// The result of a client library measurement. Each handle takes ids one at a time on its own
-/// thread.
+/// The rate at which a caller took ids one at a time.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Library {
+pub(crate) struct IdRate {
     pub(crate) round: u32,
-    pub(crate) handles: u32,
-    /// The total over all handles.
+    pub(crate) caller: Caller,
+    pub(crate) source: IdSource,
     pub(crate) ids_per_second: f64,
+}
+
+/// The language and style of a program that takes ids.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Caller {
+    Rust,
+    Python,
+    Asyncio,
+    Node,
+}
+
+impl Caller {
+    pub(crate) const fn title(self) -> &'static str {
+        match self {
+            Self::Rust => "Rust",
+            Self::Python => "Python",
+            Self::Asyncio => "Python asyncio",
+            Self::Node => "Node",
+        }
+    }
+}
+
+/// The source of a caller's ids.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum IdSource {
+    /// One handle of the client library.
+    Buffer,
+    /// Two handles, each on its own thread. The rate is their total.
+    TwoBuffers,
+    /// One request to Redis per id.
+    Redis,
+    /// One request to the agent per id.
+    Agent,
+    /// One request to the agent per [`AGENT_BATCH`] ids.
+    AgentBatch,
 }
 
 /// The way the leader is stopped.

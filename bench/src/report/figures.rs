@@ -1,6 +1,8 @@
 //! Aggregates samples into medians with their minimum and maximum, and formats numbers.
 
-use super::data::{Failover, Limit, LimitKind, Load, Memory, Results, Sample, Work};
+use super::data::{
+    Caller, Failover, IdSource, Limit, LimitKind, Load, Memory, Results, Sample, Work,
+};
 
 /// The median, minimum and maximum of a set of values.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -59,11 +61,15 @@ impl Results {
         })
     }
 
-    /// Returns the round and ids per second of each library sample with this number of handles.
-    pub(crate) fn library(&self, handles: u32) -> impl Iterator<Item = (u32, f64)> {
+    /// Returns the round and the ids per second of each sample of this caller and source.
+    pub(crate) fn id_rates(
+        &self,
+        caller: Caller,
+        source: IdSource,
+    ) -> impl Iterator<Item = (u32, f64)> {
         self.samples.iter().filter_map(move |sample| match sample {
-            Sample::Library(library) if library.handles == handles => {
-                Some((library.round, library.ids_per_second))
+            Sample::IdRate(rate) if (rate.caller, rate.source) == (caller, source) => {
+                Some((rate.round, rate.ids_per_second))
             }
             _ => None,
         })

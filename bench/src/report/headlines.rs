@@ -1,8 +1,9 @@
 //! Generates the README's table of headline figures.
 
 use super::availability::outage;
-use super::data::{Build, Failure, Part, Run, Subject, WORKERS, Work};
-use super::figures::{Spread, count, number, p50_ms, rate};
+use super::clients;
+use super::data::{Build, Caller, Failure, IdSource, Part, Run, Subject, WORKERS, Work};
+use super::figures::{count, number, p50_ms, rate};
 use super::markdown::{row, table};
 
 /// Returns the table, with one row per figure that was measured.
@@ -16,7 +17,15 @@ pub(crate) fn headlines(run: &Run) -> String {
         ("Redis protocol with 64 clients", redis(run)),
         (
             "Ids from the Rust client's buffer, on 1 thread",
-            library(run),
+            buffer(run, Caller::Rust),
+        ),
+        (
+            "Ids from the Python client's buffer",
+            buffer(run, Caller::Python),
+        ),
+        (
+            "Ids from the Node client's buffer",
+            buffer(run, Caller::Node),
         ),
         (
             "Time to the next grant after the leader is killed",
@@ -55,10 +64,14 @@ fn redis(run: &Run) -> Option<String> {
     ))
 }
 
-fn library(run: &Run) -> Option<String> {
-    let results = run.parts.get(&Part::Library)?;
-    let millions = Spread::of(results.library(1).map(|(_, ids)| ids / 1e6))?;
-    Some(format!("{} million per second", number(millions.median)))
+fn buffer(run: &Run, caller: Caller) -> Option<String> {
+    let results = run.parts.get(&Part::Clients)?;
+    let millions = number(clients::rate(results, caller, IdSource::Buffer)?.median / 1e6);
+    let ratio = clients::ratio(results, caller, (IdSource::Buffer, IdSource::Redis));
+    let ratio = ratio.map_or_else(String::new, |ratio| {
+        format!(", {} × one Redis `INCR` per id", number(ratio.median))
+    });
+    Some(format!("{millions} million per second{ratio}"))
 }
 
 fn failover(run: &Run) -> Option<String> {

@@ -4,6 +4,7 @@
 //! match the committed data. The module may therefore depend only on serde.
 
 mod availability;
+mod clients;
 pub(crate) mod data;
 mod figures;
 mod headlines;

@@ -140,20 +140,3 @@ pub(super) fn round_trip(results: &Results) -> String {
     );
     captioned(&caption, &rows)
 }
-
-/// Reports on the client library serving ids from its buffer.
-pub(super) fn library(results: &Results) -> String {
-    let one = Spread::of(results.library(1).map(|(_, rate)| rate / 1e6));
-    let two = results.library(2).filter_map(|(round, two)| {
-        let (_, one) = results.library(1).find(|(one, _)| *one == round)?;
-        Some(two / one)
-    });
-    let rows = [
-        ("`next_id()` on 1 thread, million ids/s".to_owned(), one),
-        (
-            "Speedup with 2 handles on 2 threads".to_owned(),
-            Spread::of(two),
-        ),
-    ];
-    figures(["Measurement", "Result"], &rows)
-}

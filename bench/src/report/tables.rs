@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-use super::data::{About, Part, Results, Run};
+use super::data::{About, Part, Results, Run, Sample};
 use super::figures::{Spread, count};
 use super::markdown::{cell, row, table};
-use super::{availability, ratios, resources, throughput};
+use super::{availability, clients, ratios, resources, throughput};
 
 /// A heading, the part that it reports on, and the function that generates its content.
 type Section = (&'static str, Part, fn(&Results) -> String);
@@ -39,7 +39,7 @@ const SECTIONS: [Section; 14] = [
         throughput::batches,
     ),
     ("Many sequences", Part::Sequences, throughput::sequences),
-    ("Client library", Part::Library, ratios::library),
+    ("Clients", Part::Clients, clients::clients),
     ("Builds", Part::Builds, ratios::builds),
     ("Hardware limits", Part::Load, resources::limits),
 ];
@@ -115,7 +115,12 @@ fn parts(run: &Run) -> String {
         let Some(results) = run.parts.get(&part) else {
             continue;
         };
-        let rounds = results.all_loads().map(|load| load.round).max();
+        let rounds = results.samples.iter().filter_map(|sample| match sample {
+            Sample::Load(load) => Some(load.round),
+            Sample::IdRate(rate) => Some(rate.round),
+            _ => None,
+        });
+        let rounds = rounds.max();
         let others = Spread::of(results.all_loads().map(|load| load.others_busy * 100.0));
         rows.push(vec![
             format!("`{}`", part.name()),

@@ -1,0 +1,89 @@
+//! Generates the tables that compare the client libraries and the agent with Redis.
+
+use super::data::{AGENT_BATCH, Caller, IdSource, Results};
+use super::figures::{Spread, count, number};
+use super::markdown::{captioned, cell, row};
+
+pub(super) fn clients(results: &Results) -> String {
+    let mut paragraphs = vec![libraries(results), threads(results), agent(results)];
+    paragraphs.retain(|paragraph| !paragraph.is_empty());
+    paragraphs.join("\n")
+}
+
+/// Summarizes the ids per second of one measurement over all rounds.
+pub(super) fn rate(results: &Results, caller: Caller, source: IdSource) -> Option<Spread> {
+    Spread::of(results.id_rates(caller, source).map(|(_, rate)| rate))
+}
+
+/// Summarizes the ratio between two sources of one caller, taken per round.
+pub(super) fn ratio(
+    results: &Results,
+    caller: Caller,
+    (source, other): (IdSource, IdSource),
+) -> Option<Spread> {
+    let pair = |(round, rate)| {
+        let mut others = results.id_rates(caller, other);
+        let (_, other) = others.find(|(other_round, _)| *other_round == round)?;
+        Some(rate / other)
+    };
+    Spread::of(results.id_rates(caller, source).filter_map(pair))
+}
+
+fn libraries(results: &Results) -> String {
+    let mut rows = vec![row([
+        "Client",
+        "Ids/s from the buffer",
+        "Redis client",
+        "Ids/s from Redis",
+        "Ratio",
+    ])];
+    for (caller, redis) in [
+        (Caller::Rust, "The benchmark's own"),
+        (Caller::Python, "redis-py"),
+        (Caller::Asyncio, "`redis.asyncio`"),
+        (Caller::Node, "ioredis"),
+    ] {
+        if let rates @ Some(_) = rate(results, caller, IdSource::Buffer) {
+            rows.push(vec![
+                caller.title().to_owned(),
+                cell(rates),
+                redis.to_owned(),
+                cell(rate(results, caller, IdSource::Redis)),
+                cell(ratio(results, caller, (IdSource::Buffer, IdSource::Redis))),
+            ]);
+        }
+    }
+    let caption = "One caller takes one id at a time from a [client library](clients.md), including the time for\n\
+        refills. It is compared with a caller in the same language that sends one `INCR` per id to a Redis\n\
+        server on loopback, which neither fsyncs each increment nor replicates it.";
+    captioned(caption, &rows)
+}
+
+fn threads(results: &Results) -> String {
+    let sources = (IdSource::TwoBuffers, IdSource::Buffer);
+    ratio(results, Caller::Rust, sources).map_or_else(String::new, |speedup| {
+        let speedup = speedup.written(number);
+        format!("In Rust, 2 handles on 2 threads serve {speedup} times as many ids as 1 handle.\n")
+    })
+}
+
+fn agent(results: &Results) -> String {
+    let mut rows = vec![row([
+        "Ids per request to the agent",
+        "Ids/s",
+        "Ratio to one `INCR` per id",
+    ])];
+    for (source, ids) in [(IdSource::Agent, 1), (IdSource::AgentBatch, AGENT_BATCH)] {
+        if let rates @ Some(_) = rate(results, Caller::Python, source) {
+            rows.push(vec![
+                count(ids),
+                cell(rates),
+                cell(ratio(results, Caller::Python, (source, IdSource::Redis))),
+            ]);
+        }
+    }
+    let caption = "The agent's buffer is in another process, so each request costs a local round trip, as `INCR` does.\n\
+        Only a batch avoids that cost, and Redis can also return a batch, with `INCRBY`. The caller is\n\
+        Python's `http.client` on one persistent connection, and the ratio is relative to redis-py.";
+    captioned(caption, &rows)
+}
