@@ -1,0 +1,174 @@
+"""A Django model field that takes its values from a Highwater sequence.
+
+    class Photo(models.Model):
+        id = IdField("photos", primary_key=True)
+
+The field takes an id only when it inserts a row. Building an instance, rendering a form and changing the schema
+therefore need no cluster.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from os import PathLike
+from typing import TYPE_CHECKING, Any
+
+from django.conf import settings
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.core.signals import setting_changed
+from django.db import IntegrityError, models
+from django.db.models.signals import pre_save
+from django.dispatch import receiver
+from django.utils.asyncio import async_unsafe
+
+from . import NAME, Client
+
+__all__ = ["IdField", "get_client"]
+
+if TYPE_CHECKING:
+    _BigIntegerField = models.BigIntegerField[Any, int]
+else:
+    _BigIntegerField = models.BigIntegerField  # generic only in the type stubs
+
+# The keys of the HIGHWATER setting. Each key but CLIENT is an argument of `Client`.
+_TYPES: dict[str, tuple[tuple[type, ...], str]] = {
+    "NODES": ((str, list, tuple), "a list of URLs"),
+    "DEADLINE": ((int, float), "a number of seconds"),
+    "TOKEN": ((str,), "a string"),
+    "TOKEN_FILE": ((str, PathLike), "a path"),
+    "CA_FILE": ((str, PathLike), "a path"),
+    "CLUSTER_ID": ((str,), "a string"),
+    "RANGE_MIN": ((int,), "an integer"),
+    "RANGE_MAX": ((int,), "an integer"),
+    "CLIENT": ((Client,), "a highwater.Client"),
+}
+# Holds at most one client. `setdefault` needs no lock, which a fork could copy while it is held.
+_shared: dict[str, Client] = {}
+
+
+def get_client() -> Client:
+    """Returns the client that all fields use. The first call builds it from the `HIGHWATER` setting."""
+    return _shared.get("client") or _shared.setdefault("client", _build_client(_read_setting()))
+
+
+def _read_setting() -> dict[str, Any]:
+    """Returns the entries of the setting that are not None, after checking their names and types."""
+    setting = getattr(settings, "HIGHWATER", {})
+    if not isinstance(setting, Mapping):
+        raise ImproperlyConfigured(f"settings.HIGHWATER must be a dict, not {type(setting).__name__}")
+    for key, value in setting.items():
+        if key not in _TYPES:
+            raise ImproperlyConfigured(f"settings.HIGHWATER has the unknown key {key!r}: use {', '.join(_TYPES)}")
+        types, expected = _TYPES[key]
+        if value is not None and not isinstance(value, types):
+            raise ImproperlyConfigured(f"settings.HIGHWATER[{key!r}] must be {expected}, not {type(value).__name__}")
+    entries = {key: value for key, value in setting.items() if value is not None}
+    if not all(isinstance(node, str) for node in entries.get("NODES", ())):
+        raise ImproperlyConfigured("settings.HIGHWATER['NODES'] must be a list of URLs, each a string")
+    if "CLIENT" in entries and len(entries) > 1:
+        raise ImproperlyConfigured("settings.HIGHWATER has CLIENT and other keys: pass the others to that client")
+    return entries
+
+
+def _build_client(entries: dict[str, Any]) -> Client:
+    try:
+        return entries.get("CLIENT") or Client(**{key.lower(): value for key, value in entries.items()})
+    except (ValueError, OSError) as error:
+        raise ImproperlyConfigured(f"settings.HIGHWATER or a HIGHWATER_* variable is invalid: {error}") from error
+
+
+@receiver(setting_changed)
+def _forget_client(setting: str, **_: Any) -> None:
+    if setting == "HIGHWATER":
+        _shared.clear()
+
+
+@checks.register("highwater")
+def _check_setting(**_: Any) -> list[checks.CheckMessage]:
+    try:
+        entries = _read_setting()
+    except ImproperlyConfigured as error:
+        return [checks.Error(str(error), id="highwater.E001")]
+    try:
+        _build_client(entries)  # opens no connection
+    except ImproperlyConfigured as error:
+        # Only a warning, because `migrate` may run where the token file and the variables do not exist.
+        return [checks.Warning(str(error), id="highwater.W001")]
+    return []
+
+
+def _no_id() -> None:
+    """Serves as a default that takes no id.
+
+    Without a default, Django would try an UPDATE before it inserts a new instance, and `makemigrations` would ask for
+    one value for all existing rows. With a real id as the default, a migration would copy that id to all those rows.
+    """
+
+
+class IdField(_BigIntegerField):
+    """A `bigint` column that gets the next id of `sequence` when its row is inserted without a value.
+
+    The field must be the primary key or unique. Like an `AutoField`, it is None until the instance is saved.
+    """
+
+    description = "Id from a Highwater sequence"
+    non_db_attrs = (*models.BigIntegerField.non_db_attrs, "sequence")
+
+    def __init__(self, sequence: str, **options: Any) -> None:
+        if not isinstance(sequence, str) or not NAME.fullmatch(sequence):
+            rule = "use 1 to 128 letters, digits or ._:- and start with a letter or digit"
+            raise ValueError(f"{sequence!r} is not a valid sequence name: {rule}")
+        for option in ("default", "db_default", "blank"):
+            if option in options:
+                raise TypeError(f"IdField does not accept {option}, because it fills an empty value from its sequence")
+        self.sequence = sequence
+        options.setdefault("editable", False)
+        if not options.get("null"):
+            options["default"] = _no_id
+        super().__init__(blank=True, **options)
+
+    def deconstruct(self) -> tuple[str, str, list[Any], dict[str, Any]]:
+        name, path, _, options = super().deconstruct()
+        for option in ("default", "blank", "editable"):
+            options.pop(option, None)
+        if self.editable:
+            options["editable"] = True
+        return name, path, [], {"sequence": self.sequence, **options}
+
+    def check(self, **kwargs: Any) -> list[checks.CheckMessage]:
+        messages = super().check(**kwargs)
+        if not self.unique:
+            # Without the constraint, MySQL would also fill a new NOT NULL column with 0 in every row.
+            text = "IdField must set primary_key=True or unique=True."
+            messages.append(checks.Error(text, obj=self, id="highwater.E002"))
+        return messages
+
+    def get_pk_value_on_save(self, instance: models.Model) -> int:
+        # A loaded instance whose key was set to None is a new row too, so it must not be saved with an UPDATE.
+        instance._state.adding = True
+        return self._next_id()
+
+    def pre_save(self, model_instance: models.Model, add: bool) -> Any:
+        if add and getattr(model_instance, self.attname) is None:
+            setattr(model_instance, self.attname, self._next_id())
+        return super().pre_save(model_instance, add)
+
+    @async_unsafe("You cannot save a model from an async context: use asave(), acreate() or sync_to_async.")
+    def _next_id(self) -> int:
+        return get_client().sequence(self.sequence).next_id()
+
+
+@receiver(pre_save)
+def _fill_fixture(instance: models.Model, raw: bool, using: str, **_: Any) -> None:
+    """Assigns the ids that a fixture omits. Django loads it with raw saves, which skip `Field.pre_save` and always
+    try an UPDATE first."""
+    if not raw:
+        return
+    model = instance._meta.concrete_model or type(instance)
+    for field in model._meta.local_concrete_fields:
+        if isinstance(field, IdField) and not field.null and getattr(instance, field.attname) is None:
+            value = field.pre_save(instance, add=True)
+            if field.primary_key and model._base_manager.using(using).filter(pk=value).exists():
+                fix = f"advance the sequence {field.sequence} above the stored ids"
+                raise IntegrityError(f"the new id {value} already exists in {model._meta.db_table}: {fix}")
