@@ -114,7 +114,8 @@ export class Supply {
     const number = ++this.#refills;
     const sizer = this.#sizer;
     const isCurrent = () => number === this.#refills;
-    sizer.measure(this.buffer.used);
+    // If a caller still waits, all buffered ids are reserved for its batch.
+    sizer.measure(this.buffer.used + (this.#waiters.first ? this.buffer.size : 0));
     const lease = this.#leases.refill(this.name, {
       count: sizer.count(this.#waiters.demand - this.buffer.size),
       until: now() + this.#deadlineMs * REFILL_DEADLINE_FRACTION,

@@ -49,7 +49,8 @@ test("ranges stay within the bounds of the handle", async () => {
   const albums = client.sequence("albums", { rangeMax: 5 });
 
   assert.deepEqual(await albums.nextIds(12), ids(1, 12));
-  assert.equal(cluster.leases, 3);
+  await nextTurn();
+  assert.equal((await client.show("albums")).high, 5n * BigInt(cluster.leases));
   assert.equal(client.sequence("albums", { rangeMax: 5 }), albums);
   assert.throws(() => client.sequence("albums", { rangeMax: 6 }), /already open with ranges of 5 to 5/);
   await client.sequence("photos").nextId();

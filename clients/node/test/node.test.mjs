@@ -92,14 +92,14 @@ test("a real node", async (t) => {
     for (let expected = 1n; expected <= 100_000n; expected++) assert.equal(await sequence.nextId(), expected);
   });
 
-  await t.test("does not time out while the event loop is blocked", async (subtest) => {
+  await t.test("does not time out when the clock jumps as after a blocked event loop", async (subtest) => {
     const { proxy, client } = await open(subtest, "blocked");
     await client.show("blocked");
     const realNow = performance.now.bind(performance);
-    // From the client's point of view, the loop stalls for an hour with the lease in flight.
     proxy.intercept = async () => {
       proxy.intercept = undefined;
       const { mock } = subtest.mock.method(performance, "now", () => realNow() + 3_600_000);
+      // Hold the request until one of the client's timers has seen the jump.
       await waitUntil(() => mock.calls.some(({ stack }) => stack.stack.includes("tick")));
     };
 

@@ -1,0 +1,51 @@
+"""Runs the tests of the Node client against a private build."""
+
+import shutil
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+
+import node_package
+from node_package import ROOT, SOURCE, TSC
+
+# The files that start no node. Each class runs a part of the suite, so that it stays short.
+WITHOUT_NODES = {"buffer.test.mjs", "input.test.mjs", "responses.test.mjs"}
+
+
+class BuiltPackage(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        directory = tempfile.TemporaryDirectory()
+        cls.addClassCleanup(directory.cleanup)
+        cls.directory = Path(directory.name)
+        node_package.build(cls.directory)
+        shutil.copytree(SOURCE / "test", cls.directory / "test")
+
+    def succeed(self, *command):
+        done = subprocess.run(command, cwd=self.directory, capture_output=True, text=True)
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+
+    def run_suite(self, names):
+        self.succeed("node", "--test", *(f"test/{name}" for name in sorted(names)))
+
+
+class WithNodes(BuiltPackage):
+    def test_suite_passes(self):
+        self.run_suite({file.name for file in SOURCE.glob("test/*.test.mjs")} - WITHOUT_NODES)
+
+
+class WithoutNodes(BuiltPackage):
+    def test_suite_passes(self):
+        self.run_suite(WITHOUT_NODES)
+
+    def test_types_resolve_without_the_types_of_node(self):
+        shutil.copy(self.directory / "test/types.mts", self.directory / "test/types.cts")
+        check = [TSC, "--noEmit", "--strict", "--skipDefaultLibCheck", "--target", "es2022", "--lib", "es2022"]
+
+        self.succeed(*check, "--module", "node16", "test/types.mts", "test/types.cts")
+        self.succeed(*check, "--module", "esnext", "--moduleResolution", "bundler", "test/types.mts")
+
+    def test_licenses_equal_those_of_the_repository(self):
+        for name in ("LICENSE-APACHE", "LICENSE-MIT"):
+            self.assertEqual((SOURCE / name).read_text(), (ROOT / name).read_text())
