@@ -15,8 +15,11 @@ import {
 import { now, sleep, withJitter } from "./clock.js";
 import { type Problem, Unavailable, UnknownOutcome } from "./errors.js";
 import type { Nodes } from "./nodes.js";
+import { Slots } from "./slots.js";
 import type { Topology } from "./topology.js";
 
+/** Further calls queue before they choose a node, so that a burst is not mistaken for a slow node. */
+const FIRST_ATTEMPTS_IN_FLIGHT_MAX = 64;
 /** The limit for all calls of a client together. */
 const RETRIES_PER_SECOND_MAX = 50;
 /** A pending connection keeps the process alive. This pause lets an idle process exit before the next one. */
@@ -46,6 +49,7 @@ export class Caller {
   readonly #nodes: Nodes;
   readonly #sender: Sender;
   readonly #topology: Topology;
+  readonly #firstAttempts = new Slots(FIRST_ATTEMPTS_IN_FLIGHT_MAX);
   #retrySlot = -Infinity;
 
   constructor(nodes: Nodes, sender: Sender, topology: Topology, deadlineMs: number) {
@@ -57,6 +61,16 @@ export class Caller {
 
   async call<T>(call: Call<T>, until = now() + this.deadlineMs): Promise<T> {
     await this.#topology.ensureChecked(until);
+    // This wait needs no timeout, because the calls ahead began earlier and end by their own deadlines.
+    const release = await this.#firstAttempts.acquire();
+    try {
+      return await this.#tryNodes(call, until, release);
+    } finally {
+      release();
+    }
+  }
+
+  async #tryNodes<T>(call: Call<T>, until: number, onFailure: () => void): Promise<T> {
     const candidates = this.#nodes.usable.map((node): Candidate => ({ node, failures: 0, notBefore: 0 }));
     const latest = until - 2 * NODE_TIMEOUT_MIN_MS;
     let last: Failure | undefined;
@@ -81,6 +95,7 @@ export class Caller {
       last = moreInformative(last, result);
       candidate.notBefore = now() + withJitter(backoff(result, candidate.failures++));
       this.#nodes.demote(candidate.node);
+      onFailure();
     }
     this.#topology.noteOutage();
     throw unknown ? unknownOutcome(call, unknown) : unavailable(last);

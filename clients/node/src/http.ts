@@ -13,8 +13,7 @@ const POOL = {
   keepAlive: true,
   // Shorter than a node's idle timeout, because a request on a closing connection has an unknown outcome.
   timeout: 5_000,
-  maxSockets: 64,
-  maxFreeSockets: 8,
+  maxFreeSockets: 64,
   // Node 18 otherwise tries only one address of a name, such as ::1 for localhost.
   autoSelectFamily: true,
 };

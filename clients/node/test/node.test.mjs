@@ -86,6 +86,17 @@ test("a real node", async (t) => {
     assert.ok(proxy.leases.length <= 3);
   });
 
+  await t.test("receives at most 64 of a burst of explicit leases at a time", async (subtest) => {
+    const { proxy, sequence } = await open(subtest, "explicit");
+    let [answered, peak] = [0, 0];
+    proxy.intercept = () => void (peak = Math.max(peak, proxy.leases.length - answered));
+
+    const grants = await Promise.all(Array.from({ length: 200 }, () => sequence.lease().finally(() => answered++)));
+
+    assert.equal(new Set(grants.map(({ first }) => first)).size, 200);
+    assert.ok(peak <= 64, `${peak} leases were in flight`);
+  });
+
   await t.test("serves a loop that never yields to the event loop by itself", async (subtest) => {
     const { sequence } = await open(subtest, "loop");
 
