@@ -218,10 +218,10 @@ class Loops(AioCase):
     def test_child_leases_its_own_range_and_the_parent_keeps_its_connection(self):
         async def main():
             await self.photos.next_id()
-            child = in_child(lambda: asyncio.run(self.photos.next_ids(2)))
+            child = in_child(lambda: asyncio.run(self.photos.next_id()))
             return child, await self.photos.next_id(), (await self.photos.lease()).first
 
-        self.assertEqual(asyncio.run(main()), ([101, 102], 2, 201))
+        self.assertEqual(asyncio.run(main()), (101, 2, 201))
         self.assertEqual(len(self.server.peers), 2)
 
     def test_loop_that_ends_during_a_refill_prints_nothing(self):
@@ -231,7 +231,7 @@ class Loops(AioCase):
             async def main(steps):
                 highwater.aio.Client(sys.argv[1]).sequence("photos").try_next_id()
                 for _ in range(steps):
-                    await asyncio.sleep(0.0005)
+                    await asyncio.sleep(0 if steps < 15 else 0.0005)
 
             for steps in range(25):
                 asyncio.run(main(steps))

@@ -7,6 +7,7 @@ from unittest import mock
 
 import highwater
 from highwater.testing import FakeCluster, FakeFault
+from test_aio import wait_until
 from test_highwater import PATIENCE, wait_for_client_threads
 
 
@@ -23,7 +24,9 @@ class Faults(unittest.TestCase):
         self.assertEqual((self.client.sequence("photos").next_id(), asyncio.run(photos.next_id())), (1, 101))
         self.assertEqual(self.cluster.leases, 2)
 
-    def test_each_fault_has_its_outcome_in_new_clients_of_both_kinds(self):
+    def test_each_fault_has_its_outcome_in_both_clients(self):
+        async_client = self.cluster.async_client(deadline=PATIENCE)
+        asyncio.run(async_client.show("photos"))  # runs the node list check outside the short deadline
         for fault, error, leases in (
             (FakeFault.UNREACHABLE, highwater.Unavailable, 0),
             (FakeFault.NOT_ANSWERED, highwater.UnknownOutcome, 0),
@@ -32,10 +35,21 @@ class Faults(unittest.TestCase):
             with self.subTest(fault=fault):
                 self.cluster.set_fault(fault)
 
-                self.assertRaises(error, self.cluster.client().lease, "photos", deadline=0.5)
-                self.assertRaises(error, asyncio.run, self.cluster.async_client().lease("photos", deadline=0.5))
+                self.assertRaises(error, self.client.lease, "photos", deadline=0.5)
+                self.assertRaises(error, asyncio.run, async_client.lease("photos", deadline=0.5))
 
                 self.assertEqual(self.cluster.leases, leases)
+
+    def test_new_client_retries_a_lost_response_until_the_fault_ends(self):
+        self.cluster.set_fault(FakeFault.ANSWERS_LOST)
+
+        async def main():
+            lease = asyncio.ensure_future(self.cluster.async_client(deadline=PATIENCE).lease("photos"))
+            await wait_until(lambda: self.cluster.leases)
+            self.cluster.set_fault(None)
+            return await lease
+
+        self.assertEqual((asyncio.run(main()).first, self.cluster.leases), (1, 1))
 
     def test_key_recovers_a_lost_grant(self):
         self.cluster.set_fault("answers_lost")

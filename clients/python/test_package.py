@@ -9,6 +9,7 @@ import subprocess
 import sys
 import typing
 import unittest
+from pathlib import Path
 from unittest import mock
 
 import highwater
@@ -197,3 +198,8 @@ class Exports(unittest.TestCase):
         directory = os.path.dirname(os.path.abspath(__file__))
 
         self.assertEqual(subprocess.check_output([sys.executable, "-c", script], cwd=directory, text=True), "[]\n")
+
+    def test_licenses_match_those_of_the_repository(self):
+        here = Path(__file__).resolve().parent
+        for name in ("LICENSE-APACHE", "LICENSE-MIT"):
+            self.assertEqual((here / name).read_text(), (here.parents[1] / name).read_text())

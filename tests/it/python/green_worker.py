@@ -88,6 +88,19 @@ def native_threads_run_no_greenlets():
     assert not hub_calls, hub_calls
 
 
+def native_threads_call_no_log_handlers():
+    """A handler may use a green socket, so the caller logs the messages of a native refill thread."""
+    patch(thread=False)
+    logging, threading = importlib.import_module("logging"), importlib.import_module("threading")
+    threads, handler = set(), logging.Handler()
+    handler.emit = lambda _record: threads.add(threading.get_native_id())
+    logging.basicConfig(level=logging.DEBUG, handlers=[handler])
+    photos = connect()
+    photos.next_id()
+    photos.close()
+    assert threads == {threading.get_native_id()}, threads
+
+
 def native_threads_verify_certificates():
     """The node's certificate is valid only for 127.0.0.1."""
     patch(thread=False)

@@ -95,6 +95,7 @@ class GreenCase(RuntimeCase):
         "patched_during_a_refill",
         "threads_not_patched",
         "native_threads_run_no_greenlets",
+        "native_threads_call_no_log_handlers",
         "native_threads_verify_certificates",
         "exits_while_a_native_refill_hangs",
         "first_node_hangs",
