@@ -102,10 +102,9 @@ test("tryNextId starts a refill and reports its rejection", async () => {
 
 test("a discard drops the range of a refill in flight", async () => {
   const { cluster, photos } = await open();
-  cluster.setFault("answersLost");
   const waiting = photos.nextId();
-  await waitUntil(() => cluster.leases === 1);
-  cluster.setFault(null);
+  // Step through microtasks until the range is granted but not yet received.
+  for (let steps = 0; cluster.leases === 0 && steps < 1_000; steps++) await Promise.resolve();
 
   assert.deepEqual(photos.discard(), []);
 

@@ -1,6 +1,7 @@
 // Leases, limits and exact numbers on a real node.
 
 import assert from "node:assert/strict";
+import { Agent } from "node:http";
 import { test } from "node:test";
 
 import { FakeCluster } from "highwater-client/testing";
@@ -87,14 +88,16 @@ test("a real node", async (t) => {
   });
 
   await t.test("receives at most 64 of a burst of explicit leases at a time", async (subtest) => {
-    const { proxy, sequence } = await open(subtest, "explicit");
-    let [answered, peak] = [0, 0];
-    proxy.intercept = () => void (peak = Math.max(peak, proxy.leases.length - answered));
+    const { sequence } = await open(subtest, "explicit");
+    await sequence.lease();
+    const { mock } = subtest.mock.method(Agent.prototype, "addRequest");
 
-    const grants = await Promise.all(Array.from({ length: 200 }, () => sequence.lease().finally(() => answered++)));
+    const leases = Array.from({ length: 200 }, () => sequence.lease());
+    // This resumes after all microtasks and before any I/O.
+    await new Promise((resolve) => process.nextTick(resolve));
 
-    assert.equal(new Set(grants.map(({ first }) => first)).size, 200);
-    assert.ok(peak <= 64, `${peak} leases were in flight`);
+    assert.equal(mock.callCount(), 64);
+    assert.equal(new Set((await Promise.all(leases)).map(({ first }) => first)).size, 200);
   });
 
   await t.test("serves a loop that never yields to the event loop by itself", async (subtest) => {
