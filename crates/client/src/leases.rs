@@ -4,12 +4,14 @@
 //! checks that the response matches the request, and passes every grant through the fence before
 //! the caller sees it.
 
+use std::time::Duration;
+
 use highwater_common::sequence::{RangeCount, SequenceName};
 use highwater_common::wire::{GrantsBody, LeaseBody, LeasePartBody, ProblemCode};
 use reqwest::Method;
 
 use crate::call::{Effect, Request};
-use crate::{Client, ClientError, FenceReason, Grant, IdempotencyKey};
+use crate::{Client, ClientError, DEADLINE_MAX, DEADLINE_MIN, FenceReason, Grant, IdempotencyKey};
 
 /// What a lease is for.
 #[derive(Debug, Clone, Copy)]
@@ -40,7 +42,7 @@ impl Client {
         sequence: &SequenceName,
         count: RangeCount,
     ) -> Result<Grant, ClientError> {
-        self.send_lease(sequence, count, Purpose::Range).await
+        Ok(self.send_lease(sequence, count, Purpose::Range).await?.0)
     }
 
     /// Leases the next `count` ids with the caller's idempotency key. A retry with the same key
@@ -57,7 +59,27 @@ impl Client {
         count: RangeCount,
         key: &IdempotencyKey,
     ) -> Result<Grant, ClientError> {
-        self.send_lease(sequence, count, Purpose::Keyed(key)).await
+        let leased = self.send_lease(sequence, count, Purpose::Keyed(key));
+        Ok(leased.await?.0)
+    }
+
+    /// Leases on behalf of a caller of the agent, whose `timeout` replaces the client's deadline.
+    /// Also returns whether the cluster replayed the range of `key`.
+    #[doc(hidden)]
+    pub async fn forward_lease(
+        &self,
+        sequence: &SequenceName,
+        count: RangeCount,
+        key: Option<&IdempotencyKey>,
+        timeout: Option<Duration>,
+    ) -> Result<(Grant, bool), ClientError> {
+        let deadline = timeout.unwrap_or(self.deadline);
+        let client = Self {
+            deadline: deadline.clamp(DEADLINE_MIN, DEADLINE_MAX),
+            ..self.clone()
+        };
+        let purpose = key.map_or(Purpose::Range, Purpose::Keyed);
+        client.send_lease(sequence, count, purpose).await
     }
 
     /// Leases a range above `highest` for a handle. Returns a rate quota as
@@ -68,16 +90,17 @@ impl Client {
         count: RangeCount,
         highest: Option<u64>,
     ) -> Result<Grant, ClientError> {
-        self.send_lease(sequence, count, Purpose::Refill(highest))
-            .await
+        let leased = self.send_lease(sequence, count, Purpose::Refill(highest));
+        Ok(leased.await?.0)
     }
 
+    /// Returns the grant, and whether it is a replay of the caller's idempotency key.
     async fn send_lease(
         &self,
         sequence: &SequenceName,
         count: RangeCount,
         purpose: Purpose<'_>,
-    ) -> Result<Grant, ClientError> {
+    ) -> Result<(Grant, bool), ClientError> {
         let body = LeaseBody {
             count: Some(u64::from(count.get()).into()),
         };
@@ -109,7 +132,7 @@ impl Client {
         let previous_highest = previous_highest.filter(|_| !is_replay);
         let grant =
             response.parse_body(|body| Grant::from_response(body, node, sequence, count))?;
-        self.accept(grant, previous_highest)
+        Ok((self.accept(grant, previous_highest)?, is_replay))
     }
 
     /// Leases from several sequences atomically: either all leases are granted in one commit, or
