@@ -69,14 +69,15 @@ above         | consensus batcher service frontend node offline fuzzing | below 
 
 /// The layers of the root package, lowest first.
 const ROOT: &str = "
-history            | ::highwater_history            |
-harness            | ::highwater_harness            |
-server::cross_site | ::highwater_server::cross_site |
-server             | ::highwater_server             |
-agent              | agent                          | server::cross_site
-bench              | bench                          | history
-cli                | cli                            | history harness server agent bench
-public_api         | chaos client fuzzing history wire | history harness server
+history                | ::highwater_history                |
+harness                | ::highwater_harness                |
+server::cross_site     | ::highwater_server::cross_site     |
+server::agent_requests | ::highwater_server::agent_requests |
+server                 | ::highwater_server                 |
+agent                  | agent                              | server::cross_site server::agent_requests
+bench                  | bench                              | history
+cli                    | cli                                | history harness server agent bench
+public_api             | chaos client fuzzing history wire  | history harness server
 ";
 
 struct Layers {

@@ -6,16 +6,21 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::Bytes;
-use axum::extract::{DefaultBodyLimit, Path, Query, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::body::Body;
+use axum::extract::{Query, State};
+use axum::http::header::CONTENT_TYPE;
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::{get, post};
-use highwater_client::{ClientError, IdempotencyKey, NextError};
+use highwater_client::{ClientError, NextError, Sequence};
 use highwater_common::accept::wants_text;
-use highwater_common::sequence::{IdForm, Range, RangeCount, SequenceName};
-use highwater_common::wire::{KEY_HEADER, LeaseBody, NextBody, Number};
-use serde::{Deserialize, Serialize};
+use highwater_common::sequence::{IdForm, Range, RangeCount};
+use highwater_common::wire::{
+    DiscardedBody, LeaseBody, NextBody, Number, REPLAYED_HEADER, ReadyBody, RemainingBody,
+};
+use highwater_server::agent_requests::{LeaseRequest, parse_timeout, read_body, sequence_name};
+use serde::Deserialize;
 use tokio::time::{Duration, timeout};
 
 use super::error::{RequestError, count_too_large};
@@ -23,12 +28,13 @@ use super::handles::Handles;
 
 /// Maximum ids per response: about 1 MB.
 pub(super) const IDS_MAX: u32 = 100_000;
-/// Maximum size of a request body.
-const BODY_BYTES_MAX: usize = 64 * 1024;
 /// How long the readiness check waits for the cluster.
 const READY_TIMEOUT: Duration = Duration::from_secs(1);
+/// The agent's OpenAPI document. A test of the server crate generates it.
+const OPENAPI: &str = include_str!("../../docs/agent-openapi.json");
 
 pub(super) fn router(handles: Arc<Handles>) -> Router {
+    let openapi = || async { ([(CONTENT_TYPE, "application/json")], OPENAPI) };
     Router::new()
         .route("/v1/sequences/{name}/next", post(next))
         .route("/v1/sequences/{name}/leases", post(lease))
@@ -36,9 +42,9 @@ pub(super) fn router(handles: Arc<Handles>) -> Router {
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
         .route("/healthz", get(ready))
+        .route("/openapi.json", get(openapi))
         .fallback(|| async { RequestError::UnknownPath })
         .method_not_allowed_fallback(|| async { RequestError::MethodNotAllowed })
-        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(handles)
 }
 
@@ -46,18 +52,28 @@ pub(super) fn router(handles: Arc<Handles>) -> Router {
 /// 1.
 async fn next(
     State(handles): State<Arc<Handles>>,
-    Path(name): Path<String>,
-    query: CountQuery,
-    headers: HeaderMap,
-    body: Bytes,
+    mut parts: Parts,
+    body: Body,
 ) -> Result<Response, RequestError> {
-    let name: SequenceName = name.parse()?;
-    let count = count(query, &body)?;
-    if IDS_MAX < count.get() {
-        return Err(count_too_large(count.get().into()));
+    let body = read_body(&parts.headers, body).await?;
+    let name = sequence_name(&mut parts).await?;
+    let Query(options) = Query::<NextOptions>::try_from_uri(&parts.uri).map_err(|_rejection| {
+        let reason = "the only query parameters are count and timeout, and each can appear once";
+        RequestError::InvalidCount {
+            reason: reason.to_owned(),
+        }
+    })?;
+    let limit = options.timeout.map(parse_timeout).transpose()?;
+    let count = count(options.count, &body)?.get();
+    if IDS_MAX < count {
+        return Err(count_too_large(count.into()));
     }
     let handle = handles.get_or_open(&name)?;
-    let ids = match handle.next_ids(count.get()).await {
+    let taken = match limit {
+        Some(limit) => next_ids_within(&handle, count, limit).await?,
+        None => handle.next_ids(count).await,
+    };
+    let ids = match taken {
         Ok(ids) => ids,
         Err(error) => {
             if is_unknown_or_retired(&error) {
@@ -66,7 +82,7 @@ async fn next(
             return Err(error.into());
         }
     };
-    if wants_text(&headers) {
+    if wants_text(&parts.headers) {
         let mut text = String::with_capacity(ids.len() * 8);
         for id in ids {
             text.push_str(&id.to_string());
@@ -88,39 +104,62 @@ async fn next(
     .into_response())
 }
 
-/// Forwards a lease to the cluster, with the caller's idempotency key if it sent one.
+/// Takes `count` ids, and waits for them until `limit` instead of the client's deadline.
+async fn next_ids_within(
+    handle: &Sequence,
+    count: u32,
+    limit: Duration,
+) -> Result<Result<Vec<u64>, NextError>, RequestError> {
+    let retrying = async {
+        loop {
+            match handle.next_ids(count).await {
+                // A handle returns these only after it has waited for the client's deadline.
+                Err(NextError::Client(
+                    ClientError::Unavailable { .. } | ClientError::Unknown { .. },
+                )) => {}
+                taken => return taken,
+            }
+        }
+    };
+    let taken = timeout(limit, retrying).await;
+    taken.map_err(|_elapsed| RequestError::NoIds { limit })
+}
+
+/// Forwards a lease to the cluster, with the caller's idempotency key and timeout if it sent them.
 async fn lease(
     State(handles): State<Arc<Handles>>,
-    Path(name): Path<String>,
-    query: CountQuery,
-    headers: HeaderMap,
-    body: Bytes,
+    mut parts: Parts,
+    body: Body,
 ) -> Result<Response, RequestError> {
-    let name: SequenceName = name.parse()?;
-    let count = count(query, &body)?;
-    let client = handles.client();
-    let leased = match key(&headers)? {
-        Some(key) => client.lease_keyed(&name, count, &key).await,
-        None => client.lease(&name, count).await,
-    };
-    let grant = leased.map_err(RequestError::Client)?;
-    if wants_text(&headers) {
+    let lease = LeaseRequest::parse(&mut parts, body).await?;
+    let (client, key) = (handles.client(), lease.key.as_ref());
+    let leased = client.forward_lease(&lease.sequence, lease.count, key, lease.timeout);
+    let (grant, is_replay) = leased.await.map_err(RequestError::Client)?;
+    let mut response = if wants_text(&parts.headers) {
         let text = format!("{} {}\n", grant.first(), grant.last());
-        return Ok((StatusCode::CREATED, text).into_response());
+        (StatusCode::CREATED, text).into_response()
+    } else {
+        (StatusCode::CREATED, Json(grant.body())).into_response()
+    };
+    let headers = response.headers_mut();
+    if let Some(node) = grant.node() {
+        headers.insert("highwater-node", node.into());
     }
-    Ok((StatusCode::CREATED, Json(grant.body())).into_response())
+    if is_replay {
+        headers.insert(REPLAYED_HEADER, HeaderValue::from_static("true"));
+    }
+    Ok(response)
 }
 
 /// Drops the sequence's buffered ids, so that later requests get newly leased ones.
 async fn discard(
     State(handles): State<Arc<Handles>>,
-    Path(name): Path<String>,
-    headers: HeaderMap,
+    mut parts: Parts,
 ) -> Result<Response, RequestError> {
-    let sequence: SequenceName = name.parse()?;
+    let sequence = sequence_name(&mut parts).await?;
     let ranges = handles.client().discard(&sequence);
     let discarded = ranges.iter().map(Range::count).sum();
-    if wants_text(&headers) {
+    if wants_text(&parts.headers) {
         return Ok(format!("{discarded}\n").into_response());
     }
     Ok(Json(DiscardedBody {
@@ -128,13 +167,6 @@ async fn discard(
         discarded,
     })
     .into_response())
-}
-
-/// The response to `POST /v1/sequences/{name}/discard`.
-#[derive(Debug, Serialize)]
-struct DiscardedBody {
-    sequence: SequenceName,
-    discarded: u64,
 }
 
 /// Reports ready if the cluster has a leader, or if at least one sequence is open and every open
@@ -163,36 +195,18 @@ async fn ready(State(handles): State<Arc<Handles>>) -> Response {
     (status, Json(body)).into_response()
 }
 
-/// The response to `GET /readyz`.
-#[derive(Debug, Serialize)]
-struct ReadyBody {
-    ready: bool,
-    cluster_reachable: bool,
-    sequences: Vec<RemainingBody>,
-}
-
-/// The number of buffered ids of one sequence.
-#[derive(Debug, Serialize)]
-struct RemainingBody {
-    sequence: SequenceName,
-    remaining: u64,
-}
-
-/// Query parameters. The count is parsed from a string, so it is never rounded.
-#[derive(Debug, Default, Deserialize)]
+/// The query of `next`. The count is parsed from a string, so it is never rounded.
+#[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct CountFields {
+struct NextOptions {
     count: Option<String>,
+    timeout: Option<String>,
 }
 
-type CountQuery = Result<Query<CountFields>, axum::extract::rejection::QueryRejection>;
-
-fn count(query: CountQuery, body: &Bytes) -> Result<RangeCount, RequestError> {
+/// Parses the count of `next`. A node's parser would change the error codes of release 0.1.0.
+fn count(in_query: Option<String>, body: &[u8]) -> Result<RangeCount, RequestError> {
     let invalid = |reason: String| RequestError::InvalidCount { reason };
-    let Query(query) = query.map_err(|_rejection| {
-        invalid("the only query parameter is count, and it can appear once".to_owned())
-    })?;
-    let in_body = match body.as_ref() {
+    let in_body = match body {
         [] => None,
         body => {
             serde_json::from_slice::<LeaseBody>(body)
@@ -202,7 +216,7 @@ fn count(query: CountQuery, body: &Bytes) -> Result<RangeCount, RequestError> {
                 .count
         }
     };
-    let count = match (query.count, in_body) {
+    let count = match (in_query, in_body) {
         (Some(_), Some(_)) => {
             let twice = "the count is set in both the query and the body";
             return Err(invalid(twice.to_owned()));
@@ -214,16 +228,6 @@ fn count(query: CountQuery, body: &Bytes) -> Result<RangeCount, RequestError> {
         (None, None) => 1,
     };
     RangeCount::try_from(count).map_err(|error| invalid(error.to_string()))
-}
-
-fn key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, RequestError> {
-    let Some(value) = headers.get(KEY_HEADER) else {
-        return Ok(None);
-    };
-    let invalid = |reason: String| RequestError::InvalidKey { reason };
-    let text = value.to_str().map_err(|error| invalid(error.to_string()))?;
-    let key = IdempotencyKey::from_header(text);
-    Ok(Some(key.map_err(|error| invalid(error.to_string()))?))
 }
 
 fn is_unknown_or_retired(error: &NextError) -> bool {

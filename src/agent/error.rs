@@ -1,12 +1,13 @@
 //! The agent's request errors and their problem documents. A problem returned by the cluster is
 //! passed through unchanged.
 
+use std::time::Duration;
+
 use axum::body::Body;
-use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
+use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use highwater_client::{ClientError, NextError};
-use highwater_common::sequence::NameError;
 use highwater_common::wire::{Problem, ProblemCode, ProblemOutcome};
 use highwater_server::cross_site::{CROSS_SITE_HINT, CrossSite};
 
@@ -17,21 +18,22 @@ use super::handles::HANDLES_MAX;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RequestError {
     #[error(
-        "unknown path: the agent serves /v1/sequences/NAME/{{next,leases,discard}}, /livez and /readyz"
+        "unknown path: the agent serves /v1/sequences/NAME/{{next,leases,discard}}, /livez, /readyz and /openapi.json"
     )]
     UnknownPath,
     #[error("the method is not allowed for this path")]
     MethodNotAllowed,
     #[error(transparent)]
     CrossSite(#[from] CrossSite),
-    #[error(transparent)]
-    InvalidName(#[from] NameError),
+    /// A request that one of a node's parsers has rejected.
+    #[error("{}", .0.detail)]
+    Invalid(Box<Problem>),
     #[error("{reason}")]
     InvalidCount { reason: String },
     #[error("invalid request body: {reason}")]
     InvalidBody { reason: String },
-    #[error("invalid idempotency key: {reason}")]
-    InvalidKey { reason: String },
+    #[error("the buffer has too few ids, and the cluster granted no more within {limit:?}")]
+    NoIds { limit: Duration },
     #[error("the agent has requests in flight for {HANDLES_MAX} other sequences")]
     TooManySequences,
     #[error("cannot open the sequence: {reason}")]
@@ -40,6 +42,12 @@ pub(super) enum RequestError {
     Draining,
     #[error(transparent)]
     Client(ClientError),
+}
+
+impl From<Box<Problem>> for RequestError {
+    fn from(problem: Box<Problem>) -> Self {
+        Self::Invalid(problem)
+    }
 }
 
 impl From<NextError> for RequestError {
@@ -55,19 +63,21 @@ impl From<NextError> for RequestError {
 }
 
 impl RequestError {
-    /// Returns the problem code and a hint for the caller.
-    fn code_and_hint(&self) -> (ProblemCode, &'static str) {
-        match self {
+    /// Returns the problem document for the response body.
+    fn problem(&self) -> Problem {
+        let (code, hint) = match self {
+            Self::Invalid(problem) | Self::Client(ClientError::Refused { problem }) => {
+                return (**problem).clone();
+            }
             Self::UnknownPath => (
                 ProblemCode::UnknownPath,
                 "check the path, and send other API requests to a node",
             ),
             Self::MethodNotAllowed => (
                 ProblemCode::MethodNotAllowed,
-                "use POST for /v1/sequences and GET for /livez and /readyz",
+                "use POST for /v1/sequences and GET for the other paths",
             ),
             Self::CrossSite(_) => (ProblemCode::CrossSite, CROSS_SITE_HINT),
-            Self::InvalidName(_) => (ProblemCode::InvalidName, "check the sequence name"),
             Self::InvalidCount { .. } => (
                 ProblemCode::InvalidCount,
                 "send either ?count=N or {\"count\":N}, and split a large count across requests",
@@ -75,10 +85,6 @@ impl RequestError {
             Self::InvalidBody { .. } => (
                 ProblemCode::InvalidBody,
                 "send {\"count\":N}, or ?count=N and no body",
-            ),
-            Self::InvalidKey { .. } => (
-                ProblemCode::InvalidKey,
-                "correct or omit the Idempotency-Key header",
             ),
             Self::TooManySequences => {
                 (ProblemCode::Overloaded, "retry later, or use another agent")
@@ -96,16 +102,10 @@ impl RequestError {
                 ProblemCode::TimedOut,
                 "retry the request; at worst this leaves a gap",
             ),
-            Self::Client(_) => (ProblemCode::Unavailable, "retry later; nothing was changed"),
-        }
-    }
-
-    /// Returns the problem document for the response body.
-    fn problem(&self) -> Problem {
-        if let Self::Client(ClientError::Refused { problem }) = self {
-            return (**problem).clone();
-        }
-        let (code, hint) = self.code_and_hint();
+            Self::Client(_) | Self::NoIds { .. } => {
+                (ProblemCode::Unavailable, "retry later; nothing was changed")
+            }
+        };
         code.problem(self.to_string(), hint)
     }
 }
@@ -115,16 +115,24 @@ impl IntoResponse for RequestError {
         let problem = self.problem();
         let status = StatusCode::from_u16(problem.status);
         let status = status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        let body = serde_json::to_vec(&problem).unwrap_or_default();
-        let mut response = (status, Body::from(body)).into_response();
+        let mut response = (status, problem_body(&problem)).into_response();
         let headers = response.headers_mut();
         let kind = HeaderValue::from_static("application/problem+json");
         headers.insert(CONTENT_TYPE, kind);
         if status == StatusCode::SERVICE_UNAVAILABLE {
             headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
         }
+        if status == StatusCode::UNAUTHORIZED {
+            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
+        // `request_id` encodes the problem again if the caller has sent an id.
+        response.extensions_mut().insert(problem);
         response
     }
+}
+
+pub(super) fn problem_body(problem: &Problem) -> Body {
+    Body::from(serde_json::to_vec(problem).unwrap_or_default())
 }
 
 /// Returns the error for a count above `IDS_MAX`.

@@ -3,13 +3,15 @@
 //!
 //! [`listener`] accepts a connection, [`cross_site`] rejects cross-site browser requests, and
 //! [`api`] parses the request and takes ids from the sequence's handle in [`handles`]. [`error`]
-//! encodes failures. To the cluster, the agent is an ordinary client.
+//! encodes failures, and [`request_id`] echoes the caller's request id. To the cluster, the agent
+//! is an ordinary client.
 
 mod api;
 mod cross_site;
 mod error;
 mod handles;
 mod listener;
+mod request_id;
 
 pub(crate) use listener::{AgentError, Listen};
 
@@ -18,6 +20,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::middleware::from_fn;
 use highwater_client::Client;
 use highwater_common::sequence::SequenceName;
 use highwater_server::cross_site::WebOrigin;
@@ -61,6 +64,7 @@ impl Agent {
     ) -> Result<BTreeMap<SequenceName, u64>, AgentError> {
         let router = api::router(Arc::clone(&self.handles));
         let router = cross_site::with_cross_site_check(router, allowed_origins);
+        let router = router.layer(from_fn(request_id::echo));
         let draining = CancellationToken::new();
         let drained = async {
             shutdown.await;

@@ -189,7 +189,7 @@ def openapi(highwater: Highwater) -> Facts:
             successes = [(status, body) for status, body in operation["responses"].items() if status.startswith("2")]
             for status, body in [("request", operation.get("requestBody", {})), *successes]:
                 yield from (f"{subject} {status} header {name}" for name in body.get("headers", {}))
-                for media, content in body.get("content", {}).items():
+                for media, content in (body.get("content", {}) | body.get("x-alternative-content", {})).items():
                     yield from schema(f"{subject} {status} {media}", content.get("schema", {}))
 
 

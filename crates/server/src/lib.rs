@@ -13,8 +13,9 @@
 //! the shared modules, such as `config`, `security` and `telemetry`. `tests/layers.rs` has the
 //! exact rules and checks them.
 //!
-//! `offline` exports the operations that need no running node. In tests, `sim` runs a whole cluster
-//! on a simulated network and disk, and `injected_bugs` proves that it detects bugs.
+//! `offline` exports the operations that need no running node, and `agent_requests` the parsers
+//! that the agent shares with a node. In tests, `sim` runs a whole cluster on a simulated network
+//! and disk, and `injected_bugs` proves that it detects bugs.
 #![expect(
     missing_docs,
     clippy::missing_errors_doc,
@@ -45,3 +46,5 @@ pub mod table;
 mod tasks;
 pub mod telemetry;
 pub mod types;
+
+pub use frontend::http::agent_requests;

@@ -9,13 +9,14 @@ use std::path::Path;
 
 use highwater::chaos::{ClusterSize, LocalCluster};
 use rustix::process::{Pid, Signal, kill_process};
-use serde_json::json;
+use serde_json::{Value, json};
 use tempfile::tempdir;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::Child;
 use tokio::time::timeout;
 
+use crate::http::openapi::{AGENT_DOCUMENT, assert_described_in};
 use crate::support::cluster::{
     HttpResponse, POLL_INTERVAL, WAIT_TIMEOUT, client, create_sequence, program, send,
 };
@@ -51,9 +52,17 @@ impl Agent {
         Self::start(&cluster.urls(), &["--listen", "127.0.0.1:0"]).await
     }
 
+    /// Sends a request, and checks the response against the agent's OpenAPI document.
+    async fn send(&self, method: &str, path: &str, body: &str, headers: &[&str]) -> HttpResponse {
+        let url = format!("{}{path}", self.address);
+        let response = send(method, &url, body, headers).await;
+        assert_described_in(&AGENT_DOCUMENT, method, &url, &response);
+        response
+    }
+
     async fn post(&self, path: &str, body: &str, headers: &[&str]) -> HttpResponse {
-        let url = format!("{}/v1/sequences/{path}", self.address);
-        send("POST", &url, body, headers).await
+        let path = format!("/v1/sequences/{path}");
+        self.send("POST", &path, body, headers).await
     }
 
     /// Takes `count` ids of `sequence`.
@@ -65,7 +74,7 @@ impl Agent {
     }
 
     async fn ready(&self) -> HttpResponse {
-        send("GET", &format!("{}/readyz", self.address), "", &[]).await
+        self.send("GET", "/readyz", "", &[]).await
     }
 
     /// Sends SIGTERM and returns the agent's standard error and exit code.
@@ -179,6 +188,169 @@ async fn lease_is_forwarded_with_idempotency_key() {
     assert_eq!(again.text, "1 3\n");
     assert_eq!(other.json()["first"], 4);
     assert_eq!(other.json()["epoch"], 1, "{}", other.text);
+}
+
+/// Leases to compare: the path under `/v1/sequences`, the body, the headers and a node's status.
+#[rustfmt::skip]
+const COMPARED_LEASES: &[(&str, &str, &[&str], u16)] = &[
+    ("p/leases", "", &[], 201),
+    ("p/leases?count=3&timeout=60s", "", TEXT, 201),
+    ("p/leases?timeout=30000ms", r#"{"count":"2"}"#, &["x-request-id: r-1"], 201),
+    ("p/leases?count=2", "", &["idempotency-key: k"], 201),
+    ("p/leases?count=2", "", &["idempotency-key: k"], 201),
+    ("p/leases?count=2", "", &["idempotency-key: k", "accept: text/plain"], 201),
+    ("p/leases?count=3", "", &["idempotency-key: k"], 422),
+    ("%70/leases", "{}", &["accept: text/html"], 201),
+    ("wide/leases?count=2", "", &[], 201),
+    ("short/leases?count=6", "", &[], 409),
+    ("retired/leases", "", &[], 410),
+    ("missing/leases", "", &["x-request-id: r-2"], 404),
+    ("a%20b/leases", "", &[], 400),
+    ("%ff/leases", "", &[], 400),
+    ("p/leases?timeout=9ms", "", &["x-request-id: r-3"], 400),
+    ("p/leases?timeout=61s", "", &[], 400),
+    ("p/leases?timeout=5", "", &[], 400),
+    ("p/leases?timeout=", "", &[], 400),
+    ("p/leases?timeout=1s&timeout=1s", "", &[], 400),
+    ("p/leases?cuont=1", "", &[], 400),
+    ("p/leases?count=0", "", &[], 400),
+    ("p/leases?count=%2B1", "", &[], 400),
+    ("p/leases?count=1000001", "", &[], 400),
+    ("p/leases?count=1", r#"{"count":1}"#, &[], 400),
+    ("p/leases", r#"{"count":null}"#, &[], 400),
+    ("p/leases", r#"{"number":1}"#, &[], 400),
+    ("p/leases", "[5]", &[], 400),
+    ("p/leases", "count=5", &[], 400),
+    ("p/leases", "{}", &["content-type: text/xml"], 415),
+    ("p/leases", "{}", &["content-encoding: gzip"], 415),
+    ("p/leases", "", &["idempotency-key: \u{e4}"], 400),
+    ("p/leases", "", &["idempotency-key: a", "idempotency-key: b"], 400),
+    ("p/leases?count=0", "{", &["idempotency-key: \u{e4}"], 400),
+    ("p/leases", "", &["sec-fetch-site: cross-site", "x-request-id: r-4"], 403),
+];
+
+/// Returns the parts of a response that must be equal at a node and at the agent.
+fn comparable(response: &HttpResponse) -> Value {
+    let mut ignored = vec!["date", "content-length"];
+    if response.status != 201 {
+        // An error of the agent does not name a node.
+        ignored.push("highwater-node");
+    }
+    let headers: BTreeSet<_> = (response.headers.iter())
+        .filter(|(name, _)| !ignored.contains(&name.as_str()))
+        .map(|(name, value)| format!("{name}: {value:?}"))
+        .collect();
+    let mut body = serde_json::from_str(&response.text).unwrap_or_else(|_| json!(response.text));
+    if let Value::Object(fields) = &mut body {
+        let mut varying = vec!["cluster", "term", "index"];
+        if !response.headers.contains_key("x-request-id") {
+            varying.push("request_id");
+        }
+        for name in varying {
+            fields.entry(name).and_modify(|value| *value = Value::Null);
+        }
+    }
+    json!({"status": response.status, "headers": headers, "body": body})
+}
+
+#[tokio::test]
+async fn lease_responses_equal_those_of_a_node() {
+    let directories = [(); 2].map(|()| tempdir().unwrap());
+    let (direct, behind_agent) = tokio::join!(
+        one_node(directories[0].path()),
+        one_node(directories[1].path())
+    );
+    let [node, other] = [&direct, &behind_agent].map(|cluster| cluster.urls().remove(0));
+    for url in [&node, &other] {
+        for (method, name, body) in [
+            ("PUT", "wide", r#"{"column":"int8"}"#),
+            ("PUT", "short", r#"{"max_value":5}"#),
+            ("PUT", "retired", ""),
+            ("DELETE", "retired", ""),
+        ] {
+            send(method, &format!("{url}/v1/sequences/{name}"), body, &[]).await;
+        }
+    }
+    let agent = Agent::spawn(["agent", "--listen", "127.0.0.1:0", "--url", &other]).await;
+    let long = "x".repeat(64 * 1024 + 1);
+    let too_large: (&str, &str, &[&str], u16) = ("p/leases", &long, &[], 413);
+    let mut replays = 0;
+
+    for (path, body, headers, status) in COMPARED_LEASES.iter().copied().chain([too_large]) {
+        let url = format!("{node}/v1/sequences/{path}");
+        let expected = send("POST", &url, body, headers).await;
+        let actual = agent.post(path, body, headers).await;
+
+        let request = format!("{path} {headers:?} {body:.40}");
+        assert_eq!(expected.status, status, "{request}: {}", expected.text);
+        assert_eq!(comparable(&actual), comparable(&expected), "{request}");
+        replays += usize::from(actual.headers.contains_key("idempotency-replayed"));
+    }
+    assert_eq!(replays, 2);
+}
+
+#[tokio::test]
+async fn short_timeout_parameter_replaces_the_deadline() {
+    let directory = tempdir().unwrap();
+    let mut cluster = one_node(directory.path()).await;
+    let url = cluster.urls().remove(0);
+    let arguments = ["agent", "--listen", "127.0.0.1:0", "--timeout", "60s"];
+    let agent = Agent::spawn(arguments.into_iter().chain(["--url", &url])).await;
+    cluster.kill(&[1]).await.unwrap();
+
+    for (path, detail) in [
+        ("p/leases?timeout=70ms", " in 70ms "),
+        ("p/leases?timeout=10ms", " in 50ms "),
+        ("p/next?timeout=10ms", " within 10ms"),
+    ] {
+        let response = agent.post(path, "", &[]).await;
+
+        // On a busy machine, the timeout can expire before the connection is refused.
+        if response.field("code") != "timed_out" {
+            assert_eq!(response.field("code"), "unavailable");
+            assert!(response.text.contains(detail), "{}", response.text);
+        }
+    }
+}
+
+#[tokio::test]
+async fn long_timeout_parameter_outlasts_the_deadline() {
+    let directory = tempdir().unwrap();
+    let mut cluster = one_node(directory.path()).await;
+    let agent = Agent::for_cluster(&cluster).await;
+    cluster.kill(&[1]).await.unwrap();
+    let restart = async {
+        // These requests start after the others, and fail at the agent's deadline.
+        for path in ["p/next", "p/leases"] {
+            assert!(503 <= agent.post(path, "", &[]).await.status);
+        }
+        cluster.start_all().unwrap();
+    };
+
+    let (next, lease, ()) = tokio::join!(
+        agent.post("p/next?timeout=60s", "", &[]),
+        agent.post("p/leases?timeout=60s", "", &[]),
+        restart
+    );
+
+    assert_eq!(next.status, 200, "{}", next.text);
+    assert_eq!(lease.status, 201, "{}", lease.text);
+}
+
+#[tokio::test]
+async fn served_document_is_the_checked_in_one_and_lists_every_route() {
+    let directory = tempdir().unwrap();
+    let cluster = one_node(directory.path()).await;
+    let agent = Agent::for_cluster(&cluster).await;
+
+    let served = agent.send("GET", "/openapi.json", "", &[]).await.json();
+
+    assert_eq!(served, *AGENT_DOCUMENT);
+    let source = include_str!("../../../src/agent/api.rs");
+    let routes = source.split(".route(\"").skip(1);
+    let routes: BTreeSet<_> = routes.filter_map(|rest| rest.split('"').next()).collect();
+    let paths = served["paths"].as_object().unwrap().keys();
+    assert_eq!(routes, paths.map(String::as_str).collect::<BTreeSet<_>>());
 }
 
 #[tokio::test]
@@ -332,8 +504,16 @@ const INVALID_REQUESTS: &[(&str, &str, u16, &str, &str)] = &[
         "",
         400,
         "invalid_count",
-        "the only query parameter is count",
+        "the only query parameters are count and timeout",
     ),
+    (
+        "p/next?timeout=61s",
+        "",
+        400,
+        "invalid_query",
+        "timeout: expected a duration from 10ms to 60s",
+    ),
+    ("%ff/next", "", 400, "invalid_name", "not valid UTF-8"),
     (
         "p/next",
         r#"{"number":1}"#,
@@ -391,7 +571,8 @@ async fn invalid_requests_get_problem_documents() {
         (405, "method_not_allowed".to_owned())
     );
     let long = "x".repeat(64 * 1024 + 1);
-    assert_eq!(agent.post("p/next", &long, &[]).await.status, 413);
+    let too_large = agent.post("p/next", &long, &[]).await;
+    assert_eq!(too_large.field("code"), "body_too_large");
     assert_eq!(
         agent.next("p", 1).await,
         [1],

@@ -13,10 +13,14 @@ use crate::support::node::{Node, serve_args, wait_until, wait_until_ready};
 static DOCUMENT: LazyLock<Value> =
     LazyLock::new(|| serde_json::from_str(include_str!("../../../docs/openapi.json")).unwrap());
 
+pub(crate) static AGENT_DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
+    serde_json::from_str(include_str!("../../../docs/agent-openapi.json")).unwrap()
+});
+
 /// Follows `value` if it is a `$ref`.
-fn resolve_ref(value: &'static Value) -> &'static Value {
+fn resolve_ref<'d>(document: &'d Value, value: &'d Value) -> &'d Value {
     match value["$ref"].as_str() {
-        Some(reference) => DOCUMENT.pointer(&reference[1..]).unwrap(),
+        Some(reference) => document.pointer(&reference[1..]).unwrap(),
         None => value,
     }
 }
@@ -33,19 +37,27 @@ fn matches_template(template: &str, path: &str) -> bool {
     }
 }
 
-/// Asserts that the document describes this response. Ignores requests that the document does not
-/// list.
+/// Asserts that a node's document describes this response, if it comes from a node.
 pub(crate) fn assert_described(method: &str, url: &str, answer: &HttpResponse) {
-    // The agent serves some of the same paths, but does not send this header.
-    if !answer.headers.contains_key("highwater-node") {
-        return;
+    // The agent serves some of the same paths, but sends this header only with a node's grant.
+    if answer.headers.contains_key("highwater-node") {
+        assert_described_in(&DOCUMENT, method, url, answer);
     }
+}
+
+/// Asserts that `document` describes this response. Ignores requests that it does not list.
+pub(crate) fn assert_described_in(
+    document: &Value,
+    method: &str,
+    url: &str,
+    answer: &HttpResponse,
+) {
     let path = url
         .trim_start_matches("http://")
         .trim_start_matches("https://");
     let path = &path[path.find('/').unwrap_or(path.len())..];
     let path = path.split('?').next().unwrap();
-    let mut paths = DOCUMENT["paths"].as_object().unwrap().iter();
+    let mut paths = document["paths"].as_object().unwrap().iter();
     let operations = paths.find(|(template, _)| matches_template(template, path));
     let method = method.to_ascii_lowercase();
     let Some(operation) = operations.and_then(|(_, operations)| operations.get(&method)) else {
@@ -62,8 +74,9 @@ pub(crate) fn assert_described(method: &str, url: &str, answer: &HttpResponse) {
         return;
     }
     let status = answer.status;
-    let response = resolve_ref(&operation["responses"][status.to_string()]);
-    let content = &response["content"][media];
+    let response = resolve_ref(document, &operation["responses"][status.to_string()]);
+    let content = response["content"].get(media);
+    let content = content.unwrap_or(&response["x-alternative-content"][media]);
     let codes = &content["schema"]["properties"]["code"]["enum"];
     let is_described = match codes.as_array() {
         Some(codes) => codes.iter().any(|known| *known == code),
@@ -71,8 +84,8 @@ pub(crate) fn assert_described(method: &str, url: &str, answer: &HttpResponse) {
     };
     assert!(
         is_described,
-        "docs/openapi.json does not have {status} {media} {code} for {method} {path}: {:.500}",
-        answer.text
+        "the document {} does not have {status} {media} {code} for {method} {path}: {:.500}",
+        document["info"]["title"], answer.text
     );
 }
 
@@ -90,7 +103,7 @@ async fn query_parameters_match_document() {
                 continue;
             }
             let parameters = operation["parameters"].as_array().unwrap();
-            let options = parameters.iter().map(resolve_ref);
+            let options = parameters.iter().map(|value| resolve_ref(&DOCUMENT, value));
             let options = options.filter(|parameter| parameter["in"] == "query");
             let described: BTreeSet<_> = options
                 .map(|option| option["name"].as_str().unwrap().to_owned())

@@ -3,6 +3,7 @@
 //! The doc comments on these types become the descriptions in `docs/openapi.json`.
 
 mod admin;
+mod agent;
 mod cluster;
 mod code;
 mod column;
@@ -18,6 +19,7 @@ mod token;
 pub use admin::{
     ClusterStatusBody, FinishedRestoreBody, RestoreBody, SequenceLimitBody, SetSequenceLimitBody,
 };
+pub use agent::{DiscardedBody, NextBody, ReadyBody, RemainingBody};
 pub use cluster::{
     AdmitBody, AdmittedBody, AdmittedMemberBody, ClusterBody, MemberBody, MemberChangedBody,
     MemberDisk, MemberRole, MembersBody, ReplaceBody, TransferBody, TransferredBody,
@@ -271,15 +273,6 @@ pub struct GrantBody {
     /// a commit, so it loses the speed of the cache.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cached: bool,
-}
-
-/// The agent's response to `POST /v1/sequences/{name}/next`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NextBody {
-    /// The sequence's name.
-    pub sequence: SequenceName,
-    /// The ids, in increasing order.
-    pub ids: Vec<Number>,
 }
 
 /// The request body of `POST /v1/sequences/{name}/advance`.

@@ -52,16 +52,21 @@ impl FromRequestParts<Api> for Name {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, ApiError> {
-        let name = if let Some(name) = lease_path_sequence(parts.uri.path()) {
-            name
-        } else if let Ok(Path(text)) = Path::<String>::from_request_parts(parts, api).await {
-            text.parse().map_err(ApiError::InvalidName)?
-        } else {
-            return Err(ApiError::NameEncoding);
+        let name = match lease_path_sequence(parts.uri.path()) {
+            Some(name) => name,
+            None => routed_name(parts).await?,
         };
         let (caller, permission) = api.access()?;
         caller.check_sequence(permission, &name)?;
         Ok(Self(name))
+    }
+}
+
+/// Parses the sequence name that the router has matched in the path.
+pub(super) async fn routed_name(parts: &mut Parts) -> Result<SequenceName, ApiError> {
+    match Path::<String>::from_request_parts(parts, &()).await {
+        Ok(Path(text)) => text.parse().map_err(ApiError::InvalidName),
+        Err(_rejection) => Err(ApiError::NameEncoding),
     }
 }
 
@@ -175,7 +180,7 @@ impl<'de> Deserialize<'de> for NoBody {
 /// The `timeout` query parameter: how long a request may take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub(crate) struct Timeout(Duration);
+pub(crate) struct Timeout(pub(super) Duration);
 
 impl Timeout {
     /// Returns the deadline, counted from now.
@@ -211,7 +216,7 @@ impl TryFrom<String> for Timeout {
 }
 
 /// Parses a JSON body. An empty body yields the default value.
-fn parse_body<T: DeserializeOwned + Default>(
+pub(super) fn parse_body<T: DeserializeOwned + Default>(
     headers: &HeaderMap,
     bytes: &[u8],
 ) -> Result<T, ApiError> {
@@ -259,7 +264,7 @@ fn may_be_json(content_type: &HeaderValue) -> bool {
         || (essence.starts_with("application/") && essence.ends_with("+json"))
 }
 
-async fn read(headers: &HeaderMap, body: Body) -> Result<Bytes, ApiError> {
+pub(super) async fn read(headers: &HeaderMap, body: Body) -> Result<Bytes, ApiError> {
     let declared = headers
         .get(CONTENT_LENGTH)
         .and_then(|value| value.to_str().ok()?.parse().ok());

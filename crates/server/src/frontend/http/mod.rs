@@ -16,6 +16,7 @@
 //! scope for its path is rejected before its body is read. Every failure is an [`ApiError`], which
 //! states whether the request may have been applied.
 
+pub mod agent_requests;
 mod error;
 mod extract;
 #[cfg(any(fuzzing, test))]

@@ -1,75 +1,58 @@
-//! Generates the OpenAPI document and checks it against the checked-in file.
+//! Builds an OpenAPI document from the descriptions of its operations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use highwater_common::wire::ProblemCode::*;
-use highwater_common::wire::{Problem, ProblemCode};
+use highwater_common::wire::Problem;
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::OPENAPI;
 use super::operation::{Operation, RequestBody, ResponseBody};
-use super::operations;
-use crate::frontend::http::routes::{self, DELETE, GET, PATCH, POST, PUT, Route};
-use crate::service::Permission;
+use crate::frontend::http::routes::{DELETE, GET, PATCH, POST, PUT};
 
 const PROBLEM: &str = "application/problem+json";
+/// The extension that holds a response's other bodies, in the same form as `content`.
+///
+/// Generators cannot use a `content` with bodies of different types. openapi-typescript makes the
+/// result a union, whose fields do not compile, and openapi-python-client parses every response as
+/// the first media type.
+const ALTERNATIVE_CONTENT: &str = "x-alternative-content";
 
-/// The top-level document, with its fields in reading order. The parts that do not depend on the
-/// routes come from `frame.json`.
+/// The top-level document, with its fields in reading order.
 #[derive(Serialize, Deserialize)]
-struct Document {
+pub(super) struct Document {
     openapi: String,
-    info: Map<String, Value>,
-    servers: Value,
-    /// Authentication is optional, because a node without tokens requires none.
-    security: Value,
+    pub(super) info: Map<String, Value>,
+    pub(super) servers: Value,
+    /// A node's authentication is optional, because a node without tokens requires none.
+    pub(super) security: Value,
     #[serde(default)]
     paths: BTreeMap<String, Map<String, Value>>,
-    components: Map<String, Value>,
+    pub(super) components: Value,
 }
 
-/// The shared schemas and responses that operations refer to.
-struct Components {
+impl Document {
+    /// Returns the parts of a node's document that do not depend on the routes.
+    pub(super) fn frame() -> Self {
+        let mut frame: Self = serde_json::from_str(include_str!("frame.json")).unwrap();
+        let version = env!("CARGO_PKG_VERSION");
+        frame.info.insert("version".to_owned(), version.into());
+        frame
+    }
+}
+
+/// A document, and the shared schemas and responses that its operations refer to.
+pub(super) struct DocumentBuilder {
+    document: Document,
+    /// Names of the headers that every response has.
+    common_headers: &'static [&'static str],
     /// Schemas of response bodies.
     response_schemas: SchemaGenerator,
     /// Schemas of request bodies. They differ from response schemas of the same type, because a
     /// request may omit fields.
     request_schemas: SchemaGenerator,
     responses: Map<String, Value>,
-}
-
-fn document() -> String {
-    let mut document: Document = serde_json::from_str(include_str!("frame.json")).unwrap();
-    let version = env!("CARGO_PKG_VERSION");
-    document.info.insert("version".to_owned(), version.into());
-    let mut components = Components::new();
-    let routes = routes();
-    for operation in operations::all() {
-        let matches_operation = |route: &&Route| route.is(operation.method, operation.path);
-        let route = routes
-            .iter()
-            .find(matches_operation)
-            .expect("every operation must have a route");
-        let described = components.operation(&operation, route.permission);
-        let of_path = document.paths.entry(operation.path.to_owned());
-        let method = method(&operation).to_owned();
-        of_path.or_default().insert(method, described);
-    }
-    document.components.extend(components.into_sections());
-    let text = serde_json::to_string_pretty(&document).unwrap() + "\n";
-    // Descriptions come from doc comments, so undo their line wrapping.
-    text.replace("\\n", " ")
-}
-
-/// Returns the API routes, without those of the status page.
-fn routes() -> Vec<Route> {
-    let routes = routes::all().into_iter();
-    routes
-        .filter(|route| route.permission != Permission::Page)
-        .collect()
 }
 
 fn method(operation: &Operation) -> &'static str {
@@ -84,12 +67,12 @@ fn method(operation: &Operation) -> &'static str {
     named.expect("unsupported HTTP method").1
 }
 
-fn reference(kind: &str, name: &str) -> Value {
+pub(super) fn reference(kind: &str, name: &str) -> Value {
     json!({"$ref": format!("#/components/{kind}/{name}")})
 }
 
-impl Components {
-    fn new() -> Self {
+impl DocumentBuilder {
+    pub(super) fn new(document: Document, common_headers: &'static [&'static str]) -> Self {
         let schemas = |settings: SchemaSettings| {
             let place = "/components/schemas".into();
             settings
@@ -99,27 +82,36 @@ impl Components {
         let mut response_schemas = schemas(SchemaSettings::draft2020_12().for_serialize());
         response_schemas.subschema_for::<Problem>();
         Self {
+            document,
+            common_headers,
             response_schemas,
             request_schemas: schemas(SchemaSettings::draft2020_12().for_deserialize()),
             responses: Map::new(),
         }
     }
 
-    fn operation(&mut self, operation: &Operation, permission: Permission) -> Value {
-        let path = path_parameter(operation.path).map(|(parameter, _)| parameter);
-        let parameters = path.iter().chain(operation.options);
+    /// Adds an operation, and returns its entry for the caller to complete.
+    pub(super) fn add(
+        &mut self,
+        operation: &Operation,
+        path_parameter: Option<&'static str>,
+    ) -> &mut Value {
+        let described = self.operation(operation, path_parameter);
+        let of_path = self.document.paths.entry(operation.path.to_owned());
+        let entry = of_path.or_default().entry(method(operation));
+        entry.or_insert(described)
+    }
+
+    fn operation(&mut self, operation: &Operation, path_parameter: Option<&'static str>) -> Value {
+        let parameters = path_parameter.iter().chain(operation.options);
         let parameters = parameters.map(|name| reference("parameters", name));
-        let scope = permission_description(permission);
         let mut text = json!({
             "operationId": operation.id,
             "summary": operation.summary,
-            "description": format!("{} {scope}", operation.details).trim_start(),
+            "description": operation.details,
             "parameters": parameters.collect::<Vec<_>>(),
-            "responses": self.responses(operation, permission),
+            "responses": self.responses(operation),
         });
-        if permission == Permission::Nothing {
-            text["security"] = json!([]);
-        }
         let schema = match operation.body {
             RequestBody::Nothing => return text,
             RequestBody::Optional(schema_fn) | RequestBody::Object(schema_fn) => {
@@ -139,11 +131,7 @@ impl Components {
         text
     }
 
-    fn responses(
-        &mut self,
-        operation: &Operation,
-        permission: Permission,
-    ) -> BTreeMap<String, Value> {
+    fn responses(&mut self, operation: &Operation) -> BTreeMap<String, Value> {
         let mut responses: BTreeMap<String, Value> = BTreeMap::new();
         for (status, body) in &operation.responses {
             let (media, schema) = match body {
@@ -151,53 +139,82 @@ impl Components {
                     "application/json",
                     json!(schema_fn(&mut self.response_schemas)),
                 ),
-                ResponseBody::Other(media, description) => (
-                    *media,
-                    json!({"type": "string", "description": description}),
-                ),
+                ResponseBody::Other(media, description) => {
+                    let mut schema = json!({"type": "string", "description": description});
+                    if *media == "application/octet-stream" {
+                        schema["format"] = json!("binary");
+                    }
+                    (*media, schema)
+                }
             };
             let response = responses.entry(status.to_string()).or_insert_with(|| {
                 json!({
-                    "description": status_description(*status),
-                    "headers": headers(*status, operation.options),
+                    "description": format!("{}.", status_description(*status)),
+                    "headers": self.headers(*status, operation.options),
                     "content": {},
                 })
             });
-            response["content"][media] = json!({"schema": schema});
+            add_body(response, media, &schema);
         }
-        for (status, codes) in error_codes(operation, permission) {
+        for (status, codes) in error_codes(operation) {
             let codes: Vec<_> = codes.into_iter().collect();
-            let content = json!({"schema": {
+            let description = format!("Error codes: {}.", codes.join(", "));
+            let schema = json!({
                 "$ref": "#/components/schemas/Problem",
                 "properties": {"code": {"enum": codes}},
-            }});
+            });
             if let Some(response) = responses.get_mut(&status.to_string()) {
-                response["content"][PROBLEM] = content;
+                add_body(response, PROBLEM, &schema);
                 continue;
             }
             // Many operations share this response, so define it once under `components`.
             let name = codes.join(".");
             responses.insert(status.to_string(), reference("responses", &name));
             let response = json!({
-                "description": format!("Error codes: {}.", codes.join(", ")),
-                "headers": headers(status, &[]),
-                "content": {PROBLEM: content},
+                "description": description,
+                "headers": self.headers(status, &[]),
+                "content": {PROBLEM: {"schema": schema}},
             });
             self.responses.insert(name, response);
         }
         responses
     }
 
-    fn into_sections(mut self) -> [(String, Value); 2] {
+    fn headers(&self, status: u16, options: &[&str]) -> Value {
+        let mut names = self.common_headers.to_vec();
+        match status {
+            401 => names.push("WWW-Authenticate"),
+            429 | 503 => names.push("Retry-After"),
+            _ => {}
+        }
+        if options.contains(&"dry_run") {
+            names.push("Highwater-Dry-Run");
+        }
+        if options.contains(&"idempotency_key") {
+            names.push("Idempotency-Replayed");
+        }
+        let headers = names
+            .into_iter()
+            .map(|name| (name.to_owned(), reference("headers", name)));
+        Value::Object(headers.collect())
+    }
+
+    /// Returns the document's text.
+    pub(super) fn finish(mut self) -> String {
         let mut schemas = self.response_schemas.take_definitions(true);
         for (name, mut schema) in self.request_schemas.take_definitions(true) {
             without_null(&mut schema);
             schemas.insert(name, schema);
         }
-        [
-            ("responses".to_owned(), Value::Object(self.responses)),
-            ("schemas".to_owned(), Value::Object(schemas)),
-        ]
+        for schema in schemas.values_mut() {
+            constants_to_enum(schema);
+            without_null_defaults(schema);
+        }
+        self.document.components["responses"] = Value::Object(self.responses);
+        self.document.components["schemas"] = Value::Object(schemas);
+        let text = serde_json::to_string_pretty(&self.document).unwrap() + "\n";
+        // Descriptions come from doc comments, so undo their line wrapping.
+        text.replace("\\n", " ")
     }
 }
 
@@ -206,23 +223,61 @@ fn status_description(status: u16) -> &'static str {
     status.canonical_reason().unwrap()
 }
 
-fn headers(status: u16, options: &[&str]) -> Value {
-    let mut names = vec!["Highwater-Node"];
-    match status {
-        401 => names.push("WWW-Authenticate"),
-        429 | 503 => names.push("Retry-After"),
-        _ => {}
+/// Adds a body to a response. If its type differs from that of the first body, it becomes an
+/// alternative, which the response's description also mentions.
+fn add_body(response: &mut Value, media: &str, schema: &Value) {
+    let first = response["content"].as_object().unwrap().values().next();
+    if first.is_none_or(|first| first["schema"]["type"] == schema["type"]) {
+        response["content"][media] = json!({"schema": schema});
+        return;
     }
-    if options.contains(&"dry_run") {
-        names.push("Highwater-Dry-Run");
+    response[ALTERNATIVE_CONTENT][media] = json!({"schema": schema});
+    let alternative = match schema["description"].as_str() {
+        Some(body) => format!("The header `Accept: {media}` selects another body. {body}"),
+        None => format!("An error has the media type `{media}` instead."),
+    };
+    let description = response["description"].as_str().unwrap();
+    response["description"] = json!(format!("{description} {alternative}"));
+}
+
+/// Returns the operation's problem codes, grouped by HTTP status.
+fn error_codes(operation: &Operation) -> BTreeMap<u16, BTreeSet<&'static str>> {
+    let mut error_codes: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    for code in &operation.errors {
+        let status = code.status().as_u16();
+        error_codes.entry(status).or_default().insert(code.name());
     }
-    if options.contains(&"idempotency_key") {
-        names.push("Idempotency-Replayed");
+    error_codes
+}
+
+/// Rewrites a `oneOf` of constants as an `enum`, and moves their descriptions into the schema's.
+/// openapi-python-client accepts only the first constant of a `oneOf`.
+fn constants_to_enum(schema: &mut Value) {
+    let Some(variants) = schema["oneOf"].as_array() else {
+        return;
+    };
+    let mut description = schema["description"].as_str().unwrap().to_owned();
+    let mut values = Vec::new();
+    for variant in variants {
+        let Some(value) = variant["const"].as_str() else {
+            return;
+        };
+        let meaning = variant["description"].as_str().unwrap();
+        description.push_str(&format!(" `{value}`: {meaning}"));
+        values.push(value);
     }
-    let headers = names
-        .into_iter()
-        .map(|name| (name.to_owned(), reference("headers", name)));
-    Value::Object(headers.collect())
+    *schema = json!({"description": description, "type": "string", "enum": values});
+}
+
+/// Removes `"default": null` from optional fields. openapi-typescript requires a field that has a
+/// default, even in a request.
+fn without_null_defaults(schema: &mut Value) {
+    let Some(Value::Object(fields)) = schema.get_mut("properties") else {
+        return;
+    };
+    for field in fields.values_mut().filter_map(Value::as_object_mut) {
+        field.retain(|keyword, value| keyword != "default" || !value.is_null());
+    }
 }
 
 /// Removes `null` from optional numbers. The API rejects it because it may stand for a value that
@@ -242,105 +297,15 @@ fn without_null(schema: &mut Value) {
     }
 }
 
-fn permission_description(permission: Permission) -> &'static str {
-    match permission {
-        Permission::Nothing | Permission::Page => "No token is required.",
-        Permission::Token => "Required scope: any.",
-        Permission::Read => "Required scope: `read`.",
-        Permission::ReadSequence => "Required scope: `read`, or `lease` for the sequence.",
-        Permission::Lease => "Required scope: `lease` for the sequence.",
-        Permission::Leases => "Required scope: `lease` for every sequence in the request.",
-        Permission::Backup => "Required scope: `backup`.",
-        Permission::Admin => "Required scope: `admin`.",
-    }
-}
-
-/// Returns the name of the path's parameter and the errors that an invalid value causes.
-fn path_parameter(path: &str) -> Option<(&'static str, &'static [ProblemCode])> {
-    let parameters: [(&str, _, &[_]); 3] = [
-        ("/v1/sequences/{name}", "sequence", &[InvalidName]),
-        (
-            "/v1/tokens/{name}",
-            "token",
-            &[InvalidTokenName, UnknownPath],
-        ),
-        (
-            "/v1/cluster/members/{id}",
-            "member",
-            &[InvalidNodeId, UnknownPath],
-        ),
-    ];
-    let mut parameters = parameters.into_iter();
-    let found = parameters.find(|(begins, ..)| path.starts_with(begins))?;
-    Some((found.1, found.2))
-}
-
-/// Returns the operation's problem codes, grouped by HTTP status.
-fn error_codes(
-    operation: &Operation,
-    permission: Permission,
-) -> BTreeMap<u16, BTreeSet<&'static str>> {
-    // Any request can fail with these.
-    let mut codes = vec![InvalidRequest, TlsRequired, CrossSite, Overloaded];
-    codes.extend(&operation.errors);
-    if permission != Permission::Nothing {
-        codes.extend([Unauthenticated, Quota, Starting]);
-    }
-    if !matches!(permission, Permission::Nothing | Permission::Token) {
-        codes.push(Denied);
-    }
-    if let Some((_, wrong)) = path_parameter(operation.path) {
-        codes.extend(wrong);
-    }
-    // An operation with a timeout contacts the cluster.
-    if operation.options.contains(&"timeout") {
-        codes.extend([InvalidQuery, NoLeader, Starting]);
-    }
-    if operation.method != GET {
-        codes.extend([InvalidKey, InvalidBody, UnsupportedMediaType, BodyTooLarge]);
-    }
-    if !matches!(operation.body, RequestBody::Nothing) {
-        codes.push(UnknownField);
-    }
-    let mut error_codes: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-    for code in codes {
-        let status = code.status().as_u16();
-        error_codes.entry(status).or_default().insert(code.name());
-    }
-    error_codes
-}
-
-#[test]
-fn routes_and_operations_match_one_to_one() {
-    let described = operations::all();
-    let is_described = |route: &Route| {
-        let matching = described
-            .iter()
-            .filter(|operation| route.is(operation.method, operation.path));
-        matching.count() == 1
-    };
-
-    let routes = routes();
-
-    let missing: Vec<_> = routes.iter().filter(|route| !is_described(route)).collect();
-    assert!(
-        missing.is_empty(),
-        "routes missing from openapi/operations.rs: {missing:?}"
-    );
-    assert_eq!(routes.len(), described.len(), "an operation has no route");
-}
-
-#[test]
-fn checked_in_document_is_up_to_date() {
-    let document = document();
-
+/// Asserts that `docs/{file}` holds `document`, or writes it if `HIGHWATER_TEST_GOLDEN` is `write`.
+pub(super) fn assert_checked_in(file: &str, document: &str) {
+    let path = format!("{}/../../docs/{file}", env!("CARGO_MANIFEST_DIR"));
     if std::env::var_os("HIGHWATER_TEST_GOLDEN").is_some_and(|value| value == "write") {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/openapi.json");
         std::fs::write(path, document).unwrap();
         return;
     }
     assert!(
-        document == OPENAPI,
-        "docs/openapi.json is out of date: regenerate it with HIGHWATER_TEST_GOLDEN=write cargo nextest run openapi"
+        document == std::fs::read_to_string(path).unwrap(),
+        "docs/{file} is out of date: regenerate it with HIGHWATER_TEST_GOLDEN=write cargo nextest run openapi"
     );
 }

@@ -2,10 +2,14 @@
 //!
 //! The node serves the checked-in file. A test generates the document from the
 //! [routes](super::routes), the body types in [`wire`](crate::wire) and the descriptions in
-//! `operations`, and fails if the file differs.
+//! `operations`, and fails if the file differs. Another test does the same for the agent's document.
 
 #[cfg(test)]
+mod agent;
+#[cfg(test)]
 mod document;
+#[cfg(test)]
+mod node;
 #[cfg(test)]
 mod operation;
 #[cfg(test)]

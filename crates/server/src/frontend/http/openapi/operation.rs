@@ -7,6 +7,14 @@ use schemars::{Schema, SchemaGenerator};
 /// A function that generates a type's schema.
 pub(super) type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
 
+/// Expands to the `SchemaFn` of a type.
+macro_rules! typed {
+    ($body:ty) => {
+        schemars::SchemaGenerator::subschema_for::<$body>
+    };
+}
+pub(super) use typed;
+
 /// The shape of a request body.
 #[derive(Clone, Copy)]
 pub(super) enum RequestBody {
@@ -38,8 +46,8 @@ pub(super) struct Operation {
     pub(super) options: &'static [&'static str],
     pub(super) body: RequestBody,
     pub(super) responses: Vec<(u16, ResponseBody)>,
-    /// Errors specific to this operation, in addition to those that follow from its permission,
-    /// path and method.
+    /// The operation's errors. For a node, `node` adds those that follow from the permission, the
+    /// path and the method.
     pub(super) errors: Vec<ProblemCode>,
 }
 

@@ -4,19 +4,11 @@
 use highwater_common::sequence::IMPORT_PARTS_MAX;
 use highwater_common::wire::ProblemCode::*;
 use highwater_common::wire::*;
-use schemars::SchemaGenerator;
 
-use super::operation::{Operation, RequestBody, ResponseBody};
+use super::operation::{Operation, RequestBody, ResponseBody, typed};
 use crate::frontend::http::routes::{DELETE, GET, PATCH, POST, PUT};
 use crate::frontend::http::status_page::history::HistoryBody;
 use crate::table::GRANT_PARTS_MAX;
-
-/// Expands to the `SchemaFn` of a type.
-macro_rules! typed {
-    ($body:ty) => {
-        SchemaGenerator::subschema_for::<$body>
-    };
-}
 
 /// Errors of any operation that goes through the log.
 const COMMIT_ERRORS: &[ProblemCode] = &[DiskFull, DiskStuck, Draining, TimedOut, LeaderLost];
