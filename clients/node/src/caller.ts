@@ -20,7 +20,7 @@ import type { Topology } from "./topology.js";
 
 /** Further calls queue before they choose a node, so that a burst is not mistaken for a slow node. */
 const FIRST_ATTEMPTS_IN_FLIGHT_MAX = 64;
-/** The limit for all calls of a client together. */
+/** The limit for all calls of a client together. A call's first attempt on each node does not count. */
 const RETRIES_PER_SECOND_MAX = 50;
 /** A pending connection keeps the process alive. This pause lets an idle process exit before the next one. */
 const RETRY_PAUSE_MIN_MS = 5;
@@ -30,6 +30,8 @@ export interface Call<T> extends ApiRequest {
   readonly parse: (response: Success) => T;
   /** The advice after an unknown outcome, if it is not simply to retry. */
   readonly advice?: string | undefined;
+  /** Runs before each attempt. */
+  readonly onSend?: (() => void) | undefined;
   /** Runs after each attempt that was or may have been applied, unless it returned a valid response. */
   readonly onUnknown?: () => void;
   /** Returns whether to treat this retryable error as a rejection, because the caller has a better request. */
@@ -77,9 +79,10 @@ export class Caller {
     let unknown: Failure | undefined;
     for (let attempts = 0; !call.isAbandoned?.(); attempts++) {
       const candidate = candidates.reduce((best, other) => (other.notBefore < best.notBefore ? other : best));
-      if (attempts > 0 && !(await this.#waitToRetry(candidate.notBefore, latest))) break;
+      if (attempts > 0 && !(await this.#waitToRetry(candidate, latest))) break;
       if (now() >= latest || call.isAbandoned?.()) break;
       const budgetMs = attemptBudget(candidates.length, attempts, until - now());
+      call.onSend?.();
       const result = await this.#sender.attempt(candidate.node, call, budgetMs);
       if (result.kind === "success") {
         this.#topology.noteSuccess(candidate.node, this.deadlineMs);
@@ -102,7 +105,8 @@ export class Caller {
   }
 
   /** Waits for the node's backoff and the client's retry budget. Returns false if they last beyond `latest`. */
-  async #waitToRetry(notBefore: number, latest: number): Promise<boolean> {
+  async #waitToRetry({ failures, notBefore }: Candidate, latest: number): Promise<boolean> {
+    if (failures === 0) return sleep(RETRY_PAUSE_MIN_MS).then(() => true);
     // The unused budget of the last second is available immediately.
     const slot = Math.max(this.#retrySlot, performance.now() - 1_000) + 1_000 / RETRIES_PER_SECOND_MAX;
     const delayMs = Math.max(slot - performance.now(), notBefore - now(), RETRY_PAUSE_MIN_MS);

@@ -6,6 +6,8 @@ import type { Grant } from "./results.js";
 
 /** The most sequences that the fence remembers. It forgets the least recently leased one first. */
 const SEQUENCES_MAX = 100_000;
+/** Lower than every id. */
+const NO_ID = -1n;
 
 export interface ClusterIdentity {
   readonly cluster: string;
@@ -13,8 +15,16 @@ export interface ClusterIdentity {
 }
 
 interface SequenceHistory {
+  /** The cluster of the latest grant. */
+  readonly cluster: string;
   readonly highest: bigint;
+  /** The id that even a replayed or concurrent grant must exceed. A restore or a duplicate grant raises it. */
+  floor: bigint;
   cached: boolean;
+}
+
+function max(one: bigint, other: bigint): bigint {
+  return one > other ? one : other;
 }
 
 export class Fence {
@@ -68,21 +78,27 @@ export class Fence {
   }
 
   /**
-   * Records the grant, or throws `Fenced`. `floor` is the highest id known when the lease was sent, because responses
-   * to concurrent leases may arrive in any order.
+   * Records the grant, or throws `Fenced`. `highestWhenSent` is the highest id known when the lease was sent, because
+   * responses to concurrent leases may arrive in any order.
    */
-  accept(grant: Grant, floor: bigint | undefined): void {
-    let conflict = this.conflict(grant);
-    if (!conflict && floor !== undefined && grant.first <= floor) {
-      conflict = `${floor} was already granted, so a restore advanced the sequence too little; advance it past all ids`;
+  accept(grant: Grant, highestWhenSent: bigint | undefined): void {
+    const { sequence, cluster, epoch, first, last, cached } = grant;
+    const fenced = (reason: string) => new Fenced(`${first} to ${last} of ${sequence} must not be used: ${reason}`);
+    const conflict = this.conflict(grant);
+    if (conflict) throw fenced(conflict);
+    const history = this.#sequences.get(sequence) ?? { cluster, cached, highest: NO_ID, floor: NO_ID };
+    // A restore drops all idempotency keys, so even a replay must be above every id of the old cluster.
+    const floor = history.cluster === cluster ? history.floor : history.highest;
+    const required = max(floor, highestWhenSent ?? NO_ID);
+    if (first <= required) {
+      history.floor = required;
+      throw fenced(
+        `${required} was already granted, so a restore advanced the sequence too little; advance it past all ids`,
+      );
     }
-    if (conflict) {
-      throw new Fenced(`${grant.first} to ${grant.last} of ${grant.sequence} must not be used: ${conflict}`);
-    }
-    this.#current = { cluster: grant.cluster, epoch: grant.epoch };
-    const earlier = this.#sequences.get(grant.sequence)?.highest ?? 0n;
-    this.#sequences.delete(grant.sequence);
-    this.#sequences.set(grant.sequence, { highest: earlier > grant.last ? earlier : grant.last, cached: grant.cached });
+    this.#current = { cluster, epoch };
+    this.#sequences.delete(sequence);
+    this.#sequences.set(sequence, { cluster, cached, floor, highest: max(history.highest, last) });
     if (this.#sequences.size > SEQUENCES_MAX) {
       const [oldest = ""] = this.#sequences.keys();
       this.#sequences.delete(oldest);

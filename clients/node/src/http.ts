@@ -31,11 +31,13 @@ const CONNECT_HINTS: readonly (readonly [RegExp, string])[] = [
 
 export class HttpTransport implements Transport {
   readonly #plain = new Agent(POOL);
-  readonly #tls = new TlsAgent(POOL);
+  readonly #tls: TlsAgent;
   readonly #caFile: CaFile | undefined;
 
   constructor(caFile: CaFile | undefined) {
     this.#caFile = caFile;
+    // NODE_TLS_REJECT_UNAUTHORIZED=0 would otherwise disable verification against the CA file.
+    this.#tls = new TlsAgent(caFile ? { ...POOL, rejectUnauthorized: true } : POOL);
   }
 
   send(request: HttpRequest): Promise<HttpResponse | NoResponse> {

@@ -16,11 +16,13 @@ export interface Refill {
   readonly count: number;
   readonly until: number;
   readonly isAbandoned: () => boolean;
+  /** Runs before each lease request. */
+  readonly onSend: () => void;
   /** Receives the largest lease that the cluster allows. */
   readonly onLimit: (count: number) => void;
 }
 
-type LeaseControls = Pick<Call<unknown>, "key" | "yieldsTo" | "isAbandoned"> & { readonly until?: number };
+type LeaseControls = Pick<Call<unknown>, "key" | "yieldsTo" | "isAbandoned" | "onSend"> & { readonly until?: number };
 
 export function sequencePath(name: string): string {
   return `/v1/sequences/${name}`;
@@ -68,7 +70,7 @@ export class Leases {
 
   /** Leases `refill.count` ids, or fewer if a limit, a quota or the end of the sequence requires it. */
   async refill(name: string, refill: Refill): Promise<Grant> {
-    const { until, isAbandoned } = refill;
+    const { until, isAbandoned, onSend } = refill;
     let { count } = refill;
     // A smaller lease is better than a wait if this one exceeds a second's quota, or if others used the quota first.
     const yieldsTo = (problem: Problem, earlierFailures: number): boolean => {
@@ -77,7 +79,7 @@ export class Leases {
     };
     for (;;) {
       try {
-        return await this.lease(name, count, { until, isAbandoned, yieldsTo });
+        return await this.lease(name, count, { until, isAbandoned, onSend, yieldsTo });
       } catch (error) {
         const problem = error instanceof Refused && count > 1 ? error.problem : undefined;
         if (!problem || !["quota", "invalid_count", "exhausted"].includes(problem.code)) throw error;

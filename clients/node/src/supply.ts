@@ -29,6 +29,8 @@ export class Supply {
   /** The number of refills that have begun. It identifies the current one. */
   #refills = 0;
   #refill: Promise<void> | undefined;
+  /** The number of the last refill that sent a lease request. */
+  #sentRefill = 0;
   #refillAfter = 0;
   /** The error of the last refill, if it failed. */
   #failure: unknown;
@@ -101,7 +103,8 @@ export class Supply {
     const error = this.#closedError();
     this.#settle(() => error);
     const release = keepAlive();
-    await this.#refill;
+    // A refill that has sent no lease never will, and may still wait a long time for the check of the node list.
+    if (this.#sentRefill === this.#refills) await this.#refill;
     release();
     return this.buffer.drain();
   }
@@ -120,6 +123,7 @@ export class Supply {
       count: sizer.count(this.#waiters.demand - this.buffer.size),
       until: now() + this.#deadlineMs * REFILL_DEADLINE_FRACTION,
       isAbandoned: () => this.#closed || !isCurrent(),
+      onSend: () => (this.#sentRefill = number),
       onLimit: (count) => sizer.limit(count),
     });
     this.#refill = lease.then(

@@ -27,9 +27,11 @@ export class Topology {
   #check: Promise<void> | undefined;
   /** The reports of the last check, if it found several clusters. */
   #mismatch: readonly Member[] = [];
+  /** Whether a check has failed with `Fenced` since the last one that passed. */
+  #isFenced = false;
   #refreshAfter = 0;
 
-  /** `onMismatch` runs if a background check finds that the buffered ids may come from the wrong cluster. */
+  /** `onMismatch` runs if a check finds that the buffered ids may come from the wrong cluster. */
   constructor(nodes: Nodes, sender: Sender, fence: Fence, onMismatch: () => void) {
     this.#nodes = nodes;
     this.#sender = sender;
@@ -64,8 +66,8 @@ export class Topology {
   noteSuccess(node: string, deadlineMs: number): void {
     if (performance.now() < this.#refreshAfter || this.#status === "due") return;
     this.#scheduleRefresh();
-    const refresh = this.#status === "confirmed" ? this.#discover(node, deadlineMs) : this.#recheck(deadlineMs);
-    refresh.catch(ignore);
+    if (this.#status === "confirmed") this.#discover(node, deadlineMs).catch(ignore);
+    else this.#sharedCheck(now() + deadlineMs).catch(ignore);
   }
 
   #scheduleRefresh(): void {
@@ -79,20 +81,22 @@ export class Topology {
     }
   }
 
-  async #recheck(deadlineMs: number): Promise<void> {
-    try {
-      await this.#sharedCheck(now() + deadlineMs);
-    } catch (error) {
-      // All buffered ids of a pinned client are from the right cluster.
-      if (!(error instanceof Fenced) || this.#fence.pinned !== undefined) return;
-      this.repeatCheck();
-      this.#onMismatch();
-    }
+  #sharedCheck(until: number): Promise<void> {
+    this.#check ??= this.#runCheck(until)
+      .catch((error: unknown) => this.#failCheck(error))
+      .finally(() => (this.#check = undefined));
+    return this.#check;
   }
 
-  #sharedCheck(until: number): Promise<void> {
-    this.#check ??= this.#runCheck(until).finally(() => (this.#check = undefined));
-    return this.#check;
+  #failCheck(error: unknown): never {
+    // All buffered ids of a pinned client are from the right cluster.
+    if (error instanceof Fenced && this.#fence.pinned === undefined) {
+      this.repeatCheck();
+      // A discard drops the current refill and its error. The buffers stay empty, so one discard is enough.
+      if (!this.#isFenced) this.#onMismatch();
+      this.#isFenced = true;
+    }
+    throw error;
   }
 
   async #runCheck(until: number): Promise<void> {
@@ -115,6 +119,7 @@ export class Topology {
     const isComplete = reports.every(({ state }) => state === "member" || state === "anonymous");
     const isFinal = foreign.length === 0 && (isComplete || 2 * members.length > reports.length);
     this.#status = isFinal ? "confirmed" : "provisional";
+    this.#isFenced = false;
     this.#scheduleRefresh();
   }
 

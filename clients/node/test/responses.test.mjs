@@ -1,13 +1,15 @@
-// Responses that a healthy node does not send, from a scripted server.
+// Responses that a healthy node does not send, from a scripted server or transport.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setImmediate as nextTurn } from "node:timers/promises";
 
 import { Fenced, Unavailable, UnknownOutcome } from "highwater-client";
 
-import { connect, serve } from "./support.mjs";
+import { connect, inMemory, serve } from "./support.mjs";
 
 const CLUSTER = { cluster: "a".repeat(32), epoch: 1 };
+const RESTORED = { cluster: "c".repeat(32), epoch: 2 };
 const GRANT = { ...CLUSTER, sequence: "photos", first: 1, last: 1, count: 1, increment: 1, term: 1, index: 1 };
 
 function problem(code, outcome, retryable) {
@@ -83,5 +85,91 @@ test("a grant that contradicts an earlier one is fenced", async (t) => {
     await client.lease("photos");
 
     await assert.rejects(client.lease("photos"), (error) => error instanceof Fenced && message.test(error.message));
+  }
+});
+
+test("a fenced lease is fenced again when its key replays it", async (t) => {
+  const replayed = { "idempotency-replayed": "true" };
+  // The second identity stands for a node that was started from an old copy of its data directory.
+  for (const origin of [RESTORED, CLUSTER]) {
+    const [duplicate, advanced] = [{ ...GRANT, ...origin }, { ...GRANT, ...origin, first: 9, last: 9 }];
+    const replay = [201, duplicate, replayed];
+    const responses = [[201, GRANT], [201, duplicate], replay, [201, advanced], replay, [201, advanced, replayed]];
+    let identity = CLUSTER;
+    const client = inMemory(t, "node:1", ({ method }) => (method === "GET" ? [200, identity] : responses.shift()));
+    const lease = (key) => client.lease("photos", 1, { key });
+    await client.lease("photos");
+    identity = origin;
+
+    await assert.rejects(lease("duplicate"), Fenced);
+    await assert.rejects(lease("duplicate"), Fenced);
+    assert.equal((await lease("advanced")).first, 9n);
+    await assert.rejects(lease("duplicate"), Fenced);
+    assert.equal((await lease("advanced")).first, 9n);
+  }
+});
+
+test("a restored cluster's grant must be above the old cluster's concurrent grants", async (t) => {
+  const advanced = { ...GRANT, ...RESTORED, first: 9, last: 9 };
+  for (const earlier of [[GRANT], [GRANT, advanced]]) {
+    const grants = [...earlier, { ...GRANT, ...RESTORED }];
+    const client = inMemory(t, "node:1", ({ method }) => (method === "GET" ? [200, CLUSTER] : [201, grants.shift()]));
+
+    const leases = grants.map(() => client.lease("photos").then(() => "granted", ({ name }) => name));
+
+    assert.deepEqual(await Promise.all(leases), [...earlier.map(() => "granted"), "Fenced"]);
+  }
+});
+
+test("a check that finds another cluster after an outage discards the buffered ids", async (t) => {
+  for (const firstRecovers of [true, false]) {
+    let nodes = { first: CLUSTER };
+    const client = inMemory(t, "first:1,second:1", ({ method, url }) => {
+      const identity = nodes[new URL(url).hostname];
+      if (!identity) return [502, {}, { "retry-after": "60" }];
+      return method === "GET" ? [200, identity] : [201, { ...GRANT, count: 100, last: 100 }];
+    });
+    const photos = client.sequence("photos");
+    await photos.nextId();
+    nodes = {};
+    await assert.rejects(client.show("photos"), Unavailable);
+
+    nodes = { first: firstRecovers && CLUSTER, second: { ...CLUSTER, cluster: "b".repeat(32) } };
+
+    await assert.rejects(photos.nextIds(500), Fenced);
+    await assert.rejects(photos.nextId(), Fenced);
+    // The error of a background refill must survive the check that causes it.
+    const albums = client.sequence("albums");
+    albums.tryNextId();
+    await nextTurn();
+    assert.throws(() => albums.tryNextId(), Fenced);
+  }
+});
+
+test("the first attempt on each node is exempt from the retry budget", async (t) => {
+  // As retries, the attempts of these 64 calls would need 80 seconds of the budget.
+  const urls = Array.from({ length: 64 }, (_, index) => `node:${index + 1}`);
+  let first = 0;
+  const client = inMemory(t, urls, ({ method, url }) => {
+    if (method === "GET") return [200, CLUSTER];
+    return new URL(url).port === "64" ? [201, { ...GRANT, first: ++first, last: first }] : [502, {}];
+  });
+
+  await Promise.all(urls.map(() => client.lease("photos")));
+});
+
+test("close does not wait for a refill that has sent no lease", async (t) => {
+  const client = inMemory(t, "node:1", () => [502, {}]);
+  client.sequence("photos").tryNextId();
+
+  assert.deepEqual(await Promise.race([client.close(), nextTurn("pending")]), { photos: [] });
+});
+
+test("a change that is rejected after an unknown outcome is still unknown", async (t) => {
+  for (const [method, ...args] of [["advance", 5], ["retire"], ["createSequence"]]) {
+    const responses = [[200, CLUSTER], [502, {}], [403, problem("denied", "not_applied", false)]];
+    const client = inMemory(t, "node:1", () => responses.shift());
+
+    await assert.rejects(client[method]("photos", ...args), { outcome: "unknown", code: "denied" });
   }
 });

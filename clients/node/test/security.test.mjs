@@ -47,6 +47,9 @@ test("a node with TLS and tokens", async (t) => {
   });
 
   await t.test("is trusted only after its CA is written to the file", async (subtest) => {
+    // This variable must not override caFile.
+    process.env.NODE_TLS_REJECT_UNAUTHORIZED = "0";
+    subtest.after(() => delete process.env.NODE_TLS_REJECT_UNAUTHORIZED);
     const file = join(otherCerts, "ca.crt");
     const client = connect(subtest, node.url, { caFile: file, tokenFile, deadlineMs: 1_000 });
     const failure = () => client.lease("photos").then(() => assert.fail("the node was trusted"), String);

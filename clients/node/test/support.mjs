@@ -5,6 +5,7 @@ import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
 import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { createServer, request as httpRequest } from "node:http";
+import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -45,6 +46,16 @@ export function connect(t, urls, options = {}) {
   const client = new Client(urls, { deadlineMs: PATIENCE_MS, ...options });
   t.after(() => client.close());
   return client;
+}
+
+/** Returns a client without a network. `respond(request)` returns the status, body and headers of each response. */
+export function inMemory(t, urls, respond) {
+  const { TRANSPORT } = createRequire(createRequire(import.meta.url).resolve("highwater-client"))("./transport.js");
+  const send = async (request) => {
+    const [status, body, headers = {}] = respond(request);
+    return { status, headers, text: JSON.stringify(body) };
+  };
+  return connect(t, urls, { [TRANSPORT]: { send, close() {} } });
 }
 
 /** Starts a cluster of one node. `access` holds the CLI options that reach it. */

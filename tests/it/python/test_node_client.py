@@ -10,7 +10,7 @@ import node_package
 from node_package import ROOT, SOURCE, TSC
 
 # The files that start no node. Each class runs a part of the suite, so that it stays short.
-WITHOUT_NODES = {"buffer.test.mjs", "input.test.mjs", "responses.test.mjs"}
+WITHOUT_NODES = {"buffer.test.mjs", "clock.test.mjs", "input.test.mjs", "responses.test.mjs"}
 
 
 class BuiltPackage(unittest.TestCase):
