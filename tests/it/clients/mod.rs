@@ -1,6 +1,7 @@
 //! The Rust and Python clients, the agent and the examples, against real nodes.
 
 pub(crate) mod agent;
+mod conformance;
 mod examples;
 mod fork;
 mod handles;

@@ -8,8 +8,6 @@ import time
 import unittest
 from pathlib import Path
 
-import highwater
-
 # Longer than any step takes on a busy machine.
 PATIENCE = 40.0
 # Prefixes a command, so that its process exits even if the test is killed before its cleanup.
@@ -79,6 +77,8 @@ class Case(unittest.TestCase):
         return Path(directory.name)
 
     def client(self, nodes, **options):
+        import highwater  # here, so that the conformance runner works without the package
+
         client = highwater.Client(nodes, deadline=PATIENCE, **options)
         self.addCleanup(client.close)
         return client

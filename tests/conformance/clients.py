@@ -1,0 +1,88 @@
+"""The clients under test, and the runner's side of the driver protocol."""
+
+import json
+import os
+import queue
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+from pathlib import Path
+from typing import Callable, NamedTuple
+
+import node_package
+from nodes import DIES_WITH_TEST, PATIENCE
+
+ROOT = Path(__file__).resolve().parents[2]
+DRIVERS, PYTHON_PACKAGE = ROOT / "tests/conformance/drivers", ROOT / "clients/python/highwater"
+
+
+class Client(NamedTuple):
+    prepare: Callable  # takes a temporary directory, and returns the driver's command
+    capabilities: set
+
+
+def python(driver):
+    def prepare(directory):
+        # The copies keep their bytecode between scenarios, and the source tree gets none.
+        shutil.copytree(DRIVERS, directory, dirs_exist_ok=True)
+        shutil.copytree(PYTHON_PACKAGE, directory / "highwater")
+        return [sys.executable, "-E", directory / driver]
+
+    return prepare
+
+
+def node(directory):
+    node_package.build(directory)
+    return ["node", shutil.copy(DRIVERS / "node.mjs", directory)]
+
+
+def rust(_directory):
+    built = [file for file in ROOT.glob("target/debug/deps/it-*") if not file.suffix]
+    binary = os.environ.get("HIGHWATER_TEST_RUST_DRIVER") or max(built, key=os.path.getmtime, default=None)
+    assert binary, "the Rust driver is not built: run `cargo test --no-run --test it`"
+    test = "clients::conformance::rust::passes_odd_scenarios"
+    return ["env", "HIGHWATER_TEST_IS_DRIVER=1", binary, "--exact", test, "--nocapture", "--quiet"]
+
+
+CAPABILITIES = {"fork", "atomic_batches"}
+CLIENTS = {
+    "rust": Client(rust, {"fork"}),
+    "agent": Client(python("agent.py"), set()),
+    "python_blocking": Client(python("python_blocking.py"), {"fork", "atomic_batches"}),
+    "python_asyncio": Client(python("python_asyncio.py"), {"fork", "atomic_batches"}),
+    "node": Client(node, {"atomic_batches"}),
+}
+
+
+class Driver:
+    """A driver process, which the case's cleanup kills together with its children."""
+
+    def __init__(self, case, command, log):
+        with log.open("w") as errors:
+            pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": errors}
+            self.process = subprocess.Popen([*DIES_WITH_TEST, *command], **pipes, text=True, start_new_session=True)
+        self.replies = queue.SimpleQueue()
+        threading.Thread(target=self.read, daemon=True).start()
+        case.addCleanup(self.kill)
+
+    def read(self):
+        with self.process.stdout as lines:
+            for line in lines:
+                if line.startswith("{"):
+                    self.replies.put(line)
+        self.replies.put(None)
+
+    def call(self, op, **fields):
+        print(json.dumps({"op": op, **fields}), file=self.process.stdin, flush=True)
+        try:
+            line = self.replies.get(timeout=PATIENCE)
+        except queue.Empty:
+            raise AssertionError(f"the driver did not reply to {op}") from None
+        assert line, "the driver exited"
+        return json.loads(line)
+
+    def kill(self):
+        os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.wait()

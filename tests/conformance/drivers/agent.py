@@ -1,0 +1,75 @@
+"""The driver of `highwater agent`. The agent cannot change a sequence, so changes use the CLI and then `discard`."""
+
+import http.client
+import json
+import os
+import subprocess
+from contextlib import closing
+
+from shared import in_threads, serve
+
+PROGRAM = ["setpriv", "--pdeathsig", "KILL", os.environ["HIGHWATER_TEST_PROGRAM"]]
+KINDS = {"unavailable": "unavailable", "timed_out": "unknown", "fenced": "fenced"}
+
+
+class Problem(Exception):
+    def describe(self):
+        (problem,) = self.args
+        kind = KINDS.get(problem["code"], "refused")
+        return {"kind": kind, "outcome": problem["outcome"], "code": problem["code"], "text": problem["detail"]}
+
+
+class Driver:
+    def open(self, urls, sequence, deadline_ms, token_file, cluster_id):
+        self.name = sequence
+        self.options = ["--url", ",".join(urls), "--token-file", token_file, "--timeout", f"{deadline_ms}ms"]
+        pin = ["--cluster-id", cluster_id] if cluster_id else []
+        command = [*PROGRAM, "agent", "--listen", "127.0.0.1:0", *self.options, *pin]
+        self.agent = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True)
+        self.address = self.agent.stdout.readline().strip().removeprefix("http://")
+
+    def connect(self):
+        return closing(http.client.HTTPConnection(self.address))
+
+    def post(self, agent, route, headers=()):
+        agent.request("POST", f"/v1/sequences/{self.name}/{route}", headers=dict(headers))
+        response = agent.getresponse()
+        body = json.load(response)
+        if response.status >= 300:
+            raise Problem(body)
+        return body
+
+    def take(self, calls, batch):
+        ids = []
+        try:
+            with self.connect() as agent:
+                for _ in range(calls):
+                    ids += self.post(agent, f"next?count={batch}")["ids"]
+        except Problem as problem:
+            return ids, problem.describe()
+        return ids, None
+
+    def next(self, calls, batch, callers):
+        return in_threads(callers, lambda: self.take(calls, batch))
+
+    def lease(self, count, key):
+        with self.connect() as agent:
+            grant = self.post(agent, f"leases?count={count}", {"Idempotency-Key": key} if key else {})
+        return {"first": str(grant["first"]), "last": str(grant["last"])}
+
+    def change(self, *arguments):
+        subprocess.run([*PROGRAM, "sequence", *arguments, *self.options], stdout=subprocess.DEVNULL, check=True)
+        self.discard()
+
+    def advance(self, to):
+        self.change("advance", self.name, to)
+
+    def retire(self):
+        self.change("retire", self.name)
+
+    def discard(self):
+        with self.connect() as agent:
+            self.post(agent, "discard")
+
+
+serve(Driver(), Problem, Problem.describe)

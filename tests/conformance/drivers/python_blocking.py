@@ -1,0 +1,41 @@
+"""The driver of `highwater.Client`."""
+
+import highwater
+from shared import describe_library_error, in_child, in_threads, merge, serve
+
+
+class Driver:
+    def open(self, urls, sequence, deadline_ms, token_file, cluster_id):
+        self.client = highwater.Client(urls, deadline=deadline_ms / 1000, token_file=token_file, cluster_id=cluster_id)
+        self.name, self.handle = sequence, self.client.sequence(sequence)
+
+    def take(self, calls, batch):
+        ids = []
+        try:
+            for _ in range(calls):
+                ids += [self.handle.next_id()] if batch == 1 else self.handle.next_ids(batch)
+        except highwater.HighwaterError as error:
+            return ids, describe_library_error(error)
+        return ids, None
+
+    def next(self, calls, batch, callers):
+        return in_threads(callers, lambda: self.take(calls, batch))
+
+    def fork(self, calls):
+        return in_child(lambda: merge([self.take(calls, 1)]))
+
+    def lease(self, count, key):
+        grant = self.client.lease(self.name, count, key=key)
+        return {"first": str(grant.first), "last": str(grant.last)}
+
+    def advance(self, to):
+        self.client.advance(self.name, int(to))
+
+    def retire(self):
+        self.client.retire(self.name)
+
+    def discard(self):
+        self.handle.discard()
+
+
+serve(Driver(), highwater.HighwaterError, describe_library_error)

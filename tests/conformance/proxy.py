@@ -1,0 +1,166 @@
+"""HTTP proxies that stand between a client and its nodes, inject faults and record the responses."""
+
+import http.client
+import json
+import socket
+import threading
+from collections import Counter
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from http.server import BaseHTTPRequestHandler
+from typing import Optional
+
+from cluster import claim_port
+
+# A client whose URLs have a path prefix does not use the members' own addresses.
+PREFIX = "/proxied"
+REQUEST_FAULTS = ("hang", "drop_request")
+REPLY_FAULTS = ("drop_reply", "hold_reply", "kill_leader")
+
+
+@dataclass
+class Fault:
+    """A fault and how often it has fired. README.md describes the kinds."""
+
+    kind: str
+    times: Optional[int] = None
+    on: str = "leases"
+    one_node: bool = False
+    fired: int = 0
+    victim: Optional["Proxy"] = None
+    healed: threading.Event = field(default_factory=threading.Event)
+
+    def __post_init__(self):
+        assert self.kind in ("refuse", *REQUEST_FAULTS, *REPLY_FAULTS), f"{self.kind} is not a kind of fault"
+
+    def has_fired(self):
+        return self.fired >= (self.times or 1)
+
+
+class Network:
+    """One proxy per node. They share one fault at a time."""
+
+    def __init__(self, case, addresses, kill_leader):
+        self.lock = threading.Lock()
+        self.kill_leader = kill_leader
+        self.fault = None
+        self.leases = 0  # requests, whether or not they were forwarded
+        self.delivered = []  # the ranges in the responses that were passed on
+        self.problems = Counter()  # the nodes' error codes
+        self.proxies = [Proxy(case, self, address) for address in addresses]
+        self.urls = [f"http://127.0.0.1:{proxy.port}{PREFIX}" for proxy in self.proxies]
+        case.addCleanup(lambda: self.fault and self.fault.healed.set())
+
+    def inject(self, fault):
+        assert not self.fault, "the previous fault was not healed"
+        self.fault = fault
+        if fault.kind == "refuse":
+            for proxy in self.proxies:
+                proxy.stop()
+            # Only the kernel sees the client's attempts, so make one here.
+            for proxy in self.proxies:
+                with socket.socket() as probe:
+                    assert probe.connect_ex(("127.0.0.1", proxy.port)), "the proxy still accepts connections"
+            fault.fired = 1
+
+    def heal(self):
+        with self.lock:
+            fault, self.fault = self.fault, None
+        fault.healed.set()
+        if fault.kind == "refuse":
+            for proxy in self.proxies:
+                proxy.start()
+
+    def fire(self, kinds, proxy, route):
+        """Returns the current fault if it applies to this request, and counts it."""
+        # The lock also holds back other requests until a leader is dead.
+        with self.lock:
+            fault = self.fault
+            if not fault or fault.kind not in kinds or fault.on != route or fault.fired == fault.times:
+                return None
+            if fault.one_node and fault.victim not in (None, proxy):
+                return None
+            if fault.kind == "kill_leader":
+                self.kill_leader()
+            fault.victim = proxy
+            fault.fired += 1
+            return fault
+
+    def record(self, route, response, body):
+        with self.lock:
+            if response.headers.get_content_type() == "application/problem+json":
+                self.problems[json.loads(body)["code"]] += 1
+            elif route == "leases" and response.status < 300:
+                grant = json.loads(body)
+                self.delivered.append(range(int(grant["first"]), int(grant["last"]) + 1, int(grant["increment"])))
+
+
+class Proxy:
+    """Forwards the requests at one port to the node at `target`."""
+
+    def __init__(self, case, network, target):
+        self.network, self.target, self.port = network, target, claim_port(case)
+        self.connections = []
+        self.start()
+        case.addCleanup(self.stop)
+
+    def start(self):
+        self.listener = socket.create_server(("127.0.0.1", self.port))
+        self.acceptor = threading.Thread(target=self.accept, daemon=True)
+        self.acceptor.start()
+
+    def stop(self):
+        with suppress(OSError):
+            self.listener.shutdown(socket.SHUT_RDWR)
+        self.acceptor.join()
+        self.listener.close()
+        while self.connections:
+            with suppress(OSError):
+                self.connections.pop().shutdown(socket.SHUT_RDWR)
+
+    def accept(self):
+        with suppress(OSError):
+            while True:
+                connection, address = self.listener.accept()
+                self.connections.append(connection)
+                threading.Thread(target=self.serve, args=(connection, address), daemon=True).start()
+
+    def serve(self, connection, address):
+        # If the node is down or the client has left, the connection closes without a response.
+        with connection, suppress(OSError, http.client.HTTPException):
+            Handler(connection, address, self)
+
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+
+    def forward(self):
+        proxy, network = self.server, self.server.network
+        assert "Transfer-Encoding" not in self.headers, "the proxy needs a Content-Length"
+        request = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        route = self.path.partition("?")[0].rpartition("/")[2]
+        with network.lock:
+            network.leases += route == "leases"
+        if fault := network.fire(REQUEST_FAULTS, proxy, route):
+            if fault.kind == "hang":
+                fault.healed.wait()
+            raise ConnectionAbortedError
+        with closing(http.client.HTTPConnection(proxy.target)) as node:
+            node.request(self.command, self.path.removeprefix(PREFIX), request or None, dict(self.headers))
+            response = node.getresponse()
+            body = response.read()
+        if response.status < 300 and (fault := network.fire(REPLY_FAULTS, proxy, route)):
+            if fault.kind != "hold_reply":
+                raise ConnectionAbortedError
+            fault.healed.wait()
+        network.record(route, response, body)
+        self.send_response_only(response.status)
+        for name, value in response.getheaders():
+            if name.lower() not in ("content-length", "transfer-encoding"):
+                self.send_header(name, value)
+        self.send_header("Content-Length", len(body))
+        self.end_headers()
+        self.wfile.write(body)
+
+    do_GET = do_POST = do_PUT = do_DELETE = forward

@@ -1,0 +1,123 @@
+"""Runs the conformance scenarios against one client. See README.md."""
+
+import argparse
+import os
+import sys
+import tempfile
+import time
+import traceback
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from functools import cache
+from pathlib import Path
+
+import tomllib
+
+HERE = Path(__file__).resolve().parent
+sys.dont_write_bytecode = True
+sys.path.append(str(HERE.parent / "it/python"))
+os.environ.setdefault("HIGHWATER_TEST_PROGRAM", str(HERE.parents[1] / "target/debug/highwater"))
+# The user's own settings must reach neither the nodes nor the clients.
+for variable in list(os.environ):
+    if variable.startswith("HIGHWATER_") and not variable.startswith(("HIGHWATER_TEST_", "HIGHWATER_LOG")):
+        del os.environ[variable]
+
+from clients import CAPABILITIES, CLIENTS  # noqa: E402
+from cluster import Cluster  # noqa: E402
+from nodes import PATIENCE, cli  # noqa: E402
+from steps import Run  # noqa: E402
+
+
+@dataclass
+class Scenario:
+    file: str
+    name: str
+    steps: list
+    needs: list = field(default_factory=list)
+    nodes: int = 1
+    serve: list = field(default_factory=list)
+    sequence: dict = field(default_factory=dict)
+    token: dict = field(default_factory=dict)
+    deadline: str = "long"
+    pinned: bool = False
+
+    def __post_init__(self):
+        assert set(self.needs) <= CAPABILITIES, f"{self.name} needs an unknown capability"
+
+    def __str__(self):
+        return f"{self.file}.{self.name}"
+
+
+class Case(ExitStack):
+    """Collects cleanups, as a unittest case does."""
+
+    addCleanup = ExitStack.callback
+
+    def directory(self):
+        return Path(self.enter_context(tempfile.TemporaryDirectory()))
+
+
+class ClusterWithTokens(Cluster):
+    def __init__(self, case, size, arguments):
+        self.admin_token = case.directory() / "admin.token"
+        cli("token", "generate", "--out", self.admin_token)
+        super().__init__(case, size, ["--admin-token-file", self.admin_token, *arguments])
+
+    def cli(self, *arguments):
+        return self.cli_at(self.urls, *arguments)
+
+    def cli_at(self, urls, *arguments):
+        options = ["--url", ",".join(urls), "--token-file", self.admin_token, "--timeout", f"{PATIENCE:.0f}s"]
+        return cli(*arguments, *options)
+
+
+def load_scenarios():
+    for file in sorted(HERE.glob("scenarios/*.toml")):
+        for name, fields in tomllib.loads(file.read_text()).items():
+            yield Scenario(file.stem, name, **fields)
+
+
+def passes(scenario, cluster, command):
+    """Runs the scenario and prints its result."""
+    started = time.monotonic()
+    with Case() as case:
+        run, place = Run(case, scenario, cluster, command), "the start"
+        try:
+            for number, step in enumerate(scenario.steps, 1):
+                place = f"step {number}, {step}"
+                run.step(**step)
+            run.finish()
+        except Exception:
+            log = run.log.read_text() if run.log.exists() else ""
+            print(f"FAIL {scenario} at {place}\n{traceback.format_exc()}The driver's log:\n{log}", flush=True)
+            return False
+    print(f"ok   {scenario} ({time.monotonic() - started:.1f} s)", flush=True)
+    return True
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("client", choices=CLIENTS)
+    parser.add_argument("filter", nargs="?", default="", help="run only scenarios whose FILE.NAME contains this")
+    parser.add_argument("--part", default="1/1", metavar="K/N", help="run every Nth scenario, from the Kth on")
+    arguments = parser.parse_args()
+    part, parts = map(int, arguments.part.split("/"))
+    client = CLIENTS[arguments.client]
+    scenarios = [scenario for scenario in load_scenarios() if arguments.filter in str(scenario)][part - 1 :: parts]
+    if not scenarios:
+        parser.error(f"no scenario matches {arguments.filter!r}")
+    results = []
+    with Case() as case:
+        command = client.prepare(case.directory())
+        shared_cluster = cache(lambda size, *serve: ClusterWithTokens(case, size, serve))
+        for scenario in scenarios:
+            if missing := set(scenario.needs) - client.capabilities:
+                print(f"n/a  {scenario} needs {', '.join(sorted(missing))}")
+            else:
+                results.append(passes(scenario, shared_cluster(scenario.nodes, *scenario.serve), command))
+    print(f"{arguments.client}: {sum(results)} of {len(results)} scenarios passed")
+    return 0 if all(results) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

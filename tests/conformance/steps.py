@@ -1,0 +1,175 @@
+"""Runs one scenario. Each `do_NAME` method is a step, and README.md describes them."""
+
+import json
+import time
+from functools import cached_property
+
+from clients import Driver
+from cluster import Member
+from ledger import Ledger
+from nodes import PATIENCE, cli, wait_until
+from proxy import Fault, Network
+
+DEADLINES_MS = {"long": 30_000, "short": 500}
+OUTCOMES = {"refused": "not_applied", "unavailable": "not_applied", "unknown": "unknown", "fenced": "unknown"}
+TIMEOUTS = ("unavailable", "unknown")
+# More than any scenario leaves in a buffer.
+DRAIN_CALLS = 1000
+
+
+def flags(options):
+    return [text for name, value in options.items() for text in (f"--{name.replace('_', '-')}", value)]
+
+
+def error_name(reply):
+    """Returns the reply's error as a scenario writes it, or None. Checks the error's outcome."""
+    error = reply.get("error")
+    if not error:
+        return None
+    assert error["outcome"] == OUTCOMES.get(error["kind"]), f"the outcome does not match the kind: {error}"
+    return f"refused:{error['code']}" if error["kind"] == "refused" else error["kind"]
+
+
+class Run:
+    """A scenario's own sequence, token, proxies and driver, on a cluster that it shares."""
+
+    def __init__(self, case, scenario, cluster, command):
+        self.case, self.scenario, self.command = case, scenario, command
+        self.name, self.directory = scenario.name, case.directory()
+        self.cluster, self.restored, self.urls = cluster, None, cluster.urls
+        self.token_file, self.log = self.directory / "token", self.directory / "driver.log"
+        self.increment = int(scenario.sequence.get("increment", 1))
+        self.cli("sequence", "create", self.name, *flags(scenario.sequence))
+        token = {"scope": f"lease:{self.name}", **scenario.token}
+        self.cli("token", "create", self.name, "--out", self.token_file, *flags(token))
+        case.addCleanup(self.restart_killed_nodes)
+        self.network = Network(case, [member.api for member in cluster.members], lambda: cluster.leader().kill())
+        self.ledger = Ledger(self.network.delivered)
+
+    def cli(self, *arguments):
+        return self.cluster.cli_at(self.urls, *arguments)
+
+    @cached_property
+    def driver(self):
+        """The driver, which starts at the first step that needs it."""
+        driver = Driver(self.case, self.command, self.log)
+        pinned = json.loads(self.cluster.cli("status", "--json"))["cluster"] if self.scenario.pinned else None
+        settings = {"deadline_ms": DEADLINES_MS[self.scenario.deadline], "token_file": str(self.token_file)}
+        reply = driver.call("open", urls=self.network.urls, sequence=self.name, cluster_id=pinned, **settings)
+        assert reply == {}, reply
+        return driver
+
+    def step(self, do, **arguments):
+        getattr(self, f"do_{do}")(**arguments)
+
+    def finish(self):
+        assert not self.network.fault, "the scenario must heal its fault, which checks that it fired"
+
+    def expect(self, call, error=None, eventually=False):
+        """Makes a call, and returns its reply if that is the expected success or error.
+
+        On a busy machine, a short deadline can expire at any point of a call. Such a timeout proves nothing, so the
+        call is repeated. A success never is.
+        """
+        expected = error if isinstance(error, list) else [error]
+        fault, give_up = self.network.fault, time.monotonic() + PATIENCE
+        may_time_out = self.scenario.deadline == "short" and (error or not fault)
+        while True:
+            reply = call()
+            found = error_name(reply)
+            if found in expected and (not found or not fault or fault.has_fired()):
+                return reply
+            repeats = found and (eventually or (may_time_out and found in TIMEOUTS))
+            summary = reply.get("error") or f"success: {str(reply)[:200]}"
+            assert repeats and time.monotonic() < give_up, f"expected {error or 'success'}, got {summary}"
+
+    def take(self, calls, batch=1, callers=1):
+        reply = self.driver.call("next", calls=calls, batch=batch, callers=callers)
+        return {**reply, "ids": self.ledger.add_from_handle(reply["ids"])}
+
+    def do_next(self, count=1, first=None, batch=1, callers=1, error=None, eventually=False):
+        assert count % (batch * callers) == 0, "count must be a multiple of batch times callers"
+
+        def call():
+            reply = self.take(count // (batch * callers), batch, callers)
+            assert not (error and reply["ids"]), f"expected {error}, got the id {reply['ids'][0]}"
+            return reply
+
+        ids = self.expect(call, error, eventually)["ids"]
+        assert error or len(ids) == count, f"got {len(ids)} ids"
+        if first is not None:
+            for index, id in enumerate(ids):
+                wanted = int(first) + index * self.increment
+                assert id == wanted, f"expected {wanted}, got {id}"
+
+    def do_drain(self, error):
+        self.expect(lambda: self.take(DRAIN_CALLS), error)
+
+    def do_lease(self, count, first=None, key=None, error=None):
+        key = key and f"{self.name}-{key}"
+
+        def call():
+            before = self.network.leases
+            reply = self.driver.call("lease", count=count, key=key)
+            if error == "unknown" and before < self.network.leases:
+                assert error_name(reply) == "unknown", f"the lease was sent and not answered, but got {reply}"
+            return reply
+
+        reply = self.expect(call, error)
+        if not error:
+            lease = range(int(reply["first"]), int(reply["last"]) + 1, self.increment)
+            self.ledger.add_lease(lease, key)
+            assert len(lease) == count and (first is None or lease[0] == int(first)), f"got {lease}"
+
+    def do_fork(self, count):
+        (texts,) = self.expect(lambda: self.driver.call("fork", calls=count))["ids"]
+        assert len(self.ledger.add(texts)) == count, f"got {len(texts)} ids"
+
+    def do_advance(self, to):
+        self.expect(lambda: self.driver.call("advance", to=str(to)))
+
+    def do_retire(self):
+        self.expect(lambda: self.driver.call("retire"))
+
+    def do_discard(self):
+        self.expect(lambda: self.driver.call("discard"))
+
+    def do_cli(self, command):
+        self.cli(*(word.format(name=self.name, token_file=self.token_file) for word in command.split()))
+
+    def do_fault(self, kind, **options):
+        self.network.inject(Fault(kind, **options))
+
+    def do_await_fault(self):
+        wait_until(self.network.fault.has_fired)
+
+    def do_heal(self):
+        self.do_await_fault()
+        self.network.heal()
+        self.restart_killed_nodes()
+
+    def do_saw(self, code, at_most=None):
+        seen = self.network.problems
+        assert 0 < seen[code] <= (at_most or seen[code]), f"the nodes returned {dict(seen)}"
+
+    def do_backup(self):
+        self.cli("backup", self.directory / "backup")
+
+    def do_restore(self, advance_by):
+        self.restored = node = Member(self.case, 1, self.directory)
+        options = ["--data-dir", node.data, "--listen", node.api, "--peer-listen", node.peer]
+        cli("restore", self.directory / "backup", *options, "--advance-by", advance_by, "--old-cluster-is-stopped")
+        node.start(*options[2:], *self.cluster.arguments)
+        node.wait_until_ready()
+        self.do_route("restored")
+
+    def do_route(self, to):
+        (node,) = {"original": self.cluster.members, "restored": [self.restored]}[to]
+        (proxy,) = self.network.proxies
+        proxy.target, self.urls = node.api, [node.url]
+
+    def restart_killed_nodes(self):
+        for member in self.cluster.members:
+            if not member.process:
+                self.cluster.start(member)
+                self.cluster.wait_until_ready()

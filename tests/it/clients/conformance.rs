@@ -1,0 +1,45 @@
+//! Runs the scenarios of `tests/conformance` against each buffering client.
+
+#[path = "../../conformance/drivers/rust.rs"]
+mod driver;
+
+use std::env;
+use std::process::Command;
+
+use crate::support::cluster::program;
+
+const RUNNER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/conformance/run.py");
+
+fn assert_conforms(client: &str, part: &str) {
+    // The runner starts this binary again as the Rust client's driver.
+    if env::var_os("HIGHWATER_TEST_IS_DRIVER").is_some() {
+        return driver::serve();
+    }
+    // The runner limits each of its waits, and prints each result as soon as it is known.
+    let status = Command::new("python3")
+        .args([RUNNER, client, "--part", part])
+        .env("HIGHWATER_TEST_PROGRAM", program().path)
+        .env("HIGHWATER_TEST_RUST_DRIVER", env::current_exe().unwrap())
+        .status();
+
+    assert!(status.unwrap().success(), "see the runner's output");
+}
+
+/// Defines two tests per client, so that each stays well within the time limit of a test.
+macro_rules! clients {
+    ($($client:ident),*) => {$(
+        mod $client {
+            #[test]
+            fn passes_odd_scenarios() {
+                super::assert_conforms(stringify!($client), "1/2");
+            }
+
+            #[test]
+            fn passes_even_scenarios() {
+                super::assert_conforms(stringify!($client), "2/2");
+            }
+        }
+    )*};
+}
+
+clients!(rust, agent, python_blocking, python_asyncio, node);
