@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import json
 import os
+import socket
 import subprocess
 import sys
 import threading
@@ -293,6 +294,40 @@ class Transport(AioCase):
     def test_unreachable_node_is_unavailable(self):
         with self.assertRaises(highwater.Unavailable):
             asyncio.run(self.aio_client(self.unused_address(), deadline=0.2).lease("photos"))
+
+    def lease_by_name(self, resolve):
+        """Leases from a host name. `resolve` returns its addresses, and connections time out after 0.2 s."""
+
+        async def getaddrinfo(*_arguments, **_options):
+            return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", address) for address in await resolve()]
+
+        async def main():
+            with mock.patch.object(asyncio.get_running_loop(), "getaddrinfo", getaddrinfo):
+                async with self.aio_client("node.invalid:1") as client:
+                    return await client.lease("photos")
+
+        with mock.patch.object(highwater, "CONNECT_TIMEOUT_MAX", 0.2):
+            return asyncio.run(main())
+
+    def test_name_lookup_may_exceed_the_connect_timeout(self):
+        async def resolve():
+            await asyncio.sleep(0.3)
+            return [self.server.server.server_address]
+
+        self.assertEqual(self.lease_by_name(resolve).first, 1)
+
+    def test_silent_and_refusing_addresses_are_skipped(self):
+        silent, refusing = (("127.0.0.1", int(self.unused_address().partition(":")[2])) for _ in range(2))
+        sock_connect = asyncio.SelectorEventLoop.sock_connect
+
+        async def connect(loop, sock, address):
+            await (loop.create_future() if address == silent else sock_connect(loop, sock, address))
+
+        async def resolve():
+            return [silent, refusing, self.server.server.server_address]
+
+        with mock.patch.object(asyncio.SelectorEventLoop, "sock_connect", connect):
+            self.assertEqual(self.lease_by_name(resolve).first, 1)
 
     def test_connection_is_reused(self):
         async def main():

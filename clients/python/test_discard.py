@@ -87,9 +87,19 @@ class Discard(Case):
                 self.photos.next_id()
                 self.server.other_faults[path].extend([disconnect, last])
 
-                self.assertRaises(highwater.HighwaterError, change)
+                self.assertRaises(highwater.UnknownOutcome, change)
 
                 self.assertEqual(self.photos.discard(), [])
+
+    def test_rejection_after_a_lost_response_is_unknown_for_a_change_and_final_for_a_read(self):
+        calls = [(*change, "unknown") for change in self.changes()]
+        for path, call, outcome in (*calls, (PATH, lambda: self.owner.show("photos"), "not_applied")):
+            self.server.other_faults[path].extend([disconnect, say(problem(410, "retired"))])
+
+            with self.assertRaises(highwater.HighwaterError) as raised:
+                call()
+
+            self.assertEqual((raised.exception.outcome, raised.exception.code), (outcome, "retired"))
 
     def test_change_that_was_not_applied_keeps_the_buffer(self):
         for path, change in self.changes():

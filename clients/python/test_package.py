@@ -1,18 +1,28 @@
 """Range sizes, logging, the fast path and the names that the package exports."""
 
+import asyncio
+import contextlib
+import copy
 import errno
+import inspect
 import logging
 import mmap
 import os
 import pickle
 import subprocess
 import sys
+import threading
+import time
 import typing
 import unittest
 from pathlib import Path
 from unittest import mock
 
 import highwater
+import highwater.aio
+import highwater.testing
+from highwater._protocol import Request
+from highwater._runtime import Attempt
 from test_fork import in_child
 from test_highwater import PATIENCE, Case, lose, problem, say, wait_for_client_threads
 
@@ -142,6 +152,7 @@ class Logging(ServerCase):
         with self.assertLogs("highwater", logging.DEBUG) as logs:
             self.assertRaises(highwater.Refused, photos.next_id)
             photos.next_id()
+            wait_for_client_threads()
 
         text = "\n".join(logs.output)
         self.assertIn("WARNING:highwater:cannot refill photos, 0 buffered ids left", text)
@@ -154,7 +165,9 @@ class Logging(ServerCase):
         photos = client.sequence("photos")
 
         def take_each_lock(record):
-            for lock in (photos._lock, client._lock, client._fence.lock, client._transport._lock):
+            if photos._lock._is_owned():
+                blocked.append(record)
+            for lock in (client._lock, client._fence.lock, client._transport._lock):
                 if lock.acquire(timeout=PATIENCE / 10):
                     lock.release()
                 else:
@@ -167,8 +180,75 @@ class Logging(ServerCase):
             logging.getLogger("highwater").handlers[0].addFilter(take_each_lock)
             self.assertRaises(highwater.Refused, photos.next_id)
             photos.next_id()
+            wait_for_client_threads()
 
         self.assertEqual(blocked, [])
+
+    def handle_with(self, emit, level):
+        """Installs a handler that calls `emit`, and returns it."""
+        logger, handler = logging.getLogger("highwater"), logging.Handler()
+        handler.emit = emit
+        self.addCleanup(logger.setLevel, logger.level)
+        self.addCleanup(logger.removeHandler, handler)
+        logger.setLevel(level)
+        logger.addHandler(handler)
+        return handler
+
+    def wait_for_chained_refills(self):
+        while any(thread.name.startswith("highwater-") for thread in threading.enumerate()):
+            wait_for_client_threads()
+
+    def test_refill_does_not_wait_for_a_handler_that_takes_an_id(self):
+        for is_uwsgi_master in (False, True):
+            with self.subTest(is_uwsgi_master=is_uwsgi_master):
+                self.marks.max_lease, self.marks.high = 60, 0
+                self.server.faults.append(say(problem(503, "no_leader")))
+                photos, messages = self.connect().sequence("photos"), []
+                handler = self.handle_with(messages.append, logging.DEBUG)
+                uwsgi = mock.Mock(worker_id=lambda: 0, mule_id=lambda: 0) if is_uwsgi_master else None
+
+                with mock.patch.dict(sys.modules, uwsgi=uwsgi), handler.lock:  # as during `emit`
+                    self.assertEqual(photos.next_id(), 1)
+
+                wait_for_client_threads()
+                photos.close()
+                self.assertEqual({record.levelname for record in messages}, {"DEBUG", "INFO"})
+
+    def test_handler_that_takes_an_id_does_not_feed_itself(self):
+        for faults, expected in (([], ["DEBUG"]), ([say(problem(403, "denied"))] * 50, ["DEBUG", "WARNING"])):
+            with self.subTest(fails=bool(faults)):
+                self.server.faults.extend(faults)
+                photos, levels = self.connect(range_max=1).sequence("photos"), []
+
+                def take_id(record, photos=photos, levels=levels):
+                    levels.append(record.levelname)
+                    if len(levels) < 10:
+                        with contextlib.suppress(highwater.Refused):
+                            photos.next_id()
+
+                handler = self.handle_with(take_id, logging.DEBUG)
+                photos.try_next_id()
+                self.wait_for_chained_refills()
+                logging.getLogger("highwater").removeHandler(handler)
+
+                self.assertEqual(levels, expected)
+
+    @mock.patch.object(highwater._base_sequence, "_WARNING_INTERVAL", 3600, create=True)
+    def test_repeated_failures_log_one_warning_per_interval(self):
+        photos, warnings = self.connect().sequence("photos"), []
+        self.handle_with(warnings.append, logging.WARNING)
+        self.server.faults.extend([say(problem(403, "denied"))] * 4)
+
+        for count in (1, 1, 1, 2):
+            if count == 2:
+                photos._warn_after -= 3600
+            self.assertRaises(highwater.Refused, photos.next_id)
+            wait_for_client_threads()
+
+            self.assertEqual(len(warnings), count)
+
+    def test_repr_of_an_attempt_omits_the_token(self):
+        self.assertNotIn("s3cret", repr(Attempt("http://node", Request("GET", "/"), "s3cret", 1.0, 1.0)))
 
     def test_malformed_token_is_rejected_without_being_shown(self):
         with self.assertRaisesRegex(ValueError, "line break") as raised:
@@ -177,20 +257,117 @@ class Logging(ServerCase):
         self.assertNotIn("s3cret", str(raised.exception))
 
 
+class Deadlines(ServerCase):
+    def expire_on_grant(self):
+        """Moves the handle's clock past the deadline when the node receives a lease."""
+        clock = mock.Mock(monotonic=lambda: time.monotonic() + 2 * PATIENCE * bool(self.server.leases))
+        return mock.patch.object(highwater._base_sequence, "time", clock)
+
+    def test_deadline_ends_a_call_whose_refills_succeed(self):
+        photos = self.connect(range_max=1).sequence("photos")
+
+        with self.expire_on_grant():
+            self.assertRaisesRegex(highwater.Unavailable, "timed out waiting", photos.next_ids, 5)
+
+        self.assertEqual((self.server.counts(), photos.next_id()), ([1], 1))
+
+    def test_ids_that_arrive_as_the_deadline_expires_are_returned(self):
+        client = self.client(self.server.address)
+        client._discovery.is_checked = True  # the refill is the only task
+
+        async def miss_the_result(task, _timeout):
+            task._thread.join(PATIENCE)
+
+        with mock.patch.multiple(highwater._threads.ThreadTask, wait=miss_the_result, finish=mock.Mock()):
+            with self.expire_on_grant():
+                self.assertEqual(client.sequence("photos").next_id(), 1)
+
+
+class Copies(ServerCase):
+    @unittest.skipUnless(hasattr(os, "fork"), "this system has no fork")
+    def test_copy_of_a_handle_repeats_no_id_in_a_child(self):
+        for duplicate in (copy.copy, copy.deepcopy):
+            with self.subTest(duplicate.__name__):
+                photos = self.connect().sequence("photos")
+                first, twin = photos.next_id(), duplicate(photos)
+
+                self.assertEqual(in_child(twin.next_id), first + 100)
+                self.assertEqual((twin.next_id(), photos.next_id()), (first + 1, first + 2))
+
+    @unittest.skipUnless(hasattr(os, "fork"), "this system has no fork")
+    def test_copy_of_a_client_works_in_a_child_that_inherits_a_held_lock(self):
+        for duplicate in (copy.copy, copy.deepcopy):
+            with self.subTest(duplicate.__name__):
+                client = self.connect()
+                twin = duplicate(client)
+                first = twin.sequence("photos").next_id()
+
+                with client._lock:
+                    found = in_child(lambda twin=twin: [twin.sequence("a").name, twin.sequence("photos").next_id()])
+
+                self.assertEqual(found, ["a", first + 100])
+                self.assertEqual(client.sequence("photos").next_id(), first + 1)
+
+    def test_shallow_copy_of_a_client_has_its_own_deadline(self):
+        client = self.connect()
+
+        copy.copy(client).deadline = 1.0
+
+        self.assertEqual(client.deadline, PATIENCE)
+
+    def test_clients_and_handles_cannot_be_pickled(self):
+        for client in (self.connect(), highwater.aio.Client([self.server.address])):
+            for item in (client, client.sequence("photos")):
+                self.assertRaisesRegex(TypeError, "create a client in each process", pickle.dumps, item)
+
+
 class Exports(unittest.TestCase):
-    def test_errors_and_grants_survive_pickling_under_their_public_names(self):
+    def public_classes(self):
+        modules = (highwater, highwater.aio, highwater.testing)
+        return {item for module in modules for name in module.__all__ if inspect.isclass(item := getattr(module, name))}
+
+    def test_star_import_provides_the_constants(self):
+        names = {}
+
+        exec("from highwater import *", names)
+
+        self.assertLessEqual({"Client", "MAY_PASS", "RANGE_MAX", "NAME", "GRANT_FIELDS"}, names.keys())
+
+    def test_lease_of_a_handle_calls_the_lease_of_its_client(self):
+        for module, wait in ((highwater, lambda result: result), (highwater.aio, asyncio.run)):
+            cluster = highwater.testing.FakeCluster()
+            client = cluster.client() if module is highwater else cluster.async_client()
+            with self.subTest(module.__name__), mock.patch.object(module.Client, "lease", return_value=7) as lease:
+                self.assertEqual(wait(client.sequence("photos").lease(3, "k")), 7)
+                lease.assert_called_once_with("photos", 3, "k")
+
+    def test_source_of_public_classes_is_available(self):
+        for cls in self.public_classes():
+            self.assertIn(f"class {cls.__name__}", inspect.getsource(cls))
+
+    def test_pickles_of_release_0_1_0_can_be_loaded(self):
+        error = pickle.loads(b"chighwater\nRefused\n(Vtext\ntR(dVcode\nVretired\nsb.")
+        grant = pickle.loads(b"\x80\x02chighwater\nGrant\n)\x81(dVfirst\nI5\nsb.")
+
+        self.assertEqual((type(error), error.code), (highwater.Refused, "retired"))
+        self.assertEqual((type(grant), grant.first), (highwater.Grant, 5))
+
+    def test_errors_and_grants_survive_pickling(self):
         for name in ("HighwaterError", "Refused", "Unavailable", "UnknownOutcome", "Fenced", "Closed"):
             data = pickle.dumps(getattr(highwater, name)("text", {"code": "retired"}))
             error = pickle.loads(data)
 
-            self.assertNotIn(b"_errors", data)
             self.assertEqual((type(error).__name__, str(error), error.code), (name, "text", "retired"))
         grant = highwater.Grant("photos", 1, 3, 3, 1, 1, "c", 2, 7, cached=False, node=3)
         self.assertEqual(pickle.loads(pickle.dumps(grant)), grant)
 
-    def test_annotations_of_results_can_be_resolved(self):
-        for result in (highwater.Grant, highwater.SequenceInfo, highwater.AdvanceResult):
-            self.assertIs(typing.get_type_hints(result)["sequence"], str)
+    def test_public_annotations_can_be_resolved(self):
+        for cls in self.public_classes():
+            typing.get_type_hints(cls)
+            for name, method in inspect.getmembers(cls, inspect.isfunction):
+                if method.__module__.startswith("highwater") and (name.endswith("__") or not name.startswith("_")):
+                    with self.subTest(method.__qualname__):
+                        typing.get_type_hints(method)
 
     def test_import_loads_no_optional_module(self):
         optional = {"asyncio", *(f"highwater.{name}" for name in ("aio", "testing", "django", "sqlalchemy"))}

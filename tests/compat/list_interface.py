@@ -316,7 +316,7 @@ def python_client(directory: Path) -> Facts:
             continue
         if name.isupper():
             yield f"python {name}"
-        elif inspect.isclass(value) and value.__module__ == module.__name__:
+        elif inspect.isclass(value) and value.__module__.partition(".")[0] == module.__name__:
             yield from python_class(f"python {name}", value)
     # Constructing a client or a sequence opens no connection.
     with mock.patch.dict(os.environ, clear=True):

@@ -31,10 +31,7 @@ __all__ = [
     "Unavailable",
     "UnknownOutcome",
 ]
-
-# Tracebacks and pickles use the public name of a class, which does not depend on the layout of the package.
-for _name in __all__:
-    globals()[_name].__module__ = __name__
+__all__ += [name for name in dir() if name.isupper()]  # the constants and MAY_PASS
 
 
 class _Package(_ModuleType):

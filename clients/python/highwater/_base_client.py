@@ -8,7 +8,7 @@ import time
 import uuid
 import weakref
 from collections.abc import Iterable, Mapping
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Generic, Optional, TypeVar, cast
 
 from . import _constants
 from ._addresses import parse_nodes
@@ -23,27 +23,29 @@ from ._protocol import Failure, Request, Response, parse_grant, sequence_path
 from ._results import AdvanceResult, Grant, SequenceInfo
 from ._router import Router
 from ._runtime import Scheduler, Transport
+from ._shared import Shared
 from ._sizing import Bounds
 
 Handle = TypeVar("Handle", bound=BaseSequence)
+_Client = TypeVar("_Client", bound="BaseClient[Any]")
 
 
-class BaseClient(Generic[Handle]):
+class BaseClient(Shared, Generic[Handle]):
     """A subclass supplies the handle type, the scheduler and the transport, and wraps the private coroutines."""
 
     _handle_type: type[Handle]
 
     def __init__(
         self,
-        nodes: Iterable[str] | None = None,
+        nodes: Optional[Iterable[str]] = None,
         *,
         deadline: float = 5.0,
-        token: str | None = None,
-        token_file: str | None = None,
-        ca_file: str | None = None,
-        cluster_id: str | None = None,
-        range_min: int | None = None,
-        range_max: int | None = None,
+        token: Optional[str] = None,
+        token_file: Optional[str] = None,
+        ca_file: Optional[str] = None,
+        cluster_id: Optional[str] = None,
+        range_min: Optional[int] = None,
+        range_max: Optional[int] = None,
     ) -> None:
         """Creates a client without connecting. Its first call raises `Fenced` if `nodes` spans several clusters.
 
@@ -65,7 +67,6 @@ class BaseClient(Generic[Handle]):
             raise ValueError(f"deadline {deadline} s is out of range: {rule}")
         self.deadline = deadline
         self._bounds = Bounds(range_min, range_max).validated()
-        self._lock = threading.Lock()
         self._fence = Fence(cluster_id)
         self._router = Router(self, listed, Token(token, token_file))
         self._discovery = Discovery(self, listed)
@@ -77,20 +78,29 @@ class BaseClient(Generic[Handle]):
         self._scheduler, self._transport = self._create_runtime(trust)
         self._fork = ForkDetector(self._after_fork)
 
+    def __copy__(self: _Client) -> _Client:
+        """Returns a client that has its own `deadline` and shares everything else, including the handles."""
+        copy = object.__new__(type(self))
+        vars(copy).update(vars(self))
+        return copy
+
+    @property
+    def _lock(self) -> threading.Lock:
+        return self._fork.lock
+
     def _create_runtime(self, trust: TrustStore) -> tuple[Scheduler, Transport]:
         raise NotImplementedError
 
-    def sequence(self, name: str, *, range_min: int | None = None, range_max: int | None = None) -> Handle:
+    def sequence(self, name: str, *, range_min: Optional[int] = None, range_max: Optional[int] = None) -> Handle:
         """Returns the handle that buffers the sequence's ids. It is the same one for each call until it is closed.
 
         `range_min` and `range_max` override the client's bounds. They raise `ValueError` if the handle is already open
         with other bounds.
         """
         self._fork.check()
-        with self._lock:
-            handle = self._sequences.get(name)
-            if handle is None or handle._closed:
-                handle = self._sequences[name] = self._handle_type(self, name, range_min=range_min, range_max=range_max)
+        handle = self._sequences.get(name)
+        if handle is None or handle._closed:
+            handle = self._open(name, range_min, range_max)
         if range_min is not None or range_max is not None:
             Bounds(range_min, range_max).validated()
             smallest, largest = handle._bounds.resolve()
@@ -98,6 +108,14 @@ class BaseClient(Generic[Handle]):
                 found = f"sequence {name} is already open with range_min={smallest} and range_max={largest}"
                 raise ValueError(f"{found}: pass the same bounds or none, or close the handle first")
         return handle
+
+    def _open(self, name: str, range_min: int | None, range_max: int | None) -> Handle:
+        """Creates the handle, unless another thread has just done so."""
+        with self._lock:
+            handle = self._sequences.get(name)
+            if handle is None or handle._closed:
+                handle = self._sequences[name] = self._handle_type(self, name, range_min=range_min, range_max=range_max)
+            return handle
 
     def discard(self, name: str) -> list[range]:
         """Drops this client's buffered ids of the sequence and returns them. See `Sequence.discard`."""
@@ -189,7 +207,6 @@ class BaseClient(Generic[Handle]):
 
     def _after_fork(self) -> None:
         """Abandons the parent's ids and connections, and every lock that one of its threads may have held."""
-        self._lock = threading.Lock()
         self._fence.lock = threading.Lock()
         for handle in self._handles:
             handle._after_fork()

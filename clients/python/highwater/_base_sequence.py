@@ -5,28 +5,38 @@ from __future__ import annotations
 import logging
 import operator
 import os
-import threading
 import time
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import Any, NamedTuple, Optional
 
-from . import _constants
+from . import _base_client, _constants
 from ._buffer import Buffer
 from ._errors import MAY_PASS, Closed, HighwaterError, Refused, Unavailable
+from ._locking import OwnedLock, locked
 from ._log import flush_deferred, log
 from ._protocol import TIMEOUT_HINT, quota_limit, sequence_path
 from ._results import Grant
 from ._router import jitter
-from ._runtime import Task
+from ._runtime import Interrupted, Task
+from ._shared import Shared
 from ._sizing import Bounds, Plan, Sizer
-
-if TYPE_CHECKING:
-    from ._base_client import BaseClient
 
 # After this many ids, a call takes the slow path, which checks on the refill and yields to the event loop.
 _FAST_PATH_IDS_MAX = 512
+# A refill that begins within this many seconds of a warning fails silently. A log handler may have started it.
+_WARNING_INTERVAL = 10.0
 
 
-class BaseSequence:
+class _Step(NamedTuple):
+    """The result of one attempt to take ids."""
+
+    taken: list[int]
+    created: Task[None] | None = None  # a refill that the caller must start
+    joined: Task[None] | None = None  # another caller's refill
+    failure: Exception | None = None
+
+
+class BaseSequence(Shared):
     """Serves ids from a buffer, which one background task at a time refills.
 
     Ids leave the buffer only under the lock, and a coroutine never suspends between taking ids and returning them.
@@ -34,7 +44,12 @@ class BaseSequence:
     """
 
     def __init__(
-        self, client: BaseClient[Any], name: str, *, range_min: int | None = None, range_max: int | None = None
+        self,
+        client: _base_client.BaseClient[Any],
+        name: str,
+        *,
+        range_min: Optional[int] = None,
+        range_max: Optional[int] = None,
     ) -> None:
         sequence_path(name)  # validates the name
         self.name = name
@@ -42,28 +57,21 @@ class BaseSequence:
         self._bounds = Bounds(range_min, range_max).validated().with_defaults(client._bounds)
         self._fork_marker = client._fork.marker
         self._closed = False
+        self._warn_after = 0.0
         self._after_fork()
         client._fork.check()
         client._handles.add(self)
 
-    def try_next_id(self) -> int | None:
+    def try_next_id(self) -> Optional[int]:
         """Returns the next id without waiting. If the buffer is empty, it starts a refill and returns None."""
         value = self._take_fast()
         if value is not None:
             return value
         flush_deferred()
-        self._client._fork.check()
-        with self._lock:
-            taken = self._take(1)
-            refill = self._refill_ahead()
-            failure = None if taken or isinstance(self._failure, MAY_PASS) else self._failure
-            if failure:
-                self._failure_raised = True
-        if refill is not None and not self._start(refill):
-            return None
-        if failure:
-            raise failure.with_traceback(None)
-        return taken[0] if taken else None
+        step = self._run_step(self._take_or_poll, 1)
+        if step.failure:
+            raise step.failure.with_traceback(None)
+        return step.taken[0] if step.taken else None
 
     def discard(self) -> list[range]:
         """Drops the buffered ids and returns them. They become a gap, and so does a refill that is in flight.
@@ -72,69 +80,91 @@ class BaseSequence:
         """
         return self._client.discard(self.name)
 
+    @property
+    def _lock(self) -> OwnedLock:
+        return self._buffer.lock
+
     def _take_fast(self) -> int | None:
         """Returns the next id if taking it needs no other work."""
-        if self._fork_marker[0]:
-            # This block calls no function, so CPython rarely switches threads while the lock is held.
-            with self._lock:
-                buffer = self._buffer
-                value = buffer.next
-                if value < buffer.stop:
-                    buffer.next = value + buffer.step
-                    return value
-        return None
+        return self._buffer.take_fast() if self._fork_marker[0] else None
 
     async def _next_ids(self, count: int) -> list[int]:
         if not 1 <= operator.index(count) <= _constants.RANGE_MAX:
             raise ValueError(f"count {count} is out of range: use 1 to {_constants.RANGE_MAX}, or call lease()")
         flush_deferred()
-        until: float | None = None
-        while True:
-            self._client._fork.check()
-            with self._lock:
-                taken = self._take(count)
-                if taken:
-                    refill, joined = self._refill_ahead(), None
-                else:
-                    joined = self._live_refill()
-                    refill = joined or self._create_refill(count - self._buffer.left)
-                    self._demand += count
-            if refill is None:
-                return taken
-            if not joined and not self._start(refill):
-                continue
+        until, error = time.monotonic() + self._client.deadline, None
+        while error is None and time.monotonic() < until:
+            step = self._run_step(self._take_or_request, count)
+            if step.taken:
+                return step.taken
+            error = await _wait_for_refill(step, until)
+        if error is None:
+            taken = self._run_step(self._take_buffered, count).taken  # ids may have arrived as the deadline expired
             if taken:
                 return taken
-            until = until or time.monotonic() + self._client.deadline
-            await refill.wait(until - time.monotonic())
-            if refill.done() and not refill.was_interrupted():
-                error = refill.exception()
-                # A refill that another caller started may have had less time than this caller has left.
-                if error is None or (joined and isinstance(error, MAY_PASS)):
-                    continue
-            elif time.monotonic() < until:
-                continue  # the refill was interrupted or has stalled
-            else:
-                error = self._failure or Unavailable(f"timed out waiting for ids of {self.name}; {TIMEOUT_HINT}")
+            error = self._failure or Unavailable(f"timed out waiting for ids of {self.name}; {TIMEOUT_HINT}")
+        self._failure_raised = True
+        flush_deferred()
+        raise error
+
+    def _run_step(self, take: Callable[[int], _Step], count: int) -> _Step:
+        """Calls one of the three methods below, and starts the refill that it creates."""
+        self._client._fork.check()
+        earlier = self._refill
+        try:
+            step = take(count)
+            return step if step.created is None or self._start(step.created) else _Step([])
+        except BaseException:
+            refill = self._refill
+            if refill is not None and refill is not earlier:
+                refill.fail(Interrupted())  # it may never start, so no caller must wait for it
+            raise
+
+    @locked
+    def _take_buffered(self, count: int) -> _Step:
+        return _Step(self._take(count))
+
+    @locked
+    def _take_or_poll(self, count: int) -> _Step:
+        """Takes ids, or reports an error of the last refill that a retry would not fix."""
+        taken, created = self._take(count), self._refill_ahead()
+        failure = None if taken or isinstance(self._failure, MAY_PASS) else self._failure
+        if failure:
             self._failure_raised = True
-            flush_deferred()
-            raise error
+        return _Step(taken, created, failure=failure)
+
+    @locked
+    def _take_or_request(self, count: int) -> _Step:
+        """Takes ids, or returns the refill to wait for."""
+        taken = self._take(count)
+        if taken:
+            return _Step(taken, self._refill_ahead())
+        joined = self._live_refill()
+        created = None if joined else self._create_refill(count - self._buffer.left)
+        self._demand += count
+        return _Step([], created, joined)
 
     async def _close(self) -> list[range]:
         self._client._fork.check()
-        with self._lock:
-            self._closed = True
-            self._buffer.close_cursor()
-            refill = self._live_refill()
+        refill = self._mark_closed()
         if refill is not None:
             await refill.wait(self._client.deadline)  # its range is part of the result
         flush_deferred()
         self._client._fork.check()
-        with self._lock:
-            return self._buffer.clear()
+        return self._clear()
+
+    @locked
+    def _mark_closed(self) -> Task[None] | None:
+        """Returns the refill in flight."""
+        self._buffer.close_cursor()
+        self._closed = True
+        return self._live_refill()
+
+    @locked
+    def _clear(self) -> list[range]:
+        return self._buffer.clear()
 
     def _after_fork(self) -> None:
-        self._lock = threading.Lock()
         self._buffer = Buffer()
         self._reset_refills()
 
@@ -149,16 +179,21 @@ class BaseSequence:
         self._failure_raised = False
 
     def _discard(self) -> list[range]:
-        with self._lock:
-            unused, refill = self._buffer.clear(), self._live_refill()
-            self._reset_refills()  # the size starts small again, or frequent discards would double it each time
+        unused, refill = self._reset()
         if refill is not None:
             refill.finish(None)  # its waiters start a new refill
         return unused
 
+    @locked
+    def _reset(self) -> tuple[list[range], Task[None] | None]:
+        """Returns the dropped ids and the dropped refill."""
+        unused, refill = self._buffer.clear(), self._live_refill()
+        self._reset_refills()  # the size starts small again, or frequent discards would double it each time
+        return unused, refill
+
+    @locked
     def _forget_failure(self) -> None:
-        with self._lock:
-            self._failure, self._refill_after = None, 0.0
+        self._failure, self._refill_after = None, 0.0
 
     def _take(self, count: int) -> list[int]:
         """Returns `count` ids, or none. Requires the lock."""
@@ -180,7 +215,7 @@ class BaseSequence:
         surplus = buffer.left - self._sizer.threshold
         if surplus > 0:
             buffer.open_cursor(min(surplus - 1, _FAST_PATH_IDS_MAX))
-        elif len(buffer.ranges) > 1 or self._live_refill():
+        elif buffer.has_spare_range or self._live_refill():
             buffer.open_cursor(_FAST_PATH_IDS_MAX)
         elif time.monotonic() >= self._refill_after and self._client._scheduler.is_available():
             refill = self._create_refill(0)
@@ -189,7 +224,7 @@ class BaseSequence:
     def _create_refill(self, needed: int) -> Task[None]:
         """Requires the lock. The caller passes the result to `_start` after it has released the lock."""
         sizer = self._sizer
-        plan = sizer.plan(self._buffer.used, max(needed, self._backlog))
+        plan = sizer.plan(self._buffer.position, max(needed, self._backlog))
         # The refill gives up before its waiters do, so that they receive its error.
         until = plan.time + self._client.deadline * 0.9
 
@@ -197,7 +232,7 @@ class BaseSequence:
             try:
                 grant = await self._lease_within_limits(plan.lease_count, until, sizer)
             except Exception as error:
-                self._fail(refill, error)
+                self._fail(refill, error, plan.time)
             else:
                 self._store(refill, plan, grant)
 
@@ -215,34 +250,48 @@ class BaseSequence:
             refill.start(f"highwater-{self.name}")
         except RuntimeError as error:  # the interpreter is shutting down, or the process has too many threads
             text = f"cannot start the refill thread ({error}); use lease(), which needs no thread"
-            self._fail(refill, Unavailable(text))
+            self._fail(refill, Unavailable(text), time.monotonic())
         refill.join_before_fork()
         return pid == os.getpid()
 
     def _store(self, refill: Task[None], plan: Plan, grant: Grant) -> None:
         self._client._fork.check()
-        with self._lock:
-            if self._refill is not refill:
-                return  # it was discarded, replaced, or inherited from the parent process
-            self._buffer.add(grant.ids)
-            self._sizer.record(plan, grant.count)
-            self._backlog = self._demand - self._buffer.left
-            self._refill = self._failure = None
-        log(logging.DEBUG, "leased %d ids of %s: %d to %d", grant.count, self.name, grant.first, grant.last)
+        if self._record_grant(refill, plan, grant):
+            log(logging.DEBUG, "leased %d ids of %s: %d to %d", grant.count, self.name, grant.first, grant.last)
 
-    def _fail(self, refill: Task[None], error: Exception) -> None:
+    @locked
+    def _record_grant(self, refill: Task[None], plan: Plan, grant: Grant) -> bool:
+        """Returns False if the refill was discarded, replaced, or inherited from the parent process."""
+        if self._refill is not refill:
+            return False
+        self._buffer.add(grant.ids)
+        self._sizer.record(plan, grant.count)
+        self._backlog = self._demand - self._buffer.left
+        self._refill = self._failure = None
+        return True
+
+    def _fail(self, refill: Task[None], error: Exception, began: float) -> None:
         self._client._fork.check()
-        with self._lock:
-            if self._refill is not refill:
-                return
-            self._refill_after = time.monotonic() + jitter(_constants.REFILL_PAUSE)
-            self._failure, self._failure_raised, self._refill = error, False, None
-            self._buffer.close_cursor()
-            if isinstance(error, HighwaterError) and error.code == "retired":
-                self._buffer.clear()
-            left = self._buffer.left
-        log(logging.WARNING, "cannot refill %s, %d buffered ids left: %s", self.name, left, str(error))
+        left = self._record_failure(refill, error)
+        if left is None:
+            return
+        if began >= self._warn_after:
+            self._warn_after = time.monotonic() + _WARNING_INTERVAL
+            # A background thread holds this message back until the waiters have woken.
+            log(logging.WARNING, "cannot refill %s, %d buffered ids left: %s", self.name, left, str(error))
         refill.fail(error)
+
+    @locked
+    def _record_failure(self, refill: Task[None], error: Exception) -> int | None:
+        """Returns the number of buffered ids, or None if the refill is no longer the current one."""
+        if self._refill is not refill:
+            return None
+        self._refill_after = time.monotonic() + jitter(_constants.REFILL_PAUSE)
+        self._failure, self._failure_raised, self._refill = error, False, None
+        self._buffer.close_cursor()
+        if isinstance(error, HighwaterError) and error.code == "retired":
+            self._buffer.clear()
+        return self._buffer.left
 
     async def _lease_within_limits(self, count: int, until: float, sizer: Sizer) -> Grant:
         """Leases `count` ids, or as many as the quotas, `max_lease` and the rest of the sequence allow."""
@@ -266,3 +315,16 @@ class BaseSequence:
                 if not count:
                     raise
                 log(logging.INFO, "reducing the range of %s to %d ids (%s)", self.name, count, refused.code)
+
+
+async def _wait_for_refill(step: _Step, until: float) -> BaseException | None:
+    """Returns the error that ends the call, or None if the caller should try the buffer again."""
+    refill = step.created or step.joined
+    if refill is None:
+        return None
+    await refill.wait(until - time.monotonic())
+    if not refill.done() or refill.was_interrupted():
+        return None
+    error = refill.exception()
+    # A refill that another caller started may have had less time than this caller has left.
+    return None if step.joined and isinstance(error, MAY_PASS) else error

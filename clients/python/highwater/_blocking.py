@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
+from typing import Optional
 
 from ._base_client import BaseClient
 from ._base_sequence import BaseSequence
@@ -17,6 +18,8 @@ from ._threads import ThreadScheduler
 
 class Sequence(BaseSequence):
     """A handle that serves a sequence's ids from memory. `Client.sequence` returns it, and threads can share it."""
+
+    _client: Client
 
     def next_id(self) -> int:
         """Returns the next id. It waits only if the buffer is empty, and at most until the client's deadline."""
@@ -33,9 +36,9 @@ class Sequence(BaseSequence):
             while True:
                 yield self.next_id()
 
-    def lease(self, count: int = 1, key: str | None = None) -> Grant:
+    def lease(self, count: int = 1, key: Optional[str] = None) -> Grant:
         """Leases a separate range, like `Client.lease`. It lies above the buffered ids, which remain available."""
-        return run_blocking(self._client._lease(self.name, count, key, None))
+        return self._client.lease(self.name, count, key)
 
     def close(self) -> list[range]:
         """Closes the handle and returns its unused ids, which become a gap. It waits for a refill in flight."""
@@ -50,7 +53,9 @@ class Client(BaseClient[Sequence]):
     def _create_runtime(self, trust: TrustStore) -> tuple[Scheduler, Transport]:
         return ThreadScheduler(), SocketTransport(trust)
 
-    def lease(self, sequence: str, count: int = 1, key: str | None = None, deadline: float | None = None) -> Grant:
+    def lease(
+        self, sequence: str, count: int = 1, key: Optional[str] = None, deadline: Optional[float] = None
+    ) -> Grant:
         """Leases `count` ids directly from the cluster.
 
         The same `key` returns the same range for 10 minutes, even in another process. `deadline` is in seconds and
@@ -70,7 +75,7 @@ class Client(BaseClient[Sequence]):
         """Stops all grants until the sequence is created again. This client discards its buffered ids."""
         return run_blocking(self._retire(sequence))
 
-    def show(self, sequence: str, deadline: float | None = None) -> SequenceInfo:
+    def show(self, sequence: str, deadline: Optional[float] = None) -> SequenceInfo:
         """Returns the sequence's settings and state, which reflect every request that completed earlier."""
         return run_blocking(self._show(sequence, deadline))
 

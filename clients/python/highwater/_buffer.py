@@ -3,66 +3,97 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterator
+from itertools import chain, islice
+
+from ._locking import create_lock, release_if_owned
+
+_CLOSED_CURSOR = (0, 0, 0)
 
 
 class Buffer:
-    """Leased ranges in the order of their grants. The handle's lock guards every access.
+    """Leased ranges in the order of their grants. Every method except `take_fast` requires `lock`.
 
-    While the cursor is open, the handle takes an id by reading `next` and adding `step` to it, as long as `next` is
-    below `stop`. `left` and `used` include those ids only after `close_cursor`.
+    Each added id gets the next position, counted from 0, and `position` is the only record of which ids are used. It
+    only increases, and one assignment advances it before any id is returned. An exception from a signal handler can
+    therefore lose ids, but cannot repeat one.
     """
 
-    __slots__ = ("left", "next", "ranges", "step", "stop", "used")
+    # Slots also keep eventlet from replacing `lock` with a green one while a native thread uses it.
+    __slots__ = ("_cursor", "_ranges", "lock", "position")
 
     def __init__(self) -> None:
-        self.ranges: deque[range] = deque()
-        self.left = 0
-        self.used = 0
-        self.next = self.stop = self.step = 0
+        self.position = 0
+        self.lock = create_lock()
+        self._ranges: deque[tuple[int, range]] = deque()  # each with the position of its first id
+        self._cursor = _CLOSED_CURSOR  # (stop, base, step): the id at a position below stop is base + position * step
+
+    @property
+    def left(self) -> int:
+        """The number of unused ids."""
+        if not self._ranges:
+            return 0
+        start, ids = self._ranges[-1]
+        return start + len(ids) - self.position
+
+    @property
+    def has_spare_range(self) -> bool:
+        """Whether another range follows the one in use."""
+        return bool(self._ranges) and self._ranges[-1][0] > self.position
+
+    def take_fast(self) -> int | None:
+        """Returns the next id if the cursor allows it. This is `locked`, written out for speed."""
+        lock = self.lock
+        if lock._is_owned():
+            return None
+        try:
+            # This block calls no function, so CPython rarely switches threads while the lock is held.
+            with lock:
+                stop, base, step = self._cursor
+                position = self.position
+                if position >= stop:
+                    return None
+                self.position = position + 1
+        except BaseException:
+            release_if_owned(lock)
+            raise
+        return base + position * step
 
     def open_cursor(self, count: int) -> None:
-        """Allows up to `count` ids to be taken through the cursor, but never the last id of a range."""
-        self.close_cursor()
-        if self.ranges:
-            head = self.ranges[0]
-            self.next, self.step = head.start, head.step
-            self.stop = head[min(count, len(head) - 1)]
+        """Allows `take_fast` to return up to `count` ids, but never the last id of a range."""
+        ids = next(self._unused(), None)
+        if ids:
+            self._cursor = (self.position + min(count, len(ids) - 1), ids.start - self.position * ids.step, ids.step)
 
     def close_cursor(self) -> None:
-        if self.step:
-            self.stop = self.next
-            head = self.ranges[0]
-            self._consume((self.next - head.start) // head.step)
-            self.next = self.stop = self.step = 0
+        self._cursor = _CLOSED_CURSOR
 
     def add(self, ids: range) -> None:
         self.close_cursor()
-        self.ranges.append(ids)
-        self.left += len(ids)
+        self._ranges.append((self.position + self.left, ids))
 
     def take(self, count: int) -> list[int]:
         """Returns `count` ids, or none if there are fewer."""
-        self.close_cursor()
-        taken: list[int] = []
-        if count <= self.left:
-            while len(taken) < count:
-                part = self.ranges[0][: count - len(taken)]
-                taken.extend(part)
-                self._consume(len(part))
+        if count > self.left:
+            return []
+        taken = list(islice(chain.from_iterable(self._unused()), count))
+        self._advance(len(taken))
         return taken
 
     def clear(self) -> list[range]:
         """Drops all ids and returns them."""
-        self.close_cursor()
-        unused, self.ranges, self.left = list(self.ranges), deque(), 0
+        unused = list(self._unused())
+        self._advance(self.left)
         return unused
 
-    def _consume(self, count: int) -> None:
-        """Removes `count` ids from the first range."""
-        rest = self.ranges[0][count:]
-        self.left -= count
-        self.used += count
-        if rest:
-            self.ranges[0] = rest
-        else:
-            self.ranges.popleft()
+    def _unused(self) -> Iterator[range]:
+        return filter(None, map(self._unused_part, self._ranges))
+
+    def _unused_part(self, entry: tuple[int, range]) -> range:
+        start, ids = entry
+        return ids[max(self.position - start, 0) :]
+
+    def _advance(self, count: int) -> None:
+        self.position += count
+        while self._ranges and not self._unused_part(self._ranges[0]):
+            self._ranges.popleft()

@@ -43,6 +43,8 @@ class _Settings:
             raise _Rejection(400, "invalid_body", f"max_value {settings.max_value} is below start {settings.start}")
         if not 1 <= settings.max_lease <= _COUNT_MAX:
             raise _Rejection(400, "invalid_body", f"max_lease is out of range: expected 1 to {_COUNT_MAX}")
+        if settings.cache > _COUNT_MAX:
+            raise _Rejection(400, "invalid_body", f"cache is out of range: expected 0 to {_COUNT_MAX}")
         return settings
 
     def count_up_to(self, value: int | None) -> int:

@@ -20,6 +20,8 @@ class ForkDetector:
         #: `marker[0]` is 0 in a child until `reset` has finished, and 1 otherwise.
         self.marker = _wipe_on_fork_page() or _PidMarker()
         self.marker[0] = 1
+        #: The client's lock. It is kept here so that the client's copies also use the new one after a fork.
+        self.lock = threading.Lock()
         self._reset = reset
         self._pid = os.getpid()
         self._locks: dict[int, threading.Lock] = {}
@@ -35,6 +37,7 @@ class ForkDetector:
                     self.reset()
 
     def reset(self) -> None:
+        self.lock = threading.Lock()
         self._reset()
         self._pid, self.marker[0] = os.getpid(), 1  # last, because other threads skip the reset once they see both
 

@@ -78,9 +78,9 @@ class Router:
                 result = result._replace(final=True)
             if result.is_unauthenticated and self.token.reload(token):
                 continue
-            if result.final and (unknown is None or not request.path.endswith("/leases")):
+            if result.final and (unknown is None or request.method == "GET"):
                 raise self.rejection(result.problem)
-            # An earlier attempt of a rejected lease may still be in transit, and may yet be granted.
+            # An earlier attempt of a rejected write may have been applied, or may still be in transit.
             if result.unknown or result.final:
                 unknown = result
             if result.final:

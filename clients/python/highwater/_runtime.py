@@ -89,7 +89,11 @@ class Attempt(NamedTuple):
     request: Request
     token: str | None
     timeout: float  # includes the time to connect
-    connect_timeout: float
+    connect_timeout: float  # for each address of the node, and for the TLS handshake
+
+    def __repr__(self) -> str:
+        """Omits the token, because error trackers record the local variables of a traceback."""
+        return f"Attempt({self.node!r}, {self.request!r}, timeout={self.timeout})"
 
 
 class Transport(Protocol):

@@ -10,10 +10,11 @@ import re
 import time
 from contextlib import suppress
 from email.message import Message
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from . import _constants
 from ._addresses import Endpoint
+from ._connect import connect
 from ._credentials import TrustStore
 from ._loop import LoopTask, stop_all
 from ._protocol import Result, connect_failed, forked_while_connecting, parse_response, response_lost, timed_out
@@ -31,16 +32,12 @@ class StreamTransport:
         self._idle: set[_Connection] = set()
 
     async def send(self, attempt: Attempt) -> Result:
-        until = time.monotonic() + attempt.timeout
         connection = self._take_idle(attempt.node) or _Connection(attempt.node)
         # A separate task can be cancelled at the timeout without cancelling the caller.
         task = LoopTask(lambda: self._exchange(connection, attempt))
         task.start("highwater-request")
         try:
-            if not connection.was_opened:
-                await task.wait(attempt.connect_timeout)
-            if connection.was_opened:
-                await task.wait(until - time.monotonic())
+            await task.wait(attempt.timeout)
             if task.done() and not task.was_interrupted():
                 return task.result()
             if connection.was_opened:
@@ -61,7 +58,7 @@ class StreamTransport:
         is_pooled = False
         try:
             if not connection.was_opened:
-                await connection.open(self._trust)
+                await connection.open(self._trust, attempt.connect_timeout)
             if connection.pid != os.getpid():
                 return forked_while_connecting(attempt.node)
             response = await connection.exchange(attempt)
@@ -115,10 +112,13 @@ class _Connection(asyncio.Protocol):
         self._reader = asyncio.StreamReader()
         self._transport: asyncio.Transport | None = None
 
-    async def open(self, trust: TrustStore) -> None:
+    async def open(self, trust: TrustStore, timeout: float) -> None:
         host, port, uses_tls, _ = self._endpoint
-        context = trust.context() if uses_tls else None
-        self._transport, _ = await self.watchdog.loop.create_connection(lambda: self, host, port, ssl=context)
+        tls: dict[str, Any] = {}
+        if uses_tls:
+            tls = {"ssl": trust.context(), "server_hostname": host, "ssl_handshake_timeout": timeout}
+        sock = await connect(host, port, timeout)
+        self._transport, _ = await self.watchdog.loop.create_connection(lambda: self, sock=sock, **tls)
         self._reader.set_transport(self._transport)
         self.was_opened = True
         self.watchdog.add_done_callback(lambda _: self.close())

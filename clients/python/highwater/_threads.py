@@ -8,6 +8,7 @@ from contextlib import suppress
 
 from . import _constants, _green
 from ._fork import is_uwsgi_master
+from ._log import hold_messages, in_handler
 from ._runtime import T, Task, Work, run_blocking
 
 
@@ -26,11 +27,13 @@ class ThreadTask(Task[T]):
         self._is_exiting = False
 
     def start(self, name: str) -> None:
-        timer = threading.Lock()
+        timer, is_in_handler = threading.Lock(), in_handler.get()
 
         def main() -> None:
             _green.register_background_thread(timer)
-            with suppress(BaseException):  # the green thread was killed, which `run` has recorded
+            in_handler.set(is_in_handler)
+            # `run` records an exception that kills a green thread.
+            with suppress(BaseException), hold_messages():
                 run_blocking(self.run())
 
         thread = threading.Thread(target=main, name=name, daemon=True)

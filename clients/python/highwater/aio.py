@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from typing import Optional
 
 from ._base_client import BaseClient
 from ._base_sequence import BaseSequence
@@ -39,6 +40,8 @@ class Sequence(BaseSequence):
     A cancelled call takes no ids, and the refill that it waited for continues.
     """
 
+    _client: Client
+
     async def next_id(self) -> int:
         """Returns the next id. It waits only if the buffer is empty, and at most until the client's deadline."""
         value = self._take_fast()
@@ -53,9 +56,9 @@ class Sequence(BaseSequence):
         """Yields ids until the handle is closed."""
         return _Ids(self)
 
-    async def lease(self, count: int = 1, key: str | None = None) -> Grant:
+    async def lease(self, count: int = 1, key: Optional[str] = None) -> Grant:
         """Leases a separate range, like `Client.lease`. It lies above the buffered ids, which remain available."""
-        return await self._client._lease(self.name, count, key, None)
+        return await self._client.lease(self.name, count, key)
 
     async def close(self) -> list[range]:
         """Closes the handle and returns its unused ids, which become a gap. It waits for a refill in flight."""
@@ -85,7 +88,7 @@ class Client(BaseClient[Sequence]):
         return LoopScheduler(), StreamTransport(trust)
 
     async def lease(
-        self, sequence: str, count: int = 1, key: str | None = None, deadline: float | None = None
+        self, sequence: str, count: int = 1, key: Optional[str] = None, deadline: Optional[float] = None
     ) -> Grant:
         """Leases `count` ids directly from the cluster.
 
@@ -106,7 +109,7 @@ class Client(BaseClient[Sequence]):
         """Stops all grants until the sequence is created again. This client discards its buffered ids."""
         return await self._retire(sequence)
 
-    async def show(self, sequence: str, deadline: float | None = None) -> SequenceInfo:
+    async def show(self, sequence: str, deadline: Optional[float] = None) -> SequenceInfo:
         """Returns the sequence's settings and state, which reflect every request that completed earlier."""
         return await self._show(sequence, deadline)
 

@@ -12,7 +12,7 @@ import json
 import threading
 import uuid
 from email.message import Message
-from typing import Any, TypeVar
+from typing import Any, TypeVar, Union
 
 from . import aio
 from ._base_client import BaseClient
@@ -59,7 +59,7 @@ class FakeCluster:
         """Returns an asyncio client. It takes the same options as `client`."""
         return self._connect(aio.Client, options)
 
-    def set_fault(self, fault: FakeFault | str | None) -> None:
+    def set_fault(self, fault: Union[FakeFault, str, None]) -> None:
         """Applies a fault, or the fault with that value, to all later requests. None restores normal service."""
         self._fault = None if fault is None else FakeFault(fault)
 
