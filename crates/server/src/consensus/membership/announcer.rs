@@ -56,7 +56,7 @@ impl MembershipManager {
             if let Some(recorded) = membership.get_node(&node) {
                 let wanted = self.wanted_entry(&own, recorded, &membership).await;
                 if wanted != *recorded || contact == Contact::Missing {
-                    if self.announce_to_any(&membership, &wanted).await {
+                    if self.announce_to_all(&membership, &wanted).await {
                         contact = Contact::Established;
                     }
                 } else if contact == Contact::Established {
@@ -108,17 +108,18 @@ impl MembershipManager {
         wanted
     }
 
-    /// Tries the members in turn, and returns whether the leader has recorded `own`.
-    async fn announce_to_any(&self, membership: &StoredMembership, own: &Member) -> bool {
-        let node = self.handle.node();
+    /// Announces `own` to each member in turn, and returns whether the leader has recorded it. One
+    /// member is not enough, because any of them may be using an earlier announcement.
+    async fn announce_to_all(&self, membership: &StoredMembership, own: &Member) -> bool {
+        let mut is_recorded = false;
         for (id, member) in membership.nodes() {
-            if self.announce_to(*id, member, own).await {
-                let (api, peer) = (&own.api, &own.peer);
-                tracing::info!(%node, %api, %peer, "announced this node's addresses to the cluster");
-                return true;
-            }
+            is_recorded |= self.announce_to(*id, member, own).await;
         }
-        false
+        if is_recorded {
+            let (node, api, peer) = (self.handle.node(), &own.api, &own.peer);
+            tracing::info!(%node, %api, %peer, "announced this node's addresses to the cluster");
+        }
+        is_recorded
     }
 
     /// Asks one member to pass this node's addresses to the leader, and returns whether the leader
