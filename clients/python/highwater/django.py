@@ -160,6 +160,16 @@ class IdField(_BigIntegerField):
 
 
 @receiver(pre_save)
+def _keep_update(instance: models.Model, update_fields: frozenset[str] | None, **_: Any) -> None:
+    """Makes a save with `update_fields` an UPDATE. Django would insert a new instance whose key has a default."""
+    meta = instance._meta
+    if update_fields and any(isinstance(field, IdField) and field.primary_key for field in meta.concrete_fields):
+        if instance.pk is None:
+            raise ValueError(f"cannot save {meta.label} with update_fields, because the object has no primary key")
+        instance._state.adding = False
+
+
+@receiver(pre_save)
 def _fill_fixture(instance: models.Model, raw: bool, using: str, **_: Any) -> None:
     """Assigns the ids that a fixture omits. Django loads it with raw saves, which skip `Field.pre_save` and always
     try an UPDATE first."""

@@ -64,5 +64,7 @@ def _inserts_from_select(context: DefaultExecutionContext) -> bool:
     """Whether the rows come from a SELECT. SQLAlchemy then calls a default once for all of them."""
     compiled, table = context.compiled, getattr(getattr(context, "current_column", None), "table", None)
     ctes = getattr(compiled, "ctes", None) or ()
-    statements = [getattr(compiled, "statement", None), *(cte.element for cte in ctes)]
+    # Unlike `compiled.statement`, this is the INSERT itself even inside `from_statement` or `lambda_stmt`.
+    main = getattr(getattr(compiled, "dml_compile_state", None), "statement", None)
+    statements = [main, *(cte.element for cte in ctes)]
     return any(isinstance(one, Insert) and one.select is not None and one.table == table for one in statements)

@@ -12,7 +12,7 @@ from django.conf import settings
 from django.core import checks, serializers
 from django.core.exceptions import ImproperlyConfigured, SynchronousOnlyOperation
 from django.core.management import call_command
-from django.db import IntegrityError, models, transaction
+from django.db import DatabaseError, IntegrityError, models, transaction
 from django.test.utils import isolate_apps
 from highwater.django import IdField, get_client
 from highwater.testing import FakeCluster
@@ -103,6 +103,18 @@ class Models(test.TestCase, Case):
 
         self.assertEqual(ids(albums), list(range(self.first, self.first + 254)))
         self.assertEqual(ids(Album.objects.order_by("id")), ids(albums))
+
+    def test_save_with_update_fields_never_inserts(self):
+        for model in (Album, SharedAlbum):
+            stored = model.objects.create(title="old")
+
+            model(id=stored.id, pk=stored.pk, title="new").save(update_fields=["title"])
+            with self.assertRaisesRegex(ValueError, "no primary key"):
+                model(title="unsaved").save(update_fields=["title"])
+            with self.assertRaisesRegex(DatabaseError, "did not affect any rows"), transaction.atomic():
+                model(id=7, pk=7, title="deleted").save(update_fields=["title"])
+
+        self.assertEqual([album.title for album in Album.objects.all()], ["new", "new"])
 
     def test_updates_reads_and_explicit_ids_take_no_id(self):
         album = Album.objects.create(id=0, title="old")

@@ -121,8 +121,11 @@ class Defaults(Case):
         photo, _ = define(self.client(self.cluster.urls).sequence(self.new_sequence()))
         session = self.session(f"postgresql+psycopg:{self.server}", photo)
         copies = [sa.insert(into).from_select(["title"], sa.select(photo.title)) for into in (photo, photo.__table__)]
+        in_ctes = [sa.select(copy.returning(photo.id).cte()) for copy in copies]
+        copy = copies[0]
+        wrapped = [sa.select(photo).from_statement(copy.returning(photo)), sa.lambda_stmt(lambda: copy)]
 
-        for statement in (*copies, *(sa.select(copy.returning(photo.id).cte()) for copy in copies)):
+        for statement in (*copies, *in_ctes, *wrapped):
             with self.assertRaisesRegex(sa.exc.StatementError, "would give every row the same id"):
                 session.execute(statement)
 
