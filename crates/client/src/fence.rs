@@ -5,7 +5,8 @@
 //! each sequence, the latest epoch and the cluster id.
 //!
 //! Ordering (I2) follows real time, so a grant is compared with the highest id known when its
-//! request was sent. Responses to concurrent leases may arrive in any order.
+//! request was sent. Responses to concurrent leases may arrive in any order. Every grant, even a
+//! replayed one, must also be above all ids of earlier epochs.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -101,6 +102,21 @@ pub(crate) struct SequenceState {
     pub(crate) highest: Option<u64>,
     /// Whether the latest grant came from a cached sequence.
     pub(crate) cached: bool,
+    /// The epoch of the latest grant.
+    epoch: u64,
+    /// The highest id granted before that epoch.
+    highest_before_epoch: Option<u64>,
+}
+
+impl SequenceState {
+    /// Returns the highest id granted before `epoch`, which is at least that of the latest grant.
+    fn highest_before(&self, epoch: u64) -> Option<u64> {
+        if self.epoch < epoch {
+            self.highest
+        } else {
+            self.highest_before_epoch
+        }
+    }
 }
 
 impl Fence {
@@ -151,10 +167,7 @@ impl Fence {
 
     /// Returns what earlier grants have shown about a sequence.
     pub(crate) fn sequence_state(&self, sequence: &SequenceName) -> SequenceState {
-        let seen = self.seen.lock().ignore_poison();
-        let known = seen.recent.get(sequence);
-        let known = known.or_else(|| seen.older.get(sequence));
-        known.copied().unwrap_or_default()
+        self.seen.lock().ignore_poison().sequence_state(sequence)
     }
 
     /// Forgets that a sequence is cached, because its settings have changed.
@@ -166,10 +179,10 @@ impl Fence {
     }
 
     /// Accepts and records a grant if it is above `previous_highest`, the highest id known when the
-    /// request was sent.
+    /// request was sent, and above all ids of earlier epochs.
     ///
     /// # Errors
-    /// [`ClientError::Fenced`] if the grant is not above that id, or comes from an older epoch or
+    /// [`ClientError::Fenced`] if the grant is not above those ids, or comes from an older epoch or
     /// another cluster.
     pub(crate) fn admit(
         &self,
@@ -191,6 +204,12 @@ impl Fence {
 }
 
 impl FenceState {
+    fn sequence_state(&self, sequence: &SequenceName) -> SequenceState {
+        let known = self.recent.get(sequence);
+        let known = known.or_else(|| self.older.get(sequence));
+        known.copied().unwrap_or_default()
+    }
+
     fn violation(&self, grant: &Grant, previous_highest: Option<u64>) -> Option<FenceReason> {
         match &self.current_cluster {
             // Epochs never decrease, so even a delayed response from an older epoch is rejected.
@@ -203,7 +222,9 @@ impl FenceState {
             }
             _ => {}
         }
+        let known = self.sequence_state(&grant.body().sequence);
         previous_highest
+            .max(known.highest_before(grant.epoch()))
             .filter(|highest| grant.first() <= *highest)
             .map(|highest| FenceReason::NotAbove { highest })
     }
@@ -229,6 +250,8 @@ impl FenceState {
                 self.recent.entry(sequence.clone()).or_insert(known)
             }
         };
+        known.highest_before_epoch = known.highest_before(grant.epoch());
+        known.epoch = grant.epoch();
         known.highest = known.highest.max(Some(grant.last()));
         known.cached = *cached;
     }
@@ -308,6 +331,19 @@ mod tests {
         fence.admit(grant(1, 1, "a"), previous_highest[1]).unwrap();
 
         assert_eq!(fence.sequence_state(&name()).highest, Some(20));
+    }
+
+    // A replayed or concurrent lease has no `previous_highest`.
+    #[test]
+    fn every_grant_must_be_above_the_ids_of_earlier_epochs() {
+        let fence = Fence::default();
+        let not_above = FenceReason::NotAbove { highest: 10 };
+        fence.admit(grant(1, 1, "a"), None).unwrap();
+
+        assert_eq!(reason(fence.admit(grant(1, 2, "b"), None)), not_above);
+        fence.admit(grant(21, 2, "b"), None).unwrap();
+        assert_eq!(reason(fence.admit(grant(1, 2, "b"), None)), not_above);
+        fence.admit(grant(11, 2, "b"), None).unwrap();
     }
 
     #[test]
