@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
@@ -15,16 +15,16 @@ use axum::response::{IntoResponse, Json, Response};
 use axum::routing::{get, post};
 use highwater_client::{ClientError, NextError, Sequence};
 use highwater_common::accept::wants_text;
-use highwater_common::sequence::{IdForm, Range, RangeCount};
+use highwater_common::sequence::{IdForm, Range};
 use highwater_common::wire::{
-    DiscardedBody, LeaseBody, NextBody, Number, REPLAYED_HEADER, ReadyBody, RemainingBody,
+    DiscardedBody, NextBody, Number, REPLAYED_HEADER, ReadyBody, RemainingBody,
 };
-use highwater_server::agent_requests::{LeaseRequest, parse_timeout, read_body, sequence_name};
-use serde::Deserialize;
+use highwater_server::agent_requests::sequence_name;
 use tokio::time::{Duration, timeout};
 
 use super::error::{RequestError, count_too_large};
 use super::handles::Handles;
+use super::request::{IdRequest, idempotency_key};
 
 /// Maximum ids per response: about 1 MB.
 pub(super) const IDS_MAX: u32 = 100_000;
@@ -55,21 +55,13 @@ async fn next(
     mut parts: Parts,
     body: Body,
 ) -> Result<Response, RequestError> {
-    let body = read_body(&parts.headers, body).await?;
-    let name = sequence_name(&mut parts).await?;
-    let Query(options) = Query::<NextOptions>::try_from_uri(&parts.uri).map_err(|_rejection| {
-        let reason = "the only query parameters are count and timeout, and each can appear once";
-        RequestError::InvalidCount {
-            reason: reason.to_owned(),
-        }
-    })?;
-    let limit = options.timeout.map(parse_timeout).transpose()?;
-    let count = count(options.count, &body)?.get();
+    let request = IdRequest::parse(&mut parts, body).await?;
+    let (name, count) = (request.sequence, request.count.get());
     if IDS_MAX < count {
         return Err(count_too_large(count.into()));
     }
     let handle = handles.get_or_open(&name)?;
-    let taken = match limit {
+    let taken = match request.timeout {
         Some(limit) => next_ids_within(&handle, count, limit).await?,
         None => handle.next_ids(count).await,
     };
@@ -131,9 +123,9 @@ async fn lease(
     mut parts: Parts,
     body: Body,
 ) -> Result<Response, RequestError> {
-    let lease = LeaseRequest::parse(&mut parts, body).await?;
-    let (client, key) = (handles.client(), lease.key.as_ref());
-    let leased = client.forward_lease(&lease.sequence, lease.count, key, lease.timeout);
+    let lease = IdRequest::parse(&mut parts, body).await?;
+    let (client, key) = (handles.client(), idempotency_key(&parts.headers)?);
+    let leased = client.forward_lease(&lease.sequence, lease.count, key.as_ref(), lease.timeout);
     let (grant, is_replay) = leased.await.map_err(RequestError::Client)?;
     let mut response = if wants_text(&parts.headers) {
         let text = format!("{} {}\n", grant.first(), grant.last());
@@ -193,41 +185,6 @@ async fn ready(State(handles): State<Arc<Handles>>) -> Response {
         StatusCode::SERVICE_UNAVAILABLE
     };
     (status, Json(body)).into_response()
-}
-
-/// The query of `next`. The count is parsed from a string, so it is never rounded.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NextOptions {
-    count: Option<String>,
-    timeout: Option<String>,
-}
-
-/// Parses the count of `next`. A node's parser would change the error codes of release 0.1.0.
-fn count(in_query: Option<String>, body: &[u8]) -> Result<RangeCount, RequestError> {
-    let invalid = |reason: String| RequestError::InvalidCount { reason };
-    let in_body = match body {
-        [] => None,
-        body => {
-            serde_json::from_slice::<LeaseBody>(body)
-                .map_err(|_error| RequestError::InvalidBody {
-                    reason: r#"expected no body, or JSON such as {"count": 10}"#.to_owned(),
-                })?
-                .count
-        }
-    };
-    let count = match (in_query, in_body) {
-        (Some(_), Some(_)) => {
-            let twice = "the count is set in both the query and the body";
-            return Err(invalid(twice.to_owned()));
-        }
-        (Some(text), None) => text
-            .parse()
-            .map_err(|_not_digits| invalid(format!("{text:?} is not a valid count")))?,
-        (None, Some(number)) => number.get().unwrap_or(u64::MAX),
-        (None, None) => 1,
-    };
-    RangeCount::try_from(count).map_err(|error| invalid(error.to_string()))
 }
 
 fn is_unknown_or_retired(error: &NextError) -> bool {

@@ -32,6 +32,8 @@ pub(super) enum RequestError {
     InvalidCount { reason: String },
     #[error("invalid request body: {reason}")]
     InvalidBody { reason: String },
+    #[error("invalid idempotency key: {reason}")]
+    InvalidKey { reason: String },
     #[error("the buffer has too few ids, and the cluster granted no more within {limit:?}")]
     NoIds { limit: Duration },
     #[error("the agent has requests in flight for {HANDLES_MAX} other sequences")]
@@ -85,6 +87,10 @@ impl RequestError {
             Self::InvalidBody { .. } => (
                 ProblemCode::InvalidBody,
                 "send {\"count\":N}, or ?count=N and no body",
+            ),
+            Self::InvalidKey { .. } => (
+                ProblemCode::InvalidKey,
+                "correct or omit the Idempotency-Key header",
             ),
             Self::TooManySequences => {
                 (ProblemCode::Overloaded, "retry later, or use another agent")

@@ -2,15 +2,16 @@
 //! on the same machine.
 //!
 //! [`listener`] accepts a connection, [`cross_site`] rejects cross-site browser requests, and
-//! [`api`] parses the request and takes ids from the sequence's handle in [`handles`]. [`error`]
-//! encodes failures, and [`request_id`] echoes the caller's request id. To the cluster, the agent
-//! is an ordinary client.
+//! [`request`] parses the request. [`api`] takes ids from the sequence's handle in [`handles`].
+//! [`error`] encodes failures, and [`request_id`] echoes the caller's request id. To the cluster,
+//! the agent is an ordinary client.
 
 mod api;
 mod cross_site;
 mod error;
 mod handles;
 mod listener;
+mod request;
 mod request_id;
 
 pub(crate) use listener::{AgentError, Listen};

@@ -216,7 +216,7 @@ impl TryFrom<String> for Timeout {
 }
 
 /// Parses a JSON body. An empty body yields the default value.
-pub(super) fn parse_body<T: DeserializeOwned + Default>(
+fn parse_body<T: DeserializeOwned + Default>(
     headers: &HeaderMap,
     bytes: &[u8],
 ) -> Result<T, ApiError> {

@@ -127,7 +127,7 @@ fn part(
 }
 
 /// Parses the count from the query or the body. The default is 1.
-pub(crate) fn count(query: Option<String>, body: Option<Number>) -> Result<RangeCount, ApiError> {
+fn count(query: Option<String>, body: Option<Number>) -> Result<RangeCount, ApiError> {
     let within = |value: Option<u64>| RangeCount::try_from(value?).ok();
     let count = match (query, body) {
         (Some(_), Some(_)) => return Err(ApiError::CountTwice),

@@ -55,7 +55,7 @@ fn sequence_operations() -> [Operation; 3] {
             .responses(201, ResponseBody::Json(typed!(GrantBody)))
             .responses(201, text("The first and last id, separated by a space."))
             .errors(ID_ERRORS)
-            .errors(&[InvalidKey, UnknownField, UnsupportedMediaType, KeyReused]),
+            .errors(&[InvalidKey, KeyReused]),
         Operation::new((POST, "/v1/sequences/{name}/discard"), "discard")
             .summary("Drop the buffered ids")
             .details("Later requests get newly leased ids. The dropped ids become a gap.")
