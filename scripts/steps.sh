@@ -53,6 +53,7 @@ install_test_packages() {
     local wanted=()
     command -v strace >/dev/null || wanted+=(strace)
     command -v curl >/dev/null || wanted+=(curl)
+    command -v git >/dev/null || wanted+=(git)
     { command -v unshare && command -v setpriv; } >/dev/null || wanted+=(util-linux)
     command -v mount >/dev/null || wanted+=(mount)
     command -v ip >/dev/null || wanted+=(iproute2)
@@ -85,12 +86,13 @@ install_test_packages() {
     command -v mariadb >/dev/null || wanted+=(mariadb-client-core)
     compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || wanted+=(postgresql)
     command -v redis-server >/dev/null || wanted+=(redis-server)
-    # The protocol tests use these clients.
+    # The protocol tests and the documented examples use these clients.
     command -v npm >/dev/null || wanted+=(npm)
     compgen -G '/usr/lib/php/*/pdo_mysql.so' >/dev/null || wanted+=(php-cli php-mysql)
     command -v javac >/dev/null || wanted+=(default-jdk-headless)
     [[ -e /usr/share/java/mariadb-java-client.jar ]] || wanted+=(libmariadb-java)
     [[ -e /usr/share/java/postgresql.jar ]] || wanted+=(libpostgresql-jdbc-java)
+    command -v go >/dev/null || wanted+=(golang-go)
     [[ -e /usr/share/java/HikariCP.jar ]] || wanted+=(libhikaricp-java libslf4j-java)
     install_debian "${wanted[@]}"
 }
@@ -163,8 +165,8 @@ install_helm() {
     micromamba create --yes --quiet --prefix "$TOOLS/helm" --channel conda-forge kubernetes-helm
 }
 
-# The virtual environment with the Python linters and the servers that tests run the Python client
-# in.
+# The virtual environment with the Python linters, build tools, and the frameworks and servers that
+# tests run the Python client in.
 PYTHON_TOOLS=$TOOLS/python
 PYTHON_REQUIREMENTS=tests/it/python/requirements.txt
 
@@ -177,7 +179,7 @@ install_python_tools() {
     fi
 }
 
-# The JavaScript linter and the Node.js clients of the protocol tests.
+# The JavaScript linter, the TypeScript compiler, and the Node.js packages that tests use.
 NODE_TOOLS=$TOOLS/node
 NODE_PACKAGES=tests/it/protocols/clients/package.json
 
@@ -189,12 +191,14 @@ install_node_tools() {
     fi
 }
 
-check_javascript() {
+# node_tool NAME ARGUMENT…: runs a tool from the Node.js packages, or skips it if they are not
+# installed.
+node_tool() {
     if [[ ! -f $NODE_TOOLS/installed.json ]]; then
-        echo "skipped: oxlint is not installed; scripts/test-system installs it"
+        echo "skipped: $1 is not installed; scripts/test-system installs it"
         return
     fi
-    "$NODE_TOOLS/node_modules/.bin/oxlint" --deny-warnings tests/it/protocols
+    "$NODE_TOOLS/node_modules/.bin/$1" "${@:2}"
 }
 
 require_compilers() {
@@ -225,10 +229,15 @@ check_docs() {
 
 # An application that uses only the client must not build Raft, the store or the HTTP server.
 check_client_tree() {
-    local tree found
+    local tree found count
     tree=$(cargo tree --locked -p highwater --no-default-features --edges normal,build --prefix none --format '{p}')
     if found=$(grep -E '^(openraft|sled|axum) ' <<<"$tree"); then
         printf 'without default features the crate still depends on:\n%s\n' "$found" >&2
+        return 1
+    fi
+    count=$(cut -d' ' -f1,2 <<<"$tree" | sort -u | wc -l)
+    if ! grep -q "builds $count crates" docs/rust.md; then
+        echo "docs/rust.md must state that the client builds $count crates" >&2
         return 1
     fi
 }
@@ -292,7 +301,8 @@ further_checks() {
     step "shell" check_shell
     step "python, lints" python_tool ruff check --no-cache
     step "python, types" check_python_types
-    step "javascript, lints" check_javascript
+    step "javascript, lints" node_tool oxlint --deny-warnings bench/clients clients/node tests/conformance tests/it/protocols tests/it/python
+    step "typescript, types" node_tool tsc --strict --noEmit --project clients/node --typeRoots "$NODE_TOOLS/node_modules/@types"
     step "features, none" check_features ""
     step "features, testing" check_features testing
     step "features, server" check_features server

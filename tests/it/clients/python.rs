@@ -11,12 +11,16 @@ use tokio::time::timeout;
 use crate::support::cluster::{WAIT_TIMEOUT, create_sequence, program, rounds, three_nodes};
 use crate::support::node::run_to_exit;
 
-const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/python");
+pub(crate) const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/python");
+/// The tests that are written in Python, and their helpers.
+pub(crate) const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/python");
+/// The programs of the virtual environment that scripts/test-system installs.
+pub(crate) const TOOLS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/tools/python/bin");
 
 /// Builds a `python3` command that can import the client, and that runs in `directory` against
 /// `urls`.
 pub(crate) fn python(directory: &Path, urls: &str, arguments: &[&str]) -> Command {
-    let mut command = Command::new("python3");
+    let mut command = Command::new(Path::new(TOOLS).join("python3"));
     command.args(arguments).current_dir(directory);
     command.env("PYTHONPATH", CLIENT).env("HIGHWATER_URL", urls);
     command.env("PYTHONDONTWRITEBYTECODE", "1");
@@ -78,9 +82,8 @@ async fn python_threads_survive_leader_kills_without_duplicates_or_gaps() {
 }
 
 /// Runs the named Python integration tests, which start their own nodes.
-async fn assert_passes(tests: &str) {
-    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/python");
-    let mut command = python(Path::new(directory), "", &["-m", "unittest", "-v", tests]);
+pub(super) async fn assert_passes(tests: &str) {
+    let mut command = python(Path::new(TESTS), "", &["-m", "unittest", "-v", tests]);
     command.env("HIGHWATER_TEST_PROGRAM", program().path);
 
     let output = run_to_exit(command).await;

@@ -1,29 +1,23 @@
-//! Runs the programs and commands of the clients page as printed there, and checks their documented
+//! Runs the programs and commands of the client pages as printed there, and checks their documented
 //! output.
 
 use std::path::Path;
 
+use highwater::chaos::LocalCluster;
+use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
 use tokio::time::timeout;
 
 use super::pages::{assert_prints, console_examples};
+use crate::clients::python::{CLIENT, TESTS, TOOLS, python};
 use crate::support::cluster::{WAIT_TIMEOUT, create_sequence, three_nodes};
-use crate::support::node::highwater_command;
+use crate::support::node::{highwater_command, run_to_exit};
 
-const PAGE: &str = include_str!("../../../docs/clients.md");
-
-/// Returns the section of the page under `heading`.
-fn section(heading: &str) -> &'static str {
-    let mut sections = PAGE.split("\n## ");
-    let found = sections.find(|section| section.lines().next() == Some(heading));
-    found.expect("the page should have this section")
-}
-
-/// Returns the file name and source of each program in a section. A program is a code block that
+/// Returns the file name and source of each program on a page. A program is a code block that
 /// follows a line with its file name.
-fn programs(section: &str) -> Vec<(&str, &str)> {
-    let mut parts = section.split("\n```");
+fn programs(page: &str) -> Vec<(&str, &str)> {
+    let mut parts = page.split("\n```");
     let mut found = Vec::new();
     while let Some(text) = parts.next() {
         let name = text.trim_end().lines().next_back().unwrap_or_default();
@@ -40,51 +34,61 @@ fn programs(section: &str) -> Vec<(&str, &str)> {
     found
 }
 
-/// Writes a section's programs to `directory`, runs its commands and returns their number. Each
-/// pair in `replacements` maps an address on the page to the test's address.
-fn run_section(
-    section: &str,
-    directory: &Path,
-    urls: &str,
-    replacements: &[(String, String)],
-) -> usize {
-    let here = |text: &str| {
-        let replaced = |text: String, (page, here): &(String, String)| text.replace(page, here);
-        replacements.iter().fold(text.to_owned(), replaced)
-    };
-    for (name, program) in programs(section) {
-        std::fs::write(directory.join(name), here(program)).unwrap();
-    }
-    let commands = console_examples(section);
-    for (command, output) in &commands {
-        assert_prints(directory, urls, &here(command), output);
-    }
-    commands.len()
+/// A reader's working directory and new cluster.
+struct Reader {
+    cluster: LocalCluster,
+    agents: Vec<Child>,
+    /// Each pair maps an address on the page to the test's address.
+    addresses: Vec<(String, String)>,
+    directory: TempDir,
 }
 
-/// Pairs each node URL on the page with the corresponding URL in `urls`.
-fn url_replacements(urls: &[String]) -> Vec<(String, String)> {
-    let pages = (7101..).map(|port| format!("http://127.0.0.1:{port}"));
-    pages.zip(urls.iter().cloned()).collect()
-}
+impl Reader {
+    async fn new() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let cluster = three_nodes(directory.path()).await;
+        let documented = (7101..).map(|port| format!("http://127.0.0.1:{port}"));
+        Self {
+            addresses: documented.zip(cluster.urls()).collect(),
+            agents: Vec::new(),
+            cluster,
+            directory,
+        }
+    }
 
-#[tokio::test]
-async fn python_examples_print_documented_output() {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path();
-    let cluster = three_nodes(path).await;
-    let clients = concat!(env!("CARGO_MANIFEST_DIR"), "/clients");
-    std::os::unix::fs::symlink(clients, path.join("clients")).unwrap();
-    let urls = cluster.urls();
+    /// Also creates the sequence `photos`, and starts one agent on a port and one on a socket.
+    async fn with_agents() -> Self {
+        let mut reader = Self::new().await;
+        create_sequence(&reader.cluster, "photos").await;
+        let (path, urls) = (reader.directory.path(), reader.cluster.urls().join(","));
+        let (on_port, address) = start_agent(path, &urls, ["--listen", "127.0.0.1:0"]).await;
+        let (on_socket, _) = start_agent(path, &urls, ["--socket", "agent.sock"]).await;
+        reader.agents = vec![on_port, on_socket];
+        let documented = "http://127.0.0.1:7300".to_owned();
+        reader.addresses.push((documented, address));
+        reader
+    }
 
-    let run = run_section(
-        section("Python"),
-        path,
-        &urls.join(","),
-        &url_replacements(&urls),
-    );
-
-    assert_eq!(run, 4, "number of commands in the Python section");
+    /// Writes the page's programs, runs its commands and returns their number.
+    fn follow(&self, page: &str) -> usize {
+        let (path, urls) = (self.directory.path(), self.cluster.urls().join(","));
+        let here = |text: &str| {
+            let replaced = |text: String, (page, here): &(String, String)| text.replace(page, here);
+            self.addresses.iter().fold(text.to_owned(), replaced)
+        };
+        for (name, program) in programs(page) {
+            std::fs::write(path.join(name), here(program)).unwrap();
+        }
+        let environment = format!(
+            "export PATH='{TOOLS}':$PATH PYTHONPATH='{CLIENT}' PYTHONDONTWRITEBYTECODE=1 GOCACHE=$PWD/go"
+        );
+        let commands = console_examples(page);
+        for (command, output) in &commands {
+            let script = format!("{environment}; {}", here(command));
+            assert_prints(path, &urls, &script, output);
+        }
+        commands.len()
+    }
 }
 
 /// Starts an agent and returns it with its listen address.
@@ -99,25 +103,41 @@ async fn start_agent(directory: &Path, urls: &str, listens: [&str; 2]) -> (Child
 }
 
 #[tokio::test]
-async fn curl_shell_and_node_examples_print_documented_output() {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path();
-    let cluster = three_nodes(path).await;
-    create_sequence(&cluster, "photos").await;
-    let (urls, mut replacements) = (cluster.urls(), url_replacements(&cluster.urls()));
-    let urls = urls.join(",");
-    let (_one, address) = start_agent(path, &urls, ["--listen", "127.0.0.1:0"]).await;
-    replacements.push(("http://127.0.0.1:7300".to_owned(), address));
-    let (_other, _) = start_agent(path, &urls, ["--socket", "agent.sock"]).await;
+async fn python_page_prints_documented_output() {
+    let page = include_str!("../../../docs/python.md");
 
-    for (heading, commands) in [
-        ("curl", 4),
-        ("Shell", 1),
-        ("Node", 3),
-        ("Without an agent", 1),
-    ] {
-        let run = run_section(section(heading), path, &urls, &replacements);
+    assert_eq!(Reader::new().await.follow(page), 5);
+}
 
-        assert_eq!(run, commands, "number of commands in the {heading} section");
-    }
+#[tokio::test]
+async fn sqlalchemy_examples_print_documented_output() {
+    let page = include_str!("../../../docs/django-and-sqlalchemy.md");
+
+    assert_eq!(Reader::new().await.follow(page), 3);
+}
+
+#[tokio::test]
+async fn node_page_prints_documented_output() {
+    let reader = Reader::new().await;
+    let install = ["-c", "import node_package; node_package.build('.')"];
+    let mut install = python(reader.directory.path(), "", &install);
+    install.env("PYTHONPATH", TESTS);
+    let installed = run_to_exit(install).await;
+    assert!(installed.status.success(), "{installed:?}");
+
+    assert_eq!(reader.follow(include_str!("../../../docs/node.md")), 4);
+}
+
+#[tokio::test]
+async fn agent_page_prints_documented_output() {
+    let page = include_str!("../../../docs/agent.md");
+
+    assert_eq!(Reader::with_agents().await.follow(page), 6);
+}
+
+#[tokio::test]
+async fn go_java_and_php_examples_print_documented_output() {
+    let page = include_str!("../../../docs/other-languages.md");
+
+    assert_eq!(Reader::with_agents().await.follow(page), 7);
 }

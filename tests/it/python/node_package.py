@@ -12,7 +12,7 @@ TSC = TOOLS / ".bin" / "tsc"
 
 def build(directory) -> Path:
     """Installs the built package as directory/node_modules/highwater-client, and returns that path."""
-    package = Path(directory) / "node_modules" / "highwater-client"
+    package = Path(directory).resolve() / "node_modules" / "highwater-client"
     package.mkdir(parents=True)
     shutil.copy(SOURCE / "package.json", package)
     # The lint step checks the types, which takes most of the compiler's time.

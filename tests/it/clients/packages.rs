@@ -1,0 +1,38 @@
+//! Runs the tests in `tests/it/python` that use the Python and Node.js packages as applications do.
+
+use super::python::assert_passes;
+
+/// Defines one test for each `unittest` name, so that they run in parallel.
+macro_rules! python_tests {
+    ($($name:ident: $tests:literal,)*) => {$(
+        #[tokio::test]
+        async fn $name() {
+            assert_passes($tests).await;
+        }
+    )*};
+}
+
+python_tests! {
+    python_package_installs_from_wheel_and_git: "test_install.Python",
+    node_package_installs_from_tarball: "test_install.Npm",
+
+    python_clients_and_fakes_return_the_same_results: "test_parity",
+    node_client_tests_pass_with_nodes: "test_node_client.WithNodes",
+    node_client_tests_pass_without_nodes: "test_node_client.WithoutNodes",
+
+    django_field_assigns_ids: "test_django",
+    django_migrations_work_on_sqlite: "test_django_migrations.Sqlite",
+    django_migrations_work_on_postgresql: "test_django_migrations.PostgreSql",
+    sqlalchemy_default_assigns_ids: "test_sqlalchemy",
+
+    django_under_uwsgi_survives_leader_kills:
+        "test_applications.Applications.test_django_under_uwsgi",
+    django_under_gunicorn_survives_leader_kills:
+        "test_applications.Applications.test_django_under_gunicorn",
+    fastapi_survives_leader_kills: "test_applications.Applications.test_fastapi_under_uvicorn",
+    node_in_cluster_mode_survives_leader_kills:
+        "test_applications.Applications.test_node_in_cluster_mode",
+
+    generated_python_clients_work: "test_openapi_python",
+    generated_typescript_clients_work: "test_openapi_typescript",
+}
