@@ -210,10 +210,9 @@ impl Client {
                 }
                 AttemptOutcome::Rejected(problem) => {
                     rotation.record_response(candidate);
-                    let may_be_applied = request.key.is_some() || request.effect == Effect::Cached;
-                    if history.unknown.is_some() && may_be_applied {
-                        // The earlier attempt may still be in flight, and may succeed if the state
-                        // has changed by then.
+                    if history.unknown.is_some() && request.effect != Effect::None {
+                        // The earlier attempt may have been applied in another state, or may still
+                        // be in flight.
                         history.unknown = Some(candidate.setback(SetbackReason::Problem(problem)));
                         return Err(self.final_error(history, candidate, request.effect));
                     }

@@ -540,6 +540,20 @@ async fn rejection_after_lost_response_is_unknown() {
 }
 
 #[tokio::test]
+async fn rejection_after_lost_response_is_unknown_for_a_change_but_not_for_a_read() {
+    let stub = Stub::start([Reply::Close]).await;
+    let other = Stub::start([rejected(410, "retired")]).await;
+    let (name, nodes) = ("photos".parse().unwrap(), [&stub, &other]);
+
+    let change = client_for(&nodes).advance(&name, 500).await.unwrap_err();
+    let read = client_for(&nodes).show_sequence(&name).await.unwrap_err();
+
+    assert_eq!(change.outcome(), ProblemOutcome::Unknown);
+    assert_eq!(change.problem().unwrap().code, "retired");
+    assert!(matches!(read, ClientError::Refused { .. }), "{read}");
+}
+
+#[tokio::test]
 async fn unanswered_lease_is_unknown_at_the_deadline() {
     let stubs = [
         Stub::start([Reply::Hang]).await,
