@@ -28,19 +28,36 @@ pub(crate) fn python(directory: &Path, urls: &str, arguments: &[&str]) -> Comman
     command
 }
 
-#[tokio::test]
-async fn python_client_test_suite_passes() {
+/// Runs the package's own test files that match `pattern`.
+async fn assert_unit_tests_pass(pattern: &str) {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
 
-    let arguments = ["-m", "unittest", "-v"];
+    let arguments = ["-m", "unittest", "discover", "--pattern", pattern];
     let mut tests = python(Path::new(CLIENT), "", &arguments);
     tests.env("HIGHWATER_TEST_URL", cluster.urls().join(","));
     let said = run_to_exit(tests).await;
 
     let report = String::from_utf8_lossy(&said.stderr);
     assert!(said.status.success(), "{report}");
-    assert!(!report.contains("skipped"), "{report}");
+    assert!(!report.contains("skipped="), "{report}");
+    assert!(!report.contains("Ran 0 tests"), "{report}");
+}
+
+// The three patterns cover every file, and keep each test well within its time limit.
+#[tokio::test]
+async fn unit_test_files_before_h_pass() {
+    assert_unit_tests_pass("test_[a-g]*.py").await;
+}
+
+#[tokio::test]
+async fn unit_test_files_of_h_pass() {
+    assert_unit_tests_pass("test_h*.py").await;
+}
+
+#[tokio::test]
+async fn unit_test_files_after_h_pass() {
+    assert_unit_tests_pass("test_[!a-h]*.py").await;
 }
 
 #[tokio::test]

@@ -263,8 +263,8 @@ class Configuration(test.TestCase, Case):
             ({"CLIENT": FakeCluster()}, "E001", "must be a highwater.Client, not FakeCluster"),
             ({"CLIENT": client, "DEADLINE": 1}, "E001", "has CLIENT and other keys"),
             ({"NODES": ["ftp://127.0.0.1:1"]}, "W001", "is not a valid node URL"),
-            ({"RANGE_MIN": 9, "RANGE_MAX": 2}, "W001", "range_m"),
-            ({"TOKEN_FILE": self.directory() / "absent"}, "W001", "absent"),
+            ({"NODES": "127.0.0.1:1", "RANGE_MIN": 9, "RANGE_MAX": 2}, "W001", "range_m"),
+            ({"NODES": "127.0.0.1:1", "TOKEN_FILE": self.directory() / "absent"}, "W001", "absent"),
         ]:
             with self.subTest(text), self.settings(HIGHWATER=setting):
                 (message,) = checks.run_checks(tags=["highwater"])
