@@ -338,6 +338,19 @@ class Transport(AioCase):
 
         self.assertEqual(len(self.server.peers), 1)
 
+    # A single retry would have to wait beyond the deadline.
+    @mock.patch.multiple(highwater, FIRST_SHARE=PATIENCE, RETRIES_PER_SECOND_MAX=0.001)
+    def test_first_attempt_on_each_node_is_exempt_from_the_retry_budget(self):
+        failing = self.node()
+        failing.faults.extend([say(problem(503, "no_leader"))] * 4)
+        client = self.aio_client(failing.address, self.server.address)
+
+        async def main():
+            return await asyncio.gather(*(client.lease("photos") for _ in range(4)))
+
+        self.assertEqual(sorted(grant.first for grant in asyncio.run(main())), [1, 2, 3, 4])
+        self.assertTrue(failing.leases)
+
     @mock.patch.object(highwater, "FIRST_SHARE", PATIENCE)
     def test_nodes_of_different_clusters_are_fenced(self):
         wiped = self.node()

@@ -1,6 +1,7 @@
 """The check that all listed nodes belong to one cluster, with slow, busy and unreachable nodes."""
 
 import threading
+import time
 from unittest import mock
 
 import highwater
@@ -75,6 +76,21 @@ class NodeCheck(Case):
         healthy.other_faults.clear()
         client.lease("photos")
         wait_for_client_threads()
+
+        self.assertRaises(highwater.Fenced, photos.next_id)
+
+    @mock.patch.object(highwater, "FIRST_SHARE", PATIENCE)
+    def test_foreground_check_that_finds_two_clusters_discards_the_buffered_ids(self):
+        wiped, healthy = self.wiped_node(), self.node()
+        healthy.other_faults[STATUS].extend([disconnect] * 100)
+        client = self.client(wiped.address, healthy.address)
+        photos = client.sequence("photos")
+        photos.next_id()
+        wait_for_client_threads()
+        healthy.other_faults.clear()
+
+        # This is the check of a concurrent first call, which ends after the other one has passed.
+        self.assertRaises(highwater.Fenced, run_blocking, client._discovery.check(time.monotonic() + PATIENCE))
 
         self.assertRaises(highwater.Fenced, photos.next_id)
 

@@ -53,6 +53,9 @@ export class Fenced extends HighwaterError {
   override readonly outcome = "unknown";
 }
 
+/** A grant is not above the client's earlier grants. Callers see it as `Fenced`. */
+export class RepeatedIds extends Fenced {}
+
 /** The sequence handle or the client is closed. */
 export class Closed extends HighwaterError {
   override readonly name = "Closed";

@@ -1,7 +1,7 @@
 // Rejects grants that contradict earlier ones. They come from a cluster that was restored with too small an advance,
 // or from an old cluster that still runs alongside its successor.
 
-import { Fenced } from "./errors.js";
+import { Fenced, RepeatedIds } from "./errors.js";
 import type { Grant } from "./results.js";
 
 /** The most sequences that the fence remembers. It forgets the least recently leased one first. */
@@ -83,18 +83,17 @@ export class Fence {
    */
   accept(grant: Grant, highestWhenSent: bigint | undefined): void {
     const { sequence, cluster, epoch, first, last, cached } = grant;
-    const fenced = (reason: string) => new Fenced(`${first} to ${last} of ${sequence} must not be used: ${reason}`);
+    const message = (reason: string) => `${first} to ${last} of ${sequence} must not be used: ${reason}`;
     const conflict = this.conflict(grant);
-    if (conflict) throw fenced(conflict);
+    if (conflict) throw new Fenced(message(conflict));
     const history = this.#sequences.get(sequence) ?? { cluster, cached, highest: NO_ID, floor: NO_ID };
     // A restore drops all idempotency keys, so even a replay must be above every id of the old cluster.
     const floor = history.cluster === cluster ? history.floor : history.highest;
     const required = max(floor, highestWhenSent ?? NO_ID);
     if (first <= required) {
       history.floor = required;
-      throw fenced(
-        `${required} was already granted, so a restore advanced the sequence too little; advance it past all ids`,
-      );
+      const cause = "a restore advanced the sequence too little";
+      throw new RepeatedIds(message(`${required} was already granted, so ${cause}; advance it past all ids`));
     }
     this.#current = { cluster, epoch };
     this.#sequences.delete(sequence);

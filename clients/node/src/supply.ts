@@ -5,7 +5,7 @@
 
 import { IdBuffer } from "./buffer.js";
 import { keepAlive, now, withJitter } from "./clock.js";
-import { Closed, Fenced, isTransient, Refused, Unavailable } from "./errors.js";
+import { Closed, Fenced, isTransient, Refused, RepeatedIds, Unavailable } from "./errors.js";
 import type { Leases } from "./leases.js";
 import type { IdRange } from "./results.js";
 import { type Bounds, Sizer } from "./sizer.js";
@@ -34,6 +34,11 @@ export class Supply {
   #refillAfter = 0;
   /** The error of the last refill, if it failed. */
   #failure: unknown;
+  /**
+   * The error of a refill that repeated ids, until a caller receives it. It stops refills: each rejected grant raises
+   * the cluster's mark, so a silent retry would soon pass the fence with ids that other workers hold.
+   */
+  #unreported: RepeatedIds | undefined;
   #closed = false;
 
   constructor(name: string, bounds: Bounds, leases: Leases, deadlineMs: number) {
@@ -76,6 +81,7 @@ export class Supply {
   /** Begins a refill for a caller that does not wait. Throws the last error if retrying alone cannot fix it. */
   poll(): void {
     this.checkOpen();
+    if (this.#unreported) throw this.#takeUnreported();
     const failure = isTransient(this.#failure) || this.#refill ? undefined : this.#failure;
     this.refillIfLow();
     if (failure) throw failure;
@@ -113,7 +119,20 @@ export class Supply {
     return new Closed(`the handle for sequence ${this.name} is closed: get a new one from an open client`);
   }
 
+  #takeUnreported(): RepeatedIds | undefined {
+    const error = this.#unreported;
+    this.#unreported = undefined;
+    return error;
+  }
+
+  /** Rejects the waiting callers that lack ids. If there are none, the error stays unreported. */
+  #report(error: RepeatedIds): void {
+    this.#refill = undefined;
+    this.#settle(() => this.#takeUnreported() ?? error);
+  }
+
   #beginRefill(): void {
+    if (this.#unreported) return this.#report(this.#unreported);
     const number = ++this.#refills;
     const sizer = this.#sizer;
     const isCurrent = () => number === this.#refills;
@@ -128,11 +147,16 @@ export class Supply {
     });
     this.#refill = lease.then(
       (grant) => (isCurrent() ? this.#receive(grant) : undefined),
-      (error: unknown) => (isCurrent() ? this.#fail(error) : undefined),
+      (error: unknown) => {
+        if (error instanceof RepeatedIds) this.#unreported = error;
+        if (isCurrent()) this.#fail(error);
+      },
     );
   }
 
   #receive(range: IdRange): void {
+    // A discarded refill has repeated ids while this one was in flight.
+    if (this.#unreported) return this.#report(this.#unreported);
     const hadWaiters = this.#waiters.first !== undefined;
     this.#refill = undefined;
     this.forgetFailure();
@@ -149,6 +173,7 @@ export class Supply {
     this.#refillAfter = performance.now() + withJitter(REFILL_PAUSE_MS);
     this.#sizer.skipMeasurement();
     if (error instanceof Refused && error.code === "retired") this.buffer.drain();
+    if (this.#unreported) return this.#report(this.#unreported);
     // A caller that arrived during this refill gets another one, because the error may predate its call.
     this.#settle((waiter) => (waiter.refillsBefore < this.#refills || error instanceof Fenced ? error : undefined));
     if (this.#waiters.first) this.#beginRefill();

@@ -121,6 +121,36 @@ test("a restored cluster's grant must be above the old cluster's concurrent gran
   }
 });
 
+/** Returns a handle that has used ids 1 to 10 and has just begun a refill, which receives `second`. */
+async function refilling(t, second) {
+  const ten = (first, more) => ({ ...GRANT, ...RESTORED, first, last: first + 9, count: 10, ...more });
+  const grants = [ten(1), ten(second.first, second), ten(21)];
+  const client = inMemory(t, "node:1", ({ method }) => (method === "GET" ? [200, RESTORED] : [201, grants.shift()]));
+  const photos = client.sequence("photos", { rangeMin: 10, rangeMax: 10 });
+  await photos.nextId();
+  await photos.nextIds(9);
+  return { photos, grants };
+}
+
+test("tryNextId reports a repeated range before any further refill, even after a discard", async (t) => {
+  const { photos, grants } = await refilling(t, { first: 6 });
+  await nextTurn();
+
+  photos.discard();
+
+  assert.throws(() => photos.tryNextId(), Fenced);
+  await nextTurn();
+  assert.equal(grants.length, 1);
+  assert.equal(await photos.nextId(), 21n);
+});
+
+test("a refill from the old cluster is retried silently", async (t) => {
+  const { photos } = await refilling(t, { ...CLUSTER, first: 11 });
+  await nextTurn();
+
+  assert.equal(await photos.nextId(), 21n);
+});
+
 test("a check that finds another cluster after an outage discards the buffered ids", async (t) => {
   for (const firstRecovers of [true, false]) {
     let nodes = { first: CLUSTER };

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, Optional
 
 from . import _base_client, _constants
 from ._buffer import Buffer
-from ._errors import MAY_PASS, Closed, HighwaterError, Refused, Unavailable
+from ._errors import MAY_PASS, Closed, Fenced, HighwaterError, Refused, Unavailable
 from ._locking import OwnedLock, locked
 from ._log import flush_deferred, log
 from ._protocol import TIMEOUT_HINT, quota_limit, sequence_path
@@ -43,6 +43,10 @@ class BaseSequence(Shared):
     A cancelled caller therefore loses no ids.
     """
 
+    # The error of a refill that repeated ids, until a caller receives it. It stops refills: each rejected grant raises
+    # the cluster's mark, so a silent retry would soon pass the fence with ids that other workers hold.
+    _unreported: Optional[Fenced]
+
     def __init__(
         self,
         client: _base_client.BaseClient[Any],
@@ -70,6 +74,7 @@ class BaseSequence(Shared):
         flush_deferred()
         step = self._run_step(self._take_or_poll, 1)
         if step.failure:
+            self._note_raised(step.failure)
             raise step.failure.with_traceback(None)
         return step.taken[0] if step.taken else None
 
@@ -97,15 +102,20 @@ class BaseSequence(Shared):
             step = self._run_step(self._take_or_request, count)
             if step.taken:
                 return step.taken
-            error = await _wait_for_refill(step, until)
+            error = step.failure or await _wait_for_refill(step, until)
         if error is None:
             taken = self._run_step(self._take_buffered, count).taken  # ids may have arrived as the deadline expired
             if taken:
                 return taken
             error = self._failure or Unavailable(f"timed out waiting for ids of {self.name}; {TIMEOUT_HINT}")
-        self._failure_raised = True
         flush_deferred()
+        self._note_raised(error)
         raise error
+
+    def _note_raised(self, error: BaseException) -> None:
+        self._failure_raised = True
+        if error is self._unreported:
+            self._unreported = None
 
     def _run_step(self, take: Callable[[int], _Step], count: int) -> _Step:
         """Calls one of the three methods below, and starts the refill that it creates."""
@@ -128,10 +138,8 @@ class BaseSequence(Shared):
     def _take_or_poll(self, count: int) -> _Step:
         """Takes ids, or reports an error of the last refill that a retry would not fix."""
         taken, created = self._take(count), self._refill_ahead()
-        failure = None if taken or isinstance(self._failure, MAY_PASS) else self._failure
-        if failure:
-            self._failure_raised = True
-        return _Step(taken, created, failure=failure)
+        failure = self._unreported or self._failure
+        return _Step(taken, created, failure=None if taken or isinstance(failure, MAY_PASS) else failure)
 
     @locked
     def _take_or_request(self, count: int) -> _Step:
@@ -139,6 +147,8 @@ class BaseSequence(Shared):
         taken = self._take(count)
         if taken:
             return _Step(taken, self._refill_ahead())
+        if self._unreported:
+            return _Step([], failure=self._unreported)
         joined = self._live_refill()
         created = None if joined else self._create_refill(count - self._buffer.left)
         self._demand += count
@@ -166,6 +176,7 @@ class BaseSequence(Shared):
 
     def _after_fork(self) -> None:
         self._buffer = Buffer()
+        self._unreported = None
         self._reset_refills()
 
     def _reset_refills(self) -> None:
@@ -215,7 +226,7 @@ class BaseSequence(Shared):
         surplus = buffer.left - self._sizer.threshold
         if surplus > 0:
             buffer.open_cursor(min(surplus - 1, _FAST_PATH_IDS_MAX))
-        elif buffer.has_spare_range or self._live_refill():
+        elif buffer.has_spare_range or self._unreported or self._live_refill():
             buffer.open_cursor(_FAST_PATH_IDS_MAX)
         elif time.monotonic() >= self._refill_after and self._client._scheduler.is_available():
             refill = self._create_refill(0)
@@ -264,6 +275,9 @@ class BaseSequence(Shared):
         """Returns False if the refill was discarded, replaced, or inherited from the parent process."""
         if self._refill is not refill:
             return False
+        if self._unreported:  # a discarded refill has repeated ids while this one was in flight
+            self._refill = None
+            return False
         self._buffer.add(grant.ids)
         self._sizer.record(plan, grant.count)
         self._backlog = self._demand - self._buffer.left
@@ -284,6 +298,8 @@ class BaseSequence(Shared):
     @locked
     def _record_failure(self, refill: Task[None], error: Exception) -> int | None:
         """Returns the number of buffered ids, or None if the refill is no longer the current one."""
+        if isinstance(error, Fenced) and error._repeats_ids:
+            self._unreported = error
         if self._refill is not refill:
             return None
         self._refill_after = time.monotonic() + jitter(_constants.REFILL_PAUSE)

@@ -77,8 +77,7 @@ class Discovery:
 
     async def check(self, until: float) -> None:
         """Raises `Fenced` unless all listed nodes that respond belong to one acceptable cluster."""
-        survey = await self._survey(until)
-        status = self._bind(survey)
+        survey, status = await self._survey_and_bind(until)
         needs_refresh = status is None
         with suppress(*_MALFORMED_STATUS):
             if status is not None and self._unverified_address(status):
@@ -117,19 +116,27 @@ class Discovery:
     async def _check_again(self) -> None:
         """Stops the client if a node that was unreachable during the first check belongs to another cluster."""
         try:
-            survey = await self._survey(time.monotonic() + self._client.deadline)
-            status = self._bind(survey)
+            survey, status = await self._survey_and_bind(time.monotonic() + self._client.deadline)
         except Fenced as error:
-            if not self._client._fence.pinned:  # all buffered ids of a pinned client are from the right cluster
-                self.is_checked = False  # every call now repeats the check and raises its error
-                for name in list(self._client._sequences):
-                    self._client.discard(name)
             log(logging.ERROR, "the node list check failed: %s", str(error))
             return
         if status is not None:
             with suppress(*_MALFORMED_STATUS):
                 await self._add_members(status)
         self._accept(survey)
+
+    async def _survey_and_bind(self, until: float) -> tuple[_Survey, dict[str, Any] | None]:
+        """Revokes an earlier or concurrent check that passed, and drops the buffered ids, if this one is fenced."""
+        try:
+            survey = await self._survey(until)
+            return survey, self._bind(survey)
+        except Fenced:
+            # All buffered ids of a pinned client are from the right cluster.
+            if self.is_checked and not self._client._fence.pinned:
+                self.is_checked = False  # every call now repeats the check and raises its error
+                for name in list(self._client._sequences):
+                    self._client.discard(name)
+            raise
 
     async def _survey(self, until: float) -> _Survey:
         """Probes the listed nodes until the result is conclusive or further waiting is unlikely to help."""

@@ -39,6 +39,7 @@ class Fenced(HighwaterError):
     """The response came from another cluster, or from one that has lost earlier grants. Its ids may be duplicates."""
 
     outcome = "unknown"
+    _repeats_ids = False  # whether the grant was not above the client's earlier grants
 
 
 # The errors after which a retry may succeed.

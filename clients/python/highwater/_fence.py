@@ -24,6 +24,8 @@ class Fence:
         self.pinned = cluster_id and cluster_id.lower()
         self._latest: tuple[int, str] | None = None  # the latest epoch and its cluster
         self._highest: dict[str, int] = {}  # the highest granted id of each sequence
+        # The epoch of each sequence's latest grant, and the highest id granted before that epoch, or -1.
+        self._before_epoch: dict[str, tuple[int, int]] = {}
         self._cached: dict[str, bool] = {}
 
     def highest(self, sequence: str) -> int | None:
@@ -60,14 +62,25 @@ class Fence:
             self._latest = (epoch, cluster)
 
     def admit(self, grant: Grant, floor: int | None) -> None:
-        """Records the grant, or raises `Fenced`. `floor` was the sequence's highest id when the lease began."""
+        """Records the grant, or raises `Fenced`. `floor` was the sequence's highest id when the lease began.
+
+        Every grant, even a replayed or concurrent one, must also be above all ids of earlier epochs.
+        """
+        rejected = f"{grant.first} to {grant.last} of {grant.sequence} must not be used"
         with self.lock:
             reason = self.rejection_reason(grant.epoch, grant.cluster)
-            if not reason and floor is not None and grant.first <= floor:
-                cause = "a restore advanced the sequence too little"
-                reason = f"{floor} was already granted, so {cause}; advance it past all issued ids"
             if reason:
-                raise Fenced(f"{grant.first} to {grant.last} of {grant.sequence} must not be used: {reason}")
+                raise Fenced(f"{rejected}: {reason}")
+            epoch, before_epoch = self._before_epoch.get(grant.sequence, (grant.epoch, -1))
+            if epoch < grant.epoch:
+                before_epoch = self._highest.get(grant.sequence, -1)
+            floor = before_epoch if floor is None else max(floor, before_epoch)
+            if grant.first <= floor:
+                cause = "a restore advanced the sequence too little"
+                error = Fenced(f"{rejected}: {floor} was already granted, so {cause}; advance it past all issued ids")
+                error._repeats_ids = True
+                raise error
             self._latest = (grant.epoch, grant.cluster)
+            self._before_epoch[grant.sequence] = (grant.epoch, before_epoch)
             self._highest[grant.sequence] = max(grant.last, self._highest.get(grant.sequence, 0))
             self._cached[grant.sequence] = grant.cached

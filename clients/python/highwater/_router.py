@@ -62,7 +62,8 @@ class Router:
         for attempts in itertools.count():
             node = min(not_before, key=not_before.__getitem__)
             now = time.monotonic()
-            start = max(now, not_before[node], self.reserve_retry() if attempts else now)
+            # The first attempt on each node is not a retry.
+            start = max(now, not_before[node], self.reserve_retry() if failures[node] else now)
             if is_too_late(start, until):
                 break
             await self._client._scheduler.sleep(start - now)

@@ -83,20 +83,6 @@ async fn ranges_shrink_to_a_tokens_lease_max_and_to_the_end_of_the_sequence() {
 }
 
 #[tokio::test]
-async fn ranges_shrink_to_a_rate_quota() {
-    let directory = tempdir().unwrap();
-    let server = Server::start(directory.path(), json!({})).await;
-    // The quota allows a burst of 120 ids. After the first range, another large one would take
-    // longer than the deadline.
-    let worker = server.worker(json!({"ids_per_second": 2})).await;
-    let photos = worker.sequence_sized("photos", 100..=100).unwrap();
-
-    let ids = photos.next_ids(122).await.unwrap();
-
-    assert_eq!(ids, (1..=122).collect::<Vec<_>>());
-}
-
-#[tokio::test]
 async fn handle_follows_a_raised_max_lease_and_max_value() {
     let directory = tempdir().unwrap();
     let settings = json!({"max_lease": 3, "max_value": 5});

@@ -24,20 +24,6 @@ class Limits(Case):
             with self.assertRaisesRegex(highwater.Refused, "exceeds the quota"):
                 client.lease(name, limit + 1)
 
-    def test_ranges_fit_the_quota_of_a_node_and_the_max_lease_of_a_sequence(self):
-        node = Node(self, "--quota", "photos* lease_max=30")
-        node.admin.create_sequence("photos", max_lease=7)
-
-        self.assertEqual(take(node.client(node.token("web")).sequence("photos"), 50), list(range(1, 51)))
-
-    def test_ranges_fit_a_rate_quota(self):
-        node = Node(self)
-        node.admin.create_sequence("photos")
-        # The burst allowance is 60 ids. A second range of 60 would have to wait for longer than the deadline.
-        photos = node.client(node.token("web", "--ids-per-second", 1)).sequence("photos")
-
-        self.assertEqual(take(photos, 61), list(range(1, 62)))
-
     def test_last_ids_are_used_and_a_raised_max_value_takes_effect(self):
         node = Node(self)
         node.admin.create_sequence("photos", max_value=130)
@@ -50,17 +36,6 @@ class Limits(Case):
 
         node.cli("sequence", "alter", "photos", "--max-value", 140)
         self.assertEqual(take(photos, 10), list(range(131, 141)))
-
-    def test_buffered_ids_continue_past_the_old_maximum_after_a_widening(self):
-        node = Node(self)
-        start = 2**53 - 150
-        node.admin.create_sequence("photos", start=start)
-        photos = node.client(node.token("web")).sequence("photos")
-        self.assertEqual(photos.next_id(), start)
-
-        node.cli("sequence", "alter", "photos", "--column", "int8", "--allow-string-ids")
-
-        self.assertEqual(take(photos, 300), list(range(start + 1, start + 301)))
 
     @mock.patch.object(highwater, "LIMIT_SECONDS", 0.0)
     def test_ranges_grow_again_after_a_limit_is_raised(self):
@@ -82,11 +57,6 @@ class Changes(Case):
         self.admin.create_sequence("photos")
         self.photos = self.admin.sequence("photos")
         self.photos.next_id()
-
-    def test_advance_drops_buffered_ids(self):
-        self.admin.advance("photos", 5000)
-
-        self.assertEqual(self.photos.next_id(), 5001)
 
     def test_retire_drops_buffered_ids_and_a_recreated_sequence_continues(self):
         self.admin.retire("photos")

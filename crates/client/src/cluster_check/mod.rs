@@ -9,6 +9,7 @@
 
 mod probe;
 
+use std::mem;
 use std::sync::{Mutex, MutexGuard};
 
 use highwater_common::sync::IgnorePoison as _;
@@ -34,6 +35,8 @@ pub(crate) struct ClusterCheck {
 enum Status {
     /// The next call runs the check.
     Due,
+    /// The last check found several clusters. The next call repeats it.
+    Mismatch,
     /// The check passed without a majority of the nodes, or it excluded nodes.
     Provisional,
     /// A majority of the nodes reported one cluster, and no node reported another.
@@ -57,7 +60,8 @@ impl ClusterCheck {
     }
 
     pub(crate) fn is_due(&self) -> bool {
-        self.status().is_some_and(|status| *status == Status::Due)
+        let status = self.status();
+        status.is_some_and(|status| matches!(*status, Status::Due | Status::Mismatch))
     }
 
     /// Makes the next call run the check.
@@ -128,7 +132,8 @@ impl Client {
             shared.nodes.is_configured(node)
                 || !shared.fence.is_foreign(found.epoch, &found.cluster)
         });
-        let Some((node, selected)) = select(&candidates, &shared.fence)? else {
+        let selected = select(&candidates, &shared.fence).inspect_err(|_| self.note_mismatch())?;
+        let Some((node, selected)) = selected else {
             for (_, report) in reports {
                 if let Report::Unauthenticated(problem) = report {
                     let problem = problem.clone();
@@ -164,6 +169,17 @@ impl Client {
         shared.nodes.prefer(node);
         shared.check.set(status);
         Ok(())
+    }
+
+    /// Drops all buffered ids, which may come from the wrong cluster unless the client is pinned.
+    fn note_mismatch(&self) {
+        let shared = self.shared();
+        let status = shared.check.status();
+        let previous = status.map(|mut status| mem::replace(&mut *status, Status::Mismatch));
+        // A discard makes a rejected refill start over, so a discard at every check would loop.
+        if previous != Some(Status::Mismatch) && shared.fence.pinned().is_none() {
+            shared.handles.discard_all();
+        }
     }
 }
 

@@ -100,6 +100,9 @@ impl Sequence {
 
     /// Returns the next id if one is buffered. Otherwise starts a refill and returns `None` without
     /// waiting.
+    ///
+    /// After a refill that repeated ids, no refill starts until a call such as
+    /// [`Sequence::next_id`] has returned [`ClientError::Fenced`](crate::ClientError::Fenced).
     #[inline]
     #[must_use]
     pub fn try_next_id(&self) -> Option<u64> {

@@ -4,6 +4,10 @@
 //! buffer. Callers do not see failures while ids remain. A waiting caller receives a transient
 //! error once it has waited for the client's deadline, and receives a rejection or a fencing error
 //! immediately.
+//!
+//! A grant that is not above earlier grants halts the task until a caller has received that error.
+//! Each rejected grant raises the cluster's mark, so a silent retry would soon pass the fence with
+//! ids that other workers hold.
 
 use std::future::{Future, pending};
 use std::mem;
@@ -21,7 +25,7 @@ use super::size::Sizer;
 use super::supply::Supply;
 use super::telemetry;
 use crate::retries::with_jitter;
-use crate::{ClientError, Grant, Setback, SetbackReason, quota};
+use crate::{ClientError, FenceReason, Grant, Setback, SetbackReason, quota};
 
 /// The backoff after the first failure. It is short because the failed call has already retried
 /// every node for its whole deadline.
@@ -76,7 +80,7 @@ impl Refill {
                 _ = &mut closing => return None,
                 () = supply.wait_for_demand() => {}
             }
-            while supply.is_low() || supply.finish_refill() {
+            while !supply.is_halted() && (supply.is_low() || supply.finish_refill()) {
                 // Finish a lease in flight even if the handle closes, so that `close` can report
                 // its ids as unused.
                 match self.fetch().await {
@@ -206,6 +210,12 @@ impl Refill {
     async fn back_off(&mut self, error: ClientError) -> NextStep {
         telemetry::record_failure(self.supply.sequence(), &error);
         let failed_before = self.failures.take().map_or(0, |(_, times)| times);
+        if let ClientError::Fenced { reason, .. } = &error
+            && matches!(reason, FenceReason::NotAbove { .. })
+        {
+            self.supply.halt(error);
+            return NextStep::Idle;
+        }
         let is_permanent = matches!(
             error,
             ClientError::Refused { .. } | ClientError::Fenced { .. }

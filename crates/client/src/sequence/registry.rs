@@ -40,6 +40,14 @@ impl Registry {
             .collect()
     }
 
+    /// Drops the buffered ids of all handles.
+    pub(crate) fn discard_all(&self) {
+        let names: Vec<SequenceName> = self.0.lock().ignore_poison().keys().cloned().collect();
+        for name in &names {
+            self.discard(name);
+        }
+    }
+
     /// Notifies all handles to the sequence that its settings have changed.
     pub(crate) fn note_change(&self, sequence: &SequenceName) {
         for supply in self.supplies(sequence) {

@@ -14,7 +14,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::buffer::{Allocation, Buffer, Cursor, Empty, Piece};
 use super::{NextError, telemetry};
-use crate::Client;
+use crate::{Client, ClientError};
 
 /// The buffered ids and waiters of one handle.
 #[derive(Debug)]
@@ -26,6 +26,7 @@ pub(super) struct Supply {
     /// after a discard.
     ledger: Mutex<Ledger>,
     waiters: Mutex<Vec<Waiter>>,
+    halt: Mutex<Option<Halt>>,
     /// Wakes the refill task when a caller starts waiting or the buffer runs low.
     wake: Notify,
     /// Wakes the refill task when the client has changed the sequence.
@@ -39,6 +40,13 @@ struct Ledger {
     form: IdForm,
     /// How many ids were put into the buffer and not discarded.
     supplied: u64,
+}
+
+/// Stops refills until a caller has received the error and a later call finds the buffer empty.
+#[derive(Debug)]
+struct Halt {
+    error: ClientError,
+    is_reported: bool,
 }
 
 /// Counts the events that make the result of an earlier lease request stale.
@@ -70,6 +78,7 @@ impl Supply {
                 supplied: 0,
             }),
             waiters: Mutex::default(),
+            halt: Mutex::default(),
             wake: Notify::new(),
             changed: Notify::new(),
         }
@@ -112,6 +121,7 @@ impl Supply {
         match self.take_buffered(max_count) {
             Ok(piece) => Some(piece),
             Err(_empty) => {
+                self.resume_if_reported();
                 self.request_refill();
                 None
             }
@@ -146,6 +156,10 @@ impl Supply {
                 Err(Empty::Closed) => return Err(NextError::Closed),
                 Err(Empty::Drained) => {}
             }
+            if let Some(halt) = self.halt.lock().ignore_poison().as_mut() {
+                halt.is_reported = true;
+                return Err(halt.error.clone().into());
+            }
             match replies.await {
                 Ok(reply) => reply?,
                 Err(_gone) => return Err(NextError::Closed),
@@ -157,6 +171,28 @@ impl Supply {
     #[cold]
     fn request_refill(&self) {
         if self.buffer.claim_refill() {
+            self.wake.notify_one();
+        }
+    }
+
+    /// Stops refills until a caller has received `error`. Waiters fetch it themselves, so that it
+    /// is not lost if they are cancelled.
+    pub(super) fn halt(&self, error: ClientError) {
+        *self.halt.lock().ignore_poison() = Some(Halt {
+            error,
+            is_reported: false,
+        });
+        self.wake_waiters(|_| Some(Ok(())));
+    }
+
+    pub(super) fn is_halted(&self) -> bool {
+        self.halt.lock().ignore_poison().is_some()
+    }
+
+    #[cold]
+    fn resume_if_reported(&self) {
+        let mut halt = self.halt.lock().ignore_poison();
+        if halt.take_if(|halt| halt.is_reported).is_some() {
             self.wake.notify_one();
         }
     }

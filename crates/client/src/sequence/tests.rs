@@ -191,6 +191,32 @@ async fn rejection_is_reported_and_next_call_retries() {
 }
 
 #[tokio::test]
+async fn fenced_refill_halts_refills_until_a_caller_has_the_error() {
+    let (_, elsewhere) = cluster(CreateBody::default(), TEST_TIMEOUT).await;
+    let (cluster, client) = cluster(CreateBody::default(), TEST_TIMEOUT).await;
+    let photos = client.sequence_sized("photos", 10..=10).unwrap();
+    take_ids(&photos, 1).await;
+    // The client has seen ids up to 15, so 11 to 20 are fenced and 21 to 30 are not.
+    let seen = elsewhere.lease(photos.name(), RangeCount::constant(15));
+    let seen = seen.await.unwrap();
+    client.shared().fence.admit(seen, None).unwrap();
+    take_ids(&photos, 9).await;
+    let supply = &photos.own_handle().unwrap().supply;
+    wait_until("the refill is fenced", || supply.is_halted()).await;
+
+    photos.discard();
+    assert_eq!(photos.try_next_id(), None);
+    let error = photos.next_id().await.unwrap_err();
+
+    assert!(
+        matches!(error, NextError::Client(ClientError::Fenced { .. })),
+        "{error}"
+    );
+    assert_eq!(cluster.leases(), 2);
+    wait_until("refills resume", || photos.try_next_id() == Some(21)).await;
+}
+
+#[tokio::test]
 async fn handle_uses_sequence_up_to_its_last_id() {
     let seven = CreateBody {
         max_value: Some(7.into()),

@@ -86,6 +86,24 @@ async fn node_that_missed_the_check_cannot_grant_for_another_cluster() {
 }
 
 #[tokio::test]
+async fn check_that_finds_two_clusters_discards_the_buffered_ids() {
+    let (wiped, late) = (node("new", 1, 1).await, node("c", 1, 101).await);
+    late.reply_to_probes([Reply::Close]);
+    let client = builder(&[&wiped, &late]).build().unwrap();
+    let photos = client.sequence_sized("photos", 3..=3).unwrap();
+    photos.next_id().await.unwrap();
+    late.reply_to_probes([member_of("c", 1)]);
+    client.shared().check.repeat_if_provisional();
+
+    assert_mismatch(&lease(&client).await.unwrap_err());
+
+    let Err(NextError::Client(error)) = photos.next_id().await else {
+        panic!("expected a client error")
+    };
+    assert_mismatch(&error);
+}
+
+#[tokio::test]
 async fn wiped_node_cannot_replace_the_cluster_that_a_majority_reported() {
     let (wiped, good) = (node("new", 1, 1).await, node("c", 1, 101).await);
     wiped.reply_to_probes([Reply::Close]);
