@@ -5,8 +5,12 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use futures::{StreamExt as _, stream};
 use highwater::chaos::ClaimedPort;
+use highwater::client::{Client, DEADLINE_MAX};
 use serde_json::{Value, json};
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::support::cluster::send;
 use crate::support::namespaces::{enter, enter_private_network};
@@ -166,6 +170,68 @@ async fn restart_repairs_a_quorum_of_wrong_addresses() {
     wait_for_member(FIRST, 2, "127.0.0.1:7102", "127.0.0.1:7202").await;
     wait_for_member(FIRST, 3, "127.0.0.1:7103", "127.0.0.1:7203").await;
     lease_photos(&[wait_for_node(root, 3).await]).await;
+}
+
+/// Forwards the listener's connections to `target`. Dropping the future closes all of them.
+async fn forward(listener: TcpListener, target: &str) {
+    let accepted = stream::repeat(()).then(|()| listener.accept());
+    let forwarding = accepted.for_each_concurrent(None, async |accepted| {
+        if let Ok(mut outgoing) = TcpStream::connect(target).await {
+            let (mut incoming, _) = accepted.unwrap();
+            drop(copy_bidirectional(&mut incoming, &mut outgoing).await);
+        }
+    });
+    forwarding.await;
+}
+
+async fn wait_until_not_ready(url: &str) {
+    wait_until("the node is not ready", async || {
+        send("GET", &format!("{url}/readyz"), "", &[]).await.status == 503
+    })
+    .await;
+}
+
+// Node 3 hears from the leader right after its restart, so it does not announce its address then.
+#[tokio::test]
+async fn leader_drops_an_address_that_an_exited_process_announced() {
+    let name = "replication::addresses::leader_drops_an_address_that_an_exited_process_announced";
+    if !enter_private_network(name) {
+        return;
+    }
+    let guard = tempfile::tempdir().unwrap();
+    let root = guard.path();
+    let join = |id| start(root, id, "127.0.0.1", &["--join", FIRST]);
+    let _first = start(root, 1, "127.0.0.1", &[]);
+    let mut nodes = Vec::new();
+    for id in [2, 3] {
+        nodes.push(join(id));
+        wait_for_node(root, id).await;
+        let add = highwater_command(["member", "add", "--url", FIRST]);
+        assert!(run_to_exit(add).await.status.success());
+    }
+    for node in nodes {
+        node.kill().await;
+    }
+    // Without a quorum, node 1 dials the announced address but cannot record it.
+    wait_until_not_ready(FIRST).await;
+    let announced = TcpListener::bind("127.0.0.1:7303").await.unwrap();
+    let wrong = ["--join", FIRST, "--peer-advertise", "127.0.0.1:7303"];
+    let third = start(root, 3, "127.0.0.1", &wrong);
+    announced.accept().await.unwrap();
+    third.kill().await;
+
+    // The announced address works at first, and then stops working.
+    let _third = join(3);
+    tokio::select! {
+        () = forward(announced, "127.0.0.1:7203") => unreachable!(),
+        _url = wait_for_node(root, 3) => {}
+    }
+
+    // Node 2 is still down, so a commit needs node 3.
+    let client = Client::builder().nodes([FIRST]).deadline(DEADLINE_MAX);
+    let (client, name) = (client.build().unwrap(), "photos".parse().unwrap());
+    let created = client.create_sequence(&name, &Default::default()).await;
+    assert!(created.is_ok(), "{created:?}");
 }
 
 #[tokio::test]
