@@ -68,6 +68,11 @@ class Faults(unittest.TestCase):
         self.cluster.set_fault(None)
         self.assertEqual(photos.next_id(), 101)
 
+    def test_error_names_the_unknown_sequence(self):
+        albums = self.cluster.client(deadline=PATIENCE).sequence("albums")
+
+        self.assertRaisesRegex(highwater.Refused, "`highwater sequence create albums`$", albums.next_id)
+
     def test_unknown_fault_is_rejected(self):
         self.assertRaises(ValueError, self.cluster.set_fault, "slow")
 

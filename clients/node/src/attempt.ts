@@ -61,7 +61,9 @@ export function unavailable(last: Failure | undefined): Unavailable {
   return new Unavailable(`nothing was changed: ${cause}`, last?.problem);
 }
 
-export function refused({ problem, hint }: Failure): Refused {
+export function refused({ problem, hint }: Failure, path = ""): Refused {
+  const sequence = problem?.code === "unknown_sequence" && /^\/v1\/sequences\/([^/?]+)/.exec(path)?.[1];
+  if (sequence) hint = `check the name, or create it with \`highwater sequence create ${sequence}\``;
   return new Refused(`${problem?.detail ?? problem?.code}; ${hint}`, problem);
 }
 

@@ -93,7 +93,7 @@ export class Caller {
         call.onUnknown?.();
       }
       // After an unknown outcome, the earlier attempt may still be in flight and succeed.
-      if (result.kind === "rejected") throw unknown ? unknownOutcome(call, result) : refused(result);
+      if (result.kind === "rejected") throw unknown ? unknownOutcome(call, result) : refused(result, call.path);
       if (!unknown && result.problem && call.yieldsTo?.(result.problem, candidate.failures)) throw refused(result);
       last = moreInformative(last, result);
       candidate.notBefore = now() + withJitter(backoff(result, candidate.failures++));

@@ -94,7 +94,7 @@ test("tryNextId starts a refill and reports its rejection", async () => {
 
   assert.equal(albums.tryNextId(), undefined);
   await nextTurn();
-  assert.throws(() => albums.tryNextId(), { code: "unknown_sequence" });
+  assert.throws(() => albums.tryNextId(), { code: "unknown_sequence", message: /sequence create albums/ });
   await client.createSequence("albums");
 
   await waitUntil(() => albums.tryNextId() === 1n);

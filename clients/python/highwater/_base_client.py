@@ -159,7 +159,7 @@ class BaseClient(Shared, Generic[Handle]):
     async def _show(self, sequence: str, deadline: float | None) -> SequenceInfo:
         return cast(SequenceInfo, (await self._call(Request("GET", sequence_path(sequence)), deadline)).body)
 
-    async def _create_sequence(self, sequence: str, settings: Mapping[str, int]) -> SequenceInfo:
+    async def _create_sequence(self, sequence: str, settings: Mapping[str, int | str]) -> SequenceInfo:
         return cast(SequenceInfo, await self._change(sequence, Request("PUT", sequence_path(sequence), settings)))
 
     async def _advance(self, sequence: str, to: int) -> AdvanceResult:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Optional
+from typing import Optional, Union
 
 from ._base_client import BaseClient
 from ._base_sequence import BaseSequence
@@ -63,7 +63,7 @@ class Client(BaseClient[Sequence]):
         """
         return run_blocking(self._lease(sequence, count, key, deadline))
 
-    def create_sequence(self, sequence: str, **settings: int) -> SequenceInfo:
+    def create_sequence(self, sequence: str, **settings: Union[int, str]) -> SequenceInfo:
         """Creates a sequence, unless it exists with the same start, increment, max_value, cache and max_lease."""
         return run_blocking(self._create_sequence(sequence, settings))
 

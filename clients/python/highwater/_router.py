@@ -80,7 +80,7 @@ class Router:
             if result.is_unauthenticated and self.token.reload(token):
                 continue
             if result.final and (unknown is None or request.method == "GET"):
-                raise self.rejection(result.problem)
+                raise self.rejection(result.problem, request.path)
             # An earlier attempt of a rejected write may have been applied, or may still be in transit.
             if result.unknown or result.final:
                 unknown = result
@@ -106,13 +106,15 @@ class Router:
             self._retry_slot = max(self._retry_slot, time.monotonic() - 1.0) + 1 / _constants.RETRIES_PER_SECOND_MAX
             return self._retry_slot
 
-    def rejection(self, problem: Mapping[str, Any]) -> Refused:
+    def rejection(self, problem: Mapping[str, Any], path: str = "") -> Refused:
         """Builds the error for a rejected request, with the node's hint or this client's own."""
         hint = problem.get("hint")
         if problem.get("code") == "unauthenticated" and self.token.value:
             hint = "check that the token belongs to this cluster and has not expired or been revoked"
         elif problem.get("code") == "unauthenticated":
             hint = "this client has no token: pass token= or token_file=, or set HIGHWATER_TOKEN_FILE"
+        elif problem.get("code") == "unknown_sequence" and path.startswith("/v1/sequences/"):
+            hint = f"check the name, or create it with `highwater sequence create {path.split('/')[3]}`"
         return Refused(f"{problem.get('detail')}; {hint}" if hint else str(problem.get("detail")), problem)
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from typing import Optional
+from typing import Optional, Union
 
 from ._base_client import BaseClient
 from ._base_sequence import BaseSequence
@@ -97,7 +97,7 @@ class Client(BaseClient[Sequence]):
         """
         return await self._lease(sequence, count, key, deadline)
 
-    async def create_sequence(self, sequence: str, **settings: int) -> SequenceInfo:
+    async def create_sequence(self, sequence: str, **settings: Union[int, str]) -> SequenceInfo:
         """Creates a sequence, unless it exists with the same start, increment, max_value, cache and max_lease."""
         return await self._create_sequence(sequence, settings)
 
