@@ -1,5 +1,6 @@
 """The fence with background refills and concurrent leases."""
 
+import logging
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
@@ -47,6 +48,31 @@ class Fence(Case):
 
         self.photos.discard()
         release.set()
+        wait_for_client_threads()
+
+        self.assertRaises(highwater.Fenced, self.photos.next_id)
+
+    def test_late_repeated_range_drops_the_range_of_the_refill_that_replaced_it(self):
+        arrived, release = self.hold_next_lease()
+        self.photos.next_ids(9)
+        self.assertTrue(arrived.wait(PATIENCE))
+        self.photos.discard()
+        self.assertEqual(self.photos.next_id(), 11)
+
+        self.marks.high = 5
+        release.set()
+        wait_for_client_threads()
+
+        self.assertRaises(highwater.Fenced, self.photos.next_id)
+
+    def test_log_handler_does_not_consume_the_error(self):
+        handler = logging.Handler()
+        handler.emit = lambda _: self.assertRaises(highwater.Fenced, self.photos.next_id)
+        logging.getLogger("highwater").addHandler(handler)
+        self.addCleanup(logging.getLogger("highwater").removeHandler, handler)
+        self.marks.high = 5
+
+        self.photos.next_ids(9)
         wait_for_client_threads()
 
         self.assertRaises(highwater.Fenced, self.photos.next_id)

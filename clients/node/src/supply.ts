@@ -150,6 +150,8 @@ export class Supply {
       (error: unknown) => {
         if (error instanceof RepeatedIds) this.#unreported = error;
         if (isCurrent()) this.#fail(error);
+        // A later refill may have passed the fence only because this one raised the mark.
+        else if (error instanceof RepeatedIds) this.buffer.drain();
       },
     );
   }

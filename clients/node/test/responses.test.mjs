@@ -144,6 +144,24 @@ test("tryNextId reports a repeated range before any further refill, even after a
   assert.equal(await photos.nextId(), 21n);
 });
 
+test("a late repeated range drops the range of the refill that replaced it", async (t) => {
+  const ten = (first) => [201, { ...GRANT, first, last: first + 9, count: 10 }];
+  let release;
+  const grants = [ten(1), new Promise((resolve) => (release = resolve)), ten(16)];
+  const client = inMemory(t, "node:1", ({ method }) => (method === "GET" ? [200, CLUSTER] : grants.shift()));
+  const photos = client.sequence("photos", { rangeMin: 10, rangeMax: 10 });
+  await photos.nextId();
+  await photos.nextIds(9);
+  await nextTurn();
+  photos.discard();
+  assert.equal(await photos.nextId(), 16n);
+
+  release(ten(6));
+  await nextTurn();
+
+  await assert.rejects(photos.nextId(), Fenced);
+});
+
 test("a refill from the old cluster is retried silently", async (t) => {
   const { photos } = await refilling(t, { ...CLUSTER, first: 11 });
   await nextTurn();

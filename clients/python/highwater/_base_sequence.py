@@ -13,7 +13,7 @@ from . import _base_client, _constants
 from ._buffer import Buffer
 from ._errors import MAY_PASS, Closed, Fenced, HighwaterError, Refused, Unavailable
 from ._locking import OwnedLock, locked
-from ._log import flush_deferred, log
+from ._log import flush_deferred, in_handler, log
 from ._protocol import TIMEOUT_HINT, quota_limit, sequence_path
 from ._results import Grant
 from ._router import jitter
@@ -114,7 +114,8 @@ class BaseSequence(Shared):
 
     def _note_raised(self, error: BaseException) -> None:
         self._failure_raised = True
-        if error is self._unreported:
+        # An error that a log handler receives never reaches the application.
+        if error is self._unreported and not in_handler.get():
             self._unreported = None
 
     def _run_step(self, take: Callable[[int], _Step], count: int) -> _Step:
@@ -300,6 +301,8 @@ class BaseSequence(Shared):
         """Returns the number of buffered ids, or None if the refill is no longer the current one."""
         if isinstance(error, Fenced) and error._repeats_ids:
             self._unreported = error
+            if self._refill is not refill:
+                self._buffer.clear()  # a later refill may have passed the fence only because this one raised the mark
         if self._refill is not refill:
             return None
         self._refill_after = time.monotonic() + jitter(_constants.REFILL_PAUSE)

@@ -102,7 +102,8 @@ impl Sequence {
     /// waiting.
     ///
     /// After a refill that repeated ids, no refill starts until a call such as
-    /// [`Sequence::next_id`] has returned [`ClientError::Fenced`](crate::ClientError::Fenced).
+    /// [`Sequence::next_id`] has returned [`ClientError::Fenced`](crate::ClientError::Fenced). A
+    /// program that calls only this method resumes refills with [`Sequence::discard`].
     #[inline]
     #[must_use]
     pub fn try_next_id(&self) -> Option<u64> {

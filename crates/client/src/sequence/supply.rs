@@ -47,6 +47,9 @@ struct Ledger {
 struct Halt {
     error: ClientError,
     is_reported: bool,
+    /// Whether a call has found the buffer empty. `try_next_id` cannot return the error, so a
+    /// discard after such a call counts as a report.
+    is_noticed: bool,
 }
 
 /// Counts the events that make the result of an earlier lease request stale.
@@ -181,6 +184,7 @@ impl Supply {
         *self.halt.lock().ignore_poison() = Some(Halt {
             error,
             is_reported: false,
+            is_noticed: false,
         });
         self.wake_waiters(|_| Some(Ok(())));
     }
@@ -194,11 +198,16 @@ impl Supply {
         let mut halt = self.halt.lock().ignore_poison();
         if halt.take_if(|halt| halt.is_reported).is_some() {
             self.wake.notify_one();
+        } else if let Some(halt) = halt.as_mut() {
+            halt.is_noticed = true;
         }
     }
 
     /// Empties the buffer and invalidates the range of a lease in flight. Returns the dropped ids.
     pub(super) fn discard(&self) -> Vec<Range> {
+        if let Some(halt) = self.halt.lock().ignore_poison().as_mut() {
+            halt.is_reported |= halt.is_noticed;
+        }
         let mut ledger = self.ledger.lock().ignore_poison();
         ledger.version.discards += 1;
         let pieces = self.buffer.drain();

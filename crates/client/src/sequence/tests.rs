@@ -190,8 +190,8 @@ async fn rejection_is_reported_and_next_call_retries() {
     assert_eq!(take_ids(&albums, 2).await, [1, 2]);
 }
 
-#[tokio::test]
-async fn fenced_refill_halts_refills_until_a_caller_has_the_error() {
+/// Returns an empty handle whose refill of 11 to 20 was fenced.
+async fn halted_handle() -> (FakeCluster, Sequence) {
     let (_, elsewhere) = cluster(CreateBody::default(), TEST_TIMEOUT).await;
     let (cluster, client) = cluster(CreateBody::default(), TEST_TIMEOUT).await;
     let photos = client.sequence_sized("photos", 10..=10).unwrap();
@@ -203,6 +203,22 @@ async fn fenced_refill_halts_refills_until_a_caller_has_the_error() {
     take_ids(&photos, 9).await;
     let supply = &photos.own_handle().unwrap().supply;
     wait_until("the refill is fenced", || supply.is_halted()).await;
+    (cluster, photos)
+}
+
+#[tokio::test]
+async fn discard_resumes_a_halted_handle_that_is_only_polled() {
+    let (_cluster, photos) = halted_handle().await;
+    assert_eq!(photos.try_next_id(), None);
+
+    photos.discard();
+
+    wait_until("refills resume", || photos.try_next_id() == Some(21)).await;
+}
+
+#[tokio::test]
+async fn fenced_refill_halts_refills_until_a_caller_has_the_error() {
+    let (cluster, photos) = halted_handle().await;
 
     photos.discard();
     assert_eq!(photos.try_next_id(), None);
