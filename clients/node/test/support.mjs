@@ -52,7 +52,7 @@ export function connect(t, urls, options = {}) {
 export function inMemory(t, urls, respond) {
   const { TRANSPORT } = createRequire(createRequire(import.meta.url).resolve("highwater-client"))("./transport.js");
   const send = async (request) => {
-    const [status, body, headers = {}] = respond(request);
+    const [status, body, headers = {}] = await respond(request);
     return { status, headers, text: JSON.stringify(body) };
   };
   return connect(t, urls, { [TRANSPORT]: { send, close() {} } });
