@@ -496,7 +496,7 @@ class Leases(Case):
         with self.assertRaises(highwater.Refused) as raised:
             self.client(node.address).lease("photos")
 
-        self.assertEqual(str(raised.exception), "the detail of unknown_sequence")
+        self.assertRegex(str(raised.exception), "^the detail of unknown_sequence; .* create photos`$")
         self.assertEqual((raised.exception.code, raised.exception.outcome), ("unknown_sequence", "not_applied"))
         self.assertEqual(len(node.leases), 1)
 
