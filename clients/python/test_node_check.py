@@ -25,6 +25,16 @@ class NodeCheck(Case):
         node.marks = Marks(cluster="new")
         return node
 
+    def buffer_ids_of_a_wiped_node(self):
+        """Returns a client, its handle with buffered ids, and the healthy node that its first check did not reach."""
+        wiped, healthy = self.wiped_node(), self.node()
+        healthy.other_faults[STATUS].extend([disconnect] * 100)
+        client = self.client(wiped.address, healthy.address)
+        photos = client.sequence("photos")
+        photos.next_id()
+        wait_for_client_threads()
+        return client, photos, healthy
+
     @mock.patch.object(highwater, "FIRST_SHARE", PATIENCE)
     def test_first_response_does_not_decide(self):
         wiped, healthy, responded = self.wiped_node(), self.node(), threading.Event()
@@ -66,12 +76,7 @@ class NodeCheck(Case):
 
     @mock.patch.multiple(highwater, FIRST_SHARE=PATIENCE, CHECK_INTERVAL=0.0)
     def test_client_that_reached_a_minority_stops_when_other_nodes_disagree(self):
-        wiped, healthy = self.wiped_node(), self.node()
-        healthy.other_faults[STATUS].extend([disconnect] * 100)
-        client = self.client(wiped.address, healthy.address)
-        photos = client.sequence("photos")
-        photos.next_id()
-        wait_for_client_threads()
+        client, photos, healthy = self.buffer_ids_of_a_wiped_node()
 
         healthy.other_faults.clear()
         client.lease("photos")
@@ -81,12 +86,7 @@ class NodeCheck(Case):
 
     @mock.patch.object(highwater, "FIRST_SHARE", PATIENCE)
     def test_foreground_check_that_finds_two_clusters_discards_the_buffered_ids(self):
-        wiped, healthy = self.wiped_node(), self.node()
-        healthy.other_faults[STATUS].extend([disconnect] * 100)
-        client = self.client(wiped.address, healthy.address)
-        photos = client.sequence("photos")
-        photos.next_id()
-        wait_for_client_threads()
+        client, photos, healthy = self.buffer_ids_of_a_wiped_node()
         healthy.other_faults.clear()
 
         # This is the check of a concurrent first call, which ends after the other one has passed.

@@ -25,7 +25,7 @@ test("a cluster and its restored copy", async (t) => {
     assert.equal((await admin.show("photos")).high, 1n);
   });
 
-  await t.test("are told apart by a pinned client", async (subtest) => {
+  await t.test("are distinguished by a pinned client", async (subtest) => {
     const options = { clusterId: cluster.toUpperCase() };
 
     assert.equal((await connect(subtest, [restored.url, old.url], options).lease("photos")).cluster, cluster);

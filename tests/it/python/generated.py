@@ -1,21 +1,12 @@
 """Shared setup for the tests of clients that are generated from the OpenAPI documents."""
 
 import subprocess
-from pathlib import Path
 
 from nodes import PROGRAM
+from tools import ROOT
 
-ROOT = Path(__file__).resolve().parents[3]
-TOOLS = ROOT / "target/tools"
 NODE_DOCUMENT = ROOT / "docs/openapi.json"
 AGENT_DOCUMENT = ROOT / "docs/agent-openapi.json"
-
-
-def run(*command, **options):
-    """Runs a command that must succeed, and returns its standard output and error."""
-    done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, **options)
-    assert done.returncode == 0, done.stdout
-    return done.stdout
 
 
 def start_agent(case, node):

@@ -1,13 +1,11 @@
 """Builds a private copy of the Node client, so that tests that run in parallel share no files."""
 
 import shutil
-import subprocess
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[3]
+from tools import MODULES, ROOT, TSC, run
+
 SOURCE = ROOT / "clients" / "node"
-TOOLS = ROOT / "target" / "tools" / "node" / "node_modules"
-TSC = TOOLS / ".bin" / "tsc"
 
 
 def build(directory) -> Path:
@@ -16,7 +14,6 @@ def build(directory) -> Path:
     package.mkdir(parents=True)
     shutil.copy(SOURCE / "package.json", package)
     # The lint step checks the types, which takes most of the compiler's time.
-    options = ["--noCheck", "--typeRoots", TOOLS / "@types", "--outDir", package / "dist"]
-    done = subprocess.run([TSC, "--project", SOURCE, *options], capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout + done.stderr
+    options = ["--noCheck", "--typeRoots", MODULES / "@types", "--outDir", package / "dist"]
+    run(TSC, "--project", SOURCE, *options)
     return package

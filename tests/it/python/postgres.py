@@ -8,6 +8,7 @@ from pathlib import Path
 
 import psycopg
 from nodes import wait_until
+from tools import run
 
 
 class Postgres:
@@ -25,8 +26,7 @@ class Postgres:
             os.chown(home, nobody.pw_uid, nobody.pw_gid)
             launcher += [f"--reuid={nobody.pw_uid}", f"--regid={nobody.pw_gid}", "--clear-groups"]
         initdb = [installed[-1], "-D", "data", "--username=postgres", "--auth=trust", "--no-sync", "--encoding=UTF8"]
-        done = subprocess.run([*launcher, *initdb, "--no-locale"], cwd=home, capture_output=True, text=True)
-        assert done.returncode == 0, done.stderr
+        run(*launcher, *initdb, "--no-locale", cwd=home)
         command = [installed[-1].with_name("postgres"), "-D", "data", "-h", "", "-k", home, "-F"]
         log = home / "log"
         with log.open("w") as output:

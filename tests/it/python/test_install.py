@@ -15,8 +15,8 @@ from pathlib import Path
 
 import flit_core
 from cluster import Cluster
-from node_package import ROOT, TOOLS, TSC
 from nodes import PATIENCE, Case
+from tools import MODULES, ROOT, TSC
 
 VERSION = re.search(r'^version = "(.+)"', (ROOT / "Cargo.toml").read_text(), re.MULTILINE)[1]
 LICENSES = ["LICENSE-APACHE", "LICENSE-MIT"]
@@ -149,7 +149,7 @@ class Npm(Installation):
 
     def test_tarball_leases_ids_from_esm_and_commonjs_and_has_types(self):
         source = self.copy_client("node")
-        (source / "node_modules").symlink_to(TOOLS)
+        (source / "node_modules").symlink_to(MODULES)
         self.npm("pack", "--pack-destination", self.home, cwd=source)
         (self.app / "package.json").write_text("{}")
 

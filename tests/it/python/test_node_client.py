@@ -1,13 +1,13 @@
 """Runs the tests of the Node client against a private build."""
 
 import shutil
-import subprocess
 import tempfile
 import unittest
 from pathlib import Path
 
 import node_package
-from node_package import ROOT, SOURCE, TSC
+from node_package import SOURCE
+from tools import ROOT, TSC, run
 
 # The files that start no node. Each class runs a part of the suite, so that it stays short.
 WITHOUT_NODES = {"buffer.test.mjs", "clock.test.mjs", "input.test.mjs", "responses.test.mjs"}
@@ -23,8 +23,7 @@ class BuiltPackage(unittest.TestCase):
         shutil.copytree(SOURCE / "test", cls.directory / "test")
 
     def succeed(self, *command):
-        done = subprocess.run(command, cwd=self.directory, capture_output=True, text=True)
-        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+        run(*command, cwd=self.directory)
 
     def run_suite(self, names):
         self.succeed("node", "--test", *(f"test/{name}" for name in sorted(names)))

@@ -8,8 +8,9 @@ import sys
 import tempfile
 
 from cluster import Cluster, claim_port
-from generated import AGENT_DOCUMENT, NODE_DOCUMENT, TOOLS, run, start_agent
+from generated import AGENT_DOCUMENT, NODE_DOCUMENT, start_agent
 from nodes import PATIENCE, Case, Node, wait_until
+from tools import TOOLS, run
 
 TIMEOUT = f"{PATIENCE:.0f}s"
 ABOVE_2_POW_53 = 2**53 + 1

@@ -3,10 +3,9 @@
 import shutil
 from pathlib import Path
 
-from generated import AGENT_DOCUMENT, NODE_DOCUMENT, TOOLS, run, start_agent
+from generated import AGENT_DOCUMENT, NODE_DOCUMENT, start_agent
 from nodes import DIES_WITH_TEST, Case, Node
-
-MODULES = TOOLS / "node/node_modules"
+from tools import MODULES, TSC, run
 
 
 class TypeScript(Case):
@@ -18,7 +17,7 @@ class TypeScript(Case):
             output = run(MODULES / ".bin/openapi-typescript", document, "--output", types, cwd=directory)
             self.assertNotIn("⚠", output)
         options = ["--strict", "--skipLibCheck", "--module", "nodenext", "--target", "es2022", "--types", "node"]
-        run(MODULES / ".bin/tsc", *options, "openapi_program.mts", cwd=directory)
+        run(TSC, *options, "openapi_program.mts", cwd=directory)
         node = Node(self)
         arguments = [node.url, node.admin_token, start_agent(self, node)]
 

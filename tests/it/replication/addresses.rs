@@ -42,6 +42,25 @@ async fn wait_for_node(root: &Path, id: u16) -> String {
     wait_until_ready(&root.join(id.to_string())).await
 }
 
+/// Starts node `id` on loopback, joining through node 1.
+fn join(root: &Path, id: u16, more: &[&str]) -> Node {
+    let arguments = [&["--join", FIRST][..], more].concat();
+    start(root, id, "127.0.0.1", &arguments)
+}
+
+/// Starts node 1, and adds nodes 2 and 3 as voters.
+async fn start_three_voters(root: &Path) -> (Node, [Node; 2]) {
+    let first = start(root, 1, "127.0.0.1", &[]);
+    let add_voter = async |id| {
+        let node = join(root, id, &[]);
+        wait_for_node(root, id).await;
+        let add = highwater_command(["member", "add", "--url", FIRST]);
+        assert!(run_to_exit(add).await.status.success());
+        node
+    };
+    (first, [add_voter(2).await, add_voter(3).await])
+}
+
 /// Waits until the node at `url` reports these addresses for member `id`.
 async fn wait_for_member(url: &str, id: u64, api: &str, peer: &str) {
     let what = format!("node {id} is recorded at {api} and {peer}");
@@ -136,27 +155,12 @@ async fn restart_repairs_a_quorum_of_wrong_addresses() {
     }
     let guard = tempfile::tempdir().unwrap();
     let root = guard.path();
-    let join = |id, more: &[&str]| {
-        start(
-            root,
-            id,
-            "127.0.0.1",
-            &[&["--join", FIRST][..], more].concat(),
-        )
-    };
-    let _first = start(root, 1, "127.0.0.1", &[]);
-    let mut nodes = Vec::new();
-    for id in [2, 3] {
-        nodes.push(join(id, &[]));
-        wait_for_node(root, id).await;
-        let add = highwater_command(["member", "add", "--url", FIRST]);
-        assert!(run_to_exit(add).await.status.success());
-    }
-    nodes.remove(0).kill().await;
-    let second = join(2, &["--peer-advertise", "127.0.0.1:7302"]);
+    let (_first, [second, third]) = start_three_voters(root).await;
+    second.kill().await;
+    let second = join(root, 2, &["--peer-advertise", "127.0.0.1:7302"]);
     wait_for_member(FIRST, 2, "127.0.0.1:7102", "127.0.0.1:7302").await;
-    nodes.remove(0).kill().await;
-    let third = join(3, &["--peer-advertise", "127.0.0.1:7303"]);
+    third.kill().await;
+    let third = join(root, 3, &["--peer-advertise", "127.0.0.1:7303"]);
     // The quorum is lost now, so the second wrong address may never be recorded.
     wait_until("node 3 has a peer", async || {
         third.log().contains("peer connected")
@@ -165,7 +169,7 @@ async fn restart_repairs_a_quorum_of_wrong_addresses() {
 
     second.kill().await;
     third.kill().await;
-    let _nodes = [join(2, &[]), join(3, &[])];
+    let _nodes = [join(root, 2, &[]), join(root, 3, &[])];
 
     wait_for_member(FIRST, 2, "127.0.0.1:7102", "127.0.0.1:7202").await;
     wait_for_member(FIRST, 3, "127.0.0.1:7103", "127.0.0.1:7203").await;
@@ -200,28 +204,19 @@ async fn leader_drops_an_address_that_an_exited_process_announced() {
     }
     let guard = tempfile::tempdir().unwrap();
     let root = guard.path();
-    let join = |id| start(root, id, "127.0.0.1", &["--join", FIRST]);
-    let _first = start(root, 1, "127.0.0.1", &[]);
-    let mut nodes = Vec::new();
-    for id in [2, 3] {
-        nodes.push(join(id));
-        wait_for_node(root, id).await;
-        let add = highwater_command(["member", "add", "--url", FIRST]);
-        assert!(run_to_exit(add).await.status.success());
-    }
-    for node in nodes {
+    let (_first, others) = start_three_voters(root).await;
+    for node in others {
         node.kill().await;
     }
     // Without a quorum, node 1 dials the announced address but cannot record it.
     wait_until_not_ready(FIRST).await;
     let announced = TcpListener::bind("127.0.0.1:7303").await.unwrap();
-    let wrong = ["--join", FIRST, "--peer-advertise", "127.0.0.1:7303"];
-    let third = start(root, 3, "127.0.0.1", &wrong);
+    let third = join(root, 3, &["--peer-advertise", "127.0.0.1:7303"]);
     announced.accept().await.unwrap();
     third.kill().await;
 
     // The announced address works at first, and then stops working.
-    let _third = join(3);
+    let _third = join(root, 3, &[]);
     tokio::select! {
         () = forward(announced, "127.0.0.1:7203") => unreachable!(),
         _url = wait_for_node(root, 3) => {}

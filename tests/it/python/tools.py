@@ -1,0 +1,16 @@
+"""Locates and runs the tools that scripts/test-system installs."""
+
+import subprocess
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[3]
+TOOLS = ROOT / "target/tools"
+MODULES = TOOLS / "node/node_modules"
+TSC = MODULES / ".bin/tsc"
+
+
+def run(*command, **options):
+    """Runs a command that must succeed, and returns its standard output and error."""
+    done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, **options)
+    assert done.returncode == 0, done.stdout
+    return done.stdout
