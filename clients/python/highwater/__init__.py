@@ -16,7 +16,7 @@ from ._errors import MAY_PASS as MAY_PASS
 from ._errors import Closed, Fenced, HighwaterError, Refused, Unavailable, UnknownOutcome
 from ._results import AdvanceResult, Grant, SequenceInfo
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 
 __all__ = [
     "AdvanceResult",
