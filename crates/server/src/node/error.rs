@@ -4,8 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::join::JoinError;
-use super::start_mode::BootstrapError;
+use super::startup::{BootstrapError, JoinError};
 use crate::config::{ConfigError, ListenerKind};
 use crate::consensus::{ConsensusError, DivergenceError, FormationError, RejectedByPeer};
 use crate::host::advice_for;

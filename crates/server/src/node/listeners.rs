@@ -48,7 +48,7 @@ impl Node {
             timing: self.config.timing,
             tasks: self.tasks.clone(),
             audit: self.audit.clone(),
-            foreign_dials: self.foreign_dials.clone(),
+            foreign_dials: self.probation.dials.clone(),
         };
         // The id is set only once, because this method runs once per node.
         self.id.set(plan.node).ok();
@@ -65,7 +65,11 @@ impl Node {
             self.metrics.clone(),
             self.admin_token.as_ref(),
         );
-        let handle = handle.with_promotion(self.config.auto_join().map(|_| self.promoted.clone()));
+        let handle = handle.with_promotion(
+            self.config
+                .auto_join()
+                .map(|_| self.join_progress.promoted.clone()),
+        );
         self.tasks.spawn(handle.clone().replicate_token_uses());
         let server = ApiServer {
             config: &self.config,

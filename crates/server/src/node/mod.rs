@@ -3,19 +3,16 @@
 //! [`run`] starts the listeners first, then the store, Raft and the service. At shutdown it drains
 //! client requests before it stops Raft and closes the store.
 
-mod auto_join;
 mod check;
 pub(crate) mod engine;
 mod error;
-mod join;
-mod join_addresses;
 mod listeners;
 mod open_files;
 mod prerequisites;
 mod protocols;
 mod signals;
 mod sockets;
-mod start_mode;
+mod startup;
 mod supervisor;
 #[cfg(test)]
 mod tests;
@@ -30,13 +27,12 @@ use futures::future::{BoxFuture, Either, select};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use self::auto_join::Lobby;
 pub use self::check::check;
 use self::engine::{Engine, EngineStore};
 pub use self::error::ServerError;
-use self::start_mode::StartMode;
+use self::startup::{JoinProgress, Joiner, Lobby, Probation, StartMode};
 use crate::config::{Config, ConfigError};
-use crate::consensus::{Consensus, ForeignDials, InitialMembers};
+use crate::consensus::{Consensus, InitialMembers};
 use crate::service::Service;
 use crate::service::quota::Quotas;
 use crate::telemetry::audit::{Audit, GrantLog};
@@ -103,7 +99,7 @@ async fn run_until_stopped(
             let drained = async {
                 stop.await;
                 drain.begin();
-                drain.wait(&started.0).await;
+                drain.wait(&started.consensus).await;
             };
             let failed = async {
                 let error = node.wait_for_failure(&started).await;
@@ -113,7 +109,7 @@ async fn run_until_stopped(
                 Either::Left(((), _)) => Ok(()),
                 Either::Right((ended, _)) => ended,
             };
-            (Some(started.0), ended)
+            (Some(started.consensus), ended)
         }
         Ok(None) => (None, Ok(())),
         Err(error) => (None, Err(error)),
@@ -157,22 +153,25 @@ struct Node {
     peer_auth: PeerAuth,
     /// Cancelled when a graceful shutdown begins.
     stopping: CancellationToken,
-    /// With `--auto-join`, cancelled once this process has been confirmed as a member.
-    confirmed: CancellationToken,
-    /// With `--auto-join`, cancelled once this node is a voter and has no predecessor.
-    promoted: CancellationToken,
+    /// Unused without `--auto-join`.
+    join_progress: JoinProgress,
     /// Cancelled when the listeners close, after the drain delay.
     closing: CancellationToken,
     failed: Option<FailureReceiver>,
     closed: Option<StoreClosed>,
     directory_watch: Option<DirectoryWatch>,
-    /// Whether the cluster is so new that a dial from another cluster stops this node.
-    on_probation: bool,
-    foreign_dials: ForeignDials,
+    probation: Probation,
     /// The tasks of the API listeners. They finish once their connections are drained.
     api_tasks: Tasks,
     /// All other tasks.
     tasks: Tasks,
+}
+
+/// The parts of a node that exist once it has started.
+struct Started {
+    consensus: Consensus,
+    plan: InitialMembers,
+    joiner: Option<Joiner>,
 }
 
 impl Node {
@@ -188,7 +187,7 @@ impl Node {
         let tasks = Tasks::default();
         tasks.spawn(credentials.reloader.run(reloads.clone()));
         let dir = match config.auto_join() {
-            None => start_mode::open_directory(&config)?,
+            None => startup::open_directory(&config)?,
             Some(join_config) => {
                 let lobby = Lobby {
                     config: &config,
@@ -227,14 +226,12 @@ impl Node {
             grant_log,
             admin_token,
             stopping: CancellationToken::new(),
-            confirmed: CancellationToken::new(),
-            promoted: CancellationToken::new(),
+            join_progress: JoinProgress::default(),
             closing: CancellationToken::new(),
             failed: None,
             closed: None,
             directory_watch: None,
-            on_probation: false,
-            foreign_dials: ForeignDials::default(),
+            probation: Probation::default(),
             api_tasks: Tasks::default(),
             tasks,
         };
@@ -244,7 +241,7 @@ impl Node {
 
     /// Starts the node from the outside in: the listeners, which respond with `starting`; cluster
     /// formation or joining; the store; Raft; and finally the service.
-    async fn start(&mut self) -> Result<(Consensus, InitialMembers), ServerError> {
+    async fn start(&mut self) -> Result<Started, ServerError> {
         self.sockets.warn_of_exposure();
         self.sockets.warn_of_wildcards();
         let (identity, identity_receiver) = watch::channel(self.dir.identity().clone());
@@ -258,7 +255,7 @@ impl Node {
         // The steps from here on write to the disk.
         let space = DiskSpace::of(&self.dir)?;
         space.wait_for_space().await;
-        self.update_bootstrap_state()?;
+        self.probation.update(&self.config, &self.dir)?;
 
         if self.waits_for_others() {
             supervisor::notify_ready("waiting for the other cluster members");
@@ -284,17 +281,22 @@ impl Node {
         self.failed = Some(failed);
         self.closed = Some(closed);
         let started = self
-            .engine(plan.clone(), record)
+            .engine(plan.clone(), record.clone())
             .start(store, &inbound)
             .await;
         let (consensus, service) = started
             .map_err(|error| ServerError::raft(error, self.failed.as_mut(), self.dir.path()))?;
-        let service = Arc::new(service);
-        self.check_join_before_serving(&consensus).await?;
-        self.announce_until_reached(&consensus);
-        self.promote_automatically(&consensus);
-        self.service.send_replace(Some(service));
-        Ok((consensus, plan))
+        let joiner = self.joiner(record, &consensus);
+        if let Some(joiner) = &joiner {
+            joiner.check_before_serving().await?;
+            joiner.spawn_tasks(&self.tasks, &self.stopping);
+        }
+        self.service.send_replace(Some(Arc::new(service)));
+        Ok(Started {
+            consensus,
+            plan,
+            joiner,
+        })
     }
 
     fn engine(&self, mut plan: InitialMembers, record: FormationRecord) -> Engine {
@@ -324,10 +326,12 @@ impl Node {
     /// Initializes the first membership of a new cluster, then waits for a fatal error. Examples
     /// are a store that cannot write, a stopped Raft (liveness or exit, I10), and a node that
     /// cannot be part of the cluster.
-    async fn wait_for_failure(
-        &mut self,
-        (consensus, plan): &(Consensus, InitialMembers),
-    ) -> ServerError {
+    async fn wait_for_failure(&mut self, started: &Started) -> ServerError {
+        let Started {
+            consensus,
+            plan,
+            joiner,
+        } = started;
         let failed = self.failed.take();
         let failed = async {
             match failed {
@@ -349,18 +353,24 @@ impl Node {
                 Err(refused) => refused,
             }
         };
+        let join_failure = async {
+            match joiner {
+                Some(joiner) => joiner.wait_for_failure().await,
+                None => std::future::pending().await,
+            }
+        };
+        let stop_granting = || drop(self.service.send_replace(None));
         let error = tokio::select! {
             // A disk failure also stops Raft. Poll in order, so that the root cause is reported.
             biased;
             failure = failed => ServerError::store(self.dir.path(), failure),
             reason = consensus.wait_for_stop() => ServerError::RaftStopped { reason },
             refused = refused => refused.into(),
-            join_error = self.join_conflict(consensus) => join_error.into(),
+            error = join_failure => error,
             lost = lost => lost.into(),
-            conflict = self.failed_probation() => conflict.into(),
+            conflict = self.probation.wait_for_conflict(&self.dir, stop_granting) => conflict.into(),
             diverged = consensus.wait_for_divergence() => diverged.into(),
             disowned = consensus.wait_for_rejection() => Box::new(disowned).into(),
-            removed = self.removal_reported_by_join() => Box::new(removed).into(),
         };
         if let ServerError::Disk { .. }
         | ServerError::DiskFull { .. }

@@ -9,26 +9,34 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::consensus::{Consensus, LogThrottle, MemberChange};
-use crate::node::Node;
-use crate::node::join::REQUEST_TIMEOUT;
+use crate::node::startup::join::{Joiner, REQUEST_TIMEOUT};
+use crate::tasks::Tasks;
 use crate::types::{NodeId, StoredMembership};
 
 /// The pause between steps.
 const STEP_INTERVAL: Duration = Duration::from_millis(100);
 
-impl Node {
-    /// Starts the promotion, if the node runs with `--auto-join`.
-    pub(in crate::node) fn promote_automatically(&self, consensus: &Consensus) {
-        if self.config.auto_join().is_none() {
-            return;
-        }
+/// The stages that an `--auto-join` process has reached. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub(in crate::node) struct JoinProgress {
+    /// Cancelled once this process has been confirmed as a member.
+    pub(super) confirmed: CancellationToken,
+    /// Cancelled once this node is a voter and has no predecessor.
+    pub(in crate::node) promoted: CancellationToken,
+}
+
+impl Joiner {
+    /// Starts the promotion, which runs until it is complete or the node begins to shut down.
+    pub(in crate::node::startup) fn promote_automatically(
+        &self,
+        tasks: &Tasks,
+        stopping: CancellationToken,
+    ) {
         let promotion = Promotion {
-            consensus: consensus.clone(),
-            confirmed: self.confirmed.clone(),
-            promoted: self.promoted.clone(),
+            consensus: self.consensus.clone(),
+            progress: self.progress.clone(),
         };
-        let stopping = self.stopping.clone();
-        self.tasks.spawn(async move {
+        tasks.spawn(async move {
             stopping.run_until_cancelled(promotion.run()).await;
         });
     }
@@ -36,14 +44,13 @@ impl Node {
 
 struct Promotion {
     consensus: Consensus,
-    confirmed: CancellationToken,
-    promoted: CancellationToken,
+    progress: JoinProgress,
 }
 
 impl Promotion {
     async fn run(&self) {
         let mut throttle = LogThrottle::default();
-        while !self.promoted.is_cancelled() {
+        while !self.progress.promoted.is_cancelled() {
             if let Some(membership) = self.current_membership().await
                 && let Err(error) = self.step(&membership).await
                 && throttle.is_due(&error, Instant::now())
@@ -67,7 +74,7 @@ impl Promotion {
         let Some(own) = membership.get_node(&node) else {
             return Ok(());
         };
-        self.confirmed.cancel();
+        self.progress.confirmed.cancel();
         let is_voter = |id: &NodeId| membership.voter_ids().any(|voter| voter == *id);
         // A voter is replaced first, so that the number of voters stays the same.
         let predecessor = membership
@@ -81,7 +88,7 @@ impl Promotion {
                 MemberChange::Replace { old, new: node }
             }
             None if is_voter(&node) => {
-                self.promoted.cancel();
+                self.progress.promoted.cancel();
                 return Ok(());
             }
             None => MemberChange::Promote { node },

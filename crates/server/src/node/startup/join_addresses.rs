@@ -5,10 +5,9 @@ use highwater_client::{Client, NodeUrl};
 use highwater_common::wire::MemberBody;
 use tokio::time::{Instant, sleep};
 
-use super::Node;
-use super::join::{REQUEST_TIMEOUT, RETRY_INTERVAL, client};
-use crate::config::ClusterMode;
+use super::join::{Joiner, REQUEST_TIMEOUT, RETRY_INTERVAL, client};
 use crate::consensus::{Call, Consensus, LogThrottle, MemberAddresses, Reply, left_ms};
+use crate::tasks::Tasks;
 use crate::types::{Address, ClusterId, Member, NodeId};
 
 /// Returns the addresses to join with. Waits if a wildcard listener has no route to the cluster.
@@ -56,29 +55,24 @@ fn url_address(url: &str) -> Option<Address> {
     format!("{}:{port}", uri.host()?).parse().ok()
 }
 
-impl Node {
+impl Joiner {
     /// Announces this node's addresses until it has a membership.
     ///
     /// A node that joined with a wrong address never received the log, so it knows neither its own
     /// entry nor where the other members are now. It reads both from the `--join` nodes.
-    pub(super) fn announce_until_reached(&self, consensus: &Consensus) {
-        let (ClusterMode::Join(join_config), Some(record)) =
-            (&self.config.mode, &self.dir.identity().formation)
-        else {
-            return;
-        };
-        // The same error stops the node in `check_join`.
-        let Ok(client) = client(join_config, self.admin_token.as_ref()) else {
+    pub(super) fn announce_until_reached(&self, tasks: &Tasks) {
+        // The same error stops the node in `wait_for_failure`.
+        let Ok(client) = client(&self.config, self.token.as_ref()) else {
             return;
         };
         let announcer = JoinAnnouncer {
             client,
-            urls: join_config.urls.clone(),
-            cluster: record.cluster,
-            own: self.sockets.advertised_addresses(),
-            consensus: consensus.clone(),
+            urls: self.config.urls.clone(),
+            cluster: self.record.cluster,
+            own: self.addresses.clone(),
+            consensus: self.consensus.clone(),
         };
-        self.tasks.spawn(async move {
+        tasks.spawn(async move {
             tokio::select! {
                 _count = announcer.consensus.member_count() => {}
                 () = announcer.run() => {}

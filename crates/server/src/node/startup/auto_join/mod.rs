@@ -13,4 +13,6 @@ mod promotion;
 mod removal;
 mod survey;
 
-pub(super) use self::lobby::Lobby;
+pub(in crate::node) use self::lobby::Lobby;
+pub(in crate::node) use self::promotion::JoinProgress;
+pub(super) use self::survey::{Report, Survey};

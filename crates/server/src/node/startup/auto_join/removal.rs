@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::survey::{Report, Survey};
 use crate::consensus::RejectedByPeer;
-use crate::node::join::RETRY_INTERVAL;
+use crate::node::startup::join::{Joiner, RETRY_INTERVAL};
 use crate::node::{Node, ServerError, supervisor};
 use crate::store::FormationRecord;
 use crate::types::NodeId;
@@ -34,7 +34,7 @@ impl Node {
         tracing::warn!(
             "this node was removed from its cluster; it joins again when it is restarted"
         );
-        if !self.confirmed.is_cancelled() {
+        if !self.join_progress.confirmed.is_cancelled() {
             return Err(error);
         }
         // The node is probably about to be stopped. If it exited now, its supervisor would restart
@@ -47,22 +47,22 @@ impl Node {
         self.stopping.cancelled().await;
         Ok(())
     }
+}
 
+impl Joiner {
     /// Resolves if a `--join` node proves that this `--auto-join` node was removed. The peers cannot
     /// report that if this node never received the log, or if all that it knows were replaced.
-    pub(in crate::node) async fn removal_reported_by_join(&self) -> RejectedByPeer {
-        // If the clients cannot be built, `join_conflict` stops the node.
-        if let Ok(Some(survey)) = self.survey()
-            && let Some(record) = &self.dir.identity().formation
-        {
-            sleep(RETRY_INTERVAL).await;
-            while !self.confirmed.is_cancelled() {
-                if let Some(reported_by) = prove_removal(&survey, record).await {
-                    let node = record.node;
-                    return RejectedByPeer::Removed { node, reported_by };
-                }
-                sleep(RETRY_INTERVAL).await;
+    pub(in crate::node::startup) async fn wait_for_removal(
+        &self,
+        survey: &Survey,
+    ) -> RejectedByPeer {
+        sleep(RETRY_INTERVAL).await;
+        while !self.progress.confirmed.is_cancelled() {
+            if let Some(reported_by) = prove_removal(survey, &self.record).await {
+                let node = self.record.node;
+                return RejectedByPeer::Removed { node, reported_by };
             }
+            sleep(RETRY_INTERVAL).await;
         }
         pending().await
     }

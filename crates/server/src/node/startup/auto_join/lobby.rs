@@ -17,11 +17,11 @@ use super::survey::{Report, Survey};
 use crate::config::{Config, JoinConfig};
 use crate::consensus::{self, InitialMembers, LogThrottle};
 use crate::host;
-use crate::node::join::RETRY_INTERVAL;
-use crate::node::join_addresses::wait_for_addresses;
 use crate::node::listeners::ApiServer;
 use crate::node::sockets::Sockets;
-use crate::node::{DRAIN_TIMEOUT_FAILED, ServerError, start_mode, supervisor};
+use crate::node::startup::join::RETRY_INTERVAL;
+use crate::node::startup::join_addresses::wait_for_addresses;
+use crate::node::{DRAIN_TIMEOUT_FAILED, ServerError, startup, supervisor};
 use crate::security::{ApiTls, PeerAuth};
 use crate::service::{ServiceError, ServiceHandle};
 use crate::store::{BootstrapState, DataDir, StoreError};
@@ -55,7 +55,7 @@ impl Lobby<'_> {
     pub(in crate::node) async fn open_directory(&self) -> Result<DataDir, ServerError> {
         DataDir::set_aside_if_removed(&self.config.data_dir)?;
         if !DataDir::is_vacant(&self.config.data_dir) {
-            let dir = start_mode::open_directory(self.config)?;
+            let dir = startup::open_directory(self.config)?;
             if dir.identity().formation.is_some() {
                 return Ok(dir);
             }
@@ -102,7 +102,7 @@ impl Lobby<'_> {
                 cluster = wait_for_cluster(survey, &mut throttle) => Some(cluster),
             };
             let config = self.config.clone();
-            let opened = host::blocking(move || start_mode::open_directory(&config)).await;
+            let opened = host::blocking(move || startup::open_directory(&config)).await;
             let dir = match opened.map_err(StoreError::io("open", path))? {
                 // `init` or `restore` is still running.
                 Err(ServerError::Store(StoreError::Locked { .. })) => continue,

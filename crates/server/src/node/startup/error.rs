@@ -1,0 +1,121 @@
+//! The errors with which the startup rules stop a node.
+
+use std::path::PathBuf;
+
+use highwater_client::BuildError;
+
+use crate::store::ForeignDial;
+use crate::types::ClusterId;
+
+/// Why a node must not run from its data directory.
+#[derive(Debug, thiserror::Error)]
+pub enum BootstrapError {
+    /// `--require-init` is set and the directory was not prepared.
+    #[error(
+        "{} contains no cluster data, and --require-init forbids creating a new cluster; mount or \
+         put back the data directory, or replace the node with a new one using --join; run \
+         highwater init only for the first start of a new cluster",
+        path.display()
+    )]
+    NotInitialized {
+        /// The data directory.
+        path: PathBuf,
+    },
+    /// `--cluster-id` is set and the directory belongs to no cluster.
+    #[error(
+        "{} contains no data for cluster {pinned}, which --cluster-id requires; mount or put back \
+         the data directory, or replace the node with a new one using --join",
+        path.display()
+    )]
+    NoCluster {
+        /// The data directory.
+        path: PathBuf,
+        /// The configured cluster.
+        pinned: ClusterId,
+    },
+    /// `--cluster-id` is set and the directory belongs to another cluster.
+    #[error(
+        "{} belongs to cluster {found}, but --cluster-id is {pinned}; correct --data-dir or \
+         --cluster-id",
+        path.display()
+    )]
+    OtherCluster {
+        /// The data directory.
+        path: PathBuf,
+        /// The directory's cluster.
+        found: ClusterId,
+        /// The configured cluster.
+        pinned: ClusterId,
+    },
+    /// Another cluster dialed this node during probation.
+    #[error(
+        "this node has probably lost its data and would grant duplicate ids: it created the new \
+         cluster {own} in an empty directory, but node {} of cluster {} expects its node {} at \
+         this address; mount or put back the original data directory, or empty {} and replace the \
+         node with a new one (start it with --join, then run highwater member replace {}); start \
+         with --cluster-id {own} only if the clusters are unrelated",
+        dial.from, dial.cluster, dial.to, path.display(), dial.to
+    )]
+    Conflict {
+        /// The data directory.
+        path: PathBuf,
+        /// The new cluster.
+        own: ClusterId,
+        dial: ForeignDial,
+    },
+}
+
+/// Why a node cannot join.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinError {
+    /// The client for the `--join` nodes cannot be built, for example because a URL is invalid.
+    #[error(transparent)]
+    Urls(#[from] BuildError),
+    /// The cluster rejected the node.
+    #[error("the cluster rejected this node's join request: {reason}")]
+    Refused {
+        /// The cluster's explanation.
+        reason: String,
+    },
+    /// The directory holds a one-node cluster of its own, probably from a start without `--join`.
+    #[error(
+        "this data directory contains the single-node cluster {own}, but the --join nodes belong \
+         to cluster {other}; to join them, use an empty data directory; to keep this cluster, \
+         remove --join"
+    )]
+    NeverJoined {
+        /// The directory's cluster.
+        own: ClusterId,
+        /// The cluster that responded.
+        other: String,
+    },
+    /// The `--join` nodes belong to a cluster that was restored after this directory's.
+    #[error(
+        "this data directory belongs to cluster {own}, but the --join nodes belong to the \
+         restored cluster {other}; to join them, use an empty data directory; remove --join only \
+         if the clusters are unrelated"
+    )]
+    Superseded {
+        /// The directory's cluster.
+        own: ClusterId,
+        /// The cluster that responded.
+        other: String,
+    },
+    /// The `--join` nodes are not in the pinned cluster.
+    #[error(
+        "the --join nodes belong to cluster {other}, but --cluster-id is {pinned}; correct --join \
+         or --cluster-id"
+    )]
+    OtherCluster {
+        /// The value of `--cluster-id`.
+        pinned: ClusterId,
+        /// The cluster that responded.
+        other: String,
+    },
+    /// The cluster's response is invalid.
+    #[error(
+        "invalid response to the join request: {reason}; run the same version of highwater on all \
+         nodes"
+    )]
+    InvalidResponse { reason: String },
+}

@@ -1,0 +1,152 @@
+//! How a node becomes part of a cluster, and when it must not run.
+//!
+//! An empty directory looks the same on a first start and after a lost volume. A node that lost its
+//! data must not start a new cluster, because it would repeat ids (uniqueness, I1). The operator
+//! can forbid that ([`BootstrapGuard`](crate::config::BootstrapGuard)), and probation is the fallback.
+//!
+//! - `rules`: the decisions, as pure functions. The other modules gather their inputs.
+//! - `probation`: a new cluster's node listens for the peers of an older cluster.
+//! - `join`, `join_addresses`: `--join`.
+//! - `auto_join`: `--auto-join`.
+
+mod auto_join;
+mod error;
+mod join;
+mod join_addresses;
+mod probation;
+mod rules;
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+pub(super) use self::auto_join::{JoinProgress, Lobby};
+pub(super) use self::error::{BootstrapError, JoinError};
+pub(super) use self::join::Joiner;
+use self::join_addresses::wait_for_addresses;
+pub(super) use self::probation::Probation;
+use super::{Node, ServerError};
+use crate::config::{ClusterMode, Config, JoinConfig};
+use crate::consensus::{self, Consensus, InitialMembers, MemberAddresses};
+use crate::store::{DataDir, FormationRecord, Identity, Store};
+use crate::types::{ClusterId, Member, NodeId};
+
+/// How the node gets its id.
+pub(super) enum StartMode {
+    Known(InitialMembers),
+    /// The node joins through these nodes, and their cluster assigns the id.
+    Join(JoinConfig),
+}
+
+/// Opens the data directory if the configuration allows this node to run from it.
+pub(super) fn open_directory(config: &Config) -> Result<DataDir, ServerError> {
+    if DataDir::is_new(&config.data_dir) {
+        // Nothing is created for a start that is refused: the path may be the mount point of a
+        // missing volume.
+        rules::check(config, None, None)?;
+    }
+    let dir = DataDir::open(&config.data_dir)?;
+    Store::check_no_orphan(&dir)?;
+    rules::check(config, cluster_of(&dir), dir.bootstrap_state()?)?;
+    Ok(dir)
+}
+
+fn cluster_of(dir: &DataDir) -> Option<ClusterId> {
+    let record = dir.identity().formation.as_ref();
+    record.map(|record| record.cluster)
+}
+
+impl Node {
+    /// Returns the initial members, or the nodes to join through.
+    pub(super) fn start_mode(&self) -> StartMode {
+        match &self.config.mode {
+            ClusterMode::Standalone => StartMode::Known(self.single_member_plan(NodeId::from(1))),
+            ClusterMode::Formation { node, members } => {
+                let planned = members.iter();
+                let planned = planned.map(|(id, member)| (*id, MemberAddresses::from(member)));
+                StartMode::Known(InitialMembers {
+                    node: *node,
+                    members: planned.collect(),
+                    peer_auth: self.peer_auth.clone(),
+                })
+            }
+            ClusterMode::Join(join_config) => match &self.dir.identity().formation {
+                Some(record) => StartMode::Known(self.single_member_plan(record.node)),
+                None => StartMode::Join(join_config.clone()),
+            },
+        }
+    }
+
+    /// Returns a plan with this node as the only member.
+    fn single_member_plan(&self, node: NodeId) -> InitialMembers {
+        InitialMembers {
+            node,
+            members: [(node, self.sockets.advertised_addresses())].into(),
+            peer_auth: self.peer_auth.clone(),
+        }
+    }
+
+    /// Returns whether the node needs other nodes before its directory can become part of a
+    /// cluster.
+    pub(super) fn waits_for_others(&self) -> bool {
+        self.dir.identity().formation.is_none() && self.config.mode != ClusterMode::Standalone
+    }
+
+    /// Waits until the cluster assigns an id to this node, and stores it in the data directory.
+    pub(super) async fn join(
+        &mut self,
+        join_config: &JoinConfig,
+        identity: &watch::Sender<Identity>,
+    ) -> Result<InitialMembers, ServerError> {
+        let own = self.sockets.advertised_addresses();
+        let MemberAddresses { api, peer } = wait_for_addresses(&own, &join_config.urls).await;
+        let own = Member {
+            api,
+            peer,
+            incarnation: self.dir.identity().incarnation,
+        };
+        let client =
+            join::client(join_config, self.admin_token.as_ref()).map_err(JoinError::from)?;
+        let record = join::request_admission(&client, own, &self.config).await?;
+        let plan = self.single_member_plan(record.node);
+        self.dir.adopt(record)?;
+        identity.send_replace(self.dir.identity().clone());
+        Ok(plan)
+    }
+
+    /// Forms the cluster if necessary and opens the store. On probation, waits long enough for any
+    /// running peer of an older cluster to dial this node.
+    pub(super) async fn form_and_open(
+        &mut self,
+        plan: &InitialMembers,
+        identity: &watch::Sender<Identity>,
+    ) -> Result<(FormationRecord, Store), ServerError> {
+        let record = consensus::form(&mut self.dir, plan, identity).await?;
+        self.probation.update(&self.config, &self.dir)?;
+        // The time starts here because the writes above block the thread that accepts peers.
+        let redial = consensus::redial_time(self.config.timing, self.sockets.peers.ip()?);
+        let deadline = Instant::now() + redial;
+        let store = Store::open_async(&self.dir, self.config.level_max).await?;
+        // A restarted member of a larger cluster does not wait: it cannot grant alone, and its
+        // peers need it back.
+        if store.vote.is_none() || record.members.len() == 1 {
+            self.probation.listen_until(&self.dir, deadline).await?;
+        }
+        Ok((record, store))
+    }
+
+    /// Returns the `Joiner` of a node that runs with `--join`.
+    pub(super) fn joiner(&self, record: FormationRecord, consensus: &Consensus) -> Option<Joiner> {
+        let ClusterMode::Join(config) = &self.config.mode else {
+            return None;
+        };
+        Some(Joiner {
+            config: config.clone(),
+            token: self.admin_token.clone(),
+            is_pinned: self.config.bootstrap.cluster_id.is_some(),
+            record,
+            addresses: self.sockets.advertised_addresses(),
+            consensus: consensus.clone(),
+            progress: self.join_progress.clone(),
+        })
+    }
+}
