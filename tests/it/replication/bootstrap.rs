@@ -20,6 +20,7 @@ use crate::support::node::{
 /// machine speed. The node still exits at the first dial.
 const LONG_WAIT: [&str; 2] = ["--heartbeat-ms", "10000"];
 const CONFLICT: &str = "this node has probably lost its data and would grant duplicate ids";
+const NEW_CLUSTER: &str = "starting a new cluster because the data directory has no data";
 const OTHER_ID: &str = "0123456789abcdef0123456789abcdef";
 
 /// Machines numbered from 1, each with fixed addresses and a data directory.
@@ -283,6 +284,35 @@ async fn established_node_keeps_serving_when_an_unrelated_cluster_dials_it() {
 }
 
 #[tokio::test]
+async fn node_in_an_empty_working_directory_warns_with_the_absolute_path() {
+    let root = tempfile::tempdir().unwrap();
+    let data = root.path().canonicalize().unwrap().join("highwater-data");
+    let path = data.to_str().unwrap();
+    let serve = |log: &str, more: &[&str]| {
+        let arguments = ["serve", "--listen=127.0.0.1:0", "--peer-listen=127.0.0.1:0"];
+        let mut command = highwater_command(with_args(os_args(&arguments), more));
+        Node::spawn(command.current_dir(&root), &root.path().join(log))
+    };
+
+    let guarded = serve("guarded.log", &["--require-init"]);
+    let log = guarded.wait_until_failed().await;
+    assert!(log.contains(&format!("{path} contains no")), "{log}");
+
+    for (log, warnings) in [("first.log", 1), ("second.log", 0)] {
+        let node = serve(log, &["--log-level=info"]);
+        node.wait_until_logged("node started", 1).await;
+        let log = node.log();
+        let count = |parts: &[&str]| {
+            let has_all = |line: &&str| parts.iter().all(|part| line.contains(part));
+            log.lines().filter(has_all).count()
+        };
+        assert_eq!(count(&["WARN", NEW_CLUSTER, path]), warnings, "{log}");
+        assert_eq!(count(&["node started", path]), 1, "{log}");
+        node.kill().await;
+    }
+}
+
+#[tokio::test]
 async fn require_init_allows_exactly_one_bootstrap() {
     let site = Site::new(1);
     let guarded = || site.serve(1, &["--require-init"]);
@@ -301,7 +331,9 @@ async fn require_init_allows_exactly_one_bootstrap() {
 
     let prepared = site.cli(1, "init --data-dir 1");
     assert_eq!(prepared, "1 is ready to start a new cluster\n");
-    site.start(1, &["--require-init"]).await.kill().await;
+    let first = site.start(1, &["--require-init"]).await;
+    assert!(!first.log().contains(NEW_CLUSTER), "{}", first.log());
+    first.kill().await;
     site.start(1, &["--require-init"]).await.kill().await;
     let mut init = highwater_command(["init", "--data-dir"]);
     init.arg(site.dir(1));

@@ -421,7 +421,7 @@ impl Node {
             version,
             api = %reached_at.api,
             peer = %reached_at.peer,
-            data_dir = %self.dir.path().display(),
+            data_dir = %startup::absolute(self.dir.path()).display(),
             connections_max = self.connections_max,
             disk_free_min_mib = self.config.disk_free_min.bytes() >> 20,
             asks_for_tokens = self.admin_token.is_some(),

@@ -16,6 +16,8 @@ mod join_addresses;
 mod probation;
 mod rules;
 
+use std::path::{self, Path, PathBuf};
+
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -27,7 +29,7 @@ pub(super) use self::probation::Probation;
 use super::{Node, ServerError};
 use crate::config::{ClusterMode, Config, JoinConfig};
 use crate::consensus::{self, Consensus, InitialMembers, MemberAddresses};
-use crate::store::{DataDir, FormationRecord, Identity, Store};
+use crate::store::{BootstrapState, DataDir, FormationRecord, Identity, Store};
 use crate::types::{ClusterId, Member, NodeId};
 
 /// How the node gets its id.
@@ -48,6 +50,12 @@ pub(super) fn open_directory(config: &Config) -> Result<DataDir, ServerError> {
     Store::check_no_orphan(&dir)?;
     rules::check(config, cluster_of(&dir), dir.bootstrap_state()?)?;
     Ok(dir)
+}
+
+/// Returns the path of the data directory for a message, which must reveal a wrong working directory.
+/// The node opens the configured path, because it may not have access to that directory's parents.
+pub(super) fn absolute(data_dir: &Path) -> PathBuf {
+    path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_path_buf())
 }
 
 fn cluster_of(dir: &DataDir) -> Option<ClusterId> {
@@ -120,6 +128,17 @@ impl Node {
         plan: &InitialMembers,
         identity: &watch::Sender<Identity>,
     ) -> Result<(FormationRecord, Store), ServerError> {
+        if cluster_of(&self.dir).is_none()
+            && self.dir.bootstrap_state()? != Some(BootstrapState::Allowed)
+        {
+            tracing::warn!(
+                data_dir = %absolute(self.dir.path()).display(),
+                hint = "if this node should have data, stop it now, because it would grant the same \
+                    ids again, and check --data-dir, the working directory and the mount; \
+                    --require-init prevents this",
+                "starting a new cluster because the data directory has no data"
+            );
+        }
         let record = consensus::form(&mut self.dir, plan, identity).await?;
         self.probation.update(&self.config, &self.dir)?;
         // The time starts here because the writes above block the thread that accepts peers.

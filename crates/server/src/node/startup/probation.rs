@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{BootstrapError, cluster_of, rules};
+use super::{BootstrapError, absolute, cluster_of, rules};
 use crate::config::Config;
 use crate::consensus::ForeignDials;
 use crate::host;
@@ -92,7 +92,7 @@ async fn probation(dir: &DataDir, dials: &ForeignDials) -> Option<ForeignDial> {
 
 async fn store_conflict(dir: &DataDir, own: ClusterId, dial: ForeignDial) -> BootstrapError {
     store_state(dir, Some(BootstrapState::Conflict(dial))).await;
-    let path = dir.path().to_path_buf();
+    let path = absolute(dir.path());
     BootstrapError::Conflict { path, own, dial }
 }
 

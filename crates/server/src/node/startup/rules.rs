@@ -1,4 +1,4 @@
-//! The rules that decide whether a node may run. They perform no I/O, and `tests` lists their cases
+//! The rules that decide whether a node may run. They use no disk or network, and `tests` lists their cases
 //! in one table.
 //!
 //! Invariant: a node that lost its data does not start a new cluster unnoticed, and a cluster does
@@ -9,7 +9,7 @@ mod tests;
 
 use std::cmp::Ordering;
 
-use super::{BootstrapError, JoinError};
+use super::{BootstrapError, JoinError, absolute};
 use crate::config::{BootstrapGuard, ClusterMode, Config};
 use crate::store::BootstrapState;
 use crate::types::ClusterId;
@@ -51,7 +51,7 @@ pub(super) fn check(
         cluster_id,
         require_init,
     } = config.bootstrap;
-    let path = config.data_dir.clone();
+    let path = absolute(&config.data_dir);
     match (cluster, cluster_id, state) {
         (Some(found), Some(pinned), _) if found != pinned => Err(BootstrapError::OtherCluster {
             path,

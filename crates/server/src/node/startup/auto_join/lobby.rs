@@ -61,6 +61,8 @@ impl Lobby<'_> {
             }
         }
         let survey = Survey::new(self.join_config, self.admin_token)?;
+        let data_dir = startup::absolute(&self.config.data_dir);
+        tracing::info!(data_dir = %data_dir.display(), "the data directory has no data");
         supervisor::notify_ready("waiting for a cluster");
         loop {
             let waited = self.serve_during(ServiceError::NoCluster, self.wait(&survey));
