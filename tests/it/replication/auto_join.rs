@@ -18,6 +18,8 @@ use crate::support::process::http_client;
 const WAITING: &str = "to start a new cluster, run highwater init";
 const DISCARDED: &str = "discarded the permission of highwater init";
 const REMOVED: &str = "it joins again when it is restarted";
+const VOTER_UNAVAILABLE: &str =
+    "joining: a voter is unavailable; start it, or run highwater member replace if it is gone";
 
 /// Up to 5 nodes.
 struct Pods {
@@ -140,6 +142,29 @@ impl Pods {
         let holds = async || self.status(0).await.members.len() == count;
         wait_until("there are no other members", holds).await;
         ids
+    }
+
+    /// Returns the ids of the voters, and of the learners, according to a pod.
+    async fn roles(&self, pod: usize) -> (Vec<u64>, Vec<u64>) {
+        let members = self.status(pod).await.members;
+        let ids = |is_learner| {
+            let members = members.iter();
+            let members =
+                members.filter(|member| (member.role == MemberRole::Learner) == is_learner);
+            members.map(|member| member.id).collect()
+        };
+        (ids(false), ids(true))
+    }
+
+    /// Waits until a new pod is ready or has declined its promotion, and asserts the latter.
+    async fn wait_for_declined_promotion(&self, pod: usize) {
+        let mut body = String::new();
+        wait_until("the pod has decided", async || {
+            body = self.get(pod, "/readyz").await.unwrap_or_default();
+            ["ok", VOTER_UNAVAILABLE].contains(&body.trim())
+        })
+        .await;
+        assert_eq!(body.trim(), VOTER_UNAVAILABLE);
     }
 
     /// Leases 3 values and returns the first.
@@ -281,6 +306,48 @@ async fn two_of_five_nodes_replace_their_predecessors_concurrently() {
 
     let ids = pods.wait_for_voters(5).await;
     assert_eq!(ids[0] + ids[4], 6 + 7);
+}
+
+#[tokio::test]
+async fn node_at_a_new_address_is_not_ready_until_it_replaces_the_lost_voter() {
+    let mut pods = Pods::cluster(3).await;
+    for (old, new, id) in [(2, 3, 4), (1, 4, 5)] {
+        let lost = pods.status(old).await.node;
+        pods.lose_volume(old).await;
+
+        pods.start(new);
+
+        pods.wait_for_declined_promotion(new).await;
+        assert_eq!(pods.roles(new).await.1, [id]);
+        let advice = format!("replace {lost} --with {id}");
+        pods.wait_for_log(new, &advice).await;
+        let replaced = pods.member(&advice.split(' ').collect::<Vec<_>>());
+        assert_eq!(replaced.exit, 0, "{}", replaced.err);
+        pods.wait_for_response(new, "/readyz", "ok").await;
+    }
+    assert_eq!(pods.roles(4).await, (vec![1, 4, 5], vec![]));
+    assert_eq!(pods.lease(4).await, 1);
+}
+
+#[tokio::test]
+async fn new_nodes_stay_learners_until_the_stopped_voter_returns() {
+    let mut pods = Pods::cluster(3).await;
+    pods.take(2).kill().await;
+
+    (3..5).for_each(|pod| pods.start(pod));
+
+    for pod in 3..5 {
+        pods.wait_for_declined_promotion(pod).await;
+    }
+    // Taking the place of a learner is no way around the rule.
+    let kept = pods.status(3).await.node;
+    pods.lose_volume(4).await;
+    pods.start(4);
+    pods.wait_for_declined_promotion(4).await;
+    assert_eq!(pods.roles(4).await, (vec![1, 2, 3], vec![kept, 6]));
+
+    pods.start(2);
+    pods.wait_for_voters(5).await;
 }
 
 #[tokio::test]

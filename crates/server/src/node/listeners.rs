@@ -68,7 +68,7 @@ impl Node {
         let handle = handle.with_promotion(
             self.config
                 .auto_join()
-                .map(|_| self.join_progress.promoted.clone()),
+                .map(|_| self.join_progress.promotion.subscribe()),
         );
         self.tasks.spawn(handle.clone().replicate_token_uses());
         let server = ApiServer {

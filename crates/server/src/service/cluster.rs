@@ -40,6 +40,10 @@ pub(crate) enum NotReady {
     DiskFull,
     /// An `--auto-join` node is not a voter yet, or has not replaced its predecessor.
     Joining,
+    /// An `--auto-join` node stays a learner because a voter is unavailable.
+    VoterUnavailable,
+    /// An `--auto-join` node cannot replace its predecessor, which is running.
+    SharedPeerAddress,
 }
 
 /// The id assigned to a joining node, and the members that it can contact.
@@ -57,18 +61,16 @@ impl ServiceHandle {
         if service.stopping.is_cancelled() {
             return Err(NotReady::Draining);
         }
-        let is_joining = self
-            .promoted
-            .as_ref()
-            .is_some_and(|promoted| !promoted.is_cancelled());
         match service.consensus.disk().state() {
             // Check this first: a stuck disk also keeps the node from hearing from its leader.
             DiskState::Stuck => Err(NotReady::DiskStuck),
             _ if !service.consensus.has_leader_contact() => Err(NotReady::NoLeader),
             DiskState::Full => Err(NotReady::DiskFull),
             DiskState::Fit if !service.batcher.has_session() => Err(NotReady::Starting),
-            DiskState::Fit if is_joining => Err(NotReady::Joining),
-            DiskState::Fit => Ok(()),
+            DiskState::Fit => self
+                .promotion
+                .as_ref()
+                .map_or(Ok(()), |state| *state.borrow()),
         }
     }
 

@@ -6,10 +6,9 @@ use std::sync::{Arc, OnceLock};
 use highwater_common::secrets::TokenSecret;
 use highwater_common::wire::ProblemCode;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use super::auth::Authenticator;
-use super::{Service, ServiceError};
+use super::{NotReady, Service, ServiceError};
 use crate::config::Protocol;
 use crate::telemetry::metrics::Metrics;
 use crate::types::NodeId;
@@ -24,8 +23,8 @@ pub(crate) struct ServiceHandle {
     service: watch::Receiver<Option<Arc<Service>>>,
     /// The error for a request while there is no service.
     absence: ServiceError,
-    /// If set, the node is not ready until this token is cancelled.
-    pub(super) promoted: Option<CancellationToken>,
+    /// With `--auto-join`, the reason why the node's membership is incomplete.
+    pub(super) promotion: Option<watch::Receiver<Result<(), NotReady>>>,
     pub(super) metrics: Metrics,
     pub(super) authenticator: Arc<Authenticator>,
 }
@@ -43,7 +42,7 @@ impl ServiceHandle {
             node,
             service,
             absence: ServiceError::Starting,
-            promoted: None,
+            promotion: None,
             metrics,
             authenticator,
         }
@@ -54,9 +53,12 @@ impl ServiceHandle {
         Self { absence, ..self }
     }
 
-    /// Makes readiness wait until `promoted` is cancelled.
-    pub(crate) fn with_promotion(self, promoted: Option<CancellationToken>) -> Self {
-        Self { promoted, ..self }
+    /// Makes readiness wait until `promotion` holds `Ok`.
+    pub(crate) fn with_promotion(
+        self,
+        promotion: Option<watch::Receiver<Result<(), NotReady>>>,
+    ) -> Self {
+        Self { promotion, ..self }
     }
 
     /// Returns this node's id, once it is assigned.

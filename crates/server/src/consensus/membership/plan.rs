@@ -58,6 +58,7 @@ impl ClusterState {
             MemberChange::Remove { node } => self.remove(*node),
             MemberChange::Replace { old, new } => self.replace((*old, *new)),
             MemberChange::Move { node, member } => self.relocate(*node, member),
+            MemberChange::AutoPromote { node } => self.auto_promote(*node),
         }
     }
 
@@ -73,6 +74,17 @@ impl ClusterState {
             ChangeMembers::AddVoterIds([node].into()),
             FormerVoters::KeepAsLearners,
         ))
+    }
+
+    fn auto_promote(&self, node: NodeId) -> Result<Action, MemberReply> {
+        match self.view.unavailable_voters().next() {
+            Some(voter) if !self.is_voter(node) => {
+                Err(LeaderReply::Refused(MemberRefusal::VoterUnavailable {
+                    voter,
+                }))
+            }
+            _ => self.promote(node),
+        }
     }
 
     fn demote(&self, node: NodeId) -> Result<Action, MemberReply> {

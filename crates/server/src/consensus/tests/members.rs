@@ -1,10 +1,43 @@
-//! Tests of the results reported for membership changes that start but do not finish.
+//! Tests of membership changes that the leader rejects, or starts but does not finish.
 
 use super::stored::{cluster, sequence, stored_leader};
 use super::*;
 use crate::consensus::forward::call_leader;
 use crate::consensus::peer::messages::LeaderReply;
 use crate::consensus::{MemberChange, MemberChangeOutcome, MemberError, MemberRefusal, Retention};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_rejects_only_automatic_promotions_while_a_voter_is_down() {
+    let cluster = cluster(5).await;
+    let mut nodes = cluster.start_with_learners().await;
+    let first = nodes[0].consensus.clone();
+    let apply = async |change: MemberChange| {
+        wait_until_async(async || {
+            first
+                .change_member(change.clone(), deadline())
+                .await
+                .is_ok()
+        })
+        .await;
+    };
+    let automatic = |node| MemberChange::AutoPromote { node: id(node) };
+    tokio::join!(apply(automatic(2)), apply(automatic(3)));
+    nodes.remove(2).stop().await;
+
+    let assert_rejected = async |node| {
+        wait_until_async(async || {
+            let outcome = first.change_member(automatic(node), deadline()).await;
+            let voter = id(3);
+            outcome.unwrap_err() == MemberError::Refused(MemberRefusal::VoterUnavailable { voter })
+        })
+        .await;
+    };
+    tokio::join!(assert_rejected(4), assert_rejected(5));
+
+    apply(MemberChange::Promote { node: id(4) }).await;
+    // A retry finds its target state.
+    apply(automatic(4)).await;
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn uncommitted_change_is_not_reported_as_done() {

@@ -385,6 +385,10 @@ fn member_change_encoding_is_stable() {
     assert_encoding(&Reply::Announce { done: true }, "0a000000 01");
     for (change, bytes) in [
         (MemberChange::Promote { node }, "00000000 0400000000000000"),
+        (
+            MemberChange::AutoPromote { node },
+            "05000000 0400000000000000",
+        ),
         (MemberChange::Demote { node }, "01000000 0400000000000000"),
         (MemberChange::Remove { node }, "02000000 0400000000000000"),
         (
@@ -452,6 +456,10 @@ fn member_change_reply_encoding_is_stable() {
             "02000000 05000000 0400000000000000 0100000000000000 72",
         ),
         (refused(MemberRefusal::Busy), "02000000 06000000"),
+        (
+            refused(MemberRefusal::VoterUnavailable { voter: node }),
+            "02000000 07000000 0400000000000000",
+        ),
         (
             MemberReply::Unknown {
                 reason: "r".to_owned(),

@@ -51,7 +51,7 @@ pub(super) fn members_kind(error: &MemberError) -> Kind {
             "add another voter first, starting it with `highwater serve --join`; to shut the \
              cluster down, stop the node instead",
         ),
-        MemberRefusal::LosesQuorum { .. } => kind(
+        MemberRefusal::LosesQuorum { .. } | MemberRefusal::VoterUnavailable { .. } => kind(
             ProblemCode::QuorumAtRisk,
             "start or replace the unreachable voters first; GET /v1/cluster shows them",
         ),

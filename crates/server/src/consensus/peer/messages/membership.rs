@@ -26,6 +26,9 @@ pub(crate) enum MemberChange {
         /// The new addresses, and the incarnation that identifies the node.
         member: Member,
     },
+    /// Makes a learner a voter if all voters are available. Never sent to releases 0.1.0 and 0.2.0,
+    /// which cannot decode it.
+    AutoPromote { node: NodeId },
 }
 
 /// The outcome of a successful membership change.
@@ -79,6 +82,10 @@ pub(crate) enum MemberRefusal {
     /// Another membership change is in progress.
     #[error("another membership change is in progress")]
     Busy,
+    /// A voter is unreachable or its disk hangs. Sent only in reply to
+    /// [`MemberChange::AutoPromote`].
+    #[error("voter {voter} is unavailable")]
+    VoterUnavailable { voter: NodeId },
 }
 
 fn describe_lag(lag: Option<u64>) -> String {

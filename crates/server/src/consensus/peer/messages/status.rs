@@ -59,6 +59,21 @@ pub(crate) struct ClusterView {
     pub(crate) members: BTreeMap<NodeId, MemberView>,
 }
 
+impl ClusterView {
+    /// Returns the voters that cannot persist entries: they did not reply, or their disk hangs. A
+    /// voter with a full disk still can.
+    pub(crate) fn unavailable_voters(&self) -> impl Iterator<Item = NodeId> {
+        let is_unavailable = |member: &MemberView| {
+            let status = member.status.as_ref();
+            status.is_none_or(|status| status.disk == DiskState::Stuck)
+        };
+        self.members
+            .iter()
+            .filter(move |(_, member)| member.votes && is_unavailable(member))
+            .map(|(id, _)| *id)
+    }
+}
+
 /// One node in a [`ClusterView`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MemberView {

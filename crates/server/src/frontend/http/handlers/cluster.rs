@@ -74,6 +74,12 @@ pub(crate) async fn ready(State(api): State<Api>) -> (StatusCode, &'static str) 
         Err(NotReady::NoLeader) => "no leader\n",
         Err(NotReady::DiskFull) => "disk full\n",
         Err(NotReady::Joining) => "joining\n",
+        Err(NotReady::VoterUnavailable) => {
+            "joining: a voter is unavailable; start it, or run highwater member replace if it is gone\n"
+        }
+        Err(NotReady::SharedPeerAddress) => {
+            "joining: another member has this peer address; give each node its own --peer-advertise\n"
+        }
     };
     (StatusCode::SERVICE_UNAVAILABLE, reason)
 }
@@ -82,14 +88,7 @@ pub(super) fn describe(status: ClusterStatus) -> ClusterBody {
     let view = status.view;
     let leader = view.leader;
     let voters = view.members.values().filter(|member| member.votes).count();
-    // Only a reachable member has a status. One with a full disk still persists entries.
-    let available = view
-        .members
-        .values()
-        .filter(|member| member.votes)
-        .filter_map(|member| member.status.as_ref())
-        .filter(|status| status.disk != DiskState::Stuck)
-        .count();
+    let available = voters - view.unavailable_voters().count();
     let quorum = voters / 2 + 1;
     let spare = u64::try_from(available.saturating_sub(quorum)).unwrap_or(u64::MAX);
     ClusterBody {
