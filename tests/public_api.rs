@@ -1,5 +1,5 @@
-//! The public Rust API of release 0.1.0. If this file stops compiling, so do programs written
-//! against that release.
+//! The public Rust API of releases 0.1.0 and 0.2.0. If this file stops compiling, so do programs
+//! written against them.
 //!
 //! Add to it, but do not change or remove a line. A new variant of an enum or a new field of a
 //! struct listed here is a breaking change.
@@ -53,13 +53,15 @@ use highwater::wire::{
     Column, CreateBody, GrantBody, GrantsBody, IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey,
     IdempotencyKeyError, ImportBody, ImportResult, ImportedBody, ImportsBody, LeaseBody,
     LeasePartBody, MemberBody, MemberChangedBody, MemberDisk, MemberRole, MembersBody, NextBody,
-    Number, Problem, ProblemOutcome, PutTokenBody, ReplaceBody, RevokedTokenBody, SequenceBody,
-    SequencesBody, TokenBody, TokensBody, TransferBody, TransferredBody,
+    Number, Problem, ProblemOutcome, PurgeBody, PurgedBody, PutTokenBody, ReplaceBody,
+    RevokedTokenBody, SequenceBody, SequencesBody, TokenBody, TokensBody, TransferBody,
+    TransferredBody,
 };
 use highwater::{
-    IMPORT_PARTS_MAX, IdForm, NAME_LENGTH_MAX, NUMBER_SAFE_MAX, NameError, Range, RangeCount,
-    RangeError, Scope, ScopeError, Scopes, ScopesError, SecretError, SequenceName, Settings,
-    SettingsError, TokenLimits, TokenName, TokenNameError, TokenSecret, TokenSecretError, cli,
+    AnyScope, IMPORT_PARTS_MAX, IdForm, NAME_LENGTH_MAX, NUMBER_SAFE_MAX, NameError, Range,
+    RangeCount, RangeError, Scope, ScopeError, Scopes, ScopesError, SecretError, SequenceName,
+    Settings, SettingsError, TokenLimits, TokenName, TokenNameError, TokenSecret, TokenSecretError,
+    cli,
 };
 
 /// Stands in for a value of any type. The checks below are only compiled, never run.
@@ -719,4 +721,44 @@ functions_returning! {
     LocalCluster::relocate(&mut LocalCluster, u64) -> Result<(), HarnessError>;
     LocalCluster::swap_addresses(&mut LocalCluster, u64, u64) -> Result<(), HarnessError>;
     LocalCluster::left(&mut LocalCluster, u64, Duration) -> Result<Option<(ExitStatus, String)>, HarnessError>;
+}
+
+// Added in release 0.2.0
+
+traits! {
+    AnyScope: Debug, Clone, Eq, Serialize, DeserializeOwned, FromStr, TryFrom<String>, Into<String>, Display, Send, Sync;
+    PurgeBody: Debug, Clone, Eq, Serialize, DeserializeOwned, Send, Sync;
+    PurgedBody: Debug, Clone, Eq, Serialize, DeserializeOwned, Send, Sync;
+    Line: Serialize;
+    DiskAction: Display;
+    FlowFault: Display;
+}
+
+structs! {
+    PurgeBody { prefix: SequenceName, before: SequenceName }
+    PurgedBody {
+        from: SequenceName, before: SequenceName, sequences: u64, first: Option<SequenceName>, last: Option<SequenceName>,
+        complete: bool,
+    }
+}
+
+// `AnyScope` is not exhaustive, so it may gain variants.
+const _: AnyScope = AnyScope::Backup;
+
+functions! {
+    AnyScope::Basic(Scope) -> AnyScope;
+    Scopes::new(Vec<AnyScope>) -> Result<Scopes, ScopesError>;
+    Scopes::all(&Scopes) -> Vec<AnyScope>;
+    Scopes::back_up(&Scopes) -> bool;
+    ClientBuilder::cluster_id(ClientBuilder, &str) -> ClientBuilder;
+    Client::discard(&Client, &SequenceName) -> Vec<Range>;
+    Sequence::discard(&Sequence) -> Vec<Range>;
+    Worker::with_client(String, (u64, ClientBuilder), &SequenceName, &mpsc::Sender<Line>) -> Result<Worker, HarnessError>;
+}
+
+functions_returning! {
+    output_of:
+    Changes::widen_sequence(Changes<'_>, &SequenceName, &AlterBody) -> Result<SequenceBody, ClientError>;
+    Changes::purge_sequences(Changes<'_>, &PurgeBody) -> Result<PurgedBody, ClientError>;
+    Client::widen_sequence(&Client, &SequenceName, &AlterBody) -> Result<SequenceBody, ClientError>;
 }

@@ -1,4 +1,4 @@
-"""Runs a highwater binary in a scratch directory. Shared by write_fixtures.py and list_interface.py."""
+"""Runs a highwater binary in a scratch directory. Shared by the scripts in this directory."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import contextlib
 import http.client
 import json
 import os
+import re
 import ssl
 import subprocess
 import time
@@ -15,6 +16,11 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 TIMEOUT_SECONDS = 60
+
+
+def items(text: str) -> list[str]:
+    """Splits a list at semicolons and line breaks."""
+    return [item.strip() for item in re.split(r"[;\n]", text) if item.strip()]
 
 
 def wait_until(what: str, condition: Callable[[], Any]) -> Any:

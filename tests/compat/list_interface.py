@@ -1,4 +1,4 @@
-"""Prints the interface of a build, one fact per line. tests/it/storage/compat.rs compares it with the list of a release.
+"""Prints the interface of a build, one fact per line. tests/it/storage/compat.rs compares it with the list of each release.
 
     python3 tests/compat/list_interface.py BINARY clients/python > tests/compat/VERSION/interface.txt
 
@@ -23,11 +23,17 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-from harness import Highwater, wait_until
+from harness import Highwater, items, wait_until
+from list_protocols import protocols
 
 Facts = Iterator[str]
 
-HIDDEN_FLAGS = ["serve --end-with-stdin", "token create --name x", "chaos --plant idle"]
+# Hidden flags, aliases and other spellings that the list of options in the help does not show.
+OTHER_SPELLINGS = """
+serve --end-with-stdin; token create --name x; chaos --plant idle; serve --log-level warning; config show
+sequence get; sequence ls; sequence delete; sequence rm; member ls; member rm; token get; token ls
+--url http://x --token-file f --ca-cert f lease
+"""
 
 CONFIG_LINES = """
 admin_listen = "127.0.0.1:0"; admin_token_file = "f"; audit_log = "f"; auto_create = true; ca_cert = "f"; cluster = "f"
@@ -35,6 +41,11 @@ cluster_secret_file = "f"; data_dir = "f"; disk_free_mib_min = 1; feature_level_
 insecure = true; join = ["f"]; listen = "127.0.0.1:0"; node = 1; peer_listen = "127.0.0.1:0"; peer_tls_ca = "f"
 peer_tls_cert = "f"; peer_tls_key = "f"; quota = ["p* requests_per_second=1 ids_per_second=1 lease_max=1"]
 snapshot_entries = 100; threads = 1; tls_cert = "f"; tls_key = "f"
+advertise = "a:1"; allowed_origin = ["https://a"]; auto_create_prefix = ["p* start=1 increment=1 max_value=9 cache=0 max_lease=1 expire=ignore"]
+auto_join = true; cluster_id = "11111111111111111111111111111111"; drain_delay = "1s"; election_timeout_ms = 200
+leader_priority = 1; leaf_listen = "a:1"; leaf_token_file = "f"; log_format = "json"; log_level = "info"; mysql_listen = "a:1"
+peer_advertise = "a:1"; postgres_listen = "a:1"; redis_advertise = "a:1"; redis_listen = "a:1"; require_init = true
+segment_plain_http = true; sentinel_listen = "a:1"; tinyid_listen = "a:1"; tinyid_segment_size = 1; trusted_proxy = ["10.0.0.0/8"]
 """
 CLUSTER_FILE = 'cluster = {name = "c"}\nnode = [{id = 1, api = "127.0.0.1:1", peer = "127.0.0.1:2"}]'
 
@@ -67,6 +78,15 @@ restore b --data-dir restored --advance-by 1 --floors floors.csv --old-cluster-i
 restore b --data-dir restored --no-advance --old-cluster-is-stopped; inspect restored; inspect missing
 backup from-dir --from-dir restored; verify holds.ndjson; verify violated.ndjson; verify bad.csv
 bench p --clients 1 --warmup 100ms --duration 1s; cert ca --dir other; cert node x --dir other
+status; status --check; version; config; config --heartbeat-ms 5; init --data-dir new; init --data-dir restored
+cluster prepare a.example --dir prepared; cluster finish-restore; member prune --keep a.example:1
+sequence import marks.csv --dry-run; sequence create bigserial --column bigserial
+sequence alter c --max-value 9223372036854775807 --allow-string-ids
+sequence create day:20191231; sequence create day:20200101; sequence purge --prefix day: --before day:20200101 --dry-run
+sequence purge --prefix day: --before day:20200101; sequence purge --prefix day: --before day:20200101 --yes; lease day:20191231
+token create v --scope backup; token sequence-limit v; token sequence-limit v 5
+restore b --data-dir suggested --advance-suggested --floor unknown=5 --old-cluster-is-stopped
+restore b --data-dir known --advance-by 1 --all-sequences-known --old-cluster-is-stopped
 errors exhausted; errors nonsense; nonsense; member remove 2; member add --timeout 1s
 serve --heartbeat-ms 5; serve --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --data-dir node-1
 """
@@ -86,7 +106,13 @@ REQUESTS: list[tuple[str, str, Any]] = [
     ("PUT", "/v1/tokens/h", {"hash": "0" * 64, "scopes": ["read"]}),
     *[("GET", f"/v1/{path}", None) for path in ("sequences/p", "sequences", "cluster", "cluster/members", "backup")],
     *[("GET", path, None) for path in ("/v1/tokens", "/v1/tokens/h", "/livez", "/readyz", "/metrics", "/", "/missing")],
+    ("PUT", "/v1/tokens/h/sequence-limit", {"limit": 5}),
+    ("GET", "/v1/tokens/h/sequence-limit", None),
     ("DELETE", "/v1/tokens/h", None),
+    *[("PUT", f"/v1/sequences/h:{day}", None) for day in (20191231, 20200101)],
+    ("POST", "/v1/purges", {"prefix": "h:", "before": "h:20200101"}),
+    ("POST", "/v1/cluster/finish-restore", None),
+    ("GET", "/healthz", None),
 ]
 AGENT_REQUESTS: list[tuple[str, str, Any]] = [
     ("POST", "/v1/sequences/p/next?count=2", None),
@@ -94,11 +120,17 @@ AGENT_REQUESTS: list[tuple[str, str, Any]] = [
     ("POST", "/v1/sequences/missing/next", None),
     ("GET", "/livez", None),
     ("GET", "/readyz", None),
+    ("GET", "/healthz", None),
+    ("POST", "/v1/sequences/p/discard", None),
 ]
 
-
-def items(text: str) -> list[str]:
-    return [item.strip() for item in re.split(r"[;\n]", text) if item.strip()]
+SPECIAL_METHODS = [f"__{name}__" for name in ("init", "enter", "exit", "aenter", "aexit", "iter", "aiter", "len")]
+# The adapters import these modules. Their own names and signatures can be listed without the frameworks.
+FRAMEWORK_MODULES = """
+django; django.conf; django.core; django.core.exceptions; django.core.signals; django.db; django.db.models.signals
+django.dispatch; django.utils.asyncio; sqlalchemy; sqlalchemy.engine.default; sqlalchemy.exc; sqlalchemy.sql.expression
+sqlalchemy.util
+"""
 
 
 def fields(subject: str, value: Any) -> Facts:
@@ -129,15 +161,16 @@ def command_line(highwater: Highwater, command: str = "") -> Facts:
         if short:
             yield f"{subject} {flag} short {short}"
         for kind, values in re.findall(r"\[(env|default|possible values): (.*?)=?\]", " ".join(option.split())):
-            yield from (f"{subject} {flag} {kind} {value}" for value in values.split(", "))
+            if (flag, kind) != ("--feature-level-max", "default"):  # It rises with each new level.
+                yield from (f"{subject} {flag} {kind} {value}" for value in values.split(", "))
         yield from (f"{subject} {flag} possible values {value}" for value in re.findall(r"^ +- ([\w-]+):", option, re.MULTILINE))
     for name in re.findall(r"^  (\w\S*)", sections.get("Commands", ""), re.MULTILINE):
         if name != "help":
             yield from command_line(highwater, f"{command} {name}".strip())
 
 
-def hidden_flags(highwater: Highwater) -> Facts:
-    for command in [*HIDDEN_FLAGS, "serve --nonsense"]:
+def other_spellings(highwater: Highwater) -> Facts:
+    for command in [*items(OTHER_SPELLINGS), "serve --nonsense"]:
         yield f"cli highwater {command} --help: exit {highwater.run(f'{command} --help').returncode}"
 
 
@@ -174,8 +207,11 @@ def schema(subject: str, value: dict[str, Any]) -> Facts:
 
 
 def openapi(highwater: Highwater) -> Facts:
-    """Lists the routes and bodies. tests/it/http/openapi.rs checks the document against what nodes do."""
-    document = json.loads(highwater.run("openapi").stdout)
+    return routes(json.loads(highwater.run("openapi").stdout))
+
+
+def routes(document: dict[str, Any]) -> Facts:
+    """Lists the routes and bodies of an OpenAPI document. Other tests check the document against the responses."""
     components = document["components"]
     for name, value in components["schemas"].items():
         if name != "Column":  # The set of accepted types is open. REQUESTS checks that each is accepted.
@@ -183,7 +219,7 @@ def openapi(highwater: Highwater) -> Facts:
     for path, operations in document["paths"].items():
         for method, operation in operations.items():
             subject = f"route {method.upper()} {path}:"
-            for item in operation["parameters"]:
+            for item in operation.get("parameters", []):
                 parameter = components["parameters"][item["$ref"].split("/")[-1]] if "$ref" in item else item
                 yield f"{subject} {parameter['in']} {parameter['name']}"
             successes = [(status, body) for status, body in operation["responses"].items() if status.startswith("2")]
@@ -239,6 +275,7 @@ def agent(highwater: Highwater) -> Facts:
     with highwater.spawn("agent --listen 127.0.0.1:0 --timeout 60s", "agent.log"):
         found = wait_until("the agent listens", lambda: re.search(r"http://127\S+\d", highwater.read("agent.log")))
         yield from requests(highwater, "agent", found[0], AGENT_REQUESTS)
+        yield from (f"agent {fact}" for fact in routes(highwater.request("GET", f"{found[0]}/openapi.json").json()))
 
 
 def running_node(highwater: Highwater) -> Facts:
@@ -263,11 +300,12 @@ def running_node(highwater: Highwater) -> Facts:
         highwater.json("sequence create p")
         trace = {"traceparent": f"00-{'1' * 32}-{'1' * 16}-01"}
 
-        def lease_until_rate_is_known() -> bool:
+        def lease_until_measured() -> bool:
             highwater.request("POST", f"{url}/v1/sequences/p/leases", None, trace)
-            return 'exhausted_in_seconds{sequence="p"}' in highwater.request("GET", f"{url}/metrics").text
+            text = highwater.request("GET", f"{url}/metrics").text
+            return 'exhausted_in_seconds{sequence="p"}' in text and "peer_round_trip_seconds{" in text
 
-        wait_until("the rate of p is known", lease_until_rate_is_known)
+        wait_until("the rate of p and the round trip to the learner are known", lease_until_measured)
         yield from requests(highwater, "node", url, REQUESTS)
         yield from metrics(highwater.request("GET", f"{url}/metrics").text)
         yield from agent(highwater)
@@ -300,12 +338,25 @@ def python_class(subject: str, cls: type) -> Facts:
     if dataclasses.is_dataclass(cls):
         yield from (f"{subject}.{field.name}" for field in dataclasses.fields(cls))
     for name, member in inspect.getmembers(cls):
-        if name.startswith("_") and name not in ("__init__", "__enter__", "__exit__") or name in ("add_note", "args", "with_traceback"):
+        if name.startswith("_") and name not in SPECIAL_METHODS or name in ("add_note", "args", "with_traceback"):
             continue
         if inspect.isfunction(member):
             yield from signature(f"{subject}.{name}()", member)
         else:
             yield f"{subject}.{name}" + (f" = {member}" if isinstance(member, str) else "")
+
+
+def python_submodules() -> Facts:
+    frameworks = {name: mock.MagicMock() for name in items(FRAMEWORK_MODULES)}
+    frameworks["django.db"].models.BigIntegerField = type("BigIntegerField", (), {"non_db_attrs": ()})
+    with mock.patch.dict(sys.modules, frameworks):
+        for submodule in ("aio", "testing", "django", "sqlalchemy"):
+            module = importlib.import_module(f"highwater.{submodule}")
+            for name in module.__all__:
+                subject, value = f"python {submodule}.{name}", getattr(module, name)
+                yield subject
+                yield from python_class(subject, value) if inspect.isclass(value) else signature(f"{subject}()", value)
+        yield from (f"python django setting {key}" for key in sys.modules["highwater.django"]._TYPES)
 
 
 def python_client(directory: Path) -> Facts:
@@ -318,6 +369,7 @@ def python_client(directory: Path) -> Facts:
             yield f"python {name}"
         elif inspect.isclass(value) and value.__module__.partition(".")[0] == module.__name__:
             yield from python_class(f"python {name}", value)
+    yield from python_submodules()
     # Constructing a client or a sequence opens no connection.
     with mock.patch.dict(os.environ, clear=True):
         client = module.Client()
@@ -335,7 +387,7 @@ def main(binary: Path, python_directory: Path) -> None:
     facts = set(python_client(python_directory))
     with tempfile.TemporaryDirectory() as scratch:
         highwater = Highwater(binary, Path(scratch))
-        for source in (command_line, hidden_flags, toml_keys, openapi, error_codes, unreachable_nodes, running_node):
+        for source in (command_line, other_spellings, toml_keys, openapi, error_codes, unreachable_nodes, protocols, running_node):
             facts.update(source(highwater))
     print("\n".join(sorted(facts)))
 

@@ -42,7 +42,7 @@ class WithoutNodes(BuiltPackage):
         shutil.copy(self.directory / "test/types.mts", self.directory / "test/types.cts")
         check = [TSC, "--noEmit", "--strict", "--skipDefaultLibCheck", "--target", "es2022", "--lib", "es2022"]
 
-        self.succeed(*check, "--module", "node16", "test/types.mts", "test/types.cts")
+        self.succeed(*check, "--module", "node16", "test/types.mts", "test/types.cts", "test/public-api.mts")
         self.succeed(*check, "--module", "esnext", "--moduleResolution", "bundler", "test/types.mts")
 
     def test_licenses_equal_those_of_the_repository(self):

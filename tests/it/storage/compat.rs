@@ -1,7 +1,8 @@
-//! Compatibility with release 0.1.0: its stored data opens with nothing lost, and its interface
+//! Compatibility with every release: its stored data opens with nothing lost, and its interface
 //! still exists.
 //!
-//! The scripts in `tests/compat` generated the files in `tests/compat/0.1.0` from the 0.1.0 binary.
+//! The scripts in `tests/compat` generated the files in `tests/compat/VERSION` from that release's
+//! binary.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,21 +20,23 @@ use crate::support::node::{
 };
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+const RELEASES: [&str; 2] = ["0.1.0", "0.2.0"];
 
 /// The unpacked fixtures.
 struct Fixture {
     directory: tempfile::TempDir,
-    /// What 0.1.0 reported for the same data.
+    /// What the release reported for the same data.
     expected: Value,
 }
 
 impl Fixture {
-    fn unpack(archives: &[&str]) -> Self {
+    fn unpack(release: &str, archives: &[&str]) -> Self {
+        eprintln!("release {release}");
         let directory = tempfile::tempdir().unwrap();
         for archive in archives {
             let status = Command::new("tar")
                 .args(["--extract", "--no-same-owner", "--file"])
-                .arg(format!("{ROOT}/tests/compat/0.1.0/{archive}.tar.xz"))
+                .arg(format!("{ROOT}/tests/compat/{release}/{archive}.tar.xz"))
                 .current_dir(directory.path())
                 .status();
             assert!(status.unwrap().success());
@@ -74,6 +77,13 @@ impl Fixture {
         (nodes, urls)
     }
 
+    /// Starts the only node of a cluster, and returns it with its URL.
+    async fn start_node(&self, directory: &str, options: &[&str]) -> (Node, String) {
+        let data_dir = self.path(directory);
+        let node = Node::start(&self.path("log"), with_args(serve_args(&data_dir), options));
+        (node, wait_until_ready(&data_dir).await)
+    }
+
     /// Sends a request with the token in the file `token`.
     async fn send(&self, token: &str, method: &str, url: &str) -> HttpResponse {
         let url = format!("{url}?timeout=60s");
@@ -85,13 +95,21 @@ impl Fixture {
         format!("Authorization: Bearer {}", secret.trim())
     }
 
-    /// Checks the marks and settings of all sequences, and the tokens.
+    /// Checks the marks and settings of all sequences, the tokens, their limits and the purged
+    /// ranges.
     async fn assert_state(&self, url: &str, expected: &Value) {
         for (kind, key) in [("sequences", "sequence"), ("tokens", "name")] {
             for item in list(&expected[kind]) {
                 let url = format!("{url}/v1/{kind}/{}", text(&item[key]));
                 assert_fields(&self.send("admin.token", "GET", &url).await.json(), item);
             }
+        }
+        for (path, response) in expected["reads"].as_object().into_iter().flatten() {
+            let url = format!("{url}{path}");
+            assert_fields(
+                &self.send("admin.token", "GET", &url).await.json(),
+                response,
+            );
         }
         for token in list(&expected["tokens"]) {
             let Some(prefix) = text(&token["name"]).strip_suffix("-worker") else {
@@ -111,8 +129,8 @@ impl Fixture {
         }
     }
 
-    /// Checks that each keyed request gets the response that 0.1.0 gave under the same idempotency
-    /// key.
+    /// Checks that each keyed request gets the response that the release gave under the same
+    /// idempotency key.
     async fn assert_replayed(&self, url: &str, expected: &Value) {
         for request in list(&expected["keyed"]) {
             let key = format!("Idempotency-Key: {}", text(&request["key"]));
@@ -127,10 +145,20 @@ impl Fixture {
     }
 
     /// Checks that every sequence continues right above its mark. A retired one is created again
-    /// first.
+    /// first. During a pending restore, a sequence that is created starts where it did in the
+    /// release.
     async fn assert_leases_continue(&self, url: &str, expected: &Value) {
+        for (name, next) in expected["created"].as_object().into_iter().flatten() {
+            let url = format!("{url}/v1/sequences/{name}");
+            let created = self.send("admin.token", "PUT", &url).await.json();
+            assert_fields(&created, &json!({"next": next}));
+        }
         for sequence in list(&expected["sequences"]) {
-            let url = format!("{url}/v1/sequences/{}", text(&sequence["sequence"]));
+            let name = text(&sequence["sequence"]);
+            if !expected["created"][name].is_null() {
+                continue;
+            }
+            let url = format!("{url}/v1/sequences/{name}");
             let leases = format!("{url}/leases");
             if sequence["retired"] == true {
                 assert_eq!(self.send("admin.token", "POST", &leases).await.status, 410);
@@ -195,33 +223,35 @@ fn assert_fields(actual: &Value, expected: &Value) {
     assert!(has_fields(actual, expected), "{message}");
 }
 
-/// Node 1 has a snapshot of version 4, and nodes 2 and 3 of version 5. All have later entries in
-/// sled, and the last ones only in the journal. The nodes dial their recorded addresses, so the
-/// test runs in a private network.
+/// Node 1 has a snapshot of the release's second newest version, and nodes 2 and 3 of the newest:
+/// 4 and 5 for 0.1.0, 6 and 7 for 0.2.0. All have later entries in sled, and the last ones only in
+/// the journal. The nodes dial their recorded addresses, so the test runs in a private network.
 #[tokio::test]
 async fn data_directories_open_with_nothing_lost() {
     if !enter_private_network("storage::compat::data_directories_open_with_nothing_lost") {
         return;
     }
-    let fixture = Fixture::unpack(&["data-dirs", "files"]);
-    let expected = &fixture.expected;
+    for release in RELEASES {
+        let fixture = Fixture::unpack(release, &["data-dirs", "files"]);
+        let expected = &fixture.expected;
 
-    let (_nodes, urls) = fixture.start_cluster().await;
+        let (_nodes, urls) = fixture.start_cluster().await;
 
-    for url in &urls {
-        fixture.assert_state(url, expected).await;
+        for url in &urls {
+            fixture.assert_state(url, expected).await;
+        }
+        fixture.assert_replayed(&urls[0], expected).await;
+        fixture.assert_leases_continue(&urls[1], expected).await;
+        let url = format!("{}/v1/cluster", urls[0]);
+        wait_until("all nodes have the same state hash", async || {
+            let cluster = fixture.send("admin.token", "GET", &url).await.json();
+            assert_fields(&cluster, &expected["cluster"]);
+            let members = list(&cluster["members"]).iter();
+            let hashes: Vec<&Value> = members.map(|member| &member["state_hash"]).collect();
+            hashes[0].is_string() && hashes == [hashes[0]; 3]
+        })
+        .await;
     }
-    fixture.assert_replayed(&urls[0], expected).await;
-    fixture.assert_leases_continue(&urls[1], expected).await;
-    let url = format!("{}/v1/cluster", urls[0]);
-    wait_until("all nodes have the same state hash", async || {
-        let cluster = fixture.send("admin.token", "GET", &url).await.json();
-        assert_fields(&cluster, &expected["cluster"]);
-        let members = list(&cluster["members"]).iter();
-        let hashes: Vec<&Value> = members.map(|member| &member["state_hash"]).collect();
-        hashes[0].is_string() && hashes == [hashes[0]; 3]
-    })
-    .await;
 }
 
 #[tokio::test]
@@ -229,60 +259,101 @@ async fn single_node_directory_opens_with_nothing_lost() {
     if !enter_private_network("storage::compat::single_node_directory_opens_with_nothing_lost") {
         return;
     }
-    let fixture = Fixture::unpack(&["single-node", "files"]);
-    let expected = &fixture.expected["single"];
-    let data_dir = fixture.path("single");
+    for release in RELEASES {
+        let fixture = Fixture::unpack(release, &["single-node", "files"]);
+        let expected = &fixture.expected["single"];
 
-    let _node = Node::start(&fixture.path("log"), serve_args(&data_dir));
-    let url = wait_until_ready(&data_dir).await;
+        let (_node, url) = fixture.start_node("single", &[]).await;
 
-    // A node without authentication ignores the token that these checks send.
-    fixture.assert_state(&url, expected).await;
-    fixture.assert_replayed(&url, expected).await;
-    fixture.assert_leases_continue(&url, expected).await;
-}
-
-#[tokio::test]
-async fn data_directories_can_be_backed_up_offline() {
-    let fixture = Fixture::unpack(&["data-dirs", "files"]);
-
-    // One for each snapshot version.
-    for node in ["node-1", "node-2"] {
-        let backup = format!("{node}.backup");
-        let (file, data_dir) = (fixture.argument(&backup), fixture.argument(node));
-        let written = highwater(&["backup", &file, "--from-dir", &data_dir]);
-
-        assert_eq!(written.exit, 0, "{}", written.err);
-        fixture.assert_restores(&backup, &fixture.expected).await;
+        // A node without authentication ignores the token that these checks send.
+        fixture.assert_state(&url, expected).await;
+        fixture.assert_replayed(&url, expected).await;
+        fixture.assert_leases_continue(&url, expected).await;
     }
 }
 
 #[tokio::test]
-async fn backups_restore_with_nothing_lost() {
-    let fixture = Fixture::unpack(&["files"]);
+async fn pending_restore_continues_from_a_directory_and_from_a_backup() {
+    let test = "storage::compat::pending_restore_continues_from_a_directory_and_from_a_backup";
+    if !enter_private_network(test) {
+        return;
+    }
+    // Release 0.1.0 has no pending restores.
+    for release in &RELEASES[1..] {
+        let fixture = Fixture::unpack(release, &["single-node", "files"]);
+        let expected = &fixture.expected["pending"];
+        let options = ["--admin-token-file", &fixture.argument("admin.token")];
 
-    for backup in ["level-1.backup", "level-2.backup"] {
-        let expected = &fixture.expected["backups"][backup];
-        fixture.assert_restores(backup, expected).await;
+        let (_node, url) = fixture.start_node("pending", &options).await;
+
+        let cluster = format!("{url}/v1/cluster");
+        let cluster = fixture.send("admin.token", "GET", &cluster).await.json();
+        assert_fields(&cluster, &expected["cluster"]);
+        fixture.assert_state(&url, expected).await;
+        fixture.assert_replayed(&url, expected).await;
+        fixture.assert_leases_continue(&url, expected).await;
+        fixture.assert_restores("pending.backup", expected).await;
+    }
+}
+
+#[tokio::test]
+async fn initialized_directory_starts_a_cluster() {
+    // Release 0.1.0 has no `highwater init`.
+    for release in &RELEASES[1..] {
+        let fixture = Fixture::unpack(release, &["single-node", "files"]);
+
+        let (_node, url) = fixture.start_node("initialized", &["--require-init"]).await;
+
+        let url = format!("{url}/v1/sequences/photos");
+        assert_eq!(fixture.send("admin.token", "PUT", &url).await.status, 201);
+    }
+}
+
+#[tokio::test]
+async fn data_directories_can_be_backed_up_offline() {
+    for release in RELEASES {
+        let fixture = Fixture::unpack(release, &["data-dirs", "files"]);
+
+        // One for each snapshot version.
+        for node in ["node-1", "node-2"] {
+            let backup = format!("{node}.backup");
+            let (file, data_dir) = (fixture.argument(&backup), fixture.argument(node));
+            let written = highwater(&["backup", &file, "--from-dir", &data_dir]);
+
+            assert_eq!(written.exit, 0, "{}", written.err);
+            fixture.assert_restores(&backup, &fixture.expected).await;
+        }
+    }
+}
+
+/// A release has one backup for each of its feature levels.
+#[tokio::test]
+async fn backups_restore_with_nothing_lost() {
+    for release in RELEASES {
+        let fixture = Fixture::unpack(release, &["files"]);
+
+        for (backup, expected) in fixture.expected["backups"].as_object().unwrap() {
+            fixture.assert_restores(backup, expected).await;
+        }
     }
 }
 
 #[test]
 fn history_verifies_with_the_same_report() {
-    let fixture = Fixture::unpack(&["files"]);
-    let history = fs::read_to_string(fixture.path("history.ndjson")).unwrap();
+    for release in RELEASES {
+        let fixture = Fixture::unpack(release, &["files"]);
+        let history = fs::read_to_string(fixture.path("history.ndjson")).unwrap();
 
-    let verified = highwater_with_stdin(&["verify", "-", "--json"], &history);
+        let verified = highwater_with_stdin(&["verify", "-", "--json"], &history);
 
-    assert_eq!(verified.exit, 0, "{}", verified.err);
-    let report = serde_json::from_str(&verified.out).unwrap();
-    assert_fields(&report, &fixture.expected["history"]);
+        assert_eq!(verified.exit, 0, "{}", verified.err);
+        let report = serde_json::from_str(&verified.out).unwrap();
+        assert_fields(&report, &fixture.expected["history"]);
+    }
 }
 
 #[test]
 fn interface_still_has_every_name_and_code() {
-    let released = include_str!("../../compat/0.1.0/interface.txt");
-
     let output = Command::new("python3")
         .args(["-B", "tests/compat/list_interface.py"])
         .args([env!("CARGO_BIN_EXE_highwater"), "clients/python"])
@@ -294,10 +365,14 @@ fn interface_still_has_every_name_and_code() {
     assert!(output.status.success(), "{errors}");
     let current = String::from_utf8(output.stdout).unwrap();
     let current: BTreeSet<&str> = current.lines().collect();
-    let missing = released.lines().filter(|line| !current.contains(line));
-    let missing = missing.collect::<Vec<_>>().join("\n");
-    assert!(
-        missing.is_empty(),
-        "missing from the 0.1.0 interface:\n{missing}"
-    );
+    for release in RELEASES {
+        let released = format!("{ROOT}/tests/compat/{release}/interface.txt");
+        let released = fs::read_to_string(released).unwrap();
+        let missing = released.lines().filter(|line| !current.contains(line));
+        let missing = missing.collect::<Vec<_>>().join("\n");
+        assert!(
+            missing.is_empty(),
+            "missing from the {release} interface:\n{missing}"
+        );
+    }
 }

@@ -1,0 +1,193 @@
+"""Lists the reply to each command of the Redis, Sentinel, MySQL, PostgreSQL, Leaf and TinyId listeners.
+
+The commands of a protocol run in order on one connection. Append new ones, so that the earlier replies keep their
+ids. An error is listed by its codes, because its text may change. Unsupported commands are not listed.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import socket
+import struct
+from collections.abc import Iterator
+from typing import Any, BinaryIO
+
+from harness import TIMEOUT_SECONDS, Highwater, items, wait_until
+
+LISTENERS = ("redis", "sentinel", "mysql", "postgres", "leaf", "tinyid")
+
+# Only the type of the reply is listed for a command that starts with ~.
+REDIS = """
+PING; PING a; ECHO a; AUTH a; AUTH a b; ~HELLO 2; HELLO 4; SELECT 1; ~INFO; ~ROLE; ~CLIENT ID; CLIENT SETNAME a
+CLIENT GETNAME; CLIENT SETINFO LIB-NAME a; CLIENT MAINT_NOTIFICATIONS ON; COMMAND; COMMAND DOCS; CONFIG GET save
+INCR r; GET r; SET r 10; SETNX r 5; SETNX r2 5; SET r3 7 NX; SET r3 7 NX; INCR r; INCRBY r 100; INCRBY r 0; SET r 1
+GET r; MGET r r2 missing; EXISTS r missing; TYPE r; TTL r; PTTL r; TTL missing
+MULTI; INCR r; INCRBY r2 2; EXEC; MULTI; INCR r; DISCARD; MULTI; INCR r; INCR missing; EXEC
+INCR day:1; EXPIRE day:1 9; PEXPIRE day:1 9; EXPIREAT day:1 9999999999; PEXPIREAT day:1 9999999999999; EXPIRE r 9
+~HELLO 3; GET missing; INCR r; QUIT
+"""
+SENTINEL = """
+PING; SENTINEL GET-MASTER-ADDR-BY-NAME any; ~SENTINEL MASTERS; ~SENTINEL MASTER any; SENTINEL SENTINELS any
+SENTINEL REPLICAS any; SENTINEL SLAVES any; SUBSCRIBE +switch-master
+"""
+MYSQL = """
+CREATE TABLE t (id bigint unsigned NOT NULL auto_increment, stub char(1), PRIMARY KEY (id)) AUTO_INCREMENT=10
+CREATE TABLE IF NOT EXISTS t (id bigint auto_increment); CREATE TABLE t (id bigint auto_increment)
+REPLACE INTO t (stub) VALUES ('a'); INSERT INTO t VALUES (NULL), (NULL); UPDATE t SET id = LAST_INSERT_ID(id + 5)
+SELECT LAST_INSERT_ID(); SELECT @@identity; CREATE SEQUENCE ms START 5 INCREMENT 1 MAXVALUE 1000 CACHE 0
+UPDATE counters SET id = LAST_INSERT_ID(id + 2) WHERE name = 'ms'; SELECT NEXTVAL(ms); SELECT NEXT VALUE FOR ms
+SELECT LASTVAL(ms); SELECT PREVIOUS VALUE FOR ms; SELECT SETVAL(ms, 50); SELECT SETVAL(ms, 60, false); SELECT SETVAL(ms, 9)
+SELECT NEXT 3 VALUES FROM ms; SELECT NEXT VALUE FROM ms; ALTER SEQUENCE ms MAXVALUE 63; SELECT NEXTVAL(ms)
+DROP SEQUENCE ms; SELECT NEXTVAL(ms); REPLACE INTO missing (stub) VALUES ('a'); SELECT NEXTVAL(`a b`)
+SELECT 1; ~SELECT VERSION(); ~SELECT DATABASE(); SELECT @@autocommit; USE ids; BEGIN; SAVEPOINT a; ROLLBACK; COMMIT
+SET autocommit = 1; SET NAMES utf8mb4; SET sql_mode = ''; SET time_zone = '+00:00'; SET wait_timeout = 10
+SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED
+"""
+POSTGRES = """
+SELECT lastval(); CREATE SEQUENCE ps AS bigint START 5 INCREMENT 2 MINVALUE 1 MAXVALUE 1000 CACHE 1; CREATE SEQUENCE ps
+CREATE SEQUENCE IF NOT EXISTS ps; SELECT nextval('ps'); SELECT nextval('public.PS'::regclass) AS id, nextval('ps')
+SELECT nextval('ps') FROM generate_series(1, 3); SELECT currval('ps'); SELECT lastval(); SELECT setval('ps', 51)
+SELECT setval('ps', 61, false); SELECT nextval('ps'); SELECT setval('ps', 9); ALTER SEQUENCE ps MAXVALUE 61
+SELECT nextval('ps'); ALTER SEQUENCE IF EXISTS missing CACHE 5; DROP SEQUENCE ps; DROP SEQUENCE IF EXISTS ps
+SELECT nextval('ps'); SELECT nextval('"a b"'); SELECT 1; ~SELECT version(); SHOW standard_conforming_strings
+SET application_name = 'a'; RESET ALL; DISCARD ALL; DEALLOCATE ALL; BEGIN; SAVEPOINT a; COMMIT
+BEGIN; SELECT nextval('missing'); SELECT 1; ROLLBACK
+"""
+LEAF = "/api/segment/get/day:2; /api/segment/get/missing"
+TINYID = "; ".join(
+    f"/tinyid/id/{route}?bizType={name}&token=a&batchSize=2"
+    for name in ("day:3", "missing")
+    for route in ("nextId", "nextIdSimple", "nextSegmentId", "nextSegmentIdSimple")
+)
+
+
+def error(code: object, message: bytes) -> str:
+    """Describes an error by the protocol's code, and by the error code and outcome at the end of its message."""
+    return " ".join([f"error {code}", *re.findall(r"\(\w+, (?:not applied|outcome unknown)\)", message.decode())])
+
+
+class Redis:
+    def __init__(self, stream: BinaryIO) -> None:
+        self.stream = stream
+
+    def reply(self) -> Any:
+        line = self.stream.readline().rstrip()
+        kind, text = line[:1], line[1:]
+        if kind == b"_" or (kind in b"$*" and text == b"-1"):
+            return None
+        if kind in b"$=":
+            return self.stream.read(int(text) + 2)[:-2].decode()
+        if kind in b"*>":
+            return [self.reply() for _ in range(int(text))]
+        if kind == b"%":
+            return {self.reply(): self.reply() for _ in range(int(text))}
+        if kind == b"-":
+            return error(text.split()[0].decode(), text)
+        return int(text) if kind == b":" else f"+{text.decode()}"
+
+    def call(self, command: str) -> Any:
+        words = command.split()
+        self.stream.write("".join([f"*{len(words)}\r\n", *(f"${len(word)}\r\n{word}\r\n" for word in words)]).encode())
+        self.stream.flush()
+        return self.reply()
+
+
+class Mysql:
+    def __init__(self, stream: BinaryIO) -> None:
+        self.stream = stream
+        self.receive()
+        protocol_41, secure_connection, plugin_auth = 0x200, 0x8000, 0x80000
+        login = struct.pack("<IIB23x", protocol_41 | secure_connection | plugin_auth, 1 << 24, 45)
+        self.send(1, login + b"app\0\0caching_sha2_password\0")
+        assert self.receive()[0] == 0
+
+    def send(self, number: int, payload: bytes) -> None:
+        self.stream.write(len(payload).to_bytes(3, "little") + bytes([number]) + payload)
+        self.stream.flush()
+
+    def receive(self) -> bytes:
+        return self.stream.read(int.from_bytes(self.stream.read(4)[:3], "little"))
+
+    def until_eof(self) -> list[bytes]:
+        packets = []
+        while (packet := self.receive())[0] != 0xFE:
+            packets.append(packet)
+        return packets
+
+    def call(self, command: str) -> Any:
+        """Assumes one column, and numbers and lengths that fit in one byte."""
+        self.send(0, b"\x03" + command.encode())
+        first = self.receive()
+        if first[0] == 0xFF:
+            return error(int.from_bytes(first[1:3], "little"), first[3:])
+        if first[0] == 0:
+            return {"affected rows": first[1], "insert id": first[2]}
+        self.until_eof()
+        return [None if row[0] == 0xFB else row[1:].decode() for row in self.until_eof()]
+
+
+class Postgres:
+    def __init__(self, stream: BinaryIO) -> None:
+        self.stream = stream
+        self.exchange(b"", struct.pack(">HH", 3, 0) + b"user\0app\0\0")
+
+    def exchange(self, kind: bytes, payload: bytes) -> Any:
+        """Returns the rows and the command tag, or the error."""
+        self.stream.write(kind + struct.pack(">I", len(payload) + 4) + payload)
+        self.stream.flush()
+        result: list[Any] = []
+        failure = None
+        while kind != b"Z":
+            kind, length = struct.unpack(">cI", self.stream.read(5))
+            body = self.stream.read(length - 4)
+            if kind == b"E":
+                fields = {field[:1]: field[1:] for field in body.split(b"\0")}
+                failure = error(fields[b"C"].decode(), fields[b"M"])
+            elif kind == b"C":
+                result.append(body[:-1].decode())
+            elif kind == b"D":
+                # The length of a value is below 256, so it starts with 3 zero bytes.
+                result.append([value[1:].decode() for value in body[2:].split(b"\0\0\0")[1:]])
+        return failure or result
+
+    def call(self, command: str) -> Any:
+        return self.exchange(b"Q", command.encode() + b"\0")
+
+
+def replies(name: str, address: str, client: type[Redis | Mysql | Postgres], commands: str) -> Iterator[str]:
+    host, port = address.split(":")
+    with socket.create_connection((host, int(port)), TIMEOUT_SECONDS) as connection, connection.makefile("rwb") as stream:
+        session = client(stream)
+        for command in items(commands):
+            reply = session.call(command.removeprefix("~"))
+            is_summarized = command.startswith("~") and not str(reply).startswith("error")
+            yield f"{name} {command.removeprefix('~')}: {type(reply).__name__ if is_summarized else json.dumps(reply)}"
+
+
+def responses(highwater: Highwater, name: str, address: str, paths: str) -> Iterator[str]:
+    for method in ("GET", "POST"):
+        for path in items(paths):
+            response = highwater.request(method, f"http://{address}{path}")
+            subject = f"{name} {method} {path}: {response.status} {response.headers.get_content_type()}"
+            if code := response.headers["Highwater-Error"]:
+                yield f"{subject} {code} {response.headers['Highwater-Outcome']}"
+                body = response.json() if response.text else {}
+                yield from (f"{subject} .{key}" + (f" {value}" if key == "code" else "") for key, value in body.items())
+            else:
+                yield f"{subject} {response.text}"
+
+
+def protocols(highwater: Highwater) -> Iterator[str]:
+    listeners = " ".join(f"--{name}-listen 127.0.0.1:0" for name in LISTENERS)
+    options = f"{listeners} --redis-advertise ids.example:6379 --heartbeat-ms 500"
+    serve = f"serve --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --data-dir protocols {options}"
+    with highwater.spawn(serve, "protocols.log", HIGHWATER_AUTO_CREATE_PREFIX="day:* expire=ignore"):
+        ready = json.loads(wait_until("the node listens", lambda: highwater.read("protocols/ready.json")))
+        highwater.wait_until_ready(f"http://{ready['api']}")
+        yield from replies("redis", ready["redis"], Redis, REDIS)
+        yield from replies("sentinel", ready["sentinel"], Redis, SENTINEL)
+        yield from replies("mysql", ready["mysql"], Mysql, MYSQL)
+        yield from replies("postgres", ready["postgres"], Postgres, POSTGRES)
+        yield from responses(highwater, "leaf", ready["leaf"], LEAF)
+        yield from responses(highwater, "tinyid", ready["tinyid"], TINYID)
