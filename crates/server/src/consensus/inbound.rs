@@ -15,6 +15,7 @@ use openraft::raft::{
     AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use openraft::vote::RaftLeaderId as _;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -32,7 +33,7 @@ use super::peer::messages::{Call, ClusterView, NodeStatus, ReadIndexReply, Reply
 use super::peer::rollback_guard::{BootInfo, PeerProcessGuard};
 use super::read::Reads;
 use crate::store::{FormationRecord, SnapshotInbox};
-use crate::types::{Incarnation, Leadership, Member, NodeId, TypeConfig, Vote};
+use crate::types::{Incarnation, Leadership, LogId, Member, NodeId, TypeConfig, Vote};
 
 /// The handler for requests from peers.
 #[derive(Debug, Clone)]
@@ -47,6 +48,52 @@ pub(crate) struct Inbound {
     pub(super) snapshots: SnapshotInbox,
     pub(super) forwards: mpsc::Sender<ForwardedBatch>,
     pub(super) record: Arc<FormationRecord>,
+}
+
+impl Inbound {
+    /// Passes an empty append to Raft. If the log has another entry at the index of `prev_log_id`,
+    /// Raft truncates the log from there, unless that entry is committed or `vote` is outdated.
+    async fn append_nothing(
+        &self,
+        vote: Vote,
+        prev_log_id: Option<LogId>,
+        leader_commit: Option<LogId>,
+    ) -> Result<(), Fatal<TypeConfig>> {
+        let request = AppendEntriesRequest {
+            vote,
+            prev_log_id,
+            entries: Vec::new(),
+            leader_commit,
+        };
+        match self.handle.raft().append_entries(request).await {
+            Err(RaftError::Fatal(fatal)) => Err(fatal),
+            _ => Ok(()),
+        }
+    }
+
+    /// Removes the entries that precede a snapshot's last entry but are from a later leadership.
+    /// openraft 0.10.0-alpha.37 keeps them, and then takes the log for newer than the snapshot.
+    ///
+    /// Leaderships never decrease along the committed log, so these entries can never commit. All
+    /// others stay until the snapshot is durable, because a quorum may depend on them (I3).
+    async fn truncate_stale_tail(
+        &self,
+        vote: Vote,
+        snapshot: Option<LogId>,
+    ) -> Result<(), Fatal<TypeConfig>> {
+        let first_stale = self.handle.raft().with_raft_state(move |state| {
+            let (log, snapshot) = (&state.log_ids, snapshot?);
+            let end = log.last()?.index().min(snapshot.index());
+            let is_stale = |index: &u64| Some(snapshot) < log.get(*index);
+            (0..=end).rev().take_while(is_stale).last()
+        });
+        let Some(index) = first_stale.await? else {
+            return Ok(());
+        };
+        // No leader has term 0, so this id conflicts with the entry.
+        let conflict = LogId::new(Leadership::new(0, self.handle.node()), index);
+        self.append_nothing(vote, Some(conflict), None).await
+    }
 }
 
 impl PeerService for Inbound {
@@ -138,29 +185,18 @@ impl PeerService for Inbound {
         vote: Vote,
         snapshot: Snapshot,
     ) -> Result<SnapshotResponse<TypeConfig>, Fatal<TypeConfig>> {
-        let raft = self.handle.raft();
         // openraft 0.10.0-alpha.37 can apply log entries ahead of a queued snapshot that ends
         // inside the local log. An empty append rules that case out. If the log has the snapshot's
         // last entry, the append commits it and Raft skips the snapshot. Otherwise the append
         // truncates the log below that entry.
         let last = snapshot.meta.last_log_id;
-        let commit_up_to_snapshot = async || {
-            let request = AppendEntriesRequest {
-                vote,
-                prev_log_id: last,
-                entries: Vec::new(),
-                leader_commit: last,
-            };
-            match raft.append_entries(request).await {
-                Err(RaftError::Fatal(fatal)) => Err(fatal),
-                _ => Ok(()),
-            }
-        };
-        commit_up_to_snapshot().await?;
+        self.append_nothing(vote, last, last).await?;
+        self.truncate_stale_tail(vote, last).await?;
+        let raft = self.handle.raft();
         let response = raft.install_full_snapshot(vote, snapshot).await?;
         // Delayed appends may have made Raft skip the snapshot after all. It then responds before
         // their fsync, whereas an append waits for it.
-        commit_up_to_snapshot().await?;
+        self.append_nothing(vote, last, last).await?;
         Ok(response)
     }
 

@@ -1,5 +1,7 @@
 //! Tests of the order in which a follower installs snapshots and applies entries.
 
+use std::ops::RangeInclusive;
+
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use tokio::task::JoinSet;
@@ -20,18 +22,34 @@ fn membership(members: &BTreeMap<NodeId, Member>) -> Membership {
     Membership::new(vec![voters], members.clone()).unwrap()
 }
 
-/// Appends the entries to an empty log as leader 2 would, and waits until they are applied up to
+/// Returns empty entries of `term`.
+fn entries(term: u64, indexes: RangeInclusive<u64>) -> Vec<Entry> {
+    let payload = EntryPayload::Normal(Proposal {
+        elapsed_ms: 0,
+        batches: Vec::new(),
+    });
+    let entry = |index| RaftEntry::new(log_id(term, 2, index), payload.clone());
+    indexes.map(entry).collect()
+}
+
+/// Appends the entries as the leader of `term` would, and waits until they are applied up to
 /// `committed`.
-async fn append(node: &StoredNode, entries: Vec<Entry>, committed: u64) {
+async fn append(
+    node: &StoredNode,
+    term: u64,
+    prev_log_id: Option<LogId>,
+    entries: Vec<Entry>,
+    committed: LogId,
+) {
     let request = AppendEntriesRequest {
-        vote: leader_vote(1),
-        prev_log_id: None,
+        vote: leader_vote(term),
+        prev_log_id,
         entries,
-        leader_commit: Some(log_id(1, 2, committed)),
+        leader_commit: Some(committed),
     };
     let appended = node.consensus.raft().append_entries(request).await;
-    appended.unwrap();
-    wait_until(|| node.applied() == Some(log_id(1, 2, committed))).await;
+    assert!(appended.unwrap().is_success());
+    wait_until(|| node.applied() == Some(committed)).await;
 }
 
 /// Starts a follower whose log holds entries 0 to 100 of term 1, committed up to 20.
@@ -39,13 +57,8 @@ async fn follower(cluster: &Cluster) -> StoredNode {
     let node = cluster.slots[0].start(Retention::default()).await;
     let membership = EntryPayload::Membership(membership(&cluster.members));
     let first = RaftEntry::new(log_id(1, 2, 0), membership);
-    let proposal = Proposal {
-        elapsed_ms: 0,
-        batches: Vec::new(),
-    };
-    let entry = |index| RaftEntry::new(log_id(1, 2, index), EntryPayload::Normal(proposal.clone()));
-    let entries = std::iter::once(first).chain((1..=100).map(entry));
-    append(&node, entries.collect(), 20).await;
+    let entries = std::iter::once(first).chain(entries(1, 1..=100));
+    append(&node, 1, None, entries.collect(), log_id(1, 2, 20)).await;
     node
 }
 
@@ -106,6 +119,51 @@ async fn snapshot_that_ends_inside_the_log_is_applied_from_the_log() {
     let raft = node.consensus.raft();
     let snapshot = raft.with_raft_state(|state| state.snapshot_meta.last_log_id);
     assert_eq!(snapshot.await.unwrap(), None);
+}
+
+/// Starts a follower whose log continues from 101 to `last` with entries that no other node has.
+/// They are of term 2, and of term 3 from 106.
+async fn follower_with_stale_tail(cluster: &Cluster, last: u64) -> StoredNode {
+    let node = follower(cluster).await;
+    let tail = [entries(2, 101..=last.min(105)), entries(3, 106..=last)].concat();
+    append(&node, 3, Some(log_id(1, 2, 100)), tail, log_id(1, 2, 20)).await;
+    node
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_replaces_a_stale_tail_of_a_later_term() {
+    // The tail ends before, at and after the snapshot's last index.
+    for last in [101, 110, 120, 130] {
+        let cluster = cluster(3).await;
+        let node = follower_with_stale_tail(&cluster, last).await;
+
+        with_timeout(install(&cluster, &node, 4, 120)).await;
+
+        let (snapshot, next) = (log_id(1, 2, 120), log_id(1, 2, 121));
+        append(&node, 4, Some(snapshot), entries(1, 121..=121), next).await;
+        node.stop().await;
+        let node = cluster.slots[0].start(Retention::default()).await;
+        assert_eq!(last_log_id(&node).await, Some(next));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tail_survives_a_snapshot_that_is_rejected_or_ends_before_it() {
+    let cluster = cluster(3).await;
+    let node = follower_with_stale_tail(&cluster, 110).await;
+
+    // The first sender is deposed. The second snapshot ends before the tail.
+    for (term, last) in [(2, 120), (4, 100)] {
+        with_timeout(install(&cluster, &node, term, last)).await;
+
+        assert_eq!(last_log_id(&node).await, Some(log_id(3, 2, 110)));
+    }
+}
+
+async fn last_log_id(node: &StoredNode) -> Option<LogId> {
+    let raft = node.consensus.raft();
+    let last = raft.with_raft_state(|state| state.log_ids.last().copied());
+    last.await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
