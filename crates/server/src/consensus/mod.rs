@@ -111,7 +111,7 @@ use crate::config::Timing;
 use crate::store::{
     Disk, FormationRecord, LogSize, LogStore, SnapshotInbox, StateMachine, TableReader,
 };
-use crate::table::FeatureLevel;
+use crate::table::{FeatureLevel, Table};
 use crate::telemetry::metrics::{LoadHistory, LoadSampler, Metrics};
 use crate::types::{Leadership, LogId, Member, NodeId, StoredMembership, TypeConfig};
 
@@ -153,7 +153,11 @@ impl Consensus {
         let shared = || Arc::clone(&handle);
         let limiter = ReadLimiter::default();
         let reads = Arc::new(Reads::new(shared(), limiter.clone()));
-        let transfer = Arc::new(LeaderTransfer::new(shared(), disk.clone()));
+        let transfer = Arc::new(LeaderTransfer::new(
+            shared(),
+            Arc::clone(&reads),
+            disk.clone(),
+        ));
         let monitor = Arc::new(Monitor::new(
             shared(),
             limiter,
@@ -291,8 +295,8 @@ impl Consensus {
         self.cached.confirm_cached_replies(replies).await
     }
 
-    pub(crate) fn windows_are_above(&self, sequence: &SequenceName, floor: u64) -> bool {
-        self.cached.windows_are_above(sequence, floor)
+    pub(crate) fn windows_are_above(&self, table: &Table, name: &SequenceName, floor: u64) -> bool {
+        self.cached.windows_are_above(table, name, floor)
     }
 
     pub(crate) fn close_stale_windows(&self) {

@@ -30,11 +30,10 @@ impl Service {
         context: RequestContext<'_>,
     ) -> Result<Option<Outcome>, ServiceError> {
         let (table, leader) = self.table_for_write(context.deadline).await?;
-        // An advance below the mark must still close a window that holds a lower value. Only the
-        // leader of the last entry can have such a window: earlier leaders can no longer confirm
-        // their leadership, and later ones reserve above the mark.
+        // An advance below the mark must still close a window that holds a lower value.
         let windows_are_above = |name: &SequenceName, to| {
-            leader == Some(self.consensus.node()) && self.consensus.windows_are_above(name, to)
+            leader == Some(self.consensus.node())
+                && self.consensus.windows_are_above(&table, name, to)
         };
         let outcome = table.dry_run(command);
         let is_no_op = match (command, &outcome) {

@@ -40,7 +40,7 @@ use super::peer::messages::{CachedLease, CachedReplies, CachedReply, ValueUse};
 use super::read::Reads;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
-use crate::table::Refusal;
+use crate::table::{Refusal, Table};
 use crate::telemetry::metrics::Loss;
 use crate::types::{Leadership, NodeId};
 
@@ -74,10 +74,16 @@ impl WindowCache {
         self.windows.lock().ignore_poison()
     }
 
-    /// Returns whether every value that this node's windows of the sequence can still grant is
-    /// above `floor`.
-    pub(super) fn windows_are_above(&self, sequence: &SequenceName, floor: u64) -> bool {
-        self.windows().is_above(sequence, floor)
+    /// Returns whether every value that any node's windows of the sequence can still grant is above
+    /// `floor`. `table` must come from a linearizable read, have a mark of at least `floor`, and end
+    /// with an entry that this node proposed.
+    ///
+    /// Later leaders reserve above the mark, and earlier ones cannot confirm their leadership. An
+    /// earlier leader can still take values for a command, though, and the log grants them for as
+    /// long as the table records that window. A reservation of this node replaces the record.
+    pub(super) fn windows_are_above(&self, table: &Table, name: &SequenceName, floor: u64) -> bool {
+        let windows = self.windows();
+        windows.is_above(name, floor) && (windows.has_free_values(name) || !table.has_window(name))
     }
 
     /// Serves cached leases if this node is the leader. A lease that no window can serve waits for
@@ -264,10 +270,12 @@ impl WindowCache {
                 }
                 TakeResult::Wait(mut result) => {
                     match timeout_at(deadline, wait_for_result(&mut result)).await {
+                        // The rejection may be older than the lease, so it needs the same check.
                         Ok(ReservationResult::Refused(count, refusal))
                             if count == lease.part.count =>
                         {
-                            return CachedReply::Refused(refusal);
+                            attempt = TakeResult::Refused(refusal);
+                            continue;
                         }
                         Ok(ReservationResult::DiskFull) => return CachedReply::DiskFull,
                         // The next reservation would overtake the command, so grant through the log

@@ -234,6 +234,12 @@ impl Windows {
             .is_none_or(|sequence_windows| sequence_windows.is_above(floor))
     }
 
+    /// Returns whether the sequence has a window that is not exhausted.
+    pub(super) fn has_free_values(&self, sequence: &SequenceName) -> bool {
+        self.sequence_windows(sequence)
+            .is_some_and(|sequence_windows| 0 < sequence_windows.free())
+    }
+
     fn apply_advance(&mut self, sequence: &SequenceName, to: u64, index: u64) {
         if self.is_above(sequence, to) {
             self.mark_unusable_for_commands(sequence, index);

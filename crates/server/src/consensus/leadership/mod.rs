@@ -19,12 +19,14 @@ use tokio::time::{Instant, timeout_at};
 
 use self::disk_failover::DiskFailover;
 use super::handle::RaftHandle;
+use super::read::Reads;
 use crate::store::Disk;
 
 /// The component that transfers this node's leadership.
 #[derive(Debug)]
 pub(super) struct LeaderTransfer {
     handle: Arc<RaftHandle>,
+    reads: Arc<Reads>,
     disk: Disk,
     proposal_lock: ProposalLock,
     disk_failover: DiskFailover,
@@ -32,9 +34,10 @@ pub(super) struct LeaderTransfer {
 }
 
 impl LeaderTransfer {
-    pub(super) fn new(handle: Arc<RaftHandle>, disk: Disk) -> Self {
+    pub(super) fn new(handle: Arc<RaftHandle>, reads: Arc<Reads>, disk: Disk) -> Self {
         Self {
             handle,
+            reads,
             disk,
             proposal_lock: ProposalLock::default(),
             disk_failover: DiskFailover::default(),

@@ -32,7 +32,7 @@ pub(crate) enum TransferError {
     /// This node is not the leader.
     #[error("this node is not the leader")]
     NotLeader,
-    /// The requested successor is not a voter.
+    /// The requested successor is not one of the other voters.
     #[error("node {to} is not a voter in this cluster")]
     NotVoter {
         /// The requested successor.
@@ -128,12 +128,15 @@ impl LeaderTransfer {
 
     /// Serves a transfer request if this node is the leader.
     pub(crate) async fn serve_leader_transfer(&self, to: Option<NodeId>) -> LeaderTransferReply {
-        if to == Some(self.handle.node()) && matches!(self.handle.leader(), Leader::Local(_)) {
-            return LeaderTransferReply::Done(self.handle.node());
-        }
+        let node = self.handle.node();
         match self.transfer_leader(to).await {
             Ok(leader) => LeaderTransferReply::Done(leader),
             Err(TransferError::NotLeader) => LeaderTransferReply::NotLeader,
+            // `to` is this node or no voter, according to a state that a successor may have changed.
+            Err(TransferError::NotVoter { .. }) if !self.confirm_leadership().await => {
+                LeaderTransferReply::NotLeader
+            }
+            Err(TransferError::NotVoter { to }) if to == node => LeaderTransferReply::Done(node),
             Err(TransferError::NotVoter { to }) => {
                 LeaderTransferReply::Refused(LeaderTransferRefusal::NotVoter { to })
             }
@@ -144,6 +147,11 @@ impl LeaderTransfer {
                 reason: error.to_string(),
             }),
         }
+    }
+
+    async fn confirm_leadership(&self) -> bool {
+        let deadline = Instant::now() + self.handle.timing().election_max();
+        self.reads.leader_check().confirm(deadline).await.is_some()
     }
 
     /// Transfers leadership before shutdown, if this node is the leader and not the only voter. The

@@ -16,6 +16,7 @@ mod snapshots;
 mod stored;
 mod ticks;
 mod transfer;
+mod windows;
 mod wire;
 
 use std::collections::BTreeMap;

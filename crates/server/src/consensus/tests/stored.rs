@@ -73,7 +73,7 @@ pub(super) struct StoredNode {
     pub(super) consensus: Consensus,
     log_size: LogSize,
     pub(super) inbound: Inbound,
-    proposals: mpsc::Sender<ForwardedBatch>,
+    pub(super) proposals: mpsc::Sender<ForwardedBatch>,
     started_with: Option<LogId>,
     tasks: Tasks,
     closed: StoreClosed,

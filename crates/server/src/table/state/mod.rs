@@ -232,6 +232,11 @@ impl Table {
         self.windows.iter()
     }
 
+    /// Returns whether the sequence has a window from which a command may grant values.
+    pub(crate) fn has_window(&self, name: &SequenceName) -> bool {
+        self.windows.contains_key(name)
+    }
+
     /// Sets or removes the window of a sequence.
     pub(crate) fn set_window(&mut self, name: &SequenceName, window: Option<Window>) {
         let before = match window {

@@ -1,0 +1,55 @@
+//! Tests of cached leases whose reservations the test intercepts.
+
+use highwater_common::sequence::{RangeCount, SequenceName, Settings};
+
+use super::stored::{cluster, stored_leader};
+use super::*;
+use crate::consensus::{CachedLease, CachedReply, ForwardReply, Retention, ValueUse};
+use crate::table::{BatchResult, Command, EntryId, GrantPart, Outcome, Refusal};
+
+// A deposed leader can learn a reservation's outcome after its successor has raised `max_value`.
+#[tokio::test(flavor = "multi_thread")]
+async fn outdated_rejection_of_a_reservation_does_not_reject_the_lease() {
+    let cluster = cluster(1).await;
+    let nodes = cluster.start(Retention::default()).await;
+    let leader = stored_leader(&nodes).await;
+    let sequence: SequenceName = "s".parse().unwrap();
+    let create = Command::Create {
+        sequence: sequence.clone(),
+        settings: Settings::default().with_cache(10),
+    };
+    assert!(leader.propose(vec![create]).await);
+    let (intercept, mut reservations) = mpsc::channel(1);
+    let tasks = Tasks::default();
+    tasks.spawn(leader.consensus.clone().reserve_windows(intercept));
+    let proposals = leader.proposals.clone();
+    let count = RangeCount::ONE;
+    tasks.spawn(async move {
+        let exhausted = Refusal::Exhausted {
+            requested: count,
+            left: 0,
+        };
+        let outdated = ForwardReply::Applied(BatchResult {
+            entry: EntryId { term: 1, index: 1 },
+            outcomes: vec![Outcome::Refused(exhausted)],
+        });
+        let first = reservations.recv().await.unwrap();
+        first.reply.send(outdated).unwrap();
+        while let Some(later) = reservations.recv().await {
+            proposals.send(later).await.unwrap();
+        }
+    });
+    let lease = CachedLease {
+        part: GrantPart { sequence, count },
+        value_use: ValueUse::Response,
+        token: None,
+    };
+
+    let replies = leader.consensus.lease_cached(&[lease], deadline()).await;
+
+    assert!(
+        matches!(*replies, [CachedReply::Granted(..)]),
+        "{replies:?}"
+    );
+    tasks.stop().await;
+}
