@@ -1,12 +1,12 @@
-//! Upgrades three nodes one at a time and rolls them back, using every feature of 0.1.0 at each
-//! step.
+//! Upgrades three nodes one at a time and rolls them back, using every feature of the older
+//! version at each step.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Instant;
 
 use highwater::chaos::{ClusterSize, LocalCluster, Program};
-use highwater::client::{Client, IdempotencyKey, Spread};
+use highwater::client::{Client, IdempotencyKey, Run, Spread};
 use highwater::history::{Checker, GapRule, Line, Source, Verdict};
 use highwater::wire::{AlterBody, ImportBody};
 use highwater::{RangeCount, SequenceName, TokenSecret};
@@ -20,8 +20,6 @@ use crate::support::settings::program;
 use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
 use crate::test_cluster::{TestCluster, wait_for_convergence};
 
-/// The highest feature level of 0.1.0. Using its features must not raise the cluster above it.
-const LEVEL: u32 = 2;
 /// A node keeps 10% of this many entries below its snapshot.
 const SNAPSHOT_ENTRIES: u64 = 100;
 
@@ -63,18 +61,18 @@ async fn start(version: (Program, &[&str])) -> (TestCluster, Client) {
     (world, admin)
 }
 
-async fn create_token(admin: &Client, name: &str) -> TokenSecret {
+async fn create_token(admin: &Client, name: &str, scope: &str) -> TokenSecret {
     let token = TokenSecret::generate();
     let hash = blake3::hash(token.reveal().as_bytes()).to_string();
-    let settings = body(json!({"hash": hash, "scopes": ["lease:*"]}));
+    let settings = body(json!({"hash": hash, "scopes": [scope]}));
     let name = name.parse().unwrap();
     admin.tokens().put(&name, &settings).await.unwrap();
     token
 }
 
-/// Sends one of each command under a new name, including rejected ones and ones that change
-/// nothing.
-async fn send_all_commands(admin: &Client, name: &str) {
+/// Sends one of each command of feature levels 1 and 2 under a new name, including rejected ones and
+/// ones that change nothing.
+async fn send_level_2_commands(admin: &Client, name: &str) {
     let sequence: SequenceName = name.parse().unwrap();
     let settings = body(json!({"cache": 100, "max_value": 10_000, "max_lease": 20_000}));
     for _ in 0..2 {
@@ -93,8 +91,44 @@ async fn send_all_commands(admin: &Client, name: &str) {
     admin.advance(&sequence, 5_000).await.unwrap();
     admin.import(&[ImportBody::new(name, 6_000)]).await.unwrap();
     admin.retire_sequence(&sequence).await.unwrap();
-    create_token(admin, name).await;
+    create_token(admin, name, "lease:*").await;
     admin.tokens().revoke(&name.parse().unwrap()).await.unwrap();
+}
+
+/// Limits a backup token's sequences, and widens and purges sequences under a new name.
+async fn send_level_4_commands(admin: &Client, name: &str) {
+    let token = format!("{name}-backup");
+    create_token(admin, &token, "backup").await;
+    let token = token.parse().unwrap();
+    admin.sequence_limit(&token, Some(5)).await.unwrap();
+    let [purged, kept]: [SequenceName; 2] =
+        [20_191_231, 20_200_101].map(|day| format!("{name}:{day}").parse().unwrap());
+    let (settings, wide) = (json!({"cache": 100}), json!({"max_value": u64::MAX}));
+    let (settings, wide) = (body(settings), body(wide));
+    for sequence in [&purged, &kept] {
+        admin.create_sequence(sequence, &settings).await.unwrap();
+        lease(admin, sequence, None).await;
+        admin.widen_sequence(sequence, &wide).await.unwrap();
+        lease(admin, sequence, Some(&IdempotencyKey::random())).await;
+    }
+    let names = body(json!({"prefix": format!("{name}:"), "before": kept}));
+    let changes = admin.changes(Run::Real);
+    changes.purge_sequences(&names).await.unwrap();
+    let rejected = admin.lease(&purged, RangeCount::ONE).await.unwrap_err();
+    assert_eq!(rejected.problem().unwrap().code, "retired");
+}
+
+/// Waits until a member reports the highest feature level that it supports, and returns that level.
+async fn wait_for_supported_level(admin: &Client) -> u32 {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    loop {
+        let members = admin.cluster().await.unwrap().members;
+        if let Some(level) = members.iter().find_map(|member| member.feature_level_max) {
+            return level;
+        }
+        assert!(Instant::now() < deadline, "{members:#?}");
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Waits until the running nodes have purged entries that the stopped node lacks, so that it needs
@@ -129,11 +163,21 @@ async fn wait_until_leader_is(admin: &Client, node: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rolling_upgrade_and_rollback_keep_every_guarantee() {
-    let level = LEVEL.to_string();
-    let old = (older(), &["--feature-level-max", &level][..]);
+    upgrade_and_roll_back(&[]).await;
+}
+
+/// Level 2 is the highest that release 0.1.0 supports.
+#[tokio::test(flavor = "multi_thread")]
+async fn rolling_upgrade_and_rollback_at_level_2_keep_every_guarantee() {
+    upgrade_and_roll_back(&["--feature-level-max", "2"]).await;
+}
+
+async fn upgrade_and_roll_back(old_options: &[&str]) {
+    let old = (older(), old_options);
     let new = (program(), &[][..]);
     let (mut world, admin) = start(old.clone()).await;
-    let worker = client(&world, create_token(&admin, "worker").await);
+    let level = wait_for_supported_level(&admin).await;
+    let worker = client(&world, create_token(&admin, "worker", "lease:*").await);
     let sequences: [SequenceName; 2] = [PLAIN, CACHED].map(|name| name.parse().unwrap());
     let first_key = IdempotencyKey::random();
     let mut history = Vec::new();
@@ -160,14 +204,18 @@ async fn rolling_upgrade_and_rollback_keep_every_guarantee() {
             for leader in [node, 3] {
                 wait_until_leader_is(&admin, leader).await;
                 let name = format!("{direction}-{node}-{}", rand::random::<u32>());
-                send_all_commands(&admin, &name).await;
+                send_level_2_commands(&admin, &name).await;
+                if 4 <= level {
+                    send_level_4_commands(&admin, &name).await;
+                }
             }
             history.extend(load.stop().await);
             for sequence in &sequences {
                 history.push(lease(&worker, sequence, Some(&first_key)).await);
             }
             wait_for_convergence(&admin, WAIT_TIMEOUT).await;
-            assert_eq!(admin.cluster().await.unwrap().feature_level, LEVEL);
+            // The older version's features must not raise the cluster above its level.
+            assert!(admin.cluster().await.unwrap().feature_level <= level);
         }
     }
 
