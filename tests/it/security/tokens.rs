@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use highwater::chaos::{ClusterSize, FlowFault, LocalCluster};
+use highwater::chaos::{ClusterSize, Connection, FlowFault, LocalCluster};
 use highwater::{RangeCount, TokenSecret};
 use serde_json::{Value, json};
 
@@ -699,6 +699,37 @@ async fn first_token_enables_authentication_permanently() {
         (403, "denied")
     );
     assert_eq!([asked_for.status, still.status], [401; 2]);
+}
+
+// After a crash, the token is only in the part of the log that the node must commit again.
+#[tokio::test]
+async fn restarting_node_without_admin_token_file_serves_only_probes_anonymously() {
+    let mut bare = AuthCluster::start().await;
+    bare.create_token("w", &["lease:*"], None).await;
+    bare.wait_for_convergence().await;
+    bare.cluster.kill(&[1, 2, 3]).await.unwrap();
+    bare.cluster.serve_with(&[]);
+    let url = bare.cluster.urls().remove(0);
+    let status = async |path: &str| {
+        let mut connection = Connection::open(&url).await.ok()?;
+        let head = connection.ask("GET", path, "").await;
+        Some(head.unwrap().status)
+    };
+
+    bare.cluster.start(&[1, 2]).unwrap();
+
+    wait_until("the node has recovered", async || {
+        for path in ["/v1/cluster", "/v1/cluster/members", "/metrics"] {
+            let status = status(path).await;
+            assert!(
+                matches!(status, None | Some(401 | 503)),
+                "{path}: {status:?}"
+            );
+        }
+        status("/readyz").await == Some(200)
+    })
+    .await;
+    assert_eq!(status("/metrics").await, Some(401));
 }
 
 #[tokio::test(flavor = "multi_thread")]

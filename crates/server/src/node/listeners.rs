@@ -70,6 +70,7 @@ impl Node {
                 .auto_join()
                 .map(|_| self.join_progress.promotion.subscribe()),
         );
+        let handle = handle.with_store(self.dir.store_state());
         self.tasks.spawn(handle.clone().replicate_token_uses());
         let server = ApiServer {
             config: &self.config,

@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use super::auth::Authenticator;
 use super::{NotReady, Service, ServiceError};
 use crate::config::Protocol;
+use crate::store::StoreState;
 use crate::telemetry::metrics::Metrics;
 use crate::types::NodeId;
 
@@ -23,6 +24,8 @@ pub(crate) struct ServiceHandle {
     service: watch::Receiver<Option<Arc<Service>>>,
     /// The error for a request while there is no service.
     absence: ServiceError,
+    /// Whether the data directory had a store when the node started.
+    pub(super) store: StoreState,
     /// With `--auto-join`, the reason why the node's membership is incomplete.
     pub(super) promotion: Option<watch::Receiver<Result<(), NotReady>>>,
     pub(super) metrics: Metrics,
@@ -42,6 +45,7 @@ impl ServiceHandle {
             node,
             service,
             absence: ServiceError::Starting,
+            store: StoreState::NeverCreated,
             promotion: None,
             metrics,
             authenticator,
@@ -51,6 +55,11 @@ impl ServiceHandle {
     /// Sets the error for requests that arrive while there is no service.
     pub(crate) fn with_absence(self, absence: ServiceError) -> Self {
         Self { absence, ..self }
+    }
+
+    /// Sets whether the node starts with a store, which may hold tokens.
+    pub(crate) fn with_store(self, store: StoreState) -> Self {
+        Self { store, ..self }
     }
 
     /// Makes readiness wait until `promotion` holds `Ok`.

@@ -47,7 +47,7 @@ pub(crate) use db::memory::MemoryDisk;
 pub(crate) use disk::bootstrap_state::{BootstrapState, ForeignDial};
 pub(crate) use disk::directory_watch::{DirectoryLost, DirectoryWatch};
 pub(crate) use disk::health::{Disk, DiskState, DiskWatch, IoTimer};
-pub(crate) use disk::identity::{DataDir, FormationRecord, Identity};
+pub(crate) use disk::identity::{DataDir, FormationRecord, Identity, StoreState};
 pub use disk::init::{InitError, init};
 #[cfg(test)]
 pub(crate) use disk::io_hook::IoHook;
@@ -166,6 +166,7 @@ impl Store {
             .last
             .max(recovered.state.meta.last_log_id);
         let vote = recovered.persisted.vote;
+        let has_pending_token = recovered.has_pending_token();
         let shared = recovered.shared;
         let database = Arc::downgrade(&shared.database);
         let (failure_sender, failed) = failure::channel();
@@ -187,10 +188,12 @@ impl Store {
         let log_size = LogSize::new(&shared, snapshots.current());
         let snapshot = snapshots.current();
         let machine = StateMachine::new(recovered.state, snapshots, level_max);
+        let mut tables = machine.reader();
+        tables.started_with_pending_token = has_pending_token;
         Ok(Self {
             log_size,
             log: LogStore::new(shared, queue),
-            tables: machine.reader(),
+            tables,
             machine,
             snapshots: SnapshotInbox::new(recovered.directory, level_max, failure_sender),
             vote,

@@ -21,10 +21,11 @@ use super::disk::durable_file;
 use super::disk::identity::{DataDir, Identity, StoreState};
 use super::disk::io_hook::IoHook;
 use super::error::{StoreError, or_none};
-use super::log::cache::{LogCache, SharedLog};
+use super::log::cache::{LogCache, SharedLog, next_index};
 use super::log::superblock::{self, HardState, Owner, Superblock, SuperblockContents};
 use super::snapshot::file::{SnapshotDirectory, SnapshotFile};
 use super::snapshot::format::State;
+use super::state_machine::apply::DecodedEntry;
 use super::{DATABASE_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME};
 use crate::formats::{LogIdFormat, VoteFormat};
 #[cfg(test)]
@@ -40,6 +41,21 @@ pub(super) struct RecoveredStore {
     pub(super) directory: SnapshotDirectory,
     pub(super) snapshot: Option<SnapshotFile>,
     pub(super) state: State,
+}
+
+impl RecoveredStore {
+    /// Returns whether an entry that Raft does not apply at startup may change the tokens. The
+    /// commit index is persisted lazily, so this node may have applied that entry before.
+    pub(super) fn has_pending_token(&self) -> bool {
+        let committed = self.shared.cache().committed;
+        let applied = committed.max(self.state.meta.last_log_id);
+        let mut records = self.shared.database.records(next_index(applied)..);
+        records.any(|found| {
+            let entry = found.ok().map(|(_, record)| record.entry);
+            let decoded = entry.and_then(|entry| DecodedEntry::try_from(entry).ok());
+            decoded.is_none_or(|entry| entry.changes_tokens())
+        })
+    }
 }
 
 /// The paths of a store's components. `inspect` points `database` at a copy.

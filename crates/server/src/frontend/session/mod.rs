@@ -71,7 +71,8 @@ impl Session {
     /// Returns whether clients need a token. A node that is starting may not know yet that they do.
     pub(crate) fn requires_token(&self) -> bool {
         let handle = &self.listener.handle;
-        handle.authenticate(None, Permission::Token, None).is_err()
+        let anonymous = handle.authenticate(None, Permission::Token, None);
+        matches!(anonymous, Err(ServiceError::Unauthenticated))
     }
 
     /// Returns whether the node should receive clients, as its readiness probe reports.
@@ -172,7 +173,6 @@ impl Session {
     }
 
     fn request_with(&self, token: Option<TokenHash>) -> Result<Request<'_>, Failure> {
-        // The service comes first, because only a recovered table shows whether tokens are required.
         let service = self.listener.handle.service()?;
         Ok(Request {
             session: self,

@@ -25,7 +25,7 @@ use self::token_cache::{CachedCredential, TokenCache};
 use super::key_shares::KeyUsage;
 use super::quota::ConnectionSlot;
 use super::{RequestContext, Service, ServiceError, ServiceHandle};
-use crate::store::TableReader;
+use crate::store::{StoreState, TableReader};
 use crate::table::{GrantPart, TokenHash, TokenId};
 
 /// The permission that a request requires. The `admin` scope satisfies all of them.
@@ -217,7 +217,8 @@ impl ServiceHandle {
     ///
     /// # Errors
     /// - [`ServiceError::Unauthenticated`] if the request has no valid token.
-    /// - [`ServiceError::Starting`] if the token is unknown and this node has not caught up.
+    /// - [`ServiceError::Starting`] if the token is unknown and this node has not caught up, or if
+    ///   the node cannot tell yet whether it requires tokens.
     /// - [`ServiceError::Denied`] if the token lacks the permission.
     /// - [`ServiceError::Quota`] if the token exceeds a quota.
     pub(crate) fn authenticate(
@@ -227,11 +228,10 @@ impl ServiceHandle {
         slot: Option<&ConnectionSlot>,
     ) -> Result<Caller, ServiceError> {
         let authenticator = &self.authenticator;
-        let tables = self.tables();
-        let has_had_tokens = tables.is_some_and(|tables| 0 < tables.token_changes());
-        if authenticator.admin.is_none() && !has_had_tokens {
+        if authenticator.admin.is_none() && !self.has_had_tokens()? {
             return Ok(Caller::unrestricted());
         }
+        let tables = self.tables();
         let hash = token.ok_or(ServiceError::Unauthenticated)?;
         let admin = authenticator
             .admin
@@ -260,6 +260,22 @@ impl ServiceHandle {
             credential.quota().charge_request()?;
         }
         Ok(caller)
+    }
+
+    /// Returns whether the cluster has ever had a token. Fails while the table lacks stored data
+    /// that may hold the first one.
+    fn has_had_tokens(&self) -> Result<bool, ServiceError> {
+        let tables = self.tables();
+        // Check this first. Otherwise the recovery could complete between the two checks.
+        let is_incomplete = match tables {
+            Some(tables) => tables.started_with_pending_token && self.service().is_err(),
+            None => self.store == StoreState::Created,
+        };
+        let has_had_tokens = tables.is_some_and(|tables| 0 < tables.token_changes());
+        if is_incomplete && !has_had_tokens {
+            return Err(ServiceError::Starting);
+        }
+        Ok(has_had_tokens)
     }
 
     /// Fails if the caller's token is revoked in this node's table.

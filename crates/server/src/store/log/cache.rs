@@ -266,6 +266,6 @@ impl LogCache {
     }
 }
 
-pub(super) fn next_index(log_id: Option<LogId>) -> u64 {
+pub(crate) fn next_index(log_id: Option<LogId>) -> u64 {
     log_id.map_or(0, |log_id| log_id.index() + 1)
 }

@@ -72,6 +72,12 @@ impl DecodedEntry {
             .any(|command| matches!(command, Command::RaiseLevel { .. }))
     }
 
+    /// Returns whether this entry may change the tokens.
+    pub(in crate::store) fn changes_tokens(&self) -> bool {
+        self.commands()
+            .any(|command| matches!(command, Command::Token(_)))
+    }
+
     /// Returns the sequences whose high-water mark this entry may raise without granting the
     /// values.
     pub(super) fn skipping_sequences(&self, table: &Table) -> BTreeSet<SequenceName> {

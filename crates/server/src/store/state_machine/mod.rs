@@ -72,6 +72,8 @@ pub(crate) struct TableReader {
     /// The number of token changes. It is atomic because every request reads it and must not wait
     /// for the lock.
     token_changes: Arc<AtomicU64>,
+    /// Whether the log had a token change above the persisted commit index at startup.
+    pub(crate) started_with_pending_token: bool,
     skipped_values: Arc<Mutex<SkippedValues>>,
 }
 
@@ -79,6 +81,7 @@ impl TableReader {
     fn new(state: State) -> Self {
         Self {
             token_changes: Arc::new(state.table.tokens().changes().into()),
+            started_with_pending_token: false,
             state: Arc::new(RwLock::new(state)),
             state_hashes: Arc::default(),
             skipped_values: Arc::default(),
