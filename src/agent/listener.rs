@@ -2,7 +2,6 @@
 //! callers, so it must not be reachable from other machines.
 
 use std::fs::{self, Permissions};
-use std::future::Future;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
@@ -10,7 +9,9 @@ use std::os::unix::net::UnixStream as StdUnixStream;
 use std::path::{Path, PathBuf};
 
 use axum::Router;
+use highwater_server::agent_requests::serve;
 use tokio::net::{TcpListener, UnixListener};
+use tokio_util::sync::CancellationToken;
 
 /// The address to listen on.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,7 +33,7 @@ pub(crate) enum AgentError {
     /// The path exists and is not a socket.
     #[error("{} already exists and is not a socket: choose another path", path.display())]
     NotASocket { path: PathBuf },
-    /// The operating system failed to bind or serve the address.
+    /// The operating system failed to bind the address.
     #[error("the agent cannot listen on {address}")]
     Listen { address: String, source: io::Error },
 }
@@ -86,26 +87,12 @@ impl Listener {
         }
     }
 
-    /// Serves until `shutdown` resolves, then finishes in-flight requests.
-    pub(super) async fn serve(
-        self,
-        router: Router,
-        shutdown: impl Future<Output = ()> + Send + 'static,
-    ) -> Result<(), AgentError> {
-        let address = self.address();
-        let served = match self {
-            Self::Tcp(listener, _) => {
-                axum::serve(listener, router)
-                    .with_graceful_shutdown(shutdown)
-                    .await
-            }
-            Self::Unix(listener, _file) => {
-                axum::serve(listener, router)
-                    .with_graceful_shutdown(shutdown)
-                    .await
-            }
-        };
-        served.map_err(|source| AgentError::Listen { address, source })
+    /// Serves until `closing` is cancelled, then finishes in-flight requests.
+    pub(super) async fn serve(self, router: Router, closing: CancellationToken) {
+        match self {
+            Self::Tcp(listener, _) => serve(listener, router, closing).await,
+            Self::Unix(listener, _file) => serve(listener, router, closing).await,
+        }
     }
 }
 

@@ -62,7 +62,7 @@ impl Agent {
         self,
         allowed_origins: Vec<WebOrigin>,
         shutdown: impl Future<Output = ()> + Send + 'static,
-    ) -> Result<BTreeMap<SequenceName, u64>, AgentError> {
+    ) -> BTreeMap<SequenceName, u64> {
         let router = api::router(Arc::clone(&self.handles));
         let router = cross_site::with_cross_site_check(router, allowed_origins);
         let router = router.layer(from_fn(request_id::echo));
@@ -73,9 +73,9 @@ impl Agent {
             sleep(DRAIN_TIMEOUT).await;
         };
         tokio::select! {
-            served = self.listener.serve(router, draining.clone().cancelled_owned()) => served?,
+            () = self.listener.serve(router, draining.clone()) => {}
             () = drained => {}
         }
-        Ok(self.handles.close().await)
+        self.handles.close().await
     }
 }

@@ -70,7 +70,7 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
         let agent = Agent::bind(client, &listen).await?;
         let address = agent.address();
         output.data(&address, &json!({"listen": address}))?;
-        for (sequence, unused) in agent.run(args.allowed_origin, interrupted()).await? {
+        for (sequence, unused) in agent.run(args.allowed_origin, interrupted()).await {
             output.note(format_args!("{unused} ids of {sequence} are unused"));
         }
         Ok(Exit::Ok)

@@ -13,7 +13,7 @@
 //! the shared modules, such as `config`, `security` and `telemetry`. `tests/layers.rs` has the
 //! exact rules and checks them.
 //!
-//! `offline` exports the operations that need no running node, and `agent_requests` the parsers
+//! `offline` exports the operations that need no running node, and `agent_requests` the HTTP code
 //! that the agent shares with a node. In tests, `sim` runs a whole cluster on a simulated network
 //! and disk, and `injected_bugs` proves that it detects bugs.
 #![expect(

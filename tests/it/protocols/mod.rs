@@ -1,5 +1,6 @@
 //! The front ends that speak the protocols of other systems, driven by those systems' own clients.
 
+mod closing;
 mod mysql;
 mod postgres;
 mod redis;

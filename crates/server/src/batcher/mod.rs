@@ -136,7 +136,7 @@ impl Handle {
             mpsc::error::TrySendError::Full(_) => SubmitError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => SubmitError::Stopping,
         })?;
-        // This future is dropped if the client disconnects. Abandon the request in that case too.
+        // This future is dropped if its connection fails. Abandon the request in that case too.
         let _abandon_guard = AbandonOnDrop(&send_state);
         match timeout_at(deadline, response).await {
             Ok(Ok(result)) => result,

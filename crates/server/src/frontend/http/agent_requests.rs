@@ -1,23 +1,51 @@
-//! The request parsers that the agent shares with a node.
+//! The HTTP server and the request parsers that the agent shares with a node.
 
 use std::time::Duration;
 
+use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::HeaderMap;
 use axum::http::request::Parts;
+use axum::serve::Listener;
 use bytes::Bytes;
+use futures::FutureExt as _;
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::Problem;
+use hyper::body::Incoming;
+use hyper::server::conn::http1::Builder;
+use tokio_util::sync::CancellationToken;
+use tower_service::Service as _;
 
 use super::error::ApiError;
 use super::extract::{Timeout, read, routed_name};
 use super::headers::RequestId;
+use crate::frontend::net::http1::{WatchedBody, serve_connection};
+use crate::tasks::Tasks;
 
 impl From<ApiError> for Box<Problem> {
     fn from(error: ApiError) -> Self {
         Self::new(error.problem())
     }
+}
+
+/// Serves `router` until `closing` is cancelled, then finishes the requests in flight.
+pub async fn serve(mut listener: impl Listener, router: Router, closing: CancellationToken) {
+    let tasks = Tasks::default();
+    while let Some((stream, _)) = closing.run_until_cancelled(listener.accept()).await {
+        let (router, closing) = (router.clone(), closing.clone());
+        tasks.spawn(async move {
+            let respond = |request: Request<WatchedBody<Incoming>>| {
+                router.clone().call(request).map(|Ok(response)| response)
+            };
+            let mut builder = Builder::new();
+            if let Err(error) = serve_connection(&mut builder, stream, respond, &closing).await {
+                tracing::debug!(%error, "client connection closed");
+            }
+        });
+    }
+    drop(listener);
+    tasks.finish().await;
 }
 
 /// Parses the sequence name in the path.

@@ -31,12 +31,11 @@ use super::headers::{RequestId, idempotency_key};
 use super::middleware::ClientAddress;
 use super::middleware::audit::AuditedBody;
 use super::{Api, json};
+use crate::frontend::net::http1::BODY_TIMEOUT;
 use crate::service::{Caller, Permission, RequestContext, Service};
 
 /// Maximum size of a request body.
 pub(super) const BODY_BYTES_MAX: usize = 64 * 1024;
-/// How long a client may take to send its body.
-const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of a request that specifies none.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// The shortest timeout that a request may specify.

@@ -26,6 +26,7 @@ use crate::frontend::net::error_log::ErrorLog;
 use crate::frontend::net::stream::TrackedStream;
 use crate::frontend::net::tls::{Stream, TlsAcceptor};
 use crate::security::ApiTls;
+use crate::tasks::Tasks;
 
 /// How long a client may take to send its first complete request head.
 const FIRST_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,8 +45,10 @@ pub(crate) async fn serve(
     tls: Option<ApiTls>,
 ) -> io::Result<()> {
     let error_log = Arc::clone(middleware.error_log());
+    let discards = Arc::<Tasks>::default();
     let acceptor = ConnectionAcceptor {
         connections,
+        discards: Arc::clone(&discards),
         error_log: Arc::clone(&error_log),
         throttle: Throttle::default(),
         tls: tls.map(TlsAcceptor::new),
@@ -59,6 +62,7 @@ pub(crate) async fn serve(
     server
         .http_builder()
         .http1()
+        .half_close(true)
         .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX);
     let result = tokio::select! {
@@ -66,6 +70,7 @@ pub(crate) async fn serve(
         result = server.serve(MakeMiddleware(middleware)) => result,
         never = error_log.run() => match never {},
     };
+    discards.stop().await;
     error_log.end_interval();
     result
 }
@@ -74,6 +79,8 @@ pub(crate) async fn serve(
 #[derive(Debug, Clone)]
 struct ConnectionAcceptor {
     connections: Connections,
+    /// The tasks that discard unread request bodies.
+    discards: Arc<Tasks>,
     error_log: Arc<ErrorLog>,
     throttle: Throttle,
     tls: Option<TlsAcceptor>,
@@ -93,6 +100,7 @@ impl<S: Send + 'static> Accept<TcpStream, S> for ConnectionAcceptor {
             service,
             permit: Arc::clone(stream.permit()),
             throttle: self.throttle.clone(),
+            discards: Arc::clone(&self.discards),
         };
         let Some(tls) = self.tls.clone() else {
             return Box::pin(ready(Ok((Stream::Plain(stream), tracked_service))));
@@ -126,6 +134,7 @@ fn plaintext_rejection(error_log: &ErrorLog) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use axum::Router;
+    use axum::body::Body;
     use axum::extract::Request;
     use axum::routing::get;
     use futures::FutureExt;
@@ -141,6 +150,7 @@ mod tests {
     use super::*;
     use crate::config::SecurityConfig;
     use crate::frontend::http::pipelining::PIPELINED_MAX;
+    use crate::frontend::net::http1::BODY_TIMEOUT;
     use crate::frontend::net::stream::WRITE_TIMEOUT;
     use crate::frontend::net::tls::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX};
     use crate::security::NodeCredentials;
@@ -175,8 +185,10 @@ mod tests {
             waits.notified().await;
             "slow"
         };
+        let endless = async || Body::from_stream(futures::stream::pending::<io::Result<String>>());
         let routes = Router::new()
             .route("/", get(async || "ok"))
+            .route("/endless", get(endless))
             .route("/slow", get(slow))
             .route("/large", get(async || vec![b'x'; 64 * 1024 * 1024]));
         let middleware = Middleware::new(crate::frontend::http::Api::starting(), routes);
@@ -316,6 +328,7 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let mut client = TcpStream::connect(address).await.unwrap();
         let acceptor = ConnectionAcceptor {
+            discards: Arc::default(),
             error_log: Arc::default(),
             connections: Connections::with_limit(1),
             throttle: Throttle::default(),
@@ -397,6 +410,32 @@ mod tests {
         api.release.notify_one();
         let mut response = [0; 4096];
         assert_ne!(waiting.read(&mut response).await.unwrap(), 0);
+    }
+
+    #[tokio::test]
+    async fn evicted_connection_with_a_streaming_response_is_closed() {
+        let api = api(1);
+        let mut streaming = api.connect().await;
+        send(&mut streaming, b"GET /endless HTTP/1.1\r\nhost: h\r\n\r\n").await;
+
+        let _other = api.served_connection().await;
+
+        let closed = timeout(WAIT_LIMIT, wait_for_close(&mut streaming)).await;
+        assert_eq!(closed.unwrap(), 0);
+    }
+
+    #[tokio::test]
+    async fn unread_body_that_never_arrives_times_out() {
+        let api = api(4);
+        let started = Instant::now();
+        let mut stream = api.connect().await;
+        let head = b"GET / HTTP/1.1\r\nhost: h\r\ncontent-length: 9\r\n\r\n";
+        assert_eq!(send(&mut stream, head).await, "ok");
+
+        tokio::time::pause();
+        wait_for_close(&mut stream).await;
+
+        assert!(BODY_TIMEOUT <= started.elapsed());
     }
 
     #[tokio::test]

@@ -10,16 +10,19 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use axum::body::HttpBody;
 use axum::http::Request;
 use axum::http::header::AUTHORIZATION;
 use axum::response::Response;
-use futures::FutureExt;
 use futures::future::BoxFuture;
+use futures::{FutureExt, TryFutureExt};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tower_service::Service;
 
 use crate::frontend::net::connections::ConnectionPermit;
+use crate::frontend::net::http1::{WatchedBody, watch_body};
+use crate::tasks::Tasks;
 
 /// Pipelined requests per socket read that are served without throttling.
 pub(super) const PIPELINED_MAX: u64 = 8;
@@ -45,18 +48,20 @@ impl Throttle {
     }
 }
 
-/// A connection's service. It marks the connection busy during each request and throttles pipelined
-/// requests.
+/// A connection's service. It marks the connection busy during each request, throttles pipelined
+/// requests and discards unread bodies.
 #[derive(Debug, Clone)]
 pub(super) struct TrackedService<S> {
     pub(super) service: S,
     pub(super) permit: Arc<ConnectionPermit>,
     pub(super) throttle: Throttle,
+    pub(super) discards: Arc<Tasks>,
 }
 
 impl<S, B> Service<Request<B>> for TrackedService<S>
 where
-    S: Service<Request<B>, Response = Response>,
+    B: HttpBody + Send + Unpin + 'static,
+    S: Service<Request<WatchedBody<B>>, Response = Response>,
     S::Future: Send + 'static,
 {
     type Response = Response;
@@ -72,7 +77,9 @@ where
         if request.headers().contains_key(AUTHORIZATION) {
             request.extensions_mut().insert(Arc::clone(&self.permit));
         }
+        let (request, unread) = watch_body(request, &self.discards);
         let response = self.service.call(request);
+        let response = response.map_ok(|response| unread.discard(response));
         if PIPELINED_MAX < self.permit.count_request() {
             let throttle = self.throttle.clone();
             return Box::pin(async move {

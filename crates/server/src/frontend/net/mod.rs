@@ -1,10 +1,17 @@
-//! Connection limits, write timeouts, TLS handshakes and the error log's rate limit, shared by all
-//! front ends.
+//! Connection limits, write timeouts, TLS handshakes, the closing of HTTP connections and the error
+//! log's rate limit, shared by all front ends.
 
 pub(crate) mod connections;
 pub(crate) mod error_log;
+pub(super) mod http1;
 pub(super) mod stream;
 pub(crate) mod tls;
+
+use std::time::Duration;
+
+/// How long a closing connection keeps reading. Closing a socket with unread input resets it, and
+/// the client could lose the last error.
+pub(super) const LINGER: Duration = Duration::from_secs(1);
 
 /// The clients that a listener serves, which determines its routes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,9 +9,7 @@ pub(crate) mod fuzzing;
 mod request;
 mod response;
 
-use std::convert::Infallible;
 use std::io;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,13 +22,13 @@ use http::request::Parts;
 use http::{Method, Request};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper::server::conn::http1::Builder;
+use hyper_util::rt::TokioTimer;
 use tokio::time::timeout;
 
 use self::request::{Query, Route};
 use super::net::connections::ConnectionPermit;
+use super::net::http1::{BODY_TIMEOUT, WatchedBody, serve_connection};
 use super::session::{COMMAND_BYTES_MAX, Connection, Failure, Session};
 use crate::config::Protocol;
 use crate::cross_site::{BrowserPolicy, CROSS_SITE_HINT};
@@ -38,8 +36,6 @@ use crate::cross_site::{BrowserPolicy, CROSS_SITE_HINT};
 /// How long a client may take from connecting, or from a response, to the end of the next request
 /// head. It exceeds the 60 s for which load balancers commonly keep an idle connection.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
-/// How long a client may take to send a request body.
-const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The settings of one listener.
 #[derive(Debug)]
@@ -73,22 +69,14 @@ pub(crate) async fn serve(
         settings,
         permit,
     };
-    let served = http1::Builder::new()
+    let mut builder = Builder::new();
+    builder
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
         .max_header_size(COMMAND_BYTES_MAX)
-        .max_buf_size(COMMAND_BYTES_MAX)
-        .half_close(true)
-        .serve_connection(
-            TokioIo::new(stream),
-            service_fn(|request| Box::pin(handler.respond(request))),
-        );
-    let mut served = pin!(served);
-    if let Some(result) = closing.run_until_cancelled(served.as_mut()).await {
-        return result.map_err(io::Error::other);
-    }
-    served.as_mut().graceful_shutdown();
-    served.await.map_err(io::Error::other)
+        .max_buf_size(COMMAND_BYTES_MAX);
+    let respond = |request| handler.respond(request);
+    serve_connection(&mut builder, stream, respond, &closing).await
 }
 
 /// The state that the requests of one connection share.
@@ -100,7 +88,7 @@ struct Handler {
 }
 
 impl Handler {
-    async fn respond(&self, request: Request<Incoming>) -> Result<Response, Infallible> {
+    async fn respond(&self, request: Request<WatchedBody<Incoming>>) -> Response {
         let (head, body) = request.into_parts();
         let body = read_body(body).await;
         // A client that stalls in its body gets no protection from eviction.
@@ -109,16 +97,16 @@ impl Handler {
             Ok(parsed) => parsed,
             Err(failure) => {
                 self.session.report(&failure);
-                return Ok(response::rejection(&failure));
+                return response::rejection(&failure);
             }
         };
-        Ok(match self.lease(route, &query).await {
+        match self.lease(route, &query).await {
             Ok(range) => response::grant(route, range),
             Err(failure) => {
                 self.session.report(&failure);
                 response::failed_lease(route, head.uri.path(), &failure)
             }
-        })
+        }
     }
 
     fn parse(&self, head: &Parts, body: &[u8]) -> Result<(Route, Query), Failure> {
@@ -139,7 +127,7 @@ impl Handler {
     }
 }
 
-async fn read_body(body: Incoming) -> Result<Bytes, Failure> {
+async fn read_body(body: WatchedBody<Incoming>) -> Result<Bytes, Failure> {
     let read = Limited::new(body, COMMAND_BYTES_MAX).collect();
     match timeout(BODY_TIMEOUT, read).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
@@ -226,6 +214,7 @@ mod tests {
         let received = read_until_closed(request).await;
 
         assert!(received.starts_with("HTTP/1.1 400 "), "{received}");
+        assert!(received.contains("connection: close\r\n"), "{received}");
         assert!(received.ends_with("(invalid_body, not applied)\n"));
     }
 }

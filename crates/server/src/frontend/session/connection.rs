@@ -11,6 +11,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use crate::frontend::net::LINGER;
 use crate::frontend::net::connections::{BusyGuard, ConnectionPermit};
 use crate::frontend::net::stream::TrackedStream;
 use crate::frontend::net::tls::{Stream, TlsAcceptor};
@@ -21,8 +22,6 @@ pub(crate) const COMMAND_BYTES_MAX: usize = 16 * 1024;
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a client may take to send the rest of a command that it has begun.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a closing connection keeps reading, so that the client receives the last error.
-const LINGER: Duration = Duration::from_secs(1);
 /// The value of `LINGER` while the node shuts down.
 const LINGER_AT_SHUTDOWN: Duration = Duration::from_millis(100);
 /// The replies, rows or full reads after which a connection yields. Pipelined commands may never

@@ -1,0 +1,172 @@
+//! The rules for closing an HTTP/1.1 connection, shared by the API, Leaf, TinyId and the agent.
+//!
+//! A client whose connection closes without notice cannot tell whether its request was applied.
+//! hyper would close one in two cases, which every HTTP server here must prevent:
+//!
+//! - The client shuts down its side after the request. Servers enable hyper's `half_close`. A
+//!   client that has disconnected looks the same, so its request runs until its deadline.
+//! - The response is ready before the request body has been read. See [`watch_body`].
+
+use std::convert::Infallible;
+use std::io;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::response::Response;
+use futures::FutureExt as _;
+use http::header::{CONNECTION, EXPECT};
+use http::{HeaderValue, Request};
+use http_body::{Body, Frame, SizeHint};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use hyper::server::conn::http1::Builder;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use super::LINGER;
+use crate::tasks::Tasks;
+
+/// How long a client may take to send a request body.
+pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The largest unread body that is discarded to keep its connection open.
+const DISCARD_BYTES_MAX: u64 = 64 * 1024;
+
+/// Serves the requests of one connection. Once `closing` is cancelled, it finishes the request in
+/// flight.
+pub(crate) async fn serve_connection<F: Future<Output = Response>>(
+    builder: &mut Builder,
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    respond: impl Fn(Request<WatchedBody<Incoming>>) -> F,
+    closing: &CancellationToken,
+) -> io::Result<()> {
+    let tasks = Tasks::default();
+    let service = service_fn(|request| {
+        let (request, unread) = watch_body(request, &tasks);
+        let response = Box::pin(respond(request));
+        response.map(|response| Ok::<_, Infallible>(unread.discard(response)))
+    });
+    let builder = builder.half_close(true);
+    let mut served = pin!(builder.serve_connection(TokioIo::new(stream), service));
+    let result = if let Some(result) = closing.run_until_cancelled(served.as_mut()).await {
+        result
+    } else {
+        served.as_mut().graceful_shutdown();
+        served.await
+    };
+    tasks.stop().await;
+    result.map_err(io::Error::other)
+}
+
+/// Prepares a request for a handler that may respond without reading the whole body. Pass the
+/// response to [`UnreadBody::discard`], which spawns its work in `tasks`.
+pub(crate) fn watch_body<B: Body>(
+    request: Request<B>,
+    tasks: &Tasks,
+) -> (Request<WatchedBody<B>>, UnreadBody<B>) {
+    let (mut sender, mut unread) = (None, UnreadBody(None));
+    if !request.body().is_end_stream() {
+        let channel = oneshot::channel();
+        sender = Some(channel.0);
+        unread.0 = Some(Watch {
+            rest: channel.1,
+            awaits_continue: request.headers().contains_key(EXPECT),
+            deadline: Instant::now() + BODY_TIMEOUT,
+            tasks: tasks.clone(),
+        });
+    }
+    let request = request.map(|body| WatchedBody {
+        body: Some(body),
+        sender,
+    });
+    (request, unread)
+}
+
+/// A request body that passes its rest to an [`UnreadBody`] if it is dropped before its end.
+pub(crate) struct WatchedBody<B> {
+    /// `None` only while this value is dropped.
+    body: Option<B>,
+    /// `None` once the body has ended or failed.
+    sender: Option<oneshot::Sender<B>>,
+}
+
+impl<B: Body + Unpin> Body for WatchedBody<B> {
+    type Data = B::Data;
+    type Error = B::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
+        let frame = match &mut self.body {
+            Some(body) => ready!(Pin::new(body).poll_frame(context)),
+            None => None,
+        };
+        if self.is_end_stream() || !matches!(frame, Some(Ok(_))) {
+            self.sender = None;
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.as_ref().is_none_or(B::is_end_stream)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.as_ref().map(B::size_hint).unwrap_or_default()
+    }
+}
+
+impl<B> Drop for WatchedBody<B> {
+    fn drop(&mut self) {
+        if let Some((sender, body)) = self.sender.take().zip(self.body.take()) {
+            // This fails only if the connection is gone.
+            drop(sender.send(body));
+        }
+    }
+}
+
+/// The part of a request body that the handler leaves unread. `None` if the request has no body.
+pub(crate) struct UnreadBody<B>(Option<Watch<B>>);
+
+struct Watch<B> {
+    rest: oneshot::Receiver<B>,
+    /// Whether the client may send the body only after `100 Continue`, and so perhaps never.
+    awaits_continue: bool,
+    deadline: Instant,
+    tasks: Tasks,
+}
+
+impl<B: Body + Send + Unpin + 'static> UnreadBody<B> {
+    /// Discards the rest of the body while `response` is sent, so that the connection can carry
+    /// another request. If the rest may be too large or may not arrive, it adds `Connection: close`.
+    pub(crate) fn discard(self, mut response: Response) -> Response {
+        let Some(mut watch) = self.0 else {
+            return response;
+        };
+        let Ok(mut rest) = watch.rest.try_recv() else {
+            return response;
+        };
+        let now = Instant::now();
+        let bytes = rest.size_hint().exact();
+        let is_small = bytes.is_some_and(|bytes| bytes <= DISCARD_BYTES_MAX);
+        let deadline = if is_small && !watch.awaits_continue && now < watch.deadline {
+            watch.deadline
+        } else {
+            let close = HeaderValue::from_static("close");
+            response.headers_mut().insert(CONNECTION, close);
+            now + LINGER
+        };
+        watch.tasks.spawn(async move {
+            let discarded =
+                async { while rest.frame().await.is_some_and(|frame| frame.is_ok()) {} };
+            // After a timeout, hyper closes the connection because the body is dropped.
+            timeout_at(deadline, discarded).await.ok();
+        });
+        response
+    }
+}
