@@ -121,17 +121,28 @@ impl Socket {
         }
     }
 
-    /// Waits until the node has read all that was sent, so that no kernel queue holds any of it.
+    /// Waits until the node has read all that was sent. The node may already have replied.
     pub(super) async fn wait_until_read(&self) {
-        let [client, node] = self.ports.map(|port| format!("0100007F:{port:04X}"));
-        let empty = [(&client, &node), (&node, &client)]
-            .map(|(local, remote)| format!("{local} {remote} 01 00000000:00000000"));
+        let [client, node] = self.ports;
+        wait_until("the request has reached the node's socket", async || {
+            matches!(queued_bytes(client, node), Some([0, _]))
+        })
+        .await;
         wait_until("the node has read the request", async || {
-            let sockets = fs::read_to_string("/proc/net/tcp").unwrap();
-            empty.iter().all(|row| sockets.contains(row))
+            matches!(queued_bytes(node, client), Some([_, 0]))
         })
         .await;
     }
+}
+
+/// Returns the lengths of the send queue and the receive queue of the established loopback socket
+/// with these ports.
+fn queued_bytes(local: u16, remote: u16) -> Option<[u32; 2]> {
+    let sockets = fs::read_to_string("/proc/net/tcp").unwrap();
+    let (_, row) =
+        sockets.split_once(&format!("0100007F:{local:04X} 0100007F:{remote:04X} 01 "))?;
+    let (send, receive) = row.split_once(' ')?.0.split_once(':')?;
+    Some([send, receive].map(|length| u32::from_str_radix(length, 16).unwrap()))
 }
 
 /// Returns the value of a header, or the empty string.
