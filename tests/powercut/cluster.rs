@@ -28,6 +28,8 @@ const APPEND_TIMEOUT: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The number of times the leader is killed and restarted.
 const LEADERS_KILLED: u64 = 3;
+/// The number of times the scenario is repeated if it has truncated no log.
+const REPEATS_MAX: u64 = 3;
 /// Log entries between two events of the scenario.
 const ENTRIES: u64 = 60;
 
@@ -53,26 +55,35 @@ impl RecordedCluster {
         cluster.start_all().unwrap();
         cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
         let workers = Workers::start(&cluster.urls(), History::default(), 0);
-        for _ in 0..LEADERS_KILLED {
+        let mut repeats = 0..REPEATS_MAX;
+        let traces = loop {
+            for _ in 0..LEADERS_KILLED {
+                workers.wait_until_grown(ENTRIES).await;
+                let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+                let mut followers = cluster.ids();
+                followers.retain(|id| *id != leader);
+                kill(&mut cluster, &followers).await;
+                wait_for_an_append(&trace(scratch, leader)).await;
+                kill(&mut cluster, &[leader]).await;
+                cluster.start(&followers).unwrap();
+                workers.wait_until_grown(ENTRIES).await;
+                cluster.start(&[leader]).unwrap();
+                cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+            }
             workers.wait_until_grown(ENTRIES).await;
-            let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
-            let mut followers = cluster.ids();
-            followers.retain(|id| *id != leader);
-            kill(&mut cluster, &followers).await;
-            wait_for_an_append(&trace(scratch, leader)).await;
-            kill(&mut cluster, &[leader]).await;
-            cluster.start(&followers).unwrap();
-            workers.wait_until_grown(ENTRIES).await;
-            cluster.start(&[leader]).unwrap();
+            let all = cluster.ids();
+            kill(&mut cluster, &all).await;
+            let read = |id: u64| Trace::read(&trace(scratch, id), &directory);
+            let traces: Vec<Trace> = all.into_iter().map(read).collect();
+            // It depends on timing whether a killed leader has an entry that its followers lack.
+            if traces.iter().any(truncates) {
+                break traces;
+            }
+            assert!(repeats.next().is_some(), "no log was truncated");
+            cluster.start_all().unwrap();
             cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
-        }
-        workers.wait_until_grown(ENTRIES).await;
-        let all = cluster.ids();
-        kill(&mut cluster, &all).await;
+        };
         let history = workers.stop().await;
-        let read = |id: u64| Trace::read(&trace(scratch, id), &directory);
-        let traces: Vec<Trace> = cluster.ids().into_iter().map(read).collect();
-        assert!(traces.iter().any(truncates), "no log was truncated");
         // Removing the library disables recording for later starts.
         fs::remove_file(scratch.join("recorder.so")).unwrap();
         Self {

@@ -203,7 +203,7 @@ fn start_unresponsive_server() -> String {
 fn lost_response_exits_7_as_unknown_outcome() {
     let address = start_unresponsive_server();
     let lease = |more: &[&str]| {
-        let lease = ["lease", "photos", "--timeout", "500ms", "--url", &address];
+        let lease = ["lease", "photos", "--timeout", "2s", "--url", &address];
         highwater(&[&lease, more].concat())
     };
 

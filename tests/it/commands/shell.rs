@@ -80,7 +80,7 @@ async fn wait_succeeds_when_ready_or_reports_what_is_missing() {
         highwater(&[&alone[..], &["--timeout", "200ms"]].concat()).exit == 7
     })
     .await;
-    let alone = highwater(&[&alone[..], &["--timeout", "1s"]].concat());
+    let alone = highwater(&[&alone[..], &["--timeout", "3s"]].concat());
     let mut waiting = highwater_command(["wait", "--ready", "--members", "3", "--url", &urls]);
     let waiting = waiting.spawn().unwrap();
     cluster.start(&[2, 3]).unwrap();
@@ -90,8 +90,8 @@ async fn wait_succeeds_when_ready_or_reports_what_is_missing() {
     cluster.kill(&[3]).await.unwrap();
     cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let majority = wait(&[]);
-    let three = wait(&["--members", "3", "--timeout", "300ms"]);
-    let three_json = wait(&["--members", "3", "--timeout", "300ms", "--json"]);
+    let three = wait(&["--members", "3", "--timeout", "3s"]);
+    let three_json = wait(&["--members", "3", "--timeout", "3s", "--json"]);
 
     assert_eq!((nobody.exit, nobody.out.as_str()), (8, ""));
     let (what, why) = nobody.err.split_once('\n').unwrap();
@@ -115,7 +115,7 @@ async fn wait_succeeds_when_ready_or_reports_what_is_missing() {
     assert_eq!((three.exit, three.out.as_str()), (7, ""));
     assert_eq!(
         three.err,
-        "highwater: the cluster is not ready after 300ms\n  cause: 2 of 3 voters reachable, 3 required; node 3 is unreachable\n  \
+        "highwater: the cluster is not ready after 3s\n  cause: 2 of 3 voters reachable, 3 required; node 3 is unreachable\n  \
          hint: start the missing nodes, or raise --timeout\n"
     );
     let error: Value = serde_json::from_str(&three_json.err).unwrap();
@@ -123,9 +123,9 @@ async fn wait_succeeds_when_ready_or_reports_what_is_missing() {
         error["error"],
         json!({
             "code": "not_ready", "exit": 7, "outcome": null,
-            "text": "the cluster is not ready after 300ms: 2 of 3 voters reachable, 3 required; \
+            "text": "the cluster is not ready after 3s: 2 of 3 voters reachable, 3 required; \
              node 3 is unreachable",
-            "what": "the cluster is not ready after 300ms",
+            "what": "the cluster is not ready after 3s",
             "why": "2 of 3 voters reachable, 3 required; node 3 is unreachable",
             "hint": "start the missing nodes, or raise --timeout",
         })

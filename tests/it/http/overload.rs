@@ -106,17 +106,15 @@ async fn queue_overflow_is_rejected_unapplied_in_bounded_memory() {
         let output = output.clone();
         waiting.spawn(async move { output.send(connection.receive().await.unwrap()).unwrap() });
     }
-    let mut refused = 0;
     // Queued requests get no response until there is a quorum.
+    for _ in 0..1_000 {
+        let answer = timeout(WAIT_TIMEOUT, answers.recv()).await;
+        assert_overloaded(&answer.expect("the excess must be rejected").unwrap());
+    }
     while let Ok(Some(answer)) = timeout(Duration::from_secs(1), answers.recv()).await {
-        refused += 1;
         assert_overloaded(&answer);
     }
     let during = ProcessUse::of(pid).unwrap();
-    assert!(
-        1_000 <= refused,
-        "only {refused} of {BURST_SIZE} were rejected"
-    );
     assert!(
         during.memory < before.memory + BURST_MEMORY_MAX,
         "from {before:?} to {during:?}"

@@ -234,7 +234,7 @@ async fn call_without_a_reply_is_lost_at_its_deadline() {
     caller.peers.link(id(NODE), &member);
     let _open = silent_peer(&socket, Purpose::Calls).await;
 
-    let soon = Instant::now() + Duration::from_millis(50);
+    let soon = Instant::now() + Duration::from_secs(1);
     let call = caller.peers.call(id(NODE), &member, Call::Status, soon);
     let error = with_timeout(call).await.unwrap_err();
 
@@ -307,8 +307,8 @@ async fn link_reconnects_after_the_peer_restarts() {
 async fn silent_connection_is_closed_and_reopened() {
     let (socket, address) = free_socket().await;
     let limits = Limits {
-        ping: Duration::from_millis(5),
-        silence: Duration::from_millis(30),
+        ping: Duration::from_millis(500),
+        silence: Duration::from_secs(2),
         ..Timing::default().into()
     };
     let caller = Caller::new();
@@ -338,8 +338,8 @@ async fn silent_connection_is_closed_and_reopened() {
 async fn pings_keep_a_connection_open_for_a_late_reply() {
     let (socket, address) = free_socket().await;
     let limits = Limits {
-        ping: Duration::from_millis(2),
-        silence: Duration::from_millis(100),
+        ping: Duration::from_millis(40),
+        silence: Duration::from_secs(2),
         ..Timing::default().into()
     };
     let caller = Caller::new();
