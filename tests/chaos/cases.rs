@@ -59,8 +59,7 @@ async fn node_that_leads_right_after_restart_grants_no_duplicates() {
     world.cluster.start_all().unwrap();
     // The transfer is rejected until the node is reachable, and then waits until the node has the
     // last entry.
-    let client = world.client();
-    while client.transfer_leader(Some(back)).await.is_err() {}
+    world.wait_for_transfer_to(back).await;
     load.wait_until_granted(100).await;
 
     let taken = load.stop().await;
@@ -71,7 +70,7 @@ async fn node_that_leads_right_after_restart_grants_no_duplicates() {
 // A node loses and regains leadership while it receives requests.
 #[tokio::test(flavor = "multi_thread")]
 async fn values_increase_when_leadership_moves_away_and_back() {
-    let mut world = TestCluster::new().await;
+    let mut world = TestCluster::stable().await;
     let first = world.leader().await;
     let second = first % 3 + 1;
     let client = world.client();
@@ -250,7 +249,7 @@ async fn wait_for_node_exit(world: &mut TestCluster) -> String {
 // it could crash one leader after another.
 #[tokio::test(flavor = "multi_thread")]
 async fn rolled_back_node_is_rejected_without_crashing_others() {
-    let mut world = TestCluster::new().await;
+    let mut world = TestCluster::stable().await;
     let leader = world.leader().await;
     let rolled_back = leader % 3 + 1;
     let data = world.cluster.data_dir(rolled_back).unwrap().to_owned();

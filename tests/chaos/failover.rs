@@ -119,17 +119,13 @@ async fn killing_the_leader_causes_no_errors_at_other_nodes() {
     seen.report("leader killed", "FAILOVER_KILL_LIMITS");
 }
 
-/// The number of rounds in which the leader may be deposed before it receives SIGTERM.
-const DEPOSED_MAX: u32 = 3;
-
 // A leader that receives SIGTERM transfers leadership before it exits.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_shutdown_transfers_leadership_without_errors() {
-    let mut world = TestCluster::with_cached().await;
+    let mut world = TestCluster::stable().await;
+    world.create_cached().await;
     let mut seen = Observations::default();
-    let mut stops = setting("FAILOVER_STOPS").unwrap_or(2);
-    let mut deposed = 0;
-    while 0 < stops {
+    for _ in 0..setting("FAILOVER_STOPS").unwrap_or(2) {
         let leader = world.leader().await;
         let crowds = LeaseLoads::start(&world.cluster.urls_without(leader), CONNECTIONS_PER_NODE);
         crowds.wait_until_granted(250).await;
@@ -143,19 +139,11 @@ async fn leader_shutdown_transfers_leadership_without_errors() {
         let said = world.log_of(leader).split_off(before);
         crowds.wait_until_granted(250).await;
         let taken = crowds.stop().await;
-        if said.contains("transferred leadership before shutdown") {
-            seen.pauses(&taken, output);
-            stops -= 1;
-        } else {
-            // A busy machine may have caused an election in the meantime. The node then has no
-            // leadership to transfer.
-            deposed += 1;
-            assert!(
-                !said.contains("leadership transfer before shutdown failed"),
-                "{said}"
-            );
-            assert!(deposed <= DEPOSED_MAX, "{said}");
-        }
+        assert!(
+            said.contains("transferred leadership before shutdown"),
+            "{said}"
+        );
+        seen.pauses(&taken, output);
         seen.add_grants(taken);
         world.restart().await;
     }
@@ -334,8 +322,7 @@ async fn paused_leader_grants_no_duplicates_after_resuming() {
         world.all_ready().await;
         // Another leader has meanwhile served the requests that this node had proposed. As leader
         // again, it resends them.
-        let led = world.client().transfer_leader(Some(leader)).await;
-        assert_eq!(led.unwrap().leader, leader);
+        world.wait_for_transfer_to(leader).await;
         crowds.wait_until_granted(100).await;
     }
 

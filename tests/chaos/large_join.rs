@@ -6,7 +6,6 @@
 
 use std::time::{Duration, Instant};
 
-use highwater::client::Members;
 use highwater::wire::{MemberBody, MemberRole};
 
 use crate::large::print_memory;
@@ -49,8 +48,7 @@ async fn new_node_installs_large_snapshot_then_votes_leads_and_restarts() {
     wait_until_done(&client, async |members| members.promote(node).await).await;
     let lost = world.leader().await;
     world.cluster.kill(&[lost]).await.unwrap();
-    let led = async |_: Members<'_>| client.transfer_leader(Some(node)).await.map(|_| true);
-    wait_until_done(&client, led).await;
+    world.wait_for_transfer_to(node).await;
     watched.lease_at(&world, node).await;
     world.cluster.kill(&[node]).await.unwrap();
     let begun = Instant::now();

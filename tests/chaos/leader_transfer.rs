@@ -15,7 +15,7 @@ use crate::test_cluster::TestCluster;
 /// Requests a leadership transfer at the node with this URL.
 async fn transfer(url: &str, body: &Value) -> (RawAnswer, Value) {
     let mut connection = Connection::open(url).await.unwrap();
-    let path = "/v1/cluster/transfer-leader";
+    let path = "/v1/cluster/transfer-leader?timeout=60s";
     let answer = connection.ask("POST", path, &body.to_string()).await;
     let answer = answer.unwrap();
     let body = serde_json::from_slice(&answer.body).unwrap();
@@ -25,7 +25,8 @@ async fn transfer(url: &str, body: &Value) -> (RawAnswer, Value) {
 // Values keep increasing while leadership rotates through the nodes.
 #[tokio::test(flavor = "multi_thread")]
 async fn transfer_under_load_moves_leadership_to_the_target() {
-    let mut world = TestCluster::with_cached().await;
+    let mut world = TestCluster::stable().await;
+    world.create_cached().await;
     let urls = world.cluster.urls();
     let (load, of_cached) = (
         LeaseLoad::start(&urls, 4),
@@ -61,7 +62,7 @@ async fn transfer_under_load_moves_leadership_to_the_target() {
 // Highwater's leader must continue.
 #[tokio::test(flavor = "multi_thread")]
 async fn transfer_to_unresponsive_node_keeps_the_leader() {
-    let mut world = TestCluster::new().await;
+    let mut world = TestCluster::stable().await;
     let leader = world.leader().await;
     let stopped = leader % 3 + 1;
     let url = world.url(leader);
@@ -78,8 +79,8 @@ async fn transfer_to_unresponsive_node_keeps_the_leader() {
     let output = format!("no other voter can take over leadership: node {stopped} is unreachable");
     assert_eq!(body["detail"], output);
     load.wait_until_granted(100).await;
-    assert_eq!(world.leader().await, leader);
     world.cluster.thaw(stopped).unwrap();
+    assert_eq!(world.leader().await, leader);
     let taken = load.stop().await;
     world.check(lease_load::values(&taken)).await;
 }

@@ -55,6 +55,7 @@ mod support {
     pub(crate) mod files;
     pub(crate) mod recorded_load;
     pub(crate) mod settings;
+    pub(crate) mod stable_leader;
     pub(crate) mod terminal;
     pub(crate) mod timeouts;
 }

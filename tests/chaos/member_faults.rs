@@ -94,7 +94,7 @@ async fn members_reconnect_after_swapping_addresses() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn learner_removed_while_paused_exits_on_resume() {
-    let mut world = TestCluster::new().await;
+    let mut world = TestCluster::stable().await;
     let node = world.cluster.join(WAIT_TIMEOUT).await.unwrap();
     world.all_ready().await;
     world.cluster.freeze(node, WAIT_TIMEOUT).await.unwrap();

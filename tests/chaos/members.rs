@@ -164,7 +164,7 @@ async fn cluster_grows_and_shrinks_while_nodes_are_killed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn learner_is_promoted_only_after_catching_up() {
-    let mut world = TestCluster::new().await;
+    let mut world = TestCluster::stable().await;
     let node = world.cluster.join(WAIT_TIMEOUT).await.unwrap();
     world.all_ready().await;
     assert_eq!(world.role(node).await, Some(MemberRole::Learner));
@@ -194,7 +194,7 @@ async fn learner_is_promoted_only_after_catching_up() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn change_that_risks_quorum_is_rejected_with_counts() {
-    let mut world = TestCluster::new().await;
+    let mut world = TestCluster::stable().await;
     let leader = world.leader().await;
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     let (silent, other) = (others[0], others[1]);
@@ -241,7 +241,7 @@ async fn change_that_risks_quorum_is_rejected_with_counts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replaced_node_exits_when_restarted() {
-    let mut world = TestCluster::new().await;
+    let mut world = TestCluster::stable().await;
     let watched = RecordedLoad::at_each(&world, 1);
     watched.wait_until_granted(20).await;
     let dead = world.leader().await;
@@ -269,9 +269,7 @@ async fn follower_or_leader_reconnects_after_address_change() {
     let node = world.add_voter().await;
     for leads in [false, true] {
         if leads {
-            let client = world.client();
-            let led = async |_: Members<'_>| client.transfer_leader(Some(node)).await.map(|_| true);
-            wait_until_done(&client, led).await;
+            world.wait_for_transfer_to(node).await;
         }
 
         world.cluster.relocate(node).await.unwrap();

@@ -91,7 +91,10 @@ async fn lagging_follower_catches_up_by_snapshot_over_slow_link() {
     let behind = leader % 3 + 1;
     let load = LeaseLoad::start(&world.cluster.urls_without(behind), 1);
     world.cluster.kill(&[behind]).await.unwrap();
-    let left = wait_until_member(&world, leader, |member| member.snapshot_index.is_some()).await;
+    let left = wait_until_member(&world, leader, |member| {
+        member.snapshot_index.is_some() && member.match_index.is_some()
+    })
+    .await;
     let missed = left.match_index.unwrap() + setting("SNAPSHOT_MISSED_ENTRIES").unwrap_or(500);
     wait_until_member(&world, leader, |member| {
         Some(missed) < member.snapshot_index

@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 use crate::support::convergence::wait_until_converged;
 use crate::support::recorded_load::RecordedLoad;
 use crate::support::settings::program;
+use crate::support::stable_leader::with_stable_leader;
 use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
 
 /// A local cluster with the sequence `p`.
@@ -22,23 +23,32 @@ pub(crate) struct TestCluster {
 }
 
 impl TestCluster {
-    /// Starts three nodes.
+    /// Starts three nodes. On a busy machine, their leader may change at any time.
     pub(crate) async fn new() -> Self {
         Self::with(&[]).await
     }
 
-    /// Starts three nodes and also creates the sequence `cached`, whose windows are quickly
-    /// exhausted.
+    /// Starts three nodes [with a stable leader](with_stable_leader).
+    pub(crate) async fn stable() -> Self {
+        Self::with_program(with_stable_leader(program()), &[]).await
+    }
+
+    /// Starts three nodes and calls [`Self::create_cached`].
     pub(crate) async fn with_cached() -> Self {
         let world = Self::new().await;
+        world.create_cached().await;
+        world
+    }
+
+    /// Creates the sequence `cached`, whose windows are quickly exhausted.
+    pub(crate) async fn create_cached(&self) {
         let settings = CreateBody {
             cache: Some(500.into()),
             ..CreateBody::default()
         };
         let cached = "cached".parse().unwrap();
-        let created = world.client().create_sequence(&cached, &settings).await;
+        let created = self.client().create_sequence(&cached, &settings).await;
         created.unwrap();
-        world
     }
 
     /// Starts three nodes with these options.
@@ -100,6 +110,19 @@ impl TestCluster {
 
     pub(crate) async fn leader(&mut self) -> u64 {
         self.cluster.leader(WAIT_TIMEOUT).await.unwrap()
+    }
+
+    /// Transfers leadership to `node`. Retries, because a transfer fails if the node lags or the
+    /// machine is busy.
+    pub(crate) async fn wait_for_transfer_to(&self, node: u64) {
+        let (client, deadline) = (self.client(), Instant::now() + WAIT_TIMEOUT);
+        loop {
+            match client.transfer_leader(Some(node)).await {
+                Ok(transfer) if transfer.leader == node => return,
+                result => assert!(Instant::now() < deadline, "{result:?}"),
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     pub(crate) async fn restart(&mut self) {

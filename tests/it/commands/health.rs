@@ -2,11 +2,13 @@
 //! advance or a widening.
 
 use highwater::RangeCount;
-use highwater::chaos::{ClusterSize, DiskAction, DiskFault, LocalCluster};
+use highwater::chaos::{DiskAction, DiskFault};
 use serde_json::{Value, json};
 
 use super::basics::highwater;
-use crate::support::cluster::{self, WAIT_TIMEOUT, send, three_nodes, three_nodes_with};
+use crate::support::cluster::{
+    self, WAIT_TIMEOUT, send, three_nodes, three_nodes_with, three_stable_nodes, with_stable_leader,
+};
 use crate::support::node::{Node, serve_args, wait_until, wait_until_ready};
 use crate::support::preload::FaultInjector;
 use crate::support::terminal::Terminal;
@@ -48,7 +50,8 @@ async fn wait_for_peer_answers(urls: &[String], peer: u64, value: u8) {
 async fn voter_with_hung_disk_does_not_count_toward_fault_tolerance() {
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
-    let mut cluster = three_nodes_with(directory.path(), faults.program(&[])).await;
+    let mut cluster =
+        three_nodes_with(directory.path(), with_stable_leader(faults.program(&[]))).await;
     let sequence = cluster::create_sequence(&cluster, "p").await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let (hung, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
@@ -118,12 +121,7 @@ async fn surviving_follower_reports_dead_nodes_and_lost_quorum() {
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_reports_only_frozen_nodes_as_unreachable() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster =
-        LocalCluster::create(directory.path(), ClusterSize::Three, cluster::program()).unwrap();
-    // Keeps the connections open and delays the election.
-    cluster.serve_with(&["--heartbeat-ms", "1000"]);
-    cluster.start_all().unwrap();
-    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    let mut cluster = three_stable_nodes(directory.path()).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let (frozen, follower) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let url = cluster.url(follower).unwrap();

@@ -9,6 +9,7 @@ use rustix::process::Signal;
 
 use crate::support::cluster::{
     WAIT_TIMEOUT, program, send, wait_for_leader_change, wait_for_node_exit, wait_for_readyz,
+    with_stable_leader,
 };
 use crate::support::node::{
     Node, lease_photos, serve_args, wait_until, wait_until_ready, with_args,
@@ -24,7 +25,12 @@ async fn start(root: &Path, flags: &[&str]) -> (Node, String) {
 #[tokio::test]
 async fn draining_leader_transfers_leadership_and_grants_until_a_second_signal() {
     let guard = tempfile::tempdir().unwrap();
-    let mut cluster = LocalCluster::create(guard.path(), ClusterSize::Three, program()).unwrap();
+    let mut cluster = LocalCluster::create(
+        guard.path(),
+        ClusterSize::Three,
+        with_stable_leader(program()),
+    )
+    .unwrap();
     cluster.serve_with(&["--drain-delay", "1h"]);
     cluster.start_all().unwrap();
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();

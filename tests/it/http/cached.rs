@@ -7,7 +7,8 @@ use highwater::client::{ClientError, NextError};
 use serde_json::{Value, json};
 
 use crate::support::cluster::{
-    self, HttpResponse, WAIT_TIMEOUT, follower_url, send, three_nodes, wait_for_convergence,
+    self, HttpResponse, WAIT_TIMEOUT, follower_url, send, three_nodes, three_stable_nodes,
+    wait_for_convergence,
 };
 
 /// Creates the sequence `p` with this cache size.
@@ -70,7 +71,7 @@ async fn shown(url: &str) -> (u64, u64) {
 #[tokio::test]
 async fn leases_across_nodes_are_contiguous_and_ordered() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = three_nodes(directory.path()).await;
+    let cluster = three_stable_nodes(directory.path()).await;
     create_cached_sequence(&cluster, 2_000).await;
 
     let urls = cluster.urls();
@@ -125,7 +126,7 @@ async fn concurrent_leases_spanning_many_windows_do_not_overlap() {
 #[tokio::test]
 async fn advance_into_window_closes_it() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_stable_nodes(directory.path()).await;
     create_cached_sequence(&cluster, 1_000).await;
     let url = follower_url(&mut cluster).await;
     assert_eq!(lease(&url, 10).await, (1, 10));
@@ -147,7 +148,7 @@ async fn advance_into_window_closes_it() {
 #[tokio::test]
 async fn keyed_lease_is_replayed_and_keeps_window_open() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_stable_nodes(directory.path()).await;
     create_cached_sequence(&cluster, 1_000).await;
     let url = follower_url(&mut cluster).await;
     assert_eq!(lease(&url, 10).await, (1, 10));
@@ -172,7 +173,7 @@ async fn keyed_lease_is_replayed_and_keeps_window_open() {
 #[tokio::test]
 async fn multi_lease_mixes_cached_and_uncached_sequences() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_stable_nodes(directory.path()).await;
     create_cached_sequence(&cluster, 1_000).await;
     cluster::create_sequence(&cluster, "q").await;
     let url = follower_url(&mut cluster).await;
@@ -216,7 +217,7 @@ async fn altering_cache_size_preserves_order() {
 #[tokio::test]
 async fn rejected_lease_keeps_window_open() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_stable_nodes(directory.path()).await;
     let url = follower_url(&mut cluster).await;
     let body = r#"{"cache":10,"max_value":25,"max_lease":20}"#;
     send("PUT", &format!("{url}/v1/sequences/p"), body, &[]).await;
@@ -250,7 +251,7 @@ async fn rejected_lease_keeps_window_open() {
 #[tokio::test]
 async fn new_leader_continues_above_old_window() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_stable_nodes(directory.path()).await;
     create_cached_sequence(&cluster, 1_000).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let url = follower_url(&mut cluster).await;
@@ -267,7 +268,7 @@ async fn new_leader_continues_above_old_window() {
 #[tokio::test]
 async fn cluster_crash_loses_less_than_one_and_a_half_windows() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_stable_nodes(directory.path()).await;
     create_cached_sequence(&cluster, 100).await;
     let mut high = 0;
 
@@ -310,7 +311,7 @@ async fn wait_until_high(url: &str, high: u64) {
 #[tokio::test]
 async fn a_leader_without_a_quorum_grants_nothing_from_its_window() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_stable_nodes(directory.path()).await;
     create_cached_sequence(&cluster, 1_000).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let url = cluster.urls().remove(usize::try_from(leader - 1).unwrap());
@@ -337,7 +338,7 @@ async fn a_leader_without_a_quorum_grants_nothing_from_its_window() {
 #[tokio::test]
 async fn handle_gets_last_values_of_reserved_window() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = three_nodes(directory.path()).await;
+    let cluster = three_stable_nodes(directory.path()).await;
     let url = format!("{}/v1/sequences/last", cluster.urls()[0]);
     let created = send("PUT", &url, r#"{"cache":100,"max_value":10}"#, &[]).await;
     assert_eq!(created.status, 201, "{}", created.text);

@@ -5,7 +5,7 @@ use highwater::chaos::LocalCluster;
 use serde_json::{Value, json};
 
 use crate::support::cluster::{
-    self, HttpResponse, WAIT_TIMEOUT, send, three_nodes, wait_for_convergence,
+    self, HttpResponse, WAIT_TIMEOUT, send, three_nodes, three_stable_nodes, wait_for_convergence,
 };
 
 async fn post_with_key(url: &str, path: &str, body: &str, key: &str) -> HttpResponse {
@@ -116,7 +116,7 @@ async fn concurrent_requests_with_same_key_get_one_range() {
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_with_key_resolves_unknown_outcome() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_stable_nodes(directory.path()).await;
     cluster::create_sequence(&cluster, "p").await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let url = cluster.urls().remove(usize::try_from(leader - 1).unwrap());

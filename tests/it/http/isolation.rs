@@ -6,7 +6,7 @@ use highwater::chaos::{ClusterSize, LocalCluster, Program};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::support::cluster::{HttpResponse, WAIT_TIMEOUT, program, send};
+use crate::support::cluster::{HttpResponse, WAIT_TIMEOUT, program, send, with_stable_leader};
 
 const LEASES: &str = "/v1/sequences/p/leases";
 
@@ -27,17 +27,17 @@ struct Caller {
 }
 
 impl SecuredCluster {
-    /// Starts a cluster with slow elections, because a leader change would close the windows.
+    /// Starts a cluster with a stable leader, because a leader change would close the windows.
     async fn start(size: ClusterSize) -> Self {
-        Self::start_with(size, program(), "500").await
+        Self::start_with(size, with_stable_leader(program())).await
     }
 
-    async fn start_with(size: ClusterSize, program: Program, heartbeat_ms: &str) -> Self {
+    async fn start_with(size: ClusterSize, program: Program) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let mut cluster = LocalCluster::create(directory.path(), size, program).unwrap();
         let file = directory.path().join("admin.token");
         let path = file.to_str().unwrap();
-        cluster.serve_with(&["--admin-token-file", path, "--heartbeat-ms", heartbeat_ms]);
+        cluster.serve_with(&["--admin-token-file", path]);
         cluster.start_all().unwrap();
         cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
         let token = std::fs::read_to_string(&file).unwrap().trim().to_owned();
@@ -354,7 +354,12 @@ fn with_slow_clock() -> Program {
         library.expect("libfaketime is installed").display()
     );
     let binary = program().path.display().to_string();
-    let arguments = [preload, "FAKETIME=+0 x0.02".to_owned(), binary];
+    let arguments = [
+        &preload,
+        "FAKETIME=+0 x0.02",
+        "HIGHWATER_HEARTBEAT_MS=10",
+        &binary,
+    ];
     Program {
         path: "env".into(),
         arguments: arguments.into_iter().map(Into::into).collect(),
@@ -365,7 +370,7 @@ fn with_slow_clock() -> Program {
 async fn token_that_floods_idempotency_keys_is_limited_and_others_are_served() {
     const RANGES: usize = 250;
     const SHARE: usize = 800_000;
-    let cluster = SecuredCluster::start_with(ClusterSize::One, with_slow_clock(), "10").await;
+    let cluster = SecuredCluster::start_with(ClusterSize::One, with_slow_clock()).await;
     let admin = &cluster.leader;
     admin.create("p", "").await;
     let flooder = admin.worker("flooder", json!({})).await;

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::support::cluster::{
-    HttpResponse, POLL_INTERVAL, WAIT_TIMEOUT, follower_url, send, three_nodes,
+    HttpResponse, POLL_INTERVAL, WAIT_TIMEOUT, follower_url, send, three_nodes, three_stable_nodes,
 };
 
 #[tokio::test]
@@ -92,7 +92,7 @@ async fn large_values_are_returned_as_strings_and_accepted_in_both_forms() {
 #[tokio::test]
 async fn every_node_shows_the_leaders_view_of_the_cluster() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_stable_nodes(directory.path()).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     wait_until_fully_connected(&cluster.urls()[0]).await;
 

@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use highwater::chaos::{ClusterSize, LocalCluster};
 use serde_json::{Value, json};
 
-use crate::support::cluster::{self, WAIT_TIMEOUT, follower_url, send, three_nodes};
+use crate::support::cluster::{
+    self, WAIT_TIMEOUT, follower_url, send, three_nodes, three_stable_nodes,
+};
 use crate::support::node::{Node, serve_args, wait_until, wait_until_ready};
 
 const RESERVED: &str = "highwater_window_values_reserved_total";
@@ -159,7 +161,7 @@ async fn documented_metrics_are_exported_in_every_node_state() {
 #[tokio::test]
 async fn requests_are_counted_on_receiving_node() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_stable_nodes(directory.path()).await;
     let url = follower_url(&mut cluster).await;
     // The node may have needed several attempts to open its batch session.
     let before = metric_value(&url, "highwater_batches_forwarded_total").await;
@@ -286,7 +288,7 @@ async fn client_request_id_is_echoed_unless_too_long() {
 #[tokio::test]
 async fn reserved_values_equal_granted_plus_lost() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_stable_nodes(directory.path()).await;
     let (url, leader) = create_cached_sequence(&mut cluster).await;
     assert_eq!(lease(&leader, 10).await, (1, 10));
     assert_eq!(
@@ -329,7 +331,7 @@ async fn reserved_values_equal_granted_plus_lost() {
 #[tokio::test]
 async fn replayed_lease_loses_no_reserved_values() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_stable_nodes(directory.path()).await;
     let (_, leader) = create_cached_sequence(&mut cluster).await;
     let key = &["Idempotency-Key: k"];
     let keyed = async || post(&leader, "/v1/sequences/p/leases", &json!({"count": 5}), key).await;
@@ -346,7 +348,7 @@ async fn replayed_lease_loses_no_reserved_values() {
 #[tokio::test]
 async fn killed_leaders_unused_window_becomes_uncounted_gap() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_stable_nodes(directory.path()).await;
     let (url, _) = create_cached_sequence(&mut cluster).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let (_, highest) = lease(&url, 10).await;

@@ -5,7 +5,9 @@ use std::path::Path;
 
 use highwater::chaos::Program;
 
-use crate::support::cluster::{self, WAIT_TIMEOUT, follower_url, send, three_nodes_with};
+use crate::support::cluster::{
+    self, WAIT_TIMEOUT, follower_url, send, three_nodes_with, with_stable_leader,
+};
 
 const SAMPLED: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 const NOT_SAMPLED: &str = "0af7651916cd43dd8448eb211c80319c";
@@ -13,7 +15,7 @@ const NOT_SAMPLED: &str = "0af7651916cd43dd8448eb211c80319c";
 #[tokio::test]
 async fn sampled_request_is_logged_by_receiving_node_and_leader() {
     let directory = tempfile::tempdir().unwrap();
-    let program = program_with_debug_log("traces");
+    let program = with_stable_leader(program_with_debug_log("traces"));
     let mut cluster = three_nodes_with(directory.path(), program).await;
     cluster::create_sequence(&cluster, "p").await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();

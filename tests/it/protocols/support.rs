@@ -5,13 +5,14 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use highwater::chaos::{ClusterSize, LocalCluster, Program};
+use highwater::chaos::{ClusterSize, LocalCluster};
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use crate::support::cluster::{program, with_stable_leader};
 use crate::support::node::{
     Node, highwater_command, serve_args, wait_until, wait_until_ready, with_args,
 };
@@ -34,12 +35,10 @@ pub(crate) fn address(data_dir: &Path, listener: &str) -> SocketAddr {
     ready[listener].as_str().unwrap().parse().unwrap()
 }
 
-/// Starts three nodes with every protocol enabled. A restarted node gets new ports.
+/// Starts three nodes with a stable leader and every protocol enabled. A restarted node gets new
+/// ports.
 pub(crate) async fn three_nodes(directory: &Path) -> LocalCluster {
-    let program = Program {
-        path: env!("CARGO_BIN_EXE_highwater").into(),
-        arguments: Vec::new(),
-    };
+    let program = with_stable_leader(program());
     let mut cluster = LocalCluster::create(directory, ClusterSize::Three, program).unwrap();
     cluster.serve_with(&LISTEN);
     cluster.start_all().unwrap();

@@ -12,6 +12,8 @@ from nodes import PATIENCE, cli, wait_until
 
 # Below the ephemeral ports, so that an outgoing connection cannot take the port of a node that is down.
 PORTS = range(22500, 23000)
+# The arguments under which a busy machine causes no election.
+STABLE_LEADER: tuple[str, ...] = ("--election-timeout-ms", "2000")
 
 
 def claim_port(case):

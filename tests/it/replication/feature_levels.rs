@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use crate::commands::basics::highwater;
 use crate::docs::pages::{assert_prints, run_page};
 use crate::support::cluster::{
-    HttpResponse, WAIT_TIMEOUT, create_sequence, send, three_nodes, wait_for_convergence,
-    wait_for_node_exit,
+    HttpResponse, WAIT_TIMEOUT, create_sequence, send, three_nodes, three_stable_nodes,
+    wait_for_convergence, wait_for_node_exit,
 };
 use crate::support::node::{
     Node, cluster_file, highwater_command, member_args, run_to_exit, serve_args, wait_until,
@@ -194,7 +194,7 @@ async fn unreachable_member_blocks_level_raise() {
 #[tokio::test]
 async fn concurrent_imports_raise_level_during_leadership_transfer() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_stable_nodes(directory.path()).await;
     wait_for_supported_levels(&mut cluster, json!([4, 4, 4])).await;
     let urls = cluster.urls();
     let transfer = format!("{}/v1/cluster/transfer-leader", urls[0]);
@@ -206,8 +206,7 @@ async fn concurrent_imports_raise_level_during_leadership_transfer() {
         import(&urls[2]),
     );
 
-    // On a slow machine, the transfer may time out with 504.
-    assert!([200, 504].contains(&moved.status), "{}", moved.text);
+    assert_eq!(moved.status, 200, "{}", moved.text);
     let mut results = Vec::new();
     for imported in [first, second, third] {
         assert_eq!(imported.status, 200, "{}", imported.text);

@@ -7,7 +7,9 @@ use highwater::chaos::ClaimedPort;
 use serde_json::{Value, json};
 
 use crate::docs::pages::{assert_prints, run, run_page};
-use crate::support::cluster::{WAIT_TIMEOUT, client, create_sequence, send, three_nodes};
+use crate::support::cluster::{
+    WAIT_TIMEOUT, client, create_sequence, send, three_nodes, three_stable_nodes,
+};
 use crate::support::node::{Node, os_args, serve_args, wait_until_ready, with_args};
 
 #[tokio::test]
@@ -106,7 +108,7 @@ async fn wiped_node_is_rejected_and_rejoins_with_new_id() {
 #[tokio::test]
 async fn invalid_membership_requests_are_rejected() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = three_nodes(directory.path()).await;
+    let cluster = three_stable_nodes(directory.path()).await;
     let url = format!("{}/v1/cluster/members", cluster.urls()[0]);
     let node = |incarnation: &str, api: &str, peer: &str| {
         json!({ "incarnation": incarnation, "api": api, "peer": peer }).to_string()
@@ -195,7 +197,7 @@ async fn restored_cluster_accepts_new_member() {
 #[tokio::test]
 async fn removing_never_started_node_frees_its_slot() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = three_nodes(directory.path()).await;
+    let cluster = three_stable_nodes(directory.path()).await;
     let url = format!("{}/v1/cluster/members", cluster.urls()[0]);
     let admit = async |incarnation: u128| {
         let node = json!({

@@ -8,7 +8,7 @@ use highwater::chaos::{ClusterSize, Connection, LocalCluster};
 use highwater::wire::ProblemOutcome;
 use tokio::time::timeout;
 
-use crate::support::cluster::{self, WAIT_TIMEOUT, program, send, three_nodes};
+use crate::support::cluster::{self, WAIT_TIMEOUT, program, send, three_nodes, three_stable_nodes};
 
 // Range bounds are inclusive, and no value is skipped or granted twice.
 #[tokio::test]
@@ -207,12 +207,7 @@ async fn five_nodes_serve_with_two_of_them_lost() {
 #[tokio::test]
 async fn frozen_member_is_reported_unreachable() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster =
-        LocalCluster::create(directory.path(), ClusterSize::Three, program()).unwrap();
-    // A silent peer connection is closed after 24 heartbeats.
-    cluster.serve_with(&["--heartbeat-ms", "1000"]);
-    cluster.start_all().unwrap();
-    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    let mut cluster = three_stable_nodes(directory.path()).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let silent = leader % 3 + 1;
     cluster.freeze(silent, WAIT_TIMEOUT).await.unwrap();
@@ -279,7 +274,7 @@ fn can_stop(cluster: &LocalCluster, node: &str) -> (i32, String) {
 #[tokio::test(flavor = "multi_thread")]
 async fn can_stop_reports_whether_quorum_would_remain() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_stable_nodes(directory.path()).await;
     cluster::wait_until_replicated(&cluster.urls()[0]).await;
     assert_eq!(can_stop(&cluster, "2").0, 0);
     assert_eq!(can_stop(&cluster, "9").0, 3);

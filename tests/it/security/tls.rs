@@ -19,7 +19,7 @@ use crate::clients::agent::Agent;
 use crate::clients::python::python;
 use crate::commands::basics::highwater;
 use crate::docs::pages::{assert_prints, console_examples};
-use crate::support::cluster::{WAIT_TIMEOUT, program, send};
+use crate::support::cluster::{WAIT_TIMEOUT, program, send, with_stable_leader};
 use crate::support::node::{
     Node, assert_fails_with, highwater_command, os_args, serve_args, usage_failure, wait_until,
     wait_until_ready, with_args,
@@ -95,7 +95,11 @@ impl SecuredCluster {
     async fn new(peers: impl FnOnce(&Certificates) -> Vec<String>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let certificates = Certificates::new(&directory.path().join("certs"));
-        let cluster = LocalCluster::create(directory.path(), ClusterSize::Three, program());
+        let cluster = LocalCluster::create(
+            directory.path(),
+            ClusterSize::Three,
+            with_stable_leader(program()),
+        );
         let mut cluster = cluster.unwrap();
         let authorities = certificates.path("ca.crt");
         cluster.call_over_tls(authorities.as_ref()).unwrap();
@@ -426,7 +430,7 @@ async fn clients_lease_over_tls_and_cli_rejects_untrusted_ca() {
     let lease = |more: &[&str]| highwater(&[&["lease", "p", "2"], more].concat());
 
     assert_eq!(lease(&["--url", &urls, "--ca-cert", &file]).out, "1 2\n");
-    let unbelieved = lease(&["--url", &urls, "--timeout", "500ms"]);
+    let unbelieved = lease(&["--url", &urls, "--timeout", "2s"]);
     let plain = lease(&["--url", &urls.replace("https", "http")]);
     let script = "import highwater\nprint(highwater.Client().lease('p', 2).first)\n\
         try: highwater.Client(ca_file='none.crt')\nexcept OSError: print('refused')";

@@ -10,7 +10,9 @@ use serde_json::{Value, json};
 use crate::commands::basics::{CliOutput, highwater};
 use crate::docs::pages::{assert_prints, console_examples};
 use crate::storage::restore::run_restore;
-use crate::support::cluster::{HttpResponse, POLL_INTERVAL, WAIT_TIMEOUT, program, send};
+use crate::support::cluster::{
+    HttpResponse, POLL_INTERVAL, WAIT_TIMEOUT, program, send, with_stable_leader,
+};
 use crate::support::convergence::{ConvergedState, wait_until_converged};
 use crate::support::node::{Node, serve_args, wait_until, wait_until_ready, with_args};
 
@@ -105,7 +107,11 @@ struct AuthCluster {
 impl AuthCluster {
     async fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let cluster = LocalCluster::create(directory.path(), ClusterSize::Three, program());
+        let cluster = LocalCluster::create(
+            directory.path(),
+            ClusterSize::Three,
+            with_stable_leader(program()),
+        );
         Self::start_from(directory, cluster.unwrap()).await
     }
 
@@ -479,7 +485,8 @@ async fn acknowledged_revocation_applies_on_every_node() {
 async fn revocation_waits_for_lagging_node() {
     let directory = tempfile::tempdir().unwrap();
     let (path, size) = (directory.path(), ClusterSize::Three);
-    let cluster = LocalCluster::create_with_network(path, size, program()).await;
+    let cluster =
+        LocalCluster::create_with_network(path, size, with_stable_leader(program())).await;
     let mut guarded = AuthCluster::start_from(directory, cluster.unwrap()).await;
     let (late, leader) = guarded.follower_and_leader().await;
     let urls = guarded.cluster.urls();
@@ -540,7 +547,8 @@ async fn revocation_waits_for_lagging_node() {
 async fn partitioned_node_grants_nothing_to_revoked_token() {
     let directory = tempfile::tempdir().unwrap();
     let (path, size) = (directory.path(), ClusterSize::Three);
-    let cluster = LocalCluster::create_with_network(path, size, program()).await;
+    let cluster =
+        LocalCluster::create_with_network(path, size, with_stable_leader(program())).await;
     let mut guarded = AuthCluster::start_from(directory, cluster.unwrap()).await;
     let token = guarded.create_token("w", &["admin"], None).await;
     let (follower, leader) = guarded.follower_and_leader().await;
@@ -861,7 +869,11 @@ async fn security_page_token_examples_print_documented_output() {
     let directory = tempfile::tempdir().unwrap();
     let (generate, output) = printing.next().unwrap();
     assert_prints(directory.path(), "", &generate, &output);
-    let cluster = LocalCluster::create(directory.path(), ClusterSize::Three, program());
+    let cluster = LocalCluster::create(
+        directory.path(),
+        ClusterSize::Three,
+        with_stable_leader(program()),
+    );
     let guarded = AuthCluster::start_from(directory, cluster.unwrap()).await;
     let made = guarded
         .admin_request(0, "PUT", "/v1/sequences/photos", "")

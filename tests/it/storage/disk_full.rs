@@ -11,7 +11,7 @@ use highwater::wire::ProblemOutcome;
 use crate::docs::pages::{assert_prints, console_examples};
 use crate::support::cluster::{
     self, POLL_INTERVAL, WAIT_TIMEOUT, send, wait_for_leader_change, wait_for_node_exit,
-    wait_for_readyz, wait_until_replicated,
+    wait_for_readyz, wait_until_replicated, with_stable_leader,
 };
 use crate::support::mounts::{self, SmallDisk};
 use crate::support::preload::FaultInjector;
@@ -318,7 +318,7 @@ async fn leader_keeps_leading_after_failed_transfer() {
     }
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
-    let program = faults.program(&[&free_space_setting(FREE_MIB_MIN)]);
+    let program = with_stable_leader(faults.program(&[&free_space_setting(FREE_MIB_MIN)]));
     let (mut cluster, disks) = start(directory.path(), ClusterSize::Three, program).await;
     let sequence = cluster::create_sequence(&cluster, "p").await;
     let client = cluster::client(&cluster);

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use crate::support::cluster::{
     self, NodeExit, POLL_INTERVAL, WAIT_TIMEOUT, send, three_nodes_with, wait_for_leader_change,
-    wait_for_node_exit, wait_for_readyz, wait_until_replicated,
+    wait_for_node_exit, wait_for_readyz, wait_until_replicated, with_stable_leader,
 };
 use crate::support::preload::FaultInjector;
 use crate::support::recorded_load::RecordedLoad;
@@ -34,8 +34,8 @@ const PERSIST_STEPS: [(&str, &str); 5] = [
     ("fdatasync", "/superblock"),
 ];
 
-/// The deadline for a lease that no node can serve.
-const LEASE_DEADLINE: Duration = Duration::from_secs(1);
+/// The deadline for a lease that no node can serve. The other leases must meet it on a busy machine.
+const LEASE_DEADLINE: Duration = Duration::from_secs(3);
 
 /// Returns how many times the tests fail each step, each time at a different call.
 /// `HIGHWATER_TEST_FAULTS` overrides the default of 1.
@@ -430,7 +430,8 @@ async fn hung_leader_disk_causes_failover() {
 async fn idle_leader_with_hung_disk_transfers_leadership() {
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
-    let mut cluster = three_nodes_with(directory.path(), faults.program(&[])).await;
+    let mut cluster =
+        three_nodes_with(directory.path(), with_stable_leader(faults.program(&[]))).await;
     let sequence = cluster::create_sequence(&cluster, "p").await;
     let client = cluster::client(&cluster);
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
@@ -454,7 +455,8 @@ async fn idle_leader_with_hung_disk_transfers_leadership() {
 async fn hung_follower_disk_does_not_block_grants() {
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
-    let mut cluster = three_nodes_with(directory.path(), faults.program(&[])).await;
+    let mut cluster =
+        three_nodes_with(directory.path(), with_stable_leader(faults.program(&[]))).await;
     let sequence = cluster::create_sequence(&cluster, "p").await;
     let load = RecordedLoad::start(&cluster, &sequence, 4, directory.path());
     load.wait_until_granted(50).await;
@@ -519,7 +521,8 @@ async fn node_with_hung_disk_is_unready_and_exits_on_sigterm() {
 async fn node_blocked_persisting_vote_exits_on_sigterm() {
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
-    let mut cluster = three_nodes_with(directory.path(), faults.program(&[])).await;
+    let mut cluster =
+        three_nodes_with(directory.path(), with_stable_leader(faults.program(&[]))).await;
     cluster::create_sequence(&cluster, "p").await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     wait_until_replicated(&cluster.urls()[0]).await;

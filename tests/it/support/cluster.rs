@@ -12,6 +12,7 @@ use serde_json::Value;
 use super::convergence::wait_until_converged;
 use super::process::http_client;
 pub(crate) use super::settings::program;
+pub(crate) use super::stable_leader::with_stable_leader;
 pub(crate) use super::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
 use crate::http::openapi::assert_described;
 
@@ -21,9 +22,16 @@ pub(crate) fn rounds(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| text.parse().unwrap())
 }
 
-/// Starts a three-node cluster in `directory` and waits until it is ready.
+/// Starts a three-node cluster in `directory` and waits until it is ready. On a busy machine, its
+/// leader may change at any time.
 pub(crate) async fn three_nodes(directory: &Path) -> LocalCluster {
     three_nodes_with(directory, program()).await
+}
+
+/// Starts a three-node cluster [with a stable leader](with_stable_leader), and waits until it is
+/// ready.
+pub(crate) async fn three_stable_nodes(directory: &Path) -> LocalCluster {
+    three_nodes_with(directory, with_stable_leader(program())).await
 }
 
 /// Starts a three-node cluster that runs `program`, and waits until it is ready.

@@ -26,6 +26,8 @@ pub(crate) mod process;
 pub(crate) mod recorded_load;
 #[path = "../../support/settings.rs"]
 pub(crate) mod settings;
+#[path = "../../support/stable_leader.rs"]
+pub(crate) mod stable_leader;
 #[path = "../../support/terminal.rs"]
 pub(crate) mod terminal;
 #[path = "../../support/timeouts.rs"]

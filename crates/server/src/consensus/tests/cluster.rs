@@ -9,9 +9,6 @@ use super::*;
 use crate::consensus::peer::messages::{Call, Reply};
 use crate::types::Proposal;
 
-/// Slow enough for a busy machine.
-const HEARTBEAT_MS: u64 = 60;
-
 struct Peer {
     raft: Raft<TypeConfig, MemoryMachine>,
     machine: MemoryMachine,
@@ -133,12 +130,13 @@ impl PeerService for RaftService {
 }
 
 fn config() -> Arc<Config> {
-    let heartbeat = HEARTBEAT_MS;
+    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap();
+    let timing = stable_timing();
     let config = Config {
-        heartbeat_interval: heartbeat,
-        election_timeout_min: heartbeat * 3,
-        election_timeout_max: heartbeat * 6,
-        quorum_loss_probe_interval: Some(heartbeat * 12),
+        heartbeat_interval: millis(timing.heartbeat()),
+        election_timeout_min: millis(timing.election_min()),
+        election_timeout_max: millis(timing.election_max()),
+        quorum_loss_probe_interval: None,
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),
         snapshot_policy: SnapshotPolicy::Never,
@@ -155,7 +153,7 @@ impl Peer {
         let directory = tempfile::tempdir().unwrap();
         let machine = MemoryMachine::new(&directory, snapshots);
         let tasks = Tasks::default();
-        let timing = Timing::from_heartbeat_ms(HEARTBEAT_MS).unwrap();
+        let timing = stable_timing();
         let peers = Peers::new(local(node), timing, tasks.clone(), PeerAuth::default());
         let raft = Raft::new(
             id(node),

@@ -74,6 +74,11 @@ fn slow_timing() -> Timing {
     Timing::from_heartbeat_ms(10_000).unwrap()
 }
 
+/// Returns a timing under which a busy machine causes no election.
+fn stable_timing() -> Timing {
+    Timing::default().with_election_timeout_ms(1_500).unwrap()
+}
+
 /// Awaits the future, and panics after `TEST_TIMEOUT`.
 async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(TEST_TIMEOUT, future)

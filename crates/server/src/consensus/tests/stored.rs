@@ -166,7 +166,7 @@ impl NodeSlot {
             boot_info: BootInfo::default(),
             exposure: Exposure::Secure,
         };
-        let (tasks, timing) = (Tasks::default(), Timing::from_heartbeat_ms(100).unwrap());
+        let (tasks, timing) = (Tasks::default(), stable_timing());
         let peers = Peers::new(local, timing, tasks.clone(), PeerAuth::default());
         let log_size = store.log_size.clone();
         let disk = store::Disk::new(
