@@ -18,6 +18,9 @@ use crate::support::node::{run_to_exit, serve_args};
 
 /// Number of concurrent requests that wait for a quorum. Exceeds the batcher's queue of 4,096.
 const BURST_SIZE: usize = 5_500;
+/// Number of requests that arrive one at a time. Exceeds the 16 batches that may be in flight on a
+/// slow link, which a busy machine resembles.
+const SPACED_REQUESTS: usize = 32;
 /// Maximum growth of a node's memory with `BURST_SIZE` connections that have one request each.
 const BURST_MEMORY_MAX: u64 = 192 * 1024 * 1024;
 /// Maximum anonymous memory of an idle node, in KiB. It excludes the binary, whose size depends on
@@ -94,8 +97,10 @@ async fn queue_overflow_is_rejected_unapplied_in_bounded_memory() {
     let mut burst = Vec::new();
     for number in 0..BURST_SIZE {
         let mut connection = Connection::open(&url).await.unwrap();
-        if number < 10 {
-            connection.ask("GET", "/livez", "").await.unwrap();
+        if number < SPACED_REQUESTS {
+            // This read times out, so the batcher has time to take the previous lease.
+            let read = connection.ask("GET", "/v1/sequences/p?timeout=50ms", "");
+            assert_eq!(read.await.unwrap().status, 503);
         }
         connection.send("POST", lease, "").await.unwrap();
         burst.push(connection);

@@ -621,7 +621,7 @@ async fn tokens_survive_crashes_and_reach_node_behind_purged_log() {
         (made.status, &made.json()["unconfirmed"]),
         (200, &json!([id]))
     );
-    for _ in 0..1_300 {
+    for _ in 0..400 {
         let leased = guarded
             .admin_request(other, "POST", "/v1/sequences/p/leases", "")
             .await;
@@ -630,6 +630,8 @@ async fn tokens_survive_crashes_and_reach_node_behind_purged_log() {
     guarded.cluster.start(&[id]).unwrap();
     guarded.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     guarded.wait_for_convergence().await;
+    let log = std::fs::read_to_string(guarded.directory.path().join(format!("node-{id}.log")));
+    assert!(log.unwrap().contains("snapshot received"));
     guarded.cluster.kill(&guarded.cluster.ids()).await.unwrap();
     guarded.cluster.start_all().unwrap();
     guarded.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
