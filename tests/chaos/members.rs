@@ -37,13 +37,14 @@ pub(crate) async fn wait_until_done(
     }
 }
 
-/// Retries a promotion that cannot succeed until the cluster definitely rejects it. On a busy
-/// machine an attempt may time out with an unknown outcome.
-async fn wait_until_rejected(client: &Client, node: u64) -> ClientError {
+/// Retries a promotion that cannot succeed until the cluster rejects it because of the node. On a
+/// busy machine an attempt may time out instead.
+async fn wait_until_rejected(client: &Client, node: u64) {
+    let what = format!("node {node} cannot become a voter yet: ");
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         match client.members().promote(node).await.unwrap_err() {
-            error @ ClientError::Unavailable { .. } => return error,
+            error @ ClientError::Unavailable { .. } if error.to_string().contains(&what) => return,
             error => assert!(Instant::now() < deadline, "{error}"),
         }
     }
@@ -171,17 +172,15 @@ async fn learner_is_promoted_only_after_catching_up() {
     world.cluster.freeze(node, WAIT_TIMEOUT).await.unwrap();
     let client = Client::builder()
         .nodes(world.cluster.urls_without(node))
-        .deadline(Duration::from_secs(3))
+        .deadline(Duration::from_secs(8))
         .build()
         .unwrap();
     for _ in 0..150 {
         client.lease(&p(), RangeCount::ONE).await.unwrap();
     }
 
-    let error = wait_until_rejected(&client, node).await;
+    wait_until_rejected(&client, node).await;
 
-    let what = format!("node {node} cannot become a voter yet: ");
-    assert!(error.to_string().contains(&what), "{error}");
     assert_eq!(world.role(node).await, Some(MemberRole::Learner));
     world.cluster.thaw(node).unwrap();
     assert!(wait_until_done(&client, async |members| members.promote(node).await).await);
