@@ -59,7 +59,7 @@ election      | consensus::election                         | below peer handle
 read          | consensus::read                             | below peer handle
 cached        | consensus::cached                           | below peer handle read
 monitor       | consensus::monitor                          | below peer handle read
-leadership    | consensus::leadership                       | below peer handle forward
+leadership    | consensus::leadership                       | below peer handle forward read
 feature_level | consensus::feature_level                    | below peer handle forward read
 membership    | consensus::membership                       | below peer handle forward read monitor leadership
 proposer      | consensus::proposer                         | below peer handle cached leadership
