@@ -32,16 +32,16 @@ struct Clients {
 }
 
 /// A cluster with one client at each node, on a network with 1 ms of latency.
-struct Cluster {
-    sim: Sim<'static>,
-    board: Observer,
+pub(super) struct Cluster {
+    pub(super) sim: Sim<'static>,
+    pub(super) board: Observer,
     killed: KilledHosts,
     clients: Rc<Clients>,
     _directory: tempfile::TempDir,
 }
 
 impl Cluster {
-    fn start(nodes: u64, peer_host: fn(u64) -> String) -> Self {
+    pub(super) fn start(nodes: u64, peer_host: fn(u64) -> String) -> Self {
         let mut builder = turmoil::Builder::new();
         builder
             .simulation_duration(Duration::from_secs(60))
@@ -81,7 +81,7 @@ impl Cluster {
         self.killed.restart(&mut self.sim, host);
     }
 
-    fn run_ms(&mut self, millis: u64) {
+    pub(super) fn run_ms(&mut self, millis: u64) {
         for _ in 0..millis {
             self.sim.step().unwrap();
         }
@@ -103,7 +103,7 @@ impl Cluster {
     }
 
     /// Returns the current term and leader.
-    fn leadership(&self) -> (u64, u64) {
+    pub(super) fn leadership(&self) -> (u64, u64) {
         self.board.leadership().unwrap()
     }
 

@@ -13,6 +13,7 @@
 
 mod bugs;
 mod delay;
+mod deposed;
 mod disks;
 mod failover;
 mod faults;
