@@ -7,13 +7,16 @@ use std::cmp::Ordering;
 
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{PurgeBody, PurgedBody};
-use time::{Date, OffsetDateTime};
+use time::{Date, Duration, OffsetDateTime};
 use tokio::time::Instant;
 
 use super::error::unexpected_outcome;
 use super::{DryRun, RequestContext, Service, ServiceError};
 use crate::host;
 use crate::table::{Command, NameRange, Outcome, Table};
+
+/// How far the last time zone, UTC−12, is behind UTC.
+const LAST_ZONE_LAG: Duration = Duration::hours(12);
 
 /// The reason why a range may include names that are still needed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -32,6 +35,8 @@ pub(crate) enum UnsafePurge {
     NoLaterName { before: SequenceName },
     #[error("the date of {before} is later than tomorrow")]
     Future { before: SequenceName },
+    #[error("sequence {name} is in the range, but its date has not ended in every time zone")]
+    Current { name: SequenceName },
 }
 
 impl UnsafePurge {
@@ -46,6 +51,10 @@ impl UnsafePurge {
                  first"
             }
             Self::Future { .. } => "check the date, and this node's clock",
+            Self::Current { .. } => {
+                "use an earlier date, or wait until 12:00 UTC on the following day; if that \
+                 sequence is no longer needed, retire it first"
+            }
             Self::NoLaterName { .. } => {
                 "check the prefix, or use an earlier date; a purge keeps the newest sequence"
             }
@@ -66,7 +75,8 @@ impl Service {
         self.authorize_change(context).await?;
         let table = self.read_latest(context).await?;
         // The range may hold a million sequences, so scan it on a blocking thread.
-        let preview = host::blocking(move || preview(&table, &request)).await;
+        let preview =
+            host::blocking(move || preview(&table, &request, OffsetDateTime::now_utc())).await;
         let (command, mut body) = preview.map_err(|_shutdown| ServiceError::Starting)??;
         if dry_run == DryRun::Yes {
             return Ok(body);
@@ -94,10 +104,15 @@ fn is_complete(outcome: Outcome) -> Result<bool, ServiceError> {
 }
 
 /// Checks the request, and returns its command and the response to a complete purge.
-fn preview(table: &Table, request: &PurgeBody) -> Result<(Command, PurgedBody), ServiceError> {
+fn preview(
+    table: &Table,
+    request: &PurgeBody,
+    now: OffsetDateTime,
+) -> Result<(Command, PurgedBody), ServiceError> {
     let names = range(request)?;
     let PurgeBody { prefix, before } = request;
-    let (mut sequences, mut first, mut last) = (0, None, None);
+    let date_part = prefix.as_str().len()..before.as_str().len();
+    let (mut sequences, mut first, mut last, mut last_active) = (0, None, None, None);
     for (name, sequence) in table.in_range(&names) {
         if !sequence.retired && !has_format(name, before) {
             let (name, before) = (name.clone(), before.clone());
@@ -105,26 +120,34 @@ fn preview(table: &Table, request: &PurgeBody) -> Result<(Command, PurgedBody), 
         }
         sequences += 1;
         (first, last) = (first.or(Some(name)), Some(name));
+        if !sequence.retired {
+            last_active = Some(name);
+        }
     }
     let mut later = table
         .page(Some(prefix), last)
         .skip_while(|(name, _)| *name < before);
-    let date = before
-        .as_str()
-        .strip_prefix(prefix.as_str())
-        .unwrap_or_default();
-    let today = OffsetDateTime::now_utc().date();
+    let compare =
+        |name: &SequenceName, day| compare_date(name.as_str().get(date_part.clone())?, day);
+    let today = now.date();
     // A restored backup may predate the days that must be purged again, so the clock decides. Both
     // comparisons allow a day for time zones.
     let is_redo = !table.restore_steps().pending().is_empty()
-        && compare_date(date, today.previous_day()).is_some_and(Ordering::is_le);
+        && compare(before, today.previous_day()).is_some_and(Ordering::is_le);
     if !is_redo && !later.any(|(name, sequence)| !sequence.retired && has_format(name, before)) {
         let before = before.clone();
         return Err(UnsafePurge::NoLaterName { before }.into());
     }
-    if compare_date(date, today.next_day()).is_some_and(Ordering::is_gt) {
+    if compare(before, today.next_day()).is_some_and(Ordering::is_gt) {
         let before = before.clone();
         return Err(UnsafePurge::Future { before }.into());
+    }
+    // Active names have one format, so the last one has the latest date.
+    let earliest_today = now.checked_sub(LAST_ZONE_LAG).map(OffsetDateTime::date);
+    if let Some(name) = last_active
+        && compare(name, earliest_today).is_some_and(Ordering::is_ge)
+    {
+        return Err(UnsafePurge::Current { name: name.clone() }.into());
     }
     let body = PurgedBody {
         from: names.from.clone(),
@@ -167,7 +190,8 @@ fn is_date(text: &str) -> bool {
     })
 }
 
-/// Compares `text` with a day. Returns `None` unless it starts with a year of this century.
+/// Compares `text` with a day. A year or month equals each of its days, and an hour equals its day.
+/// Returns `None` unless the text starts with a year of this century.
 fn compare_date(text: &str, day: Option<Date>) -> Option<Ordering> {
     let first_group = text.split(['-', '.', '_']).next().unwrap_or_default();
     // An odd length suggests a count of days since 1970.
@@ -176,7 +200,8 @@ fn compare_date(text: &str, day: Option<Date>) -> Option<Ordering> {
     let (year, month, day) = day?.to_calendar_date();
     let day = format!("{year}{:02}{day:02}", u8::from(month));
     let digits = text.bytes().filter(u8::is_ascii_digit).take(day.len());
-    has_year.then(|| digits.cmp(day.bytes()))
+    let day = day.bytes().take(digits.clone().count());
+    has_year.then(|| digits.cmp(day))
 }
 
 /// Returns whether `name` differs from `example` only in its digits, and in a suffix that does not
@@ -193,7 +218,51 @@ fn has_format(name: &SequenceName, example: &SequenceName) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use highwater_common::sequence::Settings;
+
     use super::*;
+    use crate::table::Sequence;
+
+    /// Previews a purge of `order:{old}` and `order:{retired}` at this hour of 2 January 2027, UTC.
+    fn preview_at(hour: u8, [old, retired, before]: [&str; 3]) -> Result<u64, ServiceError> {
+        let name = |date: &str| format!("order:{date}").parse().unwrap();
+        let mut table = Table::default();
+        for date in [old, retired, before] {
+            let sequence = Sequence {
+                settings: Settings::default(),
+                high: Some(1),
+                last_grant_index: None,
+                retired: date == retired,
+            };
+            table.restore(name(date), sequence);
+        }
+        let (prefix, before) = (name(""), name(before));
+        let day = Date::from_calendar_date(2027, time::Month::January, 2).unwrap();
+        let now = day.with_hms(hour, 0, 0).unwrap().assume_utc();
+        preview(&table, &PurgeBody { prefix, before }, now).map(|(_, body)| body.sequences)
+    }
+
+    #[test]
+    fn active_sequence_is_kept_until_its_date_has_ended_in_every_time_zone() {
+        for (hour, names) in [
+            (11, ["20270101", "20270101:x", "20270102"]),
+            (23, ["20270102:west", "20270101", "20270103"]),
+            (11, ["2027-01-01", "2026-12-31", "2027-01-02"]),
+            (11, ["2027010100", "2027010101", "2027010200"]),
+        ] {
+            let name = format!("order:{}", names[0]).parse().unwrap();
+            let rejected = Err(UnsafePurge::Current { name }.into());
+            assert_eq!(preview_at(hour, names), rejected, "{names:?}");
+        }
+        for (hour, names) in [
+            (12, ["20270101", "20261231", "20270102"]),
+            (0, ["20261231", "20270102", "20270103"]),
+            (0, ["2026-12", "2026-11", "2027-01"]),
+            (0, ["20819", "20818", "20820"]),
+        ] {
+            assert_eq!(preview_at(hour, names), Ok(2), "{names:?}");
+        }
+    }
 
     #[test]
     fn only_text_that_starts_with_a_year_is_compared_with_a_day() {
@@ -204,8 +273,11 @@ mod tests {
                 &["20270102", "2027-01-02", "202702", "2028"][..],
                 Some(Ordering::Greater),
             ),
-            (&["20270101", "2027010123"], Some(Ordering::Equal)),
-            (&["20261231", "2027-01", "2027"], Some(Ordering::Less)),
+            (
+                &["20270101", "2027010123", "2027-01", "2027"],
+                Some(Ordering::Equal),
+            ),
+            (&["20261231", "2026-12", "2026"], Some(Ordering::Less)),
             (&["20819", "261231"], None),
         ] {
             for text in texts {
