@@ -56,7 +56,10 @@ impl Service {
                     } => {
                         !fresh
                             && previous == high
-                            && windows_are_above(&part.sequence, part.at_least)
+                            && windows_are_above(
+                                &part.sequence,
+                                table.floor_after(&part.sequence, part.at_least),
+                            )
                     }
                     ImportOutcome::Refused(_) => true,
                 }),

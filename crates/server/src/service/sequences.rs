@@ -9,7 +9,7 @@ use super::error::unexpected_outcome;
 use super::idempotency::KeyText;
 use super::{Execution, RequestContext, Service, ServiceError};
 use crate::table::{
-    Changes, Command, ImportOutcome, ImportParts, KeyedReply, Outcome, Refusal, Sequence,
+    Changes, Command, ImportOutcome, ImportParts, KeyedReply, Outcome, RedoError, Refusal, Sequence,
 };
 
 /// Whether to evaluate a change without applying it.
@@ -200,6 +200,7 @@ impl Service {
         dry_run: DryRun,
     ) -> Result<Outcome, ServiceError> {
         self.authorize_change(context).await?;
+        let command = self.prepare_redo(command, context).await?;
         let outcome = match dry_run {
             DryRun::No => self.change(command, context).await?,
             DryRun::Yes => self.read_latest(context).await?.dry_run(&command),
@@ -208,5 +209,27 @@ impl Service {
             Outcome::Refused(refusal) => Err(ServiceError::Refused(refusal)),
             done => Ok(done),
         }
+    }
+
+    /// Adjusts or rejects a change while a restore is pending. Otherwise returns it unchanged.
+    async fn prepare_redo(
+        &self,
+        command: Command,
+        context: RequestContext<'_>,
+    ) -> Result<Command, ServiceError> {
+        // A restore is pending from the cluster's first snapshot on, and never becomes pending
+        // again. A stale table therefore suffices to rule it out, unless it has applied nothing.
+        let may_be_pending = {
+            let (table, last) = self.consensus.tables().table_at();
+            last.is_none() || !table.restore_steps().pending().is_empty()
+        };
+        if !may_be_pending {
+            return Ok(command);
+        }
+        let (table, _) = self.table_for_write(context.deadline).await?;
+        table.prepare_redo(command).map_err(|error| match error {
+            RedoError::Refused(refusal) => ServiceError::Refused(refusal),
+            RedoError::Widens { max_value } => ServiceError::RecreatedWider { max_value },
+        })
     }
 }

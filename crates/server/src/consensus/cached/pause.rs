@@ -17,7 +17,7 @@ impl WindowCache {
         &self,
         batches: impl Iterator<Item = (&'a Batch, Option<&'a BatchOutcome>)>,
     ) {
-        let mut windows = self.windows();
+        let (mut windows, tables) = (self.windows(), self.handle.tables());
         for (batch, outcome) in batches {
             let (index, outcomes) = match outcome {
                 Some(BatchOutcome::Stale) => continue,
@@ -27,10 +27,8 @@ impl WindowCache {
                 None => (0, [].as_slice()),
             };
             for (position, command) in batch.commands.iter().enumerate() {
-                windows.apply_outcome(
-                    command,
-                    outcomes.get(position).map(|outcome| (index, outcome)),
-                );
+                let applied = outcomes.get(position).map(|outcome| (index, outcome));
+                tables.with_table(|table| windows.apply_outcome(command, applied, table));
             }
         }
         windows.resume();

@@ -25,6 +25,7 @@ use crate::consensus::peer::messages::{CachedLease, CachedReply};
 use crate::injected_bugs::Bug;
 use crate::table::{
     Command, EntryId, Grant, GrantPart, ImportOutcome, NameRange, Outcome, Refusal, Reservable,
+    Table,
 };
 use crate::telemetry::metrics::{Loss, WindowMetrics};
 use crate::types::Leadership;
@@ -186,8 +187,13 @@ impl Windows {
     }
 
     /// Closes the paused windows whose free values this command has made unusable. `applied` is the
-    /// index of the command's entry and its outcome, if known.
-    pub(super) fn apply_outcome(&mut self, command: &Command, applied: Option<(u64, &Outcome)>) {
+    /// index of the command's entry and its outcome, if known. `table` is this node's current table.
+    pub(super) fn apply_outcome(
+        &mut self,
+        command: &Command,
+        applied: Option<(u64, &Outcome)>,
+        table: &Table,
+    ) {
         match (command, applied) {
             (_, Some((_, outcome))) if outcome.is_unchanged() => {}
             (
@@ -202,8 +208,14 @@ impl Windows {
             ) => self.apply_advance(sequence, *to, index),
             (Command::Import { parts }, Some((index, Outcome::Imported { parts: outcomes }))) => {
                 for (part, outcome) in parts.iter().zip(outcomes) {
-                    if let ImportOutcome::Done { .. } = outcome {
-                        self.apply_advance(&part.sequence, part.at_least, index);
+                    match outcome {
+                        // The import's margin can lie inside a window, without raising the mark.
+                        ImportOutcome::Done { previous, high, .. } if previous == high => {
+                            let floor = table.floor_after(&part.sequence, part.at_least);
+                            self.apply_advance(&part.sequence, floor, index);
+                        }
+                        ImportOutcome::Done { .. } => self.close_if_paused(&part.sequence),
+                        ImportOutcome::Refused(_) => {}
                     }
                 }
             }
@@ -422,7 +434,7 @@ mod tests {
         fn close(&mut self, commands: &[Command]) {
             self.pause(commands.iter());
             for command in commands {
-                self.apply_outcome(command, None);
+                self.apply_outcome(command, None, &Table::default());
             }
             self.resume();
         }
@@ -763,7 +775,9 @@ mod tests {
         assert!(fixture.requests().is_empty());
 
         let rejected = Outcome::Refused(Refusal::KeyReused);
-        fixture.0.apply_outcome(&advance(500), Some((6, &rejected)));
+        fixture
+            .0
+            .apply_outcome(&advance(500), Some((6, &rejected)), &Table::default());
         fixture.0.resume();
 
         assert_eq!(*result.borrow(), ReservationResult::Resumed);
@@ -782,7 +796,9 @@ mod tests {
             fixture.granted(10);
 
             fixture.0.pause([advance(to)].iter());
-            fixture.0.apply_outcome(&advance(to), Some((6, &advanced)));
+            fixture
+                .0
+                .apply_outcome(&advance(to), Some((6, &advanced)), &Table::default());
             fixture.0.resume();
 
             fixture.assert_lost(Loss::Command, lost);

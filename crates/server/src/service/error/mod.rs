@@ -33,6 +33,11 @@ pub(crate) enum ServiceError {
          settings"
     )]
     MixedAutoCreate,
+    #[error(
+        "the sequence is retired, and until the restore is finished it cannot be created again \
+         with a max_value above {max_value}"
+    )]
+    RecreatedWider { max_value: u64 },
     #[error(transparent)]
     UnsafePurge(#[from] UnsafePurge),
     /// An error in one element of a list of leases or sequences. If it is a list of leases, none
@@ -137,6 +142,11 @@ impl ServiceError {
                 ProblemCode::UnknownSequence,
                 "lease from this sequence in a separate request first, or create it with PUT \
                  /v1/sequences/NAME",
+            ),
+            Self::RecreatedWider { .. } => kind(
+                ProblemCode::Retired,
+                "create it with that max_value, and then raise max_value with PATCH \
+                 /v1/sequences/NAME, which skips the ids that the old cluster may have granted",
             ),
             Self::UnsafePurge(error) => kind(ProblemCode::InvalidBody, error.hint()),
             Self::At { error, .. } => error.kind(),

@@ -63,6 +63,12 @@ impl RaisePolicy {
         Ok(raised)
     }
 
+    /// Returns whether a name that has no floor and is not in the backup gets an estimated advance.
+    pub fn estimates_new_sequences(&self) -> bool {
+        let step = self.step_for_unknown_name(None);
+        step.is_some_and(|step| step.skip == Skip::Percent)
+    }
+
     /// Adds the steps for names that are not in the backup, after those of earlier restores.
     fn add_steps(&self, table: &Table, raised: &mut Table) {
         let earlier = table.restore_steps();

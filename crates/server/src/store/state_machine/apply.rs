@@ -97,6 +97,11 @@ impl DecodedEntry {
                 Command::Advance { sequence, .. } | Command::AdvanceKeyed { sequence, .. } => {
                     names.insert(sequence.clone());
                 }
+                Command::Alter { sequence, .. } | Command::Widen { sequence, .. }
+                    if is_restored =>
+                {
+                    names.insert(sequence.clone());
+                }
                 Command::Import { parts } => {
                     names.extend(parts.iter().map(|part| part.sequence.clone()));
                 }

@@ -52,7 +52,7 @@ pub(crate) use nodes::{KnownNode, NodeInfo};
 pub(crate) use preview::Reservable;
 pub(crate) use purge::NameRange;
 pub use restore_steps::Skip;
-pub(crate) use restore_steps::{RestoreStep, RestoreSteps};
+pub(crate) use restore_steps::{RedoError, RestoreStep, RestoreSteps};
 pub use sequence::Sequence;
 pub(crate) use sessions::{RESULTS_MAX, Session, Sessions, StoredResult};
 pub use tokens::TokenHash;

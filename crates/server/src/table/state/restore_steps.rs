@@ -1,8 +1,17 @@
-//! The advances and floors that restores leave behind for names that were not in the backup.
+//! The advances and floors that restores leave behind for changes that were made after the backup.
 //!
-//! The old cluster may have created such a name after the backup and granted ids from it. When the
-//! name is created again, its mark is raised as if it had been in the backup without a grant
-//! (uniqueness, I1). This state exists only from feature level 3 on.
+//! The old cluster may have moved a sequence to a new position and granted ids from there. When the
+//! operator redoes that change, the mark is raised as if the backup had held the new position
+//! (uniqueness, I1). [`raise`] computes that mark for every command:
+//!
+//! | Change | Position | Raised by |
+//! |---|---|---|
+//! | Create, auto-create | `start` | [`Table::new_sequence`] |
+//! | Import | `at_least` | [`Sequence::advance_after_restore`] |
+//! | Advance | `to` | [`Table::prepare_redo`] |
+//! | A higher `max_value` | The mark | [`Sequence::skip_widened_range`] |
+//!
+//! This state exists only from feature level 3 on.
 //!
 //! These types are stored with a positional codec: changing the order or type of a field or variant
 //! changes the format.
@@ -11,9 +20,10 @@ use highwater_common::sequence::{SequenceName, Settings};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use super::sequence::Advance;
 use super::{NameRange, Sequence, Table};
 use crate::table::state_hash::Part;
-use crate::table::{FeatureLevel, Refusal};
+use crate::table::{Command, FeatureLevel, Outcome, Refusal};
 
 /// How far a restore advances a sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +76,26 @@ impl RestoreStep {
         let advanced = (0 < distance).then(|| from.saturating_add(distance));
         high.max(advanced).max(self.floor)
     }
+}
+
+/// Returns the mark that a sequence would have if it had been at `position` before these restores.
+fn raise<'a>(
+    steps: impl IntoIterator<Item = &'a RestoreStep>,
+    settings: &Settings,
+    position: Option<u64>,
+) -> Option<u64> {
+    (steps.into_iter()).fold(position, |high, step| step.raise(settings, high))
+}
+
+/// The reason why a command must not be proposed while a restore is pending.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum RedoError {
+    Refused(Refusal),
+    /// The command re-creates a retired sequence with a `max_value` above this one, and would not
+    /// skip enough of the new range.
+    Widens {
+        max_value: u64,
+    },
 }
 
 /// One step per restore, oldest first: a restored cluster can be backed up and restored again.
@@ -157,23 +187,79 @@ impl Table {
         sequence.replay(self.restore_steps.for_name(name), None)?;
         Ok(sequence)
     }
+
+    /// Returns the value that later grants must exceed once this sequence is advanced or imported
+    /// to `position`. That is `position` itself unless a restore is pending.
+    pub(crate) fn floor_after(&self, name: &SequenceName, position: u64) -> u64 {
+        let steps = self.restore_steps.for_name(name);
+        let found = self.get(name);
+        let raised = found.and_then(|found| raise(steps, &found.settings, Some(position)));
+        raised.unwrap_or(position)
+    }
+
+    /// Returns the command to propose in place of `command` while a restore is pending.
+    ///
+    /// Applying an advance adds no margin, and neither does re-creating a sequence with a higher
+    /// `max_value`. Every release must apply these commands alike (determinism, I8), so the node
+    /// adjusts or rejects them before they reach the log. The table must be up to date.
+    pub(crate) fn prepare_redo(&self, mut command: Command) -> Result<Command, RedoError> {
+        let steps = self.restore_steps.pending();
+        let outcome = self.dry_run(&command);
+        match (&mut command, outcome) {
+            // If it were proposed, a concurrent change could let it succeed without a margin.
+            (_, Outcome::Refused(refusal)) => return Err(RedoError::Refused(refusal)),
+            (
+                Command::Advance { sequence, to } | Command::AdvanceKeyed { sequence, to, .. },
+                Outcome::Advanced { .. },
+            ) => {
+                if let Some(mut found) = self.get(sequence) {
+                    let advanced = found.advance_after_restore(steps, *to);
+                    advanced.map_err(RedoError::Refused)?;
+                    // The floor exceeds `max_value` only if the mark already does.
+                    *to = (self.floor_after(sequence, *to)).min(found.settings.max_value());
+                }
+            }
+            (Command::Create { sequence: name, .. }, Outcome::Created { sequence, .. }) => {
+                if let Some(mut found) = self.get(name) {
+                    let max_value = found.settings.max_value();
+                    let usable = max_value.max(found.high.unwrap_or(0));
+                    found.settings = sequence.settings;
+                    found.skip_widened_range(steps, max_value);
+                    if sequence.high < found.high {
+                        return Err(RedoError::Widens { max_value: usable });
+                    }
+                }
+            }
+            _ => {}
+        }
+        Ok(command)
+    }
 }
 
 impl Sequence {
+    /// Advances to `position`, and then past the ids that the old cluster may have granted from
+    /// there. A failure changes nothing.
+    pub(super) fn advance_after_restore(
+        &mut self,
+        steps: &[RestoreStep],
+        position: u64,
+    ) -> Result<Advance, Refusal> {
+        let mut raised = self.clone();
+        let previous = raised.advance(position)?.previous;
+        raised.replay(steps, Some(position))?;
+        *self = raised;
+        let high = self.high;
+        Ok(Advance { previous, high })
+    }
+
     /// Raises the mark as if the backup had held this sequence with the mark `from`. Repeating the
     /// call changes nothing.
     ///
     /// # Errors
     /// [`Refusal::RestoreExhausts`] if that would leave no id. The mark is unchanged then, because
     /// it could never be lowered again.
-    pub(super) fn replay(
-        &mut self,
-        steps: &[RestoreStep],
-        from: Option<u64>,
-    ) -> Result<(), Refusal> {
-        let raised = steps
-            .iter()
-            .fold(from, |high, step| step.raise(&self.settings, high));
+    fn replay(&mut self, steps: &[RestoreStep], from: Option<u64>) -> Result<(), Refusal> {
+        let raised = raise(steps, &self.settings, from);
         let Some(high) = raised.filter(|_| self.high.max(from) < raised) else {
             return Ok(());
         };
@@ -185,12 +271,16 @@ impl Sequence {
         Ok(())
     }
 
-    /// Skips a percentage of the range that a higher `max_value` has opened. The old cluster may
-    /// have used that range, and a percentage of the narrower range does not cover it. A fixed
-    /// distance was already applied in full.
-    pub(super) fn skip_widened_range(&mut self, steps: &[RestoreStep]) {
-        for step in steps.iter().filter(|step| step.skip == Skip::Percent) {
-            self.high = step.raise(&self.settings, self.high);
+    /// Skips a percentage of the remaining ids if `max_value` is now above `previous_max`. The old
+    /// cluster may have used the new range, and a percentage of the narrower range does not cover
+    /// it. A fixed distance was already applied in full.
+    pub(super) fn skip_widened_range(&mut self, steps: &[RestoreStep], previous_max: u64) {
+        if previous_max < self.settings.max_value() {
+            let percentages = steps.iter().filter(|step| step.skip == Skip::Percent);
+            self.high = raise(percentages, &self.settings, self.high);
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

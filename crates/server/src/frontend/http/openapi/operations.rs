@@ -89,7 +89,13 @@ fn sequences() -> Vec<Operation> {
             .request_body(RequestBody::Object(typed!(AdvanceBody)))
             .responses(200, ResponseBody::Json(typed!(AdvancedBody)))
             .errors(COMMIT_ERRORS)
-            .errors(&[UnknownSequence, Retired, AboveMaxValue, KeyReused]),
+            .errors(&[
+                UnknownSequence,
+                Retired,
+                AboveMaxValue,
+                Exhausted,
+                KeyReused,
+            ]),
         Operation::new((POST, "/v1/purges"), "purgeSequences")
             .summary("Purge old sequences with dated names")
             .details(

@@ -50,9 +50,7 @@ impl EntryApplier<'_> {
         self.change(name, |found| {
             let max_value = found.settings.max_value();
             alter(found.active()?)?;
-            if max_value < found.settings.max_value() {
-                found.skip_widened_range(&steps);
-            }
+            found.skip_widened_range(&steps, max_value);
             let sequence = found.clone();
             Ok(Outcome::Altered { sequence })
         })
@@ -60,18 +58,7 @@ impl EntryApplier<'_> {
 
     pub(super) fn import(&mut self, part: &ImportPart) -> Result<ImportOutcome, Refusal> {
         let steps = self.table.restore_steps.for_name(&part.sequence).to_vec();
-        let raise = |sequence: &mut Sequence| -> Result<Advance, Refusal> {
-            let mut raised = sequence.clone();
-            let previous = raised.advance(part.at_least)?.previous;
-            // The old cluster may have run the same import after the backup, and granted ids above
-            // `at_least`.
-            raised.replay(&steps, Some(part.at_least))?;
-            *sequence = raised;
-            Ok(Advance {
-                previous,
-                high: sequence.high,
-            })
-        };
+        let raise = |sequence: &mut Sequence| sequence.advance_after_restore(&steps, part.at_least);
         let advanced = self.change(&part.sequence, |found| {
             let found = found.active()?;
             if !part.matches_settings(&found.settings) {
