@@ -5,6 +5,7 @@
 //! is stopped.
 
 mod advice;
+mod estimates;
 mod floors;
 mod source;
 mod warnings;
@@ -26,8 +27,10 @@ use serde::Serialize;
 use self::advice::Advice;
 use self::floors::Floor;
 use self::warnings::Warnings;
+use super::diagnostic::Diagnostic;
 use super::error::{CliError, Exit};
 use super::output::{Output, Table, or_dash};
+use super::sequence::confirmation;
 use super::sequence::marks::read_floors;
 use super::serve::address;
 
@@ -51,6 +54,9 @@ result applies. Use --no-advance only if nothing was granted after the backup.
 The backup also lacks the sequences created after it. The restored cluster
 advances every new sequence until you run highwater cluster finish-restore.
 
+A warning names each sequence and prefix whose estimate may be too low. On a
+terminal, the command then asks for confirmation.
+
 A floors file has lines such as photos,5120000, or any format that `sequence
 import` reads. Its limits are 256 MiB, 1,000,000 entries, 4,000,000 lines and
 64 KiB per line. See docs/list-format.md.
@@ -58,7 +64,7 @@ import` reads. Its limits are 256 MiB, 1,000,000 entries, 4,000,000 lines and
 Exit codes:
   0  The backup was restored
   1  The backup is corrupt, truncated or from a later version
-  2  A required option is missing, or an advance or floor is invalid
+  2  An option is missing, an advance or floor is invalid, or you declined
   4  DIR is not empty";
 
 /// Maximum number of sequences in text output.
@@ -103,6 +109,9 @@ pub(super) struct Args {
     /// Confirm that every node of the old cluster is stopped and will never start again
     #[arg(long)]
     old_cluster_is_stopped: bool,
+    /// Do not ask for confirmation if an estimate may be too low
+    #[arg(long)]
+    yes: bool,
     /// Record the backup, the user and the advance in this audit log
     #[arg(long, value_name = "FILE", env = "HIGHWATER_AUDIT_LOG")]
     audit_log: Option<PathBuf>,
@@ -117,12 +126,13 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
     let backup = source::read(&args.file)?;
     let raise = args.raise(&backup, output)?;
     let (Some(raise), true) = (&raise, args.old_cluster_is_stopped) else {
-        let advice = Advice::of(&backup);
-        output.data(advice.text(), &advice)?;
-        if let Some(raise) = &raise
-            && let Ok(raised) = raise.apply(&backup.table)
-        {
-            Warnings::new(&backup.table, &raised, raise).print(output);
+        let preview = Preview {
+            advice: Advice::of(&backup),
+            warnings: raise.as_ref().and_then(|raise| predict(&backup, raise)),
+        };
+        output.data(preview.advice.text(), &preview)?;
+        if let Some(warnings) = preview.warnings {
+            warnings.print(output);
         }
         return Err(args.undecided(raise.as_ref()));
     };
@@ -130,6 +140,9 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
         advertisable_address(&args.listen, API_LISTEN_DEFAULT)?,
         advertisable_address(&args.peer_listen, PEER_LISTEN_DEFAULT)?,
     );
+    if !args.yes && confirmation::has_terminal() {
+        confirm_estimates(&backup, raise, output)?;
+    }
     // Open the audit log first, so that an unwritable log fails before anything is restored.
     let mut log = match &args.audit_log {
         Some(path) => Some((path, AuditFile::open(path).map_err(write_error(path))?)),
@@ -144,6 +157,31 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
         log.append(&event).map_err(write_error(path))?;
     }
     Ok(Exit::Ok)
+}
+
+/// Returns the warnings that this restore would cause, or `None` if it would fail.
+fn predict(backup: &Backup, raise: &RaisePolicy) -> Option<Warnings> {
+    let raised = raise.apply(&backup.table).ok()?;
+    Some(Warnings::new(&backup.table, &raised, raise))
+}
+
+/// Fails if an estimate may be too low and the user declines.
+fn confirm_estimates(
+    backup: &Backup,
+    raise: &RaisePolicy,
+    output: &Output,
+) -> Result<(), CliError> {
+    let warnings = predict(backup, raise);
+    let Some(warnings) = warnings.filter(|warnings| !warnings.low_estimates.is_empty()) else {
+        return Ok(());
+    };
+    warnings.print_text(output);
+    confirmation::ask(
+        "without these floors, the restored cluster may grant ids twice",
+        Diagnostic::new("nothing was restored")
+            .hint("add the floors, or pass --yes to accept the estimates"),
+        output,
+    )
 }
 
 impl Args {
@@ -223,6 +261,15 @@ fn advertisable_address(given: &Option<Address>, default: &str) -> Result<Addres
         return Err(ConfigError::NoPort { address }.into());
     }
     Ok(address)
+}
+
+/// The output of a restore that lacks a decision.
+#[derive(Debug, Serialize)]
+struct Preview {
+    #[serde(flatten)]
+    advice: Advice,
+    #[serde(flatten)]
+    warnings: Option<Warnings>,
 }
 
 /// The result of a restore.

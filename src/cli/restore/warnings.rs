@@ -6,6 +6,7 @@ use highwater_server::offline::RaisePolicy;
 use highwater_server::table::{Sequence, Table};
 use serde::Serialize;
 
+use super::estimates::LowEstimates;
 use crate::cli::output::{Format, Output};
 
 #[derive(Debug, Serialize)]
@@ -14,9 +15,8 @@ pub(super) struct Warnings {
     exhausted: Vec<SequenceName>,
     /// Names that have a floor but are not in the backup.
     unknown_floors: Vec<SequenceName>,
-    /// Sequences without a floor whose suggested advance is smaller than two leases or two cached
-    /// windows.
-    low_estimates: Vec<SequenceName>,
+    #[serde(flatten)]
+    pub(super) low_estimates: LowEstimates,
 }
 
 impl Warnings {
@@ -27,19 +27,10 @@ impl Warnings {
             has_ids(sequence) && after.get(name).is_some_and(|raised| !has_ids(&raised))
         });
         let unknown = raise.floors.keys().filter(|name| before.is_unused(name));
-        let low_estimates = before.iter().filter(|(name, Sequence { settings, .. })| {
-            let ids = settings.cache().max(settings.max_lease().get().into());
-            let two_leases = ids
-                .saturating_mul(2)
-                .saturating_mul(settings.increment().get());
-            let estimate = raise.estimates.as_ref().and_then(|all| all.get(*name));
-            estimate.is_some_and(|estimate| *estimate < two_leases)
-                && !raise.floors.contains_key(*name)
-        });
         Self {
             exhausted: exhausted.map(|(name, _)| name.clone()).collect(),
             unknown_floors: unknown.cloned().collect(),
-            low_estimates: low_estimates.map(|(name, _)| name.clone()).collect(),
+            low_estimates: LowEstimates::new(before, raise),
         }
     }
 
@@ -48,29 +39,41 @@ impl Warnings {
         if output.format() == Format::Json {
             return;
         }
+        self.print_text(output);
+    }
+
+    /// Prints them to standard error, whatever the output format.
+    pub(super) fn print_text(&self, output: &Output) {
+        let list = |names: &[SequenceName]| {
+            let names: Vec<&str> = names.iter().map(SequenceName::as_str).collect();
+            names.join(", ")
+        };
+        let prefixes = self.low_estimates.prefixes.iter();
+        let prefixes: Vec<String> = prefixes.map(|prefix| format!("{prefix}*")).collect();
         for (names, problem, advice) in [
             (
-                &self.exhausted,
+                list(&self.exhausted),
                 "this restore exhausts",
                 "restore into another directory with a smaller advance, or raise max_value above the new mark if the id type allows it",
             ),
             (
-                &self.unknown_floors,
+                list(&self.unknown_floors),
                 "the backup has no sequence for these floors",
                 "check the spelling; each floor applies when a sequence of that name is created",
             ),
             (
-                &self.low_estimates,
-                "two leases can exceed the suggested advance of",
+                list(&self.low_estimates.sequences),
+                "the old cluster may have granted more than the suggested advance of",
                 "ids may repeat: restore with a --floor for each of them",
+            ),
+            (
+                prefixes.join(", "),
+                "the estimate may be too low for sequences created after the backup under",
+                "ids may repeat: restore with a --floor for each such sequence, and with --all-sequences-known if there are no others",
             ),
         ] {
             if !names.is_empty() {
-                let names: Vec<&str> = names.iter().map(SequenceName::as_str).collect();
-                output.note(format_args!(
-                    "warning: {problem}: {}\n  {advice}",
-                    names.join(", ")
-                ));
+                output.note(format_args!("warning: {problem}: {names}\n  {advice}"));
             }
         }
     }

@@ -14,12 +14,12 @@ pub(super) fn is_possible(change: &Change) -> bool {
 }
 
 /// Returns whether a user is at a terminal.
-pub(super) fn has_terminal() -> bool {
+pub(in crate::cli) fn has_terminal() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
 /// Prints the change's `effect`, and fails with `declined` unless the user replies yes.
-pub(super) fn ask(
+pub(in crate::cli) fn ask(
     effect: impl Display,
     declined: Diagnostic,
     output: &Output,

@@ -4,7 +4,7 @@ mod advance;
 mod alter;
 mod check;
 mod column;
-mod confirmation;
+pub(super) mod confirmation;
 mod import;
 pub(super) mod marks;
 mod purge;

@@ -10,6 +10,7 @@ use super::restore::run_restore;
 use crate::commands::basics::{CliOutput, highwater};
 use crate::support::cluster::{send, wait_for_convergence};
 use crate::support::node::{Node, serve_args, wait_until, wait_until_ready, with_args};
+use crate::support::terminal::Terminal;
 
 const MILLION: [&str; 2] = ["--advance-by", "1000000"];
 
@@ -191,6 +192,76 @@ async fn repeated_import_is_advanced_once_from_its_own_mark() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn import_closes_a_window_that_holds_ids_below_its_margin() {
+    // The margin ends above the first window, and inside the second.
+    let caches = [
+        "sequence create small --cache 100",
+        "sequence create large --cache 5000",
+    ];
+    let mut drill = Drill::with_backup_after(&caches).await;
+    drill.restore(&["--advance-by", "1000"]).await;
+    let url = format!("{}/v1/sequences", drill.url);
+    // The command line sends an idempotency key, and such a lease does not rely on the window alone.
+    let lease = async |name| {
+        let grant = send("POST", &format!("{url}/{name}/leases"), "", &[]).await;
+        grant.json()["first"].as_u64().unwrap()
+    };
+
+    for name in ["small", "large"] {
+        assert_eq!(lease(name).await, 1_001);
+        let marks = json!([{"sequence": name, "at_least": 900}]).to_string();
+        assert_eq!(send("POST", &url, &marks, &[]).await.status, 200);
+    }
+
+    let next = [lease("small").await, lease("large").await];
+    assert!(next.iter().all(|next| 1_900 < *next), "{next:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn advance_adds_the_margin_until_the_restore_is_finished() {
+    let mut drill = Drill::with_backup_after(&["sequence create p --max-value 9000"]).await;
+    drill.restore(&["--advance-by", "1000"]).await;
+    let url = format!("{}/v1/sequences/p/advance", drill.url);
+    let advance = async |query: &str, to: u64, headers: &[&str]| {
+        let body = json!({"to": to}).to_string();
+        send("POST", &format!("{url}{query}"), &body, headers)
+            .await
+            .json()
+    };
+    let keyed = ["Idempotency-Key: k"];
+
+    assert_eq!(advance("?dry_run=true", 900, &[]).await["high"], 1_900);
+    assert_eq!(advance("", 900, &[]).await["high"], 1_900);
+    assert_eq!(advance("", 900, &[]).await["changed"], false);
+    assert_eq!(advance("", 5_000, &keyed).await["high"], 6_000);
+    assert_eq!(advance("", 8_500, &[]).await["code"], "exhausted");
+    assert_eq!(drill.next("p"), 6_001);
+
+    drill.run("cluster finish-restore");
+    assert_eq!(advance("", 5_000, &keyed).await["high"], 6_000);
+    assert_eq!(advance("", 8_500, &[]).await["high"], 8_500);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retired_sequence_gets_a_higher_max_value_only_with_a_margin() {
+    let full = ["sequence create p --max-value 1000", "lease p 1000"];
+    let mut drill = Drill::with_backup_after(&full).await;
+    drill.restore(&["--advance-suggested"]).await;
+    drill.run("sequence retire p");
+
+    let rejected = drill.try_run("sequence create p --max-value 2000");
+
+    assert!(
+        rejected.err.contains("max_value above 1000"),
+        "{}",
+        rejected.err
+    );
+    drill.run("sequence create p --max-value 1000");
+    drill.run("sequence alter p --max-value 2000");
+    assert_eq!(drill.next("p"), 1_101);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn widening_after_a_suggested_advance_skips_a_percentage_of_the_new_range() {
     let mut drill = Drill::with_backup_after(&["sequence create tickets --max-value 1000"]).await;
     drill.restore(&["--advance-suggested"]).await;
@@ -200,6 +271,10 @@ async fn widening_after_a_suggested_advance_skips_a_percentage_of_the_new_range(
     }
 
     assert_eq!(drill.next("tickets"), 100_101);
+    // The skipped ids must not count as a rate: the next suggestion would exhaust the sequence.
+    let rate = || drill.json("sequence show tickets")["ids_per_second"].as_f64();
+    wait_until("the node has measured a rate", async || rate().is_some()).await;
+    assert!(rate().unwrap() <= 1.0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -395,6 +470,74 @@ async fn suggested_advance_skips_a_share_of_each_sequence() {
     let rate = || drill.json("sequence show new")["ids_per_second"].as_f64();
     wait_until("the node has measured a rate", async || rate().is_some()).await;
     assert!(rate().unwrap() < 1e6);
+}
+
+/// Takes a backup with a default sequence, a nearly full one and a small daily counter.
+async fn drill_with_low_estimates() -> Drill {
+    Drill::with_backup_after(&[
+        "lease photos",
+        "sequence create orders --column int4",
+        "sequence advance orders 2000000000",
+        "sequence create day:20261225 --max-value 99999 --max-lease 10",
+        "sequence advance day:20261225 30000",
+    ])
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_without_a_terminal_names_low_estimates_and_succeeds() {
+    let mut drill = drill_with_low_estimates().await;
+    let (backup, data) = (drill.path("backup"), drill.path("json"));
+    let options = ["--advance-suggested", "--json"];
+    let (file, target) = (backup.to_str().unwrap(), data.to_str().unwrap());
+
+    let preview = highwater(&[&["restore", file, "--data-dir", target], &options[..]].concat());
+    let report = run_restore(&backup, &data, &options);
+    let text = drill.restore(&["--advance-suggested"]).await;
+
+    for said in [preview, report] {
+        let json: Value = serde_json::from_str(&said.out).unwrap();
+        assert_eq!(json["low_estimates"], json!(["day:20261225", "orders"]));
+        assert_eq!(json["low_estimate_prefixes"], json!(["day:"]));
+    }
+    for line in ["advance of: day:20261225, orders\n", "under: day:*\n"] {
+        assert!(text.err.contains(line), "{}", text.err);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn low_estimates_need_confirmation_on_a_terminal() {
+    let drill = drill_with_low_estimates().await;
+    let program = env!("CARGO_BIN_EXE_highwater");
+    let floors = "--floor orders=2100000000 --floor day:20261225=40000";
+
+    let cases = [
+        ("", Some("\n"), 2),
+        ("--json", Some("\n"), 2),
+        (floors, Some("y\n"), 0),
+        ("--yes", None, 0),
+        (&format!("{floors} --all-sequences-known"), None, 0),
+    ];
+    for (number, (options, reply, exit)) in cases.into_iter().enumerate() {
+        let (backup, data) = (drill.path("backup"), drill.path(&format!("case{number}")));
+        let command = format!(
+            "{program} restore {} --data-dir {} --advance-suggested --old-cluster-is-stopped {options}",
+            backup.display(),
+            data.display()
+        );
+        let mut terminal = Terminal::run(&command, &[]);
+        if reply.is_some() {
+            terminal.wait_for("the question", |screen| {
+                screen.lines.find("day:*")?;
+                screen.lines.find("[y/N]")
+            });
+        }
+        terminal.press(reply.unwrap_or("n\n"));
+        let (status, screen) = terminal.ended();
+
+        assert_eq!(status.code(), Some(exit), "{options}: {}", screen.lines);
+        assert_eq!(data.exists(), exit == 0, "{options}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
