@@ -57,6 +57,8 @@ enum DisabledRule {
     NoFollowerCheck,
     /// The single peer confirms the leader even if it has seen a later leadership.
     StalePeerConfirms,
+    /// An advance completes without an entry although the log still accepts another leader's window.
+    RecordedWindowIgnored,
 }
 
 /// Leaderships are numbered in the order they are won, regardless of the node.
@@ -172,6 +174,7 @@ enum Action {
     TakeForCommand(usize),
     ProposeTaken(usize),
     ProposeAdvance(usize, u8),
+    AdvanceWithoutEntry(usize),
     Release(usize),
 }
 
@@ -392,6 +395,7 @@ impl Cluster {
                 Some(())
             }
             Action::ProposeAdvance(node, to) => state.propose_advance(node, to),
+            Action::AdvanceWithoutEntry(node) => self.advance_without_entry(state, node),
             Action::Release(node) => self.release(state, node),
         }
     }
@@ -502,6 +506,27 @@ impl Cluster {
             value,
             entry,
         };
+        Some(())
+    }
+
+    /// Responds to an advance below the mark after a linearizable read at the leader.
+    fn advance_without_entry(&self, state: &mut State, node: usize) -> Option<()> {
+        let is_current = state.leads(node)? == state.leaderships;
+        let (node, to) = (&state.nodes[node], self.advance.to());
+        let (mark, recorded) = applied(&state.committed);
+        let is_above = match node.window.filter(|window| window.free <= window.end) {
+            Some(window) => to < window.free,
+            None => {
+                node.reserving.is_none()
+                    && (recorded.is_none() || self.is(DisabledRule::RecordedWindowIgnored))
+            }
+        };
+        let is_no_op = is_current && node.log == state.committed && 0 < to && to <= mark;
+        if state.advance != CommandState::NotSent || !is_no_op || !is_above {
+            return None;
+        }
+        state.advance = CommandState::Done;
+        state.highest = state.highest.max(to);
         Some(())
     }
 
@@ -692,6 +717,7 @@ impl Model for Cluster {
                 Action::GiveUp(node),
                 Action::TakeForCommand(node),
                 Action::ProposeTaken(node),
+                Action::AdvanceWithoutEntry(node),
                 Action::Release(node),
             ]);
             actions.push(Action::ProposeAdvance(node, self.advance.to()));
@@ -765,6 +791,7 @@ fn disabling_any_rule_causes_a_violation() {
         (DisabledRule::NoLeaderCheck, Second::Lease),
         (DisabledRule::NoFollowerCheck, Second::Lease),
         (DisabledRule::StalePeerConfirms, Second::Lease),
+        (DisabledRule::RecordedWindowIgnored, Second::Keyed),
     ] {
         let found = check(broken, second, Advance::Ends).discovery("unique and ordered");
         assert!(found.is_some(), "{broken:?} was not detected");
