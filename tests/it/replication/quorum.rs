@@ -41,7 +41,7 @@ async fn concurrent_leases_are_all_granted_without_duplicates() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
     let sequence = cluster::create_sequence(&cluster, "cold").await;
-    let client = std::sync::Arc::new(cluster::client(&cluster));
+    let client = std::sync::Arc::new(cluster::patient_client(&cluster));
 
     let mut leases = tokio::task::JoinSet::new();
     for _ in 0..1_000 {

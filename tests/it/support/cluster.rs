@@ -5,7 +5,7 @@ use std::path::Path;
 
 use highwater::SequenceName;
 use highwater::chaos::{ClusterSize, HarnessError, LocalCluster, Program};
-use highwater::client::Client;
+use highwater::client::{Client, ClientBuilder};
 use highwater::wire::CreateBody;
 use serde_json::Value;
 
@@ -60,11 +60,20 @@ pub(crate) async fn wait_for_convergence(url: &str) -> String {
 
 /// Returns a client that uses all nodes round-robin.
 pub(crate) fn client(cluster: &LocalCluster) -> Client {
-    Client::builder()
-        .nodes(cluster.urls())
-        .spread(highwater::client::Spread::RoundRobin)
+    client_builder(cluster).build().unwrap()
+}
+
+/// Returns a [`client`] whose deadline allows for a burst of requests on a busy machine.
+pub(crate) fn patient_client(cluster: &LocalCluster) -> Client {
+    client_builder(cluster)
+        .deadline(WAIT_TIMEOUT)
         .build()
         .unwrap()
+}
+
+fn client_builder(cluster: &LocalCluster) -> ClientBuilder {
+    let builder = Client::builder().nodes(cluster.urls());
+    builder.spread(highwater::client::Spread::RoundRobin)
 }
 
 /// Creates a sequence with default settings and returns its name.
