@@ -391,8 +391,8 @@ impl Consensus {
         bootstrap::member_count(&self.handle).await
     }
 
-    pub(crate) fn warn_about_non_members(&self, initial: &InitialMembers) {
-        bootstrap::warn_about_non_members(&self.handle, initial);
+    pub(crate) async fn warn_about_non_members(&self, initial: &InitialMembers) {
+        bootstrap::warn_about_non_members(&self.handle, initial).await;
     }
 }
 

@@ -162,8 +162,8 @@ impl Engine {
             // This fails only if Raft has stopped, and then the process exits.
             if consensus.wait_for_recovery(started_with).await.is_ok() {
                 tracing::info!("recovered");
-                consensus.warn_about_non_members(&plan);
                 recovered.send_replace(true);
+                consensus.warn_about_non_members(&plan).await;
             }
         });
         receiver

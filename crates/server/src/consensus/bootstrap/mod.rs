@@ -218,8 +218,13 @@ pub(super) async fn member_count(handle: &RaftHandle) -> usize {
 ///
 /// Listing a node does not make it a member, and a restored node serves alone regardless of its
 /// cluster file.
-pub(super) fn warn_about_non_members(handle: &RaftHandle, initial: &InitialMembers) {
-    let membership = handle.membership();
+pub(super) async fn warn_about_non_members(handle: &RaftHandle, initial: &InitialMembers) {
+    // Ask the Raft core. Its metrics may not show a membership that has just been applied.
+    let membership =
+        (handle.raft()).with_raft_state(|state| state.membership_state.effective().clone());
+    let Ok(membership) = membership.await else {
+        return;
+    };
     let others = initial.members.keys().filter(|id| **id != initial.node);
     let outsiders = others.filter(|id| membership.get_node(id).is_none());
     let outsiders: Vec<String> = outsiders.map(ToString::to_string).collect();
