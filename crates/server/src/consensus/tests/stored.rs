@@ -300,10 +300,12 @@ pub(super) async fn sequence(nodes: &[StoredNode], name: &str) -> Command {
 /// those entries.
 async fn stopped_at_one_entry() -> (Cluster, Option<LogId>) {
     let cluster = cluster(3).await;
-    let nodes = cluster.start(Retention::default()).await;
+    let mut nodes = cluster.start(Retention::default()).await;
     sequence(&nodes, "s").await;
     let applied = stored_leader(&nodes).await.applied();
     wait_until(|| nodes.iter().all(|node| applied <= node.applied())).await;
+    // Stop the leader last. Otherwise the followers elect another, which appends an entry.
+    nodes.sort_by_key(StoredNode::is_leader);
     for node in nodes {
         node.stop().await;
     }
