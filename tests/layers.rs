@@ -55,16 +55,17 @@ handle        | consensus::handle                           | below peer
 forward       | consensus::forward                          | below peer handle
 retention     | consensus::retention consensus::raft_config | below peer handle
 bootstrap     | consensus::bootstrap                        | below peer handle
-election      | consensus::election                         | below peer handle
 read          | consensus::read                             | below peer handle
+history       | consensus::history                          | below peer handle read
+election      | consensus::election                         | below peer handle history
 cached        | consensus::cached                           | below peer handle read
 monitor       | consensus::monitor                          | below peer handle read
 leadership    | consensus::leadership                       | below peer handle forward read
 feature_level | consensus::feature_level                    | below peer handle forward read
-membership    | consensus::membership                       | below peer handle forward read monitor leadership
+membership    | consensus::membership                       | below peer handle forward bootstrap read monitor leadership
 proposer      | consensus::proposer                         | below peer handle cached leadership
-inbound       | consensus::inbound                          | below peer handle election read cached monitor leadership feature_level membership
-above         | consensus batcher service frontend node offline fuzzing | below peer handle forward retention bootstrap election read cached monitor leadership feature_level membership proposer inbound
+inbound       | consensus::inbound                          | below peer handle election read history cached monitor leadership feature_level membership
+above         | consensus batcher service frontend node offline fuzzing | below peer handle forward retention bootstrap election read history cached monitor leadership feature_level membership proposer inbound
 ";
 
 /// The layers of the root package, lowest first.

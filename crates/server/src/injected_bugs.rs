@@ -56,10 +56,14 @@ pub(crate) enum Bug {
     UnprovedGivenAgain,
     /// A delayed acknowledgement of an earlier append confirms leadership.
     StaleAcknowledgement,
+    /// Nodes do not compare their committed histories.
+    HistoryNotCompared,
+    /// A process is accepted as a member although it is not at that member's address.
+    CopyAccepted,
 }
 
 impl Bug {
-    pub(crate) const ALL: [Self; 20] = [
+    pub(crate) const ALL: [Self; 22] = [
         Self::RangeEnd,
         Self::ReplyBeforeCommit,
         Self::BatchRenumbered,
@@ -80,6 +84,8 @@ impl Bug {
         Self::WindowOpenAfterAdvance,
         Self::UnprovedGivenAgain,
         Self::StaleAcknowledgement,
+        Self::HistoryNotCompared,
+        Self::CopyAccepted,
     ];
 
     /// Returns the name that selects this bug in the environment variable.

@@ -3,6 +3,7 @@
 mod addresses;
 mod auto_join;
 mod bootstrap;
+mod copies;
 mod crash;
 mod feature_levels;
 mod formation;

@@ -17,11 +17,12 @@ use std::time::Duration;
 use openraft::ServerState;
 use openraft::async_runtime::{Instant as _, WatchReceiver as _};
 use openraft::errors::Fatal;
-use openraft::raft::{TransferLeaderRequest, VoteResponse};
+use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use rand::Rng as _;
 use tokio::time::{Instant, sleep_until};
 
 use super::handle::RaftHandle;
+use super::history::HistoryCheck;
 use crate::config::Timing;
 use crate::types::{LogId, TypeConfig, Vote};
 
@@ -102,13 +103,20 @@ impl VoteState {
     }
 }
 
-/// Prepares Raft for a vote or pre-vote request. If this node still hears from its leader, returns
-/// a rejection, which keeps one isolated node from deposing a healthy leader.
+/// Prepares Raft for a vote or pre-vote request. Returns a rejection if the candidate lacks committed
+/// entries, or if this node still hears from a leader that did not transfer its leadership. The
+/// latter keeps one isolated node from deposing a healthy leader.
 pub(super) async fn prepare_for_candidate(
     handle: &RaftHandle,
+    history: &HistoryCheck,
+    request: &VoteRequest<TypeConfig>,
 ) -> Result<Option<VoteResponse<TypeConfig>>, Fatal<TypeConfig>> {
     let state = VoteState::read(handle).await?;
-    if (state.lease_left(handle, None)).is_some_and(|left| !left.is_zero()) {
+    let has_leader = (state.lease_left(handle, None)).is_some_and(|left| !left.is_zero());
+    if has_leader && request.leadership_transfer {
+        return Ok(None);
+    }
+    if has_leader || !history.accepts_candidate(request.vote, request.last_log_id) {
         return Ok(Some(VoteResponse::new(
             state.vote,
             state.last_log_id,

@@ -23,15 +23,19 @@ use super::cached::WindowCache;
 use super::election::prepare_for_candidate;
 use super::feature_level::LevelCheck;
 use super::handle::RaftHandle;
+use super::history::HistoryCheck;
 use super::leadership::LeaderTransfer;
 use super::membership::MembershipManager;
 use super::monitor::Monitor;
+use super::peer::comparison::{CommitPoint, Comparer as _, Comparison};
 use super::peer::crashes::InboundConnection;
 use super::peer::handler::{ForwardedBatch, PeerService, Snapshot};
 use super::peer::handshake::{PeerIdentity, PeerRefusal};
 use super::peer::messages::{Call, ClusterView, NodeStatus, ReadIndexReply, Reply};
-use super::peer::rollback_guard::{BootInfo, PeerProcessGuard};
+use super::peer::rollback_guard::BootInfo;
 use super::read::Reads;
+#[cfg(test)]
+use crate::injected_bugs::Bug;
 use crate::store::{FormationRecord, SnapshotInbox};
 use crate::types::{Incarnation, Leadership, LogId, Member, NodeId, TypeConfig, Vote};
 
@@ -40,6 +44,7 @@ use crate::types::{Incarnation, Leadership, LogId, Member, NodeId, TypeConfig, V
 pub(crate) struct Inbound {
     pub(super) handle: Arc<RaftHandle>,
     pub(super) reads: Arc<Reads>,
+    pub(super) history: Arc<HistoryCheck>,
     pub(super) cached: Arc<WindowCache>,
     pub(super) transfer: Arc<LeaderTransfer>,
     pub(super) monitor: Arc<Monitor>,
@@ -119,16 +124,36 @@ impl PeerService for Inbound {
         self.handle.peers().boot_info()
     }
 
-    fn register_process(
+    fn admit_process(
         &self,
         peer: PeerIdentity,
         boot_info: BootInfo,
         at: SocketAddr,
-    ) -> Result<PeerProcessGuard, PeerRefusal> {
-        self.handle
-            .peers()
-            .rollback_guard()
-            .register_process(peer, boot_info, at)
+    ) -> Result<(), PeerRefusal> {
+        let (peers, membership) = (self.handle.peers(), self.handle.membership());
+        // Raft publishes its stored membership only after it has started.
+        let is_starting = membership.log_id().is_none() && self.handle.tables().applied().is_some();
+        if is_starting || self.history.conflict().is_some() {
+            return Err(PeerRefusal::Starting);
+        }
+        peers.rollback_guard().check_process(peer, boot_info)?;
+        #[cfg(test)]
+        if Bug::CopyAccepted.is_injected() {
+            return Ok(());
+        }
+        // A node that joined after the end of this node's log has no known address.
+        membership.get_node(&peer.node).map_or(Ok(()), |member| {
+            let link = peers.link(peer.node, member);
+            link.admit(peer.node, boot_info.process, at)
+        })
+    }
+
+    async fn compare(&self, from: NodeId, other: CommitPoint) -> Comparison {
+        self.history.serve_comparison(from, other).await
+    }
+
+    async fn wait_for_halt(&self) {
+        self.history.wait_for_conflict().await;
     }
 
     fn register_connection(&self, peer: NodeId) -> Option<InboundConnection> {
@@ -139,9 +164,9 @@ impl PeerService for Inbound {
         &self,
         request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
-        match prepare_for_candidate(&self.handle).await? {
-            Some(rejection) if !request.leadership_transfer => Ok(rejection),
-            _ => self.handle.raft().vote(request).await,
+        match prepare_for_candidate(&self.handle, &self.history, &request).await? {
+            Some(rejection) => Ok(rejection),
+            None => self.handle.raft().vote(request).await,
         }
     }
 
@@ -149,7 +174,7 @@ impl PeerService for Inbound {
         &self,
         request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
-        match prepare_for_candidate(&self.handle).await? {
+        match prepare_for_candidate(&self.handle, &self.history, &request).await? {
             Some(rejection) => Ok(rejection),
             None => self.handle.raft().pre_vote(request).await,
         }
@@ -168,6 +193,18 @@ impl PeerService for Inbound {
     ) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, Fatal<TypeConfig>>> + Send + 'static
     {
         let accepted = self.handle.last_append().clone();
+        let history = Arc::clone(&self.history);
+        // Ending the stream closes the connection.
+        let requests = requests.take_while(move |request| {
+            let leader = history.contradicted_by(request);
+            let contradicted = leader.map(|leader| (Arc::clone(&history), leader));
+            async move {
+                if let Some((history, leader)) = &contradicted {
+                    Box::pin(history.compare_again(*leader)).await;
+                }
+                contradicted.is_none()
+            }
+        });
         let results = self.handle.raft().stream_append(requests.boxed());
         results.inspect(move |result| {
             if matches!(result, Ok(Ok(_))) {
@@ -178,6 +215,10 @@ impl PeerService for Inbound {
 
     fn snapshots(&self) -> &SnapshotInbox {
         &self.snapshots
+    }
+
+    async fn accepts_snapshot(&self, vote: Vote, snapshot: &Snapshot) -> bool {
+        self.history.accepts_snapshot(vote, snapshot).await
     }
 
     async fn install(

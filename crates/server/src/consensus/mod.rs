@@ -14,8 +14,9 @@
 //! | `handle` | `RaftHandle`: Raft, the peers, the applied state and the known leader |
 //! | `forward`, `retention` | Admin calls that only the leader serves; the limits of the log |
 //! | `bootstrap/`, `raft_config` | The first start of a cluster; openraft's configuration |
-//! | `election` | The election timer, and the rejection of needless candidates |
 //! | `read/` | `Reads`: leadership confirmation and linearizable reads |
+//! | `history` | `HistoryCheck`: conflicts between the committed histories of nodes |
+//! | `election` | The election timer, and the rejection of needless candidates |
 //! | `cached/` | `WindowCache`: windows of cached sequences, granted from memory |
 //! | `leadership/` | `LeaderTransfer`: leadership transfer and disk failover |
 //! | `monitor/` | `Monitor`: status, events and divergence detection |
@@ -42,6 +43,7 @@ mod election;
 mod feature_level;
 mod forward;
 mod handle;
+mod history;
 mod inbound;
 mod latency;
 mod leadership;
@@ -76,6 +78,7 @@ pub(crate) use leadership::transfer::LeaderTransferError;
 pub(crate) use membership::MemberError;
 pub(crate) use monitor::divergence::DivergenceError;
 pub(crate) use monitor::progress::Progress;
+pub(crate) use peer::comparison::HistoryConflict;
 pub(crate) use peer::foreign_dials::{ForeignDials, redial_time};
 pub(crate) use peer::handler::ForwardedBatch;
 pub(crate) use peer::listener::Listener;
@@ -98,10 +101,12 @@ pub(crate) use retention::Retention;
 use self::cached::WindowCache;
 use self::feature_level::LevelCheck;
 use self::handle::{Changes, RaftHandle};
+use self::history::HistoryCheck;
 use self::leadership::LeaderTransfer;
 use self::membership::MembershipManager;
 use self::monitor::Monitor;
 use self::peer::append::LagLimit;
+use self::peer::comparison::Comparer as _;
 use self::peer::messages::LogStatus;
 use self::raft_config::raft_config;
 use self::read::Reads;
@@ -120,6 +125,7 @@ use crate::types::{Leadership, LogId, Member, NodeId, StoredMembership, TypeConf
 pub(crate) struct Consensus {
     handle: Arc<RaftHandle>,
     reads: Arc<Reads>,
+    history: Arc<HistoryCheck>,
     cached: Arc<WindowCache>,
     transfer: Arc<LeaderTransfer>,
     monitor: Arc<Monitor>,
@@ -146,6 +152,7 @@ impl Consensus {
         let lag_limit = LagLimit::new(log_size.clone(), retention.kept, retention.lag);
         let network = peers.network(Some(lag_limit));
         machine.hold_log_for_transfers(log_size.clone(), retention.lag.bytes);
+        let digests = log.digests();
         let raft = Raft::build(peers.node(), config, network, log, machine).await?;
         disk.measure(metrics.disk_syncs.clone());
 
@@ -153,6 +160,9 @@ impl Consensus {
         let shared = || Arc::clone(&handle);
         let limiter = ReadLimiter::default();
         let reads = Arc::new(Reads::new(shared(), limiter.clone()));
+        let history = Arc::new(HistoryCheck::new(shared(), Arc::clone(&reads), digests));
+        let comparer = Arc::downgrade(&history);
+        handle.peers().set_comparer(comparer);
         let transfer = Arc::new(LeaderTransfer::new(
             shared(),
             Arc::clone(&reads),
@@ -178,6 +188,7 @@ impl Consensus {
             membership: Arc::new(membership),
             handle,
             reads,
+            history,
             transfer,
             monitor,
         })
@@ -351,6 +362,10 @@ impl Consensus {
         self.monitor.wait_for_divergence().await
     }
 
+    pub(crate) fn history_conflict(&self) -> Option<HistoryConflict> {
+        self.history.conflict()
+    }
+
     // Feature levels.
 
     pub(crate) fn level(&self) -> FeatureLevel {
@@ -420,6 +435,7 @@ impl Inbound {
         Self {
             handle: consensus.handle,
             reads: consensus.reads,
+            history: consensus.history,
             cached: consensus.cached,
             transfer: consensus.transfer,
             monitor: consensus.monitor,

@@ -3,13 +3,15 @@
 
 use tokio::sync::mpsc;
 
-use super::Consensus;
 use super::peer::handler::ForwardedBatch;
 use super::ticks::pause_ticks_while_blocked;
+use super::{Consensus, InitialMembers};
+use crate::host;
+use crate::store::DataDir;
 use crate::tasks::Tasks;
 use crate::telemetry::audit::Audit;
 use crate::telemetry::events::Events;
-use crate::types::{LogId, Member};
+use crate::types::LogId;
 
 impl Consensus {
     /// Confirms leadership for reads and cached leases.
@@ -45,14 +47,14 @@ impl Consensus {
         self.snapshot_trigger.run().await;
     }
 
-    /// Spawns the tasks that are not on the path of a request. If `own` is given, the node reports
-    /// those addresses to the leader when the membership has others.
+    /// Spawns the tasks that are not on the path of a request. The node reports its addresses
+    /// in `plan` to the leader when the membership has others.
     pub(crate) fn spawn_maintenance_tasks(
         &self,
         tasks: &Tasks,
         sinks: (Audit, Events),
         started_with: Option<LogId>,
-        own: Option<Member>,
+        plan: InitialMembers,
     ) {
         tasks.spawn(self.clone().maintain_peer_connections());
         tasks.spawn(self.clone().run_election_timer());
@@ -68,9 +70,16 @@ impl Consensus {
         tasks.spawn(async move { this.monitor.emit_leader_events(sinks, started_with).await });
         let this = self.clone();
         tasks.spawn(async move { this.monitor.emit_peer_events(events).await });
-        if let Some(own) = own {
-            let this = self.clone();
-            tasks.spawn(async move { this.membership.announce(own).await });
+        let this = self.clone();
+        tasks.spawn(async move { this.membership.announce(plan).await });
+    }
+
+    /// Waits for a history conflict and records it in the data directory. The node keeps running,
+    /// because its peers and clients learn of the conflict from it.
+    pub(crate) async fn record_history_conflict(self, dir: DataDir) {
+        let conflict = self.history.wait_for_conflict().await.to_string();
+        if let Ok(Err(error)) = host::blocking(move || dir.record_conflict(&conflict)).await {
+            tracing::error!(%error, "cannot record the history conflict; do not restart this node");
         }
     }
 }

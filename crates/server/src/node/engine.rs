@@ -4,7 +4,10 @@
 //! for cached sequences and the maintenance tasks. It returns the [`Service`] that the front ends
 //! call. A real node and a simulated one both start through it.
 
+use std::time::Duration;
+
 use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::batcher::{Batcher, Relay};
@@ -18,14 +21,14 @@ use crate::service::headroom::HeadroomMonitor;
 use crate::service::quota::Quotas;
 use crate::service::{Components, Service};
 use crate::store::{
-    Disk, FailureReceiver, FormationRecord, LogSize, LogStore, RateTracker, SnapshotInbox,
+    DataDir, Disk, FailureReceiver, FormationRecord, LogSize, LogStore, RateTracker, SnapshotInbox,
     StateMachine, Store, StoreClosed, TableReader,
 };
 use crate::tasks::Tasks;
 use crate::telemetry::audit::{Audit, GrantLog};
 use crate::telemetry::events::Events;
 use crate::telemetry::metrics::Metrics;
-use crate::types::{Incarnation, LogId};
+use crate::types::LogId;
 
 /// The parts of an open store that the engine takes over.
 pub(crate) struct EngineStore {
@@ -53,7 +56,9 @@ impl EngineStore {
 pub(crate) struct Engine {
     pub(crate) plan: InitialMembers,
     pub(crate) record: FormationRecord,
-    pub(crate) incarnation: Incarnation,
+    pub(crate) dir: DataDir,
+    /// The time within which a running peer dials this node, or zero if no peer can know its address.
+    pub(crate) redial_time: Duration,
     pub(crate) exposure: Exposure,
     pub(crate) peer_auth: PeerAuth,
     pub(crate) timing: Timing,
@@ -83,7 +88,7 @@ impl Engine {
         let local = LocalNode {
             cluster: self.record.cluster,
             node: self.record.node,
-            incarnation: self.incarnation,
+            incarnation: self.dir.identity().incarnation,
             boot_info: BootInfo {
                 process: rand::random(),
                 position: store.position,
@@ -125,8 +130,9 @@ impl Engine {
         )));
         consensus.run();
         let sinks = (self.audit.clone(), self.events.clone());
-        let own = self.plan.own_member(self.incarnation);
-        consensus.spawn_maintenance_tasks(&self.tasks, sinks, last_log_id, own);
+        consensus.spawn_maintenance_tasks(&self.tasks, sinks, last_log_id, self.plan.clone());
+        self.tasks
+            .spawn(consensus.clone().record_history_conflict(self.dir.clone()));
         consensus.spawn_leader_priority(&self.tasks, self.leader_priority);
         let recovered = self.watch_recovery(consensus.clone(), last_log_id);
         let rate_tracker = RateTracker::new(consensus.tables().clone());
@@ -158,13 +164,22 @@ impl Engine {
     ) -> watch::Receiver<bool> {
         let (recovered, receiver) = watch::channel(false);
         let plan = self.plan.clone();
+        let dialed_by = Instant::now() + self.redial_time;
         self.tasks.spawn(async move {
             // This fails only if Raft has stopped, and then the process exits.
-            if consensus.wait_for_recovery(started_with).await.is_ok() {
-                tracing::info!("recovered");
-                recovered.send_replace(true);
-                consensus.warn_about_non_members(&plan).await;
+            if consensus.wait_for_recovery(started_with).await.is_err() {
+                return;
             }
+            // A sole voter recovers without any peer. Its directory may be a copy from before the
+            // cluster grew, which only a dial from one of the later members can show.
+            let is_alone = consensus.raft().voter_ids().eq([consensus.node()]);
+            let rejection = timeout_at(dialed_by, consensus.wait_for_rejection());
+            if is_alone && started_with.is_some() && rejection.await.is_ok() {
+                return;
+            }
+            tracing::info!("recovered");
+            recovered.send_replace(true);
+            consensus.warn_about_non_members(&plan).await;
         });
         receiver
     }

@@ -281,7 +281,7 @@ impl Node {
         self.failed = Some(failed);
         self.closed = Some(closed);
         let started = self
-            .engine(plan.clone(), record.clone())
+            .engine(plan.clone(), record.clone(), self.redial_time()?)
             .start(store, &inbound)
             .await;
         let (consensus, service) = started
@@ -299,14 +299,20 @@ impl Node {
         })
     }
 
-    fn engine(&self, mut plan: InitialMembers, record: FormationRecord) -> Engine {
+    fn engine(
+        &self,
+        mut plan: InitialMembers,
+        record: FormationRecord,
+        redial_time: Duration,
+    ) -> Engine {
         // The engine announces this entry. The advertised addresses override the cluster file.
         let own = self.sockets.advertised_addresses();
         plan.members.insert(plan.node, own);
         Engine {
             plan,
             record,
-            incarnation: self.dir.identity().incarnation,
+            dir: self.dir.clone(),
+            redial_time,
             exposure: self.sockets.exposure(),
             peer_auth: self.peer_auth.clone(),
             timing: self.config.timing,

@@ -59,7 +59,8 @@ impl Fixture {
         let engine = Engine {
             plan: plan.clone(),
             record: record.clone(),
-            incarnation: data.identity().incarnation,
+            dir: data.clone(),
+            redial_time: Duration::ZERO,
             exposure: Exposure::Secure,
             leader_priority: 0,
             peer_auth: PeerAuth::default(),

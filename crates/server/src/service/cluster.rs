@@ -34,6 +34,7 @@ pub(crate) struct ClusterStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NotReady {
     Starting,
+    HistoryConflict,
     Draining,
     DiskStuck,
     NoLeader,
@@ -57,7 +58,10 @@ impl ServiceHandle {
     /// Succeeds if a request sent now would reach a leader with a quorum and this node's disk is
     /// healthy.
     pub(crate) fn readiness(&self) -> Result<(), NotReady> {
-        let service = self.service().map_err(|_starting| NotReady::Starting)?;
+        let service = self.service().map_err(|error| match error {
+            ServiceError::HistoryConflict(_) => NotReady::HistoryConflict,
+            _ => NotReady::Starting,
+        })?;
         if service.stopping.is_cancelled() {
             return Err(NotReady::Draining);
         }
@@ -81,6 +85,7 @@ impl ServiceHandle {
         context: RequestContext<'_>,
     ) -> Result<ClusterStatus, ServiceError> {
         let service = self.running()?;
+        service.check_history()?;
         let latest = context.deadline.min(Instant::now() + STATUS_TIMEOUT);
         let view = service.consensus.cluster(latest).await?;
         Ok(ClusterStatus {
@@ -118,6 +123,12 @@ impl ServiceHandle {
 }
 
 impl Service {
+    /// Fails if this node has halted because of a history conflict.
+    pub(super) fn check_history(&self) -> Result<(), ServiceError> {
+        let conflict = self.consensus.history_conflict();
+        conflict.map_or(Ok(()), |conflict| Err(Box::new(conflict).into()))
+    }
+
     /// Returns whether this node considers itself the leader. It does not confirm its leadership.
     pub(crate) fn is_leader(&self) -> bool {
         matches!(self.consensus.leader(), Leader::Local(_))

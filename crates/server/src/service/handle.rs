@@ -88,9 +88,11 @@ impl ServiceHandle {
         service.ok_or_else(|| self.absence.clone())
     }
 
-    /// Returns the service, or `Starting` until the table is recovered.
+    /// Returns the service, or `Starting` until the table is recovered. Fails permanently after a
+    /// history conflict.
     pub(crate) fn service(&self) -> Result<Arc<Service>, ServiceError> {
         let service = self.running()?;
+        service.check_history()?;
         let recovered = *service.recovered.borrow();
         recovered.then_some(service).ok_or(ServiceError::Starting)
     }

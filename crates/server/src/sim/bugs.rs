@@ -12,7 +12,7 @@ const SEEDS_MAX: u64 = 200;
 ///
 /// Almost any seed detects the bugs listed with seed 1, so every test run checks them. It also
 /// checks `StaleAcknowledgement`, which shows that the delay faults work.
-const FOUND_BY: [(Bug, u64); 16] = [
+const FOUND_BY: [(Bug, u64); 18] = [
     (Bug::RangeEnd, 1),
     (Bug::ReplyBeforeCommit, 3),
     (Bug::BatchRenumbered, 13),
@@ -29,6 +29,8 @@ const FOUND_BY: [(Bug, u64); 16] = [
     (Bug::WindowOpenAfterAdvance, 1),
     (Bug::WindowsKept, 1),
     (Bug::StaleAcknowledgement, 1),
+    (Bug::HistoryNotCompared, 2),
+    (Bug::CopyAccepted, 2),
 ];
 
 /// The bugs that unit tests detect instead. The simulation has too few workers to fill a queue. It

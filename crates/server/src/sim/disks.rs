@@ -17,7 +17,7 @@ const NEVER: u64 = u64::MAX;
 /// The disk under one node's store.
 #[derive(Debug, Clone)]
 pub(super) struct MachineDisk {
-    database: MemoryDisk,
+    pub(super) database: MemoryDisk,
     /// The number of write steps until the power is cut.
     cut_in: Arc<AtomicU64>,
 }

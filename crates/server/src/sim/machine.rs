@@ -5,10 +5,12 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::error::Error;
+use std::fs;
 use std::future::pending;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use axum::ServiceExt;
 use axum::extract::Request;
@@ -110,6 +112,13 @@ impl Machine {
         }
     }
 
+    /// Replaces this machine's disk with a snapshot of another machine's.
+    pub(super) fn copy_disk_from(&self, source: &Self) {
+        self.disk.database.copy_from(&source.disk.database);
+        drop(fs::remove_dir_all(&self.directory));
+        copy_tree(&source.directory, &self.directory);
+    }
+
     /// Runs a node until its power is cut or it exits on its own. Records the reason for an exit.
     pub(super) async fn run(self) -> turmoil::Result {
         let tasks = Tasks::default();
@@ -151,7 +160,8 @@ impl Machine {
         let engine = Engine {
             plan: plan.clone(),
             record: record.clone(),
-            incarnation: dir.identity().incarnation,
+            dir: dir.clone(),
+            redial_time: Duration::ZERO,
             exposure: Exposure::Secure,
             leader_priority: 0,
             peer_auth: PeerAuth::default(),
@@ -209,6 +219,18 @@ async fn wait_for_exit_reason(
         refused = refused => error_chain(&refused),
         diverged = consensus.wait_for_divergence() => error_chain(&diverged),
         disowned = consensus.wait_for_rejection() => error_chain(&disowned),
+    }
+}
+
+fn copy_tree(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let (path, copy) = (entry.path(), to.join(entry.file_name()));
+        if path.is_dir() {
+            copy_tree(&path, &copy);
+        } else {
+            fs::copy(path, copy).unwrap();
+        }
     }
 }
 

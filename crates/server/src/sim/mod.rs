@@ -12,6 +12,7 @@
 //! (`seeded.c`) that implements this function from the seed.
 
 mod bugs;
+mod copies;
 mod delay;
 mod deposed;
 mod disks;
@@ -32,11 +33,15 @@ mod workers;
 #[test]
 fn one_seed_holds() {
     let seed = processes::setting("SEED").unwrap_or(1);
-    let run = run::run(seed);
+    let mut run = run::run(seed);
 
     processes::write_results(&run);
     let broken = invariants::violations(&run);
     assert!(broken.is_empty(), "seed {seed}:\n{}", broken.join("\n"));
+    for kind in copies::run(seed, run.nodes) {
+        run.happened.insert(kind, 1);
+    }
+    processes::write_results(&run);
 }
 
 /// `HIGHWATER_TEST_SIM_SEEDS` sets the number of seeds, and `HIGHWATER_TEST_SIM_FIRST` the first

@@ -118,6 +118,11 @@ impl Observer {
         self.seen().running[&node].clone()
     }
 
+    /// Returns the consensus components of all running nodes.
+    pub(super) fn running(&self) -> BTreeMap<u64, Consensus> {
+        self.seen().running.clone()
+    }
+
     /// Returns the node that considers itself leader, preferring the highest term.
     pub(super) fn leader(&self) -> Option<u64> {
         self.leadership().map(|(_, id)| id)

@@ -10,6 +10,7 @@ use std::thread;
 
 use serde::{Deserialize, Serialize};
 
+use super::copies;
 use super::faults::Fault;
 use super::run::Run;
 use crate::injected_bugs::{Bug, INJECTED_BUG_VARIABLE};
@@ -214,14 +215,11 @@ pub(super) fn tally(ended: &[SeedResult]) {
             .filter_map(|ended| ended.stats.happened.get(kind));
         counts.sum()
     };
-    let missing: Vec<_> = Fault::KINDS
-        .iter()
-        .filter(|kind| happened(kind) == 0)
-        .collect();
+    let kinds = || Fault::KINDS.iter().chain(&copies::KINDS);
+    let missing: Vec<_> = kinds().filter(|kind| happened(kind) == 0).collect();
     let grants: usize = ended.iter().map(|ended| ended.stats.grants).sum();
     let requests: usize = ended.iter().map(|ended| ended.stats.requests).sum();
-    let counts: Vec<String> = Fault::KINDS
-        .iter()
+    let counts: Vec<String> = kinds()
         .map(|kind| format!("{kind}: {}", happened(kind)))
         .collect();
     println!(

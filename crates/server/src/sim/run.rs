@@ -41,6 +41,7 @@ const PROBER: &str = "prober";
 /// The observations and faults of a finished run.
 #[derive(Debug)]
 pub(super) struct Run {
+    pub(super) nodes: u64,
     pub(super) seen: Observations,
     /// The periods in which a node could not reach a majority.
     pub(super) cut_off: Vec<Isolation>,
@@ -107,6 +108,7 @@ pub(super) fn run(seed: u64) -> Run {
     let seen = world.board.take();
     drop(world.sim);
     Run {
+        nodes,
         seen,
         cut_off: world.cut_off,
         happened: world.happened,

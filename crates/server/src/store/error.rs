@@ -21,6 +21,10 @@ use crate::types::{LogId, NodeId};
 pub(crate) const RECOVERY_ADVICE: &str =
     "put back the data directory exactly as the node left it, or replace the node with a new one";
 
+/// The advice for a history conflict.
+pub(crate) const CONFLICT_ADVICE: &str = "stop all nodes, back up each data directory with \
+    highwater backup --from-dir, and restore a new cluster above the highest marks";
+
 /// An error opening a data directory or its store. A failed open repairs nothing, although sled
 /// writes its own bookkeeping when it opens.
 #[derive(Debug, thiserror::Error)]
@@ -89,6 +93,15 @@ pub enum StoreError {
         /// The node id that the record assigns to this directory.
         node: NodeId,
         /// The data directory.
+        path: PathBuf,
+    },
+    /// The node has found that members committed different histories.
+    #[error(
+        "{path} records a history conflict: data directories were rolled back or copied, and this \
+         cluster would grant ids twice; {CONFLICT_ADVICE}"
+    )]
+    HistoryConflict {
+        /// The file that records the conflict.
         path: PathBuf,
     },
     /// The store was opened before the node formed or joined a cluster.

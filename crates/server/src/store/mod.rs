@@ -52,11 +52,12 @@ pub use disk::init::{InitError, init};
 #[cfg(test)]
 pub(crate) use disk::io_hook::IoHook;
 pub(crate) use disk::space::DiskSpace;
-pub(crate) use error::{RECOVERY_ADVICE, StoreError};
+pub(crate) use error::{CONFLICT_ADVICE, RECOVERY_ADVICE, StoreError};
 pub(crate) use failure::{FailureReceiver, StoreFailure};
 pub use inspect::report::{EntryView, Inspection, Verdict, VoteView};
 pub use inspect::{InspectError, inspect};
 pub(crate) use log::LogStore;
+pub(crate) use log::digests::LogDigests;
 pub(crate) use log::size::{LogSize, LogSpan};
 #[cfg(test)]
 pub(crate) use snapshot::file::testing;

@@ -85,6 +85,7 @@ pub(super) fn recover(
     closed: oneshot::Sender<()>,
 ) -> Result<RecoveredStore, StoreError> {
     let owner = owner(dir.identity(), dir.path())?;
+    super::disk::conflict::check_none(dir.path())?;
     let paths = Paths::of(dir.path());
     create_if_new(dir, &paths, owner)?;
     let VerifiedStore {

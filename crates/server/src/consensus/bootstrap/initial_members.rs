@@ -18,9 +18,9 @@ pub(crate) struct InitialMembers {
 }
 
 impl InitialMembers {
-    /// Returns this node's membership entry with the given incarnation.
-    pub(crate) fn own_member(&self, incarnation: Incarnation) -> Option<Member> {
-        let MemberAddresses { api, peer } = self.members.get(&self.node)?.clone();
+    /// Returns a listed node's membership entry with the given incarnation.
+    pub(crate) fn member(&self, node: NodeId, incarnation: Incarnation) -> Option<Member> {
+        let MemberAddresses { api, peer } = self.members.get(&node)?.clone();
         Some(Member {
             api,
             peer,

@@ -5,11 +5,13 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use highwater_common::sync::IgnorePoison as _;
 use tokio::time::{Instant, sleep};
 
 use super::reconciler::{RECONCILE_INTERVAL, SELF_CHECK_INTERVAL};
 use super::{MemberError, MembershipManager};
+use crate::consensus::bootstrap::initial_members::InitialMembers;
 use crate::consensus::handle::{Leader, left_ms};
 use crate::consensus::peer::messages::{Call, MemberChange, MemberChangeOutcome, Reply};
 use crate::types::{Address, Member, NodeId, StoredMembership};
@@ -43,21 +45,30 @@ impl Contact {
 }
 
 impl MembershipManager {
-    /// Announces this node's addresses whenever the membership may have others. A wildcard in `own`
+    /// Announces this node's addresses whenever the membership may have others. A wildcard in `plan`
     /// stands for a listener without an advertised address.
-    pub(crate) async fn announce(&self, own: Member) {
+    pub(crate) async fn announce(&self, plan: InitialMembers) {
         let node = self.handle.node();
+        let Some(own) = plan.member(node, self.handle.peers().incarnation()) else {
+            return;
+        };
         let mut contact = Contact::Awaited(Instant::now() + SELF_CHECK_INTERVAL);
         loop {
             contact = self.check_contact(contact).await;
             let membership = self.handle.membership();
             let mut pause = RECONCILE_INTERVAL;
+            if contact == Contact::Missing {
+                self.try_listed_addresses(&plan, &membership).await;
+            }
             // A node that is not a member yet will be added with the addresses that it joined with.
             if let Some(recorded) = membership.get_node(&node) {
                 let wanted = self.wanted_entry(&own, recorded, &membership).await;
                 if wanted != *recorded || contact == Contact::Missing {
                     if self.announce_to_all(&membership, &wanted).await {
                         contact = Contact::Established;
+                    } else if wanted.peer != recorded.peer && self.is_warning_due("moved") {
+                        let (old, new) = (&recorded.peer, &wanted.peer);
+                        tracing::info!(%old, %new, "waiting for the members to accept this node's new address");
                     }
                 } else if contact == Contact::Established {
                     pause = SELF_CHECK_INTERVAL;
@@ -65,6 +76,19 @@ impl MembershipManager {
             }
             sleep(pause).await;
         }
+    }
+
+    /// Tries the addresses in the cluster file for the members that have left their recorded ones.
+    async fn try_listed_addresses(&self, plan: &InitialMembers, membership: &StoredMembership) {
+        let others = membership.nodes().filter(|(id, _)| **id != plan.node);
+        let attempts = others.map(async |(id, recorded)| {
+            if let Some(listed) = plan.member(*id, recorded.incarnation) {
+                let listed = listed.or_recorded(recorded);
+                let peers = self.handle.peers();
+                peers.try_address(*id, recorded, &listed).await;
+            }
+        });
+        join_all(attempts.collect::<Vec<_>>()).await;
     }
 
     async fn check_contact(&self, before: Contact) -> Contact {

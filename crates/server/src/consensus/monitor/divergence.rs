@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::Monitor;
 use crate::consensus::latency::Sample;
 use crate::consensus::peer::messages::{ClusterView, NodeStatus};
+use crate::store::CONFLICT_ADVICE;
 use crate::table::StateHash;
 use crate::types::{LogId, NodeId};
 
@@ -27,8 +28,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "node {node} has diverged from the other replicas (I8): after entry {index} its state hash \
-     is {own}, but a majority of nodes have {peer_hash}. The cause is faulty memory or a faulty \
-     binary: restart the node, and replace the machine if this happens again"
+     is {own}, but a majority of nodes have {peer_hash}. If data directories were rolled back \
+     or copied, {CONFLICT_ADVICE}. Otherwise the cause is faulty memory or a faulty binary: restart \
+     the node, and replace the machine if this happens again"
 )]
 pub struct DivergenceError {
     /// This node.

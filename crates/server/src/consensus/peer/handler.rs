@@ -1,5 +1,6 @@
 //! The interface between the peer port and Raft: the operations that a node serves to its peers.
 
+use std::future::{pending, ready};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -13,10 +14,11 @@ use openraft::raft::{
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
+use super::comparison::{CommitPoint, Comparison, Verdict};
 use super::crashes::InboundConnection;
 use super::handshake::{PeerIdentity, PeerRefusal};
 use super::messages::{Call, ClusterView, ForwardReply, NodeStatus, ReadIndexReply, Reply};
-use super::rollback_guard::{BootInfo, PeerProcessGuard};
+use super::rollback_guard::BootInfo;
 use crate::store::{SnapshotFile, SnapshotInbox};
 use crate::telemetry::trace::Span;
 use crate::types::{Incarnation, Leadership, Member, NodeId, TypeConfig, Vote};
@@ -53,14 +55,34 @@ pub(crate) trait PeerService: Clone + Send + Sync + 'static {
     /// Returns this process's id and its durable position at startup.
     fn boot_info(&self) -> BootInfo;
 
-    /// Checks a peer that connects from the address `at`, and marks its process as connected. Fails
-    /// if the peer was rolled back or another of its processes is connected.
-    fn register_process(
+    /// Checks whether the process that connects from the address `at` may act as the peer. Fails if
+    /// it was rolled back, or is not the process at the peer's address.
+    fn admit_process(
         &self,
-        peer: PeerIdentity,
-        boot_info: BootInfo,
-        at: SocketAddr,
-    ) -> Result<PeerProcessGuard, PeerRefusal>;
+        _peer: PeerIdentity,
+        _boot_info: BootInfo,
+        _at: SocketAddr,
+    ) -> Result<(), PeerRefusal> {
+        Ok(())
+    }
+
+    /// Compares this node's committed history with that of the node `from`.
+    fn compare(
+        &self,
+        _from: NodeId,
+        _other: CommitPoint,
+    ) -> impl Future<Output = Comparison> + Send {
+        ready(Comparison {
+            boot_info: self.boot_info(),
+            commit_point: CommitPoint::default(),
+            verdict: Verdict::Consistent,
+        })
+    }
+
+    /// Resolves when this node halts because of a history conflict.
+    fn wait_for_halt(&self) -> impl Future<Output = ()> + Send {
+        pending()
+    }
 
     /// Records an accepted connection from the peer for crash detection, until the result is dropped.
     fn register_connection(&self, _peer: NodeId) -> Option<InboundConnection> {
@@ -94,6 +116,15 @@ pub(crate) trait PeerService: Clone + Send + Sync + 'static {
 
     /// Returns the inbox that stores incoming snapshots.
     fn snapshots(&self) -> &SnapshotInbox;
+
+    /// Returns whether a completely received snapshot keeps this node's committed state.
+    fn accepts_snapshot(
+        &self,
+        _vote: Vote,
+        _snapshot: &Snapshot,
+    ) -> impl Future<Output = bool> + Send {
+        ready(true)
+    }
 
     /// Handles Raft's InstallSnapshot for a completely received snapshot.
     fn install(

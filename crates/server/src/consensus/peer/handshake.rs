@@ -9,8 +9,10 @@ use std::net::SocketAddr;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 
-use super::frame::Connection;
+use super::comparison::{CommitPoint, Comparison, HistoryConflict};
+use super::frame::{Connection, Limits};
 use super::listener::CONNECTIONS_MAX;
 use super::messages::PROTOCOL_VERSION;
 use super::probe::{Probe, ProbeReply};
@@ -65,6 +67,8 @@ pub(crate) enum Hello {
     Peer(PeerHello),
     /// A bootstrap probe, which does not require the sender to be in a cluster.
     Probe(Probe),
+    /// A request to compare committed histories, with the caller's history.
+    Compare(PeerHello, CommitPoint),
 }
 
 /// The listener's reply to a [`Hello`].
@@ -76,6 +80,8 @@ pub(crate) enum HelloReply {
     Refused(PeerRefusal),
     /// The reply to a probe. The connection will close.
     Probed(ProbeReply),
+    /// The reply to a comparison. The connection will close.
+    Compared(Comparison),
 }
 
 /// The reason why a node rejects a peer connection. Messages are worded for the rejected node.
@@ -95,8 +101,8 @@ pub(crate) enum PeerRefusal {
     /// The listener has not adopted a formation record yet.
     #[error("the peer is not part of a cluster yet")]
     NotFormed,
-    /// The listener has a formation record, but Raft is not running yet.
-    #[error("the peer is still starting")]
+    /// Raft is not running yet, or the listener has not yet found the caller at its address.
+    #[error("the peer is still starting, or has not reached this node at its address yet")]
     Starting,
     /// The nodes belong to different clusters.
     #[error("cluster id mismatch (remote {remote}, local {local}): check the peer addresses")]
@@ -199,7 +205,10 @@ impl PeerRefusal {
 /// The failure of a handshake.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandshakeError {
-    /// The peer did not reply in time.
+    /// No connection could be opened.
+    #[error(transparent)]
+    Unreachable(io::Error),
+    /// The peer accepted the connection, but did not reply in time.
     #[error("the handshake timed out")]
     TimedOut,
     /// Peer authentication failed.
@@ -220,6 +229,19 @@ pub(crate) enum HandshakeError {
     /// The reply does not match the request.
     #[error("unexpected handshake response")]
     Unexpected,
+    /// The nodes have committed different histories.
+    #[error(transparent)]
+    Conflict(#[from] HistoryConflict),
+    /// One of the nodes is a copy from the time when it was the only voter.
+    #[error("a node is using a copy of its data directory from when it was the only voter")]
+    Outgrown,
+}
+
+/// Opens a connection to a peer's address.
+pub(crate) async fn connect(address: &Address, limits: Limits) -> Result<Socket, HandshakeError> {
+    let socket = timeout(limits.connect, Socket::connect(address)).await;
+    let socket = socket.unwrap_or_else(|_elapsed| Err(io::ErrorKind::TimedOut.into()));
+    socket.map_err(HandshakeError::Unreachable)
 }
 
 /// Connects to a peer and completes the handshake.
@@ -244,7 +266,7 @@ pub(super) async fn greet(
     match reply {
         HelloReply::Accepted(boot_info) => Ok((connection.admit(), boot_info)),
         HelloReply::Refused(refusal) => Err(refusal.into()),
-        HelloReply::Probed(_) => Err(HandshakeError::Unexpected),
+        HelloReply::Probed(_) | HelloReply::Compared(_) => Err(HandshakeError::Unexpected),
     }
 }
 

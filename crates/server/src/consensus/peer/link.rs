@@ -3,30 +3,37 @@
 
 use std::future::pending;
 use std::io;
-use std::sync::Arc;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
+use highwater_common::sync::IgnorePoison as _;
 use rand::Rng;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{debug, info, warn};
 
 use super::channel::Channel;
+use super::comparison::Comparer;
 use super::crashes::CrashDetector;
 use super::frame::{Connection, Limits};
 use super::handshake::{self, HandshakeError, PeerHello, PeerRefusal, Purpose};
-use super::rollback_guard::{PeerProcessGuard, RollbackGuard};
-use crate::host::Socket;
+use super::occupant::Occupant;
+use super::rollback_guard::{BootInfo, RollbackGuard};
 #[cfg(test)]
 use crate::injected_bugs::Bug;
 use crate::security::PeerAuth;
 use crate::tasks::Tasks;
-use crate::types::Address;
+use crate::types::{Address, NodeId};
 
 /// The delay after a link's first failed attempt. A process that is exiting may still accept one
 /// connection, and only the refusal of the next one shows that it is gone.
 const FIRST_REDIAL: Duration = Duration::from_millis(1);
+
+/// The number of comparisons that a peer must close without a reply to be taken for an older
+/// release. The network can close one too.
+const COMPARISON_ATTEMPTS: u32 = 2;
 
 /// The number of consecutive short connections from which a link no longer logs each one.
 const FLAPS_LOGGED: u32 = 3;
@@ -35,7 +42,32 @@ const FLAPS_LOGGED: u32 = 3;
 #[derive(Debug)]
 pub(crate) struct Link {
     state: watch::Receiver<State>,
+    target: Arc<Target>,
     _end: DropGuard,
+}
+
+/// The checks that all links of a node share.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct PeerChecks {
+    pub(super) rollback_guard: RollbackGuard,
+    pub(super) crashes: CrashDetector,
+    /// Set once Raft is built. The reference is weak because the comparer owns the links.
+    pub(super) comparer: Arc<OnceLock<Weak<dyn Comparer>>>,
+}
+
+/// What a link and its background task know about the dialed address.
+#[derive(Debug, Default)]
+struct Target {
+    occupant: Mutex<Occupant>,
+    /// Ends the pause before the next attempt.
+    redial: Notify,
+}
+
+impl Target {
+    fn occupant(&self) -> MutexGuard<'_, Occupant> {
+        // No code panics while holding this lock.
+        self.occupant.lock().ignore_poison()
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -63,17 +95,18 @@ impl Link {
         hello: PeerHello,
         limits: Limits,
         tasks: &Tasks,
-        (rollback_guard, crashes): (&RollbackGuard, &CrashDetector),
+        checks: &PeerChecks,
     ) -> Self {
         let (sender, state) = watch::channel(State::Connecting);
         let end = CancellationToken::new();
         let ended = end.clone();
+        let target = Arc::<Target>::default();
         let reconnector = Reconnector {
             address,
             hello,
             limits,
-            rollback_guard: rollback_guard.clone(),
-            crashes: (hello.purpose == Purpose::Calls).then(|| crashes.clone()),
+            checks: checks.clone(),
+            target: Arc::clone(&target),
             peer_auth,
             state: sender,
             retry: Retry::for_link(limits),
@@ -85,8 +118,36 @@ impl Link {
         });
         Self {
             state,
+            target,
             _end: end.drop_guard(),
         }
+    }
+
+    /// Checks whether a process that connects from `at` may act as this link's member `node`.
+    pub(crate) fn admit(
+        &self,
+        node: NodeId,
+        process: u64,
+        at: SocketAddr,
+    ) -> Result<(), PeerRefusal> {
+        let admitted = self.target.occupant().admit(node, process, at);
+        // The member may have just restarted.
+        admitted.inspect_err(|_| self.target.redial.notify_one())
+    }
+
+    /// Returns whether the member has left this link's address.
+    pub(super) fn is_vacant(&self) -> bool {
+        self.target.occupant().is_vacant()
+    }
+
+    /// Returns whether the member has had its chance to report its history.
+    pub(crate) fn was_dialed(&self) -> bool {
+        self.target.occupant().was_dialed()
+    }
+
+    /// Returns whether the connection is open, to a release that compares histories.
+    pub(crate) fn compares_histories(&self) -> bool {
+        self.is_up() == Some(true) && self.target.occupant().compares_histories
     }
 
     /// Returns whether the connection is open, or `None` during the first attempt since startup or
@@ -147,9 +208,8 @@ struct Reconnector {
     address: Address,
     hello: PeerHello,
     limits: Limits,
-    rollback_guard: RollbackGuard,
-    /// Set only for the permanent link, for calls.
-    crashes: Option<CrashDetector>,
+    checks: PeerChecks,
+    target: Arc<Target>,
     peer_auth: PeerAuth,
     state: watch::Sender<State>,
     retry: Retry,
@@ -165,8 +225,10 @@ impl Reconnector {
             let dialed = self.dial().await;
             self.record_attempt(dialed.as_ref().err());
             let down = match dialed {
-                Ok((connection, _process_guard)) => {
+                Ok(connection) => {
+                    self.target.occupant().connected_at = Some(connection.peer);
                     let down = self.run_connection(connection).await;
+                    self.target.occupant().connected_at = None;
                     #[cfg(test)]
                     if Bug::LinkNotReopened.is_injected() {
                         pending::<()>().await;
@@ -178,7 +240,10 @@ impl Reconnector {
             match down {
                 Some(reason) => {
                     self.state.send_replace(State::Down(reason.into()));
-                    sleep(self.retry.next().unwrap_or(self.limits.retry_max)).await;
+                    let pause = self.retry.next().unwrap_or(self.limits.retry_max);
+                    // Two nodes that reject each other's process must not redial without a pause.
+                    sleep(pause / 4).await;
+                    drop(timeout(pause - pause / 4, self.target.redial.notified()).await);
                 }
                 None => {
                     self.state.send_replace(State::Connecting);
@@ -187,33 +252,70 @@ impl Reconnector {
         }
     }
 
-    async fn dial(&self) -> Result<(Connection, Option<PeerProcessGuard>), HandshakeError> {
-        let timed_out = |_elapsed| HandshakeError::TimedOut;
-        let socket = timeout(self.limits.connect, Socket::connect(&self.address));
-        let socket = socket.await.map_err(timed_out)??;
+    async fn dial(&self) -> Result<Connection, HandshakeError> {
+        let is_skipped = self.compare_histories().await?;
+        let socket = handshake::connect(&self.address, self.limits).await?;
         let greeted = handshake::greet(socket, &self.peer_auth, &self.address, self.hello);
         let (connection, boot_info) = timeout(self.limits.handshake, greeted)
             .await
-            .map_err(timed_out)??;
-        let to = self.hello.to;
-        self.rollback_guard.record_acceptance(to.node);
-        let process_guard = self
-            .rollback_guard
-            .register_process(to, boot_info, connection.peer)?;
-        let is_kept = self.hello.purpose == Purpose::Calls;
-        Ok((connection, is_kept.then_some(process_guard)))
+            .map_err(|_elapsed| HandshakeError::TimedOut)??;
+        let peer = self.hello.to.node;
+        self.checks.rollback_guard.record_acceptance(peer);
+        self.register(boot_info)?;
+        if is_skipped && self.target.occupant().compares_histories {
+            return Err(PeerRefusal::Starting.into());
+        }
+        Ok(connection)
     }
 
-    /// Reports to the crash detector whether the peer's machine refused the connection.
+    /// Compares histories with the peer. The peer accepts no connection from a new process until it
+    /// has done the same, so only the permanent link compares. A halted node opens no connection.
+    ///
+    /// Returns whether the comparison was skipped, because the peer seems to run an older release.
+    async fn compare_histories(&self) -> Result<bool, HandshakeError> {
+        let comparer = self.checks.comparer.get().and_then(Weak::upgrade);
+        if let Some(conflict) = comparer.as_ref().and_then(|comparer| comparer.conflict()) {
+            return Err(conflict.into());
+        }
+        let Some(comparer) = comparer.filter(|_| self.is_permanent()) else {
+            return Ok(false);
+        };
+        for _ in 0..COMPARISON_ATTEMPTS {
+            match comparer.compare_with(&self.address, self.hello).await {
+                Ok(boot_info) => {
+                    self.register(boot_info)?;
+                    self.target.occupant().compares_histories = true;
+                    return Ok(false);
+                }
+                Err(HandshakeError::Connection(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(true)
+    }
+
+    fn register(&self, boot_info: BootInfo) -> Result<(), PeerRefusal> {
+        let rollback_guard = &self.checks.rollback_guard;
+        rollback_guard.register_process(self.hello.to, boot_info)?;
+        self.target.occupant().record_process(boot_info.process);
+        Ok(())
+    }
+
+    /// Records whether the peer was at its address, and whether its machine refused the connection.
     fn record_attempt(&self, error: Option<&HandshakeError>) {
-        let Some(crashes) = &self.crashes else { return };
+        if !self.is_permanent() {
+            return;
+        }
+        if let Some(error) = error {
+            self.target.occupant().record_failure(error);
+        }
         match error {
-            Some(HandshakeError::Connection(error))
+            Some(HandshakeError::Unreachable(error))
                 if error.kind() == io::ErrorKind::ConnectionRefused =>
             {
-                crashes.record_refusal(self.hello.to.node);
+                self.checks.crashes.record_refusal(self.hello.to.node);
             }
-            _ => crashes.clear_refusal(self.hello.to.node),
+            _ => self.checks.crashes.clear_refusal(self.hello.to.node),
         }
     }
 
@@ -222,7 +324,7 @@ impl Reconnector {
     /// the caller backs off.
     async fn run_connection(&mut self, connection: Connection) -> Option<String> {
         let peer = self.hello.to.node;
-        if self.should_log() && (self.flaps <= FLAPS_LOGGED || self.reported.is_some()) {
+        if self.is_permanent() && (self.flaps <= FLAPS_LOGGED || self.reported.is_some()) {
             info!(%peer, "peer connected");
         }
         self.reported = None;
@@ -236,7 +338,7 @@ impl Reconnector {
         } else {
             0
         };
-        if self.should_log() && self.flaps <= FLAPS_LOGGED {
+        if self.is_permanent() && self.flaps <= FLAPS_LOGGED {
             warn!(%peer, error = %ended, "peer connection lost");
         }
         if opened.elapsed() < self.limits.established {
@@ -251,10 +353,11 @@ impl Reconnector {
     fn report(&mut self, error: &HandshakeError) -> String {
         let reason = error.to_string();
         if let HandshakeError::Refused(refusal) = error {
-            self.rollback_guard
+            self.checks
+                .rollback_guard
                 .record_refusal(&self.hello, *refusal, self.limits);
         }
-        if self.reported.as_ref() == Some(&reason) || !self.should_log() {
+        if self.reported.as_ref() == Some(&reason) || !self.is_permanent() {
             return reason;
         }
         let peer = self.hello.to.node;
@@ -269,9 +372,9 @@ impl Reconnector {
         reason
     }
 
-    /// Returns whether this link logs its state. All connections to a peer fail and recover
-    /// together, so only the permanent one, for calls, is logged.
-    fn should_log(&self) -> bool {
+    /// Returns whether this is the permanent link, for calls. All connections to a peer fail and
+    /// recover together, so only this one is logged.
+    fn is_permanent(&self) -> bool {
         self.hello.purpose == Purpose::Calls
     }
 }

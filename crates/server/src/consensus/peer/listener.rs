@@ -30,7 +30,6 @@ use super::handshake::{
 };
 use super::log_throttle::LogThrottle;
 use super::probe::{Probe, ProbeReply};
-use super::rollback_guard::PeerProcessGuard;
 use super::{append, rpc_server, snapshot_transfer};
 use crate::config::Timing;
 use crate::host::{Socket, SocketListener};
@@ -113,7 +112,6 @@ struct AcceptedPeer<S> {
     connection: Connection,
     hello: PeerHello,
     service: S,
-    process_guard: PeerProcessGuard,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -143,8 +141,8 @@ impl<S: PeerService> PeerAcceptor<S> {
         }
     }
 
-    /// Authenticates the connection and replies to its first frame. Returns `None` for a probe or a
-    /// rejected peer.
+    /// Authenticates the connection and replies to its first frame. Returns `None` unless the
+    /// connection stays open.
     async fn run_handshake(
         &self,
         socket: Socket,
@@ -171,42 +169,54 @@ impl<S: PeerService> PeerAcceptor<S> {
             }
             Err(error) => return Err(error),
         };
-        match hello {
-            Hello::Probe(probe) => {
-                let reply = self.reply_to_probe(&probe);
-                handshake::reply(&mut connection, &reply).await?;
-                Ok(None)
-            }
+        let reply = match hello {
+            Hello::Probe(probe) => self.reply_to_probe(&probe),
+            Hello::Compare(hello, other) => match self.check_identity(&hello) {
+                // Reply even if the disk is slow. The dialer would take a closed connection for an
+                // older release, and connect without a comparison.
+                Ok(service) => {
+                    timeout(self.limits.connect, service.compare(hello.from.node, other))
+                        .await
+                        .map_or(
+                            HelloReply::Refused(PeerRefusal::Starting),
+                            HelloReply::Compared,
+                        )
+                }
+                Err(refusal) => self.refuse(&hello, refusal),
+            },
             Hello::Peer(hello) => match self.check(&hello, connection.peer) {
-                Ok((service, process_guard, permit)) => {
+                Ok((service, permit)) => {
                     let welcome = HelloReply::Accepted(service.boot_info());
                     handshake::reply(&mut connection, &welcome).await?;
-                    Ok(Some(AcceptedPeer {
+                    return Ok(Some(AcceptedPeer {
                         connection: connection.admit(),
                         hello,
                         service,
-                        process_guard,
                         _permit: permit,
-                    }))
+                    }));
                 }
-                Err(refusal) => {
-                    let dials = &self.listener.foreign_dials;
-                    dials.observe(&hello, &self.listener.identity.borrow());
-                    let peer = hello.from.node;
-                    match refusal {
-                        // `NotFormed` and `Starting` are normal while a cluster starts. The
-                        // rollback guard has already logged `RolledBack` in more detail.
-                        PeerRefusal::NotFormed | PeerRefusal::Starting => {
-                            debug!(%peer, error = %refusal, "peer rejected");
-                        }
-                        PeerRefusal::RolledBack { .. } => self.audit_refusal(&peer, &refusal),
-                        _ => self.log_refusal(&peer, &refusal.reversed()),
-                    }
-                    handshake::reply(&mut connection, &HelloReply::Refused(refusal)).await?;
-                    Ok(None)
-                }
+                Err(refusal) => self.refuse(&hello, refusal),
             },
+        };
+        handshake::reply(&mut connection, &reply).await?;
+        Ok(None)
+    }
+
+    /// Records the rejection of a peer, and returns the reply.
+    fn refuse(&self, hello: &PeerHello, refusal: PeerRefusal) -> HelloReply {
+        let dials = &self.listener.foreign_dials;
+        dials.observe(hello, &self.listener.identity.borrow());
+        let peer = hello.from.node;
+        match refusal {
+            // `NotFormed` and `Starting` are normal while a cluster starts. The rollback guard has
+            // already logged `RolledBack` in more detail.
+            PeerRefusal::NotFormed | PeerRefusal::Starting => {
+                debug!(%peer, error = %refusal, "peer rejected");
+            }
+            PeerRefusal::RolledBack { .. } => self.audit_refusal(&peer, &refusal),
+            _ => self.log_refusal(&peer, &refusal.reversed()),
         }
+        HelloReply::Refused(refusal)
     }
 
     fn log_refusal<E: Display>(&self, peer: &impl Display, reason: &E) {
@@ -252,7 +262,15 @@ impl<S: PeerService> PeerAcceptor<S> {
         &self,
         hello: &PeerHello,
         at: SocketAddr,
-    ) -> Result<(S, PeerProcessGuard, OwnedSemaphorePermit), PeerRefusal> {
+    ) -> Result<(S, OwnedSemaphorePermit), PeerRefusal> {
+        let service = self.check_identity(hello)?;
+        service.admit_process(hello.from, hello.boot_info, at)?;
+        let permit = Arc::clone(&self.permits).try_acquire_owned();
+        let permit = permit.map_err(|_full| PeerRefusal::TooManyConnections)?;
+        Ok((service, permit))
+    }
+
+    fn check_identity(&self, hello: &PeerHello) -> Result<S, PeerRefusal> {
         let service = self.listener.service.borrow().clone();
         let known = |node| {
             let service = service.as_ref();
@@ -264,10 +282,7 @@ impl<S: PeerService> PeerAcceptor<S> {
         if service.incarnation_of(node).is_none() && service.has_removed(node) {
             return Err(PeerRefusal::Removed { node });
         }
-        let process_guard = service.register_process(hello.from, hello.boot_info, at)?;
-        let permit = Arc::clone(&self.permits).try_acquire_owned();
-        let permit = permit.map_err(|_full| PeerRefusal::TooManyConnections)?;
-        Ok((service, process_guard, permit))
+        Ok(service)
     }
 
     async fn serve(self, admitted: AcceptedPeer<S>) -> io::Result<()> {
@@ -275,20 +290,25 @@ impl<S: PeerService> PeerAcceptor<S> {
             connection,
             hello,
             service,
-            process_guard,
             _permit,
         } = admitted;
         let (from, limits) = (hello.from, self.limits);
-        // Only the connection for calls keeps the guard. The others may go unread while the disk
-        // hangs, and so outlive a dead peer.
-        let _process_guard = (hello.purpose == Purpose::Calls).then_some(process_guard);
         let _inbound = service.register_connection(from.node);
-        match hello.purpose {
-            Purpose::Calls => rpc_server::serve(connection, service, from, limits).await,
-            Purpose::Append => append::serve(connection, service, from, limits).await,
-            Purpose::Snapshot => {
-                snapshot_transfer::receive(connection, service, from, limits).await
+        let watched = service.clone();
+        let served = async {
+            match hello.purpose {
+                Purpose::Calls => rpc_server::serve(connection, service, from, limits).await,
+                Purpose::Append => append::serve(connection, service, from, limits).await,
+                Purpose::Snapshot => {
+                    snapshot_transfer::receive(connection, service, from, limits).await
+                }
             }
+        };
+        tokio::select! {
+            biased;
+            // The peer learns the reason from the comparison when it reconnects.
+            () = watched.wait_for_halt() => Err(io::ErrorKind::ConnectionAborted.into()),
+            ended = served => ended,
         }
     }
 }

@@ -1,8 +1,8 @@
 //! The peer protocol: connections between nodes and the messages that they carry.
 //!
-//! - Wire format: `frame`, `handshake`, `probe` and `messages`.
+//! - Wire format: `frame`, `handshake`, `probe`, `comparison` and `messages`.
 //! - Outbound: `pool` keeps one `link` per peer, which reconnects its `channel`. `raft_network`
-//!   adapts them to openraft.
+//!   adapts them to openraft. `occupant` records which process a link found at its address.
 //! - Inbound: `listener` accepts connections, and `rpc_server` passes calls to the trait in
 //!   `handler`. `foreign_dials` records connections from other clusters.
 //! - Both directions: `append` replicates the log, and `snapshot_transfer` copies snapshots.
@@ -16,6 +16,7 @@
 
 pub(super) mod append;
 pub(super) mod channel;
+pub(super) mod comparison;
 pub(super) mod crashes;
 pub(super) mod foreign_dials;
 pub(super) mod frame;
@@ -27,6 +28,7 @@ pub(super) mod link;
 pub(super) mod listener;
 pub(super) mod log_throttle;
 pub(super) mod messages;
+pub(super) mod occupant;
 pub(super) mod pool;
 pub(super) mod probe;
 pub(super) mod raft_network;

@@ -4,18 +4,20 @@
 //! peer's RPC server. A failed call is always classified as either not sent or of unknown outcome.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use highwater_common::sync::IgnorePoison as _;
 use tokio::time::{Instant, timeout_at};
 
 use super::append::LagLimit;
+use super::comparison::Comparer;
 use super::crashes::CrashDetector;
 use super::frame::Limits;
 use super::handshake::{PeerHello, PeerIdentity, Purpose};
-use super::link::Link;
+use super::link::{Link, PeerChecks};
 use super::messages::{Call, Reply};
+use super::probe::{Probe, probe};
 use super::raft_network::Network;
 use super::rollback_guard::{BootInfo, RollbackGuard};
 use crate::config::{Exposure, Timing};
@@ -75,8 +77,7 @@ struct Shared {
     peer_auth: PeerAuth,
     links: Mutex<BTreeMap<NodeId, (Member, Arc<Link>)>>,
     address_book: Mutex<AddressBook>,
-    rollback_guard: RollbackGuard,
-    crashes: CrashDetector,
+    checks: PeerChecks,
 }
 
 impl Peers {
@@ -90,10 +91,14 @@ impl Peers {
                 peer_auth,
                 links: Mutex::default(),
                 address_book: Mutex::default(),
-                rollback_guard: RollbackGuard::default(),
-                crashes: CrashDetector::default(),
+                checks: PeerChecks::default(),
             }),
         }
+    }
+
+    /// Makes every link compare histories before it connects. Only the first call has an effect.
+    pub(crate) fn set_comparer(&self, comparer: Weak<dyn Comparer>) {
+        self.shared.checks.comparer.get_or_init(|| comparer);
     }
 
     /// Keeps connections open to exactly these members from now on.
@@ -102,9 +107,7 @@ impl Peers {
         let mut links = self.links();
         links.retain(|id, _| members.contains_key(id));
         drop(links);
-        self.shared
-            .rollback_guard
-            .retain(|id| members.contains_key(id));
+        self.rollback_guard().retain(|id| members.contains_key(id));
         for (id, member) in members {
             if *id != self.shared.local.node {
                 self.link(*id, member);
@@ -119,6 +122,26 @@ impl Peers {
     /// cannot change, until the two connect.
     pub(crate) fn record_address(&self, id: NodeId, member: &Member) {
         self.address_book().record_announcement(id, member);
+    }
+
+    /// Uses the addresses `listed` for a member, if it has left its current peer address and
+    /// replies at the listed one. If all members have moved, none can announce its addresses.
+    pub(crate) async fn try_address(&self, id: NodeId, recorded: &Member, listed: &Member) {
+        let is_in_use = self.current_member(id, recorded).peer == listed.peer;
+        if listed.peer == recorded.peer || !(is_in_use || self.link(id, recorded).is_vacant()) {
+            return;
+        }
+        let request = Probe {
+            from: self.node(),
+            to: id,
+            incarnation: self.incarnation(),
+            file_hash: [0; 32],
+        };
+        let within = self.limits().handshake;
+        let reply = probe(self.peer_auth(), &listed.peer, request, within).await;
+        if reply.is_ok_and(|reply| reply.incarnation == recorded.incarnation) {
+            self.record_address(id, listed);
+        }
     }
 
     /// Calls a peer and waits for its reply until the deadline. The error states whether the peer
@@ -189,12 +212,12 @@ impl Peers {
             hello,
             self.limits(),
             &self.shared.tasks,
-            (self.rollback_guard(), self.crashes()),
+            &self.shared.checks,
         )
     }
 
     /// Returns `member` with its latest known addresses, provided that the incarnation is the same.
-    pub(super) fn current_member(&self, to: NodeId, member: &Member) -> Member {
+    pub(crate) fn current_member(&self, to: NodeId, member: &Member) -> Member {
         let address_book = self.address_book();
         let current_member = address_book.get(to);
         let same = current_member
@@ -221,23 +244,28 @@ impl Peers {
     }
 
     /// Returns the authentication that every peer connection must pass first.
-    pub(super) fn peer_auth(&self) -> &PeerAuth {
+    pub(crate) fn peer_auth(&self) -> &PeerAuth {
         &self.shared.peer_auth
     }
 
     /// Returns the record of what each peer has acknowledged.
     pub(crate) fn rollback_guard(&self) -> &RollbackGuard {
-        &self.shared.rollback_guard
+        &self.shared.checks.rollback_guard
     }
 
     /// Returns the record of the peers whose process has exited.
     pub(crate) fn crashes(&self) -> &CrashDetector {
-        &self.shared.crashes
+        &self.shared.checks.crashes
     }
 
     /// Returns this node's id.
     pub(crate) fn node(&self) -> NodeId {
         self.shared.local.node
+    }
+
+    /// Returns the incarnation of this node's data directory.
+    pub(crate) fn incarnation(&self) -> Incarnation {
+        self.shared.local.incarnation
     }
 
     /// Returns this process's id and its durable position at startup.

@@ -84,7 +84,7 @@ pub(crate) async fn probe(
     match result {
         Ok((_, HelloReply::Probed(reply))) => Ok(reply),
         Ok((_, HelloReply::Refused(refusal))) => Err(refused(refusal.into())),
-        Ok((_, HelloReply::Accepted(_))) => Err(refused(HandshakeError::Unexpected)),
+        Ok(_) => Err(refused(HandshakeError::Unexpected)),
         Err(error) => Err(refused(error)),
     }
 }

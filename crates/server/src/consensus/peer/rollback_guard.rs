@@ -1,16 +1,12 @@
-//! Detects a peer whose data directory was rolled back or cloned (no regression of vote or log, I7;
-//! peer identity, I12).
+//! Detects a peer whose data directory was rolled back (no regression of vote or log, I7).
 //!
 //! A node grants a vote or acknowledges an entry only after making it durable, so no later process
 //! with the same directory can start with less. A process that does was given an older copy of the
 //! directory, or there are two copies. It could vote twice, or count toward a quorum for entries
 //! that it lacks. Any node that received the higher acknowledgment therefore rejects it.
 //!
-//! A node also rejects a process while it is connected to another process with the same node id,
-//! because two identical copies would both vote.
-//!
-//! The records are kept in memory only, so a rollback goes undetected if no running node remembers
-//! the acknowledgment.
+//! The records are kept in memory only. If no running node remembers the acknowledgment, the node
+//! is accepted as a lagging one, and `consensus::history` detects any entries that were lost.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -115,6 +111,17 @@ pub enum RejectedByPeer {
         /// The position of the directory when this process started.
         holds: DurablePosition,
     },
+    /// The data directory is a copy from the time when this node was the only voter.
+    #[error(
+        "node {node} is using an older copy of its data directory: in this copy it is the only \
+         voter, but node {reported_by} has a later membership; {RECOVERY_ADVICE}"
+    )]
+    Outgrown {
+        /// This node.
+        node: NodeId,
+        /// The peer that has the later membership.
+        reported_by: NodeId,
+    },
     /// The node has been removed from the cluster.
     #[error(
         "node {node} was removed from its cluster (reported by node {reported_by}): to reuse \
@@ -148,41 +155,11 @@ pub enum RejectedByPeer {
 #[derive(Debug, Clone, Copy)]
 struct PeerState {
     incarnation: Incarnation,
-    /// The process that connected most recently.
-    process: Option<Process>,
+    /// The process that this node dialed most recently. Its startup position is not checked again,
+    /// because its acknowledgments move past that position.
+    process: Option<u64>,
     position: DurablePosition,
     logged_loss: Option<LostEntries>,
-}
-
-/// One process of a peer. Its startup position is checked only on first contact, because its
-/// acknowledgments move past that position afterwards.
-#[derive(Debug, Clone, Copy)]
-struct Process {
-    number: u64,
-    at: SocketAddr,
-    connections: usize,
-}
-
-/// Marks one process of a peer as connected. While this guard lives, the handshake rejects any
-/// other process with the same node id, so a cloned data directory cannot vote here twice.
-#[derive(Debug)]
-pub(crate) struct PeerProcessGuard {
-    rollback_guard: RollbackGuard,
-    peer: PeerIdentity,
-    process: u64,
-}
-
-impl Drop for PeerProcessGuard {
-    fn drop(&mut self) {
-        let mut all = self.rollback_guard.lock();
-        if let Some(promised) = all.get_mut(&self.peer.node)
-            && promised.incarnation == self.peer.incarnation
-            && let Some(process) = &mut promised.process
-            && process.number == self.process
-        {
-            process.connections = process.connections.saturating_sub(1);
-        }
-    }
 }
 
 /// An error for a running peer that lacks entries that it has acknowledged.
@@ -209,37 +186,32 @@ impl Default for RollbackGuard {
 }
 
 impl RollbackGuard {
-    /// Checks a peer's process during the handshake and marks it as connected.
-    ///
-    /// Fails with [`PeerRefusal::RolledBack`] if a new process started with less than the node has
-    /// acknowledged, and with [`PeerRefusal::DuplicateProcess`] if another process of the node is
-    /// still connected.
-    pub(crate) fn register_process(
+    /// Fails with [`PeerRefusal::RolledBack`] if a peer's process started with less than the node
+    /// has acknowledged. Records nothing, because a process that dials this node may be a copy.
+    pub(crate) fn check_process(
         &self,
         peer: PeerIdentity,
         boot_info: BootInfo,
-        at: SocketAddr,
-    ) -> Result<PeerProcessGuard, PeerRefusal> {
+    ) -> Result<(), PeerRefusal> {
+        let state = self.lock().get(&peer.node).copied();
+        let state = state.filter(|state| state.incarnation == peer.incarnation);
+        state.map_or(Ok(()), |state| state.check(peer.node, boot_info))
+    }
+
+    /// Checks a process that this node has dialed, and records it as the peer's current one.
+    pub(super) fn register_process(
+        &self,
+        peer: PeerIdentity,
+        boot_info: BootInfo,
+    ) -> Result<(), PeerRefusal> {
         let mut all = self.lock();
-        let promised = peer_state(&mut all, peer);
-        let previous = promised.process;
-        let process = previous.filter(|process| process.number == boot_info.process);
-        let known = process.is_some();
-        #[cfg(test)]
-        let known = known || Bug::WipedNodeVotes.is_injected();
-        if !known {
-            promised.admit(peer.node, boot_info.position, at)?;
-        }
-        promised.process = Some(Process {
-            number: boot_info.process,
-            at,
-            connections: process.map_or(0, |process| process.connections) + 1,
-        });
-        Ok(PeerProcessGuard {
-            rollback_guard: self.clone(),
-            peer,
-            process: boot_info.process,
-        })
+        let state = peer_state(&mut all, peer);
+        state.check(peer.node, boot_info)?;
+        state.process = Some(boot_info.process);
+        // Record only the vote. The last entry may never have been acknowledged to a leader, and
+        // may still be truncated.
+        state.raise_vote(boot_info.position.vote);
+        Ok(())
     }
 
     /// Records that the peer granted a vote.
@@ -310,7 +282,12 @@ impl RollbackGuard {
             }
             _ => return,
         };
-        self.rejection.send_replace(Some(disowned));
+        self.reject(disowned);
+    }
+
+    /// Signals that this process must exit.
+    pub(crate) fn reject(&self, reason: RejectedByPeer) {
+        self.rejection.send_replace(Some(reason));
     }
 
     /// Records that a peer accepted this node's handshake.
@@ -362,33 +339,17 @@ fn peer_state(all: &mut BTreeMap<NodeId, PeerState>, peer: PeerIdentity) -> &mut
 }
 
 impl PeerState {
-    /// Checks whether a new process, which started at position `holds`, may act as this node.
-    fn admit(
-        &mut self,
-        node: NodeId,
-        holds: DurablePosition,
-        at: SocketAddr,
-    ) -> Result<(), PeerRefusal> {
-        if !holds.covers(self.position) {
-            let refusal = PeerRefusal::RolledBack {
-                node,
-                promised: self.position,
-            };
-            tracing::error!(peer = %node, error = %refusal, %holds, "peer rejected");
-            return Err(refusal);
+    fn check(&self, node: NodeId, boot_info: BootInfo) -> Result<(), PeerRefusal> {
+        let (holds, promised) = (boot_info.position, self.position);
+        let is_known = self.process == Some(boot_info.process);
+        #[cfg(test)]
+        let is_known = is_known || Bug::WipedNodeVotes.is_injected();
+        if is_known || holds.covers(promised) {
+            return Ok(());
         }
-        let running = self.process.filter(|process| 0 < process.connections);
-        if let Some(Process { at: running, .. }) = running {
-            return Err(PeerRefusal::DuplicateProcess {
-                node,
-                running,
-                given: at,
-            });
-        }
-        // Record only the vote. The last entry may never have been acknowledged to a leader, and
-        // may still be truncated.
-        self.raise_vote(holds.vote);
-        Ok(())
+        let refusal = PeerRefusal::RolledBack { node, promised };
+        tracing::error!(peer = %node, error = %refusal, %holds, "peer rejected");
+        Err(refusal)
     }
 
     fn raise_vote(&mut self, vote: Option<LeadershipFormat>) {
@@ -521,11 +482,7 @@ mod tests {
     #[test]
     fn restart_without_acknowledged_entries_is_rejected() {
         let rollback_guard = RollbackGuard::default();
-        let register_process = |boot_info| {
-            rollback_guard
-                .register_process(node_2(), boot_info, at(1))
-                .map(drop)
-        };
+        let register_process = |boot_info| rollback_guard.register_process(node_2(), boot_info);
         register_process(booted_at(1, vote(1, 1), log_id(1, 1, 3))).unwrap();
         assert!(
             rollback_guard
@@ -548,11 +505,7 @@ mod tests {
     #[test]
     fn restart_with_an_older_vote_is_rejected() {
         let rollback_guard = RollbackGuard::default();
-        let register_process = |boot_info| {
-            rollback_guard
-                .register_process(node_2(), boot_info, at(1))
-                .map(drop)
-        };
+        let register_process = |boot_info| rollback_guard.register_process(node_2(), boot_info);
         rollback_guard.record_vote(node_2(), vote(4, 3));
 
         register_process(booted_at(1, vote(3, 1), log_id(1, 1, 90))).unwrap_err();
@@ -573,7 +526,7 @@ mod tests {
         let boot_info = booted_at(1, vote(2, 3), log_id(1, 1, 5));
 
         rollback_guard
-            .register_process(node_2(), boot_info, at(1))
+            .register_process(node_2(), boot_info)
             .unwrap();
     }
 
@@ -581,37 +534,27 @@ mod tests {
     fn unacknowledged_entries_may_be_truncated_between_restarts() {
         let rollback_guard = RollbackGuard::default();
         rollback_guard
-            .register_process(node_2(), booted_at(1, vote(2, 3), log_id(1, 1, 9)), at(1))
+            .register_process(node_2(), booted_at(1, vote(2, 3), log_id(1, 1, 9)))
             .unwrap();
 
         rollback_guard
-            .register_process(node_2(), booted_at(2, vote(2, 3), log_id(1, 1, 5)), at(1))
+            .register_process(node_2(), booted_at(2, vote(2, 3), log_id(1, 1, 5)))
             .unwrap();
     }
 
     #[test]
-    fn second_process_is_rejected_while_the_first_is_connected() {
+    fn process_that_only_dialed_this_node_leaves_no_record() {
         let rollback_guard = RollbackGuard::default();
-        let register_process = |process, port| {
-            let boot_info = booted_at(process, vote(1, 1), log_id(1, 1, 3));
-            rollback_guard.register_process(node_2(), boot_info, at(port))
-        };
-        let first = register_process(1, 1000).unwrap();
-        let second = register_process(1, 1001).unwrap();
-        drop(first);
+        let member = booted_at(1, vote(1, 1), log_id(1, 1, 3));
+        rollback_guard.register_process(node_2(), member).unwrap();
+        rollback_guard.record_vote(node_2(), vote(2, 1));
 
-        let refused = register_process(2, 2000).unwrap_err();
-        assert_eq!(
-            refused.to_string(),
-            "node 2 is already running at 127.0.0.1:1001: the process at 127.0.0.1:2000 uses the \
-             same data directory or a copy of it"
-        );
-        drop(second);
-        let other = register_process(2, 2000).unwrap();
-        // Now the first process is the duplicate.
-        register_process(1, 1002).unwrap_err();
-        drop(other);
-        register_process(1, 1002).unwrap();
+        let copy = booted_at(2, vote(9, 2), log_id(9, 2, 90));
+        rollback_guard.check_process(node_2(), copy).unwrap();
+
+        rollback_guard.check_process(node_2(), member).unwrap();
+        let restarted = booted_at(3, vote(2, 1), log_id(1, 1, 3));
+        rollback_guard.check_process(node_2(), restarted).unwrap();
     }
 
     #[tokio::test(start_paused = true)]
@@ -668,7 +611,7 @@ mod tests {
         };
 
         rollback_guard
-            .register_process(other, BootInfo::default(), at(1))
+            .register_process(other, BootInfo::default())
             .unwrap();
     }
 }

@@ -206,6 +206,9 @@ enum ReceiveError {
     /// correct leader sends.
     #[error("the snapshot is from a later leadership than its sender's vote")]
     NewerThanVote,
+    /// The snapshot lacks state that this node has committed.
+    #[error("the snapshot conflicts with this node's committed history")]
+    Conflict,
     /// The header or its membership is corrupt.
     #[error("the snapshot header is corrupt: {reason}")]
     Header { reason: String },
@@ -256,6 +259,9 @@ async fn receive_and_install<S: PeerService>(
         meta,
         snapshot: file,
     };
+    if !service.accepts_snapshot(vote, &snapshot).await {
+        return Err(ReceiveError::Conflict);
+    }
     match service.install(vote, snapshot).await {
         Ok(response) => Ok(response.vote),
         Err(fatal) => Err(ReceiveError::Raft {

@@ -43,7 +43,12 @@ impl Reads {
         Err(ReadError::NoLeader)
     }
 
-    async fn read_index_from(&self, leader: &Leader, deadline: Instant) -> ReadIndexReply {
+    /// Requests a read index from `leader`, which confirms its leadership first.
+    pub(crate) async fn read_index_from(
+        &self,
+        leader: &Leader,
+        deadline: Instant,
+    ) -> ReadIndexReply {
         match leader {
             Leader::Local(_) => self.read_index(deadline).await,
             Leader::Remote(id, member) => self.request_read_index(*id, member, deadline).await,

@@ -28,15 +28,6 @@ impl PeerService for RaftService {
         BootInfo::default()
     }
 
-    fn register_process(
-        &self,
-        peer: PeerIdentity,
-        boot_info: BootInfo,
-        at: SocketAddr,
-    ) -> Result<PeerProcessGuard, PeerRefusal> {
-        RollbackGuard::default().register_process(peer, boot_info, at)
-    }
-
     fn incarnation_of(&self, node: NodeId) -> Option<Incarnation> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();

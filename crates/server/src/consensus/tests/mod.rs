@@ -40,16 +40,14 @@ use tokio::time::Instant;
 use super::ForeignDials;
 use super::peer::frame::{Connection, Limits};
 use super::peer::handler::{ForwardedBatch, PeerService, Snapshot};
-use super::peer::handshake::{
-    self, HELLO_BYTES_MAX, Hello, HelloReply, PeerIdentity, PeerRefusal, Purpose,
-};
-use super::peer::link::Link;
+use super::peer::handshake::{self, HELLO_BYTES_MAX, Hello, HelloReply, Purpose};
+use super::peer::link::{Link, PeerChecks};
 use super::peer::listener::Listener;
 use super::peer::messages::{
     Call, ClusterView, LeaderTransferReply, LogStatus, NodeStatus, ReadIndexReply, Reply,
 };
 use super::peer::pool::{LocalNode, Peers};
-use super::peer::rollback_guard::{BootInfo, PeerProcessGuard, RollbackGuard};
+use super::peer::rollback_guard::BootInfo;
 use crate::config::{Exposure, Timing};
 use crate::formats::LogIdFormat;
 use crate::security::PeerAuth;
@@ -278,7 +276,7 @@ impl Caller {
             hello,
             limits,
             &self.tasks,
-            (&RollbackGuard::default(), self.peers.crashes()),
+            &PeerChecks::default(),
         )
     }
 
@@ -308,7 +306,6 @@ struct RecorderState {
     /// ReadIndex waits for a permit.
     read_permits: Semaphore,
     forwards: mpsc::Sender<ForwardedBatch>,
-    rollback_guard: RollbackGuard,
     inbox: SnapshotInbox,
     installed: Mutex<Vec<Snapshot>>,
 }
@@ -326,7 +323,6 @@ impl RecorderState {
             append_count_peak: AtomicUsize::new(0),
             read_permits: Semaphore::new(0),
             forwards,
-            rollback_guard: RollbackGuard::default(),
             inbox: testing::inbox(directory.path()),
             installed: Mutex::default(),
         }
@@ -347,17 +343,6 @@ impl RecorderState {
 impl PeerService for Recorder {
     fn boot_info(&self) -> BootInfo {
         BootInfo::default()
-    }
-
-    fn register_process(
-        &self,
-        peer: PeerIdentity,
-        boot_info: BootInfo,
-        at: SocketAddr,
-    ) -> Result<PeerProcessGuard, PeerRefusal> {
-        self.shared
-            .rollback_guard
-            .register_process(peer, boot_info, at)
     }
 
     fn incarnation_of(&self, node: NodeId) -> Option<Incarnation> {

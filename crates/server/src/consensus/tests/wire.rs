@@ -110,6 +110,32 @@ fn handshake_encoding_is_stable() {
 }
 
 #[test]
+fn comparison_encoding_is_stable() {
+    use crate::consensus::peer::comparison::*;
+    let last = Some(log_id(2, 1, 90).into());
+    let commit_point = CommitPoint {
+        last,
+        digest: Some([7; 32]),
+        membership_index: Some(4),
+    };
+    let sides = [(id(1), last), (id(2), None)].map(|(node, last)| NodeHistory { node, last });
+    let comparison = Comparison {
+        boot_info: BootInfo::default(),
+        commit_point,
+        verdict: Verdict::Conflict(HistoryConflict(sides)),
+    };
+    assert_encoding(
+        &HelloReply::Compared(comparison),
+        "\
+        03000000 0000000000000000 0000 01 0200000000000000 0100000000000000 5a00000000000000 \
+        01 0707070707070707 0707070707070707 0707070707070707 0707070707070707 01 0400000000000000 \
+        02000000 0100000000000000 01 0200000000000000 0100000000000000 5a00000000000000 \
+        0200000000000000 00",
+    );
+    assert_encoding(&Verdict::Outgrown, "01000000");
+}
+
+#[test]
 fn probe_encoding_is_stable() {
     let probe = Probe {
         from: id(1),

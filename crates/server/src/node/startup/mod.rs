@@ -17,6 +17,7 @@ mod probation;
 mod rules;
 
 use std::path::{self, Path, PathBuf};
+use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -142,8 +143,7 @@ impl Node {
         let record = consensus::form(&mut self.dir, plan, identity).await?;
         self.probation.update(&self.config, &self.dir)?;
         // The time starts here because the writes above block the thread that accepts peers.
-        let redial = consensus::redial_time(self.config.timing, self.sockets.peers.ip()?);
-        let deadline = Instant::now() + redial;
+        let deadline = Instant::now() + self.redial_time()?;
         let store = Store::open_async(&self.dir, self.config.level_max).await?;
         // A restarted member of a larger cluster does not wait: it cannot grant alone, and its
         // peers need it back.
@@ -151,6 +151,17 @@ impl Node {
             self.probation.listen_until(&self.dir, deadline).await?;
         }
         Ok((record, store))
+    }
+
+    /// Returns the time within which a running peer dials this node.
+    pub(super) fn redial_time(&self) -> Result<Duration, ServerError> {
+        if rules::has_ephemeral_peer_port(&self.config) {
+            return Ok(Duration::ZERO);
+        }
+        Ok(consensus::redial_time(
+            self.config.timing,
+            self.sockets.peers.ip()?,
+        ))
     }
 
     /// Returns the `Joiner` of a node that runs with `--join`.

@@ -72,17 +72,18 @@ pub(super) fn check(
     }
 }
 
+/// Returns whether the system picks a new peer port at each start, so that no peer can know it.
+pub(super) fn has_ephemeral_peer_port(config: &Config) -> bool {
+    config.mode == ClusterMode::Standalone && config.peer_listen.port() == 0
+}
+
 /// Returns the state that a directory of this cluster should have, given the state found in it.
 pub(super) fn next_state(
     config: &Config,
     cluster: Option<ClusterId>,
     found: Option<BootstrapState>,
 ) -> Option<BootstrapState> {
-    // The system picks a new port at each start, so no peer can know this address from an earlier
-    // one.
-    let has_ephemeral_peer_port =
-        config.mode == ClusterMode::Standalone && config.peer_listen.port() == 0;
-    let probation = (!has_ephemeral_peer_port).then_some(BootstrapState::Probation);
+    let probation = (!has_ephemeral_peer_port(config)).then_some(BootstrapState::Probation);
     match (cluster, found) {
         (None, _) if matches!(config.mode, ClusterMode::Join(_)) => None,
         (None, Some(BootstrapState::Allowed)) => found,

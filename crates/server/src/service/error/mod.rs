@@ -13,7 +13,8 @@ use highwater_common::wire::{ProblemCode, ProblemOutcome};
 use super::purge::UnsafePurge;
 use super::quota::QuotaError;
 use crate::batcher::SubmitError;
-use crate::consensus::{LeaderTransferError, LevelError, MemberError, ReadError};
+use crate::consensus::{HistoryConflict, LeaderTransferError, LevelError, MemberError, ReadError};
+use crate::store::CONFLICT_ADVICE;
 use crate::table::{Refusal, UNAUTHENTICATED, UnsupportedLevel};
 use crate::types::Incarnation;
 
@@ -53,6 +54,8 @@ pub(crate) enum ServiceError {
     /// An `--auto-join` node has the permission of `highwater init`.
     #[error("this node is about to start a new cluster in data directory {0}")]
     Initializing(Incarnation),
+    #[error(transparent)]
+    HistoryConflict(#[from] Box<HistoryConflict>),
     #[error(transparent)]
     Submit(#[from] SubmitError),
     #[error(transparent)]
@@ -154,6 +157,7 @@ impl ServiceError {
                 ProblemCode::Starting,
                 "use another node, or retry when GET /readyz returns 200",
             ),
+            Self::HistoryConflict(_) => kind(ProblemCode::NoLeader, CONFLICT_ADVICE),
             Self::Submit(error) => submit_kind(*error),
             Self::Read(error) => read_kind(error),
             Self::LeaderTransfer(error) => cluster::leader_transfer_kind(error),

@@ -60,6 +60,13 @@ impl MemoryDisk {
         self.with(|inner| inner.visible = inner.synced.clone());
     }
 
+    /// Replaces the contents with the synced contents of `source`.
+    pub(crate) fn copy_from(&self, source: &Self) {
+        let content = source.with(|inner| inner.synced.clone());
+        self.with(|inner| inner.synced = content);
+        self.cut_power();
+    }
+
     /// Erases the disk.
     pub(crate) fn wipe(&self) {
         self.with(|inner| {

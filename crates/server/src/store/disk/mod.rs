@@ -2,6 +2,7 @@
 //! health.
 
 pub(super) mod bootstrap_state;
+pub(super) mod conflict;
 pub(super) mod digest;
 pub(super) mod directory;
 pub(super) mod directory_watch;

@@ -170,8 +170,8 @@ fn run_startup_check(
             read_database(database, &seen);
         },
     )
-    .map(drop)
-    .map_err(to_original)
+    .map_err(to_original)?;
+    super::disk::conflict::check_none(path)
 }
 
 /// Reads the database when the startup check failed before reaching it.

@@ -13,6 +13,7 @@
 //! Reads are served from the cache, or from the database for older entries.
 
 pub(super) mod cache;
+pub(super) mod digests;
 pub(super) mod journal;
 pub(super) mod size;
 pub(super) mod superblock;

@@ -148,9 +148,14 @@ impl TableReader {
         self.skipped_values.lock().ignore_poison().clone()
     }
 
-    #[cfg(test)]
+    /// Returns the last applied log id.
     pub(crate) fn applied(&self) -> Option<LogId> {
-        self.table_at().1
+        self.read(|state| state.meta.last_log_id)
+    }
+
+    /// Returns the last applied log id and membership, read atomically.
+    pub(crate) fn applied_meta(&self) -> SnapshotMeta {
+        self.read(|state| state.meta.clone())
     }
 
     /// Reads the table without cloning it. No entry is applied until `work` returns.
@@ -264,7 +269,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let SnapshotMeta {
             last_log_id,
             last_membership,
-        } = self.shared.read(|state| state.meta.clone());
+        } = self.shared.applied_meta();
         Ok((last_log_id, last_membership))
     }
 
@@ -315,7 +320,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 snapshot.meta()
             )));
         }
-        let last = self.shared.read(|state| state.meta.last_log_id);
+        let last = self.shared.applied();
         if meta.last_log_id < last {
             // Installing an older state would grant the same values again (I1, uniqueness).
             return Err(io::Error::other(format!(

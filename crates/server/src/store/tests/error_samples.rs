@@ -68,6 +68,9 @@ samples! {
         node: NodeId::from(1),
         path: path("DIR"),
     }],
+    StoreError::HistoryConflict { .. } => [StoreError::HistoryConflict {
+        path: path("DIR/history-conflict"),
+    }],
     StoreError::NotInCluster { .. } => [StoreError::NotInCluster { path: path("DIR") }],
     StoreError::SuperblockMissing { .. } => [StoreError::SuperblockMissing {
         path: path("DIR/superblock"),

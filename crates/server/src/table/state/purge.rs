@@ -50,6 +50,14 @@ impl Table {
         self.get(name).is_none() && !self.is_purged(name)
     }
 
+    /// Returns whether every mark of `earlier` is at least as high here, or its name is purged. That
+    /// holds for any later state of the same log.
+    pub(crate) fn keeps_marks_of(&self, earlier: &Self) -> bool {
+        earlier.iter().all(|(name, sequence)| {
+            sequence.high <= self.get(name).and_then(|own| own.high) || self.is_purged(name)
+        })
+    }
+
     /// Returns the rejection for a name that is not a sequence.
     pub(crate) fn absence(&self, name: &SequenceName) -> Refusal {
         if self.is_purged(name) {

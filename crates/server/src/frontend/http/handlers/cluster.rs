@@ -69,6 +69,7 @@ pub(crate) async fn ready(State(api): State<Api>) -> (StatusCode, &'static str) 
     let reason = match api.handle().readiness() {
         Ok(()) => return (StatusCode::OK, "ok\n"),
         Err(NotReady::Starting) => "starting\n",
+        Err(NotReady::HistoryConflict) => "history conflict\n",
         Err(NotReady::Draining) => "draining\n",
         Err(NotReady::DiskStuck) => "disk does not answer\n",
         Err(NotReady::NoLeader) => "no leader\n",

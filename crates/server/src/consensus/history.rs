@@ -1,0 +1,399 @@
+//! Keeps nodes with different committed histories apart (uniqueness, I1; no regression, I7).
+//!
+//! Raft assumes that no disk goes back in time. Nodes that return from snapshots can form a quorum
+//! and commit a second history, and so can copies. The rule against both is that, of two nodes'
+//! committed logs, one is always a prefix of the other.
+//!
+//! - Two nodes compare their histories before they connect.
+//! - A node checks each append and snapshot against its own history, so it never gives that up.
+//! - A node votes for no candidate that lacks an entry which a member has committed. It dials the
+//!   voters before it first votes, so rolled-back nodes that can reach an intact one lose nothing.
+//!
+//! A node that finds a conflict with a member halts: it grants nothing and closes its connections.
+//! The other members then compare again, and halt too.
+//!
+//! Invariant: a node halts only on the word of a process that it has dialed at a member's address.
+//! A copy elsewhere dials the original, so it halts only itself.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use highwater_common::sync::IgnorePoison as _;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::entry::RaftEntry as _;
+use openraft::raft::AppendEntriesRequest;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::handle::{Leader, RaftHandle};
+use super::peer::comparison::{
+    self, CommitPoint, Comparer, Comparison, HistoryConflict, NodeHistory, Verdict,
+};
+use super::peer::handler::Snapshot;
+use super::peer::handshake::{self, HandshakeError, PeerHello, Purpose};
+use super::peer::log_throttle::LogThrottle;
+use super::peer::messages::ReadIndexReply;
+use super::peer::rollback_guard::{BootInfo, RejectedByPeer};
+use super::read::Reads;
+use crate::host;
+#[cfg(test)]
+use crate::injected_bugs::Bug;
+use crate::store::{CONFLICT_ADVICE, LogDigests};
+use crate::types::{Address, LogId, NodeId, TypeConfig, Vote};
+
+/// How long a comparison waits for the leader's read index. It then does without, because the two
+/// nodes may need each other to elect a leader.
+const LEADER_WAIT: Duration = Duration::from_millis(200);
+
+/// The component that compares this node's committed history with those of its peers.
+#[derive(Debug)]
+pub(super) struct HistoryCheck {
+    handle: Arc<RaftHandle>,
+    reads: Arc<Reads>,
+    digests: LogDigests,
+    /// The conflict because of which this node has halted.
+    conflict: watch::Sender<Option<HistoryConflict>>,
+    /// The latest entry that a member has reported as committed.
+    reported_commit: Mutex<Option<LogId>>,
+    /// Set once every voter has been dialed, so that only the first election can wait for that.
+    has_dialed: AtomicBool,
+    warnings: Mutex<LogThrottle>,
+}
+
+impl HistoryCheck {
+    pub(super) fn new(handle: Arc<RaftHandle>, reads: Arc<Reads>, digests: LogDigests) -> Self {
+        Self {
+            handle,
+            reads,
+            digests,
+            conflict: watch::Sender::new(None),
+            reported_commit: Mutex::default(),
+            has_dialed: AtomicBool::new(false),
+            warnings: Mutex::default(),
+        }
+    }
+
+    /// Resolves when this node halts.
+    pub(super) async fn wait_for_conflict(&self) -> HistoryConflict {
+        let mut changes = self.conflict.subscribe();
+        loop {
+            if let Some(conflict) = *changes.borrow_and_update() {
+                return conflict;
+            }
+            // `self` holds the sender, so the channel never closes.
+            drop(changes.changed().await);
+        }
+    }
+
+    /// Replies to the comparison that a process requests as node `from`.
+    pub(super) async fn serve_comparison(&self, from: NodeId, other: CommitPoint) -> Comparison {
+        let verdict = self.assess(from, other).await;
+        match verdict {
+            // This node cannot dial a node that joined after the copy was made, so it has to
+            // believe the caller. It dials every node that it knows.
+            Verdict::Outgrown if self.handle.membership().get_node(&from).is_none() => {
+                self.exit_as_outgrown(from);
+            }
+            Verdict::Conflict(error) if self.conflict().is_none() && self.is_due(from) => {
+                tracing::warn!(peer = %from, %error, "peer rejected");
+            }
+            _ => {}
+        }
+        Comparison {
+            boot_info: self.handle.peers().boot_info(),
+            commit_point: self.commit_point().await,
+            verdict,
+        }
+    }
+
+    /// Returns whether a candidate with this last entry has everything that is known to be
+    /// committed. Unless disks were rolled back, no other candidate can win anyway.
+    pub(super) fn accepts_candidate(&self, vote: Vote, last: Option<LogId>) -> bool {
+        if !self.has_dialed_members() {
+            return false;
+        }
+        let peer = vote.leader_id().node_id;
+        let committed = *self.reported_commit.lock().ignore_poison();
+        if last < committed && self.is_due(peer) {
+            tracing::info!(%peer, "not voting for a candidate that lacks committed entries");
+        }
+        committed <= last
+    }
+
+    /// Returns whether this process has tried once to compare histories with every voter.
+    fn has_dialed_members(&self) -> bool {
+        if self.has_dialed.load(Ordering::Relaxed) {
+            return true;
+        }
+        let (peers, membership) = (self.handle.peers(), self.handle.membership());
+        let mut others = membership.voter_ids().filter(|id| *id != peers.node());
+        let has_dialed = others.all(|id| {
+            let member = membership.get_node(&id);
+            member.is_none_or(|member| peers.link(id, member).was_dialed())
+        });
+        self.has_dialed.store(has_dialed, Ordering::Relaxed);
+        has_dialed
+    }
+
+    /// Returns the leader that sent this append, if the append contradicts this node's history.
+    pub(super) fn contradicted_by(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Option<NodeId> {
+        let entries = request.entries.iter().map(|entry| entry.log_id());
+        let ids = entries.chain(request.prev_log_id);
+        let is_contradicted = self.is_contradicted(request.vote, ids.chain(request.leader_commit));
+        is_contradicted.then(|| request.vote.leader_id().node_id)
+    }
+
+    /// Returns whether this node loses nothing by installing the snapshot. The logs may no longer
+    /// overlap, so the marks are compared too.
+    pub(super) async fn accepts_snapshot(&self, vote: Vote, snapshot: &Snapshot) -> bool {
+        let (leader, last) = (vote.leader_id().node_id, snapshot.meta.last_log_id);
+        if self.is_contradicted(vote, last.into_iter()) {
+            self.compare_again(leader).await;
+            return false;
+        }
+        let (table, applied) = self.handle.tables().table_at();
+        // Raft skips an older snapshot.
+        if last <= applied || table.len() == 0 {
+            return true;
+        }
+        let file = snapshot.snapshot.clone();
+        let keeps_marks = move || file.read().map(|new| new.table.keeps_marks_of(&table));
+        // The installation reports a file that cannot be read.
+        if !matches!(host::blocking(keeps_marks).await, Ok(Ok(false))) {
+            return true;
+        }
+        if self.handle.peers().reachability().contains(&(leader, true)) {
+            self.halt(self.conflict_with(leader, last));
+        }
+        false
+    }
+
+    /// Compares histories with the member `node`, after a message in its name has contradicted this
+    /// node's history. The sender may have been a copy.
+    pub(super) async fn compare_again(&self, node: NodeId) {
+        if let Some(member) = self.handle.membership().get_node(&node) {
+            let peers = self.handle.peers();
+            let member = peers.current_member(node, member);
+            let hello = peers.hello(node, &member, Purpose::Calls);
+            // A conflict halts this node. After any other result, the leader sends again.
+            drop(self.compare(&member.peer, hello).await);
+        }
+    }
+
+    async fn compare(
+        &self,
+        address: &Address,
+        hello: PeerHello,
+    ) -> Result<BootInfo, HandshakeError> {
+        let (peer, peers) = (hello.to.node, self.handle.peers());
+        let socket = handshake::connect(address, peers.limits()).await?;
+        let exchange = async {
+            let own = self.commit_point().await;
+            let reply = comparison::request(socket, peers.peer_auth(), address, hello, own).await?;
+            Ok::<_, HandshakeError>((self.assess(peer, reply.commit_point).await, reply))
+        };
+        let exchange = timeout(peers.limits().handshake * 2, exchange).await;
+        let (verdict, reply) = exchange.map_err(|_elapsed| HandshakeError::TimedOut)??;
+        // A single rolled-back node must not stop the others, so `Outgrown` takes precedence.
+        match (verdict, reply.verdict) {
+            (Verdict::Outgrown, _) => {
+                self.exit_as_outgrown(peer);
+                Err(HandshakeError::Outgrown)
+            }
+            (_, Verdict::Outgrown) => Err(HandshakeError::Outgrown),
+            (_, Verdict::Conflict(conflict)) | (Verdict::Conflict(conflict), _) => {
+                self.halt(conflict);
+                Err(conflict.into())
+            }
+            (Verdict::Consistent, Verdict::Consistent) => {
+                let mut committed = self.reported_commit.lock().ignore_poison();
+                *committed = committed.max(reply.commit_point.last.map(LogId::from));
+                Ok(reply.boot_info)
+            }
+        }
+    }
+
+    async fn commit_point(&self) -> CommitPoint {
+        let meta = self.handle.tables().applied_meta();
+        let digest = match meta.last_log_id {
+            Some(last) => self.digests.at(last.index(), last).await,
+            None => None,
+        };
+        CommitPoint {
+            last: meta.last_log_id.map(Into::into),
+            digest,
+            membership_index: meta.last_membership.log_id().map(|id| id.index()),
+        }
+    }
+
+    /// Assesses another node's history, which was read before this call.
+    async fn assess(&self, node: NodeId, other: CommitPoint) -> Verdict {
+        #[cfg(test)]
+        if Bug::HistoryNotCompared.is_injected() {
+            return Verdict::Consistent;
+        }
+        if let Some(conflict) = self.conflict() {
+            return Verdict::Conflict(conflict);
+        }
+        if self.is_outgrown(other).await {
+            return Verdict::Outgrown;
+        }
+        if self.conflicts_with(other).await {
+            return Verdict::Conflict(self.conflict_with(node, other.last.map(LogId::from)));
+        }
+        Verdict::Consistent
+    }
+
+    /// Returns whether this node is the only voter, and another node has committed a later
+    /// membership. That membership cannot have been committed without this node.
+    async fn is_outgrown(&self, other: CommitPoint) -> bool {
+        let (raft, node) = (self.handle.raft(), self.handle.node());
+        // The metrics list no voters until Raft has started.
+        if raft.voter_ids().any(|id| id != node) {
+            return false;
+        }
+        // The metrics may lag, so the Raft core decides.
+        let state = raft.with_raft_state(move |state| {
+            let membership = state.membership_state.effective();
+            let index = membership.log_id().map(|id| id.index());
+            membership.voter_ids().eq([node]) && index < other.membership_index
+        });
+        // If Raft has stopped, the process exits anyway.
+        state.await.unwrap_or(true)
+    }
+
+    async fn conflicts_with(&self, other: CommitPoint) -> bool {
+        let own = self.handle.tables().applied();
+        let (Some(own), Some(last)) = (own, other.last.map(LogId::from)) else {
+            return false;
+        };
+        if !fit_in_one_log(own, last) {
+            return true;
+        }
+        if last.index() <= own.index() {
+            let digest = self.digests.at(last.index(), own).await;
+            return digest
+                .zip(other.digest)
+                .is_some_and(|(own, other)| own != other);
+        }
+        // The other node is ahead. A confirmed leader has everything that is committed.
+        self.read_index()
+            .await
+            .is_some_and(|index| index < last.index())
+    }
+
+    /// Returns an index at or above every entry that was committed before this call.
+    async fn read_index(&self) -> Option<u64> {
+        let leader = self.handle.leader();
+        // A deposed leader of release 0.1.0 can confirm a stale index.
+        let is_trusted = match &leader {
+            Leader::Remote(id, member) => {
+                self.handle.peers().link(*id, member).compares_histories()
+            }
+            Leader::Local(_) | Leader::Unknown => true,
+        };
+        if !is_trusted || !self.handle.has_leader_contact() {
+            return None;
+        }
+        let deadline = Instant::now() + LEADER_WAIT;
+        let reply = timeout_at(deadline, self.reads.read_index_from(&leader, deadline));
+        match reply.await.ok()? {
+            ReadIndexReply::Confirmed { read } => Some(LogId::from(read).index()),
+            ReadIndexReply::NotLeader { .. } | ReadIndexReply::Unconfirmed => None,
+        }
+    }
+
+    /// Returns whether a leader with this vote has entries that cannot share a log with this node's
+    /// committed ones. A deposed leader may have such entries, and Raft rejects it by its vote.
+    fn is_contradicted(&self, vote: Vote, mut ids: impl Iterator<Item = LogId>) -> bool {
+        #[cfg(test)]
+        if Bug::HistoryNotCompared.is_injected() {
+            return false;
+        }
+        let applied = self.handle.tables().applied();
+        applied.is_some_and(|applied| ids.any(|id| !fit_in_one_log(applied, id)))
+            && self.handle.changes().borrow_watched().vote.leader_id() <= vote.leader_id()
+    }
+
+    fn conflict_with(&self, node: NodeId, last: Option<LogId>) -> HistoryConflict {
+        let sides = [
+            (self.handle.node(), self.handle.tables().applied()),
+            (node, last),
+        ];
+        HistoryConflict(sides.map(|(node, last)| NodeHistory {
+            node,
+            last: last.map(Into::into),
+        }))
+    }
+
+    fn halt(&self, conflict: HistoryConflict) {
+        self.conflict.send_if_modified(|known| {
+            let is_first = known.is_none();
+            if is_first {
+                *known = Some(conflict);
+                let error = format!("{conflict}; {CONFLICT_ADVICE}");
+                tracing::error!(error, "this node grants no more ids");
+            }
+            is_first
+        });
+    }
+
+    fn exit_as_outgrown(&self, reported_by: NodeId) {
+        let node = self.handle.node();
+        let rollback_guard = self.handle.peers().rollback_guard();
+        rollback_guard.reject(RejectedByPeer::Outgrown { node, reported_by });
+    }
+
+    fn is_due(&self, peer: NodeId) -> bool {
+        let mut warnings = self.warnings.lock().ignore_poison();
+        warnings.is_due(&peer.to_string(), Instant::now())
+    }
+}
+
+impl Comparer for HistoryCheck {
+    fn conflict(&self) -> Option<HistoryConflict> {
+        *self.conflict.borrow()
+    }
+
+    fn compare_with<'a>(
+        &'a self,
+        address: &'a Address,
+        hello: PeerHello,
+    ) -> BoxFuture<'a, Result<BootInfo, HandshakeError>> {
+        Box::pin(self.compare(address, hello))
+    }
+}
+
+/// Returns whether one log can contain both entries. In a log, ids rise with the index.
+fn fit_in_one_log(one: LogId, other: LogId) -> bool {
+    one.cmp(&other) == one.index().cmp(&other.index())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::consensus::tests::log_id;
+
+    #[test]
+    fn entries_fit_in_one_log_only_if_ids_rise_with_the_index() {
+        let own = log_id(2, 1, 50);
+        for (other, fits) in [
+            (log_id(2, 1, 50), true),
+            (log_id(1, 3, 49), true),
+            (log_id(2, 1, 49), true),
+            (log_id(2, 3, 51), true),
+            (log_id(1, 1, 50), false),
+            (log_id(3, 1, 50), false),
+            (log_id(3, 1, 49), false),
+            (log_id(1, 1, 51), false),
+        ] {
+            assert_eq!(fit_in_one_log(own, other), fits, "{other}");
+            assert_eq!(fit_in_one_log(other, own), fits, "{other}");
+        }
+    }
+}

@@ -1,0 +1,28 @@
+//! The `history-conflict` file, which keeps a node from starting after it has found that members
+//! committed different histories. A restart must not resume the grants (uniqueness, I1).
+
+use std::path::Path;
+
+use super::durable_file;
+use super::identity::DataDir;
+use crate::store::error::StoreError;
+
+const FILE_NAME: &str = "history-conflict";
+
+impl DataDir {
+    /// Durably records a history conflict. The description is only for the operator.
+    pub(crate) fn record_conflict(&self, description: &str) -> Result<(), StoreError> {
+        let file = self.path().join(FILE_NAME);
+        durable_file::replace(&file, format!("{description}\n").as_bytes())
+            .map_err(StoreError::io("write", &file))
+    }
+}
+
+/// Fails if the data directory records a history conflict.
+pub(crate) fn check_none(directory: &Path) -> Result<(), StoreError> {
+    let path = directory.join(FILE_NAME);
+    if path.try_exists().map_err(StoreError::io("read", &path))? {
+        return Err(StoreError::HistoryConflict { path });
+    }
+    Ok(())
+}
