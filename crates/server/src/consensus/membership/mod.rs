@@ -111,6 +111,7 @@ impl MembershipManager {
         let Ok(Ok(_permit)) = timeout_at(deadline, self.lock.acquire()).await else {
             return LeaderReply::Refused(MemberRefusal::Busy);
         };
+        let mut rejection = None;
         loop {
             // The change may depend on the reconciler, which cannot run while this task holds the
             // lock.
@@ -121,11 +122,16 @@ impl MembershipManager {
                 Err(LeaderReply::Refused(
                     refusal @ (MemberRefusal::NotCaughtUp { .. } | MemberRefusal::Busy),
                 )) => LeaderReply::Refused(refusal),
+                // The deadline cut the last attempt short, and that attempt changed nothing.
+                Err(LeaderReply::NotLeader) if deadline <= Instant::now() => {
+                    return rejection.unwrap_or(LeaderReply::NotLeader);
+                }
                 Err(reply) => return reply,
             };
             if deadline <= Instant::now() + self.handle.timing().heartbeat() {
                 return reply;
             }
+            rejection = Some(reply);
             tokio::time::sleep(self.handle.timing().heartbeat()).await;
         }
     }
