@@ -90,7 +90,15 @@ fn guarantees_hold_under_all_fault_kinds() {
         });
         let happened: BTreeMap<&str, u64> = happened.collect();
         assert!(happened.values().all(|times| 0 < *times), "{happened:?}");
-        for kind in ["kill-all", "apart", "hung-sync", "old-directory", "clock"] {
+        for kind in [
+            "kill-all",
+            "apart",
+            "hung-sync",
+            "old-directory",
+            "rollback",
+            "copies",
+            "clock",
+        ] {
             assert!(happened.contains_key(kind), "{kind}: {happened:?}");
         }
         // Only the ring partition is skipped, because it needs more nodes.

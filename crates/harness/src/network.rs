@@ -129,6 +129,12 @@ impl Network {
         self.callers.set(node, pid);
     }
 
+    /// Lets the process `pid`, which has no proxy, dial the nodes as `number`.
+    pub(crate) fn add_caller(&self, number: u64, pid: u32) {
+        self.flows.add(number);
+        self.callers.set(number, pid);
+    }
+
     /// Returns all flows between nodes.
     pub fn flows(&self) -> Vec<Flow> {
         self.flows.lock().values().cloned().collect()

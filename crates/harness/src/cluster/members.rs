@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::mem;
+use std::path::Path;
 use std::process::ExitStatus;
 use std::time::Duration;
 
@@ -11,6 +12,9 @@ use super::{LocalCluster, write_cluster_file};
 use crate::HarnessError;
 use crate::node::{Deadline, NodeOrigin, NodeProcess, POLL_INTERVAL, Program};
 use crate::ports::ClaimedPort;
+
+/// The copy of node N has the number N + `COPY_NUMBERS` in the network and in its log's name.
+const COPY_NUMBERS: u64 = 1_000;
 
 impl LocalCluster {
     /// Sets the binary for every node started after this call.
@@ -54,6 +58,19 @@ impl LocalCluster {
         node.start(&self.program, &self.serve_args, &environment)?;
         self.joining.push(node);
         Ok(number)
+    }
+
+    /// Starts a process on a copy of a node's directory, with new ports. It can reach the members,
+    /// but is not part of this cluster.
+    pub(crate) fn start_copy(&self, id: u64, data_dir: &Path) -> Result<NodeProcess, HarnessError> {
+        let (number, origin) = (id + COPY_NUMBERS, NodeOrigin::Join(self.urls()));
+        let mut copy = NodeProcess::new(&self.directory, number, origin, ClaimedPort::claim_two()?);
+        data_dir.clone_into(&mut copy.data_dir);
+        copy.start(&self.program, &self.serve_args, &[])?;
+        if let (Some(network), Some(pid)) = (&self.network, copy.pid()) {
+            network.add_caller(number, pid);
+        }
+        Ok(copy)
     }
 
     /// Returns the id of the joining node with this provisional number, or `None` if it has no id

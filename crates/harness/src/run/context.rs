@@ -1,7 +1,7 @@
 //! The state that the lanes of a chaos run share: the cluster, the workload, the claims on nodes,
 //! and the findings.
 //!
-//! Invariant: at most one node at a time loses durable state (through a stale, wiped or corrupt
+//! Invariant: except in `copies`, which runs alone, at most one node at a time loses durable state (through a stale, wiped or corrupt
 //! directory). Only the process lane causes such loss, and it moves on only after the node has
 //! recovered or been replaced. The cluster never has fewer voters than planned, which is at least
 //! 3. The damage is therefore limited to a minority, and every acknowledged grant must survive it,

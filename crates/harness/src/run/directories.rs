@@ -24,7 +24,7 @@ const RECOVERY_HINTS: [&str; 3] = [
 ];
 
 /// The result of starting a node on its directory.
-enum StartOutcome {
+pub(super) enum StartOutcome {
     /// The node exited with this last log line.
     Refused(String),
     /// The node became ready.
@@ -96,7 +96,6 @@ impl RunContext<'_> {
         victim: Victim,
         recovery: StaleRecovery,
     ) -> Result<StepOutcome, HarnessError> {
-        let _exclusive_guard = self.step_lock.write().await;
         let _membership_guard = self.membership_lock.lock().await;
         let Some(held) = self.claim_victim(victim, Claim::Exclusive).await else {
             return Ok(StepOutcome::NoEffect(
@@ -164,7 +163,7 @@ impl RunContext<'_> {
     }
 
     /// Starts a node and waits until it is ready or exits.
-    async fn start_and_wait(&self, node: u64) -> Result<StartOutcome, HarnessError> {
+    pub(super) async fn start_and_wait(&self, node: u64) -> Result<StartOutcome, HarnessError> {
         self.cluster.lock().await.start(&[node])?;
         let deadline = Instant::now() + STEP_TIMEOUT;
         while Instant::now() < deadline {
@@ -205,7 +204,7 @@ impl RunContext<'_> {
 
     /// Waits until all voters except `node` reach a target index, and returns it. The target is
     /// their highest match index at the first poll, but at least `least`.
-    async fn wait_for_other_voters(
+    pub(super) async fn wait_for_other_voters(
         &self,
         node: u64,
         least: u64,

@@ -84,6 +84,8 @@ kinds! {
     FailingSync "failing-sync" Processes Compiler "fail one write or fsync with EIO"
     FullDisk "full-disk" Processes Compiler "fail all writes of a node with ENOSPC"
     OldDirectory "old-directory" Processes Nothing "restart a node on a stale data directory"
+    Rollback "rollback" Processes Nothing "restart any followers on older snapshots"
+    Copies "copies" Processes Nothing "start copies of nodes at other addresses"
     WipedDirectory "wiped-directory" Processes Nothing "delete a node's data directory"
     FlippedBits "flipped-bits" Processes Nothing "flip bits in a stopped node's files"
     TornTail "torn-tail" Processes Nothing "destroy the tail of a node's database"

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures::future::Either;
 use tokio::time::{Instant, sleep};
 
 use super::ChaosInjection;
@@ -65,11 +66,13 @@ impl RunContext<'_> {
     }
 
     async fn inject(&self, Step { fault, lasts, .. }: Step) -> Result<StepOutcome, HarnessError> {
-        // This fault takes `step_lock` exclusively, so it must not hold the shared lock below.
-        if let Fault::OldDirectory(victim, recovery) = fault {
-            return self.old_directory(victim, recovery).await;
-        }
-        let _shared_guard = self.step_lock.read().await;
+        // These faults are safe only while no other fault is active.
+        let _guard = match fault {
+            Fault::OldDirectory(..) | Fault::Rollback(..) | Fault::Copies(_) => {
+                Either::Left(self.step_lock.write().await)
+            }
+            _ => Either::Right(self.step_lock.read().await),
+        };
         match fault {
             Fault::Kill(victim) => self.kill(victim, lasts).await,
             Fault::KillAll => self.kill_all(lasts).await,
@@ -79,6 +82,8 @@ impl RunContext<'_> {
             }
             Fault::FullDisk(victim) => self.full_disk(victim, lasts).await,
             Fault::OldDirectory(victim, recovery) => self.old_directory(victim, recovery).await,
+            Fault::Rollback(subset, witness) => self.roll_back(subset, witness).await,
+            Fault::Copies(subset) => self.start_copies(subset, lasts).await,
             Fault::Damage(victim, damage) => self.damage_directory(victim, damage).await,
             Fault::Links(scope, fault) => self.fault_links((scope, fault), lasts).await,
             Fault::LostReplies(every) => self.lost_replies(every, lasts).await,

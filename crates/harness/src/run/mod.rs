@@ -4,6 +4,7 @@
 
 mod backups;
 mod context;
+mod copies;
 mod corruption;
 mod coverage;
 mod directories;

@@ -13,6 +13,7 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{Rng as _, SeedableRng as _};
 
+use super::copies::{Subset, Witness};
 use super::kind::{Kind, Lane};
 use super::latency_check::FSYNC_MS;
 use crate::flow::FlowFault;
@@ -98,6 +99,8 @@ pub(crate) enum Fault {
     FailingSync(Victim, &'static str, u32),
     FullDisk(Victim),
     OldDirectory(Victim, StaleRecovery),
+    Rollback(Subset, Witness),
+    Copies(Subset),
     Damage(Victim, Damage),
     Links(LinkScope, FlowFault),
     LostReplies(NonZeroU64),
@@ -194,6 +197,11 @@ impl Steps {
                 let recovery = self.one_of(&[StaleRecovery::PutBack, StaleRecovery::Replaced]);
                 Fault::OldDirectory(victim, recovery)
             }
+            Kind::Rollback => {
+                let witness = self.one_of(&[Witness::Runs, Witness::Restarts]);
+                Fault::Rollback(Subset(self.rng.random()), witness)
+            }
+            Kind::Copies => Fault::Copies(Subset(self.rng.random())),
             Kind::WipedDirectory => Fault::Damage(victim, Damage::Wiped),
             Kind::FlippedBits => Fault::Damage(victim, Damage::FlippedBits(self.rng.random())),
             Kind::TornTail => Fault::Damage(victim, Damage::TornTail(self.rng.random())),
