@@ -188,7 +188,13 @@ fn crates_package_their_sources_without_tests() {
     let guard = tempfile::tempdir().unwrap();
     run(Command::new(env!("CARGO"))
         .args(["package", "--workspace", "--no-verify", "--allow-dirty"])
-        .args(["--locked", "--offline", "--target-dir"])
+        // A lock file needs the index entry of the patched dependency, which a build does not fetch.
+        .args([
+            "--exclude-lockfile",
+            "--locked",
+            "--offline",
+            "--target-dir",
+        ])
         .arg(guard.path())
         .current_dir(ROOT));
 
