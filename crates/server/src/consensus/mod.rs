@@ -65,7 +65,6 @@ use std::time::Duration;
 
 use highwater_common::sequence::SequenceName;
 use openraft::Raft;
-use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 pub(crate) use bootstrap::cluster_id_check::cluster_mismatch;
@@ -113,9 +112,7 @@ use self::read::Reads;
 use self::read::limiter::ReadLimiter;
 use self::retention::SnapshotTrigger;
 use crate::config::Timing;
-use crate::store::{
-    Disk, FormationRecord, LogSize, LogStore, SnapshotInbox, StateMachine, TableReader,
-};
+use crate::store::{Disk, FormationRecord, LogSize, LogStore, StateMachine, TableReader};
 use crate::table::{FeatureLevel, Table};
 use crate::telemetry::metrics::{LoadHistory, LoadSampler, Metrics};
 use crate::types::{Leadership, LogId, Member, NodeId, StoredMembership, TypeConfig};
@@ -408,43 +405,6 @@ impl Consensus {
 
     pub(crate) async fn warn_about_non_members(&self, initial: &InitialMembers) {
         bootstrap::warn_about_non_members(&self.handle, initial).await;
-    }
-}
-
-impl Proposer {
-    /// Creates a proposer that serves `queue`.
-    pub(crate) fn new(consensus: Consensus, queue: mpsc::Receiver<ForwardedBatch>) -> Self {
-        Self::from_components(
-            consensus.handle,
-            consensus.cached,
-            consensus.transfer,
-            queue,
-        )
-    }
-}
-
-impl Inbound {
-    /// Creates the handler. Forwarded batches go to `forwards`, the proposer's queue, and snapshots
-    /// go to `snapshots`.
-    pub(crate) fn new(
-        consensus: Consensus,
-        snapshots: SnapshotInbox,
-        forwards: mpsc::Sender<ForwardedBatch>,
-        record: FormationRecord,
-    ) -> Self {
-        Self {
-            handle: consensus.handle,
-            reads: consensus.reads,
-            history: consensus.history,
-            cached: consensus.cached,
-            transfer: consensus.transfer,
-            monitor: consensus.monitor,
-            levels: consensus.levels,
-            membership: consensus.membership,
-            snapshots,
-            forwards,
-            record: Arc::new(record),
-        }
     }
 }
 

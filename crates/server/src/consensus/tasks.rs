@@ -1,13 +1,15 @@
-//! The background tasks of the consensus components. Simulation seeds depend on the order in which
-//! they are spawned.
+//! The background tasks of the consensus components, including the proposer and the handler for peer
+//! requests. Simulation seeds depend on the order in which they are spawned.
+
+use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
 use super::peer::handler::ForwardedBatch;
 use super::ticks::pause_ticks_while_blocked;
-use super::{Consensus, InitialMembers};
+use super::{Consensus, Inbound, InitialMembers, Proposer};
 use crate::host;
-use crate::store::DataDir;
+use crate::store::{DataDir, FormationRecord, SnapshotInbox};
 use crate::tasks::Tasks;
 use crate::telemetry::audit::Audit;
 use crate::telemetry::events::Events;
@@ -80,6 +82,43 @@ impl Consensus {
         let conflict = self.history.wait_for_conflict().await.to_string();
         if let Ok(Err(error)) = host::blocking(move || dir.record_conflict(&conflict)).await {
             tracing::error!(%error, "cannot record the history conflict; do not restart this node");
+        }
+    }
+}
+
+impl Proposer {
+    /// Creates a proposer that serves `queue`.
+    pub(crate) fn new(consensus: Consensus, queue: mpsc::Receiver<ForwardedBatch>) -> Self {
+        Self::from_components(
+            consensus.handle,
+            consensus.cached,
+            consensus.transfer,
+            queue,
+        )
+    }
+}
+
+impl Inbound {
+    /// Creates the handler. Forwarded batches go to `forwards`, the proposer's queue, and snapshots
+    /// go to `snapshots`.
+    pub(crate) fn new(
+        consensus: Consensus,
+        snapshots: SnapshotInbox,
+        forwards: mpsc::Sender<ForwardedBatch>,
+        record: FormationRecord,
+    ) -> Self {
+        Self {
+            handle: consensus.handle,
+            reads: consensus.reads,
+            history: consensus.history,
+            cached: consensus.cached,
+            transfer: consensus.transfer,
+            monitor: consensus.monitor,
+            levels: consensus.levels,
+            membership: consensus.membership,
+            snapshots,
+            forwards,
+            record: Arc::new(record),
         }
     }
 }

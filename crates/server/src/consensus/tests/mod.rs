@@ -170,7 +170,8 @@ async fn silent_peer(socket: &TcpListener, purpose: Purpose) -> Connection {
         let (stream, _) = with_timeout(socket.accept()).await.unwrap();
         let mut connection = Connection::new(stream.try_into().unwrap(), HELLO_BYTES_MAX);
         let Ok(Hello::Peer(hello)) = handshake::receive(&mut connection).await else {
-            panic!("expected a peer hello");
+            // Close a history comparison, as an older release does.
+            continue;
         };
         if hello.purpose == purpose {
             let welcome = HelloReply::Accepted(BootInfo::default());

@@ -231,7 +231,10 @@ async fn listener_reports_starting_and_not_formed() {
     let not_formed = refusal(&node, hello()).await;
 
     assert_eq!(starting, PeerRefusal::Starting);
-    assert_eq!(starting.to_string(), "the peer is still starting");
+    assert_eq!(
+        starting.to_string(),
+        "the peer is still starting, or has not reached this node at its address yet"
+    );
     assert_eq!(not_formed, PeerRefusal::NotFormed);
     assert_eq!(
         not_formed.to_string(),
