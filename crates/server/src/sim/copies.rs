@@ -37,11 +37,25 @@ const COPY: u64 = 100;
 const MOVE_MS: u64 = 7_000;
 const SEQUENCE: &str = "photos";
 
+/// Asserts a condition, and prints the site's trace if it fails.
+macro_rules! check {
+    ($site:ident, $holds:expr, $violation:literal $(,)?) => {
+        assert!($holds, "{}\n{}", format!($violation), $site.trace())
+    };
+}
+
+/// The machines at which a lease was granted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Side {
+    Original,
+    Copy,
+}
+
 /// One lease that succeeded.
 #[derive(Debug, Clone)]
 struct Grant {
     sent: Duration,
-    is_from_copy: bool,
+    side: Side,
     values: RangeInclusive<u64>,
 }
 
@@ -129,7 +143,7 @@ impl Site {
         let (grants, load) = (Rc::clone(&site.grants), Rc::clone(&site.load));
         let hosts = site.machines.keys();
         let clients: Vec<_> = hosts
-            .map(|host| lease(*host, grants.clone(), load.clone()))
+            .map(|host| lease(*host, Rc::clone(&grants), Rc::clone(&load)))
             .collect();
         site.sim.client("clients", async {
             futures::future::join_all(clients).await;
@@ -181,32 +195,33 @@ impl Site {
             .grants_since(since)
             .into_iter()
             .find(|grant| *grant.values.start() <= known);
-        self.check(
+        check!(
+            self,
             repeated.is_none(),
-            &format!("I1: an intact node has mark {known}, but {repeated:?}"),
+            "I1: an intact node has mark {known}, but {repeated:?}",
         );
         self.check_no_exit(&others);
         if intact == Intact::Reachable && rolled_back.len() < others.len() {
             self.check_healthy();
         }
-        self.result_of_rollback(others.is_empty())
+        self.result_of_rollback(&others)
     }
 
-    fn result_of_rollback(&mut self, is_total: bool) -> &'static str {
+    fn result_of_rollback(&mut self, intact: &[u64]) -> &'static str {
         let running = self.board.running();
         let halted = running
             .iter()
             .filter(|(_, node)| node.history_conflict().is_some());
         let (halted, running) = (halted.count() as u64, running.len() as u64);
         if 0 < halted {
-            self.check(halted == running, "only some nodes halted");
+            check!(self, halted == running, "only some nodes halted");
             KINDS[1]
-        } else if is_total {
+        } else if intact.is_empty() {
             KINDS[3]
         } else if running <= self.nodes / 2 {
             KINDS[2]
         } else {
-            self.wait_for_grant(false);
+            self.wait_for_grant(Side::Original);
             KINDS[0]
         }
     }
@@ -253,12 +268,17 @@ impl Site {
             let membership = node.applied_membership().unwrap_or_default();
             let is_original =
                 |(id, member): (&NodeId, &Member)| member.peer.host() == name(id.get());
-            self.check(
+            check!(
+                self,
                 membership.nodes().all(is_original),
-                &format!("I12: node {id} has {membership:?}"),
+                "I12: node {id} has {membership:?}",
             );
         }
-        let has_commits = self.grants.borrow().iter().any(|grant| grant.is_from_copy);
+        let has_commits = self
+            .grants
+            .borrow()
+            .iter()
+            .any(|grant| grant.side == Side::Copy);
         KINDS[if has_commits { 5 } else { 4 }]
     }
 
@@ -271,7 +291,7 @@ impl Site {
             self.restart(id + COPY);
         }
         self.run_ms(MOVE_MS);
-        self.wait_for_grant(true);
+        self.wait_for_grant(Side::Copy);
         self.check_unique(|_| true);
         KINDS[6]
     }
@@ -282,7 +302,7 @@ impl Site {
         const STEPS: u64 = 20;
         // Little can be checked if all nodes are rolled back, so that case is rare.
         let most = self.nodes - u64::from(self.chance.random_bool(0.7));
-        let count = self.chance.random_range(1..=most) as usize;
+        let count = usize::try_from(self.chance.random_range(1..=most)).unwrap();
         let chosen = (1..=self.nodes).choose_multiple(&mut self.chance, count);
         let (together, first) = (self.chance.random(), self.chance.random_range(0..STEPS));
         let mut draw = || {
@@ -308,7 +328,7 @@ impl Site {
                 self.restart(leader);
             }
         }
-        self.wait_for_grant(false);
+        self.wait_for_grant(Side::Original);
         self.run_ms(500);
         chosen
     }
@@ -355,12 +375,11 @@ impl Site {
                     .with_table(|table| table.get(&sequence)?.high)
                     .unwrap_or(0);
                 let before = self.marks.insert(id, mark).unwrap_or(0);
-                if mark < before {
-                    self.check(
-                        false,
-                        &format!("I7: the mark of node {id} fell from {before} to {mark}"),
-                    );
-                }
+                check!(
+                    self,
+                    before <= mark,
+                    "I7: the mark of node {id} fell from {before} to {mark}"
+                );
             }
         }
     }
@@ -382,14 +401,15 @@ impl Site {
             .collect()
     }
 
-    fn wait_for_grant(&mut self, is_from_copy: bool) {
+    fn wait_for_grant(&mut self, side: Side) {
         let since = self.sim.elapsed();
         while !self
             .grants_since(since)
             .iter()
-            .any(|grant| grant.is_from_copy == is_from_copy)
+            .any(|grant| grant.side == side)
         {
-            self.check(
+            check!(
+                self,
                 self.sim.elapsed() < since + Duration::from_secs(10),
                 "I10: no grant",
             );
@@ -400,13 +420,14 @@ impl Site {
     /// Checks that the originals serve, and have never repeated an id.
     fn check_healthy(&mut self) {
         for (id, node) in self.board.running() {
-            self.check(
+            check!(
+                self,
                 node.history_conflict().is_none(),
-                &format!("I10: node {id} halted"),
+                "I10: node {id} halted",
             );
         }
-        self.wait_for_grant(false);
-        self.check_unique(|grant| !grant.is_from_copy);
+        self.wait_for_grant(Side::Original);
+        self.check_unique(|grant| grant.side == Side::Original);
     }
 
     fn check_unique(&self, is_checked: impl Fn(&Grant) -> bool) {
@@ -416,7 +437,7 @@ impl Site {
         let overlap = grants
             .windows(2)
             .find(|pair| pair[1].values.start() <= pair[0].values.end());
-        self.check(overlap.is_none(), &format!("I1: {overlap:?}"));
+        check!(self, overlap.is_none(), "I1: {overlap:?}");
     }
 
     fn check_no_exit(&self, nodes: &[u64]) {
@@ -427,21 +448,17 @@ impl Site {
             .iter()
             .find(|exit| nodes.contains(&exit.node))
             .cloned();
-        self.check(exit.is_none(), &format!("I7: {exit:?}"));
+        check!(self, exit.is_none(), "I7: {exit:?}");
     }
 
     fn note(&self, what: &str) {
         self.board.note(self.sim.elapsed(), what);
     }
 
-    fn check(&self, holds: bool, violation: &str) {
+    /// Returns the events so far, for the message of a failed check.
+    fn trace(&self) -> String {
         let trace = |board: &Observer| board.seen().trace.join("\n");
-        assert!(
-            holds,
-            "{violation}\n{}\ncopies:\n{}",
-            trace(&self.board),
-            trace(&self.copies)
-        );
+        format!("{}\ncopies:\n{}", trace(&self.board), trace(&self.copies))
     }
 }
 
@@ -459,21 +476,25 @@ async fn lease(host: u64, grants: Rc<RefCell<Vec<Grant>>>, load: Rc<Load>) {
         workers::client([host].into_iter()),
         SEQUENCE.parse().unwrap(),
     );
-    let is_from_copy = COPY < host;
+    let side = if COPY < host {
+        Side::Copy
+    } else {
+        Side::Original
+    };
     loop {
         let sent = now();
-        let count = if is_from_copy { 1 } else { load.count.get() };
+        let count = if side == Side::Copy {
+            1
+        } else {
+            load.count.get()
+        };
         let is_running = load.hosts.borrow().contains(&host);
         if is_running
             && let Ok(count) = RangeCount::try_from(count)
             && let Ok(grant) = client.lease(&sequence, count).await
         {
             let values = grant.first()..=grant.last();
-            grants.borrow_mut().push(Grant {
-                sent,
-                is_from_copy,
-                values,
-            });
+            grants.borrow_mut().push(Grant { sent, side, values });
         }
         let hosts = load.hosts.borrow().len() as u64;
         wait_ms(if load.is_heavy.get() {

@@ -21,6 +21,7 @@ pub(super) mod cluster_id_check;
 pub(super) mod initial_members;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -221,7 +222,7 @@ pub(super) async fn member_count(handle: &RaftHandle) -> usize {
 pub(super) async fn warn_about_non_members(handle: &RaftHandle, initial: &InitialMembers) {
     // Ask the Raft core. Its metrics may not show a membership that has just been applied.
     let membership =
-        (handle.raft()).with_raft_state(|state| state.membership_state.effective().clone());
+        (handle.raft()).with_raft_state(|state| Arc::clone(state.membership_state.effective()));
     let Ok(membership) = membership.await else {
         return;
     };
