@@ -92,7 +92,7 @@ impl HistoryCheck {
         let verdict = self.assess(from, other).await;
         match verdict {
             // This node cannot dial a node that joined after the copy was made, so it has to
-            // believe the caller. It dials every node that it knows.
+            // trust the caller. It dials every node that it knows.
             Verdict::Outgrown if self.handle.membership().get_node(&from).is_none() => {
                 self.exit_as_outgrown(from);
             }
