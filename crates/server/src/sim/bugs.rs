@@ -29,8 +29,8 @@ const FOUND_BY: [(Bug, u64); 18] = [
     (Bug::WindowOpenAfterAdvance, 1),
     (Bug::WindowsKept, 1),
     (Bug::StaleAcknowledgement, 1),
-    (Bug::HistoryNotCompared, 2),
-    (Bug::CopyAccepted, 2),
+    (Bug::HistoryNotCompared, 3),
+    (Bug::CopyAccepted, 3),
 ];
 
 /// The bugs that unit tests detect instead. The simulation has too few workers to fill a queue. It
