@@ -43,7 +43,7 @@ pub(super) enum Fault {
     SlowDisk(Target, u64),
     /// Transfers leadership.
     LeaderTransfer,
-    /// Permanently deletes a machine's store, unless the machine is the leader.
+    /// Permanently deletes a machine's store, unless it is the leader or nothing was granted yet.
     LoseStore(u64),
     /// Some flows of a machine are held for longer than an election, then released piece by piece.
     /// The number seeds the timing.

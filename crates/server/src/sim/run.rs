@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
+use highwater_history::Line;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use turmoil::Sim;
@@ -426,7 +427,9 @@ impl Simulation {
     }
 
     fn lose_store(&mut self, node: u64) -> bool {
-        if self.board.leader() == Some(node) {
+        // Until the cluster has served, the first node may hold the only copy of the membership.
+        let has_served = self.board.seen().lines.iter().any(Line::is_grant);
+        if !has_served || self.board.leader() == Some(node) {
             return false;
         }
         self.cut_power(node);
