@@ -208,7 +208,9 @@ impl Site {
     }
 
     fn result_of_rollback(&mut self, intact: &[u64]) -> &'static str {
-        let running = self.board.running();
+        // A rejected node with an empty log dials no peer, so it keeps running without taking part.
+        let mut running = self.board.running();
+        running.retain(|_, node| node.tables().applied().is_some());
         let halted = running
             .iter()
             .filter(|(_, node)| node.history_conflict().is_some());
