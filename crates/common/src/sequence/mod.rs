@@ -3,6 +3,7 @@
 mod name;
 mod range;
 mod settings;
+pub mod source;
 mod token;
 
 #[cfg(feature = "test-util")]

@@ -18,4 +18,4 @@ pub(crate) mod postgres;
 pub(crate) mod redis;
 pub(crate) mod segment;
 pub(crate) mod session;
-mod sql;
+pub mod sql;

@@ -4,7 +4,7 @@ use highwater_common::sequence::SequenceName;
 
 use super::error::Error;
 use crate::frontend::session::{quoted, sequence_name};
-use crate::frontend::sql::Dialect;
+use crate::frontend::sql::regclass;
 
 /// The number of a type in PostgreSQL's catalog.
 pub(super) type Oid = u32;
@@ -148,35 +148,12 @@ pub(super) fn boolean(text: &str) -> Option<bool> {
     }
 }
 
-/// Resolves a qualified name in a string to the name that `Cursor::object_name` gives it in a
-/// statement. The SQL tokenizer does not apply here: `a--b` is one name, not `a` and a comment.
-fn regclass(text: &str) -> Option<String> {
-    let mut parts = Vec::new();
-    let mut rest = text.trim_ascii_start();
-    loop {
-        let (part, after) = if let Some(inside) = rest.strip_prefix('"') {
-            let (part, after) = inside.split_once('"')?;
-            (part.to_owned(), after)
-        } else {
-            let end = rest.find(|next: char| next == '.' || next.is_ascii_whitespace());
-            let (part, after) = rest.split_at(end.unwrap_or(rest.len()));
-            (part.to_ascii_lowercase(), after)
-        };
-        parts.push(Some(part).filter(|part| !part.is_empty())?);
-        match after.trim_ascii_start() {
-            "" => break,
-            after => rest = after.strip_prefix('.')?.trim_ascii_start(),
-        }
-    }
-    Dialect::Postgres.sequence_name(&parts)
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::frontend::sql::Tokens;
+    use crate::frontend::sql::{Dialect, Tokens};
 
     #[test]
     fn oversized_parameter_is_rejected() {

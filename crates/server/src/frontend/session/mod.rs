@@ -17,7 +17,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_common::sequence::SequenceName;
+use highwater_common::sequence::{SequenceName, source};
 use highwater_common::wire::ProblemCode;
 use tokio::time::Instant;
 
@@ -191,7 +191,7 @@ impl Session {
 
 /// Parses a sequence name that a client sent.
 pub(crate) fn sequence_name(text: impl AsRef<[u8]>) -> Result<SequenceName, Failure> {
-    let parsed = String::from_utf8_lossy(text.as_ref()).parse();
+    let parsed = source::name(&String::from_utf8_lossy(text.as_ref()));
     parsed.map_err(|_invalid| {
         Failure::new(
             ProblemCode::InvalidName,

@@ -9,7 +9,7 @@ impl Dialect {
     ///
     /// The database is dropped, and so is PostgreSQL's schema `public`. Another schema stays part of
     /// the name.
-    pub(crate) fn sequence_name(self, parts: &[String]) -> Option<String> {
+    fn sequence_name(self, parts: &[String]) -> Option<String> {
         match (self, parts) {
             (_, [name]) | (Self::Mysql, [_, name]) => Some(name.clone()),
             (Self::Postgres, [schema, name] | [_, schema, name]) => Some(match &**schema {
@@ -21,10 +21,35 @@ impl Dialect {
     }
 }
 
+/// Resolves a qualified PostgreSQL name in a string to the name that `Cursor::object_name` gives
+/// it in a statement. The SQL tokenizer does not apply here: `a--b` is one name, not `a` and a
+/// comment.
+#[must_use]
+pub fn regclass(text: &str) -> Option<String> {
+    let mut parts = Vec::new();
+    let mut rest = text.trim_ascii_start();
+    loop {
+        let (part, after) = if let Some(inside) = rest.strip_prefix('"') {
+            let (part, after) = inside.split_once('"')?;
+            (part.to_owned(), after)
+        } else {
+            let end = rest.find(|next: char| next == '.' || next.is_ascii_whitespace());
+            let (part, after) = rest.split_at(end.unwrap_or(rest.len()));
+            (part.to_ascii_lowercase(), after)
+        };
+        parts.push(Some(part).filter(|part| !part.is_empty())?);
+        match after.trim_ascii_start() {
+            "" => break,
+            after => rest = after.strip_prefix('.')?.trim_ascii_start(),
+        }
+    }
+    Dialect::Postgres.sequence_name(&parts)
+}
+
 /// A position in a statement. A method that does not match leaves the position unchanged. To try an
 /// alternative of several steps, copy the cursor first.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Cursor<'a> {
+pub struct Cursor<'a> {
     source: &'a str,
     dialect: Dialect,
     rest: &'a [Spanned<'a>],
@@ -39,17 +64,20 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    pub(crate) fn is_done(&self) -> bool {
+    #[must_use]
+    pub fn is_done(&self) -> bool {
         self.rest.is_empty()
     }
 
     /// Returns the rest of the statement as the client wrote it.
-    pub(crate) fn text(&self) -> &'a str {
+    #[must_use]
+    pub fn text(&self) -> &'a str {
         self.text_until(Self { rest: &[], ..*self })
     }
 
     /// Returns the text from this position to a later one, as the client wrote it.
-    pub(crate) fn text_until(&self, later: Self) -> &'a str {
+    #[must_use]
+    pub fn text_until(&self, later: Self) -> &'a str {
         let count = self.rest.len().saturating_sub(later.rest.len());
         let tokens = self.rest.get(..count).unwrap_or_default();
         let span = tokens.first().zip(tokens.last());
@@ -59,15 +87,12 @@ impl<'a> Cursor<'a> {
     }
 
     /// Consumes the next token, whatever it is.
-    pub(crate) fn token(&mut self) -> Option<&'a Token<'a>> {
+    pub fn token(&mut self) -> Option<&'a Token<'a>> {
         self.token_if(Some)
     }
 
     /// Consumes the next token if `accept` converts it.
-    pub(crate) fn token_if<T>(
-        &mut self,
-        accept: impl FnOnce(&'a Token<'a>) -> Option<T>,
-    ) -> Option<T> {
+    pub fn token_if<T>(&mut self, accept: impl FnOnce(&'a Token<'a>) -> Option<T>) -> Option<T> {
         let ((token, _), rest) = self.rest.split_first()?;
         let accepted = accept(token)?;
         self.rest = rest;
@@ -76,7 +101,7 @@ impl<'a> Cursor<'a> {
 
     /// Consumes all of `pattern` or nothing. The pattern has keywords, digits and single symbols,
     /// separated by spaces, as in `"last_insert_id ( )"`. Keywords match in any letter case.
-    pub(crate) fn eat(&mut self, pattern: &str) -> bool {
+    pub fn eat(&mut self, pattern: &str) -> bool {
         let mut ahead = *self;
         let matches = pattern.split(' ').all(|item| match ahead.token() {
             Some(Token::Word(text) | Token::Digits(text)) => text.eq_ignore_ascii_case(item),
@@ -90,17 +115,17 @@ impl<'a> Cursor<'a> {
     }
 
     /// Consumes the first of `patterns` that matches.
-    pub(crate) fn eat_any(&mut self, patterns: &[&str]) -> bool {
+    pub fn eat_any(&mut self, patterns: &[&str]) -> bool {
         patterns.iter().any(|pattern| self.eat(pattern))
     }
 
     /// Consumes `pattern`, or returns `None` for use with `?`.
-    pub(crate) fn expect(&mut self, pattern: &str) -> Option<()> {
+    pub fn expect(&mut self, pattern: &str) -> Option<()> {
         self.eat(pattern).then_some(())
     }
 
     /// Consumes an identifier. PostgreSQL folds one without quotes to lower case.
-    pub(crate) fn identifier(&mut self) -> Option<String> {
+    pub fn identifier(&mut self) -> Option<String> {
         let dialect = self.dialect;
         self.token_if(|token| match (token, dialect) {
             (Token::Word(word), Dialect::Postgres) => Some(word.to_ascii_lowercase()),
@@ -112,7 +137,7 @@ impl<'a> Cursor<'a> {
 
     /// Consumes the qualified name of a table or sequence, and returns the name of the Highwater
     /// sequence.
-    pub(crate) fn object_name(&mut self) -> Option<String> {
+    pub fn object_name(&mut self) -> Option<String> {
         let mut ahead = *self;
         let mut parts = vec![ahead.identifier()?];
         while ahead.eat(".") {
@@ -124,7 +149,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// Consumes an integer literal with an optional sign.
-    pub(crate) fn integer(&mut self) -> Option<i128> {
+    pub fn integer(&mut self) -> Option<i128> {
         let mut ahead = *self;
         let is_negative = !ahead.eat("+") && ahead.eat("-");
         let magnitude: i128 = ahead.token_if(|token| match token {

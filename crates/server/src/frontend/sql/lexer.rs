@@ -7,14 +7,14 @@ use crate::frontend::session::Failure;
 
 /// The rules for quotes, comments and parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Dialect {
+pub enum Dialect {
     Mysql,
     Postgres,
 }
 
 /// One unit of SQL text.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Token<'a> {
+pub enum Token<'a> {
     /// A keyword, or an identifier without quotes.
     Word(&'a str),
     /// The content of a quoted identifier.
@@ -34,39 +34,41 @@ pub(super) type Spanned<'a> = (Token<'a>, std::ops::Range<usize>);
 
 /// The tokens of a text that may have several statements.
 #[derive(Debug)]
-pub(crate) struct Tokens<'a> {
+pub struct Tokens<'a> {
     text: &'a str,
     dialect: Dialect,
     tokens: Vec<Spanned<'a>>,
 }
 
 impl<'a> Tokens<'a> {
-    /// Fails if a quote or a comment is not closed, or if a parameter's number is invalid.
+    /// Tokenizes a client's text like [`Self::parse`].
     pub(crate) fn new(text: &'a str, dialect: Dialect) -> Result<Self, Failure> {
+        Self::parse(text, dialect).ok_or_else(|| {
+            let detail = "syntax error: an unclosed quote or comment, or an invalid parameter";
+            Failure::new(ProblemCode::InvalidQuery, detail, "correct the statement")
+        })
+    }
+
+    /// Returns `None` if a quote or a comment is not closed, or if a parameter's number is invalid.
+    #[must_use]
+    pub fn parse(text: &'a str, dialect: Dialect) -> Option<Self> {
         let mut lexer = Lexer {
             rest: text,
             dialect,
             parameters: 0,
             is_in_executable_comment: false,
         };
-        let invalid = || {
-            let detail = "syntax error: an unclosed quote or comment, or an invalid parameter";
-            Failure::new(ProblemCode::InvalidQuery, detail, "correct the statement")
-        };
         let mut tokens = Vec::new();
         loop {
-            lexer.skip_blanks().ok_or_else(invalid)?;
+            lexer.skip_blanks()?;
             if lexer.rest.is_empty() {
                 break;
             }
             let start = text.len() - lexer.rest.len();
-            let token = lexer.token().ok_or_else(invalid)?;
+            let token = lexer.token()?;
             tokens.push((token, start..text.len() - lexer.rest.len()));
         }
-        if lexer.is_in_executable_comment {
-            return Err(invalid());
-        }
-        Ok(Self {
+        (!lexer.is_in_executable_comment).then_some(Self {
             text,
             dialect,
             tokens,
@@ -74,7 +76,7 @@ impl<'a> Tokens<'a> {
     }
 
     /// Returns a cursor for each statement that is not empty.
-    pub(crate) fn statements(&self) -> impl Iterator<Item = Cursor<'_>> {
+    pub fn statements(&self) -> impl Iterator<Item = Cursor<'_>> {
         let statements = self.tokens.split(|(token, _)| *token == Token::Symbol(';'));
         let statements = statements.filter(|tokens| !tokens.is_empty());
         statements.map(|tokens| Cursor::new(self.text, self.dialect, tokens))

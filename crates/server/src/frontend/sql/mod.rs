@@ -5,6 +5,6 @@ mod cursor;
 mod definition;
 mod lexer;
 
-pub(crate) use self::cursor::Cursor;
+pub use self::cursor::{Cursor, regclass};
 pub(crate) use self::definition::{Defined, Definition};
-pub(crate) use self::lexer::{Dialect, Token, Tokens};
+pub use self::lexer::{Dialect, Token, Tokens};
