@@ -211,7 +211,18 @@ pub(crate) fn client_program(file: &str) -> Command {
         "py" => Command::new(tools.join("python/bin/python")),
         "cjs" => Command::new("node"),
         "php" => Command::new("php"),
+        "rb" => Command::new("ruby"),
         "java" => Command::new("java"),
+        "go" => {
+            // GOPATH mode finds the libraries of Debian's -dev packages without a download.
+            let mut go = Command::new("go");
+            go.arg("run")
+                .env("GO111MODULE", "off")
+                .env("GOPATH", "/usr/share/gocode")
+                .env("GOCACHE", tools.join("go-cache"))
+                .env("CGO_ENABLED", "0");
+            go
+        }
         other => panic!("no interpreter for {other}"),
     };
     let jars = [
