@@ -259,6 +259,22 @@ pub(crate) struct Member {
     pub(crate) incarnation: Incarnation,
 }
 
+/// The addresses at which clients reach a node's Redis and Sentinel listeners.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SentinelAddresses {
+    pub(crate) redis: Address,
+    pub(crate) sentinel: Address,
+}
+
+/// Another member that serves Sentinel, according to this node.
+#[derive(Debug)]
+pub(crate) struct OtherSentinel {
+    pub(crate) addresses: SentinelAddresses,
+    pub(crate) is_leader: bool,
+    /// Whether this node has lost its connection to the member.
+    pub(crate) is_down: bool,
+}
+
 impl From<&Member> for NodeInfo {
     fn from(member: &Member) -> Self {
         Self {

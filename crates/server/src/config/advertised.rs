@@ -83,6 +83,13 @@ impl Address {
         SocketAddr::new(ip.to_canonical(), self.port()).into()
     }
 
+    /// Returns this address, with the host of `other` in place of a wildcard.
+    pub(crate) fn or_host_of(&self, other: &Self) -> Self {
+        let host = if self.is_wildcard() { other } else { self }.host();
+        let address = format!("{host}:{}", self.port()).parse();
+        address.unwrap_or_else(|_too_long| self.clone())
+    }
+
     /// Returns the address of this wildcard listener on the route to `other`, or `None` if `other`
     /// does not resolve or has no route.
     pub(crate) async fn on_route_to(&self, other: &Self) -> Option<Self> {

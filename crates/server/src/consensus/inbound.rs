@@ -37,7 +37,9 @@ use super::read::Reads;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
 use crate::store::{FormationRecord, SnapshotInbox};
-use crate::types::{Incarnation, Leadership, LogId, Member, NodeId, TypeConfig, Vote};
+use crate::types::{
+    Incarnation, Leadership, LogId, Member, NodeId, SentinelAddresses, TypeConfig, Vote,
+};
 
 /// The handler for requests from peers.
 #[derive(Debug, Clone)]
@@ -255,6 +257,10 @@ impl PeerService for Inbound {
 
     fn leader_priority(&self) -> u32 {
         self.transfer.reported_priority()
+    }
+
+    fn sentinel_addresses(&self) -> Option<SentinelAddresses> {
+        self.monitor.sentinels.own.get().cloned()
     }
 
     async fn latest_leadership(&self) -> Option<Leadership> {

@@ -115,7 +115,10 @@ use crate::config::Timing;
 use crate::store::{Disk, FormationRecord, LogSize, LogStore, StateMachine, TableReader};
 use crate::table::{FeatureLevel, Table};
 use crate::telemetry::metrics::{LoadHistory, LoadSampler, Metrics};
-use crate::types::{Leadership, LogId, Member, NodeId, StoredMembership, TypeConfig};
+use crate::types::{
+    Leadership, LogId, Member, NodeId, OtherSentinel, SentinelAddresses, StoredMembership,
+    TypeConfig,
+};
 
 /// The facade of this module. Clones share the components, whose methods document each contract.
 #[derive(Debug, Clone)]
@@ -204,6 +207,15 @@ impl Consensus {
 
     pub(crate) fn node(&self) -> NodeId {
         self.handle.node()
+    }
+
+    /// Sets the addresses that this node reports to the sentinels of its peers.
+    pub(crate) fn set_sentinel_addresses(&self, addresses: SentinelAddresses) {
+        self.monitor.sentinels.own.get_or_init(|| addresses);
+    }
+
+    pub(crate) async fn other_sentinels(&self) -> Vec<OtherSentinel> {
+        self.monitor.other_sentinels().await
     }
 
     pub(crate) fn timing(&self) -> Timing {

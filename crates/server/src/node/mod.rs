@@ -286,6 +286,9 @@ impl Node {
             .await;
         let (consensus, service) = started
             .map_err(|error| ServerError::raft(error, self.failed.as_mut(), self.dir.path()))?;
+        if let Some(addresses) = self.sockets.sentinel_addresses(&self.config.protocols) {
+            consensus.set_sentinel_addresses(addresses);
+        }
         let joiner = self.joiner(record, &consensus);
         if let Some(joiner) = &joiner {
             joiner.check_before_serving().await?;

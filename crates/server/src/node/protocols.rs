@@ -6,8 +6,8 @@ use highwater_common::secrets;
 
 use super::ServerError;
 use super::listeners::ApiServer;
-use super::sockets::BoundSocket;
-use crate::config::{ConfigError, Protocol};
+use super::sockets::{BoundSocket, Sockets};
+use crate::config::{ConfigError, Protocol, ProtocolConfig};
 use crate::cross_site::BrowserPolicy;
 use crate::frontend::net::Audience;
 use crate::frontend::net::connections::Connections;
@@ -16,6 +16,34 @@ use crate::frontend::net::tls::TlsAcceptor;
 use crate::frontend::session::Listener;
 use crate::frontend::{mysql, postgres, redis, segment};
 use crate::service::ServiceHandle;
+use crate::types::{Address, SentinelAddresses};
+
+impl Sockets {
+    /// Returns the addresses that the sentinels of other nodes report for this node.
+    pub(super) fn sentinel_addresses(&self, config: &ProtocolConfig) -> Option<SentinelAddresses> {
+        let sentinel = self.protocols.get(&Protocol::Sentinel)?.address();
+        let api = self.advertised_addresses().api;
+        reachable_addresses(&self.redis_address(config)?, &sentinel, &api)
+    }
+
+    fn redis_address(&self, config: &ProtocolConfig) -> Option<Address> {
+        let bound = || Some(self.protocols.get(&Protocol::Redis)?.address());
+        config.redis_advertise.clone().or_else(bound)
+    }
+}
+
+/// Replaces wildcards with an advertised host. Returns `None` if the result would not work for the
+/// clients of another machine.
+fn reachable_addresses(
+    redis: &Address,
+    sentinel: &Address,
+    api: &Address,
+) -> Option<SentinelAddresses> {
+    let redis = redis.or_host_of(api).usable()?;
+    let sentinel = sentinel.or_host_of(&redis).usable()?;
+    let is_local = redis.is_loopback() || sentinel.is_loopback();
+    (api.is_loopback() || !is_local).then_some(SentinelAddresses { redis, sentinel })
+}
 
 impl ApiServer<'_> {
     /// Starts serving each configured protocol. They share the tokens and the connection limit of
@@ -57,12 +85,13 @@ impl ApiServer<'_> {
             Protocol::Mysql => tasks.spawn(listener.run(socket, mysql::serve)),
             Protocol::Postgres => tasks.spawn(listener.run(socket, postgres::serve)),
             Protocol::Sentinel => {
-                let bound = self.sockets.protocols.get(&Protocol::Redis);
-                let master = config.redis_advertise.clone();
-                let master = master.or_else(|| bound.map(BoundSocket::address));
-                let master = master.ok_or(ConfigError::SentinelWithoutRedis)?;
+                let redis = self.sockets.redis_address(config);
+                let redis = redis.ok_or(ConfigError::SentinelWithoutRedis)?;
+                let handle = listener.handle.clone();
+                let discover: redis::Discover =
+                    Arc::new(move || Box::pin(handle.clone().other_sentinels()));
                 tasks.spawn(listener.run(socket, move |connection, session| {
-                    redis::serve_sentinel(connection, session, master.clone())
+                    redis::serve_sentinel(connection, session, redis.clone(), Arc::clone(&discover))
                 }));
             }
             Protocol::Leaf | Protocol::Tinyid => {
@@ -82,5 +111,28 @@ impl ApiServer<'_> {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_nodes_report_only_addresses_that_their_clients_can_reach() {
+        for (configured, expected) in [
+            (["0.0.0.0:1", "[::]:2", "api:3"], "api:1 api:2"),
+            (["redis:1", "0.0.0.0:2", "api:3"], "redis:1 redis:2"),
+            (["redis:1", "192.0.2.1:2", "api:3"], "redis:1 192.0.2.1:2"),
+            (["[::]:1", "[::]:2", "[::1]:3"], "[::1]:1 [::1]:2"),
+            (["127.0.0.1:1", "0.0.0.0:2", "api:3"], ""),
+            (["redis:1", "127.0.0.1:2", "api:3"], ""),
+            (["0.0.0.0:1", "0.0.0.0:2", "0.0.0.0:3"], ""),
+        ] {
+            let [redis, sentinel, api] = configured.map(|text| text.parse().unwrap());
+            let found = reachable_addresses(&redis, &sentinel, &api);
+            let found = found.map(|found| format!("{} {}", found.redis, found.sentinel));
+            assert_eq!(found.unwrap_or_default(), expected, "{configured:?}");
+        }
     }
 }

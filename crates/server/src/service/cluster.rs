@@ -13,7 +13,7 @@ use crate::consensus::{ClusterView, Leader, MemberChange, MemberChangeOutcome};
 use crate::store::{Backup, DiskState};
 use crate::table::{Command, FeatureLevel, NodeInfo, Outcome, RestoreSteps};
 use crate::telemetry::metrics::Load;
-use crate::types::{ClusterId, NodeId};
+use crate::types::{ClusterId, NodeId, OtherSentinel};
 
 /// How long to wait for the members' status: longer than a slow fsync, but short enough for
 /// interactive use.
@@ -95,6 +95,14 @@ impl ServiceHandle {
             level: service.consensus.level(),
             view,
         })
+    }
+
+    /// Returns the other members that are known to serve Sentinel.
+    pub(crate) async fn other_sentinels(self) -> Vec<OtherSentinel> {
+        match self.service() {
+            Ok(service) => service.consensus.other_sentinels().await,
+            Err(_) => Vec::new(),
+        }
     }
 
     /// Returns the cluster's recent load with the age of each sample, even during recovery.

@@ -2,21 +2,41 @@
 
 use std::net::SocketAddr;
 
+use futures::future::join_all;
+use highwater::chaos::LocalCluster;
+
 use super::{Wire, assert_reply};
 use crate::protocols::support::{Server, address, three_nodes};
 use crate::support::node::wait_until;
 use crate::support::timeouts::WAIT_TIMEOUT;
 
 const ADDRESS_QUERY: &str = "SENTINEL get-master-addr-by-name ids";
+const SUBSCRIPTION: (&str, &str) = (
+    "SUBSCRIBE +switch-master",
+    "*3 $9 subscribe $14 +switch-master :1",
+);
 
-/// Connects as Jedis does: it requests the address, and then subscribes.
-async fn subscribe_like_jedis(sentinel: SocketAddr) -> Wire {
-    let mut wire = Wire::connect(sentinel).await;
-    wire.call(ADDRESS_QUERY).await;
-    let confirmation = "*3 $9 subscribe $14 +switch-master :1";
-    wire.expect(&[("SUBSCRIBE +switch-master", confirmation)])
-        .await;
-    wire
+fn listener(cluster: &LocalCluster, id: u64, name: &str) -> SocketAddr {
+    address(cluster.data_dir(id).unwrap(), name)
+}
+
+/// Returns the strings of a reply, without the lengths.
+fn strings(reply: &str) -> String {
+    let words = reply.split(' ');
+    let words = words.filter(|word| !word.starts_with(['*', '$']));
+    words.collect::<Vec<_>>().join(" ")
+}
+
+/// Returns the strings with which `SENTINEL SENTINELS` describes a node.
+fn sentinel_entry(address: SocketAddr, flags: &str) -> String {
+    let (ip, port) = (address.ip(), address.port());
+    format!("name {address} ip {ip} port {port} runid {address} flags {flags}")
+}
+
+/// Returns the strings of the reply to [`ADDRESS_QUERY`] that names this node.
+fn master(cluster: &LocalCluster, id: u64) -> String {
+    let address = listener(cluster, id, "redis");
+    format!("{} {}", address.ip(), address.port())
 }
 
 #[tokio::test]
@@ -27,6 +47,7 @@ async fn sentinel_reports_the_advertised_address_and_grants_nothing() {
     wire.expect(&[
         (ADDRESS_QUERY, "*2 $11 ids.example $4 6379"),
         ("SENTINEL REPLICAS ids", "*0"),
+        ("SENTINEL SENTINELS ids", "*0"),
         ("SENTINEL FAILOVER ids", "-ERR unknown command"),
         ("INCR a", "-ERR unknown command"),
         ("SET a 1", "-ERR unknown command"),
@@ -61,47 +82,105 @@ async fn subscriptions_are_counted_and_limited() {
     .await;
 }
 
+/// Redisson needs 2 sentinels to start, and changes its master if any of them names another one.
 #[tokio::test]
-async fn new_leader_announces_itself_and_node_without_a_quorum_turns_clients_away() {
+async fn every_sentinel_names_the_leader_and_lists_the_others() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+
+    for id in cluster.ids() {
+        let others = cluster.ids().into_iter().filter(|other| *other != id);
+        let others =
+            others.map(|id| sentinel_entry(listener(&cluster, id, "sentinel"), "sentinel"));
+        let others = others.collect::<Vec<_>>().join(" ");
+        let mut wire = Wire::connect(listener(&cluster, id, "sentinel")).await;
+        wait_until("the sentinel lists the others", async || {
+            strings(&wire.call("SENTINEL SENTINELS ids").await) == others
+        })
+        .await;
+
+        wire.expect(&[("PING", "+PONG"), ("SENTINEL SLAVES ids", "*0")])
+            .await;
+        let named = strings(&wire.call(ADDRESS_QUERY).await);
+        assert_eq!(named, master(&cluster, leader));
+        let description = strings(&wire.call("SENTINEL MASTER ids").await);
+        let address = format!("ip {} ", named.replace(' ', " port "));
+        assert!(description.contains(&address), "{description}");
+        assert!(
+            description.contains("num-other-sentinels 2"),
+            "{description}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn subscribers_learn_of_the_new_leader() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
     let old = cluster.leader(WAIT_TIMEOUT).await.unwrap();
-    let mut survivors = Vec::new();
-    for id in cluster.ids().into_iter().filter(|id| *id != old) {
-        let data_dir = cluster.data_dir(id).unwrap();
-        let [sentinel, redis] = ["sentinel", "redis"].map(|name| address(data_dir, name));
-        survivors.push((id, sentinel, redis, subscribe_like_jedis(sentinel).await));
-    }
+    let sentinel = listener(&cluster, old % 3 + 1, "sentinel");
+    // Jedis subscribes on the connection of its query. go-redis and ioredis open another one.
+    let (mut jedis, mut go_redis) = (Wire::connect(sentinel).await, Wire::connect(sentinel).await);
+    wait_until("the sentinel names the leader", async || {
+        strings(&jedis.call(ADDRESS_QUERY).await) == master(&cluster, old)
+    })
+    .await;
+    jedis.expect(&[SUBSCRIPTION]).await;
+    go_redis.expect(&[SUBSCRIPTION]).await;
+    let down = sentinel_entry(listener(&cluster, old, "sentinel"), "s_down,sentinel");
 
     cluster.kill(&[old]).await.unwrap();
 
-    let [first, second] = &mut survivors[..] else {
-        panic!("two nodes survive");
-    };
-    let (message, (_, sentinel, redis), other) = tokio::select! {
-        message = first.3.reply() => (message, (first.0, first.1, first.2), second.0),
-        message = second.3.reply() => (message, (second.0, second.1, second.2), first.0),
-    };
-    let addresses = format!(" ids {0} {1} {0} {1}", redis.ip(), redis.port());
-    assert!(
-        message.starts_with("*3 $7 message $14 +switch-master "),
-        "{message}"
-    );
-    assert!(message.ends_with(&addresses), "{message}");
-
-    let mut client = Wire::connect(redis).await;
-    cluster.kill(&[other]).await.unwrap();
-
-    let mut wire = Wire::connect(sentinel).await;
-    wait_until("the sentinel names no master", async || {
-        wire.call(ADDRESS_QUERY).await == "*-1"
+    let new = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    for (wire, service) in [(&mut jedis, "ids"), (&mut go_redis, "mymaster")] {
+        let prefix = format!("message +switch-master {service} ");
+        let first = strings(&wire.reply().await);
+        assert!(
+            first.starts_with(&format!("{prefix}{} ", master(&cluster, old))),
+            "{first}"
+        );
+        // The node may name itself until the election has ended.
+        let mut message = first;
+        while !(message.starts_with(&prefix) && message.ends_with(&master(&cluster, new))) {
+            message = strings(&wire.reply().await);
+            assert_ne!(message, "");
+        }
+    }
+    wait_until("the sentinel reports the old leader as down", async || {
+        let mut wire = Wire::connect(sentinel).await;
+        strings(&wire.call("SENTINEL SENTINELS ids").await).contains(&down)
     })
     .await;
-    let queries = [
-        ("SENTINEL MASTERS", "*0"),
-        ("SENTINEL MASTER ids", "-ERR this node is not ready"),
+}
+
+#[tokio::test]
+async fn node_without_a_quorum_closes_connections() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    let sentinel = listener(&cluster, 1, "sentinel");
+    let mut client = Wire::connect(listener(&cluster, 1, "redis")).await;
+
+    cluster.kill(&[2, 3]).await.unwrap();
+
+    let mut wire = Wire::connect(sentinel).await;
+    wait_until("the sentinel closes an open connection", async || {
+        wire.call(ADDRESS_QUERY).await.is_empty()
+    })
+    .await;
+    // The first commands of Lettuce and go-redis, Redisson, Jedis, redis-py and Predis.
+    let commands = [
+        "HELLO 3",
+        "PING",
+        "CLIENT SETINFO LIB-NAME jedis",
+        "SENTINEL MASTERS",
+        ADDRESS_QUERY,
     ];
-    let (read, ()) = tokio::join!(client.call("GET a"), wire.expect(&queries));
+    let queries = commands.map(async |command| {
+        let reply = Wire::connect(sentinel).await.call(command).await;
+        assert_eq!(reply, "", "{command}");
+    });
+    let (read, _) = tokio::join!(client.call("GET a"), join_all(queries));
     assert_reply("GET a", &read, "-LOADING");
     assert_eq!(client.reply().await, "");
 }

@@ -12,10 +12,12 @@ pub(super) mod divergence;
 mod leader_events;
 mod peer_events;
 pub(super) mod progress;
+mod sentinels;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use self::sentinels::Sentinels;
 use super::handle::RaftHandle;
 use super::read::limiter::ReadLimiter;
 use crate::store::{Disk, LogSize};
@@ -37,6 +39,7 @@ pub(super) struct Monitor {
     /// every second.
     stalled: Mutex<BTreeSet<NodeId>>,
     pub(super) history: LoadHistory,
+    pub(super) sentinels: Sentinels,
 }
 
 impl Monitor {
@@ -57,6 +60,7 @@ impl Monitor {
             recent,
             stalled: Mutex::default(),
             history: LoadHistory::default(),
+            sentinels: Sentinels::default(),
         }
     }
 

@@ -21,7 +21,7 @@ use super::messages::{Call, ClusterView, ForwardReply, NodeStatus, ReadIndexRepl
 use super::rollback_guard::BootInfo;
 use crate::store::{SnapshotFile, SnapshotInbox};
 use crate::telemetry::trace::Span;
-use crate::types::{Incarnation, Leadership, Member, NodeId, TypeConfig, Vote};
+use crate::types::{Incarnation, Leadership, Member, NodeId, SentinelAddresses, TypeConfig, Vote};
 
 /// openraft's snapshot type, with a snapshot file as its data.
 pub(crate) type Snapshot = openraft::Snapshot<Leadership, NodeId, Member, SnapshotFile>;
@@ -150,6 +150,11 @@ pub(crate) trait PeerService: Clone + Send + Sync + 'static {
     /// Returns this node's leader priority.
     fn leader_priority(&self) -> u32 {
         0
+    }
+
+    /// Returns the addresses at which clients of other nodes reach this node's Redis and Sentinel.
+    fn sentinel_addresses(&self) -> Option<SentinelAddresses> {
+        None
     }
 
     /// Serves a leader-only call from the peer `from`.

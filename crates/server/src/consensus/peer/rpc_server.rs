@@ -131,6 +131,7 @@ async fn dispatch<S: PeerService>(service: &S, from: NodeId, call: Call) -> Repl
             None => failed("raft has stopped"),
         },
         Call::LeaderPriority => Reply::LeaderPriority(service.leader_priority()),
+        Call::Sentinel => Reply::Sentinel(service.sentinel_addresses()),
         Call::Status => Reply::Status(service.status()),
         call @ (Call::RequestLeaderTransfer { .. }
         | Call::ChangeMember { .. }

@@ -581,6 +581,18 @@ fn leader_priority_encoding_is_stable() {
 }
 
 #[test]
+fn sentinel_query_encoding_is_stable() {
+    assert_encoding(&Call::Sentinel, "0e000000");
+    assert_encoding(&Reply::Sentinel(None), "0f000000 00");
+    let reply = Reply::Sentinel(Some(crate::types::SentinelAddresses {
+        redis: "a:1".parse().unwrap(),
+        sentinel: "a:2".parse().unwrap(),
+    }));
+    let expected = "0f000000 01 0300000000000000 613a31 0300000000000000 613a32";
+    assert_encoding(&reply, expected);
+}
+
+#[test]
 fn cluster_status_encoding_is_stable() {
     assert_encoding(&Call::Cluster { left_ms: 5 }, "06000000 05000000");
     let member = MemberView {

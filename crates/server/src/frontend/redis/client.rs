@@ -80,7 +80,7 @@ impl Client {
             }
             (Command::Multi, None) => return self.begin(),
             (Command::Sentinel(command), Some(sentinel)) => {
-                return sentinel.execute(session, command).await;
+                return sentinel.execute(command).await;
             }
             (Command::Ping(text), Some(sentinel))
                 if sentinel.is_subscribed() && self.version == Version::Resp2 =>

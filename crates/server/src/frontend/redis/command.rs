@@ -68,8 +68,8 @@ pub(super) enum SentinelCommand {
     Masters,
     Master(Vec<u8>),
     MasterAddress(Vec<u8>),
-    /// A query for replicas or other sentinels.
-    Others,
+    Replicas,
+    Sentinels,
     Subscribe(Topic, Vec<Vec<u8>>),
     Unsubscribe(Topic, Vec<Vec<u8>>),
 }
@@ -221,7 +221,8 @@ fn sentinel_command(keyword: &[u8], arguments: &[&[u8]]) -> Result<Option<Comman
                 (b"get-master-addr-by-name", [name]) => {
                     SentinelCommand::MasterAddress(label(name)?)
                 }
-                (b"sentinels" | b"replicas" | b"slaves", [_]) => SentinelCommand::Others,
+                (b"replicas" | b"slaves", [_]) => SentinelCommand::Replicas,
+                (b"sentinels", [_]) => SentinelCommand::Sentinels,
                 _ => return Ok(None),
             }
         }

@@ -24,27 +24,29 @@ use self::client::Client;
 use self::command::Command;
 use self::reply::{Error, Reply};
 use self::request::{NoRequest, Request};
+pub(crate) use self::sentinel::Discover;
 use self::sentinel::Sentinel;
 use super::session::{COMMAND_BYTES_MAX, Connection, Failure, Lease, Session};
 use crate::types::Address;
 
 /// Maximum number of pipelined leases that are in flight together.
 const PIPELINE_MAX: usize = 256;
-/// How often the leader repeats [`Sentinel::announcement`].
-const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a subscribed connection checks for a new master.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Serves a connection to the Redis listener.
 pub(crate) async fn serve(connection: Connection, session: Session) -> io::Result<()> {
     run(connection, Client::new(session, None)).await
 }
 
-/// Serves a connection to the Sentinel listener. `master` is this node's Redis address.
+/// Serves a connection to the Sentinel listener. `redis` is this node's Redis address.
 pub(crate) async fn serve_sentinel(
     connection: Connection,
     session: Session,
-    master: Address,
+    redis: Address,
+    discover: Discover,
 ) -> io::Result<()> {
-    let sentinel = Sentinel::new(&master, session.local_address().ip());
+    let sentinel = Sentinel::new(&redis, session.local_address().ip(), discover);
     run(connection, Client::new(session, Some(sentinel))).await
 }
 
@@ -107,6 +109,11 @@ impl Exchange {
                     return Ok(());
                 }
                 Ok(parsed) => {
+                    if self.client.sentinel.is_some()
+                        && !sentinel::admit(&self.client.session).await
+                    {
+                        return Ok(());
+                    }
                     let result = Box::pin(self.client.execute(parsed)).await;
                     self.write(result)?;
                     self.connection.flush_if_full().await?;
@@ -155,17 +162,19 @@ impl Exchange {
     }
 
     async fn wait_for_input(&mut self, needed: usize) -> io::Result<()> {
-        let sentinel = self.client.sentinel.as_ref();
-        let Some(announcement) = sentinel.and_then(Sentinel::announcement) else {
+        let sentinel = self.client.sentinel.as_mut();
+        let Some(sentinel) = sentinel.filter(|sentinel| sentinel.wants_announcements()) else {
             return self.connection.fill(needed).await;
         };
+        if self.client.session.is_ready()
+            && let Some(announcement) = Box::pin(sentinel.announcement()).await
+        {
+            self.write(Ok(announcement))?;
+        }
         // `fill` can be cancelled safely only if it has nothing to send.
         self.connection.flush().await?;
-        match timeout(ANNOUNCE_INTERVAL, self.connection.fill(needed)).await {
-            Ok(filled) => filled,
-            Err(_elapsed) if self.client.session.is_ready_leader() => self.write(Ok(announcement)),
-            Err(_elapsed) => Ok(()),
-        }
+        let filled = timeout(ANNOUNCE_INTERVAL, self.connection.fill(needed)).await;
+        filled.unwrap_or(Ok(()))
     }
 
     fn write(&mut self, result: Result<Reply, Error>) -> io::Result<()> {

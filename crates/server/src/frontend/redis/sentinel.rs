@@ -1,22 +1,28 @@
-//! Redis Sentinel emulation. Every node can serve leases, so each ready node names itself as the
-//! master. A client whose node fails asks its next sentinel, and so moves to that node.
+//! Redis Sentinel emulation.
+//!
+//! Every node can serve leases, but all sentinels must name the same master: Redisson polls a random
+//! one every second, and replaces all its connections if the reply differs. So the master is the
+//! leader. A node names itself if it cannot reach the leader or does not know its address.
 //!
 //! The listener requires no token, because clients send none to a sentinel by default. It reveals
-//! only the node's Redis address, its readiness and whether it is the leader.
+//! only the nodes' Redis and Sentinel addresses, which nodes are up, and which is the leader.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use highwater_common::wire::ProblemCode;
 use tokio::time::{Instant, sleep};
 
 use super::command::{SentinelCommand, Topic};
 use super::reply::{Error, Reply};
 use crate::frontend::session::{Failure, Session};
-use crate::types::Address;
+use crate::types::{Address, OtherSentinel};
 
-/// How long a query waits for the node to become ready. It covers a leader election, during which
+/// How long a command waits for the node to become ready. It covers a leader election, during which
 /// no node is.
 const READY_TIMEOUT: Duration = Duration::from_secs(1);
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -29,28 +35,35 @@ const SWITCH_CHANNEL: &str = "+switch-master";
 pub(super) const SUPPORTED: &str = "it supports SENTINEL MASTERS, MASTER, GET-MASTER-ADDR-BY-NAME, \
     REPLICAS and SENTINELS, and subscriptions; send other commands to the --redis-listen address";
 
+/// Returns the other nodes that serve Sentinel.
+pub(crate) type Discover = Arc<dyn Fn() -> BoxFuture<'static, Vec<OtherSentinel>> + Send + Sync>;
+
 /// The state of one connection to the Sentinel listener.
-#[derive(Debug)]
 pub(super) struct Sentinel {
-    host: String,
-    port: u16,
+    /// This node's Redis address.
+    own: Address,
+    discover: Discover,
     /// The service whose address the client last requested.
     service: Option<Vec<u8>>,
+    /// The master that the client is assumed to know.
+    reported: Option<Address>,
     subscriptions: BTreeSet<(Topic, Vec<u8>)>,
+}
+
+impl fmt::Debug for Sentinel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sentinel").finish_non_exhaustive()
+    }
 }
 
 impl Sentinel {
     /// Creates the state. `reached` is the IP address to which the client connected.
-    pub(super) fn new(master: &Address, reached: IpAddr) -> Self {
-        let host = master.host().trim_matches(['[', ']']);
-        let host = match host.parse::<IpAddr>() {
-            Ok(ip) if ip.is_unspecified() => reached.to_canonical().to_string(),
-            _ => host.to_owned(),
-        };
+    pub(super) fn new(redis: &Address, reached: IpAddr, discover: Discover) -> Self {
         Self {
-            host,
-            port: master.port(),
+            own: redis.or_host_of(&redis.with_ip(reached)),
+            discover,
             service: None,
+            reported: None,
             subscriptions: BTreeSet::new(),
         }
     }
@@ -59,69 +72,64 @@ impl Sentinel {
         !self.subscriptions.is_empty()
     }
 
-    /// Runs a command. If the node is not ready, each query gets the reply that makes its clients
-    /// try the next sentinel.
-    pub(super) async fn execute(
-        &mut self,
-        session: &Session,
-        command: SentinelCommand,
-    ) -> Result<Reply, Error> {
+    pub(super) fn wants_announcements(&self) -> bool {
+        self.subscriptions
+            .contains(&(Topic::Channel, SWITCH_CHANNEL.into()))
+    }
+
+    pub(super) async fn execute(&mut self, command: SentinelCommand) -> Result<Reply, Error> {
+        let others = (self.discover)().await;
+        let master = self.master(&others);
+        let describe = |name| describe_master(name, &master, others.len());
         Ok(match command {
             SentinelCommand::Masters => {
-                let is_ready = wait_until_ready(session).await;
-                let services = LISTED_SERVICES.into_iter().filter(|_| is_ready);
-                Reply::Array(services.map(|name| self.describe(name.into())).collect())
+                Reply::Array(LISTED_SERVICES.map(|name| describe(name.into())).into())
             }
-            SentinelCommand::Master(name) => {
-                if !wait_until_ready(session).await {
-                    let (detail, hint) = ("this node is not ready", "query another sentinel");
-                    return Err(Failure::new(ProblemCode::Unavailable, detail, hint).into());
-                }
-                self.describe(name)
-            }
+            SentinelCommand::Master(name) => describe(name),
             SentinelCommand::MasterAddress(name) => {
-                self.service = Some(name);
-                if !wait_until_ready(session).await {
-                    return Ok(Reply::NullArray);
-                }
-                Reply::Array(vec![Reply::text(&self.host), Reply::text(self.port)])
+                let address = vec![Reply::text(host(&master)), Reply::text(master.port())];
+                (self.service, self.reported) = (Some(name), Some(master));
+                Reply::Array(address)
             }
-            SentinelCommand::Others => Reply::Array(Vec::new()),
-            SentinelCommand::Subscribe(topic, names) => self.subscribe(topic, names)?,
+            SentinelCommand::Replicas => Reply::Array(Vec::new()),
+            SentinelCommand::Sentinels => {
+                Reply::Array(others.iter().map(describe_sentinel).collect())
+            }
+            SentinelCommand::Subscribe(topic, names) => {
+                self.reported.get_or_insert(master);
+                self.subscribe(topic, names)?
+            }
             SentinelCommand::Unsubscribe(topic, names) => self.unsubscribe(topic, names),
         })
     }
 
-    /// Returns the `+switch-master` message that names this node, if the client depends on it.
-    ///
-    /// Jedis requests the address and then subscribes on the same connection. It changes its master
-    /// only on this message, and ignores one that names its current master. The leader repeats the
-    /// message, so Jedis follows the leader. Clients that subscribe on a separate connection get no
-    /// message: they fail over by themselves, and ioredis would reconnect on each one.
-    pub(super) fn announcement(&self) -> Option<Reply> {
-        let service = self.service.as_ref()?;
-        self.subscriptions
-            .get(&(Topic::Channel, SWITCH_CHANNEL.into()))?;
-        let addresses = format!(" {0} {1} {0} {1}", self.host, self.port);
-        Some(Reply::Push(vec![
-            Reply::text("message"),
-            Reply::text(SWITCH_CHANNEL),
-            Reply::Bulk([service.as_slice(), addresses.as_bytes()].concat()),
-        ]))
+    /// Returns the `+switch-master` messages to send if the master has changed. They name the
+    /// service that the client requested on this connection, or else the listed ones.
+    pub(super) async fn announcement(&mut self) -> Option<Reply> {
+        let new = self.master(&(self.discover)().await);
+        let old = self
+            .reported
+            .replace(new.clone())
+            .filter(|old| *old != new)?;
+        let change = [old, new].map(|master| format!(" {} {}", host(&master), master.port()));
+        let services = match &self.service {
+            Some(service) => vec![service.as_slice()],
+            None => LISTED_SERVICES.map(str::as_bytes).into(),
+        };
+        let messages = services.into_iter().map(|service| {
+            Reply::Push(vec![
+                Reply::text("message"),
+                Reply::text(SWITCH_CHANNEL),
+                Reply::Bulk([service, change.concat().as_bytes()].concat()),
+            ])
+        });
+        Some(Reply::Several(messages.collect()))
     }
 
-    fn describe(&self, name: Vec<u8>) -> Reply {
-        Reply::Map(vec![
-            ("name", Reply::Bulk(name)),
-            ("ip", Reply::text(&self.host)),
-            ("port", Reply::text(self.port)),
-            ("flags", Reply::text("master")),
-            ("role-reported", Reply::text("master")),
-            ("config-epoch", Reply::text(0)),
-            ("num-slaves", Reply::text(0)),
-            ("num-other-sentinels", Reply::text(0)),
-            ("quorum", Reply::text(1)),
-        ])
+    fn master(&self, others: &[OtherSentinel]) -> Address {
+        let leader = others.iter().find(|node| node.is_leader && !node.is_down);
+        let address = leader.map_or(&self.own, |leader| &leader.addresses.redis);
+        address.clone()
     }
 
     fn subscribe(&mut self, topic: Topic, names: Vec<Vec<u8>>) -> Result<Reply, Error> {
@@ -161,11 +169,48 @@ impl Sentinel {
     }
 }
 
-/// Returns false if the node does not become ready within [`READY_TIMEOUT`].
-async fn wait_until_ready(session: &Session) -> bool {
+fn host(address: &Address) -> &str {
+    address.host().trim_matches(['[', ']'])
+}
+
+fn describe_master(name: Vec<u8>, master: &Address, other_sentinels: usize) -> Reply {
+    Reply::Map(vec![
+        ("name", Reply::Bulk(name)),
+        ("ip", Reply::text(host(master))),
+        ("port", Reply::text(master.port())),
+        ("flags", Reply::text("master")),
+        ("role-reported", Reply::text("master")),
+        ("config-epoch", Reply::text(0)),
+        ("num-slaves", Reply::text(0)),
+        ("num-other-sentinels", Reply::text(other_sentinels)),
+        ("quorum", Reply::text(1)),
+    ])
+}
+
+/// The fields have the order of Redis, because Predis reads them by position.
+fn describe_sentinel(other: &OtherSentinel) -> Reply {
+    let address = &other.addresses.sentinel;
+    let state = if other.is_down { "s_down," } else { "" };
+    Reply::Map(vec![
+        ("name", Reply::text(address)),
+        ("ip", Reply::text(host(address))),
+        ("port", Reply::text(address.port())),
+        ("runid", Reply::text(address)),
+        ("flags", Reply::text(format!("{state}sentinel"))),
+    ])
+}
+
+/// Returns whether the node is ready, or becomes ready within [`READY_TIMEOUT`].
+///
+/// If not, the connection must be closed without a reply. Only that makes every client try its next
+/// sentinel: Lettuce gives up after any reply to its query, Predis after an error or a null, and
+/// Redisson after a null. Redisson also repeats its handshake indefinitely after `LOADING`.
+pub(super) async fn admit(session: &Session) -> bool {
     let deadline = Instant::now() + READY_TIMEOUT;
     while !session.is_ready() {
         if deadline <= Instant::now() {
+            let (detail, hint) = ("this node is not ready", "query another sentinel");
+            session.report(&Failure::new(ProblemCode::Unavailable, detail, hint));
             return false;
         }
         sleep(READY_POLL_INTERVAL).await;
@@ -179,8 +224,11 @@ mod tests {
 
     #[test]
     fn wildcard_address_is_replaced_with_the_one_that_the_client_reached() {
-        let host = |master: &str, reached: &str| {
-            Sentinel::new(&master.parse().unwrap(), reached.parse().unwrap()).host
+        let host = |redis: &str, reached: &str| {
+            let discover: Discover = Arc::new(|| Box::pin(async { Vec::new() }));
+            let sentinel =
+                Sentinel::new(&redis.parse().unwrap(), reached.parse().unwrap(), discover);
+            host(&sentinel.own).to_owned()
         };
 
         assert_eq!(host("0.0.0.0:6379", "192.0.2.1"), "192.0.2.1");

@@ -24,7 +24,7 @@ pub(crate) use self::status::{ClusterView, LogStatus, MemberView, NodeStatus};
 use crate::formats::{LeadershipFormat, LogIdFormat, VoteFormat};
 use crate::table::{BatchResult, FeatureLevel};
 use crate::telemetry::trace::Span;
-use crate::types::{Member, NodeId, TypeConfig};
+use crate::types::{Member, NodeId, SentinelAddresses, TypeConfig};
 
 /// The version of the whole peer protocol. Nodes with different versions reject each other.
 pub(crate) const PROTOCOL_VERSION: u16 = 11;
@@ -99,6 +99,9 @@ pub(crate) enum Call {
     LatestLeadership,
     /// Requests the peer's leader priority. Never sent to release 0.1.0, which cannot decode it.
     LeaderPriority,
+    /// Requests the peer's Redis and Sentinel addresses. Never sent to releases 0.1.0 and 0.2.0,
+    /// which cannot decode it.
+    Sentinel,
 }
 
 /// The reply to a [`Call`].
@@ -140,6 +143,8 @@ pub(crate) enum Reply {
     LatestLeadership(LeadershipFormat),
     /// Reply to [`Call::LeaderPriority`].
     LeaderPriority(u32),
+    /// Reply to [`Call::Sentinel`]. It is `None` if other nodes must not send clients to the peer.
+    Sentinel(Option<SentinelAddresses>),
 }
 
 /// The result of a forwarded batch.

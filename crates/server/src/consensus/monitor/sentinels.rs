@@ -1,0 +1,88 @@
+//! Learns where the other members serve Redis and Sentinel.
+//!
+//! The addresses are not part of the membership. A node queries its peers for them, and only while
+//! it has Sentinel clients.
+
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::sync::Mutex;
+use tokio::time::Instant;
+
+use super::Monitor;
+use crate::consensus::handle::Leader;
+use crate::consensus::peer::messages::{Call, Reply};
+use crate::types::{Member, NodeId, OtherSentinel, SentinelAddresses};
+
+/// How long the replies are used before the peers are queried again.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a refresh waits for a peer, in addition to its two round trips.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
+/// The releases that close the connection if they receive [`Call::Sentinel`].
+const RELEASES_WITHOUT_CALL: [&str; 2] = ["0.1.0", "0.2.0"];
+
+/// The Sentinel addresses of this node and of its peers.
+#[derive(Debug, Default)]
+pub(in crate::consensus) struct Sentinels {
+    pub(in crate::consensus) own: OnceLock<SentinelAddresses>,
+    others: Mutex<Replies>,
+}
+
+/// The latest reply of each peer. It is kept while the peer is unreachable.
+#[derive(Debug, Default)]
+struct Replies {
+    addresses: BTreeMap<NodeId, Option<SentinelAddresses>>,
+    refreshed: Option<Instant>,
+}
+
+impl Monitor {
+    /// Returns the other members that are known to serve Sentinel.
+    pub(crate) async fn other_sentinels(&self) -> Vec<OtherSentinel> {
+        let mut replies = self.sentinels.others.lock().await;
+        let age = replies.refreshed.map(|at| at.elapsed());
+        if age.is_none_or(|age| REFRESH_INTERVAL <= age) {
+            let membership = self.handle.membership();
+            let peers = membership.nodes();
+            let peers = peers.filter(|(id, _)| **id != self.handle.node() && !self.is_down(**id));
+            let queries = peers
+                .map(async |(id, member)| Some((*id, self.query_sentinel(*id, member).await?)));
+            let received = join_all(queries).await.into_iter().flatten();
+            replies.addresses.extend(received);
+            let is_member = |id: &NodeId| membership.get_node(id).is_some();
+            replies.addresses.retain(|id, _| is_member(id));
+            replies.refreshed = Some(Instant::now());
+        }
+        let leader = self.handle.leader();
+        let others = replies.addresses.iter().filter_map(|(id, addresses)| {
+            Some(OtherSentinel {
+                addresses: addresses.clone()?,
+                is_leader: matches!(leader, Leader::Remote(leader, _) if leader == *id),
+                is_down: self.is_down(*id),
+            })
+        });
+        others.collect()
+    }
+
+    fn is_down(&self, id: NodeId) -> bool {
+        self.handle.peers().reachability().contains(&(id, false))
+    }
+
+    /// Returns `None` if the peer does not reply, and `Some(None)` if it has no usable addresses.
+    async fn query_sentinel(
+        &self,
+        id: NodeId,
+        member: &Member,
+    ) -> Option<Option<SentinelAddresses>> {
+        let deadline = Instant::now() + REFRESH_TIMEOUT + 2 * self.handle.round_trip();
+        let status = self.handle.status_of(id, member, deadline).await?;
+        if RELEASES_WITHOUT_CALL.contains(&status.version.as_str()) {
+            return Some(None);
+        }
+        match self.handle.call(id, member, Call::Sentinel, deadline).await {
+            Ok(Reply::Sentinel(addresses)) => Some(addresses),
+            Ok(_) | Err(_) => None,
+        }
+    }
+}
