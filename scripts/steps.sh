@@ -94,6 +94,14 @@ install_test_packages() {
     [[ -e /usr/share/java/postgresql.jar ]] || wanted+=(libpostgresql-jdbc-java)
     command -v go >/dev/null || wanted+=(golang-go)
     [[ -e /usr/share/java/HikariCP.jar ]] || wanted+=(libhikaricp-java libslf4j-java)
+    # The framework tests use these libraries.
+    [[ -e /usr/share/java/spring3-jdbc.jar ]] || wanted+=(libspring-jdbc-java)
+    [[ -e /usr/share/java/hibernate-core.jar ]] || wanted+=(libhibernate3-java)
+    [[ -e /usr/share/java/javassist.jar ]] || wanted+=(libjavassist-java)
+    ruby -r active_record -r pg -r mysql2 -e '' 2>/dev/null || wanted+=(ruby ruby-activerecord ruby-pg ruby-mysql2)
+    compgen -G '/usr/lib/php/*/redis.so' >/dev/null || wanted+=(php-redis)
+    [[ -d /usr/share/gocode/src/github.com/jackc/pgx/v4 ]] || wanted+=(golang-github-jackc-pgx-v4-dev)
+    [[ -d /usr/share/gocode/src/gopkg.in/redis.v5 ]] || wanted+=(golang-gopkg-redis.v5-dev)
     install_debian "${wanted[@]}"
 }
 
@@ -266,6 +274,27 @@ check_shell() {
     shellcheck --external-sources scripts/* .ci/run cluster/deploy/package/debian/p* tests/it/deployment/boot.sh
 }
 
+# Checks the Go, Java, PHP and Ruby programs of the protocol tests.
+check_client_programs() {
+    local clients=tests/it/protocols/clients file jars problems
+    if [[ ! -d /usr/share/gocode/src/github.com/jackc/pgx/v4 || ! -e /usr/share/java/hibernate-core.jar ]]; then
+        echo "skipped: the client libraries are not installed; scripts/test-system installs them"
+        return
+    fi
+    for file in "$clients"/*.go; do
+        GO111MODULE=off GOPATH=/usr/share/gocode GOCACHE=$TOOLS/go-cache go vet "$file"
+    done
+    # The manifests of Debian's jars name optional jars, which `path` would report as missing.
+    jars=$(paste -s -d : "$clients/jars.txt")
+    javac -Xlint:all,-path -Werror -classpath "$jars" -d target/java-clients "$clients"/*.java
+    for file in "$clients"/*.php; do
+        php -l "$file"
+    done
+    # These two succeed even if they report a problem.
+    problems=$(gofmt -d "$clients" && for file in "$clients"/*.rb; do ruby -wc "$file" 2>&1 >/dev/null; done) || true
+    [[ -z $problems ]] || { echo "$problems" >&2 && return 1; }
+}
+
 # python_tool NAME ARGUMENT…: runs a tool from the virtual environment, or skips it if that is not
 # installed.
 python_tool() {
@@ -303,6 +332,7 @@ further_checks() {
     step "python, types" check_python_types
     step "javascript, lints" node_tool oxlint --deny-warnings bench/clients clients/node tests/conformance tests/it/protocols tests/it/python
     step "typescript, types" node_tool tsc --strict --noEmit --project clients/node --typeRoots "$NODE_TOOLS/node_modules/@types"
+    step "client programs, lints" check_client_programs
     step "features, none" check_features ""
     step "features, testing" check_features testing
     step "features, server" check_features server

@@ -219,20 +219,12 @@ pub(crate) fn client_program(file: &str) -> Command {
             go.arg("run")
                 .env("GO111MODULE", "off")
                 .env("GOPATH", "/usr/share/gocode")
-                .env("GOCACHE", tools.join("go-cache"))
-                .env("CGO_ENABLED", "0");
+                .env("GOCACHE", tools.join("go-cache"));
             go
         }
         other => panic!("no interpreter for {other}"),
     };
-    let jars = [
-        "mariadb-java-client",
-        "postgresql",
-        "HikariCP",
-        "slf4j-api",
-        "slf4j-nop",
-    ];
-    let jars = jars.map(|jar| format!("/usr/share/java/{jar}.jar"));
+    let jars: Vec<&str> = include_str!("clients/jars.txt").lines().collect();
     command
         .env("NODE_PATH", tools.join("node/node_modules"))
         .env("CLASSPATH", jars.join(":"));
