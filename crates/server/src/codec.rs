@@ -308,6 +308,19 @@ mod tests {
     }
 
     #[test]
+    fn level_5_command_matches_golden_bytes() {
+        let golden = "15000000 0700000000000000 0100000000000000 61 \
+                      0100000000000000 0100000000000000 ffffffffffff1f00 0000000000000000 40420f00";
+        let command = Command::CreateWithToken {
+            token: decode::<_, 8>(&encode(&7_u64)).unwrap(),
+            sequence: "a".parse().unwrap(),
+            settings: Settings::default(),
+        };
+
+        assert_eq!(hex(&encode(&command)), golden.replace(' ', ""));
+    }
+
+    #[test]
     fn oversized_truncated_or_trailing_input_is_rejected() {
         let mut bytes = encode(&batch());
 

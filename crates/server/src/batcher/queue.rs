@@ -103,7 +103,9 @@ pub(super) fn size(command: &Command) -> usize {
         | Command::Widen { sequence, .. }
         | Command::Retire { sequence }
         | Command::Reserve { sequence, .. } => COMMAND_BYTES + sequence.as_str().len(),
-        Command::AdvanceKeyed { sequence, .. } => KEYED_BYTES + sequence.as_str().len(),
+        Command::AdvanceKeyed { sequence, .. } | Command::CreateWithToken { sequence, .. } => {
+            KEYED_BYTES + sequence.as_str().len()
+        }
         Command::OpenSession { .. } | Command::RaiseLevel { .. } | Command::FinishRestore => {
             COMMAND_BYTES
         }
@@ -316,6 +318,11 @@ mod tests {
                     api: "x".repeat(ADDRESS_BYTES_MAX),
                     peer: "x".repeat(ADDRESS_BYTES_MAX),
                 },
+            },
+            Command::CreateWithToken {
+                token: token(),
+                sequence: sequence.clone(),
+                settings: Settings::default(),
             },
             Command::AdvanceKeyed {
                 key: KEY,

@@ -24,6 +24,8 @@ pub struct AutoCreateRule {
     pub(crate) settings: Settings,
     /// Whether a Redis `EXPIRE` succeeds without effect.
     pub(crate) ignores_expiry: bool,
+    /// False for the rule of `--auto-create`, which does not apply to SQL.
+    pub(crate) is_prefix_rule: bool,
 }
 
 /// An error in the auto-create rules.
@@ -127,6 +129,7 @@ fn parse(text: &str) -> Result<AutoCreateRule, String> {
             .map_err(|error| error.to_string())?
             .with_cache(cache.into()),
         ignores_expiry,
+        is_prefix_rule: true,
     })
 }
 

@@ -66,8 +66,8 @@ impl Protocol {
         }
     }
 
-    /// Returns whether a lease may create a missing sequence. In SQL it never does, as in the
-    /// databases themselves.
+    /// Returns whether `--auto-create` applies. In SQL, a missing sequence is an error unless a prefix
+    /// rule covers it.
     pub(crate) const fn allows_auto_create(self) -> bool {
         !matches!(self, Self::Mysql | Self::Postgres)
     }

@@ -1,13 +1,14 @@
-//! Chooses the settings with which a lease creates missing sequences.
+//! Chooses the settings with which a lease or a rule creates missing sequences.
 //!
 //! A command carries one set of settings, and creates all of its missing names with them. It gets
 //! settings only if they are those of every name that can still be missing when it is applied.
 
 use highwater_common::sequence::{SequenceName, Settings};
 
-use super::{RequestContext, Service, ServiceError};
+use super::error::unexpected_outcome;
+use super::{Created, DryRun, Permission, RequestContext, Service, ServiceError};
 use crate::config::Protocol;
-use crate::table::{GrantParts, Refusal, Table};
+use crate::table::{Command, GrantParts, Outcome, Refusal, Table};
 
 impl Service {
     /// Returns whether the name's auto-create rule has `expire=ignore`.
@@ -17,9 +18,55 @@ impl Service {
     }
 
     /// Returns the settings with which a lease creates this name, if it does.
-    pub(super) fn settings_for(&self, name: &SequenceName, protocol: Protocol) -> Option<Settings> {
+    pub(crate) fn settings_for(&self, name: &SequenceName, protocol: Protocol) -> Option<Settings> {
         let rule = self.auto_create.rule(name)?;
-        protocol.allows_auto_create().then_some(rule.settings)
+        (rule.is_prefix_rule || protocol.allows_auto_create()).then_some(rule.settings)
+    }
+
+    /// Returns whether a lease could create this name, and these settings grant only ids that the
+    /// rule's settings grant too.
+    pub(crate) fn follows_rule(
+        &self,
+        name: &SequenceName,
+        settings: Settings,
+        protocol: Protocol,
+    ) -> bool {
+        let tables = self.consensus.tables();
+        let is_retired =
+            tables.with_table(|table| table.get(name).is_some_and(|found| found.retired));
+        let rule = self.settings_for(name, protocol).filter(|_| !is_retired);
+        rule.is_some_and(|rule| {
+            let fixed = |of: Settings| (of.increment(), of.cache(), of.max_lease());
+            fixed(settings) == fixed(rule)
+                && settings.max_value() <= rule.max_value()
+                && rule.next_above(settings.start().checked_sub(1)) == Some(settings.start())
+        })
+    }
+
+    /// Creates a sequence that [follows its rule](Self::follows_rule), which needs only the scope of
+    /// a lease.
+    pub(crate) async fn create_by_rule(
+        &self,
+        context: RequestContext<'_>,
+        sequence: SequenceName,
+        settings: Settings,
+    ) -> Result<Created, ServiceError> {
+        let caller = context.caller;
+        let is_admin = caller.check(Permission::Admin).is_ok();
+        let Some(token) = caller.token().filter(|_| !is_admin) else {
+            return self.create(context, sequence, settings, DryRun::No).await;
+        };
+        caller.check_sequence(Permission::Lease, &sequence)?;
+        let command = Command::CreateWithToken {
+            token,
+            sequence,
+            settings,
+        };
+        match self.submit(command, context).await?.outcome {
+            Outcome::Created { fresh, sequence } => Ok(Created { fresh, sequence }),
+            Outcome::Refused(refusal) => Err(ServiceError::Refused(refusal)),
+            _ => Err(unexpected_outcome()),
+        }
     }
 
     /// Returns the settings for the missing sequences among `parts`. Fails if they need different

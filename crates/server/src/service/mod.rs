@@ -26,7 +26,8 @@
 //! - Write the audit log for admin changes, backups and denied requests.
 //! - Limit concurrent backups, and show token uses and restored sequence names only to admins.
 //!
-//! The other operations are in `sequences`, `purge`, `reads`, `tokens`, `cluster` and `gauges`.
+//! The other operations are in `sequences`, `purge`, `reads`, `spellings`, `tokens`, `cluster` and
+//! `gauges`.
 
 mod accounting;
 mod auth;
@@ -46,6 +47,7 @@ mod purge;
 pub(crate) mod quota;
 mod reads;
 mod sequences;
+mod spellings;
 mod submit;
 mod tokens;
 
@@ -63,6 +65,7 @@ pub(crate) use self::idempotency::Execution;
 pub(crate) use self::lease::{GrantedLease, Leased};
 pub(crate) use self::reads::{Consistency, ListQuery, Page, SequenceStatus};
 pub(crate) use self::sequences::{Advance, Advanced, Created, DryRun};
+pub(crate) use self::spellings::Spellings;
 pub(crate) use self::tokens::TokenUses;
 pub(crate) use crate::consensus::MemberChange;
 

@@ -1,6 +1,6 @@
 //! Reads of the local table, by default after a leadership check (linearizable reads, I6).
 
-use highwater_common::sequence::SequenceName;
+use highwater_common::sequence::{SequenceName, Settings};
 use serde::Deserialize;
 use tokio::time::Instant;
 
@@ -113,6 +113,26 @@ impl Service {
         // The filter may scan a million sequences without a match, so run it on a blocking thread.
         let page = host::blocking(move || page(&table, &query, rates.as_ref())).await;
         page.map_err(|_shutdown| ServiceError::Starting)
+    }
+
+    /// Returns the settings of up to `limit` active sequences that the caller may read.
+    pub(crate) async fn readable(
+        &self,
+        context: RequestContext<'_>,
+        limit: usize,
+    ) -> Result<Vec<(SequenceName, Settings)>, ServiceError> {
+        let (table, caller) = (self.read_latest(context).await?, context.caller.clone());
+        let scan = host::blocking(move || {
+            let readable = table.iter().filter(|(name, found)| {
+                !found.retired
+                    && caller
+                        .check_sequence(Permission::ReadSequence, name)
+                        .is_ok()
+            });
+            let readable = readable.map(|(name, found)| (name.clone(), found.settings));
+            readable.take(limit).collect()
+        });
+        scan.await.map_err(|_shutdown| ServiceError::Starting)
     }
 
     /// Returns the table at the requested consistency, unless the caller's token is revoked in it.

@@ -150,6 +150,13 @@ pub(crate) enum Command {
     /// Removes the sequences in a range of names, and permanently forbids those names. If the range
     /// holds too many sequences for one entry, this purges its beginning. Safe to retry.
     Purge { names: NameRange },
+    /// Creates a new name for a token without the `admin` scope, and charges the name to that token.
+    /// Unlike [`Command::Create`], it fails for any name that is in use or retired.
+    CreateWithToken {
+        token: TokenId,
+        sequence: SequenceName,
+        settings: Settings,
+    },
 }
 
 impl Command {

@@ -37,8 +37,10 @@ impl FeatureLevel {
     /// Adds [`Command::Purge`], after which snapshots have version 7. Released together with
     /// widening.
     pub(crate) const PURGES: Self = Self::WIDENING;
+    /// Adds [`Command::CreateWithToken`].
+    pub(crate) const TOKEN_CREATES: Self = Self(5);
     /// The highest level that this binary supports.
-    pub(crate) const LATEST: Self = Self::WIDENING;
+    pub(crate) const LATEST: Self = Self::TOKEN_CREATES;
 
     /// Returns the level with this number, or `None` for 0.
     pub(crate) fn from_number(number: u32) -> Option<Self> {
@@ -104,6 +106,7 @@ impl Command {
             Self::FinishRestore | Self::LimitNames { .. } => FeatureLevel::NEW_NAMES,
             Self::Widen { .. } => FeatureLevel::WIDENING,
             Self::Purge { .. } => FeatureLevel::PURGES,
+            Self::CreateWithToken { .. } => FeatureLevel::TOKEN_CREATES,
         }
     }
 }

@@ -38,6 +38,7 @@ impl Command {
             Self::Grant { sequence, .. }
             | Self::GrantWithToken { sequence, .. }
             | Self::Create { sequence, .. }
+            | Self::CreateWithToken { sequence, .. }
             | Self::Advance { sequence, .. }
             | Self::Alter { sequence, .. }
             | Self::Widen { sequence, .. }

@@ -135,6 +135,7 @@ pub(super) async fn authenticate(
     if channel.connection.needs_tls() {
         return Err(plaintext_error().into());
     }
+    session.wait_until_healthy().await.map_err(Error::from)?;
     session.logout();
     let missing_token = match session.check() {
         Ok(()) => {

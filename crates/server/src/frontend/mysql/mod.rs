@@ -4,7 +4,9 @@
 //! `login` authenticates a connection, and this file dispatches its commands. `statement` parses
 //! SQL, `state` runs it, and `reply` encodes the result.
 
+mod counter_row;
 mod error;
+mod fixed_replies;
 #[cfg(any(fuzzing, test))]
 pub(crate) mod fuzzing;
 mod login;
@@ -112,7 +114,9 @@ impl Client {
                         .await?;
                 }
                 (&command, body) => match self.command(command, body).await {
-                    Err(Stop::Rejected(error)) => self.send_error(&error),
+                    Err(Stop::Rejected(error)) if !self.session.closes_after(&error.failure) => {
+                        self.send_error(&error)
+                    }
                     result => result?,
                 },
             }
@@ -134,6 +138,12 @@ impl Client {
     }
 
     async fn command(&mut self, command: u8, body: &[u8]) -> Result<(), Stop> {
+        if command == COM_PING {
+            self.session
+                .wait_until_healthy()
+                .await
+                .map_err(Error::from)?;
+        }
         match command {
             COM_QUERY => return self.query(&String::from_utf8_lossy(body)).await,
             COM_STMT_EXECUTE => return Ok(self.execute(body).await?),
@@ -181,6 +191,10 @@ impl Client {
         let tokens = Tokens::new(text, Dialect::Mysql).map_err(Error::from)?;
         let mut remaining = tokens.statements().count();
         if remaining == 0 {
+            self.session
+                .wait_until_healthy()
+                .await
+                .map_err(Error::from)?;
             self.session.check().map_err(Error::from)?;
             self.send_ok();
         } else if 1 < remaining && !self.allows_multiple_statements {
@@ -220,6 +234,9 @@ impl Client {
         statement: Result<Statement, Error>,
         parameters: &[Value],
     ) -> Result<Reply, Error> {
+        if statement.as_ref().is_ok_and(Statement::is_health_check) {
+            self.session.wait_until_healthy().await?;
+        }
         // A call to the service checks the token itself. A second check would count twice against
         // the token's request quota.
         if !statement.as_ref().is_ok_and(Statement::calls_service) {

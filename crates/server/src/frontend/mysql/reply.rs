@@ -1,4 +1,4 @@
-//! Encodes results. A result set always has exactly one row.
+//! Encodes results.
 
 use super::packet::{put_integer, put_string};
 use super::value::Value;
@@ -62,7 +62,7 @@ pub(super) enum RowFormat {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Reply {
     Done { affected_rows: u64, insert_id: u64 },
-    Row(Vec<Column>, Vec<Value>),
+    Rows(Vec<Column>, Vec<Vec<Value>>),
 }
 
 impl Reply {
@@ -86,16 +86,16 @@ impl Reply {
                 first.extend([0, 0]); // No warnings.
                 vec![first]
             }
-            Self::Row(columns, values) => {
+            Self::Rows(columns, rows) => {
                 put_integer(&mut first, count(columns).into());
-                let row = match format {
+                let rows = rows.iter().map(|values| match format {
                     RowFormat::Text => text_row(values),
                     RowFormat::Binary => binary_row(values),
-                };
+                });
                 [
                     vec![first],
                     definitions(columns, status),
-                    vec![row, eof(status)],
+                    rows.chain([eof(status)]).collect(),
                 ]
                 .concat()
             }

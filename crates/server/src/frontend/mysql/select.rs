@@ -1,10 +1,12 @@
 //! Parses `SELECT`.
 
+use time::UtcDateTime;
+
 use super::reply::{Column, ColumnType};
 use super::statement::Statement;
 use super::value::{Operand, Value, list, name_or_string, parenthesized};
 use super::variables;
-use crate::frontend::sql::Cursor;
+use crate::frontend::sql::{Cursor, Usage, timestamp};
 
 /// Maximum number of columns in a `SELECT`.
 const COLUMNS_MAX: usize = 64;
@@ -41,7 +43,7 @@ pub(super) fn parse(cursor: &mut Cursor<'_>) -> Option<Statement> {
     }
     *cursor = start;
     let statement = if cursor.eat("setval (") {
-        set_value(start, cursor)?
+        set_value(Some(start), cursor)?
     } else {
         let items = list(cursor, |cursor| {
             let start = *cursor;
@@ -71,18 +73,27 @@ fn next_values(cursor: &mut Cursor<'_>) -> Option<Statement> {
 }
 
 /// Parses the arguments of `SETVAL`. It must be the only column, so that a statement cannot fail
-/// after half of it was applied.
-fn set_value(start: Cursor<'_>, cursor: &mut Cursor<'_>) -> Option<Statement> {
+/// after half of it was applied. `start` is the position of the column, if there is one.
+pub(super) fn set_value(start: Option<Cursor<'_>>, cursor: &mut Cursor<'_>) -> Option<Statement> {
     let sequence = cursor.object_name()?;
     cursor.expect(",")?;
     let value = Operand::parse(cursor)?;
-    let is_used = cursor.eat_any(&[")", ", 1 )", ", true )"]);
-    (is_used || cursor.eat_any(&[", 0 )", ", false )"])).then_some(())?;
+    let usage = if cursor.eat_any(&[")", ", 1 )", ", true )"]) {
+        Usage::Used
+    } else {
+        cursor
+            .eat_any(&[", 0 )", ", false )"])
+            .then_some(Usage::Next)?
+    };
+    let column = match start {
+        Some(start) => Some(column(start, cursor, ColumnType::Signed)?),
+        None => None,
+    };
     Some(Statement::SetValue {
-        column: column(start, cursor, ColumnType::Signed)?,
+        column,
         sequence,
         value,
-        is_used,
+        usage,
     })
 }
 
@@ -119,6 +130,17 @@ fn expression(cursor: &mut Cursor<'_>) -> Option<Expression> {
         Some(Expression::Database)
     } else if cursor.eat("version ( )") {
         variables::value("version").map(Expression::Constant)
+    } else if cursor.eat_any(&["user ( )", "current_user ( )", "current_user"]) {
+        Some(Expression::Constant(Value::Text("highwater@%".to_owned())))
+    } else if cursor.eat_any(&["now ( )", "current_timestamp ( )", "current_timestamp"]) {
+        // A prepared statement is parsed again for each execution.
+        Some(Expression::Constant(Value::Text(timestamp(
+            UtcDateTime::now(),
+        ))))
+    } else if let Some(number) = cursor.sum() {
+        i64::try_from(number)
+            .ok()
+            .map(|_| Expression::Constant(Value::Integer(number)))
     } else if cursor.eat("convert_tz") {
         // Django tests whether the server has time zone tables.
         parenthesized(cursor, Operand::parse)?;
@@ -132,7 +154,6 @@ fn expression(cursor: &mut Cursor<'_>) -> Option<Expression> {
         }
     } else {
         match Operand::parse(cursor)? {
-            Operand::Literal(Value::Integer(number)) if i64::try_from(number).is_err() => None,
             Operand::Literal(value) => Some(Expression::Constant(value)),
             Operand::Parameter(_) => None,
         }

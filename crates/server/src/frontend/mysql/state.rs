@@ -8,9 +8,12 @@ use highwater_common::wire::ProblemCode;
 use super::error::{COLUMN_EXHAUSTED, Error, SEQUENCE_EXHAUSTED, UNKNOWN_SEQUENCE, UNKNOWN_TABLE};
 use super::reply::{AUTOCOMMIT, IN_TRANSACTION, Reply};
 use super::select::Expression;
-use super::statement::{Statement, UPDATE_HINT};
+use super::statement::Statement;
 use super::value::Value;
-use crate::frontend::session::{Failure, Lease, Reported, Session, sequence_name};
+use crate::frontend::session::{
+    Failure, Lease, Reported, Session, Spellings, quoted, sequence_name,
+};
+use crate::frontend::sql::Position;
 
 /// The number of sequences for which a connection remembers `LASTVAL`.
 const LAST_VALUES_MAX: usize = 256;
@@ -21,8 +24,8 @@ const DATABASE_NAME_BYTES: usize = 256;
 pub(super) struct State {
     /// Only `DATABASE()` uses it. All databases have the same sequences.
     database: Option<String>,
-    /// `None` after an error. MySQL keeps the old value, and so a client that misses the error uses
-    /// an id twice.
+    /// `None` at first and after an error. MySQL returns 0 and the old value, which a client that has
+    /// reconnected or missed the error would use as its id.
     insert_id: Option<u64>,
     /// The latest `NEXTVAL` of each sequence, oldest first.
     last_values: VecDeque<(String, u64)>,
@@ -35,7 +38,7 @@ impl Default for State {
     fn default() -> Self {
         Self {
             database: None,
-            insert_id: Some(0),
+            insert_id: None,
             last_values: VecDeque::new(),
             is_autocommit: true,
             is_in_transaction: false,
@@ -83,46 +86,61 @@ impl State {
         statement: Statement,
         parameters: &[Value],
     ) -> Result<Reply, Error> {
-        let row = |values| Ok(Reply::Row(statement.columns(), values));
+        let row = |values| Ok(Reply::Rows(statement.columns(), vec![values]));
         match &statement {
             Statement::Insert(insert) => {
                 let count = insert.count_tickets(parameters)?;
-                let range = lease(session, &insert.table, count.into()).await;
+                let range = lease(session, sequence_name(&insert.table)?, count.into()).await;
                 let range =
                     range.map_err(|error| error.recode(SEQUENCE_EXHAUSTED, COLUMN_EXHAUSTED))?;
                 // JDBC drivers derive one generated key per affected row, so `REPLACE` must not
                 // count a deleted row as MySQL does.
                 return Ok(self.written(range.count(), range.first()));
             }
-            Statement::Update { table, count, row } => {
-                let name = match row {
-                    Some(row) => row_name(row.resolve(parameters)?)?,
-                    None => table,
+            Statement::Increment(increment) => {
+                let sequence = increment.sequence(parameters)?;
+                let range = lease(session, sequence, increment.count(parameters)?).await?;
+                return Ok(self.written(increment.affected_rows(), range.last()));
+            }
+            Statement::Fixed(reply) => {
+                let value = |cell: Option<&str>| {
+                    cell.map_or(Value::Null, |text| Value::Text(text.to_owned()))
                 };
-                let range = lease(session, name, count.resolve(parameters)?.integer()?).await?;
-                return Ok(self.written(1, range.last()));
+                let rows = reply.rows().map(|row| row.map(value).collect());
+                return Ok(Reply::Rows(statement.columns(), rows.collect()));
             }
             Statement::Select(_, expressions) => {
                 return row(self.select(session, expressions).await?);
             }
             Statement::NextValues { sequence, count } => {
-                let range = lease(session, sequence, count.resolve(parameters)?.integer()?).await?;
+                let count = count.resolve(parameters)?.integer()?;
+                let range = lease(session, sequence_name(sequence)?, count).await?;
                 return row(vec![Value::Integer(range.first().into())]);
             }
             Statement::SetValue {
+                column,
                 sequence,
                 value,
-                is_used,
-                ..
+                usage,
             } => {
                 let value = value.resolve(parameters)?.integer()?;
-                let mark = value.saturating_sub((!is_used).into());
-                let is_reached = advance(session, sequence, mark).await?;
-                return row(vec![if is_reached {
-                    Value::Integer(value)
-                } else {
-                    Value::Null
-                }]);
+                let position = Position::new(value, *usage).ok_or_else(out_of_range)?;
+                let higher = position.set(session, &sequence_name(sequence)?).await?;
+                if column.is_some() {
+                    return row(vec![higher.map_or(Value::Integer(value), |_| Value::Null)]);
+                }
+            }
+            Statement::DropMissing(table) => {
+                if session.get_active(&sequence_name(table)?).await?.is_some() {
+                    let detail = format!(
+                        "table {} exists, and DROP TABLE is not supported",
+                        quoted(table)
+                    );
+                    return Err(Error::syntax(
+                        detail,
+                        "to load a dump, use highwater sequence import",
+                    ));
+                }
             }
             Statement::Define(definition) => {
                 Box::pin(definition.execute(session)).await?;
@@ -163,10 +181,11 @@ impl State {
                     leases.push(Lease::new(sequence_name(name)?, 1, Reported::InFull)?);
                 }
                 Expression::LastInsertId if self.insert_id.is_none() => {
-                    let detail = "LAST_INSERT_ID() has no value, because an earlier command failed";
+                    let detail = "LAST_INSERT_ID() has no value, because this connection has taken no id \
+                        since it was opened or since its last error";
                     return Err(Error::unsupported(
                         detail,
-                        "repeat the statement that takes an id",
+                        "repeat the statement that takes an id, on the same connection",
                     ));
                 }
                 _ => {}
@@ -212,40 +231,17 @@ impl State {
 }
 
 /// Leases a block from a table. The reply describes it by one of its ids.
-async fn lease(session: &Session, name: &str, count: i128) -> Result<Range, Error> {
-    let lease = Lease::new(sequence_name(name)?, count, Reported::AsOneNumber)?;
+async fn lease(session: &Session, name: impl Into<Spellings>, count: i128) -> Result<Range, Error> {
+    let lease = Lease::new(name, count, Reported::AsOneNumber)?;
     let range = session.lease(&lease).await;
     range.map_err(|failure| Error::from(failure).recode(UNKNOWN_SEQUENCE, UNKNOWN_TABLE))
 }
 
-/// Raises a sequence's mark. Returns false if it was already higher.
-async fn advance(session: &Session, name: &str, mark: i128) -> Result<bool, Error> {
-    let valid = i64::try_from(mark)
-        .ok()
-        .and_then(|mark| u64::try_from(mark).ok());
-    let mark = valid.ok_or_else(|| {
-        let hint = "use a positive value up to the sequence's MAXVALUE";
-        Failure::new(
-            ProblemCode::InvalidBody,
-            "the value of SETVAL is out of range",
-            hint,
-        )
-    })?;
-    let advanced = session.advance(&sequence_name(name)?, mark).await?;
-    Ok(advanced.previous <= Some(mark))
-}
-
-/// Returns the sequence that the `WHERE` clause of an `UPDATE` names. A number could be the version
-/// in a compare-and-set, which would succeed for every caller.
-fn row_name(value: &Value) -> Result<&String, Error> {
-    match value {
-        // One character is the stub of a ticket table, whose sequence has the table's name.
-        Value::Text(name) if 1 < name.len() && !name.bytes().all(|byte| byte.is_ascii_digit()) => {
-            Ok(name)
-        }
-        _ => Err(Error::unsupported(
-            "WHERE must compare with a sequence's name",
-            UPDATE_HINT,
-        )),
-    }
+fn out_of_range() -> Failure {
+    let hint = "use a positive value up to the sequence's MAXVALUE";
+    Failure::new(
+        ProblemCode::InvalidBody,
+        "the value of SETVAL is out of range",
+        hint,
+    )
 }

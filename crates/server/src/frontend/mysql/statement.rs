@@ -1,16 +1,16 @@
 //! The closed list of statements. A statement is accepted only if all of its text is recognized.
 
+use super::counter_row::{Increment, UPDATE_HINT};
 use super::error::Error;
+use super::fixed_replies::FIXED_REPLIES;
 use super::reply::{Column, ColumnType};
 use super::select::{self, Expression, SELECT_HINT};
 use super::ticket_table::{self, CREATE_HINT, INSERT_HINT, Insert};
 use super::value::{Operand, list};
 use super::variables::{self, SET_HINT};
 use crate::frontend::session::quoted;
-use crate::frontend::sql::{Cursor, Definition};
+use crate::frontend::sql::{Cursor, Definition, FixedReply, Usage};
 
-pub(super) const UPDATE_HINT: &str =
-    "use UPDATE t SET id = LAST_INSERT_ID(id + n), optionally with WHERE name = 'sequence'";
 const GENERAL_HINT: &str = "use REPLACE or INSERT on a ticket table, UPDATE with LAST_INSERT_ID, \
     SELECT LAST_INSERT_ID(), NEXTVAL, LASTVAL or SETVAL, CREATE TABLE, or CREATE, ALTER or DROP \
     SEQUENCE";
@@ -18,26 +18,25 @@ const GENERAL_HINT: &str = "use REPLACE or INSERT on a ticket table, UPDATE with
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Statement {
     Insert(Insert),
-    /// `UPDATE table SET id = LAST_INSERT_ID(id + count) WHERE name = row`.
-    Update {
-        table: String,
-        count: Operand,
-        row: Option<Operand>,
-    },
+    Increment(Increment),
+    Fixed(&'static FixedReply<ColumnType>),
     Select(Vec<Column>, Vec<Expression>),
     /// Vitess's `SELECT NEXT count VALUES FROM sequence`.
     NextValues {
         sequence: String,
         count: Operand,
     },
-    /// MariaDB's `SELECT SETVAL(sequence, value, is_used)`.
+    /// MariaDB's `SETVAL(sequence, value, is_used)`.
     SetValue {
-        column: Column,
+        /// `None` after `DO`, which returns no result.
+        column: Option<Column>,
         sequence: String,
         value: Operand,
-        is_used: bool,
+        usage: Usage,
     },
     Define(Definition),
+    /// `DROP TABLE IF EXISTS`, which precedes each table in a dump. It fails if the table exists.
+    DropMissing(String),
     Use(String),
     Autocommit {
         is_on: bool,
@@ -55,14 +54,32 @@ impl Statement {
         if let Some(definition) = Definition::parse(cursor) {
             return Ok(Self::Define(definition?));
         }
-        let text = cursor.text();
+        let statement = cursor;
         let rest = &mut cursor;
         let (parsed, reject, hint): (_, Reject, _) = if rest.eat("select") {
             (select::parse(rest), Error::syntax, SELECT_HINT)
+        } else if rest.eat("do setval (") {
+            (select::set_value(None, rest), Error::syntax, SELECT_HINT)
+        } else if let Some(increment) = upsert(rest) {
+            (
+                Some(Self::Increment(increment)),
+                Error::unsupported,
+                UPDATE_HINT,
+            )
+        } else if rest.eat("drop table if exists") {
+            (
+                rest.object_name().map(Self::DropMissing),
+                Error::syntax,
+                GENERAL_HINT,
+            )
         } else if rest.eat_any(&["insert", "replace"]) {
             (Insert::parse(rest), Error::unsupported, INSERT_HINT)
         } else if rest.eat("update") {
-            (update(rest), Error::unsupported, UPDATE_HINT)
+            (
+                Increment::parse_update(rest).map(Self::Increment),
+                Error::unsupported,
+                UPDATE_HINT,
+            )
         } else if rest.eat("set") {
             (variables::parse_set(rest), Error::unsupported, SET_HINT)
         } else if rest.eat("create table") {
@@ -72,7 +89,13 @@ impl Statement {
             (session_control(rest), Error::syntax, GENERAL_HINT)
         };
         let whole = parsed.filter(|_| cursor.is_done());
-        whole.ok_or_else(|| reject(format!("{} is not supported", quoted(text)), hint))
+        let whole = whole.or_else(|| FixedReply::find(&FIXED_REPLIES, statement).map(Self::Fixed));
+        whole.ok_or_else(|| {
+            reject(
+                format!("{} is not supported", quoted(statement.text())),
+                hint,
+            )
+        })
     }
 
     /// Returns the columns of the result.
@@ -80,52 +103,56 @@ impl Statement {
         match self {
             Self::Select(columns, _) => columns.clone(),
             Self::NextValues { .. } => vec![Column::new("nextval", ColumnType::Signed)],
-            Self::SetValue { column, .. } => vec![column.clone()],
+            Self::SetValue { column, .. } => column.iter().cloned().collect(),
+            Self::Fixed(reply) => reply
+                .columns
+                .iter()
+                .map(|&(name, kind)| Column::new(name, kind))
+                .collect(),
             _ => Vec::new(),
         }
+    }
+
+    /// Returns whether clients use the statement to test a connection: it selects no id.
+    pub(super) fn is_health_check(&self) -> bool {
+        let is_id = |expression: &Expression| {
+            matches!(
+                expression,
+                Expression::LastInsertId | Expression::NextValue(_) | Expression::LastValue(_)
+            )
+        };
+        matches!(self, Self::Select(_, expressions) if !expressions.iter().any(is_id))
     }
 
     /// Returns whether the statement can succeed only through a call to the service.
     pub(super) fn calls_service(&self) -> bool {
         match self {
             Self::Insert(_)
-            | Self::Update { .. }
+            | Self::Increment(_)
+            | Self::DropMissing(_)
             | Self::NextValues { .. }
             | Self::SetValue { .. }
             | Self::Define(_) => true,
             Self::Select(_, expressions) => expressions
                 .iter()
                 .any(|expression| matches!(expression, Expression::NextValue(_))),
-            Self::Use(_) | Self::Autocommit { .. } | Self::Begin | Self::End | Self::NoEffect => {
-                false
-            }
+            Self::Fixed(_)
+            | Self::Use(_)
+            | Self::Autocommit { .. }
+            | Self::Begin
+            | Self::End
+            | Self::NoEffect => false,
         }
     }
 }
 
-fn update(cursor: &mut Cursor<'_>) -> Option<Statement> {
-    let table = cursor.object_name()?;
-    cursor.expect("set")?;
-    let counter = cursor.identifier()?;
-    cursor.expect("= last_insert_id (")?;
-    cursor
-        .identifier()
-        .filter(|read| read.eq_ignore_ascii_case(&counter))?;
-    cursor.expect("+")?;
-    let count = Operand::parse(cursor)?;
-    cursor.expect(")")?;
-    let mut row = None;
-    if cursor.eat("where") {
-        // A condition on the counter is a compare-and-set.
-        let key = cursor
-            .identifier()
-            .filter(|key| !key.eq_ignore_ascii_case(&counter))?;
-        cursor.expect("=")?;
-        // A stub selects the table's only row, so the sequence is the one that `REPLACE` uses.
-        row = Some(Operand::parse(cursor)?).filter(|_| !key.eq_ignore_ascii_case("stub"));
-    }
-    cursor.eat("limit 1");
-    Some(Statement::Update { table, count, row })
+/// Consumes an `INSERT … ON DUPLICATE KEY UPDATE`, or nothing.
+fn upsert(cursor: &mut Cursor<'_>) -> Option<Increment> {
+    let mut ahead = *cursor;
+    ahead.expect("insert")?;
+    let increment = Increment::parse_upsert(&mut ahead)?;
+    *cursor = ahead;
+    Some(increment)
 }
 
 fn session_control(cursor: &mut Cursor<'_>) -> Option<Statement> {

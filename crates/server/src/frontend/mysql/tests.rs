@@ -1,6 +1,6 @@
 //! Tests of the parsers.
 
-use highwater_common::sequence::{NUMBER_SAFE_MAX, Settings};
+use highwater_common::sequence::NUMBER_SAFE_MAX;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
@@ -11,10 +11,10 @@ use super::packet::{self, HEADER_BYTES, Reader};
 use super::prepared::{self, PreparedStatements};
 use super::statement::Statement;
 use super::value::Value;
-use crate::frontend::sql::Definition;
+use crate::frontend::sql::{Definition, Options};
 
 /// Supported statements, with a space between all tokens.
-const SUPPORTED: [&str; 14] = [
+const SUPPORTED: [&str; 18] = [
     "REPLACE INTO db . `t` ( stub ) VALUES ( 'a' ) , ( 'b' )",
     "INSERT t VALUE ( NULL , 'a' )",
     "INSERT INTO t ( ) VALUES ( )",
@@ -27,6 +27,10 @@ const SUPPORTED: [&str; 14] = [
     "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",
     "CREATE TABLE t ( id int AUTO_INCREMENT , stub char ( 1 ) , KEY ( id ) ) ENGINE = MyISAM",
     "SELECT CONVERT_TZ ( '2001-01-01 01:00:00' , 'UTC' , 'UTC' ) IS NOT NULL",
+    "INSERT t ( shop , id ) VALUES ( ? , LAST_INSERT_ID ( 1 ) ) ON DUPLICATE KEY UPDATE id = LAST_INSERT_ID ( id + 1 )",
+    "DO SETVAL ( s , 5 , 0 )",
+    "SET @ old = @@ sql_mode , sql_mode = ( SELECT @ old )",
+    "SHOW WARNINGS",
     "START TRANSACTION READ WRITE",
     "ROLLBACK TO SAVEPOINT a",
 ];
@@ -75,6 +79,10 @@ fn statements_that_could_repeat_ids_or_lose_data_are_rejected() {
         "UPDATE t SET id = LAST_INSERT_ID(other + 1)",
         "UPDATE t SET id = LAST_INSERT_ID(id + 1) WHERE id = ?",
         "UPDATE t SET id = LAST_INSERT_ID(id + 1) WHERE name = 's' AND version = 1",
+        "INSERT t (stub) VALUES ('a') ON DUPLICATE KEY UPDATE id = id + 1",
+        "INSERT t (stub) VALUES ('a') ON DUPLICATE KEY UPDATE id = LAST_INSERT_ID(id)",
+        "INSERT t (k) VALUES ('aa'), ('bb') ON DUPLICATE KEY UPDATE id = LAST_INSERT_ID(id + 1)",
+        "INSERT t (k, l) VALUES ('aa', 'bb') ON DUPLICATE KEY UPDATE id = LAST_INSERT_ID(id + 1)",
         "SET auto_increment_increment = 2",
         "SET NAMES utf8, @@SESSION.AUTO_INCREMENT_OFFSET = 2",
         "/*!40101 SET insert_id = 5 */",
@@ -120,8 +128,7 @@ fn ticket_table_ends_at_the_highest_value_of_its_column() {
         let text = format!("CREATE TABLE t (id {kind} AUTO_INCREMENT UNIQUE) AUTO_INCREMENT=7");
         let (statement, _) = prepared::parse(&text).unwrap();
 
-        let settings = Settings::new(7, 1, highest, Settings::MAX_LEASE_DEFAULT).unwrap();
-        let expected = Definition::create("t".parse().unwrap(), settings);
+        let expected = Definition::create("t", Options::of_table(Some(7), highest)).unwrap();
         assert_eq!(statement, Statement::Define(expected), "{kind}");
     }
 }

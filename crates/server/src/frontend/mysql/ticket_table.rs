@@ -9,8 +9,7 @@ use highwater_common::sequence::Settings;
 use super::error::Error;
 use super::statement::Statement;
 use super::value::{Operand, Value, list, name_or_string, parenthesized};
-use crate::frontend::session::sequence_name;
-use crate::frontend::sql::{Cursor, Definition};
+use crate::frontend::sql::{Cursor, Definition, Options};
 
 pub(super) const CREATE_HINT: &str = "Highwater stores no rows, so a table has one integer \
     AUTO_INCREMENT column, and at most a stub that is CHAR(1) or named stub; or use CREATE SEQUENCE";
@@ -108,11 +107,11 @@ pub(super) fn parse_create(cursor: &mut Cursor<'_>) -> Option<Result<Statement, 
     else {
         return None;
     };
-    let mut start = 1;
+    let mut start = None;
     while !cursor.is_done() {
         if cursor.eat("auto_increment") {
             cursor.eat("=");
-            start = u64::try_from(cursor.integer()?).ok()?.max(1);
+            start = Some(u64::try_from(cursor.integer()?).ok()?.max(1));
         } else {
             cursor.eat("default");
             named_option(cursor)?;
@@ -128,14 +127,19 @@ pub(super) fn parse_create(cursor: &mut Cursor<'_>) -> Option<Result<Statement, 
     }))
 }
 
-fn definition(table: &str, start: u64, highest: u64) -> Result<Definition, Error> {
-    let default = Settings::default();
-    let max_value = highest.min(default.max_value());
-    let settings = Settings::new(start, 1, max_value, default.max_lease()).map_err(|_order| {
+fn definition(table: &str, start: Option<u64>, highest: u64) -> Result<Definition, Error> {
+    let max_value = highest.min(Settings::default().max_value());
+    if let Some(start) = start.filter(|&start| max_value < start) {
         let detail = format!("AUTO_INCREMENT={start} is above the table's highest id, {max_value}");
-        Error::unsupported(detail, "use CREATE SEQUENCE with START and MAXVALUE")
-    })?;
-    Ok(Definition::create(sequence_name(table)?, settings))
+        return Err(Error::unsupported(
+            detail,
+            "use CREATE SEQUENCE with START and MAXVALUE",
+        ));
+    }
+    Ok(Definition::create(
+        table,
+        Options::of_table(start, max_value),
+    )?)
 }
 
 /// Skips an option of a table or column that cannot affect ids.

@@ -48,13 +48,15 @@ pub(super) fn value(name: &str) -> Option<Value> {
 /// Returns whether a setting cannot affect ids, so that `SET` may accept it without effect.
 fn is_harmless(name: &str) -> bool {
     const PREFIXES: [&str; 4] = ["character_set_", "collation_", "lc_", "session_track_"];
-    const NAMES: [&str; 16] = [
+    const NAMES: [&str; 18] = [
         "default_storage_engine",
         "foreign_key_checks",
         "group_concat_max_len",
         "max_execution_time",
         "max_statement_time",
+        "note_verbosity",
         "sql_auto_is_null",
+        "sql_log_bin",
         "sql_mode",
         "sql_notes",
         "sql_safe_updates",
@@ -110,6 +112,14 @@ fn assignment(cursor: &mut Cursor<'_>) -> Option<Statement> {
         return Some(Statement::NoEffect);
     }
     cursor.eat_any(&["session", "local", "@ @ session .", "@ @ local .", "@ @"]);
+    // A dump saves settings in user variables, and later restores them.
+    if cursor.eat("@") {
+        cursor.identifier()?;
+        cursor
+            .eat_any(&["= @ @ session .", "= @ @"])
+            .then_some(())?;
+        return name(cursor).map(|_| Statement::NoEffect);
+    }
     let name = name(cursor)?;
     cursor.eat(":");
     cursor.expect("=")?;
@@ -126,10 +136,10 @@ fn assignment(cursor: &mut Cursor<'_>) -> Option<Statement> {
 fn skip_value(cursor: &mut Cursor<'_>) -> Option<()> {
     let mut depth = 0_usize;
     loop {
-        while cursor.eat_any(&["concat (", "replace ("]) {
+        while cursor.eat_any(&["concat (", "replace (", "( select"]) {
             depth += 1;
         }
-        cursor.eat_any(&["@ @ session .", "@ @ global .", "@ @"]);
+        cursor.eat_any(&["@ @ session .", "@ @ global .", "@ @", "@"]);
         if Operand::parse(cursor).is_none() {
             cursor.identifier()?;
         }

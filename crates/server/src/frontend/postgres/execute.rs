@@ -56,6 +56,9 @@ impl Backend {
         statement: &Statement,
         parameters: &[Value],
     ) -> Result<Outcome, Error> {
+        if statement.is_health_check() {
+            self.session.wait_until_healthy().await?;
+        }
         match statement {
             // These two check the token themselves. A second check would charge its quota twice.
             Statement::Select(_) | Statement::Define(_) => {}

@@ -6,6 +6,7 @@
 
 mod error;
 mod execute;
+mod fixed_replies;
 #[cfg(any(fuzzing, test))]
 pub(crate) mod fuzzing;
 mod message;
@@ -78,8 +79,11 @@ impl Backend {
             }
             match self.handle(message).await {
                 Ok(()) => {}
-                // Closing the connection of a revoked token removes it from the client's pool.
-                Err(Stop::Error(error)) if error.failure.code != ProblemCode::Unauthenticated => {
+                // Closing the connection removes it from the client's pool.
+                Err(Stop::Error(error))
+                    if error.failure.code != ProblemCode::Unauthenticated
+                        && !self.session.closes_after(&error.failure) =>
+                {
                     self.session.report(&error.failure);
                     reply::error(&mut self.connection.output, Severity::Error, &error);
                     // A client that overlooks a failed `nextval` must not get its previous id again.

@@ -219,7 +219,7 @@ impl Backend {
             return Ok(());
         };
         let mut sent = 0;
-        while let Some(values) = rows.next(&mut self.current_values)? {
+        while let Some(values) = rows.next(&select.columns, &mut self.current_values)? {
             reply::row(
                 &mut self.connection.output,
                 &values,

@@ -2,17 +2,21 @@
 
 use std::collections::BTreeMap;
 
-use highwater_common::sequence::SequenceName;
+use highwater_common::sequence::{SequenceName, Settings};
 use highwater_common::wire::ProblemCode;
+use time::UtcDateTime;
 
 use super::error::Error;
-use super::statement::{Argument, Column, Expression, Select};
+use super::statement::{Argument, Column, Expression, Select, Source};
 use super::value::{Format, TEXT, Value};
 use super::{Backend, settings};
-use crate::frontend::session::{Failure, Lease, Reported};
+use crate::frontend::session::{Failure, Lease, Reported, sequence_name};
+use crate::frontend::sql::{Position, Usage};
 
 /// Maximum rows of a result.
 const ROWS_MAX: u32 = 1_000_000;
+/// Maximum rows of `information_schema.sequences`.
+const LISTED_SEQUENCES_MAX: usize = 10_000;
 /// Maximum sequences for which a connection remembers `currval`.
 const CURRENT_VALUES_MAX: usize = 1_024;
 
@@ -57,20 +61,48 @@ enum Cell {
 }
 
 /// The rows of a result that are not sent yet.
+#[derive(Default)]
 pub(super) struct Rows {
     cells: Vec<Cell>,
     ids: BTreeMap<SequenceName, Box<dyn Iterator<Item = u64> + Send + Sync>>,
     remaining: u32,
+    /// The rows of a source that provides whole rows.
+    listed: std::vec::IntoIter<Vec<Value>>,
+    /// Whether the statement has leased ids or set a sequence.
+    has_changed: bool,
 }
 
 impl Rows {
-    /// Evaluates the next row from left to right.
+    fn listed(rows: Vec<Vec<Value>>) -> Self {
+        Self {
+            listed: rows.into_iter(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the next row, with the types of its columns.
     pub(super) fn next(
         &mut self,
+        columns: &[Column],
         current: &mut CurrentValues,
     ) -> Result<Option<Vec<Value>>, Error> {
-        let Some(remaining) = self.remaining.checked_sub(1) else {
+        let Some(values) = self.evaluate(current)? else {
             return Ok(None);
+        };
+        let cast = values
+            .into_iter()
+            .zip(columns)
+            .map(|(value, column)| value.cast(column.oid));
+        match cast.collect() {
+            Err::<_, Error>(error) if self.has_changed => Err(error.failure.after_lease().into()),
+            values => values.map(Some),
+        }
+    }
+
+    /// Evaluates the next row from left to right.
+    fn evaluate(&mut self, current: &mut CurrentValues) -> Result<Option<Vec<Value>>, Error> {
+        let Some(remaining) = self.remaining.checked_sub(1) else {
+            return Ok(self.listed.next());
         };
         self.remaining = remaining;
         let values = self.cells.iter().map(|cell| match cell {
@@ -97,7 +129,21 @@ impl Backend {
         select: &Select,
         parameters: &[Value],
     ) -> Result<Rows, Error> {
-        let remaining = row_count(select, parameters)?;
+        let remaining = match &select.source {
+            Source::OneRow => 1,
+            Source::Series(bounds) => row_count(bounds, parameters)?,
+            Source::Sequence(name) => return self.sequence_row(name, &select.columns).await,
+            Source::AllSequences => return self.all_sequences().await,
+            Source::Fixed(reply) => {
+                self.session.check()?;
+                let value = |cell: Option<&str>| {
+                    cell.map_or(Value::Null, |text| Value::Text(text.to_owned()))
+                };
+                return Ok(Rows::listed(
+                    reply.rows().map(|row| row.map(value).collect()).collect(),
+                ));
+            }
+        };
         let mut cells = Vec::new();
         let mut counts: BTreeMap<SequenceName, u64> = BTreeMap::new();
         for column in &select.columns {
@@ -137,13 +183,51 @@ impl Backend {
         };
         let mut rows = Rows {
             cells,
-            ids: BTreeMap::new(),
             remaining,
+            has_changed: has_setval || !ranges.is_empty(),
+            ..Rows::default()
         };
         for (name, range) in counts.into_keys().zip(ranges) {
             rows.ids.insert(name, Box::new(range.values()));
         }
         Ok(rows)
+    }
+
+    /// Reads `last_value` and `is_called`.
+    async fn sequence_row(&self, name: &str, columns: &[Column]) -> Result<Rows, Error> {
+        let name = sequence_name(name)?;
+        let found = self.session.get_active(&name).await?;
+        let found = found.ok_or_else(|| Failure::unknown_sequence(&name))?;
+        let start = found.settings.start();
+        let used = found.high.filter(|&high| start <= high);
+        let value = |column: &Column| match column.expression {
+            Expression::IsCalled => Value::Bool(used.is_some()),
+            _ => bigint(used.unwrap_or(start)),
+        };
+        Ok(Rows::listed(vec![columns.iter().map(value).collect()]))
+    }
+
+    /// Returns the rows of `information_schema.sequences`. Without a schema, Hibernate uses them all.
+    async fn all_sequences(&self) -> Result<Rows, Error> {
+        let sequences = self.session.list(LISTED_SEQUENCES_MAX + 1).await?;
+        if LISTED_SEQUENCES_MAX < sequences.len() {
+            let detail = format!("the token can read more than {LISTED_SEQUENCES_MAX} sequences");
+            return Err(Error::new("54000", detail, "use a token with fewer scopes"));
+        }
+        let row = |(name, settings): (SequenceName, Settings)| {
+            let name = name.as_str().trim_start_matches("public.").to_owned();
+            let [start, increment, max_value, ..] = settings.numbers().map(bigint);
+            vec![
+                Value::Null,
+                Value::Null,
+                Value::Text(name),
+                start.clone(),
+                start,
+                max_value,
+                increment,
+            ]
+        };
+        Ok(Rows::listed(sequences.into_iter().map(row).collect()))
     }
 
     async fn cell(&mut self, expression: &Expression, parameters: &[Value]) -> Result<Cell, Error> {
@@ -160,6 +244,8 @@ impl Backend {
                 name.map_or(null, |name| Cell::Current(Some(name)))
             }
             Expression::Lastval => Cell::Current(None),
+            Expression::LastValue | Expression::IsCalled => null,
+            Expression::Now => Cell::Fixed(Value::Time(UtcDateTime::now())),
             Expression::Setval([name, value, is_used]) => {
                 let name = resolve(name, parameters)?.sequence()?;
                 let value = resolve(value, parameters)?.integer()?;
@@ -168,8 +254,9 @@ impl Backend {
                     self.session.check()?;
                     return Ok(null);
                 };
-                let mark = i128::from(value) - i128::from(!is_used);
-                self.advance(&name, mark).await?;
+                let usage = if is_used { Usage::Used } else { Usage::Next };
+                self.set_position(&name, Position::new(value.into(), usage))
+                    .await?;
                 if is_used {
                     self.current_values.set(&name, value);
                 }
@@ -198,9 +285,13 @@ impl Backend {
         Err(Failure::unknown_sequence(name).into())
     }
 
-    /// Raises the high-water mark to `mark`. Fails if it is higher, because the client would then
+    /// Moves a sequence forward. Fails if it is past the position, because the client would then
     /// expect ids that were already granted.
-    async fn advance(&mut self, name: &SequenceName, mark: i128) -> Result<(), Error> {
+    async fn set_position(
+        &mut self,
+        name: &SequenceName,
+        position: Option<Position>,
+    ) -> Result<(), Error> {
         self.check_writable("setval()")?;
         let backward = |detail: String| {
             let hint = "setval only moves a sequence forward";
@@ -209,23 +300,21 @@ impl Backend {
                 failure: Failure::new(ProblemCode::BelowGranted, detail, hint),
             }
         };
-        let to = u64::try_from(mark)
-            .map_err(|_negative| backward(format!("the value is too low for \"{name}\"")))?;
-        let check = |high: Option<u64>| match high {
-            Some(high) if to < high => Err(backward(format!("\"{name}\" is already at {high}"))),
-            _ => Ok(()),
-        };
-        // Read first, because an advance into a cache's window discards the rest of the window.
-        let found = self.session.get_active(name).await?;
-        check(found.and_then(|found| found.high))?;
-        check(self.session.advance(name, to).await?.previous)
+        let position =
+            position.ok_or_else(|| backward(format!("the value is too low for \"{name}\"")))?;
+        match position.set(&self.session, name).await? {
+            Some(high) => Err(backward(format!("\"{name}\" is already at {high}"))),
+            None => Ok(()),
+        }
     }
 }
 
-fn row_count(select: &Select, parameters: &[Value]) -> Result<u32, Error> {
-    let Some([first, last]) = &select.series else {
-        return Ok(1);
-    };
+/// Converts a mark or a setting. No id above the highest `bigint` is granted through this protocol.
+fn bigint(number: u64) -> Value {
+    Value::Integer(number.try_into().unwrap_or(i64::MAX))
+}
+
+fn row_count([first, last]: &[Argument; 2], parameters: &[Value]) -> Result<u32, Error> {
     let first = resolve(first, parameters)?.integer()?;
     let bounds = first.zip(resolve(last, parameters)?.integer()?);
     let count = bounds.map_or(0, |(first, last)| i128::from(last) - i128::from(first) + 1);

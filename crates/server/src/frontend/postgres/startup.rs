@@ -69,6 +69,8 @@ async fn open(connection: &mut Connection, session: &mut Session) -> Result<Next
             if minor_version != 0 || !options.is_empty() {
                 reply::negotiate_version(&mut connection.output, &options);
             }
+            // asyncpg tries its next host only if it has received no authentication message.
+            session.wait_until_healthy().await?;
             log_in(connection, session).await?;
             for (name, value) in parameters {
                 settings::check_startup(name, value)?;

@@ -1,10 +1,11 @@
 //! The values of parameters and results, in text and binary format.
 
 use highwater_common::sequence::SequenceName;
+use time::UtcDateTime;
 
 use super::error::Error;
 use crate::frontend::session::{quoted, sequence_name};
-use crate::frontend::sql::regclass;
+use crate::frontend::sql::{regclass, timestamp};
 
 /// The number of a type in PostgreSQL's catalog.
 pub(super) type Oid = u32;
@@ -16,8 +17,10 @@ pub(super) const INT8: Oid = 20;
 pub(super) const INT2: Oid = 21;
 pub(super) const INT4: Oid = 23;
 pub(super) const TEXT: Oid = 25;
+pub(super) const OID: Oid = 26;
 pub(super) const UNKNOWN: Oid = 705;
 pub(super) const VARCHAR: Oid = 1043;
+pub(super) const TIMESTAMPTZ: Oid = 1184;
 pub(super) const REGCLASS: Oid = 2205;
 pub(super) const VOID: Oid = 2278;
 
@@ -25,8 +28,9 @@ pub(super) const VOID: Oid = 2278;
 pub(super) fn type_size(oid: Oid) -> i16 {
     match oid {
         BOOL => 1,
-        INT4 | VOID => 4,
-        INT8 => 8,
+        INT2 => 2,
+        INT4 | OID | VOID => 4,
+        INT8 | TIMESTAMPTZ => 8,
         NAME => 64,
         _ => -1,
     }
@@ -57,6 +61,7 @@ pub(super) enum Value {
     Bool(bool),
     Integer(i64),
     Text(String),
+    Time(UtcDateTime),
 }
 
 impl Value {
@@ -93,11 +98,36 @@ impl Value {
             (Self::Bool(value), Format::Text) => vec![if *value { b't' } else { b'f' }],
             (Self::Bool(value), Format::Binary) => vec![u8::from(*value)],
             (Self::Integer(value), Format::Text) => value.to_string().into_bytes(),
-            (Self::Integer(value), Format::Binary) => match i32::try_from(*value) {
-                Ok(value) if oid == INT4 => value.to_be_bytes().to_vec(),
-                _ => value.to_be_bytes().to_vec(),
-            },
+            (Self::Integer(value), Format::Binary) => {
+                let skipped = usize::try_from(8 - type_size(oid)).unwrap_or(0);
+                value.to_be_bytes().into_iter().skip(skipped).collect()
+            }
+            (Self::Time(time), Format::Text) => format!("{}+00", timestamp(*time)).into_bytes(),
+            (Self::Time(time), Format::Binary) => {
+                const YEAR_2000: i64 = 946_684_800;
+                ((time.unix_timestamp() - YEAR_2000) * 1_000_000)
+                    .to_be_bytes()
+                    .to_vec()
+            }
         })
+    }
+
+    /// Converts a result to the type of its column. Fails if a number does not fit.
+    pub(super) fn cast(self, oid: Oid) -> Result<Self, Error> {
+        let highest = match (&self, oid) {
+            (Self::Integer(number), TEXT | VARCHAR) => return Ok(Self::Text(number.to_string())),
+            (_, INT2) => i16::MAX.into(),
+            (_, INT4 | OID) => i32::MAX.into(),
+            (_, INT8) => i64::MAX,
+            _ => return Ok(self),
+        };
+        match self.integer()? {
+            Some(number) if !(-highest - 1..=highest).contains(&number) => {
+                let detail = format!("{number} is out of range for the type of the cast");
+                Err(Error::new("22003", detail, "use bigint"))
+            }
+            number => Ok(number.map_or(Self::Null, Self::Integer)),
+        }
     }
 
     pub(super) fn integer(&self) -> Result<Option<i64>, Error> {
@@ -106,7 +136,7 @@ impl Value {
             Self::Integer(value) => Ok(Some(*value)),
             Self::Text(text) => (text.trim_ascii().parse().ok().map(Some))
                 .ok_or_else(|| self.invalid("a 64-bit integer")),
-            Self::Bool(_) => Err(self.invalid("a 64-bit integer")),
+            Self::Bool(_) | Self::Time(_) => Err(self.invalid("a 64-bit integer")),
         }
     }
 
@@ -115,7 +145,7 @@ impl Value {
             Self::Null => Ok(None),
             Self::Bool(value) => Ok(Some(*value)),
             Self::Text(text) => (boolean(text).map(Some)).ok_or_else(|| self.invalid("a boolean")),
-            Self::Integer(_) => Err(self.invalid("a boolean")),
+            Self::Integer(_) | Self::Time(_) => Err(self.invalid("a boolean")),
         }
     }
 
@@ -129,7 +159,9 @@ impl Value {
                 })?;
                 Ok(Some(sequence_name(name)?))
             }
-            Self::Bool(_) | Self::Integer(_) => Err(self.invalid("a sequence name")),
+            Self::Bool(_) | Self::Integer(_) | Self::Time(_) => {
+                Err(self.invalid("a sequence name"))
+            }
         }
     }
 

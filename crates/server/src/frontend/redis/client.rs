@@ -61,6 +61,9 @@ impl Client {
 
     async fn execute_now(&mut self, command: Command) -> Result<Reply, Error> {
         let session = &self.session;
+        if let (Command::Ping(_), None) = (&command, &self.sentinel) {
+            session.wait_until_healthy().await?;
+        }
         let reply = match (command, &mut self.sentinel) {
             (Command::Auth(password), _) => return self.login(&password).map(|()| Reply::OK),
             (Command::Hello { version, password }, _) => {
@@ -71,13 +74,10 @@ impl Client {
                 self.version = version.unwrap_or(self.version);
                 return Ok(self.hello());
             }
-            (Command::Counter(command), None) => {
-                return Ok(counters::execute(session, command).await?);
+            (command @ (Command::Counter(_) | Command::Expiring(..)), None) => {
+                return counters::run(session, command).await;
             }
-            (Command::Expire(name), None) => {
-                counters::check_expiry(session, &name)?;
-                return Ok(Reply::Integer(1));
-            }
+            (Command::Script(command), None) => return command.execute(session).await,
             (Command::Multi, None) => return self.begin(),
             (Command::Sentinel(command), Some(sentinel)) => {
                 return sentinel.execute(command).await;

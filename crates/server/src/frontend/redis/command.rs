@@ -5,6 +5,7 @@ use highwater_common::wire::ProblemCode;
 
 use super::reply::{Error, Reply, Version};
 use super::request::{Request, WORDS_MAX, integer};
+use super::script::ScriptCommand;
 use crate::frontend::session::{Failure, Lease, Reported, quoted, sequence_name};
 
 /// The length of the longest command, subcommand or option.
@@ -13,7 +14,7 @@ const KEYWORD_BYTES: usize = "get-master-addr-by-name".len();
 const LABEL_BYTES_MAX: usize = 128;
 
 pub(super) const SUPPORTED: &str = "Highwater supports INCR, INCRBY, GET, MGET, EXISTS, TTL, \
-    SETNX, a SET that moves forward, and MULTI with EXEC";
+    SETNX, a SET that moves forward, MULTI with EXEC, and well-known counter scripts";
 
 /// A key that is read. `None` stands for a key that is not a valid name, and so cannot exist.
 pub(super) type Key = Option<SequenceName>;
@@ -24,8 +25,9 @@ pub(super) enum Command {
     /// `INCR`, or `INCRBY` with a positive count.
     Lease(Lease),
     Counter(CounterCommand),
-    /// `EXPIRE` or a variant, with a time above 0.
-    Expire(SequenceName),
+    /// A command that also sets an expiry above 0. `EXPIRE` itself wraps its constant reply.
+    Expiring(SequenceName, Box<Self>),
+    Script(ScriptCommand),
     Multi,
     Exec,
     Discard,
@@ -57,9 +59,8 @@ pub(super) enum CounterCommand {
     Ttl(Key),
     Type(Key),
     Set(SequenceName, u64),
-    /// `SET key value NX`.
-    SetIfAbsent(SequenceName, u64),
-    SetNx(SequenceName, u64),
+    /// `SETNX` or `SET … NX`, with its replies for a new and for an existing key.
+    SetIfAbsent(SequenceName, u64, [Reply; 2]),
 }
 
 /// A command that only the Sentinel listener serves.
@@ -94,6 +95,9 @@ impl Command {
             )),
             (keyword, Some(arguments)) => data_command(keyword, arguments)
                 .transpose()
+                .or_else(|| {
+                    ScriptCommand::parse(keyword, arguments).map(|script| Ok(Self::Script(script)))
+                })
                 .or_else(|| connection_command(keyword, arguments).transpose())
                 .or_else(|| sentinel_command(keyword, arguments).transpose())
                 .unwrap_or_else(|| Err(unsupported(name))),
@@ -111,7 +115,7 @@ fn lowercase<'a>(word: &[u8], buffer: &'a mut [u8; KEYWORD_BYTES]) -> &'a [u8] {
     lower
 }
 
-fn is(word: &[u8], keyword: &str) -> bool {
+pub(super) fn is(word: &[u8], keyword: &str) -> bool {
     word.eq_ignore_ascii_case(keyword.as_bytes())
 }
 
@@ -119,42 +123,80 @@ fn is_any(word: &[u8], keywords: &[&str]) -> bool {
     keywords.iter().any(|keyword| is(word, keyword))
 }
 
-fn data_command(keyword: &[u8], arguments: &[&[u8]]) -> Result<Option<Command>, Error> {
+pub(super) fn data_command(keyword: &[u8], arguments: &[&[u8]]) -> Result<Option<Command>, Error> {
     let key = |word: &&[u8]| sequence_name(word).ok();
-    let lease = |name, count: i64| -> Result<_, Error> {
-        let lease = Lease::new(sequence_name(name)?, count, Reported::AsOneNumber)?;
-        Ok(Some(Command::Lease(lease)))
-    };
     let command = match (keyword, arguments) {
-        (b"incr", [name]) => return lease(name, 1),
-        (b"incrby", [name, count]) => match number(count)? {
-            0 => CounterCommand::AddZero(sequence_name(name)?),
-            count => return lease(name, count),
-        },
+        (b"incr", [name]) => return increment(name, b"1").map(Some),
+        (b"incrby", [name, count]) => {
+            return increment(name, count).map(Some);
+        }
         (b"get", [name]) => CounterCommand::Get(key(name)),
         (b"mget", [_, ..]) => CounterCommand::GetMany(arguments.iter().map(key).collect()),
         (b"exists", [_, ..]) => CounterCommand::Exists(arguments.iter().map(key).collect()),
         (b"ttl" | b"pttl", [name]) => CounterCommand::Ttl(key(name)),
         (b"type", [name]) => CounterCommand::Type(key(name)),
-        (b"set", [name, value]) => CounterCommand::Set(sequence_name(name)?, natural(value)?),
-        (b"set", [name, value, option]) if is(option, "nx") => {
-            CounterCommand::SetIfAbsent(sequence_name(name)?, natural(value)?)
+        (b"set", [name, value, options @ ..]) => return set(name, value, options),
+        (b"setex" | b"psetex", [name, time, value]) => return set(name, value, &[b"ex", time]),
+        (b"setnx", [name, value]) => {
+            let replies = [1, 0].map(Reply::Integer);
+            CounterCommand::SetIfAbsent(sequence_name(name)?, natural(value)?, replies)
         }
-        (b"setnx", [name, value]) => CounterCommand::SetNx(sequence_name(name)?, natural(value)?),
         (b"expire" | b"pexpire" | b"expireat" | b"pexpireat", [name, time, options @ ..])
             if options
                 .iter()
                 .all(|option| is_any(option, &["nx", "xx", "gt", "lt"])) =>
         {
-            if number(time)? <= 0 {
-                let detail = "an expiry that is not positive would delete the counter";
-                return Err(Error::invalid(detail, "use a new name to start again"));
-            }
-            return Ok(Some(Command::Expire(sequence_name(name)?)));
+            return expiring(name, time, Command::Constant(Reply::Integer(1))).map(Some);
         }
         _ => return Ok(None),
     };
     Ok(Some(Command::Counter(command)))
+}
+
+fn increment(name: &[u8], count: &[u8]) -> Result<Command, Error> {
+    let (count, name) = (number(count)?, sequence_name(name)?);
+    Ok(match count {
+        0 => Command::Counter(CounterCommand::AddZero(name)),
+        _ => Command::Lease(Lease::new(name, count, Reported::AsOneNumber)?),
+    })
+}
+
+fn set(key: &[u8], value: &[u8], mut options: &[&[u8]]) -> Result<Option<Command>, Error> {
+    let (mut is_conditional, mut expiry) = (false, None);
+    loop {
+        options = match options {
+            [] => break,
+            [option, rest @ ..] if is(option, "nx") => {
+                is_conditional = true;
+                rest
+            }
+            [option, time, rest @ ..]
+                if is_any(option, &["ex", "px", "exat", "pxat"]) && expiry.is_none() =>
+            {
+                expiry = Some(time);
+                rest
+            }
+            _ => return Ok(None),
+        };
+    }
+    let (name, value) = (sequence_name(key)?, natural(value)?);
+    let command = Command::Counter(if is_conditional {
+        CounterCommand::SetIfAbsent(name, value, [Reply::OK, Reply::Null])
+    } else {
+        CounterCommand::Set(name, value)
+    });
+    match expiry {
+        Some(time) => expiring(key, time, command).map(Some),
+        None => Ok(Some(command)),
+    }
+}
+
+pub(super) fn expiring(key: &[u8], time: &[u8], command: Command) -> Result<Command, Error> {
+    if number(time)? <= 0 {
+        let detail = "an expiry that is not positive would delete the counter";
+        return Err(Error::invalid(detail, "use a new name to start again"));
+    }
+    Ok(Command::Expiring(sequence_name(key)?, Box::new(command)))
 }
 
 fn connection_command(keyword: &[u8], arguments: &[&[u8]]) -> Result<Option<Command>, Error> {

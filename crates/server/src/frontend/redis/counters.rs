@@ -3,14 +3,15 @@
 //! The value of a counter is its high-water mark. Before the first lease it is one less than the
 //! sequence's start. Either way, every id that is not yet reserved is above it.
 
-use highwater_common::sequence::{NUMBER_SAFE_MAX, SequenceName, Settings};
+use highwater_common::sequence::SequenceName;
 use highwater_common::wire::ProblemCode;
 
-use super::command::{CounterCommand, Key};
-use super::reply::Reply;
-use crate::frontend::session::{Failure, Session};
+use super::command::{Command, CounterCommand, Key, SUPPORTED};
+use super::reply::{Error, Reply};
+use super::script::check_no_failed_script;
+use crate::frontend::session::{Failure, Session, starting_above};
 
-pub(super) async fn execute(session: &Session, command: CounterCommand) -> Result<Reply, Failure> {
+async fn execute(session: &Session, command: CounterCommand) -> Result<Reply, Failure> {
     let as_text = |value: Option<i128>| value.map_or(Reply::Null, Reply::text);
     Ok(match command {
         CounterCommand::Get(key) => as_text(read(session, &key).await?),
@@ -33,27 +34,48 @@ pub(super) async fn execute(session: &Session, command: CounterCommand) -> Resul
             }
         },
         CounterCommand::Set(name, to) => set(session, &name, to).await.map(|()| Reply::OK)?,
-        CounterCommand::SetIfAbsent(name, to) => {
-            let is_new = set_if_absent(session, &name, to).await?;
-            if is_new { Reply::OK } else { Reply::Null }
-        }
-        CounterCommand::SetNx(name, to) => {
-            Reply::Integer(set_if_absent(session, &name, to).await?.into())
+        CounterCommand::SetIfAbsent(name, to, [if_new, otherwise]) => {
+            if set_if_absent(session, &name, to).await? {
+                if_new
+            } else {
+                otherwise
+            }
         }
     })
 }
 
+/// Runs a command that reads, leases or sets counters.
+pub(super) async fn run(session: &Session, mut command: Command) -> Result<Reply, Error> {
+    if let Command::Expiring(name, inner) = command {
+        check_expiry(session, &name)?;
+        command = *inner;
+    }
+    match command {
+        Command::Lease(lease) => session
+            .lease(&lease)
+            .await
+            .map(Reply::last_id)
+            .map_err(Error::from),
+        Command::Counter(command) => Ok(execute(session, command).await?),
+        Command::Constant(reply) => Ok(session.check().map(|()| reply)?),
+        _ => Err(Error::invalid(
+            "this command does not concern a counter",
+            SUPPORTED,
+        )),
+    }
+}
+
 /// Succeeds if the client may set an expiry on this counter. The expiry has no effect.
 pub(super) fn check_expiry(session: &Session, name: &SequenceName) -> Result<(), Failure> {
-    session.check()?;
     if session.accepts_expiry(name) {
         return Ok(());
     }
+    session.check()?;
     Err(Failure::new(
         ProblemCode::InvalidRequest,
         format!("sequence {name} cannot expire, because its ids would repeat"),
-        "put the date in the name, and start the nodes with --auto-create-prefix 'PREFIX* \
-         expire=ignore'",
+        "omit the expiry; or, if the date is in the name, start the nodes with \
+         --auto-create-prefix 'PREFIX* expire=ignore'",
     ))
 }
 
@@ -95,6 +117,7 @@ async fn set(session: &Session, name: &SequenceName, to: u64) -> Result<(), Fail
         _ => Ok(()),
     };
     let mut current = value(session, name).await?;
+    check_no_failed_script(name)?;
     if current.is_none() {
         if create(session, name, to).await? {
             return Ok(());
@@ -109,21 +132,16 @@ async fn set(session: &Session, name: &SequenceName, to: u64) -> Result<(), Fail
 
 /// Returns whether this call created the counter. It reads first, so that a token that only leases
 /// can run `SETNX` on an existing one.
-async fn set_if_absent(session: &Session, name: &SequenceName, to: u64) -> Result<bool, Failure> {
+pub(super) async fn set_if_absent(
+    session: &Session,
+    name: &SequenceName,
+    to: u64,
+) -> Result<bool, Failure> {
     Ok(value(session, name).await?.is_none() && create(session, name, to).await?)
 }
 
 /// Creates a sequence that starts above `value`, in one commit. Returns false if the name exists.
 async fn create(session: &Session, name: &SequenceName, value: u64) -> Result<bool, Failure> {
-    let start = value.saturating_add(1);
-    let settings = Settings::new(start, 1, NUMBER_SAFE_MAX, Settings::MAX_LEASE_DEFAULT);
-    let settings = settings.map_err(|error| {
-        let hint = "create it with highwater sequence create and a larger --max-value";
-        Failure::new(ProblemCode::AboveMaxValue, error.to_string(), hint)
-    })?;
-    match session.create(name, settings).await {
-        Ok(created) => Ok(created.fresh),
-        Err(failure) if failure.code == ProblemCode::SequenceExists => Ok(false),
-        Err(failure) => Err(failure),
-    }
+    let settings = starting_above(session.rule(name).unwrap_or_default(), value)?;
+    session.create(name, settings).await
 }

@@ -3,14 +3,16 @@
 use super::command::Command;
 use super::reply::{Reply, Version};
 use super::request::{NoRequest, Request};
+use super::script_shape::Shape;
 use crate::frontend::session::COMMAND_BYTES_MAX;
 
-/// Parses `bytes` as a stream of Redis commands.
+/// Parses `bytes` as a script, and as a stream of Redis commands.
 ///
 /// # Panics
 /// Panics if a request depends on how the input is split or does not round-trip, or if an error
 /// reply is not exactly one line.
 pub fn redis(mut bytes: &[u8]) {
+    let _shape = Shape::of(bytes);
     loop {
         let request = match Request::parse(bytes) {
             Ok(request) => request,
@@ -74,7 +76,7 @@ mod tests {
     use super::*;
 
     const FRAGMENTS: &str = "*|$|\r\n|\n| |\"|'|\\|0|1|2|3|-1|9223372036854775807|*2\r\n|$1\r\na\r\n|\
-        incr |incrby |set |nx |hello |auth |expire |sentinel |master |subscribe |client |a ";
+        incr |incrby |set |nx |hello |auth |expire |sentinel |master |subscribe |client |a |eval |script |ex ";
 
     proptest! {
         #[test]

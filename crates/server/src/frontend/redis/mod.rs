@@ -11,13 +11,15 @@ mod counters;
 pub(crate) mod fuzzing;
 mod reply;
 mod request;
+mod script;
+mod script_shape;
 mod sentinel;
 mod transaction;
 
 use std::io;
 use std::time::Duration;
 
-use highwater_common::wire::ProblemCode;
+use highwater_common::wire::{ProblemCode, ProblemOutcome};
 use tokio::time::timeout;
 
 use self::client::Client;
@@ -114,7 +116,16 @@ impl Exchange {
                     {
                         return Ok(());
                     }
+                    let is_script = matches!(parsed, Ok(Command::Script(_)));
                     let result = Box::pin(self.client.execute(parsed)).await;
+                    // After an error reply, django-redis would continue with `GET` and `SET` at
+                    // another node, which does not know that the script failed.
+                    if let (true, Err(Error { failure, .. })) = (is_script, &result)
+                        && failure.outcome == ProblemOutcome::Unknown
+                    {
+                        self.client.session.report(failure);
+                        return Ok(());
+                    }
                     self.write(result)?;
                     self.connection.flush_if_full().await?;
                 }

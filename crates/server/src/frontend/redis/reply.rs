@@ -88,6 +88,9 @@ fn encode_bulk(bytes: &[u8], output: &mut Vec<u8>) -> io::Result<()> {
 }
 
 /// An error reply. Clients choose an exception, and whether to retry, by its prefix.
+///
+/// phpredis returns `false` for the prefix `ERR`, which PHP stores as the id 0. That prefix is
+/// therefore only for a wrong command, and never for a correct one that stops working.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Error {
     prefix: &'static str,
@@ -100,10 +103,9 @@ impl Error {
         Failure::new(ProblemCode::InvalidRequest, detail, hint).into()
     }
 
-    /// Replaces the prefix `from` with a more specific one. An unknown outcome keeps `ERR`, because
-    /// every other prefix means that the command was not applied (I5).
+    /// Replaces the prefix `from` with a more specific one.
     pub(super) fn refine(mut self, from: &str, to: &'static str) -> Self {
-        if self.prefix == from && self.failure.outcome != ProblemOutcome::Unknown {
+        if self.prefix == from {
             self.prefix = to;
         }
         self
@@ -117,20 +119,21 @@ impl Error {
 impl From<Failure> for Error {
     fn from(mut failure: Failure) -> Self {
         let prefix = match failure.code {
+            // Every other prefix means that the command was not applied (I5).
+            _ if failure.outcome == ProblemOutcome::Unknown => "UNCERTAIN",
             ProblemCode::Unauthenticated => {
                 failure.hint = "send a valid token as the password";
                 "NOAUTH"
             }
             ProblemCode::Denied => "NOPERM",
             // This is the only prefix that redis-py and go-redis both retry.
-            ProblemCode::NoLeader | ProblemCode::Starting | ProblemCode::Draining => "LOADING",
+            _ if failure.is_transient() => "LOADING",
+            ProblemCode::Exhausted | ProblemCode::Retired | ProblemCode::TooManySequences => {
+                "REFUSED"
+            }
             _ => "ERR",
         };
-        let error = Self {
-            prefix: "ERR",
-            failure,
-        };
-        error.refine("ERR", prefix)
+        Self { prefix, failure }
     }
 }
 
@@ -147,9 +150,19 @@ mod tests {
 
         assert_eq!(
             encoded(ProblemCode::TimedOut),
-            "-ERR failed; retry (timed_out, outcome unknown)\r\n"
+            "-UNCERTAIN failed; retry (timed_out, outcome unknown)\r\n"
         );
         assert!(encoded(ProblemCode::NoLeader).starts_with("-LOADING "));
-        assert!(encoded(ProblemCode::Exhausted).starts_with("-EXECABORT "));
+        assert!(encoded(ProblemCode::UnknownSequence).starts_with("-EXECABORT "));
+    }
+
+    #[test]
+    fn outage_or_exhaustion_never_has_the_prefix_err() {
+        for &code in ProblemCode::ALL {
+            let error = Error::from(Failure::new(code, "failed", "retry"));
+
+            let must_raise = error.failure.is_transient() || code == ProblemCode::Exhausted;
+            assert!(!must_raise || error.prefix != "ERR", "{code:?}");
+        }
     }
 }

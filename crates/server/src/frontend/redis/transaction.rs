@@ -1,9 +1,12 @@
 //! `MULTI` and `EXEC`. A transaction is one atomic batch of leases.
 
-use super::command::Command;
-use super::counters::check_expiry;
+use highwater_common::sequence::SequenceName;
+use highwater_common::wire::ProblemCode;
+
+use super::command::{Command, CounterCommand};
+use super::counters::{check_expiry, set_if_absent};
 use super::reply::{Error, Reply};
-use crate::frontend::session::{Lease, Session};
+use crate::frontend::session::{Failure, Lease, Session};
 use crate::table::GRANT_PARTS_MAX;
 
 /// Maximum number of commands in a transaction: each lease may have an `EXPIRE`.
@@ -21,33 +24,42 @@ pub(super) struct Transaction {
 #[derive(Debug)]
 enum Queued {
     Lease,
-    Expire,
+    Constant(Reply),
+    SetIfAbsent(SequenceName, u64, [Reply; 2]),
 }
 
 impl Transaction {
     pub(super) fn queue(&mut self, session: &Session, command: Command) -> Result<Reply, Error> {
-        let has_room = self.queued.len() < QUEUED_MAX;
+        let is_lease = matches!(command, Command::Lease(_));
+        if QUEUED_MAX <= self.queued.len() || is_lease && GRANT_PARTS_MAX <= self.leases.len() {
+            let detail = format!(
+                "a transaction can have at most {GRANT_PARTS_MAX} leases and {QUEUED_MAX} commands"
+            );
+            return Err(Error::invalid(detail, "use a pipeline without MULTI"));
+        }
+        let (command, is_expiring) = match command {
+            Command::Expiring(name, inner) => {
+                check_expiry(session, &name).map(|()| (*inner, true))?
+            }
+            command => (command, false),
+        };
+        session.check()?;
         let queued = match command {
-            Command::Lease(lease) if has_room && self.leases.len() < GRANT_PARTS_MAX => {
-                session.check()?;
+            Command::Lease(lease) => {
                 self.leases.push(lease);
                 Queued::Lease
             }
-            Command::Expire(name) if has_room => {
-                check_expiry(session, &name)?;
-                Queued::Expire
-            }
-            Command::Lease(_) | Command::Expire(_) => {
-                let detail = format!(
-                    "a transaction can have at most {GRANT_PARTS_MAX} leases and {QUEUED_MAX} \
-                     commands"
-                );
-                return Err(Error::invalid(detail, "use a pipeline without MULTI"));
+            Command::Constant(reply) if is_expiring => Queued::Constant(reply),
+            Command::Counter(CounterCommand::SetIfAbsent(name, value, replies))
+                if self.leases.is_empty() =>
+            {
+                Queued::SetIfAbsent(name, value, replies)
             }
             _ => {
                 return Err(Error::invalid(
                     "this command is not supported in a transaction",
-                    "a transaction can have only INCR, INCRBY with a positive count, and EXPIRE",
+                    "a transaction can have SETNX or SET with NX, and then only INCR, INCRBY with \
+                     a positive count, and EXPIRE",
                 ));
             }
         };
@@ -55,22 +67,53 @@ impl Transaction {
         Ok(Reply::Status("QUEUED"))
     }
 
-    /// Grants all leases, or none.
+    /// Creates the missing counters, and then grants all leases or none.
     pub(super) async fn execute(self, session: &Session) -> Result<Reply, Error> {
-        let granted = if self.is_aborted {
+        let mut has_created = false;
+        let result = if self.is_aborted {
             let detail = "Transaction discarded because of previous errors";
-            Err(Error::invalid(detail, "correct the rejected command"))
-        } else if self.leases.is_empty() {
-            session.check().map(|()| Vec::new()).map_err(Error::from)
+            Err(Failure::new(
+                ProblemCode::InvalidRequest,
+                detail,
+                "correct the rejected command",
+            ))
         } else {
-            session.lease_all(&self.leases).await.map_err(Error::from)
+            self.apply(session, &mut has_created).await
         };
-        let granted = granted.map_err(|error| error.refine("ERR", "EXECABORT"))?;
+        result.map_err(|failure| {
+            let failure = if has_created {
+                failure.after_lease()
+            } else {
+                failure
+            };
+            Error::from(failure)
+                .refine("ERR", "EXECABORT")
+                .refine("REFUSED", "EXECABORT")
+        })
+    }
+
+    async fn apply(self, session: &Session, has_created: &mut bool) -> Result<Reply, Failure> {
+        let mut replies = Vec::new();
+        for queued in self.queued {
+            replies.push(match queued {
+                Queued::Lease => None,
+                Queued::Constant(reply) => Some(reply),
+                Queued::SetIfAbsent(name, value, [if_new, otherwise]) => {
+                    let is_new = set_if_absent(session, &name, value).await?;
+                    *has_created |= is_new;
+                    Some(if is_new { if_new } else { otherwise })
+                }
+            });
+        }
+        let granted = if self.leases.is_empty() {
+            session.check().map(|()| Vec::new())?
+        } else {
+            session.lease_all(&self.leases).await?
+        };
         let mut ids = granted.into_iter().map(Reply::last_id);
-        let replies = self.queued.iter().filter_map(|queued| match queued {
-            Queued::Lease => ids.next(),
-            Queued::Expire => Some(Reply::Integer(1)),
-        });
+        let replies = replies
+            .into_iter()
+            .filter_map(|reply| reply.or_else(|| ids.next()));
         Ok(Reply::Array(replies.collect()))
     }
 }

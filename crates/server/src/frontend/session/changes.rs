@@ -1,29 +1,46 @@
-//! Changes to sequences. Each needs the `admin` scope and is recorded in the audit log.
+//! Changes to sequences. Each is recorded in the audit log, and needs the `admin` scope unless it
+//! creates a name that a lease could create too.
 
 use highwater_common::sequence::{SequenceName, Settings};
 use highwater_common::wire::ProblemCode;
 
 use super::{Failure, Request, Session};
 use crate::frontend::net::Audience;
-use crate::service::{Advance, Advanced, Created, DryRun, ServiceError};
+use crate::service::{Advance, Advanced, DryRun, ServiceError};
 use crate::table::{Changes, Sequence};
 use crate::telemetry::audit::{Event, RequestRecord};
 
 impl Session {
-    /// Creates a sequence. Also succeeds if it exists with the same settings.
+    /// Returns the settings of the auto-create rule that covers this name, if any.
+    pub(crate) fn rule(&self, name: &SequenceName) -> Option<Settings> {
+        let (service, protocol) = (self.listener.handle.service().ok()?, self.listener.protocol);
+        let name = service.resolve_locally(&name.clone().into(), protocol);
+        service.settings_for(&name, protocol)
+    }
+
+    /// Creates a sequence. Returns false if an active one has this name.
     pub(crate) async fn create(
         &self,
         name: &SequenceName,
         settings: Settings,
-    ) -> Result<Created, Failure> {
-        let request = self.change_request()?;
+    ) -> Result<bool, Failure> {
+        let request = self.request()?;
         let (service, context) = (&request.service, request.context());
-        let result = Box::pin(service.create(context, name.clone(), settings, DryRun::No)).await;
+        let name = request.resolve(name).await?;
+        let result = if service.follows_rule(&name, settings, context.protocol) {
+            Box::pin(service.create_by_rule(context, name.clone(), settings)).await
+        } else {
+            self.check_audience()?;
+            Box::pin(service.create(context, name.clone(), settings, DryRun::No)).await
+        };
         let [start, increment, max_value, cache, _] = settings.numbers();
         let what = format!(
             "create {name} start={start} increment={increment} max_value={max_value} cache={cache}"
         );
-        request.audited(&what, result)
+        match request.audited(&what, result) {
+            Err(failure) if failure.code == ProblemCode::SequenceExists => Ok(false),
+            result => result.map(|created| created.fresh),
+        }
     }
 
     pub(crate) async fn alter(
@@ -31,7 +48,7 @@ impl Session {
         name: &SequenceName,
         changes: Changes,
     ) -> Result<Sequence, Failure> {
-        let request = self.change_request()?;
+        let (request, name) = self.change_request(name).await?;
         let (service, context) = (&request.service, request.context());
         let changed = [("max_value", changes.max_value), ("cache", changes.cache)].into_iter();
         let changed = changed.filter_map(|(key, value)| Some(format!(" {key}={}", value?)));
@@ -41,7 +58,7 @@ impl Session {
     }
 
     pub(crate) async fn retire(&self, name: &SequenceName) -> Result<Sequence, Failure> {
-        let request = self.change_request()?;
+        let (request, name) = self.change_request(name).await?;
         let (service, context) = (&request.service, request.context());
         let result = Box::pin(service.retire(context, name.clone(), DryRun::No)).await;
         request.audited(&format!("retire {name}"), result)
@@ -50,7 +67,7 @@ impl Session {
     /// Raises the high-water mark to at least `to`. If the mark is already higher, this changes
     /// nothing, and the result shows it.
     pub(crate) async fn advance(&self, name: &SequenceName, to: u64) -> Result<Advanced, Failure> {
-        let request = self.change_request()?;
+        let (request, name) = self.change_request(name).await?;
         let (service, context) = (&request.service, request.context());
         let advance = Advance {
             sequence: name.clone(),
@@ -61,8 +78,18 @@ impl Session {
         request.audited(&format!("advance {name} to={to}"), result)
     }
 
-    fn change_request(&self) -> Result<Request<'_>, Failure> {
+    /// Authenticates a change, and resolves the name of its sequence.
+    async fn change_request(
+        &self,
+        name: &SequenceName,
+    ) -> Result<(Request<'_>, SequenceName), Failure> {
         let request = self.request()?;
+        self.check_audience()?;
+        let name = request.resolve(name).await?;
+        Ok((request, name))
+    }
+
+    fn check_audience(&self) -> Result<(), Failure> {
         if self.listener.audience == Audience::Workers {
             return Err(Failure::new(
                 ProblemCode::Denied,
@@ -70,8 +97,24 @@ impl Session {
                 "use highwater sequence with that address",
             ));
         }
-        Ok(request)
+        Ok(())
     }
+}
+
+/// Returns `settings` with the first of its values above `used` as the start, so that one commit
+/// both creates and seeds a sequence.
+pub(crate) fn starting_above(settings: Settings, used: u64) -> Result<Settings, Failure> {
+    let (increment, max_value) = (settings.increment().get(), settings.max_value());
+    let start = settings.next_above(Some(used));
+    let moved = start
+        .and_then(|start| Settings::new(start, increment, max_value, settings.max_lease()).ok());
+    let moved = moved.ok_or_else(|| {
+        let detail =
+            format!("the sequence would have no id above {used}: its maximum is {max_value}");
+        let hint = "use highwater sequence import with a larger max_value";
+        Failure::new(ProblemCode::AboveMaxValue, detail, hint)
+    })?;
+    Ok(moved.with_cache(settings.cache()))
 }
 
 impl Request<'_> {

@@ -5,11 +5,12 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use futures::future::join_all;
-use highwater_common::sequence::{Range, RangeCount, SequenceName};
+use futures::future::{join_all, try_join_all};
+use highwater_common::sequence::{Range, RangeCount};
 use highwater_common::wire::ProblemCode;
 
 use super::{Failure, Request, Session};
+use crate::service::Spellings;
 use crate::table::{GrantPart, GrantParts};
 
 /// The highest id that the clients of these protocols can represent.
@@ -32,14 +33,15 @@ pub(crate) enum Reported {
 /// A request for ids.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Lease {
-    part: GrantPart,
+    sequence: Spellings,
+    count: RangeCount,
     reported: Reported,
 }
 
 impl Lease {
     /// Fails unless `count` is a valid number of ids.
     pub(crate) fn new(
-        sequence: SequenceName,
+        sequence: impl Into<Spellings>,
         count: impl Into<i128>,
         reported: Reported,
     ) -> Result<Self, Failure> {
@@ -52,13 +54,16 @@ impl Lease {
                 "use a count from 1 to the sequence's max_lease; a sequence only moves forward",
             ));
         };
-        let part = GrantPart { sequence, count };
-        Ok(Self { part, reported })
+        Ok(Self {
+            sequence: sequence.into(),
+            count,
+            reported,
+        })
     }
 
     /// Fails if the client would misread `range` and so use ids that it was not granted.
     fn check(&self, range: Range) -> Result<Range, Failure> {
-        let (name, increment) = (&self.part.sequence, range.increment().get());
+        let (name, increment) = (&self.sequence.first, range.increment().get());
         if self.reported == Reported::AsOneNumber && 1 < range.count() && increment != 1 {
             return Err(Failure::new(
                 ProblemCode::InvalidCount,
@@ -105,7 +110,7 @@ impl Session {
     pub(crate) async fn lease(&self, lease: &Lease) -> Result<Range, Failure> {
         let request = self.request()?;
         request.precheck(lease)?;
-        lease.check_granted(request.grant(lease.part.clone()).await?)
+        lease.check_granted(request.grant(&lease.sequence, lease.count).await?)
     }
 
     /// Leases up to 256 ranges atomically: all are granted, or none.
@@ -114,7 +119,10 @@ impl Session {
         for lease in leases {
             request.precheck(lease)?;
         }
-        let parts: Vec<GrantPart> = leases.iter().map(|lease| lease.part.clone()).collect();
+        let parts = leases
+            .iter()
+            .map(|lease| request.part(&lease.sequence, lease.count));
+        let parts = try_join_all(parts).await?;
         let parts = GrantParts::try_from(parts).map_err(|error| {
             let hint = "send fewer in one request";
             Failure::new(ProblemCode::InvalidCount, error.to_string(), hint)
@@ -137,9 +145,9 @@ impl Session {
             return vec![Some(self.lease(lease).await)].into_iter().flatten();
         }
         let mut results = vec![None; leases.len()];
-        let mut groups: BTreeMap<&SequenceName, Group<'_>> = BTreeMap::new();
+        let mut groups: BTreeMap<&Spellings, Group<'_>> = BTreeMap::new();
         for (lease, result) in leases.iter().zip(&mut results) {
-            let group = match groups.entry(&lease.part.sequence) {
+            let group = match groups.entry(&lease.sequence) {
                 // An equal lease has just passed the precheck, which includes the scope.
                 Entry::Occupied(group) if group.get().ends_with(lease) => {
                     self.authenticate(self.token).map(|_| group.into_mut())
@@ -164,11 +172,24 @@ impl Request<'_> {
     /// Checks the range that the lease would get according to this node's table, so that a rejected
     /// lease normally uses no values.
     fn precheck(&self, lease: &Lease) -> Result<(), Failure> {
-        let expected = self.service.expected_range(self.context(), &lease.part)?;
+        let context = self.context();
+        let part = GrantPart {
+            sequence: self
+                .service
+                .resolve_locally(&lease.sequence, context.protocol),
+            count: lease.count,
+        };
+        let expected = self.service.expected_range(context, &part)?;
         expected.map_or(Ok(()), |range| lease.check(range).map(drop))
     }
 
-    async fn grant(&self, part: GrantPart) -> Result<Range, Failure> {
+    async fn part(&self, sequence: &Spellings, count: RangeCount) -> Result<GrantPart, Failure> {
+        let sequence = self.service.resolve(self.context(), sequence).await?;
+        Ok(GrantPart { sequence, count })
+    }
+
+    async fn grant(&self, sequence: &Spellings, count: RangeCount) -> Result<Range, Failure> {
+        let part = self.part(sequence, count).await?;
         let leased = self.service.lease(self.context(), part, None).await?;
         Ok(leased.granted.grant.range)
     }
@@ -183,23 +204,20 @@ impl Group<'_> {
     /// after the other. Sets the result of every lease.
     async fn grant(self) {
         let Self { request, members } = self;
-        let counts = members.iter().map(|(lease, _)| lease.part.count.get());
+        let counts = members.iter().map(|(lease, _)| lease.count.get());
         let total = RangeCount::try_from(counts.map(u64::from).sum::<u64>());
         let whole = match (members.as_slice(), total) {
-            ([(lease, _), _, ..], Ok(count)) => {
-                let sequence = lease.part.sequence.clone();
-                Some(request.grant(GrantPart { sequence, count }).await)
-            }
+            ([(lease, _), _, ..], Ok(count)) => Some(request.grant(&lease.sequence, count).await),
             _ => None,
         };
         let whole = whole.filter(|whole| !whole.as_ref().is_err_and(depends_on_count));
         let mut offset = 0;
         for (lease, result) in members {
-            let count = lease.part.count;
+            let count = lease.count;
             let range = match &whole {
                 Some(Ok(whole)) => part_of(*whole, offset, count),
                 Some(Err(failure)) => Err(failure.clone()),
-                None => Box::pin(request.grant(lease.part.clone())).await,
+                None => Box::pin(request.grant(&lease.sequence, count)).await,
             };
             offset += u64::from(count.get());
             *result = Some(range.and_then(|range| lease.check_granted(range)));

@@ -10,6 +10,7 @@
 mod changes;
 mod connection;
 mod failure;
+mod health;
 mod leases;
 mod listener;
 
@@ -17,14 +18,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_common::sequence::{SequenceName, source};
+use highwater_common::sequence::{SequenceName, Settings, source};
 use highwater_common::wire::ProblemCode;
 use tokio::time::Instant;
 
+pub(crate) use self::changes::starting_above;
 pub(crate) use self::connection::{COMMAND_BYTES_MAX, Connection};
 pub(crate) use self::failure::{Failure, quoted};
 pub(crate) use self::leases::{Lease, Reported};
 pub(crate) use self::listener::Listener;
+pub(crate) use crate::service::Spellings;
 
 use super::net::connections::ConnectionPermit;
 use crate::service::{Caller, Consistency, Permission, RequestContext, Service, ServiceError};
@@ -59,6 +62,11 @@ impl Request<'_> {
             protocol: self.session.listener.protocol,
             ..RequestContext::new(&self.caller, self.deadline)
         }
+    }
+
+    async fn resolve(&self, name: &SequenceName) -> Result<SequenceName, Failure> {
+        let spellings = name.clone().into();
+        Ok(self.service.resolve(self.context(), &spellings).await?)
     }
 }
 
@@ -109,7 +117,7 @@ impl Session {
         self.token = None;
     }
 
-    /// Fails unless the node is ready, and the token is valid and within its quotas.
+    /// Fails unless the node has started, and the token is valid and within its quotas.
     pub(crate) fn check(&self) -> Result<(), Failure> {
         self.request().map(drop)
     }
@@ -119,7 +127,8 @@ impl Session {
     pub(crate) async fn get(&self, name: &SequenceName) -> Result<Option<Sequence>, Failure> {
         let request = self.request()?;
         let (service, context) = (&request.service, request.context());
-        match Box::pin(service.get(context, name.clone(), Consistency::Linearizable)).await {
+        let name = request.resolve(name).await?;
+        match Box::pin(service.get(context, name, Consistency::Linearizable)).await {
             Ok(status) => Ok(Some(status.sequence)),
             Err(ServiceError::Refused(Refusal::UnknownSequence | Refusal::Purged)) => Ok(None),
             Err(error) => Err(error.into()),
@@ -133,6 +142,15 @@ impl Session {
         name: &SequenceName,
     ) -> Result<Option<Sequence>, Failure> {
         Ok(self.get(name).await?.filter(|found| !found.retired))
+    }
+
+    /// Returns the settings of up to `limit` active sequences that the token may read.
+    pub(crate) async fn list(
+        &self,
+        limit: usize,
+    ) -> Result<Vec<(SequenceName, Settings)>, Failure> {
+        let request = self.request()?;
+        Ok(Box::pin(request.service.readable(request.context(), limit)).await?)
     }
 
     /// Returns whether the operator lets clients set an expiry on this name, which has no effect.

@@ -51,7 +51,7 @@ pub fn regclass(text: &str) -> Option<String> {
 #[derive(Debug, Clone, Copy)]
 pub struct Cursor<'a> {
     source: &'a str,
-    dialect: Dialect,
+    pub(super) dialect: Dialect,
     rest: &'a [Spanned<'a>],
 }
 
@@ -146,6 +146,17 @@ impl<'a> Cursor<'a> {
         let name = self.dialect.sequence_name(&parts)?;
         *self = ahead;
         Some(name)
+    }
+
+    /// Consumes a sum of integer literals, as in the connection test `SELECT 1+1`.
+    pub(crate) fn sum(&mut self) -> Option<i128> {
+        let mut ahead = *self;
+        let mut sum = ahead.integer()?;
+        while ahead.eat("+") {
+            sum = sum.checked_add(ahead.integer()?)?;
+        }
+        *self = ahead;
+        Some(sum)
     }
 
     /// Consumes an integer literal with an optional sign.

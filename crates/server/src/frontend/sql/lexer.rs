@@ -124,8 +124,12 @@ impl<'a> Lexer<'a> {
             if is_dash_comment || is_mysql && self.rest.starts_with('#') {
                 self.take_while(|next| next != '\n' && (is_mysql || next != '\r'));
             } else if is_mysql && (self.eat("/*!") || self.eat("/*M!")) {
-                self.take_while(|next| next.is_ascii_digit());
-                self.is_in_executable_comment = true;
+                // A dump addresses a comment to its client with a version that no server has.
+                if self.take_while(|next| next.is_ascii_digit()) == "999999" {
+                    self.skip_comment()?;
+                } else {
+                    self.is_in_executable_comment = true;
+                }
             } else if self.is_in_executable_comment && self.eat("*/") {
                 self.is_in_executable_comment = false;
             } else if self.eat("/*") {

@@ -181,6 +181,39 @@ mod tests {
     }
 
     #[test]
+    fn name_that_a_token_creates_without_a_lease_is_charged_and_must_be_new() {
+        let mut table = table_at(FeatureLevel::TOKEN_CREATES);
+        let worker = token("worker");
+        let id = table.tokens().get(&worker).unwrap().credential.id;
+        let create = |table: &mut Table, name: &str| {
+            let command = Command::CreateWithToken {
+                token: id,
+                sequence: name.parse().unwrap(),
+                settings: Settings::default(),
+            };
+            match run(table, command) {
+                Outcome::Refused(refusal) => Some(refusal),
+                _ => None,
+            }
+        };
+        let (created, limit) = (0, 2);
+        table.set_name_share(&worker, Some(NameShare { created, limit }));
+
+        assert_eq!(create(&mut table, "a"), None);
+        assert_eq!(create(&mut table, "a"), Some(Refusal::SequenceExists));
+        let sequence = "a".parse().unwrap();
+        run(&mut table, Command::Retire { sequence });
+        assert_eq!(create(&mut table, "a"), Some(Refusal::Retired));
+        assert_eq!(create(&mut table, "b"), None);
+        let exceeded = Refusal::NameShareExceeded { limit };
+        assert_eq!(create(&mut table, "c"), Some(exceeded));
+        let revoke = TokenChange::Revoke { name: worker };
+        run(&mut table, Command::Token(revoke));
+        assert!(create(&mut table, "c").is_some());
+        assert_eq!(table.len(), 2, "I5");
+    }
+
+    #[test]
     fn names_are_not_counted_at_level_2() {
         let mut table = table_at(FeatureLevel::TOKENS);
 

@@ -1220,6 +1220,7 @@ fn expected(model: &mut Model, command: &Command) -> Result<Vec<Vec<u64>>, usize
         | Command::GrantFromWindows { .. }
         | Command::FinishRestore
         | Command::LimitNames { .. }
+        | Command::CreateWithToken { .. }
         | Command::Widen { .. }
         | Command::Purge { .. }
         | Command::AdvanceKeyed { .. } => Ok(Vec::new()),

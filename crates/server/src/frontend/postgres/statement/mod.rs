@@ -2,7 +2,7 @@
 
 mod select;
 
-pub(super) use self::select::{Argument, Column, Expression, Select};
+pub(super) use self::select::{Argument, Column, Expression, Select, Source};
 use super::error::Error;
 use super::value::Oid;
 use crate::frontend::sql::{Cursor, Definition, Token};
@@ -53,7 +53,9 @@ pub(super) enum Access {
 impl Statement {
     /// Parses one statement. Adds the inferred type of each parameter that `types` leaves open.
     pub(super) fn parse(cursor: Cursor<'_>, types: &mut Vec<Oid>) -> Result<Self, Error> {
-        if let Some(definition) = Definition::parse(cursor) {
+        if let Some(definition) =
+            Definition::parse(cursor).or_else(|| Definition::parse_identity(cursor))
+        {
             return Ok(Self::Define(definition?));
         }
         let mut rest = cursor;
@@ -70,7 +72,20 @@ impl Statement {
             reset(&mut rest)
         };
         let statement = statement.filter(|_| rest.is_done());
+        let statement = statement.or_else(|| Select::fixed(cursor, types).map(Self::Select));
         statement.ok_or_else(|| Error::unsupported(cursor.text()))
+    }
+
+    /// Returns whether clients use the statement to test a connection: it is empty, or it returns
+    /// rows that involve no sequence.
+    pub(super) fn is_health_check(&self) -> bool {
+        let is_local = |column: &Column| {
+            matches!(
+                column.expression,
+                Expression::Constant(_) | Expression::Now | Expression::Setting(_)
+            )
+        };
+        matches!(self, Self::Empty | Self::Select(_)) && self.columns().iter().all(is_local)
     }
 
     /// Returns the columns of the result. A statement without a result has none.
@@ -133,6 +148,9 @@ fn transaction_modes(cursor: &mut Cursor<'_>) -> Option<Access> {
 
 /// Parses what follows `SET`.
 fn set(cursor: &mut Cursor<'_>) -> Option<Statement> {
+    if cursor.eat("session authorization default") {
+        return Some(Statement::NoEffect("SET"));
+    }
     if cursor.eat("session characteristics as transaction") {
         let is_read_only = transaction_modes(cursor) == Some(Access::ReadOnly);
         return Some(Statement::Set {
@@ -165,7 +183,7 @@ fn set(cursor: &mut Cursor<'_>) -> Option<Statement> {
     Some(Statement::Set { name, value })
 }
 
-/// Parses the statements with which drivers and pools reset a connection.
+/// Parses the statements with which drivers and pools reset a connection, and those without effect.
 fn reset(cursor: &mut Cursor<'_>) -> Option<Statement> {
     Some(if cursor.eat_any(&["deallocate prepare", "deallocate"]) {
         if cursor.eat("all") {
@@ -183,6 +201,13 @@ fn reset(cursor: &mut Cursor<'_>) -> Option<Statement> {
         Statement::NoEffect("DISCARD PLANS")
     } else if cursor.eat_any(&["discard temp", "discard temporary"]) {
         Statement::NoEffect("DISCARD TEMP")
+    } else if cursor.eat("alter table") {
+        // Older dumps name the owner of a sequence in this form.
+        cursor.object_name()?;
+        cursor.expect("owner to")?;
+        cursor
+            .identifier()
+            .and(Some(Statement::NoEffect("ALTER TABLE")))?
     } else if cursor.eat("unlisten *") {
         Statement::NoEffect("UNLISTEN")
     } else {
@@ -225,6 +250,11 @@ mod tests {
             "SELECT nextval('s') FROM generate_series(1, 9, 2)",
             "SELECT nextval('s') FROM generate_series(1, 9) LIMIT 1",
             "SELECT nextval('s') FOR UPDATE",
+            "SELECT nextval('s') LIMIT 0",
+            "SELECT nextval('s')::boolean",
+            "SELECT last_value",
+            "SELECT last_value FROM s FOR UPDATE",
+            "SELECT t.oid, t.typname, nextval('s') FROM pg_type as t",
             "SELECT setval('s', nextval('s') + 9)",
             "SELECT nextval('s'), setval('s', 9)",
             "SELECT pg_advisory_lock(1)",

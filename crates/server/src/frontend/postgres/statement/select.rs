@@ -1,37 +1,36 @@
 //! Parses the statements that return rows: `SELECT` and `SHOW`.
 
 use super::PARAMETERS_MAX;
+use crate::frontend::postgres::fixed_replies::{FIXED_REPLIES, SEQUENCE_COLUMNS};
 use crate::frontend::postgres::settings::SERVER_VERSION;
 use crate::frontend::postgres::value::{
-    BOOL, INT2, INT4, INT8, NAME, Oid, REGCLASS, TEXT, UNSPECIFIED, VARCHAR, VOID, Value,
+    BOOL, INT2, INT4, INT8, NAME, Oid, REGCLASS, TEXT, TIMESTAMPTZ, UNSPECIFIED, VARCHAR, VOID,
+    Value,
 };
-use crate::frontend::sql::{Cursor, Token};
+use crate::frontend::sql::{Cursor, FixedReply, Token};
 
 /// Maximum columns of a result.
 const COLUMNS_MAX: usize = 32;
-
-/// The queries with which psycopg 3 and 2 look up a type such as `hstore`, each as the text before
-/// and after the type's name. No such type exists here.
-const TYPE_LOOKUPS: [(&str, &[&str]); 2] = [
-    (
-        "typname as name , oid , typarray as array_oid , oid : : regtype : : text as regtype , \
-         typdelim as delimiter from pg_type t where t . oid = to_regtype (",
-        &[") order by t . oid"],
-    ),
-    (
-        "t . oid , typarray from pg_type t join pg_namespace ns on typnamespace = ns . oid where \
-         typname =",
-        &[],
-    ),
-];
 
 /// A statement that returns rows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::frontend::postgres) struct Select {
     pub(crate) columns: Vec<Column>,
-    /// The bounds of `generate_series`. Without them, the result has one row.
-    pub(crate) series: Option<[Argument; 2]>,
+    pub(crate) source: Source,
     pub(crate) is_show: bool,
+}
+
+/// The origin of a result's rows.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::frontend::postgres) enum Source {
+    OneRow,
+    /// The bounds of `generate_series`.
+    Series([Argument; 2]),
+    /// The one row of a sequence.
+    Sequence(String),
+    /// `information_schema.sequences`.
+    AllSequences,
+    Fixed(&'static FixedReply<Oid>),
 }
 
 /// A column of a result.
@@ -49,6 +48,10 @@ pub(in crate::frontend::postgres) enum Expression {
     Nextval(Argument),
     Currval(Argument),
     Lastval,
+    /// The two columns of [`Source::Sequence`].
+    LastValue,
+    IsCalled,
+    Now,
     /// The sequence, the value, and whether the value counts as used.
     Setval([Argument; 3]),
     Setting(String),
@@ -65,32 +68,50 @@ pub(in crate::frontend::postgres) enum Argument {
 impl Select {
     /// Parses what follows `SELECT`.
     pub(super) fn parse(cursor: &mut Cursor<'_>, types: &mut Vec<Oid>) -> Option<Self> {
-        let mut parser = Parser { cursor, types };
-        let mut lookups = TYPE_LOOKUPS.iter();
-        if let Some((_, after)) = lookups.find(|(before, _)| parser.cursor.eat(before)) {
-            parser.argument(TEXT)?;
-            parser.cursor.eat_any(after);
-            let column = Column::new("oid", TEXT, Expression::Constant(Value::Null));
-            let no_rows = [1, 0].map(|bound| Argument::Literal(Value::Integer(bound)));
-            return Some(Self::new(vec![column], Some(no_rows)));
+        if cursor.eat("* from information_schema . sequences") {
+            return Some(Self::listed(&SEQUENCE_COLUMNS, Source::AllSequences));
         }
+        let mut parser = Parser { cursor, types };
+        let is_table_function = parser.cursor.eat("* from");
         let mut columns = vec![parser.column()?];
-        while columns.len() < COLUMNS_MAX && parser.cursor.eat(",") {
+        let mut source = Source::OneRow;
+        while !is_table_function && columns.len() < COLUMNS_MAX && parser.cursor.eat(",") {
             columns.push(parser.column()?);
         }
-        let series = if parser.cursor.eat("from") {
-            Some(parser.series()?)
-        } else {
-            None
-        };
+        if !is_table_function && parser.cursor.eat("from") {
+            source = parser.source()?;
+        }
+        if !matches!(source, Source::Series(_)) {
+            parser.cursor.eat("limit 1");
+        }
         // A statement makes at most one change, so that an error states the outcome of all of it.
-        let is_allowed = |column: &Column| match column.expression {
-            Expression::Nextval(_) => true,
-            Expression::Setval(_) => series.is_none() && columns.len() == 1,
-            _ => series.is_none(),
+        let is_allowed = |column: &Column| match (&column.expression, &source) {
+            (Expression::LastValue | Expression::IsCalled, _) => {
+                matches!(source, Source::Sequence(_))
+            }
+            (Expression::Setval(_), Source::OneRow) => columns.len() == 1,
+            (Expression::Nextval(_), Source::Series(_)) | (_, Source::OneRow) => true,
+            _ => false,
         };
         let is_valid = columns.iter().all(is_allowed);
-        is_valid.then(|| Self::new(columns, series))
+        is_valid.then(|| Self::new(columns, source))
+    }
+
+    /// Returns the fixed reply to a whole statement, if it has one.
+    pub(super) fn fixed(mut statement: Cursor<'_>, types: &mut Vec<Oid>) -> Option<Self> {
+        let reply = FixedReply::find(&FIXED_REPLIES, statement)?;
+        while let Some(token) = statement.token() {
+            if let Token::Parameter(index) = *token {
+                declare(types, index, TEXT)?;
+            }
+        }
+        Some(Self::listed(reply.columns, Source::Fixed(reply)))
+    }
+
+    /// Returns a statement whose source provides whole rows.
+    fn listed(columns: &[(&str, Oid)], source: Source) -> Self {
+        let column = |&(name, oid)| Column::new(name, oid, Expression::Constant(Value::Null));
+        Self::new(columns.iter().map(column).collect(), source)
     }
 
     /// Parses what follows `SHOW`.
@@ -105,14 +126,14 @@ impl Select {
         let column = Column::new(&name, TEXT, Expression::Setting(name.clone()));
         Some(Self {
             is_show: true,
-            ..Self::new(vec![column], None)
+            ..Self::new(vec![column], Source::OneRow)
         })
     }
 
-    fn new(columns: Vec<Column>, series: Option<[Argument; 2]>) -> Self {
+    fn new(columns: Vec<Column>, source: Source) -> Self {
         Self {
             columns,
-            series,
+            source,
             is_show: false,
         }
     }
@@ -136,7 +157,8 @@ struct Parser<'a, 'b> {
 
 impl Parser<'_, '_> {
     fn column(&mut self) -> Option<Column> {
-        let mut column = if let Some(number) = self.cursor.integer() {
+        let is_in_cast = self.cursor.eat("cast (");
+        let mut column = if let Some(number) = self.cursor.sum() {
             let number = Value::Integer(i32::try_from(number).ok()?.into());
             Column::new("?column?", INT4, Expression::Constant(number))
         } else if let Some(text) = self.text() {
@@ -144,8 +166,18 @@ impl Parser<'_, '_> {
         } else {
             self.call()?
         };
+        // Only one cast is supported, because each could fail or lose digits.
+        if self.cursor.eat(if is_in_cast { "as" } else { ": :" }) {
+            let cast = self
+                .type_name()
+                .filter(|oid| !matches!(*oid, BOOL | REGCLASS));
+            column.oid = cast.filter(|_| matches!(column.oid, INT4 | INT8 | TEXT | NAME))?;
+        }
+        if is_in_cast {
+            self.cursor.expect(")")?;
+        }
         let mut ahead = *self.cursor;
-        if self.cursor.eat("as") || !(ahead.is_done() || ahead.eat_any(&[",", "from"])) {
+        if self.cursor.eat("as") || !(ahead.is_done() || ahead.eat_any(&[",", "from", "limit"])) {
             column.name = self.cursor.identifier()?;
         }
         Some(column)
@@ -155,8 +187,15 @@ impl Parser<'_, '_> {
         let text = |text: &str| Expression::Constant(Value::Text(text.to_owned()));
         self.cursor.eat("pg_catalog .");
         let name = self.cursor.identifier()?;
-        self.cursor.expect("(")?;
+        let is_call = self.cursor.eat("(");
         let (oid, expression) = match name.as_str() {
+            "current_schema" => (NAME, text("public")),
+            "current_catalog" | "current_user" if !is_call => (NAME, text("highwater")),
+            "current_timestamp" if !is_call => (TIMESTAMPTZ, Expression::Now),
+            "last_value" if !is_call => (INT8, Expression::LastValue),
+            "is_called" if !is_call => (BOOL, Expression::IsCalled),
+            "null" if !is_call => (TEXT, Expression::Constant(Value::Null)),
+            _ if !is_call => return None,
             "nextval" => (INT8, Expression::Nextval(self.argument(REGCLASS)?)),
             "currval" => (INT8, Expression::Currval(self.argument(REGCLASS)?)),
             "lastval" => (INT8, Expression::Lastval),
@@ -176,19 +215,26 @@ impl Parser<'_, '_> {
             }
             "current_setting" => (TEXT, Expression::Setting(self.text()?)),
             "version" => (TEXT, text(&format!("PostgreSQL {SERVER_VERSION}"))),
-            "current_schema" => (NAME, text("public")),
+            "current_database" => (NAME, text("highwater")),
+            "now" => (TIMESTAMPTZ, Expression::Now),
             "pg_is_in_recovery" => (BOOL, Expression::Constant(Value::Bool(false))),
             "pg_advisory_unlock_all" => (VOID, text("")),
             _ => return None,
         };
-        self.cursor.expect(")")?;
+        if is_call {
+            self.cursor.expect(")")?;
+        }
         Some(Column::new(&name, oid, expression))
     }
 
-    /// Parses `generate_series(first, last)` and its alias.
-    fn series(&mut self) -> Option<[Argument; 2]> {
-        self.cursor.eat("pg_catalog .");
-        self.cursor.expect("generate_series (")?;
+    /// Parses a sequence's name, or `generate_series(first, last)` and its alias.
+    fn source(&mut self) -> Option<Source> {
+        if !self
+            .cursor
+            .eat_any(&["generate_series (", "pg_catalog . generate_series ("])
+        {
+            return self.cursor.object_name().map(Source::Sequence);
+        }
         let bounds = [self.argument(INT4)?, self.next_argument(INT4)?];
         self.cursor.expect(")")?;
         if !self.cursor.is_done() {
@@ -199,7 +245,7 @@ impl Parser<'_, '_> {
             self.cursor.identifier()?;
             self.cursor.expect(")")?;
         }
-        Some(bounds)
+        Some(Source::Series(bounds))
     }
 
     fn next_argument(&mut self, expected: Oid) -> Option<Argument> {
@@ -222,12 +268,7 @@ impl Parser<'_, '_> {
             self.cursor.expect(")")?;
         }
         if let Argument::Parameter(index) = argument {
-            let count = self.types.len().max(index + 1);
-            self.types.resize(count.min(PARAMETERS_MAX), UNSPECIFIED);
-            let oid = self.types.get_mut(index)?;
-            if *oid == UNSPECIFIED {
-                *oid = first_cast.unwrap_or(expected);
-            }
+            declare(self.types, index, first_cast.unwrap_or(expected))?;
         }
         Some(argument)
     }
@@ -245,17 +286,29 @@ impl Parser<'_, '_> {
         }))
     }
 
-    /// Parses the name of a type. Only casts that keep the meaning of the argument are supported.
+    /// Parses the type of a cast. Only casts that keep the meaning of the argument are supported.
     fn cast_type(&mut self, expected: Oid) -> Option<Oid> {
+        self.type_name().filter(|&oid| {
+            matches!(
+                (expected, oid),
+                (REGCLASS, REGCLASS)
+                    | (REGCLASS | TEXT, TEXT | VARCHAR)
+                    | (INT4 | INT8, INT2 | INT4 | INT8)
+                    | (BOOL, BOOL)
+            )
+        })
+    }
+
+    fn type_name(&mut self) -> Option<Oid> {
         self.cursor.eat("pg_catalog .");
-        Some(match (expected, self.cursor.identifier()?.as_str()) {
-            (REGCLASS, "regclass") => REGCLASS,
-            (REGCLASS | TEXT, "text") => TEXT,
-            (REGCLASS | TEXT, "varchar") => VARCHAR,
-            (INT4 | INT8, "smallint" | "int2") => INT2,
-            (INT4 | INT8, "integer" | "int" | "int4") => INT4,
-            (INT4 | INT8, "bigint" | "int8") => INT8,
-            (BOOL, "boolean" | "bool") => BOOL,
+        Some(match self.cursor.identifier()?.as_str() {
+            "regclass" => REGCLASS,
+            "text" => TEXT,
+            "varchar" => VARCHAR,
+            "smallint" | "int2" => INT2,
+            "integer" | "int" | "int4" => INT4,
+            "bigint" | "int8" => INT8,
+            "boolean" | "bool" => BOOL,
             _ => return None,
         })
     }
@@ -266,4 +319,14 @@ impl Parser<'_, '_> {
             _ => None,
         })
     }
+}
+
+/// Gives a parameter this type, unless it has one. Returns `None` if its index is too high.
+fn declare(types: &mut Vec<Oid>, index: usize, oid: Oid) -> Option<()> {
+    types.resize(types.len().max(index + 1).min(PARAMETERS_MAX), UNSPECIFIED);
+    let declared = types.get_mut(index)?;
+    if *declared == UNSPECIFIED {
+        *declared = oid;
+    }
+    Some(())
 }

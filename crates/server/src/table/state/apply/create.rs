@@ -41,6 +41,28 @@ impl EntryApplier<'_> {
         Ok(Outcome::Created { fresh, sequence })
     }
 
+    pub(super) fn create_with_token(
+        &mut self,
+        token: TokenId,
+        name: &SequenceName,
+        settings: &Settings,
+    ) -> Result<Outcome, Refusal> {
+        self.table.tokens.check(token)?;
+        if let Some(mut found) = self.table.get(name) {
+            found.active()?;
+            return Err(Refusal::SequenceExists);
+        }
+        let mut charge = None;
+        if let Some(token) = self.table.non_admin_token(token) {
+            charge = Some((token.clone(), self.table.charged_share(token, 1)?));
+        }
+        let created = self.create(name, settings)?;
+        if let Some((token, share)) = charge {
+            self.table.set_name_share(&token, Some(share));
+        }
+        Ok(created)
+    }
+
     pub(super) fn alter(
         &mut self,
         name: &SequenceName,

@@ -126,6 +126,11 @@ impl<'table> EntryApplier<'table> {
         let done = match command {
             Command::Grant { sequence, count } => self.grant(sequence, *count),
             Command::Create { sequence, settings } => self.create(sequence, settings),
+            Command::CreateWithToken {
+                token,
+                sequence,
+                settings,
+            } => self.create_with_token(*token, sequence, settings),
             Command::Advance { sequence, to } => self.advance(sequence, *to),
             Command::Alter { sequence, changes } => {
                 self.alter(sequence, |found| found.alter(changes))

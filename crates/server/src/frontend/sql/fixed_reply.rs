@@ -1,0 +1,113 @@
+//! Fixed replies to the catalog queries that drivers and frameworks send when they connect.
+
+use super::{Cursor, Token, Tokens};
+
+/// A query and its result. `T` is the protocol's type of a column.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct FixedReply<T: 'static> {
+    /// The query, in which `…` stands for any tokens.
+    pub(crate) pattern: &'static str,
+    pub(crate) columns: &'static [(&'static str, T)],
+    /// Each row has the cells of the columns, separated by commas. An empty cell is null.
+    pub(crate) rows: &'static [&'static str],
+}
+
+impl<T> FixedReply<T> {
+    /// Returns the first reply whose pattern matches the whole statement.
+    pub(crate) fn find<'a>(replies: &'a [Self], statement: Cursor<'_>) -> Option<&'a Self> {
+        let mut rest = statement;
+        let tokens: Vec<&Token<'_>> = std::iter::from_fn(|| rest.token()).collect();
+        // A fixed reply must not look like the result of a call that takes or sets an id.
+        let calls = ["nextval", "currval", "lastval", "setval", "last_insert_id"].map(Token::Word);
+        if tokens
+            .iter()
+            .any(|token| calls.iter().any(|call| is_same(call, token)))
+        {
+            return None;
+        }
+        replies.iter().find(|reply| {
+            let pattern = Tokens::parse(reply.pattern, statement.dialect);
+            let pattern = pattern
+                .as_ref()
+                .and_then(|tokens| tokens.statements().next());
+            pattern.is_some_and(|mut pattern| {
+                let pattern: Vec<_> = std::iter::from_fn(|| pattern.token()).collect();
+                matches(&pattern, &tokens)
+            })
+        })
+    }
+
+    /// Iterates over the rows, each as its cells.
+    pub(crate) fn rows(&self) -> impl Iterator<Item = impl Iterator<Item = Option<&'static str>>> {
+        let cell = |cell: &'static str| Some(cell).filter(|cell| !cell.is_empty());
+        self.rows.iter().map(move |row| row.split(',').map(cell))
+    }
+}
+
+fn matches(pattern: &[&Token<'_>], mut tokens: &[&Token<'_>]) -> bool {
+    let equal = |part: &[&Token<'_>], tokens: &[&Token<'_>]| {
+        part.len() == tokens.len() && part.iter().zip(tokens).all(|(a, b)| is_same(a, b))
+    };
+    let mut parts = pattern.split(|token| **token == Token::Word("…"));
+    let (first, Some(last)) = (parts.next().unwrap_or_default(), parts.next_back()) else {
+        return equal(pattern, tokens);
+    };
+    if !tokens
+        .split_off(..first.len())
+        .is_some_and(|head| equal(first, head))
+    {
+        return false;
+    }
+    for part in parts.filter(|part| !part.is_empty()) {
+        let Some(at) = tokens
+            .windows(part.len())
+            .position(|window| equal(part, window))
+        else {
+            return false;
+        };
+        tokens = tokens.split_at(at + part.len()).1;
+    }
+    let tail = tokens
+        .len()
+        .checked_sub(last.len())
+        .and_then(|at| tokens.get(at..));
+    tail.is_some_and(|tail| equal(last, tail))
+}
+
+fn is_same(expected: &Token<'_>, found: &Token<'_>) -> bool {
+    match (expected, found) {
+        (Token::Word(expected), Token::Word(found)) => expected.eq_ignore_ascii_case(found),
+        _ => expected == found,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::frontend::sql::Dialect;
+
+    #[test]
+    fn pattern_must_match_the_whole_statement_and_hide_no_sequence_function() {
+        for (pattern, text, is_match) in [
+            ("SELECT a FROM t", "select A /* b */ from T", true),
+            ("SELECT a FROM t", "SELECT a FROM t, u", false),
+            ("SELECT a … FROM t …", "SELECT a FROM t", true),
+            ("SELECT a … FROM t …", "SELECT a, b FROM t WHERE c", true),
+            ("SELECT a … FROM t …", "SELECT a FROM u", false),
+            ("SELECT a … a", "SELECT a", false),
+            ("SELECT a … FROM t", "SELECT a, NEXTVAL('s') FROM t", false),
+        ] {
+            let (columns, rows): (&[(_, ())], _) = (&[], &[]);
+            let replies = [FixedReply {
+                pattern,
+                columns,
+                rows,
+            }];
+            let tokens = Tokens::new(text, Dialect::Postgres).unwrap();
+
+            let found = FixedReply::find(&replies, tokens.statements().next().unwrap());
+
+            assert_eq!(found.is_some(), is_match, "{pattern}: {text}");
+        }
+    }
+}

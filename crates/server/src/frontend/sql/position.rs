@@ -1,0 +1,100 @@
+//! Moves a sequence forward for `setval` and `SETVAL`.
+//!
+//! A client may use each value as a block of `increment` ids: Hibernate's pooled optimizer uses the
+//! ids below the value, and Entity Framework those above it. The next value must therefore be a whole
+//! increment above the last used one, even if that one is not a value of the sequence.
+
+use highwater_common::sequence::{SequenceName, Settings};
+
+use crate::frontend::session::{Failure, Session, starting_above};
+
+/// The value to which a statement sets a sequence.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Position {
+    /// No value at or below this one may be granted.
+    mark: u64,
+    is_used: bool,
+}
+
+/// Whether the statement's value counts as used, or may be the next id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Usage {
+    Used,
+    Next,
+}
+
+impl Position {
+    /// Returns `None` if the value is out of range.
+    pub(crate) fn new(value: i128, usage: Usage) -> Option<Self> {
+        let is_used = usage == Usage::Used;
+        let mark = i64::try_from(value.checked_sub((!is_used).into())?).ok()?;
+        let mark = mark.try_into().ok()?;
+        Some(Self { mark, is_used })
+    }
+
+    /// Raises the sequence's mark, or creates the sequence if a rule covers it. Returns the mark if
+    /// it is already past this position.
+    pub(crate) async fn set(
+        self,
+        session: &Session,
+        name: &SequenceName,
+    ) -> Result<Option<u64>, Failure> {
+        let mut found = session.get(name).await?;
+        if let (None, Some(rule)) = (&found, session.rule(name)) {
+            let settings = starting_above(rule, self.mark_in(rule))?;
+            if session.create(name, settings).await? {
+                return Ok(None);
+            }
+            found = session.get(name).await?;
+        }
+        // The increment is unknown without the sequence, so this must not advance one that is new.
+        let found = found.ok_or_else(|| Failure::unknown_sequence(name))?;
+        let to = self.mark_in(found.settings);
+        let past = |high: Option<u64>| high.filter(|&high| to < high);
+        // An advance into a cache's window would discard the rest of the window.
+        if !found.retired && past(found.high).is_some() {
+            return Ok(found.high);
+        }
+        Ok(past(session.advance(name, to).await?.previous))
+    }
+
+    fn mark_in(self, settings: Settings) -> u64 {
+        if !self.is_used {
+            return self.mark;
+        }
+        mark_after(settings, self.mark, settings.increment().get())
+    }
+}
+
+/// Returns the mark after which the next value is at least `step` above `used`.
+pub(super) fn mark_after(settings: Settings, used: u64, step: u64) -> u64 {
+    let lowest = used.saturating_add(step);
+    match settings.next_above(Some(used)) {
+        Some(next) if next < lowest => (lowest - 1).min(settings.max_value()),
+        _ => used,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn next_value_is_the_first_that_is_a_whole_step_above_the_used_one(
+            start in 0..200_u64,
+            increment in 1..60_u64,
+            used in 0..=400_u64,
+        ) {
+            let settings = Settings::new(start, increment, 400, Settings::MAX_LEASE_DEFAULT).unwrap();
+
+            let mark = mark_after(settings, used, increment);
+
+            let mut values = (start..=400).step_by(increment.try_into().unwrap());
+            prop_assert!((used..=400).contains(&mark));
+            prop_assert_eq!(settings.next_above(Some(mark)), values.find(|&value| used + increment <= value));
+        }
+    }
+}
