@@ -137,11 +137,6 @@ impl Service {
         conflict.map_or(Ok(()), |conflict| Err(Box::new(conflict).into()))
     }
 
-    /// Returns whether this node considers itself the leader. It does not confirm its leadership.
-    pub(crate) fn is_leader(&self) -> bool {
-        matches!(self.consensus.leader(), Leader::Local(_))
-    }
-
     /// Assigns an id to a joining node that supports feature levels up to `level_max`. The leader
     /// adds the node as a learner once it sees the entry.
     ///

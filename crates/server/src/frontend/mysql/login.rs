@@ -87,6 +87,9 @@ pub(super) struct Credentials<'a> {
     pub(super) database: &'a [u8],
     /// Whether the client has sent our plugin's proof, and so waits for the plugin's next step.
     has_sent_proof: bool,
+    /// Whether the client has failed to load the plugin, and waits for a request to load it again.
+    /// MariaDB's C library does that if several threads connect concurrently.
+    lacks_plugin: bool,
 }
 
 impl<'a> Credentials<'a> {
@@ -122,6 +125,7 @@ impl<'a> Credentials<'a> {
         Self {
             database,
             has_sent_proof: plugin == Some(PLUGIN) && proof.len() == PROOF_BYTES,
+            lacks_plugin: plugin == Some(b"dummy_fallback_auth"),
         }
     }
 }
@@ -139,7 +143,9 @@ pub(super) async fn authenticate(
     session.logout();
     let missing_token = match session.check() {
         Ok(()) => {
-            if credentials.has_sent_proof {
+            if credentials.has_sent_proof
+                || credentials.lacks_plugin && request_proof(channel).await?
+            {
                 channel.send(&FAST_AUTHENTICATION_SUCCEEDED);
             }
             return Ok(());
@@ -156,16 +162,19 @@ pub(super) async fn authenticate(
         ))
         .into());
     }
-    if !credentials.has_sent_proof {
-        channel.send(&[&[0xfe][..], PLUGIN, &[0], &nonce(), &[0]].concat());
-        if channel.receive().await?.len() != PROOF_BYTES {
-            return Err(token_error(missing_token));
-        }
+    if !credentials.has_sent_proof && !request_proof(channel).await? {
+        return Err(token_error(missing_token));
     }
     channel.send(&SEND_THE_PASSWORD);
     let password = channel.receive().await?;
     let token = password.strip_suffix(&[0]).unwrap_or(&password);
     session.login(token).map_err(token_error)
+}
+
+/// Switches the client to our plugin. Returns false if its password is empty.
+async fn request_proof(channel: &mut Channel) -> Result<bool, Stop> {
+    channel.send(&[&[0xfe][..], PLUGIN, &[0], &nonce(), &[0]].concat());
+    Ok(channel.receive().await?.len() == PROOF_BYTES)
 }
 
 fn token_error(mut failure: Failure) -> Stop {

@@ -21,8 +21,6 @@ pub(super) enum Reply {
     Integer(i128),
     Bulk(Vec<u8>),
     Null,
-    /// The null that RESP2 sends in place of an array.
-    NullArray,
     Array(Vec<Self>),
     Map(Vec<(&'static str, Self)>),
     /// A Pub/Sub message or confirmation.
@@ -53,8 +51,7 @@ impl Reply {
             (Self::Integer(number), _) => return write!(output, ":{number}\r\n"),
             (Self::Bulk(bytes), _) => return encode_bulk(bytes, output),
             (Self::Null, Version::Resp2) => return output.write_all(b"$-1\r\n"),
-            (Self::NullArray, Version::Resp2) => return output.write_all(b"*-1\r\n"),
-            (Self::Null | Self::NullArray, Version::Resp3) => return output.write_all(b"_\r\n"),
+            (Self::Null, Version::Resp3) => return output.write_all(b"_\r\n"),
             (Self::Map(entries), _) => {
                 match version {
                     Version::Resp2 => write!(output, "*{}\r\n", 2 * entries.len())?,

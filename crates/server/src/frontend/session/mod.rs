@@ -88,12 +88,6 @@ impl Session {
         self.listener.handle.readiness().is_ok()
     }
 
-    /// Returns whether the node is ready and is the leader.
-    pub(crate) fn is_ready_leader(&self) -> bool {
-        let service = self.listener.handle.service();
-        self.is_ready() && service.is_ok_and(|service| service.is_leader())
-    }
-
     /// Verifies a token and uses it for the following commands. A node without tokens accepts any.
     /// On failure, the previous token stays in use.
     pub(crate) fn login(&mut self, secret: &[u8]) -> Result<(), Failure> {
