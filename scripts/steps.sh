@@ -84,6 +84,7 @@ install_test_packages() {
     # The migration tests start these databases themselves.
     [[ -x /usr/sbin/mariadbd ]] || wanted+=(mariadb-server-core)
     command -v mariadb >/dev/null || wanted+=(mariadb-client-core)
+    command -v mariadb-dump >/dev/null || wanted+=(mariadb-client)
     compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || wanted+=(postgresql)
     command -v redis-server >/dev/null || wanted+=(redis-server)
     # The protocol tests and the documented examples use these clients.

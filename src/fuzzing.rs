@@ -52,6 +52,11 @@ pub fn history_lines(bytes: &[u8]) {
     }
 }
 
+/// Fuzzes the readers of lists, exports and dumps.
+pub fn marks(bytes: &[u8]) {
+    crate::cli::fuzz_marks(bytes);
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs;
@@ -61,7 +66,11 @@ mod tests {
 
     type Target = fn(&[u8]);
 
-    const TARGETS: [(&str, Target); 2] = [("names", names), ("history_lines", history_lines)];
+    const TARGETS: [(&str, Target); 3] = [
+        ("names", names),
+        ("history_lines", history_lines),
+        ("marks", marks),
+    ];
 
     #[test]
     fn every_target_passes_on_its_corpus() {

@@ -78,7 +78,7 @@ server                 | ::highwater_server                 |
 agent                  | agent                              | server::cross_site server::agent_requests
 bench                  | bench                              | history
 cli                    | cli                                | history harness server agent bench
-public_api             | chaos client fuzzing history wire  | history harness server
+public_api             | chaos client fuzzing history wire  | history harness server cli
 ";
 
 struct Layers {

@@ -2,13 +2,17 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Cursor, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-use encoding_rs::{Encoding, UTF_16BE, UTF_16LE, WINDOWS_1252};
+use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
+use encoding_rs_io::DecodeReaderBytesBuilder;
 
 use super::error::CliError;
+
+/// The number of bytes that are read to detect the format of an input.
+const HEAD_BYTES: u64 = 16 * 1024;
 
 /// A file name and line number, such as `marks.csv:7`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,20 +39,84 @@ pub(super) fn display_name(path: &Path) -> String {
 /// Reads a whole file, or standard input for `-`, and decodes it. The result has no byte order
 /// mark. Fails if the input is larger than `limit` bytes.
 pub(super) fn read_text(path: &Path, limit: u64) -> Result<String, CliError> {
-    let name = display_name(path);
-    let bytes = if path == Path::new("-") {
-        read_bytes(io::stdin(), 0, limit)
-    } else {
-        let file = File::open(path).map_err(|source| CliError::Open {
-            name: name.clone(),
-            source,
-        })?;
-        let size = file.metadata().map_or(0, |metadata| metadata.len());
-        read_bytes(file, size, limit)
-    };
-    bytes
-        .and_then(decode)
-        .map_err(|source| CliError::Read { name, source })
+    Input::open(path)?.text(limit)
+}
+
+/// An open file or standard input, which is not in a known binary format.
+pub(super) struct Input {
+    pub(super) name: String,
+    /// The size of a file, or 0 for a stream.
+    pub(super) size: u64,
+    head: Vec<u8>,
+    rest: Box<dyn Read>,
+}
+
+impl Input {
+    pub(super) fn open(path: &Path) -> Result<Self, CliError> {
+        let name = display_name(path);
+        let (size, mut rest): (_, Box<dyn Read>) = if path == Path::new("-") {
+            (0, Box::new(io::stdin()))
+        } else {
+            let file = File::open(path).map_err(|source| CliError::Open {
+                name: name.clone(),
+                source,
+            })?;
+            (
+                file.metadata().map_or(0, |metadata| metadata.len()),
+                Box::new(file),
+            )
+        };
+        let mut head = Vec::new();
+        match rest
+            .by_ref()
+            .take(HEAD_BYTES)
+            .read_to_end(&mut head)
+            .and_then(|_| check_text(&head))
+        {
+            Err(source) => Err(CliError::Read { name, source }),
+            Ok(()) => {
+                // A terminal would wait for a second end of input.
+                if u64::try_from(head.len()).is_ok_and(|length| length < HEAD_BYTES) {
+                    rest = Box::new(io::empty());
+                }
+                Ok(Self {
+                    name,
+                    size,
+                    head,
+                    rest,
+                })
+            }
+        }
+    }
+
+    /// Returns the start of the text, with a replacement for each invalid character.
+    pub(super) fn head(&self) -> String {
+        let encoding = sniff(&self.head).map_or(UTF_8, |(encoding, _)| encoding);
+        encoding.decode(&self.head).0.into_owned()
+    }
+
+    /// Returns the whole text, like [`read_text`].
+    pub(super) fn text(self, limit: u64) -> Result<String, CliError> {
+        let Self {
+            name,
+            size,
+            head,
+            rest,
+        } = self;
+        let bytes = read_bytes(Cursor::new(head).chain(rest), size, limit);
+        bytes
+            .and_then(decode)
+            .map_err(|source| CliError::Read { name, source })
+    }
+
+    /// Returns the bytes without a byte order mark. Only UTF-16 is converted, to UTF-8.
+    pub(super) fn stream(self) -> impl Read {
+        let encoding = sniff(&self.head).map(|(encoding, _)| encoding);
+        let mut decoder = DecodeReaderBytesBuilder::new();
+        decoder.encoding(encoding.filter(|encoding| *encoding != UTF_8));
+        decoder.utf8_passthru(true).strip_bom(true);
+        decoder.build(Cursor::new(self.head).chain(self.rest))
+    }
 }
 
 /// Reads at most `limit` bytes. `size` is the expected size, or 0 for a stream.
@@ -89,19 +157,30 @@ pub(super) fn binary_format(start: &[u8]) -> Option<&'static str> {
         [0x1f, 0x8b, ..] => "it is compressed with gzip; decompress it first",
         [0x28, 0xb5, 0x2f, 0xfd, ..] => "it is compressed with zstd; decompress it first",
         [0xfd, b'7', b'z', b'X', b'Z', ..] => "it is compressed with xz; decompress it first",
+        [b'B', b'Z', b'h', _, b'1', b'A', b'Y', ..] => {
+            "it is compressed with bzip2; decompress it first"
+        }
+        [0x04, 0x22, 0x4d, 0x18, ..] => "it is compressed with lz4; decompress it first",
+        _ if start.starts_with(b"PGDMP") || start.starts_with(b"toc.dat\0") => {
+            "it is an archive of pg_dump; convert it to plain SQL with `pg_restore -f - FILE`"
+        }
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => "it is UTF-32; save it as UTF-8",
         [b'{', b'\\', b'r', b't', b'f', ..] => "it is rich text (.rtf); save it as plain text",
         _ => return None,
     })
 }
 
+fn invalid(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason.to_owned())
+}
+
+fn check_text(start: &[u8]) -> io::Result<()> {
+    binary_format(start).map_or(Ok(()), |reason| Err(invalid(reason)))
+}
+
 /// Decodes UTF-8, UTF-16 or, failing those, Windows-1252. The other legacy code pages agree with
 /// Windows-1252 on ASCII, which is all that names and numbers contain.
 fn decode(bytes: Vec<u8>) -> io::Result<String> {
-    let invalid = |reason: &str| io::Error::new(io::ErrorKind::InvalidData, reason.to_owned());
-    if let Some(reason) = binary_format(&bytes) {
-        return Err(invalid(reason));
-    }
     let text = match sniff(&bytes) {
         Some((encoding, mark)) => {
             let body = bytes.get(mark..).unwrap_or_default();
@@ -156,10 +235,13 @@ mod tests {
         for (bytes, cause) in [
             (&b"PK\x03\x04\x14\x00"[..], "spreadsheet"),
             (b"\x1f\x8b\x08", "gzip"),
+            (b"BZh91AY&SY", "bzip2"),
+            (b"PGDMP\x01\x0e", "pg_restore"),
             (b"\xff\xfe1\x002", "truncated"),
             (b"photos,12\0\0\0", "zero bytes"),
         ] {
-            let error = decode(bytes.to_vec()).unwrap_err().to_string();
+            let text = check_text(bytes).and_then(|()| decode(bytes.to_vec()));
+            let error = text.unwrap_err().to_string();
             assert!(error.contains(cause), "{error}");
         }
     }

@@ -40,6 +40,9 @@ mod top;
 mod verify;
 mod wait;
 
+#[cfg(any(fuzzing, test))]
+pub(crate) use sequence::marks::fuzzing::marks as fuzz_marks;
+
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;

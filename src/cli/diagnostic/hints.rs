@@ -149,6 +149,27 @@ pub(in crate::cli) fn for_problem(problem: &Problem) -> String {
     hint.to_owned()
 }
 
+/// Returns the fix for a rejected line of an import. A node's own hint may suggest a lower mark or
+/// another name, which would leave the application's sequence below its stored ids.
+pub(in crate::cli) fn for_import(problem: &Problem) -> String {
+    let hint = match problem.code.as_str() {
+        "sequence_exists" => {
+            "the mark was not raised; compare the settings with `highwater sequence show NAME`, and \
+             change them with `sequence alter`, or with `sequence retire` and `sequence create` for \
+             start and increment"
+        }
+        "above_max_value" => {
+            "keep the mark and raise max_value: in the list for a new sequence, or with \
+             `highwater sequence alter NAME --max-value N`"
+        }
+        "retired" => {
+            "if NAME is still needed and not purged, recreate it with `highwater sequence create NAME`"
+        }
+        _ => return for_problem(problem),
+    };
+    hint.to_owned()
+}
+
 /// Replaces the HTTP requests in a node's hint with commands.
 fn to_commands(hint: &str) -> String {
     let replace = |hint: String, (request, command): &(&str, &str)| hint.replace(request, command);

@@ -13,6 +13,7 @@ use super::super::args::{Connect, block_on};
 use super::super::error::{CliError, Exit};
 use super::super::output::{Output, Table, or_dash};
 use super::marks::{FORMATS, Mark, read};
+use super::targets::{resolve, without_settings};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -30,16 +31,24 @@ pub(super) struct Args {
     /// Lists of sequences and their highest stored ids; - reads standard input
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
+    /// Leave out this counter or counter table; can be repeated
+    #[arg(long, value_name = "NAME")]
+    skip: Vec<String>,
     #[command(flatten)]
     connect: Connect,
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
-    let marks = read(&args.files, output)?;
+    let marks = read(&args.files, &args.skip, output)?;
     let client = args.connect.client()?;
-    let found = block_on(possibly_uncovered(&client, &marks))??;
+    let checked = marks.len();
+    let (marks, found) = block_on(async {
+        let marks = resolve(&client, marks, output).await?;
+        let found = possibly_uncovered(&client, &marks).await?;
+        Ok::<_, CliError>((marks, found))
+    })??;
     let report = Report {
-        checked: marks.len(),
+        checked,
         findings: marks
             .iter()
             .filter_map(|mark| finding(mark, found.get(&mark.sequence)?.as_ref()))
@@ -64,7 +73,8 @@ async fn possibly_uncovered(
 ) -> Result<BTreeMap<SequenceName, Option<SequenceBody>>, CliError> {
     let mut found = BTreeMap::new();
     for part in marks.chunks(IMPORT_PARTS_MAX) {
-        let bodies: Vec<ImportBody> = part.iter().map(without_settings).collect();
+        let body = |mark: &Mark| without_settings(&mark.sequence, mark.body.at_least);
+        let bodies: Vec<ImportBody> = part.iter().map(body).collect();
         let results = client.changes(Run::Dry).import(&bodies).await?;
         for (Mark { sequence, .. }, imported) in part.iter().zip(results) {
             if imported.result != ImportResult::Unchanged && !found.contains_key(sequence) {
@@ -84,24 +94,13 @@ async fn possibly_uncovered(
     Ok(found)
 }
 
-fn without_settings(mark: &Mark) -> ImportBody {
-    ImportBody {
-        sequence: mark.body.sequence.clone(),
-        at_least: mark.body.at_least,
-        start: None,
-        increment: None,
-        max_value: None,
-        cache: None,
-        max_lease: None,
-    }
-}
-
 /// Returns a finding unless the sequence exists and covers the listed value.
 fn finding<'a>(mark: &'a Mark, found: Option<&SequenceBody>) -> Option<Finding<'a>> {
     let Mark {
         location,
         sequence,
         body,
+        ..
     } = mark;
     let finding = match found {
         Some(found) if is_covered(body.at_least, found) => return None,

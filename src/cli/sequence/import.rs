@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use highwater_client::{Changes, ClientError, Run};
 use highwater_common::sequence::IMPORT_PARTS_MAX;
@@ -15,13 +15,14 @@ use super::super::diagnostic::hints;
 use super::super::error::{CliError, Exit, problem_exit};
 use super::super::output::{Format, Output};
 use super::DRY_RUN_NOTE;
-use super::marks::{FORMATS, Mark, read};
+use super::marks::{FORMATS, Mark, Origin, PROGRESS_INTERVAL, read};
+use super::targets::resolve;
 
 const EXAMPLES: &str = "\
 Examples:
   highwater sequence import marks.csv
   highwater sequence import odd.csv even.csv --dry-run
-  highwater sequence import - < marks.csv
+  pg_dump shop | highwater sequence import -
 
 Stop the old counter before you export its marks. MAX(id) can be below an id
 that was already handed out; docs/migrating.md has a safe export for each kind
@@ -34,15 +35,18 @@ If a file has an invalid line, nothing is imported (exit code 2). If a sequence
 is retired or exists with other settings, its line is rejected and the other
 lines are still imported (exit code 4).";
 
-/// Interval between progress lines on a terminal.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+const STOP_WARNING: &str =
+    "warning: ids will repeat unless the source was stopped before this export";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = format!("{EXAMPLES}\n\n{FORMATS}"))]
 pub(super) struct Args {
-    /// Lists of sequences and their marks; - reads standard input
+    /// Lists of marks, exports or dumps; - reads standard input
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
+    /// Leave out this counter or counter table; can be repeated
+    #[arg(long, value_name = "NAME")]
+    skip: Vec<String>,
     /// Show the result and the names that would be created, without changing anything
     #[arg(long)]
     dry_run: bool,
@@ -51,11 +55,21 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
-    let marks = read(&args.files, output)?;
-    warn_of_repeated_names(&marks, output);
+    let marks = read(&args.files, &args.skip, output)?;
+    if marks.iter().any(|mark| mark.origin != Origin::List) {
+        output.note(STOP_WARNING);
+    }
     let client = args.connect.client()?;
     let run = if args.dry_run { Run::Dry } else { Run::Real };
-    let results = block_on(import(client.changes(run), run, &marks, output))??;
+    let first = marks.first().cloned();
+    let (marks, results) = block_on(async {
+        let marks = resolve(&client, marks, output).await;
+        let marks =
+            marks.map_err(|error| import_error(first.as_slice(), run, 0, Box::new(error)))?;
+        warn_of_repeated_names(&marks, output);
+        let results = import(client.changes(run), run, &marks, output).await?;
+        Ok::<_, CliError>((marks, results))
+    })??;
     if run == Run::Dry {
         output.note(DRY_RUN_NOTE);
         list_new_names(&results, output);
@@ -88,6 +102,7 @@ fn warn_of_repeated_names(marks: &[Mark], output: &Output) {
             location,
             sequence,
             body,
+            ..
         } = mark;
         let Some(other) = highest.insert((&location.file, sequence), mark) else {
             continue;
@@ -128,7 +143,7 @@ async fn import(
                 } = mark;
                 let (detail, code) = (&problem.detail, &problem.code);
                 output.note(format_args!("{location}: {sequence}: {detail} ({code})"));
-                let hint = hints::for_problem(problem).replace("NAME", sequence.as_str());
+                let hint = hints::for_import(problem).replace("NAME", sequence.as_str());
                 if !hint.is_empty() {
                     output.note(format_args!("  hint: {hint}"));
                 }

@@ -9,6 +9,7 @@ mod import;
 pub(super) mod marks;
 mod purge;
 mod tables;
+mod targets;
 
 use std::num::NonZeroU32;
 

@@ -58,6 +58,63 @@ async fn spreadsheet_is_imported_and_checked_against_a_psql_table() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn mark_applies_to_each_existing_spelling_and_keeps_the_increment() {
+    let directory = tempfile::tempdir().unwrap();
+    let data_dir = directory.path().join("data");
+    let node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
+    let url = wait_until_ready(&data_dir).await;
+    let run = |words: &str, input: &str| {
+        let words: Vec<&str> = words.split(' ').chain(["--url", &url]).collect();
+        highwater_with_stdin(&words, input)
+    };
+    for name in [
+        "a",
+        "public.b",
+        "c",
+        "public.c",
+        "pooled --increment 50",
+        "plain",
+    ] {
+        assert_eq!(run(&format!("sequence create {name}"), "").exit, 0);
+    }
+    let list = "sequence,at_least\npublic.a,10\nb,20\nc,30\npublic.d,5\nd,40";
+    let data_only = "SELECT setval('public.e', 50); SELECT setval('public.pooled', 1020);";
+    let plain = "CREATE SEQUENCE plain INCREMENT 50; SELECT setval('plain', 51);";
+
+    assert_eq!(run("sequence check -", list).exit, 10);
+    let imported = run("sequence import -", list);
+    assert_eq!(run("sequence import -", data_only).exit, 0);
+    let rejected = run("sequence import -", plain);
+
+    assert_eq!(imported.out, "1 created, 5 advanced, 0 unchanged\n");
+    assert!(
+        imported.err.contains("public.a applies to a"),
+        "{}",
+        imported.err
+    );
+    assert_eq!(run("sequence check -", list).exit, 0);
+    assert_eq!(rejected.exit, 4);
+    assert!(
+        rejected.err.contains("`sequence retire`"),
+        "{}",
+        rejected.err
+    );
+    run("sequence retire plain", "");
+    run("sequence create plain --increment 50", "");
+    assert_eq!(run("sequence import -", plain).exit, 0);
+    let next = |name| run(&format!("next {name}"), "").out.trim().to_owned();
+    let names = [
+        "a", "public.b", "c", "public.c", "public.d", "e", "pooled", "plain",
+    ];
+    assert_eq!(
+        names.map(next),
+        ["11", "21", "31", "31", "41", "51", "1101", "101"]
+    );
+    assert_eq!(["public.a", "b", "d", "public.e"].map(next), [""; 4]);
+    assert!(node.terminate().await.success());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restore_reads_floors_from_a_utf16_spreadsheet() {
     let directory = tempfile::tempdir().unwrap();
     let backup = backup(directory.path()).await;

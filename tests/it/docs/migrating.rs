@@ -15,6 +15,8 @@ use crate::support::node::{Node, run_to_exit, serve_args, wait_until_ready, with
 
 const TICKETS: &str = "MySQL ticket table";
 const AUTO_INCREMENT: &str = "MySQL AUTO_INCREMENT column";
+const DUMP: &str = "Import a dump";
+const TENANTS: &str = "Counter rows per tenant";
 const LEAF: &str = "Leaf";
 const TINY_ID: &str = "TinyId";
 const REDIS: &str = "Redis INCR";
@@ -178,7 +180,7 @@ async fn writers(servers: &[&Database], database: &str, sql: &str) -> Vec<Writer
 }
 
 /// Defines `mysql`: `-h 127.0.0.1` connects to Highwater, `-h tickets2` to the last socket, and
-/// everything else to the first.
+/// everything else to the first, as does `mysqldump`.
 fn mysql(sockets: &[&Path]) -> String {
     let client = "command mariadb --no-defaults --user=root --socket";
     let (first, last) = (sockets[0].display(), sockets[sockets.len() - 1].display());
@@ -188,7 +190,8 @@ fn mysql(sockets: &[&Path]) -> String {
            '-h tickets1') shift 2; {client}={first} \"$@\";;
            '-h tickets2') shift 2; {client}={last} \"$@\";;
            *) {client}={first} \"$@\";;
-         esac; }}"
+         esac; }}
+         mysqldump() {{ mariadb-dump --no-defaults --user=root --socket={first} \"$@\"; }}"
     )
 }
 
@@ -203,7 +206,9 @@ fn every_recipe_is_tested() {
     assert_eq!(
         found,
         [
+            TENANTS,
             APPLICATION,
+            DUMP,
             LEAF,
             AUTO_INCREMENT,
             TICKETS,
@@ -368,6 +373,23 @@ async fn auto_increment_recipe_covers_deleted_and_rolled_back_rows() {
 }
 
 #[tokio::test]
+async fn tenant_recipe_is_safe() {
+    let directory = tempfile::tempdir().unwrap();
+    let source = MariaDbSource {
+        heading: TENANTS,
+        database: "billing",
+        schema: "CREATE TABLE invoices (shop varchar(64) PRIMARY KEY, last_id bigint); INSERT INTO invoices VALUES ('Acme ', 7)",
+        sequence: "invoices:acme",
+        take: "UPDATE invoices SET last_id = LAST_INSERT_ID(last_id + 1) WHERE shop = 'acme'; SELECT LAST_INSERT_ID()",
+        stop_error: "ERROR 1146",
+    };
+
+    source
+        .assert_safe(&maria_db(directory.path(), "billing").await)
+        .await;
+}
+
+#[tokio::test]
 async fn leaf_recipe_is_safe() {
     let directory = tempfile::tempdir().unwrap();
     let source = MariaDbSource {
@@ -415,6 +437,162 @@ async fn tiny_id_recipe_is_safe() {
     source
         .assert_safe(&maria_db(directory.path(), "tinyid").await)
         .await;
+}
+
+/// A sequence, and the query that returns its source's next id.
+type NextId = (&'static str, &'static str);
+
+/// Imports the output of `export` into a new node, and returns the node and the import's messages.
+async fn import_export(clients: &str, export: &str) -> (Recipe, Result<String, String>) {
+    let recipe = Recipe::start(DUMP, clients).await;
+    let import = format!("{{ {export}; }} | highwater sequence import - --skip ring");
+    let result = recipe.shell(&import).await;
+    (recipe, result)
+}
+
+/// Asserts that each export creates exactly its counters, and that each continues with the id that
+/// the source returns next.
+async fn assert_continues(server: &Database, clients: &str, exports: &[(&str, &[NextId])]) {
+    let mut granted = Vec::new();
+    for (export, counters) in exports {
+        let (recipe, result) = import_export(clients, export).await;
+        let (messages, summary) = (result.unwrap(), format!("\n{} created,", counters.len()));
+        assert!(messages.contains(&summary), "{export}: {messages}");
+        assert_eq!(messages.matches("was stopped").count(), 1, "{messages}");
+        for (sequence, query) in *counters {
+            granted.push((export, query, recipe.next(sequence).await));
+        }
+    }
+    let mut expected = BTreeMap::new();
+    for (export, query, id) in granted {
+        if !expected.contains_key(query) {
+            expected.insert(query, server.run("shop", query).await);
+        }
+        assert_eq!(id.to_string(), expected[query], "{export}: {query}");
+    }
+}
+
+async fn assert_rejected(clients: &str, exports: &[(&str, &str)]) {
+    let recipe = Recipe::start(DUMP, clients).await;
+    for (export, cause) in exports {
+        let import = format!("{export} 2>/dev/null | highwater sequence import -");
+        let error = recipe.shell(&import).await.unwrap_err();
+        assert!(error.contains(cause), "{export}: {error}");
+    }
+    recipe.assert_nothing_imported().await;
+}
+
+#[tokio::test]
+async fn postgres_dumps_and_exports_continue_with_the_next_id_of_the_source() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = postgres(directory.path(), "postgres").await;
+    let schema = r#"CREATE TABLE orders (id bigserial, note text);
+        INSERT INTO orders (note) VALUES (E'x;\nSELECT setval(''fake'', 5);\n\\.\n'), (E'\\');
+        CREATE SEQUENCE hilo INCREMENT 50; SELECT setval('hilo', 1020);"#;
+    shop(&server, DUMP, schema)
+        .await
+        .assert_documented_output()
+        .await;
+    let more = r#"CREATE TABLE "User" ("Id" int GENERATED ALWAYS AS IDENTITY (INCREMENT 5 CACHE 3));
+        INSERT INTO "User" DEFAULT VALUES;
+        CREATE SCHEMA north; CREATE SEQUENCE north.bills; SELECT setval('north.bills', 700, false);
+        CREATE SEQUENCE ring CYCLE;
+        CREATE TABLE hibernate_sequences (sequence_name text, next_val bigint);
+        INSERT INTO hibernate_sequences VALUES ('default', 100);
+        CREATE FUNCTION f() RETURNS bigint LANGUAGE sql AS $f$ SELECT '$$'; SELECT setval('hilo', 9999) $f$;
+        CREATE FUNCTION g() RETURNS bigint BEGIN ATOMIC SELECT 1; SELECT setval('hilo', 9999); END"#;
+    server.run("shop", more).await;
+    let all = [
+        ("hilo", "SELECT nextval('hilo')"),
+        ("User_Id_seq", r#"SELECT nextval('"User_Id_seq"')"#),
+        ("orders_id_seq", "SELECT nextval('orders_id_seq')"),
+        ("north.bills", "SELECT nextval('north.bills')"),
+        ("default", "SELECT next_val + 1 FROM hibernate_sequences"),
+    ];
+    let clients = psql(&server);
+
+    assert_rejected(
+        &clients,
+        &[
+            (
+                "pg_dump shop",
+                "cycle or leave the range from 0 to 2^64 - 1: \"ring\"",
+            ),
+            ("pg_dump --schema-only shop", "--schema-only"),
+            ("pg_dump -Fc shop", "pg_restore"),
+            ("pg_dump shop | sed '/setval.*orders/,$d'", "truncated"),
+            ("psql -X shop -c 'TABLE pg_sequences'", "north.bills"),
+        ],
+    )
+    .await;
+    assert_continues(
+        &server,
+        &clients,
+        &[
+            ("pg_dump --clean shop", &all),
+            ("pg_dumpall --inserts --quote-all-identifiers", &all),
+            ("pg_dump -Fc --column-inserts shop | pg_restore -f -", &all),
+            ("pg_dump --data-only -T hilo -T '\"User\"*' shop", &all[2..]),
+            (
+                "psql -X shop -c 'SELECT * FROM pg_sequences WHERE last_value > 0'",
+                &all[..3],
+            ),
+        ],
+    )
+    .await;
+    server.stop_postgres().await;
+}
+
+#[tokio::test]
+async fn mariadb_dumps_and_exports_continue_with_the_next_id_of_the_source() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = maria_db(directory.path(), "shop").await;
+    let schema = "CREATE TABLE files (id int unsigned AUTO_INCREMENT PRIMARY KEY, b blob) COMMENT 'AUTO_INCREMENT=77';
+        INSERT INTO files (b) VALUES (0xff275c3b00), ('); DO SETVAL(fake, 1);'), (''); DELETE FROM files WHERE id = 3;
+        CREATE TABLE unused (id int AUTO_INCREMENT PRIMARY KEY);
+        CREATE TABLE tickets (id bigint unsigned AUTO_INCREMENT PRIMARY KEY) AUTO_INCREMENT=72157623227190423;
+        CREATE SEQUENCE hilo INCREMENT 50 NOCACHE; DO NEXTVAL(hilo), NEXTVAL(hilo);
+        CREATE TABLE user_seq (id int, next_id bigint, cache bigint); INSERT INTO user_seq VALUES (0, 1001, 100);
+        CREATE TABLE tiny_id_info (id int AUTO_INCREMENT PRIMARY KEY, biz_type text, max_id bigint, delta int, remainder int);
+        INSERT INTO tiny_id_info VALUES (1, 'odd', 101, 2, 1), (2, 'even', 101, 2, 0);
+        DELIMITER //
+        CREATE PROCEDURE p() BEGIN SELECT 'a'';'; DO SETVAL(hilo, 9999); END//
+        CREATE TRIGGER t BEFORE DELETE ON files FOR EACH ROW BEGIN DO '*/'; DO SETVAL(hilo, 9999); END//
+        DELIMITER ;
+        DO 1";
+    server.recreate("shop", schema).await;
+    let all = [
+        ("files", "INSERT INTO files () VALUES () RETURNING id"),
+        ("unused", "INSERT INTO unused VALUES () RETURNING id"),
+        ("tickets", "INSERT INTO tickets VALUES () RETURNING id"),
+        ("hilo", "SELECT NEXTVAL(hilo)"),
+        ("user_seq", "SELECT next_id FROM user_seq"),
+        ("odd", "SELECT max_id + 2 FROM tiny_id_info WHERE id = 1"),
+        ("even", "SELECT max_id + 1 FROM tiny_id_info WHERE id = 2"),
+    ];
+    let clients = mysql(&[&server.socket]);
+
+    assert_rejected(
+        &clients,
+        &[
+            ("mysqldump --skip-opt shop", "--skip-opt"),
+            ("mysqldump --no-create-info shop", "--no-create-info"),
+            ("mysqldump --no-data shop", "without data"),
+            (
+                "mysqldump --skip-comments shop | sed '/^UNLOCK/,$d'",
+                "truncated",
+            ),
+            ("mysqldump shop | gzip", "gzip"),
+        ],
+    )
+    .await;
+    assert_continues(&server, &clients, &[
+        ("mysqldump --routines --all-databases", &all),
+        ("mysqldump --compact --complete-insert --skip-extended-insert shop", &all),
+        ("mysql -t -e \"SELECT * FROM information_schema.tables WHERE table_schema = 'shop' AND table_name != 'tiny_id_info'\"", &all[..3]),
+        ("mysql shop -e \"SELECT 'hilo' AS sequence, t.* FROM hilo t\"", &all[3..4]),
+        ("mysql -t shop -e \"SELECT 'user_seq' AS sequence, t.* FROM user_seq t; SELECT * FROM tiny_id_info\"", &all[4..]),
+    ]).await;
 }
 
 /// Sets the counters of the Redis recipe, and returns the recipe.

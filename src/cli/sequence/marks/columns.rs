@@ -1,15 +1,10 @@
 //! Maps the names in a header row, or the keys of a JSON object, to the fields of an entry.
 
-use super::Purpose;
 use super::report::{Excerpt, Problem};
+use super::{Purpose, number};
 
-/// The query that exports PostgreSQL's sequences as a list. The mark covers the whole last
-/// increment, because an application may use each value as a block of ids.
-const PG_QUERY: &str = "SELECT schemaname || '.' || sequencename AS sequence, \
-    last_value::numeric + increment_by - 1 AS at_least, \
-    (last_value::numeric + increment_by - 1) % increment_by + 1 AS start, \
-    increment_by AS increment, least(max_value, 9007199254740991) AS max_value \
-    FROM pg_sequences";
+const NAME_COLUMNS: &str = "export the names as sequence, and the highest ids that may be in use \
+    as at_least; docs/list-format.md lists the other accepted tables";
 
 /// A field of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,6 +17,10 @@ pub(super) enum Field {
     ColumnType,
     Cache,
     MaxLease,
+    /// Only in the table of another system.
+    Schema,
+    /// Only in the table of another system.
+    Cycle,
 }
 
 impl Field {
@@ -51,6 +50,8 @@ impl Field {
             Self::ColumnType => ("column", "column", &["columntype", "datatype"]),
             Self::Cache => ("cache", "cache", &["cachesize"]),
             Self::MaxLease => ("max_lease", "maxlease", &[]),
+            Self::Schema => ("schema", "schema", &[]),
+            Self::Cycle => ("cycle", "cycle", &[]),
         }
     }
 
@@ -101,12 +102,6 @@ pub(super) fn is_header(names: &[String]) -> bool {
 
 /// Explains why a row that resembles a header is not one. Returns `None` for any other row.
 pub(super) fn incomplete_header(names: &[String]) -> Option<Problem> {
-    if has(names, "sequencename") && has(names, "lastvalue") {
-        return Some(Problem::new(
-            "this is an export of pg_sequences, whose last_value can be below an id in use",
-            format!("follow docs/migrating.md, or export with this query: {PG_QUERY}"),
-        ));
-    }
     let missing = match (has(names, "sequence"), has(names, "atleast")) {
         (true, false) => "at_least",
         (false, true) => "sequence",
@@ -114,8 +109,27 @@ pub(super) fn incomplete_header(names: &[String]) -> Option<Problem> {
     };
     Some(Problem::new(
         format!("{missing} is missing from {}", Excerpt(&names.join(","))),
-        "name the column of names sequence, and the column of marks at_least",
+        NAME_COLUMNS,
     ))
+}
+
+/// Explains why the first line of a table is not a header. `names` are its cells.
+pub(super) fn unknown_header(line: &str, names: &[String]) -> Problem {
+    let (line, shown) = (line.trim_start(), Excerpt(line));
+    if line.starts_with("-[ RECORD") || line.starts_with("*****") {
+        let why = "the export has one field per line";
+        Problem::new(why, "export a table, without \\G or psql -x")
+    } else if line.starts_with('<') {
+        Problem::new("the export is XML or HTML", "export CSV or plain SQL")
+    } else if names.iter().any(|name| number::parse(name).is_ok()) {
+        let why = format!("the header row is missing above {shown}");
+        let fix = "export the table with its column names; add the line sequence,at_least only if \
+                   each row has a name and the highest id that may be in use";
+        Problem::new(why, fix)
+    } else {
+        let why = format!("{shown} starts neither a known table nor a PostgreSQL or MySQL dump");
+        Problem::new(why, NAME_COLUMNS)
+    }
 }
 
 /// Identifies the columns. Rejects a duplicate and a probable typo, which would lose a setting.
@@ -135,9 +149,17 @@ pub(super) fn identify(names: &[String], purpose: Purpose) -> Result<Vec<Column>
         } else if let Some(field) =
             (Field::ALL.into_iter().filter(is_used)).find(|field| field.resembles(&key))
         {
+            // In other systems, these two names do not mean the setting that they resemble.
+            let fix = match key.as_str() {
+                "step" => "remove it: the size of a reserved range is not a setting".to_owned(),
+                "max" => {
+                    "remove it, and check that at_least is not below the highest id".to_owned()
+                }
+                _ => format!("rename it to {} if it is that setting", field.name()),
+            };
             return Err(Problem::new(
                 format!("unknown column {}", Excerpt(name)),
-                format!("rename it to {}, or remove it", field.name()),
+                fix,
             ));
         } else {
             Column::Ignored(name.clone())

@@ -1,9 +1,10 @@
 //! Validates the values of one table row or JSON object.
 
-use highwater_common::sequence::{IdForm, RangeCount, SequenceName, Settings};
+use highwater_common::sequence::{IdForm, RangeCount, SequenceName, Settings, source};
 use highwater_common::wire::{ColumnType, ImportBody, Number};
 
-use super::columns::Field;
+use super::Origin;
+use super::columns::{Column, Field};
 use super::number::{self, Reading};
 use super::report::{Excerpt, Problem, Warning};
 
@@ -26,7 +27,21 @@ pub(super) struct Cell<'a> {
 pub(super) struct Entry {
     pub(super) sequence: SequenceName,
     pub(super) body: ImportBody,
+    pub(super) origin: Origin,
     pub(super) warnings: Vec<Warning>,
+}
+
+/// Pairs the values of a row with the fields of their columns.
+pub(super) fn cells<'a>(columns: &[Column], values: &'a [String]) -> Vec<Cell<'a>> {
+    let cell = |(column, text): (&Column, &'a String)| match *column {
+        Column::Field(field) => Some(Cell {
+            field,
+            text,
+            form: IdForm::Text,
+        }),
+        Column::Ignored(_) | Column::Unnamed => None,
+    };
+    columns.iter().zip(values).filter_map(cell).collect()
 }
 
 /// Validates an entry and resolves its `column` to a `max_value`.
@@ -36,7 +51,7 @@ pub(super) fn parse(cells: &[Cell<'_>]) -> Result<Entry, Problem> {
     let sequence = name(cell(Field::Sequence).map_or("", |cell| cell.text))?;
     let mut warnings = Vec::new();
     let mut number = |field| {
-        let parsed = given(field).map(|cell| parse_number(cell, &sequence, &mut warnings));
+        let parsed = given(field).map(|cell| parse_number(cell, sequence.as_str(), &mut warnings));
         parsed.transpose()
     };
     let mut body = ImportBody {
@@ -49,10 +64,7 @@ pub(super) fn parse(cells: &[Cell<'_>]) -> Result<Entry, Problem> {
         max_lease: number(Field::MaxLease)?,
     };
     if let Some(Cell { text, .. }) = given(Field::ColumnType) {
-        let column: ColumnType = text.parse().map_err(|error| {
-            let why = format!("column of {sequence} is {}: {error}", Excerpt(text));
-            Problem::new(why, "correct the type, or set max_value instead")
-        })?;
+        let column = column_type(text, sequence.as_str())?;
         let limit = column.limit(body.max_value.and_then(Number::get));
         let limit = limit.map_err(|error| invalid_settings(&sequence, &error))?;
         body.max_value = Some(limit.into());
@@ -60,7 +72,7 @@ pub(super) fn parse(cells: &[Cell<'_>]) -> Result<Entry, Problem> {
     let settings = settings(&sequence, &body)?;
     let mark = body.at_least.get().unwrap_or(u64::MAX);
     if number::may_be_rounded(mark) {
-        warnings.push(Warning::Rounded(sequence.clone(), mark));
+        warnings.push(Warning::Rounded(sequence.to_string(), mark));
     }
     // A counter that was never used is one increment below its start.
     let start = settings.start();
@@ -76,7 +88,15 @@ pub(super) fn parse(cells: &[Cell<'_>]) -> Result<Entry, Problem> {
     Ok(Entry {
         sequence,
         body,
+        origin: Origin::List,
         warnings,
+    })
+}
+
+pub(super) fn column_type(text: &str, sequence: &str) -> Result<ColumnType, Problem> {
+    text.parse().map_err(|error| {
+        let why = format!("column of {sequence} is {}: {error}", Excerpt(text));
+        Problem::new(why, "correct the type, or set max_value instead")
     })
 }
 
@@ -84,19 +104,19 @@ pub(super) fn parse(cells: &[Cell<'_>]) -> Result<Entry, Problem> {
 pub(super) fn name(text: &str) -> Result<SequenceName, Problem> {
     let is_quoted = text.matches(['"', '`']).count().is_multiple_of(2);
     let parsed = if is_quoted {
-        text.replace(['"', '`'], "").parse()
+        source::name(&text.replace(['"', '`'], ""))
     } else {
-        text.parse()
+        source::name(text)
     };
     parsed.map_err(|error| {
         Problem::new(
             format!("invalid name {}: {error}", Excerpt(text)),
-            "correct the name, or delete the line if it is not an entry",
+            "correct the name here and in the application, or delete the line if it is not an entry",
         )
     })
 }
 
-fn is_null(text: &str) -> bool {
+pub(super) fn is_null(text: &str) -> bool {
     NULLS.iter().any(|null| null.eq_ignore_ascii_case(text))
 }
 
@@ -108,9 +128,9 @@ fn no_mark(sequence: &SequenceName) -> Problem {
     )
 }
 
-fn parse_number(
+pub(super) fn parse_number(
     cell: &Cell<'_>,
-    sequence: &SequenceName,
+    sequence: &str,
     warnings: &mut Vec<Warning>,
 ) -> Result<Number, Problem> {
     let Cell { field, text, form } = *cell;
@@ -127,6 +147,7 @@ fn parse_number(
         }
         Err(error) => {
             let (field, text) = (field.name(), Excerpt(text));
+            let sequence = sequence.escape_debug();
             let why = format!("{field} of {sequence} is {text}, {error}");
             Err(Problem::new(why, error.fix()))
         }

@@ -9,16 +9,16 @@ use serde_json::Deserializer;
 use serde_json::value::RawValue;
 
 use super::columns::{self, Column, Field};
-use super::entry::{self, Cell, Entry};
+use super::entry::Cell;
 use super::number::is_digits;
 use super::report::{Excerpt, Problem, Warning};
-use super::{LINE_BYTES_MAX, List, Purpose, too_long, too_many_entries};
+use super::{LINE_BYTES_MAX, List, Purpose, systems, too_long, too_many_entries};
 
 const FIX: &str = r#"write each entry as {"sequence":"photos","at_least":5000}"#;
 /// Maximum number of ignored keys that are remembered, so that each causes only one warning.
 const IGNORED_KEYS_MAX: usize = 100;
 
-pub(super) fn read_array(text: &str, list: &mut List) {
+pub(super) fn read_array(text: &str, list: &mut List<'_>) {
     // Counting first allocates nothing, whatever the length of the array.
     let count = serde_json::from_str::<Vec<IgnoredAny>>(text).map(|all| all.len());
     if count.as_ref().is_ok_and(|count| list.entries_max < *count) {
@@ -30,7 +30,7 @@ pub(super) fn read_array(text: &str, list: &mut List) {
     }
 }
 
-pub(super) fn read_objects(text: &str, list: &mut List) {
+pub(super) fn read_objects(text: &str, list: &mut List<'_>) {
     read(text, Deserializer::from_str(text).into_iter(), list);
 }
 
@@ -38,7 +38,7 @@ pub(super) fn read_objects(text: &str, list: &mut List) {
 fn read<'a>(
     text: &'a str,
     elements: impl Iterator<Item = serde_json::Result<&'a RawValue>>,
-    list: &mut List,
+    list: &mut List<'_>,
 ) {
     let (mut line, mut counted) = (1, 0);
     let mut ignored = BTreeSet::new();
@@ -51,9 +51,8 @@ fn read<'a>(
         let passed = text.get(counted..offset).unwrap_or_default();
         line += passed.matches('\n').count();
         counted = offset;
-        match object(element, list.purpose, &mut ignored) {
-            Ok(entry) => list.add(line, entry),
-            Err(problem) => list.report.reject(line, problem),
+        if let Err(problem) = object(line, element, list, &mut ignored) {
+            list.report.reject(line, problem);
         }
         if list.report.is_aborted() {
             return;
@@ -61,7 +60,12 @@ fn read<'a>(
     }
 }
 
-fn object(text: &str, purpose: Purpose, ignored: &mut BTreeSet<String>) -> Result<Entry, Problem> {
+fn object(
+    line: usize,
+    text: &str,
+    list: &mut List<'_>,
+    ignored: &mut BTreeSet<String>,
+) -> Result<(), Problem> {
     if LINE_BYTES_MAX < text.len() {
         return Err(too_long("entry"));
     }
@@ -69,12 +73,17 @@ fn object(text: &str, purpose: Purpose, ignored: &mut BTreeSet<String>) -> Resul
     let (keys, values) = members.map_err(|_not_a_map| {
         Problem::new(format!("{} is not a JSON object", Excerpt(text)), FIX)
     })?;
-    if !columns::is_header(&keys) {
+    let (system, columns) = if columns::is_header(&keys) {
+        (None, columns::identify(&keys, list.purpose)?)
+    } else if list.purpose == Purpose::Marks
+        && let Some((system, columns)) = systems::identify(&keys)?
+    {
+        (Some(system), columns)
+    } else {
         let neither = || Problem::new("the object has no keys sequence and at_least", FIX);
         return Err(columns::incomplete_header(&keys).unwrap_or_else(neither));
-    }
-    let columns = columns::identify(&keys, purpose)?;
-    let (mut cells, mut warnings) = (Vec::new(), Vec::new());
+    };
+    let mut cells = Vec::new();
     for (column, (text, form)) in columns.into_iter().zip(&values) {
         let (text, form) = (text.trim(), *form);
         match column {
@@ -82,16 +91,17 @@ fn object(text: &str, purpose: Purpose, ignored: &mut BTreeSet<String>) -> Resul
             Column::Field(Field::Sequence) if form == IdForm::Number && !is_digits(text) => {}
             Column::Field(field) => cells.push(Cell { field, text, form }),
             Column::Ignored(key) => {
-                if ignored.len() < IGNORED_KEYS_MAX && ignored.insert(key.clone()) {
-                    warnings.push(Warning::IgnoredColumn(key));
+                if system.is_none()
+                    && ignored.len() < IGNORED_KEYS_MAX
+                    && ignored.insert(key.clone())
+                {
+                    list.report.warn(line, Warning::IgnoredColumn(key));
                 }
             }
             Column::Unnamed => {}
         }
     }
-    let mut entry = entry::parse(&cells)?;
-    entry.warnings.extend(warnings);
-    Ok(entry)
+    list.add_row(line, system, &cells)
 }
 
 fn syntax(error: &serde_json::Error) -> Problem {

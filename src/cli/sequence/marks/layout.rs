@@ -6,11 +6,14 @@ use super::columns::{Column, Field};
 use super::lines;
 use super::number::{is_digits, may_be_split};
 use super::report::{Excerpt, Problem, Warning};
+use super::systems::System;
 
 /// The shape of the rows under one header.
 pub(super) struct Layout {
     pub(super) separator: u8,
     pub(super) columns: Vec<Column>,
+    /// The system whose table this is, or `None` for a list of marks.
+    pub(super) system: Option<&'static System>,
     /// The positions of the dashes under the header of a space-aligned table.
     pub(super) rule: Vec<Range<usize>>,
 }
@@ -21,6 +24,7 @@ impl Layout {
         Self {
             separator: b',',
             columns: [Field::Sequence, Field::AtLeast].map(Column::Field).into(),
+            system: None,
             rule: Vec::new(),
         }
     }
@@ -67,10 +71,11 @@ pub(super) fn check_grouping(
     let Layout {
         separator, columns, ..
     } = layout;
-    if !matches!(separator, b',' | b' ') {
+    let is_too_wide = columns.len() < cells.len();
+    // A database writes every cell of its rows, so a split number would make the row too wide.
+    if !matches!(separator, b',' | b' ') || layout.system.is_some() && !is_too_wide {
         return Ok(None);
     }
-    let is_too_wide = columns.len() < cells.len();
     for (at, pair) in cells.windows(2).enumerate() {
         let is_mark = columns.get(at) == Some(&Column::Field(Field::AtLeast));
         let [left, right] = pair else { continue };

@@ -1,13 +1,15 @@
 //! Collects the errors and warnings of one list in bounded memory.
 
+use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::mem::{Discriminant, discriminant};
 
 use highwater_common::sequence::SequenceName;
 
+use super::counter::Unusable;
 use crate::cli::diagnostic::Diagnostic;
 
-/// Reading stops after this many invalid lines.
+/// Reading stops after this many invalid lines. An error also names this many unusable counters.
 const ERRORS_MAX: usize = 100;
 /// Maximum number of printed warnings of one kind. Further warnings are only counted.
 const WARNINGS_MAX: usize = 20;
@@ -42,7 +44,7 @@ impl Display for Excerpt<'_> {
 }
 
 /// Input that was accepted, but that the user should check.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Warning {
     #[error("column {} is ignored", Excerpt(.0))]
     IgnoredColumn(String),
@@ -58,7 +60,7 @@ pub(super) enum Warning {
         "the mark of {0}, {1}, has only zeros after its 15th digit, so a spreadsheet may have \
          rounded it down; compare it with the source"
     )]
-    Rounded(SequenceName, u64),
+    Rounded(String, u64),
     #[error(
         "{} is read as two columns; if it is one number, remove the digit grouping",
         Excerpt(.0)
@@ -70,6 +72,15 @@ pub(super) enum Warning {
     Total(SequenceName),
     #[error("{0} is read as a sequence name; check that the export has not lost the name")]
     NullName(SequenceName),
+    #[error("{0} has reached 2^53 - 1, so the HTTP API writes its ids as JSON strings")]
+    Wide(SequenceName),
+    #[error(
+        "the rows of {} are not imported; if they are counters, export them as a list",
+        Excerpt(.0)
+    )]
+    UnreadTable(String),
+    #[error("{0}")]
+    Caveat(&'static str),
 }
 
 /// The first error, the number of errors, and the first warnings of each kind.
@@ -78,6 +89,8 @@ pub(super) struct Report {
     first_error: Option<(usize, Problem)>,
     errors: usize,
     is_aborted: bool,
+    /// For each reason, the first line and the names of the counters that cannot be imported.
+    unusable: BTreeMap<Unusable, (usize, Vec<String>)>,
     warnings: Vec<(usize, Warning)>,
     counts: Vec<(Discriminant<Warning>, usize)>,
 }
@@ -96,12 +109,29 @@ impl Report {
         self.is_aborted = true;
     }
 
+    /// Records a counter that cannot be imported. Reading continues, so that one error names them all.
+    pub(super) fn omit(&mut self, line: usize, name: &str, reason: Unusable) {
+        let (_, names) = self.unusable.entry(reason).or_insert((line, Vec::new()));
+        match names.len() {
+            ..ERRORS_MAX => names.push(format!("{name:?}")),
+            ERRORS_MAX => names.push("and more".to_owned()),
+            _ => {}
+        }
+    }
+
     pub(super) fn is_aborted(&self) -> bool {
         self.is_aborted
     }
 
     pub(super) fn has_errors(&self) -> bool {
-        self.first_error.is_some()
+        self.first_error.is_some() || !self.unusable.is_empty()
+    }
+
+    /// Records a warning about the whole file, unless it is already recorded.
+    pub(super) fn warn_once(&mut self, line: usize, warning: Warning) {
+        if self.warnings.iter().all(|(_, other)| *other != warning) {
+            self.warn(line, warning);
+        }
     }
 
     pub(super) fn warn(&mut self, line: usize, warning: Warning) {
@@ -127,6 +157,19 @@ impl Report {
             };
             let what = format!("{file}:{line}: invalid list of {subject}{more}");
             return Err(Diagnostic::new(what).because(why).hint(fix));
+        }
+        if let Some(line) = self.unusable.values().map(|(line, _)| line).min() {
+            let (why, mut fixes): (Vec<_>, Vec<_>) = (self.unusable.iter())
+                .map(|(reason, (_, names))| {
+                    (format!("{reason}: {}", names.join(", ")), reason.fix())
+                })
+                .unzip();
+            fixes.dedup();
+            fixes.push("add --skip NAME for each counter that you handle separately");
+            let what = format!("{file}:{line}: some counters cannot be imported");
+            return Err(Diagnostic::new(what)
+                .because(why.join("; "))
+                .hint(fixes.join("; ")));
         }
         let mut lines: Vec<String> = (self.warnings.iter())
             .map(|(line, warning)| format!("{file}:{line}: warning: {warning}"))

@@ -3,20 +3,17 @@
 //! Every record below the header is first read as an entry. It is skipped only if that fails and
 //! it is a border, a comment, a footer or another header.
 
-use highwater_common::sequence::IdForm;
-
 use super::columns::{self, Column, Field};
-use super::entry::{self, Cell, Entry};
 use super::layout::{Layout, check_complete, check_grouping, check_width};
 use super::lines::{self, Footer, Records, SEPARATORS, Splitter};
 use super::number::{self, is_digits};
 use super::report::{Excerpt, Problem, Warning};
-use super::{LINES_MAX, List, Purpose};
+use super::{LINES_MAX, List, Purpose, entry, systems};
 
 /// The header row must be among this many lines, not counting blank lines and leading comments.
 const TITLE_LINES_MAX: usize = 100;
 
-pub(super) fn read(text: &str, list: &mut List) {
+pub(super) fn read(text: &str, list: &mut List<'_>) {
     let has_too_many = |end| text.split_terminator(end).nth(LINES_MAX).is_some();
     if has_too_many('\n') || has_too_many('\r') {
         let why = format!("the table is longer than the limit of {LINES_MAX} lines");
@@ -45,8 +42,8 @@ pub(super) fn read(text: &str, list: &mut List) {
     }
 }
 
-struct Table<'a> {
-    list: &'a mut List,
+struct Table<'a, 'b> {
+    list: &'a mut List<'b>,
     splitter: Splitter,
     /// The separators to try on a header row.
     separators: Vec<u8>,
@@ -55,7 +52,7 @@ struct Table<'a> {
     rows: usize,
 }
 
-impl Table<'_> {
+impl Table<'_, '_> {
     /// Sets the layout and advances `records` past the header row, if there is one.
     fn start(&mut self, records: &mut Records<'_>) -> Result<(), (usize, Problem)> {
         let mut above: Vec<(usize, String)> = Vec::new();
@@ -89,9 +86,13 @@ impl Table<'_> {
             Purpose::Floors => return self.incomplete_header(&above),
             Purpose::Marks => {
                 self.incomplete_header(&above)?;
-                let why = format!("the header row is missing above {}", Excerpt(first));
-                let fix = "add the line sequence,at_least, or export a table with column names";
-                return Err((*line, Problem::new(why, fix)));
+                let split = |separator| self.splitter.split(first, separator);
+                let names = SEPARATORS
+                    .map(split)
+                    .into_iter()
+                    .find(|names| 1 < names.len());
+                let names = names.unwrap_or_else(|| vec![first.clone()]);
+                return Err((*line, columns::unknown_header(first, &names)));
             }
         }
         Ok(())
@@ -112,7 +113,11 @@ impl Table<'_> {
 
     /// Adopts the layout of a header row. Returns `false` if the record is not one.
     fn header(&mut self, line: usize, text: &str) -> Result<bool, Problem> {
-        if !columns::normalize(text).contains("atleast") {
+        let normalized = columns::normalize(text);
+        let may_be_export = self.list.purpose == Purpose::Marks
+            && !normalized.contains("atleast")
+            && systems::is_mentioned(&normalized);
+        if !normalized.contains("atleast") && !may_be_export {
             return Ok(false);
         }
         for &separator in &self.separators {
@@ -121,14 +126,17 @@ impl Table<'_> {
                 continue;
             }
             let names = self.splitter.split(text, separator);
-            if !columns::is_header(&names) {
+            let (system, columns) = if columns::is_header(&names) {
+                (None, columns::identify(&names, self.list.purpose)?)
+            } else if may_be_export && let Some((system, columns)) = systems::identify(&names)? {
+                (Some(system), columns)
+            } else {
                 continue;
-            }
+            };
             if self.splitter.hides_an_entry(&names, separator) {
                 return Err(lines::unclosed_quote());
             }
-            let columns = columns::identify(&names, self.list.purpose)?;
-            let is_new = columns != self.layout.columns;
+            let is_new = system.is_none() && columns != self.layout.columns;
             for column in &columns {
                 if let Column::Ignored(name) = column
                     && is_new
@@ -139,6 +147,7 @@ impl Table<'_> {
             self.layout = Layout {
                 separator,
                 columns,
+                system,
                 rule: Vec::new(),
             };
             self.rows = 0;
@@ -203,13 +212,8 @@ impl Table<'_> {
             }
             return;
         }
-        let problem = match self.row(text) {
-            Ok(None) => return,
-            Ok(Some(entry)) => {
-                self.rows += 1;
-                return self.list.add(line, entry);
-            }
-            Err(problem) => problem,
+        let Err(problem) = self.row(line, text) else {
+            return;
         };
         // A row can start with `#` or `--` if its first column is not the name.
         if lines::comment(text).is_some() && !self.has_name(text) {
@@ -290,8 +294,8 @@ impl Table<'_> {
         cells
     }
 
-    /// Parses a row. Returns `None` for a blank row that has only a row number.
-    fn row(&mut self, text: &str) -> Result<Option<Entry>, Problem> {
+    /// Adds the entry of a row, unless the row is blank and has only a row number.
+    fn row(&mut self, line: usize, text: &str) -> Result<(), Problem> {
         check_complete(&self.layout, text)?;
         let cells = self.cells(text);
         if self.joins_rows(text) || self.splitter.hides_an_entry(&cells, self.layout.separator) {
@@ -305,26 +309,22 @@ impl Table<'_> {
             && cells.len() == columns.len()
             && rest.iter().all(String::is_empty)
         {
-            return Ok(None);
+            return Ok(());
         }
         let split = check_grouping(&self.layout, text, &cells)?;
         check_width(columns, text, &cells)?;
-        let named = columns.iter().zip(&cells);
-        let named = named.filter_map(|(column, text)| match *column {
-            Column::Field(field) => Some(Cell {
-                field,
-                text,
-                form: IdForm::Text,
-            }),
-            Column::Ignored(_) | Column::Unnamed => None,
-        });
-        let mut entry = entry::parse(&named.collect::<Vec<_>>())?;
-        if *separator == b' ' && entry.sequence.as_str().ends_with("...") {
-            let why = format!("the name {} was truncated for display", entry.sequence);
+        let cells = entry::cells(columns, &cells);
+        let name = cells.iter().find(|cell| cell.field == Field::Sequence);
+        if let Some(name) = name.filter(|name| *separator == b' ' && name.text.ends_with("...")) {
+            let why = format!("the name {} was truncated for display", Excerpt(name.text));
             return Err(Problem::new(why, "export the list as CSV"));
         }
-        entry.warnings.extend(split);
-        Ok(Some(entry))
+        self.list.add_row(line, self.layout.system, &cells)?;
+        if let Some(warning) = split {
+            self.list.report.warn(line, warning);
+        }
+        self.rows += 1;
+        Ok(())
     }
 }
 

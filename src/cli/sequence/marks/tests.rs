@@ -159,7 +159,36 @@ fn doubtful_list_is_rejected_with_its_line_and_cause() {
         ("sequence,at_least,At Least\np,7,8", 1, "appears twice"),
         ("sequence,at_least,incremnt\np,7,8", 1, "to increment"),
         ("sequence,at_least,increment_by\np,7,8", 1, "to increment"),
-        ("sequencename,last_value\np,7", 1, "FROM pg_sequences"),
+        ("sequence,at_least,step\np,7,8", 1, "is not a setting"),
+        (
+            "sequencename,last_value\np,7",
+            1,
+            "needs one column schemaname",
+        ),
+        ("biz_type,max_id\np,7", 1, "needs one column delta"),
+        (
+            "biz_type,max_id,delta,remainder\np,7,,1",
+            2,
+            "not an integer",
+        ),
+        ("biz_tag,max_id,step\np,NULL,5", 2, "not an integer"),
+        ("biz_tag,max_id,step\np,41,999,5", 2, "one number"),
+        ("biz_tag,max_id\na/b,7", 2, "invalid names: \"a/b\""),
+        ("next_val\n7", 1, "AS sequence"),
+        ("id\tnext_id\tcache\n0\t7\t100", 1, "AS sequence"),
+        (
+            "sequence_name,sequence_next_hi_value\np,7",
+            1,
+            "block number",
+        ),
+        ("name,current\np,7", 1, "neither a known table"),
+        ("PRAGMA foreign_keys=OFF;", 1, "neither a known table"),
+        (
+            "-[ RECORD 1 ]\nbiz_tag | p\nmax_id | 7",
+            1,
+            "one field per line",
+        ),
+        ("<?xml version=\"1.0\"?>", 1, "XML"),
         ("sequence,at_least\nok,1\np,NULL", 3, "of p is NULL"),
         ("sequence,at_least\rok,1\rp,", 3, "of p is NULL"),
         ("sequence,at_least\n,5", 2, "invalid name"),
@@ -228,6 +257,9 @@ fn suspicious_list_is_accepted_with_a_warning() {
         ("sequence,at_least\np,7\n#q,8", "looks like an entry"),
         ("sequence|at_least\np|7\n(2 rows)", "counts 2 rows"),
         ("sequence,at_least\nNULL,7", "lost the name"),
+        ("sequence_name,next_val\np,7", "allocationSize"),
+        ("table_name,auto_increment\np,7", "stats_expiry"),
+        ("biz_tag,max_id\np,9007199254740993", "JSON strings"),
         ("My marks\nsequence,at_least\np,7", "above the header"),
     ] {
         let (_, warnings) = parse(Purpose::Marks, text).unwrap();
@@ -235,6 +267,111 @@ fn suspicious_list_is_accepted_with_a_warning() {
     }
     let clean = "sequence,at_least,start,cache\np,0,1,\nq,\"41\",,100\nr,72157623227190427,,";
     assert_eq!(parse(Purpose::Marks, clean).unwrap().1, [""; 0]);
+}
+
+/// Returns each entry as `name=mark`, followed by its start, increment and `max_value` if it has them.
+pub(super) fn describe(marks: &[Mark]) -> String {
+    let word = |Mark { sequence, body, .. }: &Mark| {
+        let settings = [
+            ('@', body.start),
+            ('+', body.increment),
+            ('<', body.max_value),
+        ];
+        let settings = settings.map(|(sign, value)| value.map(|value| format!("{sign}{value}")));
+        let settings: String = settings.into_iter().flatten().collect();
+        format!("{sequence}={}{settings}", body.at_least)
+    };
+    marks.iter().map(word).collect::<Vec<_>>().join(" ")
+}
+
+const PG_SEQUENCES: &str =
+    "schemaname,sequencename,start_value,max_value,increment_by,cycle,last_value";
+
+#[test]
+fn exports_are_read_with_the_meaning_of_their_system_in_every_layout() {
+    let pg_sequences = format!(
+        "{PG_SEQUENCES}\npublic,Hilo,1,9223372036854775807,50,f,51\nnorth,bills,1,32767,2,f,32766"
+    );
+    for (csv, expected) in [
+        (
+            "biz_tag,max_id,step,description\n_order,1,100,NULL",
+            "order=1",
+        ),
+        ("biz_tag,max_id,column\na,7,int", "a=7<2147483647"),
+        ("biz_tag,max_id,sequence\na/b,7,a.b", "a.b=7"),
+        (
+            "biz_tag,max_id\na,72157623227190427",
+            "a=72157623227190427<9223372036854775807",
+        ),
+        (
+            "id,biz_type,max_id,step,delta,remainder\n1,odd,101,100,2,1\n2,even,101,100,2,0\n3,all,5,1,1,0",
+            "odd=101@1+2 even=101@2+2 all=5",
+        ),
+        ("sequence_name,next_val\nparcels,150", "parcels=150"),
+        (
+            "sequence,increment,next_val\nparcels,50,101",
+            "parcels=101@1+50",
+        ),
+        ("sequence,id,next_id,cache\nuser_seq,0,1,100", "user_seq=0"),
+        (
+            "TABLE_NAME,AUTO_INCREMENT\nview,NULL\nparcels,5002",
+            "parcels=5001",
+        ),
+        (&pg_sequences, "Hilo=100@1+50 north.bills=32767@2+2<32767"),
+    ] {
+        let rows: Vec<Vec<&str>> = csv.lines().map(|row| row.split(',').collect()).collect();
+        let boxed = rows
+            .iter()
+            .map(|row| format!("+--+\n| {} |\n", row.join(" | ")));
+        let objects = rows[1..].iter().map(|row| {
+            let members = rows[0]
+                .iter()
+                .zip(row)
+                .map(|(key, value)| format!("{key:?}:{value:?}"));
+            format!("{{{}}}\n", members.collect::<Vec<_>>().join(","))
+        });
+        let separated = [",", "\t", ";", " | ", "  "].map(|separator| csv.replace(',', separator));
+        for text in separated
+            .into_iter()
+            .chain([boxed.collect(), objects.collect()])
+        {
+            let (marks, warnings) = parse(Purpose::Marks, &text).unwrap();
+
+            assert_eq!(describe(&marks), expected, "{text}");
+            assert!(!warnings.concat().contains("ignored"), "{warnings:?}");
+        }
+    }
+}
+
+#[test]
+fn one_error_names_every_unusable_counter_that_is_not_skipped() {
+    let text = format!(
+        "{PG_SEQUENCES}\npublic,ok,1,99,1,f,7\npublic,down,1,99,-1,f,7\npublic,ring,1,99,1,t,7\n\
+         public,restarted,1,99,1,f,"
+    );
+    let skip = ["public.down", "ring", "restarted"].map(str::to_owned);
+    let mut list = List::new("f", Purpose::Marks, Vec::new());
+    list.skip = &skip;
+
+    let error = parse(Purpose::Marks, &text).unwrap_err();
+    let (marks, _) = list.parse(&text).unwrap();
+
+    for part in [
+        "f:3: ",
+        "\"down\", \"ring\"",
+        "not readable: \"restarted\"",
+        "--skip",
+    ] {
+        assert!(error.contains(part), "{error}");
+    }
+    assert_eq!(describe(&marks), "ok=7<99");
+}
+
+#[test]
+fn keys_are_mapped_as_in_the_listeners() {
+    let text = "sequence,at_least\n:1:orders,7\n{orders}:id,8";
+
+    assert_eq!(entries(Purpose::Marks, text), "1:orders=7 orders:id=8");
 }
 
 #[test]

@@ -1,0 +1,91 @@
+//! Recognizes a dump by its first lines, and its completeness by its last.
+
+use std::collections::BTreeMap;
+
+use highwater_server::sql::Dialect;
+
+use super::super::columns;
+
+/// The texts that open a dump, each with the text that shows that it is complete.
+const FRAMES: [(&str, &str); 5] = [
+    (
+        "-- PostgreSQL database dump",
+        "-- PostgreSQL database dump complete",
+    ),
+    (
+        "-- PostgreSQL database cluster dump",
+        "-- PostgreSQL database cluster dump complete",
+    ),
+    ("-- MySQL dump", "-- Dump completed"),
+    ("-- MariaDB dump", "-- Dump completed"),
+    ("SET @OLD_SQL_MODE=", "SET SQL_MODE=@OLD_SQL_MODE"),
+];
+/// The first words of a dump that has no opening comment.
+const OPENINGS: [&str; 14] = [
+    "/*",
+    "\\restrict ",
+    "\\connect ",
+    "set ",
+    "use ",
+    "create ",
+    "alter ",
+    "drop ",
+    "copy ",
+    "insert ",
+    "lock ",
+    "select pg_catalog.",
+    "select setval",
+    "do setval",
+];
+
+/// Returns the dialect if `head`, the start of a file, is SQL and not a list.
+pub(in super::super) fn detect(head: &str) -> Option<Dialect> {
+    let is_banner = |line: &&str| {
+        FRAMES
+            .iter()
+            .take(4)
+            .any(|(open, _)| line.starts_with(open))
+    };
+    if let Some(banner) = head.lines().take(10).find(is_banner) {
+        let is_postgres = banner.contains("PostgreSQL");
+        return Some(if is_postgres {
+            Dialect::Postgres
+        } else {
+            Dialect::Mysql
+        });
+    }
+    let head = head.to_ascii_lowercase();
+    let mut lines = head.lines().map(str::trim);
+    let first = lines.find(|line| !line.is_empty() && !line.starts_with("--"))?;
+    // A list can start with a title, or with the statements that a client has echoed.
+    let is_sql = OPENINGS.iter().any(|opening| first.starts_with(opening))
+        && head.contains(';')
+        && !columns::normalize(&head).contains("atleast");
+    let is_mysql = !head.contains("pg_catalog")
+        && (["`", "/*!", "auto_increment", "do setval"].iter()).any(|sign| head.contains(sign));
+    is_sql.then_some(if is_mysql {
+        Dialect::Mysql
+    } else {
+        Dialect::Postgres
+    })
+}
+
+/// Counts how often each closing text of `FRAMES` is still expected.
+#[derive(Debug, Default)]
+pub(super) struct Frames(BTreeMap<&'static str, usize>);
+
+impl Frames {
+    /// Notes a statement or a comment.
+    pub(super) fn observe(&mut self, text: &str) {
+        if let Some((_, close)) = FRAMES.iter().find(|(_, close)| text.starts_with(close)) {
+            let count = self.0.entry(close).or_default();
+            *count = count.saturating_sub(1);
+        } else if let Some((_, close)) = FRAMES.iter().find(|(open, _)| text.starts_with(open)) {
+            *self.0.entry(close).or_default() += 1;
+        }
+    }
+
+    pub(super) fn are_closed(&self) -> bool {
+        self.0.values().all(|count| *count == 0)
+    }
+}

@@ -1,0 +1,344 @@
+//! Reads the counters in the plain output of `pg_dump`, `pg_dumpall`, `mysqldump` and
+//! `mariadb-dump`.
+//!
+//! Memory grows with the number of tables and sequences, but not with their data. A counter whose
+//! position the dump lacks is reported, and never assumed to be unused.
+
+mod framing;
+mod objects;
+mod scanner;
+mod syntax;
+#[cfg(test)]
+mod tests;
+
+use std::io::{self, Read};
+
+use highwater_common::sequence::IdForm;
+use highwater_server::sql::{Cursor, Dialect, Tokens};
+
+use self::framing::Frames;
+pub(super) use self::framing::detect;
+use self::objects::{Kind, Object, Objects};
+use self::scanner::{Scanner, TEXT_BYTES_MAX};
+use super::columns::Field;
+use super::counter::Meaning;
+use super::entry::{self, Cell};
+use super::report::{Excerpt, Problem, Warning};
+use super::systems::TABLES;
+use super::{List, too_many_entries};
+
+/// The default names of counter tables, for a dump that does not name their columns.
+const COUNTER_TABLES: [&str; 3] = ["leaf_alloc", "tiny_id_info", "hibernate_sequence"];
+/// The character sets in which the second byte of a character can look like a backslash.
+const UNSAFE_NAMES: [&str; 5] = ["big5", "cp932", "gb18030", "gbk", "sjis"];
+
+pub(super) fn read(source: &mut dyn Read, dialect: Dialect, list: &mut List<'_>) -> io::Result<()> {
+    let mut dump = Dump {
+        scanner: Scanner::new(source, dialect),
+        dialect,
+        list,
+        objects: Objects::default(),
+        frames: Frames::default(),
+        database: None,
+        is_in_function: false,
+    };
+    while !dump.list.report.is_aborted()
+        && let Some(text) = dump.scanner.statement()
+    {
+        let line = dump.scanner.start;
+        if let Err(problem) = dump.statement(&text)
+            && !dump.scanner.is_truncated
+        {
+            dump.list.report.abort(line, problem);
+        } else if dump.list.entries_max < dump.objects.count() {
+            dump.list.report.abort(line, too_many_entries());
+        }
+    }
+    dump.scanner.end.take().transpose()?;
+    if !dump.list.report.is_aborted() {
+        dump.finish();
+    }
+    Ok(())
+}
+
+struct Dump<'a, 'b> {
+    scanner: Scanner<'a>,
+    dialect: Dialect,
+    list: &'a mut List<'b>,
+    objects: Objects,
+    frames: Frames,
+    /// The current database of a MySQL dump.
+    database: Option<String>,
+    /// Whether the statements are the body of a function, after `BEGIN ATOMIC`.
+    is_in_function: bool,
+}
+
+impl Dump<'_, '_> {
+    fn statement(&mut self, text: &str) -> Result<(), Problem> {
+        self.frames.observe(text);
+        self.objects.line = self.scanner.start;
+        let unreadable = || {
+            let why = format!("the statement {} is not understood", Excerpt(text));
+            Problem::new(
+                why,
+                "import the output of pg_dump or mysqldump with default options",
+            )
+        };
+        if text.starts_with("--") {
+            return Ok(());
+        }
+        let tokens = Tokens::parse(text, self.dialect).ok_or_else(unreadable)?;
+        let Some(mut cursor) = tokens.statements().next() else {
+            return Ok(());
+        };
+        let is_mysql = self.dialect == Dialect::Mysql;
+        let understood = if self.is_in_function {
+            self.is_in_function = !cursor.eat("end");
+            Some(())
+        } else if cursor.eat("use") {
+            self.database = cursor.identifier();
+            Some(())
+        } else if cursor.eat("set search_path =") {
+            self.objects.schema = cursor.identifier().filter(|schema| schema != "public");
+            Some(())
+        } else if is_mysql && cursor.eat("set sql_mode") {
+            self.scanner.has_escapes = !text.contains("NO_BACKSLASH_ESCAPES");
+            Some(())
+        } else if cursor.eat("set names") && cursor.eat_any(&UNSAFE_NAMES) {
+            let why = "the strings of this character set cannot be read safely";
+            return Err(Problem::new(
+                why,
+                "dump with --default-character-set=utf8mb4",
+            ));
+        } else if self.database.as_deref() == Some("mysql") {
+            Some(())
+        } else if cursor.eat_any(&["insert", "replace"]) {
+            self.insert(cursor)?
+        } else if cursor.eat("copy") {
+            self.copy(cursor)
+        } else if cursor.eat_any(&["create or replace", "create"]) {
+            self.create(cursor)?
+        } else if cursor.eat("alter table") {
+            self.alter_table(cursor)
+        } else if cursor.eat("alter sequence") {
+            (self.objects.at(&mut cursor))
+                .and_then(|found| syntax::options(cursor, &mut found.counter))
+        } else if cursor.eat_any(&["select", "do"])
+            && syntax::find(&mut cursor, "setval (").is_some()
+        {
+            syntax::setval(cursor).and_then(|(name, meaning, value)| {
+                self.objects
+                    .named(name, cursor.text())
+                    .map(|found| found.counter.raise(meaning, value))
+            })
+        } else {
+            Some(())
+        };
+        understood.ok_or_else(unreadable)
+    }
+
+    /// Like the other handlers, returns `None` if it does not understand the statement.
+    fn create(&mut self, mut cursor: Cursor<'_>) -> Result<Option<()>, Problem> {
+        cursor.eat("unlogged");
+        if cursor.eat("sequence") {
+            let sequence = self.objects.define(&mut cursor, Kind::Sequence);
+            return Ok(sequence.and_then(|found| syntax::options(cursor, &mut found.counter)));
+        }
+        if !cursor.eat("table") {
+            self.is_in_function = self.dialect == Dialect::Postgres
+                && syntax::find(&mut cursor, "begin atomic").is_some()
+                && !cursor.eat("end");
+            return Ok(Some(()));
+        }
+        let understood = self.create_table(&mut cursor);
+        if understood.is_some() && self.dialect == Dialect::Mysql && cursor.is_done() {
+            let why = "the tables have no options, so AUTO_INCREMENT= is missing";
+            let fix = "dump without --skip-opt, --skip-create-options and --compatible";
+            return Err(Problem::new(why, fix));
+        }
+        Ok(understood)
+    }
+
+    /// Leaves the cursor before the table's options.
+    fn create_table(&mut self, cursor: &mut Cursor<'_>) -> Option<()> {
+        let (at_name, is_postgres) = (*cursor, self.dialect == Dialect::Postgres);
+        let table = self.objects.define(cursor, Kind::Table)?;
+        if is_postgres && !{ *cursor }.eat("(") {
+            return Some(());
+        }
+        let definitions = syntax::list(cursor, syntax::definition)?;
+        let mut names = Vec::new();
+        for column in definitions.into_iter().flatten() {
+            if column.is_auto_increment {
+                (table.kind, table.counter.limit) = (Kind::AutoIncrement, column.limit);
+            }
+            let narrow = column
+                .limit
+                .filter(|limit| is_postgres && *limit <= i32::MAX.into());
+            table
+                .limits
+                .extend(narrow.map(|limit| (column.name.clone(), limit)));
+            names.push(column.name);
+        }
+        auto_increment(*cursor, table);
+        self.identify(at_name, &names)
+    }
+
+    fn alter_table(&mut self, mut cursor: Cursor<'_>) -> Option<()> {
+        let table = self.objects.at(&mut cursor)?;
+        auto_increment(cursor, table);
+        let column = cursor
+            .eat("alter column")
+            .then(|| cursor.identifier())
+            .flatten();
+        let limit = table
+            .limits
+            .iter()
+            .find(|(name, _)| Some(name) == column.as_ref());
+        let limit = limit.map(|(_, limit)| *limit);
+        if syntax::find(&mut cursor, "as identity ( sequence name").is_some() {
+            let counter = &mut self.objects.define(&mut cursor, Kind::Sequence)?.counter;
+            counter.limit = limit;
+            syntax::options(cursor, counter)?;
+        }
+        Some(())
+    }
+
+    /// Records whether the table at the cursor is a counter table, given its columns.
+    fn identify(&mut self, mut cursor: Cursor<'_>, names: &[String]) -> Option<()> {
+        let table = self.objects.at(&mut cursor)?;
+        let system = TABLES.iter().find(|system| system.matches(names));
+        let readable = system.filter(|system| system.names_counters(names.len()));
+        table.layout = readable.and_then(|system| Some((system, system.columns(names).ok()?)));
+        let (name, line) = (table.counter.name.clone(), table.line);
+        let is_known = COUNTER_TABLES.iter().any(|known| name.contains(known));
+        if table.layout.is_none() && (system.is_some() || is_known) {
+            self.list.report.warn_once(line, Warning::UnreadTable(name));
+        }
+        Some(())
+    }
+
+    fn insert(&mut self, mut cursor: Cursor<'_>) -> Result<Option<()>, Problem> {
+        let (dialect, found) = (self.dialect, syntax::find(&mut cursor, "into"));
+        let at_name = cursor;
+        let Some(table) = found.and_then(|()| self.objects.at(&mut cursor)) else {
+            return Ok(None);
+        };
+        table.has_rows = true;
+        let is_new = table.kind == Kind::Undefined;
+        if is_new && dialect == Dialect::Mysql {
+            let why = format!(
+                "the dump does not define the table {}, so AUTO_INCREMENT= is missing",
+                Excerpt(&table.counter.name)
+            );
+            return Err(Problem::new(why, "dump without --no-create-info"));
+        } else if is_new {
+            table.kind = Kind::Table;
+        } else if table.layout.is_none() {
+            return Ok(Some(()));
+        }
+        Ok(self.rows(at_name, is_new.then(Vec::new), cursor))
+    }
+
+    /// Reads the rest of an `INSERT`. `names` are the columns, unless they are already known.
+    fn rows(
+        &mut self,
+        at_name: Cursor<'_>,
+        mut names: Option<Vec<String>>,
+        rest: Cursor<'_>,
+    ) -> Option<()> {
+        let dialect = self.dialect;
+        let list = |text: &str, convert: fn(&[Cursor<'_>]) -> String| {
+            let tokens = Tokens::parse(text, dialect)?;
+            let mut cursor = tokens.statements().next()?;
+            syntax::list(&mut cursor, convert)
+        };
+        if rest.is_done() {
+            names = Some(list(&self.scanner.row()?, syntax::name)?);
+        }
+        if let Some(names) = names {
+            self.identify(at_name, &names)?;
+        }
+        while self.objects.at(&mut { at_name })?.layout.is_some()
+            && let Some(text) = self.scanner.row()
+        {
+            self.row(at_name, &list(&text, syntax::value)?)?;
+        }
+        Some(())
+    }
+
+    fn copy(&mut self, mut cursor: Cursor<'_>) -> Option<()> {
+        let at_name = cursor;
+        self.objects.at(&mut cursor)?.has_rows = true;
+        let names = syntax::list(&mut cursor, syntax::name).unwrap_or_default();
+        cursor.expect("from stdin")?;
+        self.identify(at_name, &names)?;
+        let is_counter = self.objects.at(&mut { at_name })?.layout.is_some();
+        self.scanner.line(0);
+        // Four bytes tell the line `\.` from the lines that only start like it.
+        while let Some(text) = self
+            .scanner
+            .line(if is_counter { TEXT_BYTES_MAX } else { 4 })
+        {
+            if text == "\\." {
+                return Some(());
+            } else if is_counter && !self.list.report.is_aborted() {
+                (text.len() < TEXT_BYTES_MAX - 1).then_some(())?;
+                self.row(
+                    at_name,
+                    &text.split('\t').map(str::to_owned).collect::<Vec<_>>(),
+                )?;
+            }
+        }
+        self.scanner.is_truncated = true;
+        Some(())
+    }
+
+    /// Adds the counter in one row of a counter table.
+    fn row(&mut self, mut at_name: Cursor<'_>, values: &[String]) -> Option<()> {
+        let table = self.objects.at(&mut at_name)?;
+        let (name, (system, columns)) = (table.counter.name.clone(), table.layout.clone()?);
+        if self.list.is_skipped(&name) {
+            return Some(());
+        }
+        let mut cells = entry::cells(&columns, values);
+        // The first cell of a field takes precedence, so this names only a row without a name.
+        cells.push(Cell {
+            field: Field::Sequence,
+            text: &name,
+            form: IdForm::Text,
+        });
+        let line = self.scanner.start;
+        if columns.len() != values.len() {
+            let why = format!("a row of {} is incomplete", Excerpt(&name));
+            self.list.report.reject(
+                line,
+                Problem::new(why, "check that the dump is not truncated"),
+            );
+        } else if let Err(problem) = self.list.add_row(line, Some(system), &cells) {
+            self.list.report.reject(line, problem);
+        }
+        Some(())
+    }
+
+    /// Adds the counters of all tables and sequences, if the dump is complete.
+    fn finish(self) {
+        if self.frames.are_closed() && !self.scanner.is_truncated && !self.is_in_function {
+            return self.objects.add_to(self.list);
+        }
+        let why = "the dump is truncated: its last statement or its closing lines are missing";
+        let fix = "dump again, and check that the dump program succeeds";
+        let problem = Problem::new(why, fix);
+        self.list.report.abort(self.scanner.start, problem);
+    }
+}
+
+/// Applies the table option `AUTO_INCREMENT=`.
+fn auto_increment(mut cursor: Cursor<'_>, table: &mut Object) {
+    if let Some(next) =
+        syntax::find(&mut cursor, "auto_increment =").and_then(|()| cursor.integer())
+    {
+        table.kind = Kind::AutoIncrement;
+        table.counter.raise(Meaning::Next, next);
+    }
+}

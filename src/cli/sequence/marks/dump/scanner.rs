@@ -1,0 +1,292 @@
+//! Splits a stream of SQL into statements in constant memory.
+//!
+//! The scanner knows only what hides a semicolon: quotes, comments, parentheses and `DELIMITER`
+//! blocks. It works on bytes, because data need not be UTF-8. The text that it returns has no
+//! comments or function bodies, and its long strings are shortened.
+
+use std::io::{self, ErrorKind, Read};
+
+use highwater_server::sql::Dialect;
+
+/// Maximum number of bytes that are kept of a statement, a row or a line.
+pub(super) const TEXT_BYTES_MAX: usize = 1024 * 1024;
+/// Maximum number of bytes that are kept of a string. A name is much shorter.
+const STRING_BYTES_MAX: usize = 1024;
+/// The number of bytes that can be inspected ahead. It covers the longest dollar-quote tag.
+const LOOKAHEAD_BYTES: usize = 80;
+const BUFFER_BYTES: usize = 64 * 1024;
+
+/// How far `Scanner::code` reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Until {
+    Semicolon,
+    /// The next opening parenthesis outside others, or else the semicolon.
+    Row,
+    /// The line `DELIMITER ;`.
+    BlockEnd,
+}
+
+pub(super) struct Scanner<'a> {
+    source: &'a mut dyn Read,
+    dialect: Dialect,
+    buffer: Vec<u8>,
+    /// The unread part of `buffer`.
+    unread: std::ops::Range<usize>,
+    /// The last two bytes that were consumed.
+    previous: [u8; 2],
+    /// The result of the read that ended the source.
+    pub(super) end: Option<io::Result<()>>,
+    line: usize,
+    /// The line on which the latest statement, row or line starts.
+    pub(super) start: usize,
+    text: Vec<u8>,
+    /// Whether an `INSERT` has rows left.
+    has_rows: bool,
+    /// Whether a backslash escapes a quote in an ordinary string.
+    pub(super) has_escapes: bool,
+    /// Whether the source ended inside a statement.
+    pub(super) is_truncated: bool,
+}
+
+impl<'a> Scanner<'a> {
+    pub(super) fn new(source: &'a mut dyn Read, dialect: Dialect) -> Self {
+        Self {
+            source,
+            dialect,
+            buffer: vec![0; BUFFER_BYTES],
+            unread: 0..0,
+            previous: [b'\n'; 2],
+            end: None,
+            line: 1,
+            start: 1,
+            text: Vec::new(),
+            has_rows: false,
+            has_escapes: dialect == Dialect::Mysql,
+            is_truncated: false,
+        }
+    }
+
+    /// Returns the next statement, or a `--` comment between statements. An `INSERT` is returned up
+    /// to its first parenthesis, and `row` returns the rest.
+    pub(super) fn statement(&mut self) -> Option<String> {
+        if std::mem::take(&mut self.has_rows) {
+            self.code(Until::Semicolon, 0);
+        }
+        loop {
+            let first = self.pass(|byte| !byte.is_ascii_whitespace(), 0)?;
+            self.start = self.line;
+            if self.is_at("--") {
+                return self.line(TEXT_BYTES_MAX);
+            } else if first == b'\\' {
+                // A command for the client, such as `\connect` or MariaDB's sandbox switch.
+                self.line(0);
+            } else if self.dialect == Dialect::Mysql && self.is_at("delimiter ") {
+                if !self.ends_block() {
+                    self.code(Until::BlockEnd, 0);
+                }
+                self.line(0);
+            } else if !self.comment() {
+                let is_insert = self.is_at("insert") || self.is_at("replace");
+                let until = if is_insert {
+                    Until::Row
+                } else {
+                    Until::Semicolon
+                };
+                return self.code(until, TEXT_BYTES_MAX);
+            }
+        }
+    }
+
+    /// Returns the next parenthesized list of an `INSERT`, with the text that follows it.
+    pub(super) fn row(&mut self) -> Option<String> {
+        self.start = self.line;
+        std::mem::take(&mut self.has_rows).then(|| self.code(Until::Row, TEXT_BYTES_MAX))?
+    }
+
+    /// Consumes the rest of the line, and returns at most `limit` bytes of it.
+    pub(super) fn line(&mut self, limit: usize) -> Option<String> {
+        self.start = self.line;
+        self.ahead().first()?;
+        self.text.clear();
+        self.pass(|byte| byte == b'\n', limit);
+        self.consume(1, 0);
+        let text = self.text.strip_suffix(b"\r").unwrap_or(&self.text);
+        Some(String::from_utf8_lossy(text).into_owned())
+    }
+
+    fn code(&mut self, until: Until, limit: usize) -> Option<String> {
+        self.text.clear();
+        let is_mysql = self.dialect == Dialect::Mysql;
+        let is_special =
+            |byte| matches!(byte, b'\n' | b'"'..=b'$' | b'\''..=b')' | b'-' | b'/' | b';' | b'`');
+        let mut depth = 0_usize;
+        loop {
+            let Some(byte) = self.pass(is_special, limit) else {
+                self.is_truncated = true;
+                return None;
+            };
+            match byte {
+                b'(' if depth == 0 && until == Until::Row && !self.text.is_empty() => {
+                    self.has_rows = true;
+                    break;
+                }
+                b';' if until != Until::BlockEnd && (depth == 0 || is_mysql) => {
+                    self.consume(1, 0);
+                    break;
+                }
+                b'\n' if until == Until::BlockEnd => {
+                    self.consume(1, 0);
+                    if self.ends_block() {
+                        break;
+                    }
+                }
+                b'\'' | b'"' => self.quoted(byte, limit),
+                b'`' if is_mysql => self.quoted(byte, limit),
+                b'$' if !is_mysql && !is_word(self.previous[1]) => self.dollar_quoted(),
+                b'-' | b'/' | b'#' if self.comment() => {
+                    self.text.extend((self.text.len() < limit).then_some(b' '));
+                }
+                _ => {
+                    depth =
+                        (depth + usize::from(byte == b'(')).saturating_sub((byte == b')').into());
+                    self.consume(1, limit);
+                }
+            }
+        }
+        Some(String::from_utf8_lossy(&self.text).into_owned())
+    }
+
+    fn ends_block(&mut self) -> bool {
+        const END: &str = "delimiter ;";
+        self.is_at(END) && (self.ahead().get(END.len())).is_none_or(u8::is_ascii_whitespace)
+    }
+
+    /// Skips a comment. Of an executable comment, it skips only the opening, because the rest is code.
+    fn comment(&mut self) -> bool {
+        let is_mysql = self.dialect == Dialect::Mysql;
+        let is_spaced = self.ahead().get(2).is_none_or(u8::is_ascii_whitespace);
+        if self.is_at("--") && (is_spaced || !is_mysql) || is_mysql && self.is_at("#") {
+            self.pass(|byte| byte == b'\n', 0);
+        } else if is_mysql && (self.eat("/*!") || self.eat("/*M!")) {
+            self.pass(|byte| !byte.is_ascii_digit(), 0);
+        } else if self.eat("/*") {
+            let mut depth = 1_usize;
+            while 0 < depth && self.pass(|byte| matches!(byte, b'*' | b'/'), 0).is_some() {
+                if self.eat("*/") {
+                    depth -= 1;
+                } else if !is_mysql && self.eat("/*") {
+                    depth += 1;
+                } else {
+                    self.consume(1, 0);
+                }
+            }
+            self.is_truncated |= 0 < depth;
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// Reads a string or a quoted identifier. If its opening quote is kept, so is the closing one.
+    fn quoted(&mut self, quote: u8, limit: usize) {
+        let has_prefix = matches!(self.previous, [before, b'E' | b'e'] if !is_word(before));
+        let has_escapes = match self.dialect {
+            Dialect::Mysql => self.has_escapes && quote != b'`',
+            Dialect::Postgres => has_prefix && quote == b'\'',
+        };
+        let is_kept = self.text.len() < limit;
+        let whole = if is_kept { usize::MAX } else { 0 };
+        let limit = whole.min(self.text.len() + STRING_BYTES_MAX);
+        self.consume(1, whole);
+        while let Some(byte) = self.pass(|byte| byte == quote || byte == b'\\', limit) {
+            if byte == quote && self.ahead().get(1) != Some(&quote) {
+                return self.consume(1, whole);
+            }
+            // An escape or a doubled quote is kept or dropped as a whole.
+            let length = if byte == quote || has_escapes { 2 } else { 1 };
+            self.consume(length, if self.text.len() < limit { whole } else { 0 });
+        }
+    }
+
+    /// Skips a string such as `$body$ … $body$`, or else only the dollar sign.
+    fn dollar_quoted(&mut self) {
+        self.consume(1, 0);
+        let ahead = self.ahead().iter().take(LOOKAHEAD_BYTES - 1);
+        let mut tag = vec![b'$'];
+        tag.extend(ahead.take_while(|byte| is_word(**byte) && **byte != b'$'));
+        let is_closed = self.ahead().get(tag.len() - 1) == Some(&b'$');
+        if !is_closed || tag.get(1).is_some_and(u8::is_ascii_digit) || LOOKAHEAD_BYTES <= tag.len()
+        {
+            return;
+        }
+        self.consume(tag.len(), 0);
+        tag.push(b'$');
+        while self.pass(|byte| byte == b'$', 0).is_some() {
+            if self.ahead().starts_with(&tag) {
+                return self.consume(tag.len(), 0);
+            }
+            self.consume(1, 0);
+        }
+    }
+
+    fn is_at(&mut self, text: &str) -> bool {
+        let ahead = self.ahead().get(..text.len());
+        ahead.is_some_and(|ahead| ahead.eq_ignore_ascii_case(text.as_bytes()))
+    }
+
+    fn eat(&mut self, text: &str) -> bool {
+        let is_at = self.is_at(text);
+        self.consume(if is_at { text.len() } else { 0 }, 0);
+        is_at
+    }
+
+    /// Consumes the bytes before the first that `stops`, and returns that one.
+    fn pass(&mut self, stops: impl Fn(u8) -> bool, limit: usize) -> Option<u8> {
+        loop {
+            let ahead = self.ahead();
+            let count = ahead.iter().position(|byte| stops(*byte));
+            let count = count.unwrap_or(ahead.len());
+            let stop = ahead.get(count).copied();
+            self.consume(count, limit);
+            if stop.is_some() || count == 0 {
+                return stop;
+            }
+        }
+    }
+
+    /// Consumes bytes that `ahead` has returned, and appends them to `text` up to `limit`.
+    fn consume(&mut self, count: usize, limit: usize) {
+        let end = self.unread.end.min(self.unread.start + count);
+        let bytes = self.buffer.get(self.unread.start..end).unwrap_or_default();
+        self.unread.start = end;
+        self.line += bytes.iter().filter(|byte| **byte == b'\n').count();
+        self.previous = match *bytes {
+            [] => self.previous,
+            [last] => [self.previous[1], last],
+            [.., before, last] => [before, last],
+        };
+        let kept = limit.saturating_sub(self.text.len());
+        self.text
+            .extend_from_slice(bytes.get(..kept).unwrap_or(bytes));
+    }
+
+    /// Returns the unread bytes: at least `LOOKAHEAD_BYTES`, unless the source ends first.
+    fn ahead(&mut self) -> &[u8] {
+        while self.unread.len() < LOOKAHEAD_BYTES && self.end.is_none() {
+            self.buffer.copy_within(self.unread.clone(), 0);
+            self.unread = 0..self.unread.len();
+            let free = self.buffer.get_mut(self.unread.end..).unwrap_or_default();
+            match self.source.read(free) {
+                Ok(0) => self.end = Some(Ok(())),
+                Ok(count) => self.unread.end += count,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => self.end = Some(Err(error)),
+            }
+        }
+        self.buffer.get(self.unread.clone()).unwrap_or_default()
+    }
+}
+
+fn is_word(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$' | 0x80..)
+}

@@ -1,0 +1,239 @@
+//! Tests of the dump reader, from bytes to entries, warnings and errors.
+
+use proptest::prelude::*;
+
+use super::super::fuzzing::{self, Trickle};
+use super::super::tests::describe;
+use super::super::{Mark, Purpose};
+use super::*;
+
+const POSTGRES: &str = include_str!("../../../../../fuzz/corpus/marks/pg_dump");
+const MYSQL: &str = include_str!("../../../../../fuzz/corpus/marks/mysqldump");
+
+fn parse(dialect: Dialect, mut source: impl Read) -> Result<(Vec<Mark>, Vec<String>), String> {
+    let mut list = List::new("f", Purpose::Marks, Vec::new());
+    read(&mut source, dialect, &mut list).map_err(|error| error.to_string())?;
+    list.finish().map_err(|error| error.to_string())
+}
+
+/// Returns the entries and the warnings, or the error.
+fn outcome(text: &str) -> String {
+    match parse(detect(text).unwrap(), text.as_bytes()) {
+        Ok((marks, warnings)) => describe(&marks) + &warnings.concat(),
+        Err(error) => error,
+    }
+}
+
+#[test]
+fn dumps_give_their_counters_and_nothing_from_data_or_function_bodies() {
+    for (text, expected) in [
+        (
+            POSTGRES,
+            "order=2001 cart=9 hilo=100@1+50 north.bills=6<32767 User_Id_seq=10@1+5<2147483647",
+        ),
+        (
+            MYSQL,
+            "odd=101@1+2 even=101@2+2 user_seq=1000 s=50000@1+50 empty=0 t=2<4294967295",
+        ),
+        (
+            "SET search_path = north, pg_catalog; CREATE SEQUENCE a; CREATE SEQUENCE public.a;
+             SELECT setval('a', 5); ALTER SEQUENCE public.a RESTART WITH 9;",
+            "north.a=5 a=8",
+        ),
+        (
+            "CREATE SEQUENCE a; SELECT setval('a', 9); CREATE SEQUENCE a INCREMENT 2; SELECT setval('a', 4);",
+            "a=9 a=5@2+2",
+        ),
+        (
+            "CREATE TABLE `t` (`id` int) ENGINE=InnoDB; INSERT INTO `t` VALUES (1);
+             ALTER TABLE `t` MODIFY `id` int AUTO_INCREMENT, AUTO_INCREMENT=7;",
+            "t=6",
+        ),
+    ] {
+        assert_eq!(outcome(text), expected);
+        assert_eq!(outcome(&text.replace('\n', "\r\n")), expected);
+    }
+}
+
+#[test]
+fn dump_that_is_cut_anywhere_is_rejected() {
+    for (text, opening, dialect) in [
+        (POSTGRES, "\\restrict", Dialect::Postgres),
+        (MYSQL, "/*!40101", Dialect::Mysql),
+    ] {
+        for end in text.find(opening).unwrap()..text.trim_end().len() {
+            let error = parse(dialect, &text.as_bytes()[..end]).unwrap_err();
+
+            assert!(error.contains("truncated"), "{}: {error}", &text[..end]);
+        }
+    }
+}
+
+#[test]
+fn missing_position_is_reported_with_its_cause() {
+    for (text, cause) in [
+        ("CREATE SEQUENCE a;", "--schema-only: \"a\""),
+        ("CREATE SEQUENCE a CYCLE; SELECT setval('a', 1);", "cycle"),
+        (
+            "CREATE SEQUENCE a INCREMENT -1; SELECT setval('a', 1);",
+            "descend",
+        ),
+        ("SELECT setval('\"a b\"', 1);", "invalid names: \"a b\""),
+        ("SELECT setval('a', max(id)) FROM t;", "not understood"),
+        ("SELECT setval('a', 1), setval('b', 2);", "not understood"),
+        ("CREATE TABLE t (id int);", "has no marks"),
+        ("CREATE TABLE `t` (`id` int);", "--skip-opt"),
+        ("INSERT INTO `t` VALUES (1);", "--no-create-info"),
+        (
+            "CREATE TABLE `t` (`id` int AUTO_INCREMENT) ENGINE=InnoDB;",
+            "or edited: \"t\"",
+        ),
+        (
+            "CREATE TABLE `t` (`next_val` int) ENGINE=InnoDB;",
+            "without data: \"t\"",
+        ),
+        ("/*!40101 SET NAMES gbk */;", "utf8mb4"),
+        ("SELECT setval('a', 1);", "--data-only"),
+        (
+            "INSERT INTO leaf_alloc VALUES ('a', 1); SELECT setval('a', 1);",
+            "\"leaf_alloc\" are not imported",
+        ),
+        (
+            "CREATE TABLE t (k text, next_val int); SELECT setval('a', 1);",
+            "\"t\" are not imported",
+        ),
+    ] {
+        assert!(outcome(text).contains(cause), "{text}: {}", outcome(text));
+    }
+    let edited = MYSQL.replace("`t` VALUES", "`empty` VALUES");
+    assert!(outcome(&edited).contains("or edited: \"empty\""));
+}
+
+#[test]
+fn list_is_not_taken_for_a_dump() {
+    for text in [
+        "-- marks\nsequence;at_least\na;1",
+        "SET lock_timeout = 1;\nsequence,at_least\na,1",
+        "SET\nbiz_tag;max_id\na;1",
+    ] {
+        assert_eq!(detect(text), None, "{text}");
+    }
+}
+
+#[test]
+fn data_and_counter_tables_can_be_longer_than_the_kept_text() {
+    let long = "x".repeat(2 * TEXT_BYTES_MAX);
+    let rows = format!("('a',1,'{}'),", "y".repeat(2000)).repeat(2000);
+    let text = format!(
+        "CREATE TABLE `leaf` (`biz_tag` text, `max_id` int, `note` text) ENGINE=InnoDB;
+         INSERT INTO `leaf` VALUES {rows}('last',7,'{long}');"
+    );
+
+    assert!(outcome(&text).ends_with("a=1 last=7"));
+    assert!(
+        outcome(&format!(
+            "COPY t (a) FROM stdin;\n{long}\n\\.\nSELECT setval('a', 7);"
+        ))
+        .starts_with("a=7")
+    );
+}
+
+#[test]
+fn read_error_is_not_taken_for_the_end() {
+    let directory = std::fs::File::open(".").unwrap();
+
+    let error = parse(Dialect::Postgres, POSTGRES.as_bytes().chain(directory)).unwrap_err();
+
+    assert!(error.contains("directory"), "{error}");
+}
+
+/// Generates bytes that are rich in SQL's delimiters.
+fn data() -> impl Strategy<Value = Vec<u8>> {
+    let pieces = [
+        "'",
+        "\"",
+        "`",
+        "\\",
+        ";",
+        "\n",
+        "\r",
+        "\t",
+        "(",
+        ")",
+        "$$",
+        "$a",
+        "--",
+        "/*",
+        "/*!",
+        "*/",
+        "#",
+        "E",
+        "\n\\.\n",
+        "\nDELIMITER ;\n",
+        ";SELECT setval('fake', 1);",
+    ];
+    let piece = prop::sample::select(pieces.to_vec()).prop_map(|text| text.as_bytes().to_vec());
+    let piece = prop_oneof![8 => piece, 1 => any::<u8>().prop_map(|byte| vec![byte]), 1 => Just(vec![b'x'; 340])];
+    prop::collection::vec(piece, 0..40).prop_map(|pieces| pieces.concat())
+}
+
+fn escape(data: &[u8], escapes: &[(u8, &str)]) -> Vec<u8> {
+    let escaped = |byte: &u8| match escapes.iter().find(|(other, _)| other == byte) {
+        Some((_, text)) => text.as_bytes().to_vec(),
+        None => vec![*byte],
+    };
+    data.iter().flat_map(escaped).collect()
+}
+
+proptest! {
+    #[test]
+    fn data_never_changes_the_marks(data in data()) {
+        let standard = escape(&data, &[(b'\'', "''")]);
+        let escaped = escape(&data, &[(b'\'', "\\'"), (b'\\', "\\\\")]);
+        let copied = escape(&data, &[(b'\n', "\\n"), (b'\r', "\\r"), (b'\\', "\\\\")]);
+        for (dialect, before, data, after) in [
+            (Dialect::Postgres, "INSERT INTO t VALUES ('", &standard, "');"),
+            (Dialect::Postgres, "COMMENT ON TABLE t IS E'", &escaped, "';"),
+            (Dialect::Postgres, "COPY t (a) FROM stdin;\n", &copied, "\n\\.\n"),
+            (Dialect::Postgres, "CREATE FUNCTION f() AS $body$", &data, "$body$;"),
+            (Dialect::Mysql, "CREATE TABLE t (a text COMMENT '", &escaped, "') ENGINE=x;"),
+            (Dialect::Mysql, "CREATE TABLE t (a text) ENGINE=x; INSERT INTO t VALUES ('", &escaped, "');"),
+            (Dialect::Mysql, "DELIMITER ;;\n/*!50003 SET @a = '", &escaped, "' */;;\nDELIMITER ;\n"),
+        ] {
+            let end = "CREATE SEQUENCE s; SELECT setval(s, 7);";
+            let bytes = [before.as_bytes(), data, after.as_bytes(), end.as_bytes()].concat();
+
+            let (marks, _) = parse(dialect, Trickle(&bytes)).unwrap();
+
+            prop_assert_eq!(describe(&marks), "s=7", "{}", before);
+        }
+    }
+
+    #[test]
+    fn damaged_dump_gives_one_result_however_its_bytes_arrive(data in data(), at in 0..1000_usize) {
+        for text in [POSTGRES, MYSQL] {
+            let (before, after) = text.as_bytes().split_at(at);
+            fuzzing::marks(&[before, &data, after].concat());
+        }
+    }
+
+    #[test]
+    fn sequence_continues_with_the_next_value_of_its_source(
+        value in 1..1_u64 << 62,
+        shift in 0..62_u32,
+        increment in 1..1000_u64,
+        is_called: bool,
+    ) {
+        let value = (value >> shift).max(1);
+        let text = format!("CREATE SEQUENCE s INCREMENT {increment}; SELECT setval('s', {value}, {is_called});");
+        let next = value + if is_called { increment } else { 0 };
+
+        let (marks, _) = parse(Dialect::Postgres, text.as_bytes()).unwrap();
+
+        let body = &marks[0].body;
+        let setting = |number: Option<highwater_common::wire::Number>| number.map_or(1, |n| n.get().unwrap());
+        prop_assert_eq!(body.at_least.get(), Some(next - 1));
+        prop_assert_eq!(setting(body.increment), increment);
+        prop_assert_eq!((next - setting(body.start)) % increment, 0);
+    }
+}
