@@ -94,6 +94,7 @@ install_test_packages() {
     [[ -e /usr/share/java/mariadb-java-client.jar ]] || wanted+=(libmariadb-java)
     [[ -e /usr/share/java/postgresql.jar ]] || wanted+=(libpostgresql-jdbc-java)
     command -v go >/dev/null || wanted+=(golang-go)
+    [[ -d /usr/share/php/Predis ]] || wanted+=(php-predis)
     [[ -e /usr/share/java/HikariCP.jar ]] || wanted+=(libhikaricp-java libslf4j-java)
     # The framework tests use these libraries.
     [[ -e /usr/share/java/spring3-jdbc.jar ]] || wanted+=(libspring-jdbc-java)

@@ -1,6 +1,7 @@
 //! The front ends that speak the protocols of other systems, driven by those systems' own clients.
 
 mod closing;
+mod failover;
 mod frameworks;
 mod mysql;
 mod postgres;

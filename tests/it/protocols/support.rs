@@ -19,7 +19,7 @@ use crate::support::node::{
 use crate::support::timeouts::WAIT_TIMEOUT;
 
 /// The arguments that enable every protocol on a free port.
-const LISTEN: [&str; 6] = [
+pub(super) const LISTEN: [&str; 6] = [
     "--redis-listen=127.0.0.1:0",
     "--sentinel-listen=127.0.0.1:0",
     "--mysql-listen=127.0.0.1:0",

@@ -1,16 +1,14 @@
 // Drives Highwater with ioredis or node-redis.
 //
-// Usage: redis_client.cjs ioredis|node-redis commands REDIS_PORT SENTINEL_PORT
-//        redis_client.cjs ioredis|node-redis failover SENTINEL_PORT...
+// Usage: redis_client.cjs ioredis|node-redis REDIS_PORT SENTINEL_PORT
 //
-// `failover` prints one id per line of input. TOKEN and CA enable authentication and TLS.
+// TOKEN and CA enable authentication and TLS.
 
 const assert = require("node:assert/strict");
 const fs = require("node:fs");
-const readline = require("node:readline");
 
 const host = "127.0.0.1";
-const [name, mode, ...ports] = process.argv.slice(2);
+const [name, ...ports] = process.argv.slice(2);
 const password = process.env.TOKEN;
 const tls = password && { ca: fs.readFileSync(process.env.CA) };
 const socket = tls ? { tls: true, ...tls } : {};
@@ -75,12 +73,4 @@ async function commands() {
   console.log("ok");
 }
 
-/** @returns {Promise<void>} */
-async function failover() {
-  const client = await library.sentinel(addresses);
-  for await (const _ of readline.createInterface({ input: process.stdin })) {
-    console.log(String(await client.incr("ids")));
-  }
-}
-
-({ commands, failover })[mode]().then(() => process.exit(0));
+commands().then(() => process.exit(0));

@@ -1,9 +1,8 @@
 """Drives Highwater with redis-py.
 
-Usage: redis_client.py resp2|resp3 commands REDIS_PORT SENTINEL_PORT
-       redis_client.py resp2|resp3 failover SENTINEL_PORT...
+Usage: redis_client.py resp2|resp3 REDIS_PORT SENTINEL_PORT
 
-`failover` prints one id per line of input. TOKEN and CA enable authentication and TLS.
+TOKEN and CA enable authentication and TLS.
 """
 
 import os
@@ -13,7 +12,7 @@ from typing import Any
 import redis
 
 HOST = "127.0.0.1"
-name, mode, *ports = sys.argv[1:]
+name, *ports = sys.argv[1:]
 token = os.environ.get("TOKEN")
 tls: dict[str, Any] = {"ssl": True, "ssl_ca_certs": os.environ["CA"]} if token else {}
 options: dict[str, Any] = {"protocol": int(name[-1]), "password": token, **tls}
@@ -47,10 +46,4 @@ def commands() -> None:
     print("ok")
 
 
-def failover() -> None:
-    client = through_sentinel(ports)
-    for _ in sys.stdin:
-        print(client.incr("ids"), flush=True)
-
-
-{"commands": commands, "failover": failover}[mode]()
+commands()

@@ -1,15 +1,9 @@
 //! Unmodified Redis clients.
 
-use std::collections::BTreeSet;
-use std::process::Stdio;
-
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::Command;
-use tokio::time::timeout;
 
 use super::Wire;
-use crate::protocols::support::{Server, address, client_program, run, three_nodes};
-use crate::support::timeouts::WAIT_TIMEOUT;
+use crate::protocols::support::{Server, client_program, run};
 
 /// Each program, and the library that it uses.
 const LIBRARIES: [(&str, &str); 4] = [
@@ -35,7 +29,7 @@ async fn run_libraries(server: &Server, token: Option<&str>) {
     for (program, library) in LIBRARIES {
         let mut command = client_program(program);
         let ports = ["redis", "sentinel"].map(|name| server.address(name).port().to_string());
-        command.args([library, "commands"]).args(ports);
+        command.arg(library).args(ports);
         if let Some(token) = token {
             command.env("TOKEN", token).env("CA", server.path("ca.crt"));
         }
@@ -77,54 +71,4 @@ async fn redis_cli_and_redis_benchmark_lease() {
     // The benchmark may send a few more commands than it counts.
     let leased: u64 = cli("GET counter:__rand_int__").await.parse().unwrap();
     assert!(4_000 <= leased, "{leased}");
-}
-
-#[tokio::test]
-async fn libraries_fail_over_through_sentinel_when_their_node_is_killed() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
-    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
-    let listener = |id, name| address(cluster.data_dir(id).unwrap(), name);
-    let mut wire = Wire::connect(listener(leader, "redis")).await;
-    wire.expect(&[("SET ids 0", "+OK")]).await;
-    // The clients use the first sentinel, so they lose their node and the leader together.
-    let mut nodes = cluster.ids();
-    nodes.sort_by_key(|id| *id != leader);
-    let ports = nodes
-        .iter()
-        .map(|id| listener(*id, "sentinel").port().to_string());
-    let ports: Vec<String> = ports.collect();
-    let mut clients = LIBRARIES.map(|(program, library)| {
-        let mut command = client_program(program);
-        command.args([library, "failover"]).args(&ports);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.kill_on_drop(true).spawn().unwrap();
-        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        (library, child, lines)
-    });
-    let mut lease_from_each = async || {
-        for (_, child, _) in &mut clients {
-            child
-                .stdin
-                .as_mut()
-                .unwrap()
-                .write_all(b"\n")
-                .await
-                .unwrap();
-        }
-        let mut ids = BTreeSet::new();
-        for (library, _, lines) in &mut clients {
-            let line = timeout(WAIT_TIMEOUT, lines.next_line())
-                .await
-                .expect(library);
-            assert!(ids.insert(line.unwrap().expect(library).parse::<u64>().unwrap()));
-        }
-        ids
-    };
-    let before = lease_from_each().await;
-
-    cluster.kill(&[leader]).await.unwrap();
-
-    let after = lease_from_each().await;
-    assert!(before.last() < after.first(), "{before:?} {after:?}");
 }
