@@ -82,7 +82,7 @@ impl Server {
     }
 
     /// Starts a node with tokens but without TLS, for tests that write a protocol by hand.
-    pub(crate) async fn start_with_tokens() -> Self {
+    pub(crate) async fn start_with_tokens(arguments: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let mut generate = highwater_command("token generate --out admin.token".split(' '));
         run(generate.current_dir(&directory)).await;
@@ -90,7 +90,7 @@ impl Server {
             "--admin-token-file=admin.token",
             "--leaf-token-file=admin.token",
         ];
-        Self::start_in(directory, "http", &tokens).await
+        Self::start_in(directory, "http", &[&tokens[..], arguments].concat()).await
     }
 
     async fn start_in(directory: TempDir, scheme: &'static str, more: &[&str]) -> Self {
@@ -230,4 +230,12 @@ pub(crate) fn client_program(file: &str) -> Command {
         .env("CLASSPATH", jars.join(":"));
     command.arg(path);
     command
+}
+
+/// Splits a transcript into its clients. Each has a name and the statements that it sends.
+pub(crate) fn transcript_clients(transcript: &str) -> impl Iterator<Item = (&str, Vec<&str>)> {
+    transcript.split("\n\n").skip(1).map(|section| {
+        let mut lines = section.lines();
+        (lines.next().unwrap(), lines.collect())
+    })
 }

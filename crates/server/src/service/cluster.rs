@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::error::unexpected_outcome;
 use super::{Caller, Permission, RequestContext, Service, ServiceError, ServiceHandle, now_ms};
 use crate::batcher::SubmitError;
-use crate::consensus::{ClusterView, Leader, MemberChange, MemberChangeOutcome};
+use crate::consensus::{ClusterView, MemberChange, MemberChangeOutcome};
 use crate::store::{Backup, DiskState};
 use crate::table::{Command, FeatureLevel, NodeInfo, Outcome, RestoreSteps};
 use crate::telemetry::metrics::Load;

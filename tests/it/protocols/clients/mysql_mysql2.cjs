@@ -21,8 +21,7 @@ async function main([host, port, ca, password = "unused"]) {
     console.log(`${ticket.insertId} ${last} ${block.insertId} ${next} ${error.errno}`);
 
     await clear[method]();
-    const [rows] = await connection[method]("SELECT LASTVAL(Tickets64) a, LAST_INSERT_ID() b");
-    assert.deepEqual(rows, [{ a: null, b: 0 }]);
+    assert.equal(await value(method, "SELECT LASTVAL(Tickets64)"), null);
   }
   await connection.end();
 }

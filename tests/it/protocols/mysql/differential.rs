@@ -7,7 +7,7 @@ use crate::support::databases::maria_db;
 /// Queries with identical results.
 const SAME: &[&str] = &[
     "USE tickets",
-    "SELECT DATABASE(), LAST_INSERT_ID()",
+    "SELECT DATABASE(), 1+1 AS result",
     CREATE_TICKETS,
     CREATE_TICKETS,
     TAKE_TICKET,
@@ -37,6 +37,10 @@ const SAME: &[&str] = &[
     "DROP SEQUENCE missing",
     "DROP SEQUENCE IF EXISTS missing; DROP SEQUENCE s",
     "SELECT NEXTVAL(s)",
+    "CREATE SEQUENCE done; DO SETVAL(done, 500, 0); SELECT NEXTVAL(done)",
+    "INSERT INTO counters (name, id) VALUES ('photos', LAST_INSERT_ID(2)) \
+     ON DUPLICATE KEY UPDATE id = LAST_INSERT_ID(id + 2); SELECT LAST_INSERT_ID()",
+    "SET @saved = @@sql_mode; SET sql_mode = @saved; DROP TABLE IF EXISTS missing",
     "SELEKT 1",
     "SELECT 'unclosed",
     "SELECT NEXTVAL(?)",
@@ -136,7 +140,7 @@ const DIFFERENT: &[[&str; 3]] = &[
     [
         "SELECT SETVAL(s, 201) a; SELECT NEXTVAL(s) a",
         "a bigint: [[201]]; a bigint: [[206]]",
-        "a bigint: [[201]]; a bigint: [[205]]",
+        "a bigint: [[201]]; a bigint: [[210]]",
     ],
     ["SELECT NEXT 2 VALUES FROM s", "error 1064", "error 1210"],
     [
@@ -193,7 +197,7 @@ async fn results_match_mariadb_except_for_the_documented_differences() {
     let directory = tempfile::tempdir().unwrap();
     let (database, server) = tokio::join!(maria_db(directory.path(), "real"), Server::start(&[]));
     let counters = "CREATE TABLE counter (id bigint); INSERT INTO counter VALUES (0);
-        CREATE TABLE counters (name text, id bigint, version int);
+        CREATE TABLE counters (name varchar(9) UNIQUE, id bigint, version int);
         INSERT INTO counters VALUES ('photos', 0, 0)";
     database.recreate("tickets", counters).await;
     server.cli("sequence create counter").await;

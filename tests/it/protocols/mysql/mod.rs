@@ -1,5 +1,6 @@
 //! The MySQL front end.
 
+mod applications;
 mod clients;
 mod differential;
 mod packets;

@@ -103,6 +103,24 @@ impl Client {
 }
 
 #[tokio::test]
+async fn client_that_could_not_load_the_plugin_is_switched_to_it_again() {
+    let server = Server::start(&[]).await;
+    let mut client = Client::connect(&server).await;
+
+    let response = [&[0, 0x82][..], &[0; 30], b"app\0\0dummy_fallback_auth\0"];
+    client.send(1, &response.concat()).await;
+
+    assert!(
+        client
+            .receive()
+            .await
+            .starts_with(b"\xfecaching_sha2_password")
+    );
+    client.send(3, &[]).await;
+    client.expect_ok().await;
+}
+
+#[tokio::test]
 async fn oversized_packet_is_rejected_by_its_header() {
     let server = Server::start(&[]).await;
     let mut largest = Client::login(&server).await;

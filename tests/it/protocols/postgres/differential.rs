@@ -20,6 +20,15 @@ SELECT nextval('a')
 select NEXTVAL('A'), pg_catalog.nextval('public.a'::regclass) AS "Id", nextval('"a"'::text) id
 SELECT nextval(CAST('postgres.public.a' AS regclass)) /* a /* nested */ comment */; -- another
 SELECT nextval('c--d'), lastval(), currval('a')
+SELECT nextval('a') AS v LIMIT 1
+SELECT nextval('a')::text, CAST(nextval('a') AS integer), nextval('a')::smallint id
+SELECT * FROM nextval('a')
+SELECT last_value, is_called FROM public.a
+SELECT last_value, is_called FROM "B"
+SELECT last_value FROM missing
+SELECT 1+1 AS result
+SELECT * FROM current_schema()
+ALTER SEQUENCE a OWNER TO postgres; ALTER TABLE a OWNER TO postgres; SET SESSION AUTHORIZATION DEFAULT
 SELECT nextval('B')
 SELECT nextval('a b')
 SELECT nextval('a
@@ -90,7 +99,7 @@ DROP SEQUENCE d; CREATE SEQUENCE d; SELECT nextval('d') | D(1) | D(10)
 CREATE SEQUENCE cycling CYCLE | C(CREATE SEQUENCE) | E(0A000)
 CREATE SEQUENCE falling INCREMENT -1 | C(CREATE SEQUENCE) | E(0A000)
 CREATE SEQUENCE \"a b\" | C(CREATE SEQUENCE) | E(42602)
-CREATE SEQUENCE e INCREMENT 10; SELECT setval('e', 25); SELECT nextval('e') | D(35) | D(31)
+CREATE SEQUENCE e INCREMENT 10; SELECT setval('e', 25); SELECT nextval('e') | D(35) | D(41)
 CREATE SEQUENCE f START 100; SELECT setval('f', 5); SELECT nextval('f') | D(6) | D(100)
 SELECT setval('f', 9007199254740992) | D(9007199254740992) | E(22003)
 SELECT setval('f', nextval('f') + 9) | C(SELECT 1) | E(0A000)
@@ -100,6 +109,8 @@ CREATE SEQUENCE h MAXVALUE 2 | C(CREATE SEQUENCE) | C(CREATE SEQUENCE)
 SELECT nextval('h') FROM generate_series(1, 3) | E(2200H) | E(2200H)
 SELECT nextval('h') | E(2200H) | D(1)
 CREATE SEQUENCE shop.i | E(3F000) | C(CREATE SEQUENCE)
+CREATE SEQUENCE IF NOT EXISTS a INCREMENT 50 | C(CREATE SEQUENCE) | E(0A000)
+CREATE SEQUENCE j START 40000; SELECT nextval('j')::smallint | E(22003) | E(40003)
 SELEC 1 | E(42601) | E(0A000)
 BEGIN; RELEASE missing | E(3B001) | C(RELEASE)
 ROLLBACK; SET TIME ZONE 'Asia/Tokyo'; SHOW TIME ZONE | D(Asia/Tokyo) | D(UTC)
@@ -136,6 +147,15 @@ fn extended() -> Vec<Vec<u8>> {
         ]),
         synced(&[
             parse("", "SELECT 7", &[]),
+            bind("", "", 1, &[]),
+            all.clone(),
+        ]),
+        synced(&[
+            parse(
+                "",
+                "SELECT nextval('a')::text, nextval('a')::int2, 1::int8",
+                &[],
+            ),
             bind("", "", 1, &[]),
             all.clone(),
         ]),

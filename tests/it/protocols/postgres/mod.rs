@@ -1,5 +1,6 @@
 //! The PostgreSQL front end.
 
+mod applications;
 mod clients;
 mod differential;
 mod messages;

@@ -1,5 +1,6 @@
 //! A raw PostgreSQL client that summarizes replies as text, such as `D(1) C(SELECT 1) Z(I)`.
 
+use std::net::SocketAddr;
 use std::path::Path;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader};
@@ -16,8 +17,11 @@ pub(super) struct Wire<S>(BufReader<S>);
 impl Wire<TcpStream> {
     /// Connects without sending anything.
     pub(super) async fn open(server: &Server) -> Self {
-        let stream = TcpStream::connect(server.address("postgres")).await;
-        Self(BufReader::new(stream.unwrap()))
+        Self::open_at(server.address("postgres")).await
+    }
+
+    pub(super) async fn open_at(address: SocketAddr) -> Self {
+        Self(BufReader::new(TcpStream::connect(address).await.unwrap()))
     }
 
     pub(super) async fn highwater(server: &Server) -> Self {
@@ -33,7 +37,7 @@ impl Wire<UnixStream> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
-    async fn log_in(mut self) -> Self {
+    pub(super) async fn log_in(mut self) -> Self {
         assert_eq!(self.ask(&startup(VERSION_3, "")).await, "R(0) K Z(I)");
         self
     }

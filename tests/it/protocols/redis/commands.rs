@@ -62,10 +62,10 @@ async fn daily_counter_ignores_expiry_and_fails_once_purged() {
     server.cli(purge).await;
 
     wire.expect(&[
-        ("INCR order:20251231", "-ERR"),
+        ("INCR order:20251231", "-REFUSED"),
         ("GET order:20251231", "$-1"),
-        ("SET order:20251231 0", "-ERR"),
-        ("SETNX order:20251231 0", "-ERR"),
+        ("SET order:20251231 0", "-REFUSED"),
+        ("SETNX order:20251231 0", "-REFUSED"),
         ("INCR order:20260101", ":2"),
     ])
     .await;
@@ -90,7 +90,10 @@ async fn set_rejects_a_value_below_the_start_and_does_not_revive_a_retired_seque
     wire.expect(&[
         ("SET a 100", "+OK"),
         ("SET a 99", "-ERR cannot set a to 99, because it is at 100"),
-        ("SET huge 9007199254740991", "-ERR max_value"),
+        (
+            "SET huge 9007199254740991",
+            "-ERR the sequence would have no id",
+        ),
     ])
     .await;
 
@@ -98,8 +101,8 @@ async fn set_rejects_a_value_below_the_start_and_does_not_revive_a_retired_seque
 
     wire.expect(&[
         ("SETNX a 0", ":0"),
-        ("SET a 200", "-ERR"),
-        ("INCR a", "-ERR"),
+        ("SET a 200", "-REFUSED"),
+        ("INCR a", "-REFUSED"),
     ])
     .await;
 }
@@ -183,7 +186,7 @@ async fn expiry_is_ignored_only_under_a_prefix_that_allows_it() {
 
 #[tokio::test]
 async fn every_command_needs_a_valid_token_with_its_scope() {
-    let server = Server::start_with_tokens().await;
+    let server = Server::start_with_tokens(&[]).await;
     let mut wire = Wire::connect(server.address("redis")).await;
     server.cli("sequence create a").await;
     let token = server.create_token("app", "--scope lease:a*").await;
@@ -227,7 +230,7 @@ async fn every_command_needs_a_valid_token_with_its_scope() {
 
 #[tokio::test]
 async fn repeated_leases_in_a_pipeline_each_need_the_scope_and_the_request_quota() {
-    let server = Server::start_with_tokens().await;
+    let server = Server::start_with_tokens(&[]).await;
     let mut wire = Wire::connect(server.address("redis")).await;
     server.cli("sequence create a").await;
     let options = "--scope lease:a --requests-per-second 10";

@@ -22,7 +22,7 @@ const SAME: &str = "PING; ping text; ECHO text; ECHO; SELECT 0; SELECT x; CLIENT
 const DIFFERENT: &[(&str, &str, &str)] = &[
     ("SET k 10", "+OK", "+OK"),
     ("INCR unknown", ":1", "-ERR"),
-    ("INCR {k}", ":1", "-ERR"),
+    ("INCR k/1", ":1", "-ERR"),
     ("SET k 5", "+OK", "-ERR"),
     ("SET t text", "+OK", "-ERR"),
     ("SET t -1", "+OK", "-ERR"),

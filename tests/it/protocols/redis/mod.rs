@@ -1,6 +1,7 @@
 //! The Redis front end and its Sentinel emulation.
 
 mod commands;
+mod counters;
 mod differential;
 mod real_clients;
 mod sentinel;
@@ -74,7 +75,8 @@ fn assert_reply(command: &str, reply: &str, expected: &str) {
     assert!(is_expected, "{command}: got {reply:?}, not {expected:?}");
 }
 
-/// Encodes words that are separated by spaces as an array of bulk strings.
+/// Encodes words that are separated by spaces as an array of bulk strings. A script must separate
+/// its own words with tabs.
 fn encode(command: &str) -> String {
     let words = command.split(' ');
     let words = words.map(|word| format!("${}\r\n{word}\r\n", word.len()));

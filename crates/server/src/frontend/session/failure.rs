@@ -68,7 +68,8 @@ impl From<ServiceError> for Failure {
         // The service's hints name HTTP routes and headers, which these clients do not use.
         let hint = match kind.code {
             ProblemCode::UnknownSequence => {
-                "check the name, or create it with highwater sequence create"
+                "check the name; use highwater sequence import for a counter that has issued ids, \
+                 and highwater sequence create for a new one"
             }
             ProblemCode::TimedOut | ProblemCode::LeaderLost => {
                 "retry; a repeated lease may leave a gap, but never a duplicate"

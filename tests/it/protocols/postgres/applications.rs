@@ -1,0 +1,189 @@
+//! What frameworks, pools and dumps send.
+
+use std::fs;
+
+use tokio::net::TcpStream;
+use tokio::process::Command;
+
+use super::wire::{VERSION_3, Wire, bind, execute, message, parse, query, startup, synced};
+use crate::protocols::support::{Server, address, run, three_nodes, transcript_clients};
+use crate::support::cluster::wait_for_readyz;
+use crate::support::databases::postgres;
+
+/// Runs queries, and checks that the reply to each contains the given text.
+async fn expect(wire: &mut Wire<TcpStream>, exchanges: &[(&str, &str)]) {
+    for (sql, expected) in exchanges {
+        let reply = wire.ask(&query(sql)).await;
+        assert!(reply.contains(expected), "{sql}: {reply}");
+    }
+}
+
+#[tokio::test]
+async fn replayed_statements_of_each_client_succeed_and_take_the_next_id() {
+    let server = Server::start(&[]).await;
+    server.cli("sequence create ids").await;
+
+    for ((client, statements), id) in transcript_clients(include_str!("clients.txt")).zip(1..) {
+        let mut wire = Wire::highwater(&server).await;
+        let mut reply = String::new();
+        for sql in statements {
+            let request = if sql.contains("$1") {
+                synced(&[
+                    parse("", sql, &[]),
+                    bind("", "", 0, &[b"hstore"]),
+                    execute("", 0),
+                ])
+            } else {
+                query(sql)
+            };
+            reply = wire.ask(&request).await;
+            assert!(!reply.contains("E("), "{client}: {sql}: {reply}");
+        }
+        assert!(reply.contains(&format!("D({id})")), "{client}: {reply}");
+    }
+}
+
+#[tokio::test]
+async fn next_value_is_a_whole_increment_above_every_value_that_was_in_use() {
+    let server = Server::start(&["--auto-create-prefix", "pooled* increment=50"]).await;
+
+    expect(
+        &mut Wire::highwater(&server).await,
+        &[
+            (
+                "CREATE SEQUENCE s INCREMENT 50; SELECT setval('s', 1000)",
+                "D(1000)",
+            ),
+            ("SELECT setval('s', 1000); SELECT nextval('s')", "D(1051)"),
+            ("SELECT setval('s', 1051); SELECT nextval('s')", "D(1101)"),
+            (
+                "SELECT setval('s', 1151, false); SELECT nextval('s')",
+                "D(1151)",
+            ),
+            (
+                "DROP SEQUENCE s; CREATE SEQUENCE s; SELECT nextval('s')",
+                "D(1201)",
+            ),
+            ("SELECT nextval('s')", "D(1202)"),
+            (
+                "DROP SEQUENCE s; CREATE SEQUENCE s INCREMENT 100; SELECT nextval('s')",
+                "D(1401)",
+            ),
+            (
+                "SELECT setval('pooled', 1000); SELECT nextval('pooled')",
+                "D(1051)",
+            ),
+        ],
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn mark_that_was_imported_with_the_default_schema_protects_every_spelling() {
+    let server = Server::start(&[]).await;
+    fs::write(
+        server.path("marks.csv"),
+        "sequence,at_least\npublic.carts,5000\n",
+    )
+    .unwrap();
+    server.cli("sequence import marks.csv").await;
+
+    expect(
+        &mut Wire::highwater(&server).await,
+        &[
+            ("CREATE SEQUENCE IF NOT EXISTS public.carts", "N(42P07)"),
+            (
+                "SELECT nextval('public.carts'), nextval('Carts')",
+                "D(5001,5002)",
+            ),
+        ],
+    )
+    .await;
+
+    assert_eq!(server.cli("lease public.carts").await, "5003 5003");
+}
+
+#[tokio::test]
+async fn lease_token_creates_and_lists_only_the_sequences_of_its_rule() {
+    let rule = [
+        "--auto-create",
+        "--auto-create-prefix",
+        "shop_* max_value=9",
+    ];
+    let server = Server::start_with_tokens(&rule).await;
+    server.cli("sequence create hidden").await;
+    let token = server.create_token("app", "--scope lease:shop*").await;
+    let mut wire = Wire::open(&server).await;
+    wire.send(&startup(VERSION_3, "")).await;
+    wire.ask(&message(b'p', format!("{token}\0"))).await;
+
+    expect(
+        &mut wire,
+        &[
+            ("SELECT nextval('shop_a')", "D(1)"),
+            (
+                "CREATE SEQUENCE shop_b START 5; SELECT nextval('shop_b')",
+                "D(5)",
+            ),
+            ("CREATE SEQUENCE shop_c MAXVALUE 10", "E(42501)"),
+            ("CREATE SEQUENCE shop_c INCREMENT 2", "E(42501)"),
+            ("CREATE SEQUENCE shopping", "E(42501)"),
+            ("SELECT nextval('shopping')", "E(42P01)"),
+            (
+                "SELECT * FROM information_schema.sequences",
+                "D(null,null,shop_a,1,1,9,1) D(null,null,shop_b,5,5,9,1) C(SELECT 2)",
+            ),
+        ],
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn node_without_a_quorum_rejects_logins_and_closes_connections_that_check_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    let data_dir = cluster.data_dir(1).unwrap().to_owned();
+    let open = async || Wire::open_at(address(&data_dir, "postgres")).await;
+    let checks = ["", "SELECT 1", "SHOW transaction_read_only"];
+    let mut connections = Vec::new();
+    for _ in checks {
+        connections.push(open().await.log_in().await);
+    }
+
+    cluster.kill(&[2, 3]).await.unwrap();
+    let api = format!("http://{}", address(&data_dir, "api"));
+    wait_for_readyz(&api, 503, "no leader\n").await;
+
+    for (wire, check) in connections.iter_mut().zip(checks) {
+        wire.send(&query(check)).await;
+    }
+    let login = open().await.ask(&startup(VERSION_3, "")).await;
+    assert_eq!(login, "E(FATAL,57P03) closed");
+    for mut wire in connections {
+        assert_eq!(wire.read_until('Z').await, "E(FATAL,57P03) closed");
+    }
+}
+
+#[tokio::test]
+async fn replayed_dump_sets_the_position_of_each_kind_of_sequence() {
+    let directory = tempfile::tempdir().unwrap();
+    let (database, server) = tokio::join!(postgres(directory.path(), "real"), Server::start(&[]));
+    let schema = "CREATE TABLE a (id serial); CREATE TABLE b (id int GENERATED ALWAYS AS IDENTITY);
+        CREATE UNLOGGED SEQUENCE c INCREMENT 50; CREATE SEQUENCE d START 7;
+        INSERT INTO a DEFAULT VALUES; INSERT INTO b DEFAULT VALUES; SELECT setval('c', 1001)";
+    database.recreate("app", schema).await;
+    let dump = server.path("dump.sql");
+    let mut pg_dump = Command::new("pg_dump");
+    pg_dump
+        .args(["-U", "postgres", "--inserts", "app", "-h"])
+        .arg(&database.socket);
+    run(pg_dump.arg("-f").arg(&dump)).await;
+    let url = format!("postgresql://app@{}/ids", server.address("postgres"));
+
+    run(Command::new("psql").args(["-X", &url, "-f"]).arg(&dump)).await;
+
+    let next = "SELECT nextval('a_id_seq'), nextval('b_id_seq'), nextval('c'), nextval('d')";
+    let ours = run(Command::new("psql").args(["-XAt", &url, "-c", next])).await;
+    assert_eq!([ours, database.run("app", next).await], ["2|2|1051|7"; 2]);
+    database.stop_postgres().await;
+}
