@@ -83,7 +83,7 @@ async fn level_rises_once_all_members_support_it_and_blocks_downgrade() {
     let urls = cluster.urls();
     let lease = format!("{}/v1/sequences/p/leases", urls[0]);
     restart_with(&mut cluster, 3, &LEVEL_1_FLAGS).await;
-    wait_for_supported_levels(&mut cluster, json!([4, 4, 1])).await;
+    wait_for_supported_levels(&mut cluster, json!([5, 5, 1])).await;
 
     for url in &urls {
         assert_import_rejected(
@@ -94,7 +94,7 @@ async fn level_rises_once_all_members_support_it_and_blocks_downgrade() {
     }
     assert_eq!(send("POST", &lease, "", &[]).await.json()["first"], 1);
     let status = highwater(&["cluster", "status", "--url", &urls[1]]);
-    let line = "feature level 1 in use; node 1 supports 4, node 2 supports 4, node 3 supports 1\n"
+    let line = "feature level 1 in use; node 1 supports 5, node 2 supports 5, node 3 supports 1\n"
         .to_owned();
     assert!(status.out.contains(&line), "{}", status.out);
     let list = directory.path().join("marks.csv");
@@ -114,7 +114,7 @@ async fn level_rises_once_all_members_support_it_and_blocks_downgrade() {
     );
 
     restart_with(&mut cluster, 3, &[]).await;
-    wait_for_supported_levels(&mut cluster, json!([4, 4, 4])).await;
+    wait_for_supported_levels(&mut cluster, json!([5, 5, 5])).await;
     for (url, result) in urls.iter().zip(["created", "unchanged", "unchanged"]) {
         let imported = import(url).await;
         assert_eq!(imported.status, 200, "{}", imported.text);
@@ -156,14 +156,14 @@ async fn purge_is_rejected_until_all_members_support_level_4() {
     let purge = async || send("POST", &format!("{url}/v1/purges?timeout=20s"), range, &[]).await;
     let old = format!("{url}/v1/sequences/d20251231");
     restart_with(&mut cluster, 3, &["--feature-level-max", "3"]).await;
-    wait_for_supported_levels(&mut cluster, json!([4, 4, 3])).await;
+    wait_for_supported_levels(&mut cluster, json!([5, 5, 3])).await;
 
     assert_eq!(purge().await.field("code"), "upgrade_unfinished");
     assert_eq!(send("GET", &old, "", &[]).await.status, 200, "I5");
     assert_eq!(cluster_status(&url).await["feature_level"], 1);
 
     restart_with(&mut cluster, 3, &[]).await;
-    wait_for_supported_levels(&mut cluster, json!([4, 4, 4])).await;
+    wait_for_supported_levels(&mut cluster, json!([5, 5, 5])).await;
     assert_eq!(purge().await.status, 200);
     assert_eq!(send("GET", &old, "", &[]).await.status, 410);
     assert_eq!(cluster_status(&url).await["feature_level"], 4);
@@ -184,7 +184,7 @@ async fn unreachable_member_blocks_level_raise() {
         .await;
     }
     cluster.start(&[2]).unwrap();
-    wait_for_supported_levels(&mut cluster, json!([4, 4, 4])).await;
+    wait_for_supported_levels(&mut cluster, json!([5, 5, 5])).await;
     assert_eq!(import(&urls[0]).await.status, 200);
     // Once the level is raised, members are not checked again.
     cluster.kill(&[2]).await.unwrap();
@@ -195,7 +195,7 @@ async fn unreachable_member_blocks_level_raise() {
 async fn concurrent_imports_raise_level_during_leadership_transfer() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_stable_nodes(directory.path()).await;
-    wait_for_supported_levels(&mut cluster, json!([4, 4, 4])).await;
+    wait_for_supported_levels(&mut cluster, json!([5, 5, 5])).await;
     let urls = cluster.urls();
     let transfer = format!("{}/v1/cluster/transfer-leader", urls[0]);
 
@@ -327,7 +327,7 @@ async fn out_of_range_feature_level_max_is_rejected() {
         let refused = run_to_exit(highwater_command(arguments)).await;
 
         let said = String::from_utf8(refused.stderr).unwrap();
-        let line = format!("highwater: feature level {level} is out of range; use 1 to 4\n");
+        let line = format!("highwater: feature level {level} is out of range; use 1 to 5\n");
         assert_eq!(said, line);
         assert_eq!(refused.status.code(), Some(2));
         assert!(!data_dir.exists(), "the data directory is not created");

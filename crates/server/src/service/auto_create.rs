@@ -3,12 +3,14 @@
 //! A command carries one set of settings, and creates all of its missing names with them. It gets
 //! settings only if they are those of every name that can still be missing when it is applied.
 
-use highwater_common::sequence::{SequenceName, Settings};
+use std::iter;
+
+use highwater_common::sequence::{RangeCount, SequenceName, Settings};
 
 use super::error::unexpected_outcome;
 use super::{Created, DryRun, Permission, RequestContext, Service, ServiceError};
 use crate::config::Protocol;
-use crate::table::{Command, GrantParts, Outcome, Refusal, Table};
+use crate::table::{Command, GrantPart, GrantParts, Outcome, Refusal, Table};
 
 impl Service {
     /// Returns whether the name's auto-create rule has `expire=ignore`.
@@ -36,9 +38,11 @@ impl Service {
             tables.with_table(|table| table.get(name).is_some_and(|found| found.retired));
         let rule = self.settings_for(name, protocol).filter(|_| !is_retired);
         rule.is_some_and(|rule| {
+            // A 32-bit column may lower the maximum. A lower one would let a token exhaust the name.
+            let maxima = rule.max_value().min(i32::MAX.unsigned_abs().into())..=rule.max_value();
             let fixed = |of: Settings| (of.increment(), of.cache(), of.max_lease());
             fixed(settings) == fixed(rule)
-                && settings.max_value() <= rule.max_value()
+                && maxima.contains(&settings.max_value())
                 && rule.next_above(settings.start().checked_sub(1)) == Some(settings.start())
         })
     }
@@ -57,6 +61,15 @@ impl Service {
             return self.create(context, sequence, settings, DryRun::No).await;
         };
         caller.check_sequence(Permission::Lease, &sequence)?;
+        // The values that a higher start skips count against the token's limits like a lease.
+        let rule = self
+            .settings_for(&sequence, context.protocol)
+            .unwrap_or(settings);
+        let skipped = settings.start().saturating_sub(rule.start()) / rule.increment();
+        if let Ok(count) = RangeCount::try_from(skipped.min(u32::MAX.into())) {
+            let sequence = sequence.clone();
+            caller.charge_ids(iter::once(&GrantPart { sequence, count }))?;
+        }
         let command = Command::CreateWithToken {
             token,
             sequence,

@@ -1,8 +1,9 @@
 //! Chooses among the names that one counter of another system may have here.
 //!
-//! The first name that has a position takes precedence. A sequence that was only created has none, so
-//! it cannot hide a mark that was imported under another spelling.
+//! Any of them may have issued the counter's ids, so the one with the highest position takes
+//! precedence. Another sequence that is created or used later then cannot move the counter back.
 
+use std::cmp::Reverse;
 use std::iter;
 
 use highwater_common::sequence::{SequenceName, source};
@@ -11,10 +12,15 @@ use super::{RequestContext, Service, ServiceError};
 use crate::config::Protocol;
 use crate::table::Table;
 
-/// The names of one counter, in order of precedence. The alias of the first name comes last.
+/// The number of spellings that a search without regard to letter case follows.
+const CASE_VARIANTS: usize = 16;
+
+/// The names of one counter. The alias of the first name is one of them too.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Spellings {
+    /// The name that a new sequence preferably gets.
     pub(crate) first: SequenceName,
+    /// The other names of a MySQL counter row, whose key matches in any letter case.
     pub(crate) others: Vec<SequenceName>,
 }
 
@@ -26,10 +32,9 @@ impl From<SequenceName> for Spellings {
 }
 
 impl Spellings {
-    fn find(&self, accepts: impl Fn(&SequenceName) -> bool) -> Option<SequenceName> {
+    fn names(&self) -> impl Iterator<Item = SequenceName> {
         let listed = iter::once(&self.first).chain(&self.others);
-        let alias = iter::once_with(|| source::alias(&self.first)).flatten();
-        listed.cloned().chain(alias).find(accepts)
+        listed.cloned().chain(source::alias(&self.first))
     }
 }
 
@@ -40,11 +45,11 @@ impl Service {
         context: RequestContext<'_>,
         spellings: &Spellings,
     ) -> Result<SequenceName, ServiceError> {
-        // A stale table suffices here, because a name never loses its position.
         let tables = self.consensus.tables();
-        if tables.with_table(|table| has_position(table, &spellings.first)) {
-            return Ok(spellings.first.clone());
+        if let Some(name) = tables.with_table(|table| highest(table, spellings.names())) {
+            return Ok(name);
         }
+        // Only a table that has all committed entries may start a counter at its first id.
         let (table, _) = Box::pin(self.table_for_write(context.deadline)).await?;
         Ok(self.choose(&table, spellings, context.protocol))
     }
@@ -60,17 +65,60 @@ impl Service {
     }
 
     fn choose(&self, table: &Table, spellings: &Spellings, protocol: Protocol) -> SequenceName {
-        (spellings.find(|name| has_position(table, name)))
-            .or_else(|| spellings.find(|name| table.get(name).is_some()))
-            .or_else(|| spellings.find(|name| self.settings_for(name, protocol).is_some()))
+        let variants = || {
+            let names = spellings.names().filter(|_| !spellings.others.is_empty());
+            names.flat_map(|name| in_any_case(table, &name))
+        };
+        highest(table, spellings.names())
+            .or_else(|| highest(table, variants()))
+            .or_else(|| {
+                spellings
+                    .names()
+                    .chain(variants())
+                    .find(|name| table.get(name).is_some())
+            })
+            .or_else(|| {
+                spellings
+                    .names()
+                    .find(|name| self.settings_for(name, protocol).is_some())
+            })
             .unwrap_or_else(|| spellings.first.clone())
     }
 }
 
-/// Returns whether the sequence has a mark, starts above 1 or is purged.
-fn has_position(table: &Table, name: &SequenceName) -> bool {
-    match table.get(name) {
-        Some(found) => found.high.is_some() || 1 < found.settings.start(),
-        None => !table.is_unused(name),
+/// Returns the first name with the highest position. A sequence that starts at 1 has none until it
+/// is used. A purged name may have had any position.
+fn highest(table: &Table, names: impl Iterator<Item = SequenceName>) -> Option<SequenceName> {
+    let position = |name: &SequenceName| match table.get(name) {
+        Some(found) => found.high.max(
+            found
+                .settings
+                .start()
+                .checked_sub(1)
+                .filter(|&below| 0 < below),
+        ),
+        None => (!table.is_unused(name)).then_some(u64::MAX),
+    };
+    let positions = names.filter_map(|name| Some((position(&name)?, name)));
+    positions
+        .min_by_key(|(position, _)| Reverse(*position))
+        .map(|(_, name)| name)
+}
+
+/// Returns the spellings of `name`, in any letter case, with which the name of a sequence starts.
+fn in_any_case(table: &Table, name: &SequenceName) -> Vec<SequenceName> {
+    let mut prefixes = vec![None];
+    for sign in name.as_str().chars() {
+        let mut signs = vec![sign.to_ascii_lowercase(), sign.to_ascii_uppercase()];
+        signs.dedup();
+        let longer = prefixes.iter().flat_map(|prefix: &Option<SequenceName>| {
+            let prefix = prefix.as_ref().map_or("", SequenceName::as_str);
+            signs
+                .iter()
+                .map(move |sign| format!("{prefix}{sign}").parse().ok())
+        });
+        let used = longer.filter(|prefix| table.page(prefix.as_ref(), None).next().is_some());
+        prefixes = used.take(CASE_VARIANTS).collect();
     }
+    prefixes.into_iter().flatten().collect()
 }

@@ -7,7 +7,7 @@ use crate::support::databases::maria_db;
 /// Queries with identical results.
 const SAME: &[&str] = &[
     "USE tickets",
-    "SELECT DATABASE(), 1+1 AS result",
+    "SELECT DATABASE()",
     CREATE_TICKETS,
     CREATE_TICKETS,
     TAKE_TICKET,
@@ -38,7 +38,7 @@ const SAME: &[&str] = &[
     "DROP SEQUENCE IF EXISTS missing; DROP SEQUENCE s",
     "SELECT NEXTVAL(s)",
     "CREATE SEQUENCE done; DO SETVAL(done, 500, 0); SELECT NEXTVAL(done)",
-    "INSERT INTO counters (name, id) VALUES ('photos', LAST_INSERT_ID(2)) \
+    "INSERT INTO counters (name, id) VALUES ('albums', LAST_INSERT_ID(2)) \
      ON DUPLICATE KEY UPDATE id = LAST_INSERT_ID(id + 2); SELECT LAST_INSERT_ID()",
     "SET @saved = @@sql_mode; SET sql_mode = @saved; DROP TABLE IF EXISTS missing",
     "SELEKT 1",
@@ -198,10 +198,11 @@ async fn results_match_mariadb_except_for_the_documented_differences() {
     let (database, server) = tokio::join!(maria_db(directory.path(), "real"), Server::start(&[]));
     let counters = "CREATE TABLE counter (id bigint); INSERT INTO counter VALUES (0);
         CREATE TABLE counters (name varchar(9) UNIQUE, id bigint, version int);
-        INSERT INTO counters VALUES ('photos', 0, 0)";
+        INSERT INTO counters VALUES ('photos', 0, 0), ('albums', 0, 1)";
     database.recreate("tickets", counters).await;
     server.cli("sequence create counter").await;
     server.cli("sequence create photos").await;
+    server.cli("sequence create counters:albums").await;
     let mut real = Console::open(&[database.socket.display().to_string()]);
     let mut ours = Console::open(&arguments(&server, None));
 

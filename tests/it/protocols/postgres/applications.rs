@@ -126,6 +126,7 @@ async fn lease_token_creates_and_lists_only_the_sequences_of_its_rule() {
                 "D(5)",
             ),
             ("CREATE SEQUENCE shop_c MAXVALUE 10", "E(42501)"),
+            ("CREATE SEQUENCE shop_c MAXVALUE 2", "E(42501)"),
             ("CREATE SEQUENCE shop_c INCREMENT 2", "E(42501)"),
             ("CREATE SEQUENCE shopping", "E(42501)"),
             ("SELECT nextval('shopping')", "E(42P01)"),

@@ -105,7 +105,10 @@ async fn script_without_a_quorum_gets_loading_or_no_reply() {
 async fn every_way_to_start_a_counter_needs_the_lease_scope_and_gets_the_settings_of_the_rule() {
     let server = Server::start_with_tokens(&DAILY).await;
     let token = server
-        .create_token("app", "--scope lease:day:* --scope lease:total")
+        .create_token(
+            "app",
+            "--scope lease:day:* --scope lease:total --lease-max 7",
+        )
         .await;
     let reader = server.create_token("reader", "--scope read").await;
     let mut wire = connect(&server).await;
@@ -114,6 +117,7 @@ async fn every_way_to_start_a_counter_needs_the_lease_scope_and_gets_the_setting
         ("SETNX day:0 0", "-NOPERM"),
         (&format!("AUTH {token}"), "+OK"),
         ("SETNX total 0", "-NOPERM"),
+        ("SETNX day:0 8", "-REFUSED"),
         ("SET day:0 9", "-ERR the sequence would have no id"),
     ])
     .await;
@@ -149,7 +153,7 @@ async fn every_way_to_start_a_counter_needs_the_lease_scope_and_gets_the_setting
 }
 
 #[tokio::test]
-async fn all_spellings_of_a_key_reach_the_sequence_that_has_a_position() {
+async fn all_spellings_of_a_key_reach_the_sequence_with_the_highest_position() {
     let server = Server::start(&["--auto-create"]).await;
     let mut wire = connect(&server).await;
     for command in ["create public.carts --start 500", "create carts"] {
@@ -158,8 +162,8 @@ async fn all_spellings_of_a_key_reach_the_sequence_that_has_a_position() {
 
     wire.expect(&[
         ("INCR carts", ":500"),
-        ("INCR public.carts", ":501"),
         ("SETNX carts 0", ":0"),
+        ("INCR public.carts", ":501"),
         ("GET carts", "$3 501"),
         ("INCR :1:orders", ":1"),
         ("GET 1:orders", "$1 1"),
@@ -168,8 +172,6 @@ async fn all_spellings_of_a_key_reach_the_sequence_that_has_a_position() {
     ])
     .await;
 
-    // Two sequences that both have a position stay separate.
     server.cli("lease carts").await;
-    wire.expect(&[("INCR carts", ":2"), ("INCR public.carts", ":502")])
-        .await;
+    wire.expect(&[("INCR carts", ":502")]).await;
 }

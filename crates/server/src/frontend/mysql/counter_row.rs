@@ -109,21 +109,23 @@ impl Increment {
         };
         let key = key.resolve(parameters)?;
         let names = match (key, key.integer()) {
-            // Another number could be the version in a compare-and-set.
-            (_, Ok(number)) if column.to_ascii_lowercase().ends_with("id") => {
-                vec![format!("{table}:{number}")]
+            // The row may be the table's only one.
+            (_, Ok(number)) if !column.to_ascii_lowercase().contains("version") => {
+                vec![format!("{table}:{number}"), table.clone()]
             }
             // MySQL ignores letter case and trailing spaces. One character would be a stub.
             (Value::Text(text), Err(_)) if 1 < text.len() => {
-                let folded = text.trim_end_matches(' ').to_ascii_lowercase();
+                let text = text.trim_end_matches(' ');
+                let folded = text.to_ascii_lowercase();
                 vec![
                     format!("{table}:{folded}"),
                     format!("{table}:{text}"),
-                    text.clone(),
+                    folded,
+                    text.to_owned(),
                 ]
             }
             _ => {
-                let detail = "the key must be a name of 2 or more characters, or a number in a column that ends with id";
+                let detail = "the key must be a name of 2 or more characters, or a number that is not a version";
                 return Err(Error::unsupported(detail, UPDATE_HINT));
             }
         };
@@ -131,6 +133,7 @@ impl Increment {
             .iter()
             .filter_map(|name| sequence_name(name).ok())
             .collect();
+        others.dedup();
         if others.is_empty() {
             others.push(sequence_name(names.first().unwrap_or(table))?);
         }

@@ -115,7 +115,7 @@ impl Client {
                 }
                 (&command, body) => match self.command(command, body).await {
                     Err(Stop::Rejected(error)) if !self.session.closes_after(&error.failure) => {
-                        self.send_error(&error)
+                        self.send_error(&error);
                     }
                     result => result?,
                 },

@@ -8,7 +8,7 @@ use super::execute::Outcome;
 use super::message::{Bind, Message, Target};
 use super::reply::{self, Signal};
 use super::select::Rows;
-use super::statement::{PARAMETERS_MAX, Statement};
+use super::statement::{PARAMETERS_MAX, Source, Statement};
 use super::value::{Format, Oid, TEXT, UNSPECIFIED, Value};
 use crate::frontend::session::{Failure, quoted};
 use crate::frontend::sql::{Cursor, Dialect, Tokens};
@@ -197,6 +197,13 @@ impl Backend {
     async fn run(&mut self, portal: &mut Portal, limit: u32) -> Result<(), Stop> {
         let statement = &portal.prepared.statement;
         self.check_transaction(statement)?;
+        // Each suspended portal would keep its copy of the list.
+        if limit != 0
+            && matches!(statement, Statement::Select(select) if select.source == Source::AllSequences)
+        {
+            let detail = "the list of sequences cannot be fetched in parts";
+            return Err(Error::new("0A000", detail, "fetch all rows").into());
+        }
         match portal.progress {
             Progress::New => match self.execute(statement, &portal.parameters).await? {
                 Outcome::Empty => reply::signal(&mut self.connection.output, Signal::EmptyQuery),

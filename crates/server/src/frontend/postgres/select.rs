@@ -1,6 +1,7 @@
 //! Runs a `SELECT`: leases all of its ids at once, and then produces its rows one by one.
 
 use std::collections::BTreeMap;
+use std::iter;
 
 use highwater_common::sequence::{SequenceName, Settings};
 use highwater_common::wire::ProblemCode;
@@ -67,15 +68,15 @@ pub(super) struct Rows {
     ids: BTreeMap<SequenceName, Box<dyn Iterator<Item = u64> + Send + Sync>>,
     remaining: u32,
     /// The rows of a source that provides whole rows.
-    listed: std::vec::IntoIter<Vec<Value>>,
+    listed: Option<Box<dyn Iterator<Item = Vec<Value>> + Send + Sync>>,
     /// Whether the statement has leased ids or set a sequence.
     has_changed: bool,
 }
 
 impl Rows {
-    fn listed(rows: Vec<Vec<Value>>) -> Self {
+    fn listed(rows: impl Iterator<Item = Vec<Value>> + Send + Sync + 'static) -> Self {
         Self {
-            listed: rows.into_iter(),
+            listed: Some(Box::new(rows)),
             ..Self::default()
         }
     }
@@ -102,7 +103,7 @@ impl Rows {
     /// Evaluates the next row from left to right.
     fn evaluate(&mut self, current: &mut CurrentValues) -> Result<Option<Vec<Value>>, Error> {
         let Some(remaining) = self.remaining.checked_sub(1) else {
-            return Ok(self.listed.next());
+            return Ok(self.listed.as_mut().and_then(Iterator::next));
         };
         self.remaining = remaining;
         let values = self.cells.iter().map(|cell| match cell {
@@ -140,7 +141,7 @@ impl Backend {
                     cell.map_or(Value::Null, |text| Value::Text(text.to_owned()))
                 };
                 return Ok(Rows::listed(
-                    reply.rows().map(|row| row.map(value).collect()).collect(),
+                    reply.rows().map(move |row| row.map(value).collect()),
                 ));
             }
         };
@@ -204,7 +205,9 @@ impl Backend {
             Expression::IsCalled => Value::Bool(used.is_some()),
             _ => bigint(used.unwrap_or(start)),
         };
-        Ok(Rows::listed(vec![columns.iter().map(value).collect()]))
+        Ok(Rows::listed(iter::once(
+            columns.iter().map(value).collect(),
+        )))
     }
 
     /// Returns the rows of `information_schema.sequences`. Without a schema, Hibernate uses them all.
@@ -227,7 +230,7 @@ impl Backend {
                 increment,
             ]
         };
-        Ok(Rows::listed(sequences.into_iter().map(row).collect()))
+        Ok(Rows::listed(sequences.into_iter().map(row)))
     }
 
     async fn cell(&mut self, expression: &Expression, parameters: &[Value]) -> Result<Cell, Error> {

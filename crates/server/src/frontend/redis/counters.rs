@@ -117,7 +117,7 @@ async fn set(session: &Session, name: &SequenceName, to: u64) -> Result<(), Fail
         _ => Ok(()),
     };
     let mut current = value(session, name).await?;
-    check_no_failed_script(name)?;
+    check_no_failed_script(session, name)?;
     if current.is_none() {
         if create(session, name, to).await? {
             return Ok(());

@@ -124,10 +124,11 @@ impl From<Failure> for Error {
             }
             ProblemCode::Denied => "NOPERM",
             // This is the only prefix that redis-py and go-redis both retry.
-            _ if failure.is_transient() => "LOADING",
-            ProblemCode::Exhausted | ProblemCode::Retired | ProblemCode::TooManySequences => {
-                "REFUSED"
-            }
+            code if code.status().is_server_error() => "LOADING",
+            ProblemCode::Quota
+            | ProblemCode::Exhausted
+            | ProblemCode::Retired
+            | ProblemCode::TooManySequences => "REFUSED",
             _ => "ERR",
         };
         Self { prefix, failure }

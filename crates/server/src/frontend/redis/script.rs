@@ -84,10 +84,10 @@ impl ScriptCommand {
         // A client does not fall back to `SET` after `LOADING`, which is the prefix of an outage.
         if result
             .as_ref()
-            .is_err_and(|error| !error.failure.is_transient())
+            .is_err_and(|error| !error.failure.code.status().is_server_error())
         {
             let slots = call.keys.iter().filter_map(|key| sequence_name(key).ok());
-            let failures = slots.map(|name| (slot(&name), Instant::now()));
+            let failures = slots.map(|name| (slot(session, &name), Instant::now()));
             FAILURES.lock().ignore_poison().extend(failures);
         }
         result
@@ -170,10 +170,17 @@ fn unrecognized() -> Error {
     Error::invalid("this script is not supported", hint)
 }
 
-/// Fails if a script on this key has just failed. django-redis then computes the next id from `GET`
-/// and stores it with `SET`, and concurrent clients would all get the same id.
-pub(super) fn check_no_failed_script(name: &SequenceName) -> Result<(), Failure> {
-    let failed = FAILURES.lock().ignore_poison().get(&slot(name)).copied();
+/// Fails if a script of this token has just failed on this key. django-redis then computes the next id
+/// from `GET` and stores it with `SET`, and concurrent clients would all get the same id.
+pub(super) fn check_no_failed_script(
+    session: &Session,
+    name: &SequenceName,
+) -> Result<(), Failure> {
+    let failed = FAILURES
+        .lock()
+        .ignore_poison()
+        .get(&slot(session, name))
+        .copied();
     if failed.is_none_or(|failed| SET_BLOCKED_FOR < failed.elapsed()) {
         return Ok(());
     }
@@ -186,9 +193,9 @@ pub(super) fn check_no_failed_script(name: &SequenceName) -> Result<(), Failure>
     ))
 }
 
-fn slot(name: &SequenceName) -> u16 {
+fn slot(session: &Session, name: &SequenceName) -> u16 {
     let [low, high, ..] = BuildHasherDefault::<DefaultHasher>::default()
-        .hash_one(name)
+        .hash_one((session.token().map(|token| token.0), name))
         .to_le_bytes();
     u16::from_le_bytes([low, high])
 }

@@ -6,6 +6,8 @@
 use super::request::integer;
 
 const CALL: &str = "redis.call";
+/// No script with more words is recognized. Substituting declarations takes quadratic time.
+const WORDS: usize = 128;
 const KEY: &str = "keys[1]";
 
 /// What a recognized script does with `KEYS[1]`.
@@ -49,7 +51,8 @@ impl Shape {
         let words = code
             .split_whitespace()
             .filter(|word| !matches!(*word, "local" | "tonumber"));
-        Self::of_words(&without_declarations(words.collect()))
+        let words = Some(words.collect::<Vec<_>>()).filter(|words| words.len() <= WORDS)?;
+        Self::of_words(&without_declarations(words))
     }
 
     fn of_words(words: &[&str]) -> Option<Self> {

@@ -37,17 +37,18 @@ impl Session {
 
     fn health(&self) -> Result<(), Failure> {
         let (code, detail) = match self.listener.handle.readiness() {
-            // These nodes fail their readiness probe, but still serve leases.
+            // These nodes fail their readiness probe, but can still forward leases.
             Ok(())
             | Err(
                 NotReady::Draining
+                | NotReady::DiskFull
                 | NotReady::Joining
                 | NotReady::VoterUnavailable
                 | NotReady::SharedPeerAddress,
             ) => return Ok(()),
             Err(NotReady::NoLeader) => (ProblemCode::NoLeader, "this node cannot reach a leader"),
             Err(NotReady::Starting) => (ProblemCode::Starting, "this node is starting"),
-            Err(NotReady::DiskFull | NotReady::DiskStuck | NotReady::HistoryConflict) => (
+            Err(NotReady::DiskStuck | NotReady::HistoryConflict) => (
                 ProblemCode::Unavailable,
                 "this node cannot write to its store",
             ),

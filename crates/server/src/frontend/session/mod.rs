@@ -106,6 +106,11 @@ impl Session {
         }
     }
 
+    /// Returns the hash of the client's token.
+    pub(crate) fn token(&self) -> Option<TokenHash> {
+        self.token
+    }
+
     /// Forgets the token.
     pub(crate) fn logout(&mut self) {
         self.token = None;

@@ -51,11 +51,21 @@ impl Definition {
             return None;
         };
         let is_conditional = cursor.eat(condition);
-        let name = sequence_name(cursor.object_name()?);
-        Some(name.and_then(|name| {
+        let text = cursor.object_name()?;
+        Some(sequence_name(&text).and_then(|name| {
+            let action = action(cursor)?;
+            // `_orders` shares the sequence `orders`, whose other users still need it.
+            if action == Action::Drop && name.as_str() != text {
+                let detail = format!("{} is not the name of a sequence", quoted(text));
+                return Err(Failure::new(
+                    ProblemCode::InvalidName,
+                    detail,
+                    "drop it by its own name",
+                ));
+            }
             Ok(Self {
                 name,
-                action: action(cursor)?,
+                action,
                 is_conditional,
             })
         }))
@@ -337,6 +347,11 @@ mod tests {
             settings("create sequence s minvalue = 7 maxvalue = 90 cache 10 nocycle engine=InnoDB"),
             [7, 1, 90, 10]
         );
+    }
+
+    #[test]
+    fn name_that_only_maps_to_a_sequence_cannot_drop_it() {
+        assert_eq!(action("DROP SEQUENCE _s"), Err(ProblemCode::InvalidName));
     }
 
     #[test]

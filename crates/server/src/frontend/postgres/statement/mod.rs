@@ -40,6 +40,7 @@ pub(super) enum Control {
     Rollback,
     /// `SAVEPOINT` or `RELEASE`.
     Savepoint(&'static str),
+    /// `ROLLBACK TO` or `ROLLBACK AND CHAIN`, after which a transaction is still open.
     RollbackToSavepoint,
 }
 
@@ -110,6 +111,9 @@ fn control(cursor: &mut Cursor<'_>) -> Option<Control> {
         Some(Control::Commit)
     } else if cursor.eat_any(&["rollback", "abort"]) {
         cursor.eat_any(&noise);
+        if cursor.eat("and chain") {
+            return Some(Control::RollbackToSavepoint);
+        }
         if cursor.eat_any(&["to savepoint", "to"]) {
             return cursor.identifier().and(Some(Control::RollbackToSavepoint));
         }
