@@ -11,21 +11,14 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::BoxFuture;
-use highwater_common::wire::ProblemCode;
-use tokio::time::{Instant, sleep};
 
 use super::command::{SentinelCommand, Topic};
 use super::reply::{Error, Reply};
-use crate::frontend::session::{Failure, Session};
+use crate::frontend::session::Session;
 use crate::types::{Address, OtherSentinel};
 
-/// How long a command waits for the node to become ready. It covers a leader election, during which
-/// no node is.
-const READY_TIMEOUT: Duration = Duration::from_secs(1);
-const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum number of channels and patterns of one connection.
 const SUBSCRIPTIONS_MAX: usize = 32;
 /// The services that `SENTINEL MASTERS` lists. Every other query accepts any name.
@@ -200,22 +193,16 @@ fn describe_sentinel(other: &OtherSentinel) -> Reply {
     ])
 }
 
-/// Returns whether the node is ready, or becomes ready within [`READY_TIMEOUT`].
+/// Returns whether the node can grant ids, after waiting for an election.
 ///
 /// If not, the connection must be closed without a reply. Only that makes every client try its next
 /// sentinel: Lettuce gives up after any reply to its query, Predis after an error or a null, and
 /// Redisson after a null. Redisson also repeats its handshake indefinitely after `LOADING`.
 pub(super) async fn admit(session: &Session) -> bool {
-    let deadline = Instant::now() + READY_TIMEOUT;
-    while !session.is_ready() {
-        if deadline <= Instant::now() {
-            let (detail, hint) = ("this node is not ready", "query another sentinel");
-            session.report(&Failure::new(ProblemCode::Unavailable, detail, hint));
-            return false;
-        }
-        sleep(READY_POLL_INTERVAL).await;
-    }
-    true
+    let health = session.wait_until_healthy().await;
+    health
+        .inspect_err(|failure| session.report(failure))
+        .is_ok()
 }
 
 #[cfg(test)]
