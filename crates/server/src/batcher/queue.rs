@@ -261,6 +261,14 @@ mod tests {
         changes.map(Command::Token)
     }
 
+    fn largest_create() -> Command {
+        Command::CreateWithToken {
+            token: token(),
+            sequence: "x".repeat(NAME_LENGTH_MAX).parse().unwrap(),
+            settings: Settings::default(),
+        }
+    }
+
     fn largest_name_limit() -> Command {
         Command::LimitNames {
             token: "x".repeat(64).parse().unwrap(),
@@ -319,17 +327,13 @@ mod tests {
                     peer: "x".repeat(ADDRESS_BYTES_MAX),
                 },
             },
-            Command::CreateWithToken {
-                token: token(),
-                sequence: sequence.clone(),
-                settings: Settings::default(),
-            },
             Command::AdvanceKeyed {
                 key: KEY,
                 sequence,
                 to: u64::MAX,
             },
             largest_name_limit(),
+            largest_create(),
             largest_lease(),
             largest_taken(),
             largest_import(),
