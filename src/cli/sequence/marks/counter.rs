@@ -4,7 +4,7 @@ use highwater_common::sequence::{NUMBER_SAFE_MAX, source};
 use highwater_common::wire::{Column, ImportBody};
 
 use super::Origin;
-use super::entry::Entry;
+use super::entry::{Entry, is_null};
 use super::report::Warning;
 
 /// What a system's stored value says about its ids.
@@ -112,11 +112,12 @@ impl Counter {
             max_lease: None,
         };
         let wide = (default < limit).then(|| Warning::Wide(sequence.clone()));
+        let unnamed = is_null(&self.name).then(|| Warning::NullName(sequence.clone()));
         Ok(Entry {
             sequence,
             body,
             origin,
-            warnings: wide.into_iter().collect(),
+            warnings: wide.into_iter().chain(unnamed).collect(),
         })
     }
 }

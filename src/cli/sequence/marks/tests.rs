@@ -159,36 +159,6 @@ fn doubtful_list_is_rejected_with_its_line_and_cause() {
         ("sequence,at_least,At Least\np,7,8", 1, "appears twice"),
         ("sequence,at_least,incremnt\np,7,8", 1, "to increment"),
         ("sequence,at_least,increment_by\np,7,8", 1, "to increment"),
-        ("sequence,at_least,step\np,7,8", 1, "is not a setting"),
-        (
-            "sequencename,last_value\np,7",
-            1,
-            "needs one column schemaname",
-        ),
-        ("biz_type,max_id\np,7", 1, "needs one column delta"),
-        (
-            "biz_type,max_id,delta,remainder\np,7,,1",
-            2,
-            "not an integer",
-        ),
-        ("biz_tag,max_id,step\np,NULL,5", 2, "not an integer"),
-        ("biz_tag,max_id,step\np,41,999,5", 2, "one number"),
-        ("biz_tag,max_id\na/b,7", 2, "invalid names: \"a/b\""),
-        ("next_val\n7", 1, "AS sequence"),
-        ("id\tnext_id\tcache\n0\t7\t100", 1, "AS sequence"),
-        (
-            "sequence_name,sequence_next_hi_value\np,7",
-            1,
-            "block number",
-        ),
-        ("name,current\np,7", 1, "neither a known table"),
-        ("PRAGMA foreign_keys=OFF;", 1, "neither a known table"),
-        (
-            "-[ RECORD 1 ]\nbiz_tag | p\nmax_id | 7",
-            1,
-            "one field per line",
-        ),
-        ("<?xml version=\"1.0\"?>", 1, "XML"),
         ("sequence,at_least\nok,1\np,NULL", 3, "of p is NULL"),
         ("sequence,at_least\rok,1\rp,", 3, "of p is NULL"),
         ("sequence,at_least\n,5", 2, "invalid name"),
@@ -239,9 +209,51 @@ fn doubtful_list_is_rejected_with_its_line_and_cause() {
         ("[\n[\"p\",1]]", 2, "not a JSON object"),
         ("[\n{\"sequence\":\"p\",\"at_least\":1}\n", 3, "truncated"),
     ] {
-        let error = parse(Purpose::Marks, text).unwrap_err();
-        assert!(error.starts_with(&format!("f:{line}: ")), "{text}: {error}");
-        assert!(error.contains(cause), "{text}: {error}");
+        assert_rejected(text, line, cause);
+    }
+}
+
+fn assert_rejected(text: &str, line: usize, cause: &str) {
+    let error = parse(Purpose::Marks, text).unwrap_err();
+    assert!(error.starts_with(&format!("f:{line}: ")), "{text}: {error}");
+    assert!(error.contains(cause), "{text}: {error}");
+}
+
+#[test]
+fn unknown_or_incomplete_export_is_rejected_with_its_line_and_cause() {
+    for (text, line, cause) in [
+        ("sequence,at_least,step\np,7,8", 1, "is not a setting"),
+        (
+            "sequencename,last_value\np,7",
+            1,
+            "needs one column schemaname",
+        ),
+        ("biz_type,max_id\np,7", 1, "needs one column delta"),
+        (
+            "biz_type,max_id,delta,remainder\np,7,,1",
+            2,
+            "not an integer",
+        ),
+        ("biz_tag,max_id,step\np,NULL,5", 2, "not an integer"),
+        ("biz_tag,max_id,step\np,41,999,5", 2, "one number"),
+        ("biz_tag,max_id\na/b,7", 2, "invalid names: \"a/b\""),
+        ("next_val\n7", 1, "AS sequence"),
+        ("id\tnext_id\tcache\n0\t7\t100", 1, "AS sequence"),
+        (
+            "sequence_name,sequence_next_hi_value\np,7",
+            1,
+            "block number",
+        ),
+        ("name,current\np,7", 1, "neither a known table"),
+        ("PRAGMA foreign_keys=OFF;", 1, "neither a known table"),
+        (
+            "-[ RECORD 1 ]\nbiz_tag | p\nmax_id | 7",
+            1,
+            "one field per line",
+        ),
+        ("<?xml version=\"1.0\"?>", 1, "XML"),
+    ] {
+        assert_rejected(text, line, cause);
     }
 }
 
@@ -260,6 +272,7 @@ fn suspicious_list_is_accepted_with_a_warning() {
         ("sequence_name,next_val\np,7", "allocationSize"),
         ("table_name,auto_increment\np,7", "stats_expiry"),
         ("biz_tag,max_id\np,9007199254740993", "JSON strings"),
+        ("biz_tag,max_id,sequence\np,7,NULL", "lost the name"),
         ("My marks\nsequence,at_least\np,7", "above the header"),
     ] {
         let (_, warnings) = parse(Purpose::Marks, text).unwrap();

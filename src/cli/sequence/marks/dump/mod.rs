@@ -81,7 +81,7 @@ impl Dump<'_, '_> {
             let why = format!("the statement {} is not understood", Excerpt(text));
             Problem::new(
                 why,
-                "import the output of pg_dump or mysqldump with default options",
+                "dump with default options, and keep messages out of the file",
             )
         };
         if text.starts_with("--") {
@@ -95,6 +95,8 @@ impl Dump<'_, '_> {
         let understood = if self.is_in_function {
             self.is_in_function = !cursor.eat("end");
             Some(())
+        } else if syntax::is_stray(cursor) {
+            None
         } else if cursor.eat("use") {
             self.database = cursor.identifier();
             Some(())

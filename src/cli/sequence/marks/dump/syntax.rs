@@ -94,6 +94,11 @@ fn limit(kind: &str) -> Option<i128> {
     limit.ok().map(i128::from)
 }
 
+/// Returns whether text such as `pg_dump: warning` precedes a statement, which it would hide.
+pub(super) fn is_stray(mut cursor: Cursor<'_>) -> bool {
+    !matches!(cursor.token(), Some(Token::Word(word)) if word.is_ascii()) || cursor.eat(":")
+}
+
 /// Advances to just after the next `pattern`.
 pub(super) fn find(cursor: &mut Cursor<'_>, pattern: &str) -> Option<()> {
     while !cursor.eat(pattern) {

@@ -81,6 +81,10 @@ fn missing_position_is_reported_with_its_cause() {
         ("SELECT setval('\"a b\"', 1);", "invalid names: \"a b\""),
         ("SELECT setval('a', max(id)) FROM t;", "not understood"),
         ("SELECT setval('a', 1), setval('b', 2);", "not understood"),
+        (
+            "SET a = 1;\npg_dump: warning\nSELECT setval('a', 1);",
+            "pg_dump: warning",
+        ),
         ("CREATE TABLE t (id int);", "has no marks"),
         ("CREATE TABLE `t` (`id` int);", "--skip-opt"),
         ("INSERT INTO `t` VALUES (1);", "--no-create-info"),
