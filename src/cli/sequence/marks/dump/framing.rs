@@ -46,7 +46,7 @@ pub(in super::super) fn detect(head: &str) -> Option<Dialect> {
             .take(4)
             .any(|(open, _)| line.starts_with(open))
     };
-    if let Some(banner) = head.lines().take(10).find(is_banner) {
+    if let Some(banner) = head.lines().find(is_banner) {
         let is_postgres = banner.contains("PostgreSQL");
         return Some(if is_postgres {
             Dialect::Postgres
