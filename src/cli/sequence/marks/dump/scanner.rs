@@ -254,8 +254,11 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Consumes bytes that `ahead` has returned, and appends them to `text` up to `limit`.
+    /// Consumes at most as many bytes as `ahead` returns, and appends them to `text` up to `limit`.
     fn consume(&mut self, count: usize, limit: usize) {
+        if self.unread.len() < count {
+            self.ahead();
+        }
         let end = self.unread.end.min(self.unread.start + count);
         let bytes = self.buffer.get(self.unread.start..end).unwrap_or_default();
         self.unread.start = end;

@@ -143,6 +143,17 @@ fn data_and_counter_tables_can_be_longer_than_the_kept_text() {
 }
 
 #[test]
+fn escape_is_read_whole_at_the_end_of_a_buffer() {
+    for length in 0..200 {
+        let text = format!("SET a = '{}\\''; DO SETVAL(s, 7);", "x".repeat(length));
+
+        let (marks, _) = parse(Dialect::Mysql, Trickle(text.as_bytes())).unwrap();
+
+        assert_eq!(marks[0].body.at_least.get(), Some(7), "{length}");
+    }
+}
+
+#[test]
 fn read_error_is_not_taken_for_the_end() {
     let directory = std::fs::File::open(".").unwrap();
 
