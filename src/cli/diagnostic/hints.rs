@@ -156,14 +156,15 @@ pub(in crate::cli) fn for_import(problem: &Problem) -> String {
         "sequence_exists" => {
             "the mark was not raised; compare the settings with `highwater sequence show NAME`, and \
              change them with `sequence alter`, or with `sequence retire` and `sequence create` for \
-             start and increment"
+             start and increment; never lower an increment, because clients may use it as a block size"
         }
         "above_max_value" => {
-            "keep the mark and raise max_value: in the list for a new sequence, or with \
-             `highwater sequence alter NAME --max-value N`"
+            "keep the mark and raise max_value as far as the columns allow: in the list for a new \
+             sequence, or with `highwater sequence alter NAME --max-value N`"
         }
         "retired" => {
-            "if NAME is still needed and not purged, recreate it with `highwater sequence create NAME`"
+            "if NAME is still needed and not purged, recreate it with `highwater sequence create \
+             NAME` and its earlier --start and --increment"
         }
         _ => return for_problem(problem),
     };

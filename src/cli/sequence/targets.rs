@@ -1,7 +1,8 @@
 //! Decides which sequences the entries of a list stand for, given those that exist.
 //!
 //! `public.x` and `x` are one counter, and a listener may use either sequence. An entry therefore
-//! applies to each spelling that exists, and creates a sequence only if neither does.
+//! applies to each spelling that exists. A list also creates the name that it gives, because the HTTP
+//! API uses names exactly. A dump creates a sequence only if neither spelling exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,6 +46,10 @@ pub(super) async fn resolve(
         };
         let is_written = |target: &Target| target.sequence == mark.sequence;
         let applies = |target: &&Target| target.state != State::Retired || is_written(target);
+        if mark.origin == Origin::List && !spellings.iter().any(is_written) {
+            let (sequence, state) = (mark.sequence.clone(), State::Planned);
+            spellings.push(Target { sequence, state });
+        }
         let targets: Vec<Target> = spellings.iter().filter(applies).cloned().collect();
         let has_written = targets.iter().any(is_written);
         for target in &targets {

@@ -128,7 +128,7 @@ async fn invalid_restore_arguments_create_nothing() {
             2,
             "usage",
             format!(
-                "{empty}:1: invalid list of floors: the file has no floors; check that the export succeeded"
+                "{empty}:1: invalid list of floors: the file has no floors; check that the export succeeded and includes the counters"
             ),
         ),
         (
@@ -136,7 +136,7 @@ async fn invalid_restore_arguments_create_nothing() {
             2,
             "usage",
             format!(
-                "{csv}:2: invalid list of floors: \"photos\" has fewer cells than the 2 columns of the list; give the line one cell per column, or delete it if it is not an entry"
+                "{csv}:2: invalid list of floors: \"photos\" has fewer cells than the 2 columns of the list; give the line one cell per column, or delete it if it is not an entry; export as CSV if a cell contains a separator or a line break"
             ),
         ),
         (

@@ -124,6 +124,7 @@ pub(super) fn check_width(columns: &[Column], text: &str, cells: &[String]) -> R
             "{} has {amount} cells than the {count} columns of the list",
             Excerpt(text)
         ),
-        "give the line one cell per column, or delete it if it is not an entry",
+        "give the line one cell per column, or delete it if it is not an entry; export as CSV if a \
+         cell contains a separator or a line break",
     ))
 }

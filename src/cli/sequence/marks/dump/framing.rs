@@ -41,10 +41,12 @@ const OPENINGS: [&str; 14] = [
 /// Returns the dialect if `head`, the start of a file, is SQL and not a list.
 pub(in super::super) fn detect(head: &str) -> Option<Dialect> {
     let is_banner = |line: &&str| {
-        FRAMES
+        // Only a version can follow, so that a list may have a comment with the same words.
+        let mut rests = FRAMES
             .iter()
             .take(4)
-            .any(|(open, _)| line.starts_with(open))
+            .filter_map(|(open, _)| line.strip_prefix(open));
+        rests.any(|rest| !rest.trim().starts_with(char::is_alphabetic))
     };
     if let Some(banner) = head.lines().find(is_banner) {
         let is_postgres = banner.contains("PostgreSQL");

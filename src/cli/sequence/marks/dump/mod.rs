@@ -174,6 +174,8 @@ impl Dump<'_, '_> {
             if column.is_auto_increment {
                 (table.kind, table.counter.limit) = (Kind::AutoIncrement, column.limit);
             }
+            table.has_integers |= !column.is_auto_increment && column.limit.is_some();
+            table.width += 1;
             let narrow = column
                 .limit
                 .filter(|limit| is_postgres && *limit <= i32::MAX.into());
@@ -236,6 +238,15 @@ impl Dump<'_, '_> {
             return Err(Problem::new(why, "dump without --no-create-info"));
         } else if is_new {
             table.kind = Kind::Table;
+        } else if dialect == Dialect::Mysql && table.may_be_one_counter() {
+            // `AUTO_INCREMENT=` may only number the row, so the mark must cover the row's values too.
+            while let Some(text) = self.scanner.row() {
+                let values = items(&text, dialect, syntax::value).unwrap_or_default();
+                for value in values.iter().filter_map(|value| value.parse().ok()) {
+                    table.counter.raise(Meaning::Last, value);
+                }
+            }
+            return Ok(Some(()));
         } else if table.layout.is_none() {
             return Ok(Some(()));
         }
@@ -250,13 +261,8 @@ impl Dump<'_, '_> {
         rest: Cursor<'_>,
     ) -> Option<()> {
         let dialect = self.dialect;
-        let list = |text: &str, convert: fn(&[Cursor<'_>]) -> String| {
-            let tokens = Tokens::parse(text, dialect)?;
-            let mut cursor = tokens.statements().next()?;
-            syntax::list(&mut cursor, convert)
-        };
         if rest.is_done() {
-            names = Some(list(&self.scanner.row()?, syntax::name)?);
+            names = Some(items(&self.scanner.row()?, dialect, syntax::name)?);
         }
         if let Some(names) = names {
             self.identify(at_name, &names)?;
@@ -264,7 +270,7 @@ impl Dump<'_, '_> {
         while self.objects.at(&mut { at_name })?.layout.is_some()
             && let Some(text) = self.scanner.row()
         {
-            self.row(at_name, &list(&text, syntax::value)?)?;
+            self.row(at_name, &items(&text, dialect, syntax::value)?)?;
         }
         Some(())
     }
@@ -326,13 +332,24 @@ impl Dump<'_, '_> {
     /// Adds the counters of all tables and sequences, if the dump is complete.
     fn finish(self) {
         if self.frames.are_closed() && !self.scanner.is_truncated && !self.is_in_function {
-            return self.objects.add_to(self.list);
+            return self.objects.add_to(self.list, self.dialect);
         }
         let why = "the dump is truncated: its last statement or its closing lines are missing";
         let fix = "dump again, and check that the dump program succeeds";
         let problem = Problem::new(why, fix);
         self.list.report.abort(self.scanner.start, problem);
     }
+}
+
+/// Converts each item of the list at the start of `text`.
+fn items(
+    text: &str,
+    dialect: Dialect,
+    convert: fn(&[Cursor<'_>]) -> String,
+) -> Option<Vec<String>> {
+    let tokens = Tokens::parse(text, dialect)?;
+    let mut cursor = tokens.statements().next()?;
+    syntax::list(&mut cursor, convert)
 }
 
 /// Applies the table option `AUTO_INCREMENT=`.

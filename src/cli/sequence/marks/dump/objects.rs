@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use highwater_server::sql::Cursor;
+use highwater_server::sql::{Cursor, Dialect};
 
 use super::super::columns::Column;
 use super::super::counter::{Counter, Meaning, Unusable};
@@ -11,8 +11,10 @@ use super::super::systems::System;
 use super::super::{List, Origin};
 
 const NO_DEFINITIONS: &str = "the dump does not define its sequences, as with --data-only, so a \
-    new sequence gets increment 1; if the source has a larger one, ids can repeat: import a dump \
-    with the schema instead";
+    new sequence gets increment 1; if the source has a larger one, ids can repeat: retire such a \
+    sequence, create it with its increment, and import a dump with the schema";
+const OWN_ROWS: &str = "counters that an application keeps in rows of its own tables are not read; \
+    import them as a list (see docs/migrating.md)";
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -33,8 +35,26 @@ pub(super) struct Object {
     /// The system and the columns of a table whose rows are counters.
     pub(super) layout: Option<(&'static System, Vec<Column>)>,
     pub(super) has_rows: bool,
+    /// Whether a table has an integer column other than its `AUTO_INCREMENT` column.
+    pub(super) has_integers: bool,
+    /// The number of columns of a table.
+    pub(super) width: usize,
     /// The limits of the columns that could narrow a PostgreSQL identity.
     pub(super) limits: Vec<(String, i128)>,
+}
+
+impl Object {
+    /// Returns whether the rows could be counters of the application's own design.
+    pub(super) fn may_hold_counters(&self) -> bool {
+        self.has_rows && self.has_integers && self.layout.is_none()
+    }
+
+    /// Returns whether this could be a table with one counter, which a listener names after the table.
+    pub(super) fn may_be_one_counter(&self) -> bool {
+        self.may_hold_counters()
+            && self.width <= 3
+            && self.counter.position == Some((Meaning::Next, 2))
+    }
 }
 
 #[derive(Debug, Default)]
@@ -97,10 +117,13 @@ impl Objects {
     }
 
     /// Adds the counter of each object to `list`, or reports why it has none.
-    pub(super) fn add_to(self, list: &mut List<'_>) {
+    pub(super) fn add_to(self, list: &mut List<'_>, dialect: Dialect) {
         // MySQL omits `AUTO_INCREMENT=1`, but some tools remove the option from every table.
         let has_options = (self.all.iter())
             .any(|table| table.kind == Kind::AutoIncrement && table.counter.position.is_some());
+        if self.all.iter().any(Object::may_hold_counters) && dialect == Dialect::Mysql {
+            list.report.warn_once(1, Warning::Caveat(OWN_ROWS));
+        }
         for mut object in self.all {
             let (line, counter) = (object.line, &mut object.counter);
             match (object.kind, counter.position) {

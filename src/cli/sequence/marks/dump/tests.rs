@@ -47,7 +47,8 @@ fn dumps_give_their_counters_and_nothing_from_data_or_function_bodies() {
         (
             "CREATE TABLE `t` (`id` int) ENGINE=InnoDB; INSERT INTO `t` VALUES (1);
              ALTER TABLE `t` MODIFY `id` int AUTO_INCREMENT, AUTO_INCREMENT=7;",
-            "t=6",
+            "t=6f:1: warning: counters that an application keeps in rows of its own tables are not \
+             read; import them as a list (see docs/migrating.md)",
         ),
     ] {
         assert_eq!(outcome(text), expected);
@@ -140,6 +141,24 @@ fn data_and_counter_tables_can_be_longer_than_the_kept_text() {
         ))
         .starts_with("a=7")
     );
+}
+
+#[test]
+fn mark_of_a_narrow_table_with_one_row_covers_its_values() {
+    let text = "CREATE TABLE `c` (`id` int AUTO_INCREMENT, `n` bigint) AUTO_INCREMENT=2;
+        INSERT INTO `c` (`id`, `n`) VALUES (1,50002);";
+
+    let outcome = outcome(text);
+
+    assert!(outcome.starts_with("c=50002"), "{outcome}");
+    assert!(outcome.contains("rows of its own tables"), "{outcome}");
+}
+
+#[test]
+fn list_with_a_comment_that_resembles_a_banner_is_not_a_dump() {
+    let list = "-- MySQL dump of our counters\nsequence,at_least\np,7\n";
+
+    assert_eq!(detect(list), None);
 }
 
 #[test]
