@@ -295,7 +295,7 @@ async fn feature_level_max_follows_config_precedence() {
     let file = file.to_str().unwrap();
     let variable = "HIGHWATER_FEATURE_LEVEL_MAX";
     for (number, (flags, environment, level)) in (0..).zip([
-        (&[][..], None, 4),
+        (&[][..], None, 5),
         (&LEVEL_1_FLAGS, None, 1),
         (&[], Some("1"), 1),
         (&["--config", file], None, 1),
