@@ -253,7 +253,11 @@ impl Reconnector {
     }
 
     async fn dial(&self) -> Result<Connection, HandshakeError> {
-        let is_skipped = self.compare_histories().await?;
+        // A halted node opens no connection.
+        if let Some(conflict) = self.comparer().and_then(|comparer| comparer.conflict()) {
+            return Err(conflict.into());
+        }
+        let is_skipped = self.is_permanent() && self.compare_histories().await?;
         let socket = handshake::connect(&self.address, self.limits).await?;
         let greeted = handshake::greet(socket, &self.peer_auth, &self.address, self.hello);
         let (connection, boot_info) = timeout(self.limits.handshake, greeted)
@@ -261,6 +265,10 @@ impl Reconnector {
             .map_err(|_elapsed| HandshakeError::TimedOut)??;
         let peer = self.hello.to.node;
         self.checks.rollback_guard.record_acceptance(peer);
+        // Another link can reach a new process first, and its appends would hide that it is a copy.
+        if !self.is_permanent() && !self.target.occupant().is(boot_info.process) {
+            self.compare_histories().await?;
+        }
         self.register(boot_info)?;
         if is_skipped && self.target.occupant().compares_histories {
             return Err(PeerRefusal::Starting.into());
@@ -268,16 +276,14 @@ impl Reconnector {
         Ok(connection)
     }
 
-    /// Compares histories with the peer. The peer accepts no connection from a new process until it
-    /// has done the same, so only the permanent link compares. A halted node opens no connection.
-    ///
-    /// Returns whether the comparison was skipped, because the peer seems to run an older release.
+    fn comparer(&self) -> Option<Arc<dyn Comparer>> {
+        self.checks.comparer.get().and_then(Weak::upgrade)
+    }
+
+    /// Compares histories with the peer. Returns whether the comparison was skipped, because the peer
+    /// seems to run an older release.
     async fn compare_histories(&self) -> Result<bool, HandshakeError> {
-        let comparer = self.checks.comparer.get().and_then(Weak::upgrade);
-        if let Some(conflict) = comparer.as_ref().and_then(|comparer| comparer.conflict()) {
-            return Err(conflict.into());
-        }
-        let Some(comparer) = comparer.filter(|_| self.is_permanent()) else {
+        let Some(comparer) = self.comparer() else {
             return Ok(false);
         };
         for _ in 0..COMPARISON_ATTEMPTS {
