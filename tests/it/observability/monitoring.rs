@@ -195,6 +195,9 @@ async fn lose_all_nodes(prometheus: &Prometheus, mut cluster: LocalCluster) {
         transfers == 6
     })
     .await;
+    // A node that is killed before its next scrape would never report its last leadership.
+    let flapping = firing("five", "LeaderFlapping");
+    prometheus.wait_for(&flapping).await;
     request("PUT", &url, "sequences/p", json!({"max_value": 30})).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let url = cluster.url(leader).unwrap();
