@@ -19,62 +19,62 @@ use crate::test_cluster::{TestCluster, start_proxy, wait_until_not_ready};
 // shutdown.
 #[tokio::test(flavor = "multi_thread")]
 async fn deposed_leader_shutdown_does_not_roll_back_the_mark() {
-    let mut world = TestCluster::new().await;
-    let leader = world.leader().await;
-    let at_it = LeaseLoad::start(&[world.url(leader)], 4);
+    let mut fixture = TestCluster::new().await;
+    let leader = fixture.leader().await;
+    let at_it = LeaseLoad::start(&[fixture.url(leader)], 4);
     at_it.wait_until_granted(100).await;
-    world.cluster.freeze(leader, WAIT_TIMEOUT).await.unwrap();
-    let elsewhere = LeaseLoad::start(&world.cluster.urls_without(leader), 4);
+    fixture.cluster.freeze(leader, WAIT_TIMEOUT).await.unwrap();
+    let elsewhere = LeaseLoad::start(&fixture.cluster.urls_without(leader), 4);
     elsewhere.wait_until_granted(500).await;
     let mut values = lease_load::values(&elsewhere.stop().await);
 
     // The old leader's clients have requests in flight. Either the old leader or another node
     // responds before the shutdown.
-    world.cluster.thaw(leader).unwrap();
+    fixture.cluster.thaw(leader).unwrap();
     values.extend(lease_load::values(&at_it.stop().await));
-    world
+    fixture
         .cluster
         .terminate(&[leader], WAIT_TIMEOUT)
         .await
         .unwrap();
-    world.cluster.terminate_all(WAIT_TIMEOUT).await.unwrap();
-    world.restart().await;
+    fixture.cluster.terminate_all(WAIT_TIMEOUT).await.unwrap();
+    fixture.restart().await;
 
-    let after = LeaseLoad::start(&world.cluster.urls(), 1);
+    let after = LeaseLoad::start(&fixture.cluster.urls(), 1);
     after.wait_until_granted(10).await;
     values.extend(lease_load::values(&after.stop().await));
-    world.check(values).await;
+    fixture.check(values).await;
 }
 
 // A node that is offered leadership before it has caught up must not grant from stale state.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_that_leads_right_after_restart_grants_no_duplicates() {
-    let mut world = TestCluster::new().await;
-    let back = world.leader().await % 3 + 1;
-    let load = LeaseLoad::start(&world.cluster.urls_without(back), 16);
-    world.cluster.kill(&[back]).await.unwrap();
+    let mut fixture = TestCluster::new().await;
+    let back = fixture.leader().await % 3 + 1;
+    let load = LeaseLoad::start(&fixture.cluster.urls_without(back), 16);
+    fixture.cluster.kill(&[back]).await.unwrap();
     load.wait_until_granted(setting("FAILOVER_MISSED_GRANTS").unwrap_or(2_000))
         .await;
 
-    world.cluster.start_all().unwrap();
+    fixture.cluster.start_all().unwrap();
     // The transfer is rejected until the node is reachable, and then waits until the node has the
     // last entry.
-    world.wait_for_transfer_to(back).await;
+    fixture.wait_for_transfer_to(back).await;
     load.wait_until_granted(100).await;
 
     let taken = load.stop().await;
-    world.all_ready().await;
-    world.check(lease_load::values(&taken)).await;
+    fixture.all_ready().await;
+    fixture.check(lease_load::values(&taken)).await;
 }
 
 // A node loses and regains leadership while it receives requests.
 #[tokio::test(flavor = "multi_thread")]
 async fn values_increase_when_leadership_moves_away_and_back() {
-    let mut world = TestCluster::stable().await;
-    let first = world.leader().await;
+    let mut fixture = TestCluster::stable().await;
+    let first = fixture.leader().await;
     let second = first % 3 + 1;
-    let client = world.client();
-    let load = LeaseLoad::start(&[world.url(first)], 8);
+    let client = fixture.client();
+    let load = LeaseLoad::start(&[fixture.url(first)], 8);
     for gap_ms in (0..setting("FAILOVER_RETURNS").unwrap_or(4)).map(|round| round * 50 % 250) {
         let led = client.transfer_leader(Some(second)).await.unwrap();
         assert_eq!(led.leader, second);
@@ -85,7 +85,7 @@ async fn values_increase_when_leadership_moves_away_and_back() {
     }
 
     let taken = load.stop().await;
-    world.check(lease_load::values(&taken)).await;
+    fixture.check(lease_load::values(&taken)).await;
 }
 
 /// Sleeps between two transfers. The delay is part of the scenario, not a wait for a condition.
@@ -97,64 +97,64 @@ async fn wait_between(gap_ms: u64) {
 // connected majority from voting.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_connected_to_one_follower_does_not_block_election() {
-    let mut world = TestCluster::with_network(ClusterSize::Five).await;
-    let watched = RecordedLoad::at_each(&world, 1);
+    let mut fixture = TestCluster::with_network(ClusterSize::Five).await;
+    let watched = RecordedLoad::at_each(&fixture, 1);
     watched.wait_until_granted(50).await;
-    let leader = world.leader().await;
-    let others = world.cluster.ids();
+    let leader = fixture.leader().await;
+    let others = fixture.cluster.ids();
     let others: Vec<u64> = others.into_iter().filter(|id| *id != leader).collect();
     let (bridge, a, b) = (others[0], others[1], others[2]);
     let cut = |network: &Network| network.split(&[&[leader, bridge], &[bridge, a, b]]);
 
-    cut(world.network());
+    cut(fixture.network());
     for node in [bridge, a, b] {
-        watched.lease_at(&world, node).await;
+        watched.lease_at(&fixture, node).await;
     }
 
-    assert_ne!(world.leader().await, leader);
-    world.network().heal();
-    world.all_ready().await;
-    watched.stop_and_check(&world).await;
+    assert_ne!(fixture.leader().await, leader);
+    fixture.network().heal();
+    fixture.all_ready().await;
+    watched.stop_and_check(&fixture).await;
 }
 
 // A follower rejoins after every restart, and no other node needs a restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_rejoins_after_repeated_restarts() {
-    let mut world = TestCluster::new().await;
-    let leader = world.leader().await;
+    let mut fixture = TestCluster::new().await;
+    let leader = fixture.leader().await;
     let follower = leader % 3 + 1;
-    let term = world.client().cluster().await.unwrap().term;
-    let load = LeaseLoad::start(&world.cluster.urls_without(follower), 2);
+    let term = fixture.client().cluster().await.unwrap().term;
+    let load = LeaseLoad::start(&fixture.cluster.urls_without(follower), 2);
     let restarts = setting("FAILOVER_RESTARTS");
     for round in 0..restarts.unwrap_or(4) {
         if round % 2 == 0 {
-            world.cluster.kill(&[follower]).await.unwrap();
+            fixture.cluster.kill(&[follower]).await.unwrap();
         } else {
-            world
+            fixture
                 .cluster
                 .terminate(&[follower], WAIT_TIMEOUT)
                 .await
                 .unwrap();
         }
         load.wait_until_granted(20).await;
-        world.restart().await;
+        fixture.restart().await;
     }
 
     let taken = load.stop().await;
     // Check this only in scripted runs: a busy machine can cause an unrelated election.
     if restarts.is_some() {
-        let shown = world.client().cluster().await.unwrap();
+        let shown = fixture.client().cluster().await.unwrap();
         assert_eq!((shown.leader, shown.term), (Some(leader), term));
     }
-    world.check(lease_load::values(&taken)).await;
+    fixture.check(lease_load::values(&taken)).await;
 }
 
 // Retrying without an idempotency key after a lost response may leave a gap, but never returns a
 // duplicate.
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_response_without_key_leaves_gap_but_no_duplicate() {
-    let world = TestCluster::new().await;
-    let proxy = start_proxy(&world.url(1)).await;
+    let fixture = TestCluster::new().await;
+    let proxy = start_proxy(&fixture.url(1)).await;
     let answers = &proxy.link().answers;
     answers.set(FlowFault::LoseEvery(NonZeroU64::new(3).unwrap()));
     let mut values = Vec::new();
@@ -170,7 +170,7 @@ async fn lost_response_without_key_leaves_gap_but_no_duplicate() {
     assert!(values.is_sorted_by(|one, next| one < next), "I1, I2");
     let granted = values.len() as u64 + answers.lost();
     assert_eq!(
-        world.high().await,
+        fixture.high().await,
         granted,
         "the high-water mark must equal the granted ids"
     );
@@ -180,29 +180,29 @@ async fn lost_response_without_key_leaves_gap_but_no_duplicate() {
 // must not block later ones.
 #[tokio::test(flavor = "multi_thread")]
 async fn abandoned_requests_without_quorum_do_not_block_later_ones() {
-    let mut world = TestCluster::new().await;
-    let ids = world.cluster.ids();
-    let leader = world.leader().await;
+    let mut fixture = TestCluster::new().await;
+    let ids = fixture.cluster.ids();
+    let leader = fixture.leader().await;
     let followers: Vec<u64> = ids.into_iter().filter(|id| *id != leader).collect();
     for node in &followers {
-        world.cluster.freeze(*node, WAIT_TIMEOUT).await.unwrap();
+        fixture.cluster.freeze(*node, WAIT_TIMEOUT).await.unwrap();
     }
-    wait_until_not_ready(&world.url(leader)).await;
+    wait_until_not_ready(&fixture.url(leader)).await;
     for _ in 0..40 {
-        let mut connection = Connection::open(&world.url(leader)).await.unwrap();
+        let mut connection = Connection::open(&fixture.url(leader)).await.unwrap();
         let path = "/v1/sequences/p/leases?timeout=300ms";
         connection.send("POST", path, "").await.unwrap();
     }
     // By the time this request fails, the deadlines of all earlier ones have passed.
-    let mut connection = Connection::open(&world.url(leader)).await.unwrap();
+    let mut connection = Connection::open(&fixture.url(leader)).await.unwrap();
     let path = "/v1/sequences/p/leases?timeout=600ms";
     let last = connection.ask("POST", path, "").await.unwrap();
     assert_eq!(last.status, 503);
 
     for node in &followers {
-        world.cluster.thaw(*node).unwrap();
+        fixture.cluster.thaw(*node).unwrap();
     }
-    let load = LeaseLoad::start(&[world.url(leader)], 8);
+    let load = LeaseLoad::start(&[fixture.url(leader)], 8);
     load.wait_until_granted(50).await;
 
     load.stop().await;
@@ -212,32 +212,32 @@ async fn abandoned_requests_without_quorum_do_not_block_later_ones() {
 // after the commit.
 #[tokio::test(flavor = "multi_thread")]
 async fn dropped_peer_connections_cause_no_errors_or_gaps() {
-    let mut world = TestCluster::with_network(ClusterSize::Three).await;
-    let load = LeaseLoad::start(&world.cluster.urls(), 4);
+    let mut fixture = TestCluster::with_network(ClusterSize::Three).await;
+    let load = LeaseLoad::start(&fixture.cluster.urls(), 4);
     load.wait_until_granted(100).await;
     let every = FlowFault::LoseEvery(NonZeroU64::new(40).unwrap());
 
-    world.network().set_all(every);
-    let lost = |world: &TestCluster| {
-        let flows = world.network().flows();
+    fixture.network().set_all(every);
+    let lost = |fixture: &TestCluster| {
+        let flows = fixture.network().flows();
         flows.iter().map(Flow::lost).sum::<u64>()
     };
-    while lost(&world) < setting("FAILOVER_CUT_CONNECTIONS").unwrap_or(50) {
+    while lost(&fixture) < setting("FAILOVER_CUT_CONNECTIONS").unwrap_or(50) {
         load.wait_until_granted(1).await;
     }
-    world.network().heal();
-    world.all_ready().await;
+    fixture.network().heal();
+    fixture.all_ready().await;
     load.wait_until_granted(100).await;
 
     let taken = load.stop().await;
-    world.check(lease_load::values(&taken)).await;
+    fixture.check(lease_load::values(&taken)).await;
 }
 
 /// Waits until a node exits on its own and returns its last line of output.
-async fn wait_for_node_exit(world: &mut TestCluster) -> String {
+async fn wait_for_node_exit(fixture: &mut TestCluster) -> String {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        if let Err(HarnessError::Died { last_line, .. }) = world.cluster.check_alive() {
+        if let Err(HarnessError::Died { last_line, .. }) = fixture.cluster.check_alive() {
             return last_line;
         }
         assert!(Instant::now() < deadline, "no node has exited");
@@ -249,35 +249,39 @@ async fn wait_for_node_exit(world: &mut TestCluster) -> String {
 // it could crash one leader after another.
 #[tokio::test(flavor = "multi_thread")]
 async fn rolled_back_node_is_rejected_without_crashing_others() {
-    let mut world = TestCluster::stable().await;
-    let leader = world.leader().await;
+    let mut fixture = TestCluster::stable().await;
+    let leader = fixture.leader().await;
     let rolled_back = leader % 3 + 1;
-    let data = world.cluster.data_dir(rolled_back).unwrap().to_owned();
+    let data = fixture.cluster.data_dir(rolled_back).unwrap().to_owned();
     let kept = tempfile::tempdir().unwrap();
-    let load = LeaseLoad::start(&[world.url(rolled_back)], 4);
+    let load = LeaseLoad::start(&[fixture.url(rolled_back)], 4);
     load.wait_until_granted(200).await;
     let mut values = lease_load::values(&load.stop().await);
     let down = [rolled_back];
-    world.cluster.terminate(&down, WAIT_TIMEOUT).await.unwrap();
+    fixture
+        .cluster
+        .terminate(&down, WAIT_TIMEOUT)
+        .await
+        .unwrap();
     copy_tree(&data, &kept.path().join("old"));
-    world.restart().await;
-    let load = LeaseLoad::start(&world.cluster.urls(), 4);
+    fixture.restart().await;
+    let load = LeaseLoad::start(&fixture.cluster.urls(), 4);
     load.wait_until_granted(500).await;
     values.extend(lease_load::values(&load.stop().await));
 
-    world.cluster.kill(&down).await.unwrap();
+    fixture.cluster.kill(&down).await.unwrap();
     std::fs::remove_dir_all(&data).unwrap();
     copy_tree(&kept.path().join("old"), &data);
-    let others = LeaseLoad::start(&world.cluster.urls_without(rolled_back), 4);
-    world.cluster.start_all().unwrap();
+    let others = LeaseLoad::start(&fixture.cluster.urls_without(rolled_back), 4);
+    fixture.cluster.start_all().unwrap();
     // The cluster distinguishes the node from one that merely lags. It exits, and the other nodes
     // are unaffected.
-    let output = wait_for_node_exit(&mut world).await;
+    let output = wait_for_node_exit(&mut fixture).await;
     let expected = format!("node {rolled_back} is using an older copy of its data directory");
     assert!(output.contains(&expected), "{output}");
     others.wait_until_granted(500).await;
 
     values.extend(lease_load::values(&others.stop().await));
-    world.cluster.check_alive().unwrap();
-    world.check_values(values).await;
+    fixture.cluster.check_alive().unwrap();
+    fixture.check_values(values).await;
 }

@@ -83,9 +83,9 @@ impl Observations {
 
     /// Checks uniqueness and ordering. Only `p` must have no gaps, because a lost leader's cached
     /// values are skipped.
-    async fn check(&mut self, world: &TestCluster) {
+    async fn check(&mut self, fixture: &TestCluster) {
         let [plain, cached] = std::mem::take(&mut self.taken);
-        world.check(lease_load::values(&plain)).await;
+        fixture.check(lease_load::values(&plain)).await;
         lease_load::check_order(plain);
         lease_load::check_order(cached);
     }
@@ -100,55 +100,55 @@ impl Observations {
 // A batch that may have been appended is retried and applied once.
 #[tokio::test(flavor = "multi_thread")]
 async fn killing_the_leader_causes_no_errors_at_other_nodes() {
-    let mut world = TestCluster::with_cached().await;
+    let mut fixture = TestCluster::with_cached().await;
     let mut seen = Observations::default();
     for _ in 0..setting("FAILOVER_KILLS").unwrap_or(2) {
-        let leader = world.leader().await;
-        let crowds = LeaseLoads::start(&world.cluster.urls_without(leader), CONNECTIONS_PER_NODE);
+        let leader = fixture.leader().await;
+        let crowds = LeaseLoads::start(&fixture.cluster.urls_without(leader), CONNECTIONS_PER_NODE);
         crowds.wait_until_granted(250).await;
         let gone = Instant::now();
-        world.cluster.kill(&[leader]).await.unwrap();
+        fixture.cluster.kill(&[leader]).await.unwrap();
         crowds.wait_until_granted(250).await;
         let taken = crowds.stop().await;
         seen.pauses(&taken, gone);
         seen.add_grants(taken);
-        world.restart().await;
+        fixture.restart().await;
     }
 
-    seen.check(&world).await;
+    seen.check(&fixture).await;
     seen.report("leader killed", "FAILOVER_KILL_LIMITS");
 }
 
 // A leader that receives SIGTERM transfers leadership before it exits.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_shutdown_transfers_leadership_without_errors() {
-    let mut world = TestCluster::stable().await;
-    world.create_cached().await;
+    let mut fixture = TestCluster::stable().await;
+    fixture.create_cached().await;
     let mut seen = Observations::default();
     for _ in 0..setting("FAILOVER_STOPS").unwrap_or(2) {
-        let leader = world.leader().await;
-        let crowds = LeaseLoads::start(&world.cluster.urls_without(leader), CONNECTIONS_PER_NODE);
+        let leader = fixture.leader().await;
+        let crowds = LeaseLoads::start(&fixture.cluster.urls_without(leader), CONNECTIONS_PER_NODE);
         crowds.wait_until_granted(250).await;
-        let (output, before) = (Instant::now(), world.log_of(leader).len());
-        let ended = world
+        let (output, before) = (Instant::now(), fixture.log_of(leader).len());
+        let ended = fixture
             .cluster
             .terminate(&[leader], WAIT_TIMEOUT)
             .await
             .unwrap();
         assert!(ended.iter().all(std::process::ExitStatus::success));
-        let said = world.log_of(leader).split_off(before);
+        let text = fixture.log_of(leader).split_off(before);
         crowds.wait_until_granted(250).await;
         let taken = crowds.stop().await;
         assert!(
-            said.contains("transferred leadership before shutdown"),
-            "{said}"
+            text.contains("transferred leadership before shutdown"),
+            "{text}"
         );
         seen.pauses(&taken, output);
         seen.add_grants(taken);
-        world.restart().await;
+        fixture.restart().await;
     }
 
-    seen.check(&world).await;
+    seen.check(&fixture).await;
     seen.report("leader shut down", "FAILOVER_STOP_LIMITS");
 }
 
@@ -160,11 +160,11 @@ struct Workers {
 }
 
 impl Workers {
-    fn start(world: &TestCluster, count: usize) -> Self {
+    fn start(fixture: &TestCluster, count: usize) -> Self {
         let stop = CancellationToken::new();
         let mut leasing = JoinSet::new();
         for _ in 0..count {
-            let (client, stop) = (world.client(), stop.clone());
+            let (client, stop) = (fixture.client(), stop.clone());
             leasing.spawn(async move {
                 let name = "p".parse().unwrap();
                 let mut values = Vec::new();
@@ -187,43 +187,43 @@ impl Workers {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rolling_restart_causes_no_errors_or_gaps() {
-    let mut world = TestCluster::new().await;
-    let workers = Workers::start(&world, 16);
+    let mut fixture = TestCluster::new().await;
+    let workers = Workers::start(&fixture, 16);
     for _ in 0..setting("FAILOVER_ROLLS").unwrap_or(1) {
         for node in 1..=3 {
-            let ended = world
+            let ended = fixture
                 .cluster
                 .terminate(&[node], WAIT_TIMEOUT)
                 .await
                 .unwrap();
             assert!(ended.iter().all(std::process::ExitStatus::success));
-            world.restart().await;
+            fixture.restart().await;
         }
     }
 
     let values = workers.stop().await;
-    world.check(values).await;
+    fixture.check(values).await;
 }
 
 // The next node continues the sequence where the dead node left off.
 #[tokio::test(flavor = "multi_thread")]
 async fn keyed_retries_after_node_kill_cause_no_errors_or_gaps() {
-    let mut world = TestCluster::new().await;
-    let workers = Workers::start(&world, 16);
+    let mut fixture = TestCluster::new().await;
+    let workers = Workers::start(&fixture, 16);
     for _ in 0..setting("FAILOVER_KEYED_KILLS").unwrap_or(3) {
-        let leader = world.leader().await;
-        world.cluster.kill(&[leader]).await.unwrap();
-        world.restart().await;
+        let leader = fixture.leader().await;
+        fixture.cluster.kill(&[leader]).await.unwrap();
+        fixture.restart().await;
     }
 
     let values = workers.stop().await;
-    world.check(values).await;
+    fixture.check(values).await;
 }
 
 /// Starts a proxy in front of each node's API.
-async fn proxies(world: &TestCluster) -> Vec<Proxy> {
+async fn proxies(fixture: &TestCluster) -> Vec<Proxy> {
     let mut proxies = Vec::new();
-    for url in world.cluster.urls() {
+    for url in fixture.cluster.urls() {
         proxies.push(start_proxy(&url).await);
     }
     proxies
@@ -238,8 +238,8 @@ fn client_of(proxies: &[Proxy]) -> Client {
 // idempotency key.
 #[tokio::test(flavor = "multi_thread")]
 async fn lease_with_lost_response_is_granted_once() {
-    let world = TestCluster::new().await;
-    let proxies = proxies(&world).await;
+    let fixture = TestCluster::new().await;
+    let proxies = proxies(&fixture).await;
     // Drop about two thirds of the responses.
     for (proxy, every) in proxies.iter().zip([1, 2, 2]) {
         let every = NonZeroU64::new(every).unwrap();
@@ -262,15 +262,15 @@ async fn lease_with_lost_response_is_granted_once() {
     }
 
     assert!(values.is_sorted(), "I2");
-    world.check(values).await;
+    fixture.check(values).await;
 }
 
 // If a node becomes unreachable without closing its connections, the client moves to another node
 // within its deadline.
 #[tokio::test(flavor = "multi_thread")]
 async fn unreachable_node_causes_no_client_errors_or_gaps() {
-    let world = TestCluster::new().await;
-    let proxies = proxies(&world).await;
+    let fixture = TestCluster::new().await;
+    let proxies = proxies(&fixture).await;
     let client = client_of(&proxies);
     let name = "p".parse().unwrap();
     let mut values = Vec::new();
@@ -290,7 +290,7 @@ async fn unreachable_node_causes_no_client_errors_or_gaps() {
     }
 
     assert!(values.is_sorted(), "I2");
-    world.check(values).await;
+    fixture.check(values).await;
 }
 
 /// Returns the durations for which the leader is paused, in milliseconds.
@@ -310,25 +310,25 @@ async fn wait_ms(millis: u64) {
 // The leader is paused between a request and its response.
 #[tokio::test(flavor = "multi_thread")]
 async fn paused_leader_grants_no_duplicates_after_resuming() {
-    let mut world = TestCluster::with_cached().await;
-    let crowds = LeaseLoads::start(&world.cluster.urls(), 8);
+    let mut fixture = TestCluster::with_cached().await;
+    let crowds = LeaseLoads::start(&fixture.cluster.urls(), 8);
     for millis in pause_lengths_ms() {
-        let leader = world.leader().await;
+        let leader = fixture.leader().await;
         crowds.wait_until_granted(100).await;
-        world.cluster.freeze(leader, WAIT_TIMEOUT).await.unwrap();
+        fixture.cluster.freeze(leader, WAIT_TIMEOUT).await.unwrap();
         wait_ms(millis).await;
         crowds.wait_until_granted(100).await;
-        world.cluster.thaw(leader).unwrap();
-        world.all_ready().await;
+        fixture.cluster.thaw(leader).unwrap();
+        fixture.all_ready().await;
         // Another leader has meanwhile served the requests that this node had proposed. As leader
         // again, it resends them.
-        world.wait_for_transfer_to(leader).await;
+        fixture.wait_for_transfer_to(leader).await;
         crowds.wait_until_granted(100).await;
     }
 
     let mut seen = Observations::default();
     seen.add_grants(crowds.stop().await);
-    seen.check(&world).await;
+    seen.check(&fixture).await;
 }
 
 /// The latencies of one phase of a test.
@@ -345,26 +345,26 @@ impl Latencies {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn paused_follower_does_not_disrupt_other_nodes() {
-    let mut world = TestCluster::new().await;
+    let mut fixture = TestCluster::new().await;
     let (mut quiet, mut broken) = (Latencies::default(), Latencies::default());
     let mut values = Vec::new();
     let grants = setting("FAILOVER_WINDOW_GRANTS").unwrap_or(500);
     for _ in 0..setting("FAILOVER_STOPPED_FOLLOWERS").unwrap_or(1) {
-        let leader = world.leader().await;
+        let leader = fixture.leader().await;
         let stopped = leader % 3 + 1;
         for latencies in [&mut quiet, &mut broken] {
-            let load = LeaseLoad::start(&world.cluster.urls_without(stopped), 8);
+            let load = LeaseLoad::start(&fixture.cluster.urls_without(stopped), 8);
             load.wait_until_granted(grants).await;
             let taken = load.stop().await;
             latencies.0.extend(taken.iter().map(|taken| taken.latency));
             values.extend(lease_load::values(&taken));
-            world.cluster.freeze(stopped, WAIT_TIMEOUT).await.unwrap();
+            fixture.cluster.freeze(stopped, WAIT_TIMEOUT).await.unwrap();
         }
-        world.cluster.thaw(stopped).unwrap();
-        world.all_ready().await;
+        fixture.cluster.thaw(stopped).unwrap();
+        fixture.all_ready().await;
     }
 
-    world.check(values).await;
+    fixture.check(values).await;
     let limits = setting::<String>("FAILOVER_STOPPED_LIMITS");
     for (of, at) in [50, 99].into_iter().zip(0..) {
         let (quiet, broken) = (quiet.percentile(of), broken.percentile(of));
@@ -385,20 +385,20 @@ async fn paused_follower_does_not_disrupt_other_nodes() {
 // Checks that the election timeout is long enough that steady load triggers no election.
 #[tokio::test(flavor = "multi_thread")]
 async fn steady_load_grants_every_lease_once() {
-    let world = TestCluster::new().await;
-    let led = world.client().cluster().await.unwrap();
-    let workers = Workers::start(&world, 8);
+    let fixture = TestCluster::new().await;
+    let led = fixture.client().cluster().await.unwrap();
+    let workers = Workers::start(&fixture, 8);
     let seconds = setting::<u64>("FAILOVER_STEADY_SECONDS");
     wait_ms(seconds.unwrap_or(2) * 1000).await;
 
     let values = workers.stop().await;
-    let leads = world.client().cluster().await.unwrap();
+    let leads = fixture.client().cluster().await.unwrap();
     let elections = leads.term - led.term;
     report(&format!(
         "steady load: {} grants, {elections} elections",
         values.len()
     ));
-    world.check(values).await;
+    fixture.check(values).await;
     // Check this only in scripted runs: a busy machine can cause an unrelated election.
     if seconds.is_some() {
         assert_eq!((leads.term, leads.leader), (led.term, led.leader));

@@ -58,12 +58,12 @@ async fn work(photos: Sequence, stop: CancellationToken) -> Result<WorkerResult,
 #[tokio::test(flavor = "multi_thread")]
 async fn handles_return_unique_increasing_ids_across_leader_kills() {
     let seconds = setting("HANDLES_SECONDS").unwrap_or(12);
-    let mut world = TestCluster::new().await;
+    let mut fixture = TestCluster::new().await;
     let mut kills = 0;
     let stop = CancellationToken::new();
     let mut workers = JoinSet::new();
     for _ in 0..WORKERS {
-        let client = Client::builder().nodes(world.cluster.urls()).build();
+        let client = Client::builder().nodes(fixture.cluster.urls()).build();
         let photos = client.unwrap().sequence("p").unwrap();
         workers.spawn(work(photos, stop.clone()));
     }
@@ -72,12 +72,12 @@ async fn handles_return_unique_increasing_ids_across_leader_kills() {
     let mut next = Instant::now() + KILL_INTERVAL / 2;
     while next < until {
         sleep_until(next).await;
-        let leader = world.leader().await;
-        world.cluster.kill(&[leader]).await.unwrap();
+        let leader = fixture.leader().await;
+        fixture.cluster.kill(&[leader]).await.unwrap();
         kills += 1;
-        world.cluster.leader(WAIT_TIMEOUT).await.unwrap();
-        world.cluster.start_all().unwrap();
-        world.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+        fixture.cluster.leader(WAIT_TIMEOUT).await.unwrap();
+        fixture.cluster.start_all().unwrap();
+        fixture.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
         next = (next + KILL_INTERVAL).max(Instant::now());
     }
     stop.cancel();

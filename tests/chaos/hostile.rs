@@ -131,8 +131,8 @@ async fn write_slowly(stream: &mut TcpStream, text: &str) -> io::Result<()> {
 }
 
 /// Runs the workers for `grants` grants. Returns the grants and their p99 latency.
-async fn measure_load(world: &TestCluster, grants: u64) -> (Vec<TimedGrant>, Duration) {
-    let load = LeaseLoad::start(&world.cluster.urls(), WORKERS);
+async fn measure_load(fixture: &TestCluster, grants: u64) -> (Vec<TimedGrant>, Duration) {
+    let load = LeaseLoad::start(&fixture.cluster.urls(), WORKERS);
     load.wait_until_granted(grants).await;
     let taken = load.stop().await;
     let mut after: Vec<Duration> = taken.iter().map(|one| one.latency).collect();
@@ -150,9 +150,9 @@ fn allow_open_files() {
     setrlimit(Resource::Nofile, raised).unwrap();
 }
 
-fn memory(world: &TestCluster) -> Vec<u64> {
-    let pids = world.cluster.ids().into_iter();
-    let pids = pids.map(|id| world.cluster.pid(id).unwrap());
+fn memory(fixture: &TestCluster) -> Vec<u64> {
+    let pids = fixture.cluster.ids().into_iter();
+    let pids = pids.map(|id| fixture.cluster.pid(id).unwrap());
     pids.map(|pid| ProcessUse::of(pid).unwrap().memory)
         .collect()
 }
@@ -160,21 +160,21 @@ fn memory(world: &TestCluster) -> Vec<u64> {
 #[tokio::test(flavor = "multi_thread")]
 async fn misbehaving_clients_cause_no_errors_and_bounded_memory_growth() {
     allow_open_files();
-    let world = TestCluster::new().await;
+    let fixture = TestCluster::new().await;
     let hostile: usize = setting("HOSTILE_CLIENTS").unwrap_or(120);
     let grants = setting("HOSTILE_GRANTS").unwrap_or(500);
     let (mut ratios, mut growth) = (Vec::new(), 0);
     // Warm up, so that caches and buffers reach their steady size.
-    let (mut all, _) = measure_load(&world, grants).await;
-    let before = memory(&world);
+    let (mut all, _) = measure_load(&fixture, grants).await;
+    let before = memory(&fixture);
 
     for _ in 0..setting("HOSTILE_ROUNDS").unwrap_or(1) {
-        let (taken, quiet) = measure_load(&world, grants).await;
+        let (taken, quiet) = measure_load(&fixture, grants).await;
         all.extend(taken);
-        let others = hostile_clients(hostile, &world.cluster.urls());
-        let (taken, disturbed) = measure_load(&world, grants).await;
+        let others = hostile_clients(hostile, &fixture.cluster.urls());
+        let (taken, disturbed) = measure_load(&fixture, grants).await;
         all.extend(taken);
-        let grown = memory(&world).into_iter().zip(&before);
+        let grown = memory(&fixture).into_iter().zip(&before);
         growth = grown
             .map(|(now, before)| now.saturating_sub(*before))
             .max()
@@ -186,7 +186,7 @@ async fn misbehaving_clients_cause_no_errors_and_bounded_memory_growth() {
 
     assert!(growth < MEMORY_MAX, "a node has grown by {growth} bytes");
     check_order(all.clone());
-    world.check(crate::lease_load::values(&all)).await;
+    fixture.check(crate::lease_load::values(&all)).await;
     ratios.sort_by(f64::total_cmp);
     let ratio = ratios[ratios.len() / 2];
     let text = format!(

@@ -17,12 +17,12 @@ use crate::test_cluster::{TestCluster, wait_until_ready};
 
 /// Starts a second process with this node id on other ports. Waits for it to exit and returns its
 /// last line of output.
-async fn run_duplicate_node(world: &TestCluster, node: u64, data_dir: &Path) -> String {
+async fn run_duplicate_node(fixture: &TestCluster, node: u64, data_dir: &Path) -> String {
     let ports = ClaimedPort::claim(2).unwrap();
     let address = |at: usize| ports[at].address().to_string();
     let serve = Command::new(program().path)
         .args(["serve", "--node", &node.to_string(), "--cluster"])
-        .arg(world.cluster.directory().join("cluster.toml"))
+        .arg(fixture.cluster.directory().join("cluster.toml"))
         .args(["--listen", &address(0), "--peer-listen", &address(1)])
         .arg("--data-dir")
         .arg(data_dir)
@@ -33,24 +33,28 @@ async fn run_duplicate_node(world: &TestCluster, node: u64, data_dir: &Path) -> 
         .await
         .expect("the node must exit");
     let output = output.unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(1), "{said}");
-    said.lines().last().unwrap().to_owned()
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
+    stderr.lines().last().unwrap().to_owned()
 }
 
 /// Starts fresh copies of a running node until one has the node's latest vote and log. That copy is
 /// rejected as a duplicate, not as a rollback.
-async fn wait_until_clone_is_detected(world: &mut TestCluster, original: u64) {
+async fn wait_until_clone_is_detected(fixture: &mut TestCluster, original: u64) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let directory = tempfile::tempdir().unwrap();
         let copied = directory.path().join("copy");
-        world.cluster.freeze(original, WAIT_TIMEOUT).await.unwrap();
-        copy_tree(world.cluster.data_dir(original).unwrap(), &copied);
-        world.cluster.thaw(original).unwrap();
-        world.all_ready().await;
+        fixture
+            .cluster
+            .freeze(original, WAIT_TIMEOUT)
+            .await
+            .unwrap();
+        copy_tree(fixture.cluster.data_dir(original).unwrap(), &copied);
+        fixture.cluster.thaw(original).unwrap();
+        fixture.all_ready().await;
 
-        let reported = run_duplicate_node(world, original, &copied).await;
+        let reported = run_duplicate_node(fixture, original, &copied).await;
 
         if reported.contains(&format!("node {original} is running twice: node ")) {
             return;
@@ -66,31 +70,31 @@ async fn wait_until_clone_is_detected(world: &mut TestCluster, original: u64) {
 // with a different node.
 #[tokio::test(flavor = "multi_thread")]
 async fn clone_of_running_node_is_rejected_and_exits() {
-    let mut world = TestCluster::new().await;
-    let original = world.leader().await % 3 + 1;
-    let load = LeaseLoad::start(&world.cluster.urls(), 2);
+    let mut fixture = TestCluster::new().await;
+    let original = fixture.leader().await % 3 + 1;
+    let load = LeaseLoad::start(&fixture.cluster.urls(), 2);
     load.wait_until_granted(50).await;
     let mut values = lease_load::values(&load.stop().await);
-    world.wait_for_convergence().await;
+    fixture.wait_for_convergence().await;
 
-    wait_until_clone_is_detected(&mut world, original).await;
+    wait_until_clone_is_detected(&mut fixture, original).await;
 
-    let load = LeaseLoad::start(&world.cluster.urls(), 2);
+    let load = LeaseLoad::start(&fixture.cluster.urls(), 2);
     load.wait_until_granted(50).await;
-    world.cluster.check_alive().unwrap();
+    fixture.cluster.check_alive().unwrap();
     values.extend(lease_load::values(&load.stop().await));
-    world.check(values).await;
+    fixture.check(values).await;
 }
 
 // A node with an empty data directory reuses the id of the leader, then that of a follower.
 #[tokio::test(flavor = "multi_thread")]
 async fn empty_directory_with_id_of_running_node_is_rejected() {
-    let mut world = TestCluster::new().await;
-    let load = LeaseLoad::start(&world.cluster.urls(), 2);
-    for node in [world.leader().await, world.leader().await % 3 + 1] {
+    let mut fixture = TestCluster::new().await;
+    let load = LeaseLoad::start(&fixture.cluster.urls(), 2);
+    for node in [fixture.leader().await, fixture.leader().await % 3 + 1] {
         let directory = tempfile::tempdir().unwrap();
 
-        let reported = run_duplicate_node(&world, node, &directory.path().join("new")).await;
+        let reported = run_duplicate_node(&fixture, node, &directory.path().join("new")).await;
 
         let expected = format!("node {node} has lost its data: node ");
         assert!(reported.contains(&expected), "{reported}");
@@ -104,57 +108,57 @@ async fn empty_directory_with_id_of_running_node_is_rejected() {
         );
     }
     load.wait_until_granted(50).await;
-    world.cluster.check_alive().unwrap();
+    fixture.cluster.check_alive().unwrap();
 
     let taken = load.stop().await;
-    world.check(lease_load::values(&taken)).await;
+    fixture.check(lease_load::values(&taken)).await;
 }
 
 /// Waits until the node exits on its own and returns its log.
-async fn wait_for_exit(world: &mut TestCluster, node: u64) -> String {
+async fn wait_for_exit(fixture: &mut TestCluster, node: u64) -> String {
     let deadline = Instant::now() + WAIT_TIMEOUT;
-    while world.cluster.check_alive().is_ok() {
+    while fixture.cluster.check_alive().is_ok() {
         assert!(Instant::now() < deadline, "node {node} is still running");
         sleep(POLL_INTERVAL).await;
     }
-    world.log_of(node)
+    fixture.log_of(node)
 }
 
 // Two of three nodes acknowledged some entries. One of them loses its data while the other is down.
 // The wiped node must not form a majority with the third node, which never had the entries.
 #[tokio::test(flavor = "multi_thread")]
 async fn wiped_node_forms_no_majority_with_lagging_node() {
-    let mut world = TestCluster::new().await;
-    let lagging = world.leader().await % 3 + 1;
+    let mut fixture = TestCluster::new().await;
+    let lagging = fixture.leader().await % 3 + 1;
     let forgets = lagging % 3 + 1;
     let away = forgets % 3 + 1;
-    world.cluster.kill(&[lagging]).await.unwrap();
-    let load = LeaseLoad::start(&world.cluster.urls_without(lagging), 2);
+    fixture.cluster.kill(&[lagging]).await.unwrap();
+    let load = LeaseLoad::start(&fixture.cluster.urls_without(lagging), 2);
     load.wait_until_granted(50).await;
     let mut values = lease_load::values(&load.stop().await);
-    world.cluster.kill(&[forgets, away]).await.unwrap();
-    std::fs::remove_dir_all(world.cluster.data_dir(forgets).unwrap()).unwrap();
+    fixture.cluster.kill(&[forgets, away]).await.unwrap();
+    std::fs::remove_dir_all(fixture.cluster.data_dir(forgets).unwrap()).unwrap();
 
-    world.cluster.start(&[forgets, lagging]).unwrap();
-    let said = wait_for_exit(&mut world, forgets).await;
+    fixture.cluster.start(&[forgets, lagging]).unwrap();
+    let output = wait_for_exit(&mut fixture, forgets).await;
     let asked = async {
-        let mut connection = Connection::open(&world.url(lagging)).await.unwrap();
+        let mut connection = Connection::open(&fixture.url(lagging)).await.unwrap();
         let path = "/v1/sequences/p/leases?timeout=1s";
         connection.ask("POST", path, "").await.unwrap()
     };
     let answer = asked.await;
 
     let expected = format!("node {forgets} has lost its data: node ");
-    assert!(said.contains(&expected), "{said}");
+    assert!(output.contains(&expected), "{output}");
     let body = String::from_utf8_lossy(&answer.body);
     assert_eq!(answer.status, 503, "{body}");
     // The cluster recovers once the node that has the entries returns.
-    world.cluster.start(&[away]).unwrap();
+    fixture.cluster.start(&[away]).unwrap();
     for node in [away, lagging] {
-        wait_until_ready(&world.url(node)).await;
+        wait_until_ready(&fixture.url(node)).await;
     }
-    let load = LeaseLoad::start(&[world.url(away), world.url(lagging)], 1);
+    let load = LeaseLoad::start(&[fixture.url(away), fixture.url(lagging)], 1);
     load.wait_until_granted(50).await;
     values.extend(lease_load::values(&load.stop().await));
-    world.check_values(values).await;
+    fixture.check_values(values).await;
 }

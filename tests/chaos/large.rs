@@ -70,9 +70,9 @@ async fn wait_for_snapshots(load: &LeaseLoad, files: &SnapshotFiles) -> (Rate, R
 }
 
 /// Prints each node's current and peak memory.
-pub(crate) fn print_memory(world: &TestCluster) {
-    for node in world.cluster.ids() {
-        let used = ProcessUse::of(world.cluster.pid(node).unwrap()).unwrap();
+pub(crate) fn print_memory(fixture: &TestCluster) {
+    for node in fixture.cluster.ids() {
+        let used = ProcessUse::of(fixture.cluster.pid(node).unwrap()).unwrap();
         let (now, peak) = (used.memory >> 20, used.memory_peak >> 20);
         eprintln!("node {node}: {now} MiB, at most {peak} MiB");
     }
@@ -82,33 +82,33 @@ pub(crate) fn print_memory(world: &TestCluster) {
 async fn large_table_is_snapshotted_under_load_and_survives_restart() {
     let interval = setting("LARGE_INTERVAL").unwrap_or(INTERVAL).to_string();
     let settings = ["--auto-create", "--snapshot-entries", &interval];
-    let mut world = TestCluster::with_network_and(ClusterSize::Three, &settings).await;
+    let mut fixture = TestCluster::with_network_and(ClusterSize::Three, &settings).await;
     let sequences = setting("LARGE_SEQUENCES").unwrap_or(SEQUENCES);
     let begun = Instant::now();
-    create_sequences(&world.url(1), sequences).await;
+    create_sequences(&fixture.url(1), sequences).await;
     eprintln!("{sequences} sequences created in {:?}", begun.elapsed());
-    let leader = world.leader().await;
+    let leader = fixture.leader().await;
 
-    let load = LeaseLoad::start(&[world.url(leader)], WORKERS);
-    let (saving, idle) = wait_for_snapshots(&load, &SnapshotFiles::of(&world, leader)).await;
+    let load = LeaseLoad::start(&[fixture.url(leader)], WORKERS);
+    let (saving, idle) = wait_for_snapshots(&load, &SnapshotFiles::of(&fixture, leader)).await;
     let (with, without) = (saving.per_second(), idle.per_second());
     eprintln!(
         "grants/s: {with} while saving a snapshot (for {:?}), {without} otherwise",
         saving.time
     );
-    print_memory(&world);
+    print_memory(&fixture);
     let taken = load.stop().await;
 
     let follower = leader % 3 + 1;
-    world.cluster.kill(&[follower]).await.unwrap();
+    fixture.cluster.kill(&[follower]).await.unwrap();
     let begun = Instant::now();
-    world.cluster.start(&[follower]).unwrap();
-    wait_until_ready(&world.url(follower)).await;
+    fixture.cluster.start(&[follower]).unwrap();
+    wait_until_ready(&fixture.url(follower)).await;
     let restart = begun.elapsed();
     eprintln!("restarted within {restart:?}");
     // Enforce the limit only in scripted runs, because a busy machine is slow.
     if let Some(seconds) = setting("LARGE_RESTART_SECONDS_MAX") {
         assert!(restart <= Duration::from_secs(seconds));
     }
-    world.check(lease_load::values(&taken)).await;
+    fixture.check(lease_load::values(&taken)).await;
 }

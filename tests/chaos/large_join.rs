@@ -25,38 +25,42 @@ const LAG_MAX: u64 = 16;
 #[tokio::test(flavor = "multi_thread")]
 async fn new_node_installs_large_snapshot_then_votes_leads_and_restarts() {
     let interval = setting("LARGE_INTERVAL").unwrap_or(INTERVAL).to_string();
-    let mut world = TestCluster::with(&["--auto-create", "--snapshot-entries", &interval]).await;
+    let mut fixture = TestCluster::with(&["--auto-create", "--snapshot-entries", &interval]).await;
     let sequences = setting("LARGE_SEQUENCES").unwrap_or(SEQUENCES);
-    create_sequences(&world.url(1), sequences).await;
-    let watched = RecordedLoad::at_each(&world, 2);
+    create_sequences(&fixture.url(1), sequences).await;
+    let watched = RecordedLoad::at_each(&fixture, 2);
     // Wait for a snapshot, so that the new node cannot catch up from the log alone.
-    let leader = world.leader().await;
-    wait_until_member(&world, leader, |leader| leader.snapshot_index.is_some()).await;
+    let leader = fixture.leader().await;
+    wait_until_member(&fixture, leader, |leader| leader.snapshot_index.is_some()).await;
 
     let begun = Instant::now();
-    let node = world.cluster.join(Duration::from_secs(600)).await.unwrap();
+    let node = fixture
+        .cluster
+        .join(Duration::from_secs(600))
+        .await
+        .unwrap();
     let caught_up = |member: &MemberBody| member.lag.is_some_and(|lag| lag <= LAG_MAX);
-    wait_until_member(&world, node, caught_up).await;
+    wait_until_member(&fixture, node, caught_up).await;
     eprintln!(
         "{sequences} sequences: caught up after {:?}",
         begun.elapsed()
     );
-    print_memory(&world);
-    assert_eq!(world.role(node).await, Some(MemberRole::Learner));
-    assert!(world.log_of(node).contains("snapshot received"));
-    let client = world.client();
+    print_memory(&fixture);
+    assert_eq!(fixture.role(node).await, Some(MemberRole::Learner));
+    assert!(fixture.log_of(node).contains("snapshot received"));
+    let client = fixture.client();
     wait_until_done(&client, async |members| members.promote(node).await).await;
-    let lost = world.leader().await;
-    world.cluster.kill(&[lost]).await.unwrap();
-    world.wait_for_transfer_to(node).await;
-    watched.lease_at(&world, node).await;
-    world.cluster.kill(&[node]).await.unwrap();
+    let lost = fixture.leader().await;
+    fixture.cluster.kill(&[lost]).await.unwrap();
+    fixture.wait_for_transfer_to(node).await;
+    watched.lease_at(&fixture, node).await;
+    fixture.cluster.kill(&[node]).await.unwrap();
     let begun = Instant::now();
-    world.cluster.start(&[node, lost]).unwrap();
-    wait_until_ready(&world.url(node)).await;
+    fixture.cluster.start(&[node, lost]).unwrap();
+    wait_until_ready(&fixture.url(node)).await;
     eprintln!("restarted within {:?}", begun.elapsed());
-    world.all_ready().await;
-    watched.lease_at(&world, node).await;
+    fixture.all_ready().await;
+    watched.lease_at(&fixture, node).await;
 
-    watched.stop_and_check(&world).await;
+    watched.stop_and_check(&fixture).await;
 }

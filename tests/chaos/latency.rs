@@ -48,9 +48,9 @@ async fn start(round_trip: Duration) -> (TestCluster, FaultyDisk) {
 }
 
 /// Waits until every node has extended its timeouts.
-async fn wait_until_adapted(world: &TestCluster) {
+async fn wait_until_adapted(fixture: &TestCluster) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
-    while !(1..=3).all(|node| world.log_of(node).contains(WARNING)) {
+    while !(1..=3).all(|node| fixture.log_of(node).contains(WARNING)) {
         assert!(
             Instant::now() < deadline,
             "a node did not warn about the latency"
@@ -68,13 +68,13 @@ async fn assert_keeps_leader<T>(
     work: impl AsyncFn(&TestCluster, &FaultyDisk) -> T,
 ) -> (TestCluster, T) {
     for _ in 0..ATTEMPTS {
-        let (world, disks) = start(ROUND_TRIP).await;
-        wait_until_adapted(&world).await;
-        let term = async || world.client().cluster().await.unwrap().term;
+        let (fixture, disks) = start(ROUND_TRIP).await;
+        wait_until_adapted(&fixture).await;
+        let term = async || fixture.client().cluster().await.unwrap().term;
         let before = term().await;
-        let result = work(&world, &disks).await;
+        let result = work(&fixture, &disks).await;
         if term().await == before {
-            return (world, result);
+            return (fixture, result);
         }
     }
     panic!("an election took place in each of {ATTEMPTS} attempts");
@@ -82,67 +82,68 @@ async fn assert_keeps_leader<T>(
 
 /// Kills the leader, and checks that the other nodes grant and log the new leader. Then restarts
 /// the node and checks the whole history.
-async fn assert_fails_over(mut world: TestCluster, load: RecordedLoad) {
-    let leader = world.leader().await;
-    let changes = |world: &TestCluster, node| world.log_of(node).matches("leader changed").count();
+async fn assert_fails_over(mut fixture: TestCluster, load: RecordedLoad) {
+    let leader = fixture.leader().await;
+    let changes =
+        |fixture: &TestCluster, node| fixture.log_of(node).matches("leader changed").count();
     let others: Vec<_> = (1..=3).filter(|node| *node != leader).collect();
-    let before: Vec<_> = others.iter().map(|node| changes(&world, *node)).collect();
+    let before: Vec<_> = others.iter().map(|node| changes(&fixture, *node)).collect();
 
-    world.cluster.kill(&[leader]).await.unwrap();
+    fixture.cluster.kill(&[leader]).await.unwrap();
 
     for (node, before) in others.into_iter().zip(before) {
-        load.lease_at(&world, node).await;
+        load.lease_at(&fixture, node).await;
         assert!(
-            before < changes(&world, node),
+            before < changes(&fixture, node),
             "node {node} did not log the new leader"
         );
     }
-    world.cluster.start(&[leader]).unwrap();
-    load.lease_at(&world, leader).await;
-    load.stop_and_check(&world).await;
+    fixture.cluster.start(&[leader]).unwrap();
+    load.lease_at(&fixture, leader).await;
+    load.stop_and_check(&fixture).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn distant_idle_cluster_keeps_its_leader_transfers_it_and_fails_over() {
     // Each status query takes at least one round trip, and writes nothing.
-    let (mut world, ()) = assert_keeps_leader(async |world, _disks| {
+    let (mut fixture, ()) = assert_keeps_leader(async |fixture, _disks| {
         for _ in 0..15 {
-            world.client().cluster().await.unwrap();
+            fixture.client().cluster().await.unwrap();
         }
     })
     .await;
 
-    let metrics = reqwest::get(format!("{}/metrics", world.url(1))).await;
+    let metrics = reqwest::get(format!("{}/metrics", fixture.url(1))).await;
     let metrics = metrics.unwrap().text().await.unwrap();
     assert!(
         metrics.contains("highwater_peer_round_trip_seconds{peer=\"2\"} "),
         "{metrics}"
     );
-    let successor = world.leader().await % 3 + 1;
-    world.wait_for_transfer_to(successor).await;
-    let load = RecordedLoad::at_each(&world, 1);
-    assert_fails_over(world, load).await;
+    let successor = fixture.leader().await % 3 + 1;
+    fixture.wait_for_transfer_to(successor).await;
+    let load = RecordedLoad::at_each(&fixture, 1);
+    assert_fails_over(fixture, load).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn distant_cluster_with_slow_disks_keeps_its_leader_under_load_and_fails_over() {
-    let (world, load) = assert_keeps_leader(async |world, disks| {
-        let load = RecordedLoad::at_each(world, 2);
+    let (fixture, load) = assert_keeps_leader(async |fixture, disks| {
+        let load = RecordedLoad::at_each(fixture, 2);
         disks.plant(SLOW_FSYNC).unwrap();
         load.wait_until_granted(30).await;
         load
     })
     .await;
 
-    assert_fails_over(world, load).await;
+    assert_fails_over(fixture, load).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn election_succeeds_on_disks_that_became_slow_while_idle() {
-    let (world, disks) = start(Duration::ZERO).await;
+    let (fixture, disks) = start(Duration::ZERO).await;
 
     disks.plant(SLOW_FSYNC).unwrap();
 
-    let load = RecordedLoad::at_each(&world, 0);
-    assert_fails_over(world, load).await;
+    let load = RecordedLoad::at_each(&fixture, 0);
+    assert_fails_over(fixture, load).await;
 }

@@ -25,9 +25,9 @@ async fn transfer(url: &str, body: &Value) -> (RawAnswer, Value) {
 // Values keep increasing while leadership rotates through the nodes.
 #[tokio::test(flavor = "multi_thread")]
 async fn transfer_under_load_moves_leadership_to_the_target() {
-    let mut world = TestCluster::stable().await;
-    world.create_cached().await;
-    let urls = world.cluster.urls();
+    let mut fixture = TestCluster::stable().await;
+    fixture.create_cached().await;
+    let urls = fixture.cluster.urls();
     let (load, of_cached) = (
         LeaseLoad::start(&urls, 4),
         LeaseLoad::start_cached(&urls, 4),
@@ -39,13 +39,13 @@ async fn transfer_under_load_moves_leadership_to_the_target() {
         let (asked, to) = (&urls[round % 2], round % 3 + 1);
         let (answer, body) = transfer(asked, &json!({ "to": to })).await;
         assert_eq!((answer.status, body), (200, json!({ "leader": to })));
-        assert_eq!(world.leader().await, u64::try_from(to).unwrap());
+        assert_eq!(fixture.leader().await, u64::try_from(to).unwrap());
     }
-    let before = world.leader().await;
+    let before = fixture.leader().await;
     let (_, anybody) = transfer(&urls[0], &json!({})).await;
     let now = anybody["leader"].as_u64().unwrap();
     assert_ne!(now, before);
-    assert_eq!(world.leader().await, now);
+    assert_eq!(fixture.leader().await, now);
 
     let (answer, nobody) = transfer(&urls[0], &json!({ "to": 9 })).await;
     assert_eq!(
@@ -54,7 +54,7 @@ async fn transfer_under_load_moves_leadership_to_the_target() {
     );
     assert_eq!(nobody["outcome"], "not_applied");
     let taken = load.stop().await;
-    world.check(lease_load::values(&taken)).await;
+    fixture.check(lease_load::values(&taken)).await;
     lease_load::check_order(of_cached.stop().await);
 }
 
@@ -62,11 +62,11 @@ async fn transfer_under_load_moves_leadership_to_the_target() {
 // Highwater's leader must continue.
 #[tokio::test(flavor = "multi_thread")]
 async fn transfer_to_unresponsive_node_keeps_the_leader() {
-    let mut world = TestCluster::stable().await;
-    let leader = world.leader().await;
+    let mut fixture = TestCluster::stable().await;
+    let leader = fixture.leader().await;
     let stopped = leader % 3 + 1;
-    let url = world.url(leader);
-    world.cluster.freeze(stopped, WAIT_TIMEOUT).await.unwrap();
+    let url = fixture.url(leader);
+    fixture.cluster.freeze(stopped, WAIT_TIMEOUT).await.unwrap();
     let load = LeaseLoad::start(std::slice::from_ref(&url), 4);
     load.wait_until_granted(20).await;
 
@@ -79,17 +79,17 @@ async fn transfer_to_unresponsive_node_keeps_the_leader() {
     let output = format!("no other voter can take over leadership: node {stopped} is unreachable");
     assert_eq!(body["detail"], output);
     load.wait_until_granted(100).await;
-    world.cluster.thaw(stopped).unwrap();
-    assert_eq!(world.leader().await, leader);
+    fixture.cluster.thaw(stopped).unwrap();
+    assert_eq!(fixture.leader().await, leader);
     let taken = load.stop().await;
-    world.check(lease_load::values(&taken)).await;
+    fixture.check(lease_load::values(&taken)).await;
 }
 
 // The cluster must keep serving however far the target lags, and whether or not it eventually takes
 // over.
 #[tokio::test(flavor = "multi_thread")]
 async fn transfer_to_lagging_voter_keeps_cluster_available() {
-    let mut world = TestCluster::with_network(ClusterSize::Three).await;
+    let mut fixture = TestCluster::with_network(ClusterSize::Three).await;
     let bytes_per_second = NonZeroU64::new(20_000).unwrap();
     let faults = [
         FlowFault::Delay(Duration::from_millis(25)),
@@ -99,14 +99,14 @@ async fn transfer_to_lagging_voter_keeps_cluster_available() {
     ];
     let mut values = Vec::new();
     for fault in faults {
-        let leader = world.leader().await;
+        let leader = fixture.leader().await;
         let lags = leader % 3 + 1;
-        let load = LeaseLoad::start(&[world.url(leader)], 8);
+        let load = LeaseLoad::start(&[fixture.url(leader)], 8);
         load.wait_until_granted(50).await;
-        world.network().set_to(lags, fault);
+        fixture.network().set_to(lags, fault);
         load.wait_until_granted(50).await;
 
-        let (answer, body) = transfer(&world.url(leader), &json!({ "to": lags })).await;
+        let (answer, body) = transfer(&fixture.url(leader), &json!({ "to": lags })).await;
 
         // 504 means that the target was told to take over and had not done so by the deadline. It
         // may still do so.
@@ -118,18 +118,18 @@ async fn transfer_to_lagging_voter_keeps_cluster_available() {
             assert_eq!(body["outcome"], "unknown");
         }
         load.wait_until_granted(50).await;
-        world.network().heal();
-        world.all_ready().await;
+        fixture.network().heal();
+        fixture.all_ready().await;
         load.wait_until_granted(50).await;
         values.extend(lease_load::values(&load.stop().await));
     }
 
-    world.check(values).await;
+    fixture.check(values).await;
 }
 
-async fn wait_until_leader_is(world: &mut TestCluster, node: u64) {
+async fn wait_until_leader_is(fixture: &mut TestCluster, node: u64) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
-    while world.leader().await != node {
+    while fixture.leader().await != node {
         assert!(
             Instant::now() < deadline,
             "node {node} did not become the leader"
@@ -140,21 +140,21 @@ async fn wait_until_leader_is(world: &mut TestCluster, node: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_moves_to_the_running_node_with_the_highest_priority() {
-    let mut world = TestCluster::new().await;
-    let load = RecordedLoad::at_each(&world, 1);
-    let lowest = world.leader().await;
+    let mut fixture = TestCluster::new().await;
+    let load = RecordedLoad::at_each(&fixture, 1);
+    let lowest = fixture.leader().await;
     let (middle, highest) = (lowest % 3 + 1, (lowest + 1) % 3 + 1);
 
     for (node, priority) in [(middle, "1"), (highest, "2")] {
-        world.cluster.kill(&[node]).await.unwrap();
-        world.cluster.serve_with(&["--leader-priority", priority]);
-        world.cluster.start(&[node]).unwrap();
-        wait_until_leader_is(&mut world, node).await;
+        fixture.cluster.kill(&[node]).await.unwrap();
+        fixture.cluster.serve_with(&["--leader-priority", priority]);
+        fixture.cluster.start(&[node]).unwrap();
+        wait_until_leader_is(&mut fixture, node).await;
     }
-    world.cluster.kill(&[highest]).await.unwrap();
-    wait_until_leader_is(&mut world, middle).await;
-    world.cluster.start(&[highest]).unwrap();
-    wait_until_leader_is(&mut world, highest).await;
+    fixture.cluster.kill(&[highest]).await.unwrap();
+    wait_until_leader_is(&mut fixture, middle).await;
+    fixture.cluster.start(&[highest]).unwrap();
+    wait_until_leader_is(&mut fixture, highest).await;
 
-    load.stop_and_check(&world).await;
+    load.stop_and_check(&fixture).await;
 }

@@ -30,82 +30,82 @@ fn client_of(urls: impl IntoIterator<Item = String>) -> Client {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dead_learner_is_not_promoted_even_if_caught_up() {
-    let mut world = TestCluster::new().await;
-    let node = world.cluster.join(WAIT_TIMEOUT).await.unwrap();
-    world.all_ready().await;
-    world.wait_for_convergence().await;
-    world.cluster.kill(&[node]).await.unwrap();
-    let client = client_of(world.cluster.urls_without(node));
+    let mut fixture = TestCluster::new().await;
+    let node = fixture.cluster.join(WAIT_TIMEOUT).await.unwrap();
+    fixture.all_ready().await;
+    fixture.wait_for_convergence().await;
+    fixture.cluster.kill(&[node]).await.unwrap();
+    let client = client_of(fixture.cluster.urls_without(node));
 
     let error = client.members().promote(node).await.unwrap_err();
 
     let what = format!("node {node} cannot become a voter yet: it is unreachable");
     assert!(error.to_string().contains(&what), "{error}");
-    assert_eq!(world.role(node).await, Some(MemberRole::Learner));
+    assert_eq!(fixture.role(node).await, Some(MemberRole::Learner));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn member_reconnects_after_it_and_the_leader_change_address() {
-    let mut world = TestCluster::new().await;
-    let (leader, node) = (world.add_voter().await, world.add_voter().await);
-    world.all_ready().await;
-    world.cluster.freeze(node, WAIT_TIMEOUT).await.unwrap();
-    world.cluster.relocate(leader).await.unwrap();
-    wait_until_moved(&world, leader, &world.url(leader)).await;
-    let client = client_of(world.cluster.urls_without(node));
+    let mut fixture = TestCluster::new().await;
+    let (leader, node) = (fixture.add_voter().await, fixture.add_voter().await);
+    fixture.all_ready().await;
+    fixture.cluster.freeze(node, WAIT_TIMEOUT).await.unwrap();
+    fixture.cluster.relocate(leader).await.unwrap();
+    wait_until_moved(&fixture, leader, &fixture.url(leader)).await;
+    let client = client_of(fixture.cluster.urls_without(node));
     let led = async |_: Members<'_>| client.transfer_leader(Some(leader)).await.map(|_| true);
     wait_until_done(&client, led).await;
 
     // Each of the two nodes now knows only the other's old address.
-    world.cluster.relocate(node).await.unwrap();
+    fixture.cluster.relocate(node).await.unwrap();
 
-    wait_until_moved(&world, node, &world.url(node)).await;
-    world.all_ready().await;
-    world.wait_for_convergence().await;
+    wait_until_moved(&fixture, node, &fixture.url(node)).await;
+    fixture.all_ready().await;
+    fixture.wait_for_convergence().await;
 }
 
 // Each old address now reaches the wrong node. The third node has entries that the other two lack,
 // so neither can become leader, and it knows neither new address.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_reconnect_after_swapping_addresses() {
-    let mut world = TestCluster::new().await;
-    let watched = RecordedLoad::at_each(&world, 1);
+    let mut fixture = TestCluster::new().await;
+    let watched = RecordedLoad::at_each(&fixture, 1);
     watched.wait_until_granted(20).await;
-    let third = world.leader().await;
+    let third = fixture.leader().await;
     let (one, other) = (third % 3 + 1, (third + 1) % 3 + 1);
     for node in [one, other] {
-        world.cluster.freeze(node, WAIT_TIMEOUT).await.unwrap();
+        fixture.cluster.freeze(node, WAIT_TIMEOUT).await.unwrap();
     }
-    let mut connection = Connection::open(&world.url(third)).await.unwrap();
+    let mut connection = Connection::open(&fixture.url(third)).await.unwrap();
     // Do not use a lease here: the history could not account for its values.
     let path = "/v1/sequences/other?timeout=200ms";
     let answer = connection.ask("PUT", path, "").await.unwrap();
     assert_ne!(answer.status, 201, "the entry must not commit");
 
-    world.cluster.swap_addresses(one, other).await.unwrap();
+    fixture.cluster.swap_addresses(one, other).await.unwrap();
 
     for node in [one, other] {
-        wait_until_moved(&world, node, &world.url(node)).await;
+        wait_until_moved(&fixture, node, &fixture.url(node)).await;
     }
-    world.all_ready().await;
+    fixture.all_ready().await;
     watched.wait_until_granted(20).await;
-    watched.stop_and_check(&world).await;
+    watched.stop_and_check(&fixture).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn learner_removed_while_paused_exits_on_resume() {
-    let mut world = TestCluster::stable().await;
-    let node = world.cluster.join(WAIT_TIMEOUT).await.unwrap();
-    world.all_ready().await;
-    world.cluster.freeze(node, WAIT_TIMEOUT).await.unwrap();
-    let client = client_of(world.cluster.urls_without(node));
+    let mut fixture = TestCluster::stable().await;
+    let node = fixture.cluster.join(WAIT_TIMEOUT).await.unwrap();
+    fixture.all_ready().await;
+    fixture.cluster.freeze(node, WAIT_TIMEOUT).await.unwrap();
+    let client = client_of(fixture.cluster.urls_without(node));
 
     let removed = wait_until_done(&client, async |members| members.remove(node).await).await;
 
     assert!(removed);
     assert_eq!(client.members().list().await.unwrap().len(), 3);
-    world.cluster.thaw(node).unwrap();
-    world.expect_removed_exit(node).await;
+    fixture.cluster.thaw(node).unwrap();
+    fixture.expect_removed_exit(node).await;
 }
 
 /// Returns whether the last vote in a stopped node's data directory is committed, meaning that its
@@ -124,32 +124,32 @@ async fn has_voted_for_a_leader(data_dir: &Path) -> bool {
 // in ever higher terms.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_removed_while_partitioned_exits_without_starting_a_term() {
-    let mut world = TestCluster::with_network(ClusterSize::Three).await;
-    let watched = RecordedLoad::at_each(&world, 1);
+    let mut fixture = TestCluster::with_network(ClusterSize::Three).await;
+    let watched = RecordedLoad::at_each(&fixture, 1);
     watched.wait_until_granted(20).await;
     // Use a follower. A partitioned leader would still consider itself leader.
-    let gone = world.leader().await % 3 + 1;
+    let gone = fixture.leader().await % 3 + 1;
     let others = [gone % 3 + 1, (gone + 1) % 3 + 1];
-    world.network().split(&[&[gone], &others]);
-    let client = client_of(world.cluster.urls_without(gone));
+    fixture.network().split(&[&[gone], &others]);
+    let client = client_of(fixture.cluster.urls_without(gone));
     wait_until_done(&client, async |members| members.remove(gone).await).await;
     // Wait until the node has lost its leader and would start an election.
-    wait_until_not_ready(&world.url(gone)).await;
+    wait_until_not_ready(&fixture.url(gone)).await;
     watched.wait_until_granted(50).await;
-    let data_dir = world.cluster.data_dir(gone).unwrap().to_owned();
+    let data_dir = fixture.cluster.data_dir(gone).unwrap().to_owned();
 
-    world.network().heal();
+    fixture.network().heal();
 
-    world.expect_removed_exit(gone).await;
+    fixture.expect_removed_exit(gone).await;
     assert!(
         has_voted_for_a_leader(&data_dir).await,
         "the node must not start a new term"
     );
     let refused =
         format!("peer rejected peer={gone} error=node {gone} was removed from the cluster");
-    let logs = others.map(|node| world.log_of(node));
+    let logs = others.map(|node| fixture.log_of(node));
     assert!(logs.iter().any(|log| log.contains(&refused)), "{logs:?}");
-    watched.stop_and_check(&world).await;
+    watched.stop_and_check(&fixture).await;
 }
 
 /// Promotes and demotes a node repeatedly. No other client changes this node, so repeating a change
@@ -177,21 +177,21 @@ async fn concurrent_membership_changes_persist_across_node_failures() {
     let rounds = setting("MEMBER_ROUNDS").unwrap_or(ROUNDS);
     eprintln!("seed {seed}");
     let mut chance = StdRng::seed_from_u64(seed);
-    let mut world = TestCluster::new().await;
+    let mut fixture = TestCluster::new().await;
     let changed = [
-        world.cluster.join(WAIT_TIMEOUT).await.unwrap(),
-        world.cluster.join(WAIT_TIMEOUT).await.unwrap(),
+        fixture.cluster.join(WAIT_TIMEOUT).await.unwrap(),
+        fixture.cluster.join(WAIT_TIMEOUT).await.unwrap(),
     ];
-    world.all_ready().await;
-    let watched = RecordedLoad::at_each(&world, 1);
-    let changes = changed.map(|node| promote_and_demote(world.client(), node, rounds));
+    fixture.all_ready().await;
+    let watched = RecordedLoad::at_each(&fixture, 1);
+    let changes = changed.map(|node| promote_and_demote(fixture.client(), node, rounds));
     let mut changes = Box::pin(join_all(changes));
 
     let mut done = false;
     while !done {
         let troubles = async {
-            let stands_still = world.leader().await;
-            world
+            let stands_still = fixture.leader().await;
+            fixture
                 .cluster
                 .freeze(stands_still, WAIT_TIMEOUT)
                 .await
@@ -199,11 +199,11 @@ async fn concurrent_membership_changes_persist_across_node_failures() {
             for _ in 0..8 {
                 wait_a_moment(&mut chance).await;
             }
-            world.cluster.thaw(stands_still).unwrap();
-            let dies = *world.cluster.ids().choose(&mut chance).unwrap();
-            world.cluster.kill(&[dies]).await.unwrap();
-            world.cluster.start(&[dies]).unwrap();
-            world.all_ready().await;
+            fixture.cluster.thaw(stands_still).unwrap();
+            let dies = *fixture.cluster.ids().choose(&mut chance).unwrap();
+            fixture.cluster.kill(&[dies]).await.unwrap();
+            fixture.cluster.start(&[dies]).unwrap();
+            fixture.all_ready().await;
             watched.wait_until_granted(20).await;
         };
         // Always finish the current round of faults, even if the membership changes complete first.
@@ -216,6 +216,6 @@ async fn concurrent_membership_changes_persist_across_node_failures() {
         }
     }
 
-    world.wait_for_convergence().await;
-    watched.stop_and_check(&world).await;
+    fixture.wait_for_convergence().await;
+    watched.stop_and_check(&fixture).await;
 }

@@ -125,53 +125,53 @@ impl TestCluster {
 async fn cluster_grows_and_shrinks_while_nodes_are_killed() {
     let seed = setting("MEMBER_SEED").unwrap_or(SEED);
     let mut chance = StdRng::seed_from_u64(seed);
-    let mut world = TestCluster::new().await;
-    let mut watched = RecordedLoad::at_each(&world, 1);
+    let mut fixture = TestCluster::new().await;
+    let mut watched = RecordedLoad::at_each(&fixture, 1);
 
     for round in 0..setting("MEMBER_ROUNDS").unwrap_or(ROUNDS) {
         eprintln!(
             "seed {seed}, round {round}: nodes {:?}",
-            world.cluster.ids()
+            fixture.cluster.ids()
         );
         for _ in 0..2 {
             watched.wait_until_granted(20).await;
-            let victim = *world.cluster.ids().choose(&mut chance).unwrap();
-            world.cluster.kill(&[victim]).await.unwrap();
-            let node = world.cluster.join(WAIT_TIMEOUT).await.unwrap();
-            world.cluster.start(&[victim]).unwrap();
-            world
+            let victim = *fixture.cluster.ids().choose(&mut chance).unwrap();
+            fixture.cluster.kill(&[victim]).await.unwrap();
+            let node = fixture.cluster.join(WAIT_TIMEOUT).await.unwrap();
+            fixture.cluster.start(&[victim]).unwrap();
+            fixture
                 .change_members_during_kill(&mut chance, async |members| {
                     members.promote(node).await
                 })
                 .await;
-            watched.add(format!("at-{node}"), (node, &[world.url(node)]));
+            watched.add(format!("at-{node}"), (node, &[fixture.url(node)]));
         }
-        world.all_ready().await;
+        fixture.all_ready().await;
         for _ in 0..2 {
             watched.wait_until_granted(20).await;
-            let node = *world.cluster.ids().choose(&mut chance).unwrap();
-            world
+            let node = *fixture.cluster.ids().choose(&mut chance).unwrap();
+            fixture
                 .change_members_during_kill(&mut chance, async |members| members.remove(node).await)
                 .await;
-            world.expect_removed_exit(node).await;
+            fixture.expect_removed_exit(node).await;
         }
-        world.all_ready().await;
-        world.assert_voters(&world.cluster.ids()).await;
-        world.wait_for_convergence().await;
+        fixture.all_ready().await;
+        fixture.assert_voters(&fixture.cluster.ids()).await;
+        fixture.wait_for_convergence().await;
     }
 
-    watched.stop_and_check(&world).await;
+    watched.stop_and_check(&fixture).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn learner_is_promoted_only_after_catching_up() {
-    let mut world = TestCluster::stable().await;
-    let node = world.cluster.join(WAIT_TIMEOUT).await.unwrap();
-    world.all_ready().await;
-    assert_eq!(world.role(node).await, Some(MemberRole::Learner));
-    world.cluster.freeze(node, WAIT_TIMEOUT).await.unwrap();
+    let mut fixture = TestCluster::stable().await;
+    let node = fixture.cluster.join(WAIT_TIMEOUT).await.unwrap();
+    fixture.all_ready().await;
+    assert_eq!(fixture.role(node).await, Some(MemberRole::Learner));
+    fixture.cluster.freeze(node, WAIT_TIMEOUT).await.unwrap();
     let client = Client::builder()
-        .nodes(world.cluster.urls_without(node))
+        .nodes(fixture.cluster.urls_without(node))
         .deadline(Duration::from_secs(8))
         .build()
         .unwrap();
@@ -181,28 +181,28 @@ async fn learner_is_promoted_only_after_catching_up() {
 
     wait_until_rejected(&client, node).await;
 
-    assert_eq!(world.role(node).await, Some(MemberRole::Learner));
-    world.cluster.thaw(node).unwrap();
+    assert_eq!(fixture.role(node).await, Some(MemberRole::Learner));
+    fixture.cluster.thaw(node).unwrap();
     assert!(wait_until_done(&client, async |members| members.promote(node).await).await);
     assert!(
         !client.members().promote(node).await.unwrap(),
         "the node is already a voter"
     );
-    assert_eq!(world.role(node).await, Some(MemberRole::Follower));
+    assert_eq!(fixture.role(node).await, Some(MemberRole::Follower));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn change_that_risks_quorum_is_rejected_with_counts() {
-    let mut world = TestCluster::stable().await;
-    let leader = world.leader().await;
+    let mut fixture = TestCluster::stable().await;
+    let leader = fixture.leader().await;
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     let (silent, other) = (others[0], others[1]);
-    world.cluster.freeze(silent, WAIT_TIMEOUT).await.unwrap();
+    fixture.cluster.freeze(silent, WAIT_TIMEOUT).await.unwrap();
     let client = Client::builder()
-        .nodes(world.cluster.urls_without(silent))
+        .nodes(fixture.cluster.urls_without(silent))
         .build()
         .unwrap();
-    let before = world.members().await.len();
+    let before = fixture.members().await.len();
 
     for ask in [
         client.members().remove(other).await,
@@ -219,16 +219,16 @@ async fn change_that_risks_quorum_is_rejected_with_counts() {
         let arithmetic = "with 1 reachable, and a quorum needs 2: start";
         assert!(problem.detail.contains(arithmetic), "{problem:?}");
     }
-    assert_eq!(world.members().await.len(), before);
+    assert_eq!(fixture.members().await.len(), before);
 
     // Removing the unresponsive node is allowed, because the quorum needs no more live nodes than
     // before.
     assert!(client.members().remove(silent).await.unwrap());
     assert!(!client.members().remove(silent).await.unwrap());
-    world.cluster.thaw(silent).unwrap();
-    world.expect_removed_exit(silent).await;
+    fixture.cluster.thaw(silent).unwrap();
+    fixture.expect_removed_exit(silent).await;
     assert!(wait_until_done(&client, async |members| members.remove(leader).await).await);
-    world.expect_removed_exit(leader).await;
+    fixture.expect_removed_exit(leader).await;
     let last = client.members().remove(other).await.unwrap_err();
     assert!(
         last.to_string()
@@ -240,13 +240,13 @@ async fn change_that_risks_quorum_is_rejected_with_counts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replaced_node_exits_when_restarted() {
-    let mut world = TestCluster::stable().await;
-    let watched = RecordedLoad::at_each(&world, 1);
+    let mut fixture = TestCluster::stable().await;
+    let watched = RecordedLoad::at_each(&fixture, 1);
     watched.wait_until_granted(20).await;
-    let dead = world.leader().await;
-    world.cluster.kill(&[dead]).await.unwrap();
-    let new = world.cluster.join(WAIT_TIMEOUT).await.unwrap();
-    let client = world.client();
+    let dead = fixture.leader().await;
+    fixture.cluster.kill(&[dead]).await.unwrap();
+    let new = fixture.cluster.join(WAIT_TIMEOUT).await.unwrap();
+    let client = fixture.client();
 
     let changed = wait_until_done(&client, async |members| members.replace(dead, new).await).await;
 
@@ -255,37 +255,37 @@ async fn replaced_node_exits_when_restarted() {
         !client.members().replace(dead, new).await.unwrap(),
         "a retry must change nothing"
     );
-    world.expect_removed_exit(dead).await;
-    world.assert_voters(&world.cluster.ids()).await;
+    fixture.expect_removed_exit(dead).await;
+    fixture.assert_voters(&fixture.cluster.ids()).await;
     watched.wait_until_granted(20).await;
-    world.all_ready().await;
-    watched.stop_and_check(&world).await;
+    fixture.all_ready().await;
+    watched.stop_and_check(&fixture).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_or_leader_reconnects_after_address_change() {
-    let mut world = TestCluster::new().await;
-    let node = world.add_voter().await;
+    let mut fixture = TestCluster::new().await;
+    let node = fixture.add_voter().await;
     for leads in [false, true] {
         if leads {
-            world.wait_for_transfer_to(node).await;
+            fixture.wait_for_transfer_to(node).await;
         }
 
-        world.cluster.relocate(node).await.unwrap();
+        fixture.cluster.relocate(node).await.unwrap();
 
-        world.all_ready().await;
-        let at = world.url(node);
-        let known = format!("http://{}", wait_until_moved(&world, node, &at).await.api);
+        fixture.all_ready().await;
+        let at = fixture.url(node);
+        let known = format!("http://{}", wait_until_moved(&fixture, node, &at).await.api);
         assert_eq!(known, at);
     }
-    world.wait_for_convergence().await;
+    fixture.wait_for_convergence().await;
 }
 
 /// Waits until the cluster lists the node at `url` and reports it as reachable.
-pub(crate) async fn wait_until_moved(world: &TestCluster, node: u64, url: &str) -> MemberBody {
+pub(crate) async fn wait_until_moved(fixture: &TestCluster, node: u64, url: &str) -> MemberBody {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        let members = world.members().await;
+        let members = fixture.members().await;
         let found = members
             .into_iter()
             .find(|member| member.id == node)

@@ -18,7 +18,7 @@ const LEASES: u64 = 50;
 
 /// A cluster whose network is partitioned while workers lease from all nodes.
 struct Partitions {
-    world: TestCluster,
+    fixture: TestCluster,
     watched: RecordedLoad,
     /// Each node that was partitioned from the majority, with the start and end time.
     cut_off: Vec<(u64, (u64, u64))>,
@@ -28,10 +28,10 @@ struct Partitions {
 
 impl Partitions {
     async fn start(size: ClusterSize) -> Self {
-        let world = TestCluster::with_network(size).await;
-        let watched = RecordedLoad::at_each(&world, 2);
+        let fixture = TestCluster::with_network(size).await;
+        let watched = RecordedLoad::at_each(&fixture, 2);
         Self {
-            world,
+            fixture,
             watched,
             cut_off: Vec::new(),
             served_after: Pauses::default(),
@@ -41,10 +41,10 @@ impl Partitions {
 
     /// Returns the leader and the other nodes.
     async fn leader_and_others(&mut self) -> (u64, Vec<u64>) {
-        self.world.all_ready().await;
+        self.fixture.all_ready().await;
         self.watched.wait_until_granted(GRANTS).await;
-        let leader = self.world.leader().await;
-        let others = self.world.cluster.ids();
+        let leader = self.fixture.leader().await;
+        let others = self.fixture.cluster.ids();
         (
             leader,
             others.into_iter().filter(|id| *id != leader).collect(),
@@ -55,17 +55,17 @@ impl Partitions {
     /// `mute` become unready. Then heals the network and checks that all nodes grant.
     async fn run_partition(&mut self, broken: impl FnOnce(&Network), serve: &[u64], mute: &[u64]) {
         let begun = Instant::now();
-        broken(self.world.network());
+        broken(self.fixture.network());
         let begun_ns = monotonic_ns();
         let serves = async {
             for node in serve {
-                self.watched.lease_at(&self.world, *node).await;
+                self.watched.lease_at(&self.fixture, *node).await;
             }
             begun.elapsed()
         };
         let falls_silent = async {
             for node in mute {
-                wait_until_not_ready(&self.world.url(*node)).await;
+                wait_until_not_ready(&self.fixture.url(*node)).await;
             }
             begun.elapsed()
         };
@@ -80,17 +80,17 @@ impl Partitions {
         let mut leases = 0;
         while !serve.is_empty() && (leases < LEASES || Instant::now() < enough) {
             for node in serve {
-                self.watched.lease_at(&self.world, *node).await;
+                self.watched.lease_at(&self.fixture, *node).await;
             }
             leases += 1;
         }
         let healed_ns = monotonic_ns();
-        self.world.network().heal();
+        self.fixture.network().heal();
         self.cut_off
             .extend(mute.iter().map(|node| (*node, (begun_ns, healed_ns))));
-        self.world.all_ready().await;
-        for node in self.world.cluster.ids() {
-            self.watched.lease_at(&self.world, node).await;
+        self.fixture.all_ready().await;
+        for node in self.fixture.cluster.ids() {
+            self.watched.lease_at(&self.fixture, node).await;
         }
     }
 
@@ -103,7 +103,7 @@ impl Partitions {
             "network split: until each other node reports not ready",
             "FAILOVER_UNREADY_LIMITS",
         );
-        let seen = self.watched.stop_and_check(&self.world).await;
+        let seen = self.watched.stop_and_check(&self.fixture).await;
         for (node, time) in self.cut_off {
             assert_eq!(seen.granted_by(node, time), 0, "I11: node {node} granted");
         }
@@ -219,7 +219,7 @@ async fn no_node_grants_without_majority_and_all_recover() {
     let split = |network: &Network| {
         network.split(&[&[leader, others[0]], &others[1..3], &others[3..]]);
     };
-    let all = partitions.world.cluster.ids();
+    let all = partitions.fixture.cluster.ids();
 
     partitions.run_partition(split, &[], &all).await;
 

@@ -24,10 +24,10 @@ fn highwater<S: AsRef<OsStr>>(arguments: &[S]) -> Command {
 
 /// Runs a subcommand and asserts that it succeeds.
 async fn run(arguments: &[&str]) {
-    let said = timeout(WAIT_TIMEOUT, highwater(arguments).output()).await;
-    let said = said.unwrap().unwrap();
-    let err = String::from_utf8_lossy(&said.stderr);
-    assert!(said.status.success(), "{arguments:?}: {err}");
+    let output = timeout(WAIT_TIMEOUT, highwater(arguments).output()).await;
+    let output = output.unwrap().unwrap();
+    let err = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{arguments:?}: {err}");
 }
 
 /// Starts a single-node cluster and returns its process and URL.
@@ -52,22 +52,22 @@ async fn wait_for_node(data_dir: &Path) -> (Child, String) {
 
 #[tokio::test]
 async fn restored_cluster_grants_no_duplicates() {
-    let mut world = TestCluster::new().await;
-    let mut watched = RecordedLoad::at_each(&world, 2);
+    let mut fixture = TestCluster::new().await;
+    let mut watched = RecordedLoad::at_each(&fixture, 2);
     watched.wait_until_granted(200).await;
-    let file = world.directory.path().join("p.backup");
-    let data_dir = world.directory.path().join("restored");
+    let file = fixture.directory.path().join("p.backup");
+    let data_dir = fixture.directory.path().join("restored");
     let (file, target) = (file.to_str().unwrap(), data_dir.to_str().unwrap());
 
     // Take the backup under load, from a node that is killed shortly afterwards.
-    run(&["backup", file, "--url", &world.url(2)]).await;
+    run(&["backup", file, "--url", &fixture.url(2)]).await;
     watched.wait_until_granted(200).await;
-    world.cluster.kill(&[2]).await.unwrap();
+    fixture.cluster.kill(&[2]).await.unwrap();
     watched.wait_until_granted(200).await;
     watched.stop_workers().await;
     // The operator knows the highest id that was ever stored.
-    let floor = format!("p={}", world.high().await);
-    world.cluster.kill(&[1, 3]).await.unwrap();
+    let floor = format!("p={}", fixture.high().await);
+    fixture.cluster.kill(&[1, 3]).await.unwrap();
     let choices = ["--floor", &floor, "--old-cluster-is-stopped"];
     run(&[&["restore", file, "--data-dir", target], &choices[..]].concat()).await;
     let (_node, url) = wait_for_node(&data_dir).await;

@@ -169,17 +169,17 @@ fn run_fails_if_a_selected_protocol_grants_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn target_mode_checks_external_cluster_and_cleans_up() {
-    let mut world = TestCluster::new().await;
-    let urls = world.cluster.urls().join(",");
+    let mut fixture = TestCluster::new().await;
+    let urls = fixture.cluster.urls().join(",");
     let target = ["--target".to_owned(), urls];
     for sequence in [&[][..], &["--sequence".to_owned(), "p".to_owned()]] {
         let arguments = [&target[..], sequence, &["--duration=2s".to_owned()]].concat();
         let run = tokio::task::spawn_blocking(move || {
             chaos(&arguments.iter().map(String::as_str).collect::<Vec<_>>())
         });
-        let leader = world.leader().await;
-        world.cluster.kill(&[leader]).await.unwrap();
-        world.restart().await;
+        let leader = fixture.leader().await;
+        fixture.cluster.kill(&[leader]).await.unwrap();
+        fixture.restart().await;
 
         let ended = run.await.unwrap();
 
@@ -187,7 +187,7 @@ async fn target_mode_checks_external_cluster_and_cleans_up() {
         assert_eq!(ended.summary["verdict"], "holds");
         assert!(0 < ended.summary["grants"].as_u64().unwrap());
     }
-    let listed = world.client().list_sequences(&ListQuery::default()).await;
+    let listed = fixture.client().list_sequences(&ListQuery::default()).await;
     let listed = listed.unwrap().sequences;
     let retired = listed.iter().filter(|sequence| sequence.retired);
     assert_eq!((listed.len(), retired.count()), (2, 1), "{listed:#?}");

@@ -28,9 +28,9 @@ const ARRIVING_MIN: Duration = Duration::from_millis(300);
 
 /// Starts a cluster with `count` sequences. Each adds about 80 bytes to a snapshot.
 async fn cluster_with_sequences(count: usize) -> TestCluster {
-    let world = TestCluster::with_network_and(ClusterSize::Three, &SETTINGS).await;
-    create_sequences(&world.url(1), count).await;
-    world
+    let fixture = TestCluster::with_network_and(ClusterSize::Three, &SETTINGS).await;
+    create_sequences(&fixture.url(1), count).await;
+    fixture
 }
 
 /// Creates `count` sequences by leasing with auto-create, which is the fastest way.
@@ -64,11 +64,11 @@ fn slow(bytes_per_second: u64) -> FlowFault {
 
 /// Waits until the leader's view of the node satisfies `is_so`, and returns that view.
 pub(crate) async fn wait_until_member(
-    world: &TestCluster,
+    fixture: &TestCluster,
     node: u64,
     is_so: impl Fn(&MemberBody) -> bool,
 ) -> MemberBody {
-    let client = world.client();
+    let client = fixture.client();
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let shown = client.cluster().await.unwrap();
@@ -86,51 +86,51 @@ pub(crate) async fn wait_until_member(
 // the follower needs yet another snapshot.
 #[tokio::test(flavor = "multi_thread")]
 async fn lagging_follower_catches_up_by_snapshot_over_slow_link() {
-    let mut world = cluster_with_sequences(setting("SNAPSHOT_SEQUENCES").unwrap_or(10_000)).await;
-    let leader = world.leader().await;
+    let mut fixture = cluster_with_sequences(setting("SNAPSHOT_SEQUENCES").unwrap_or(10_000)).await;
+    let leader = fixture.leader().await;
     let behind = leader % 3 + 1;
-    let load = LeaseLoad::start(&world.cluster.urls_without(behind), 1);
-    world.cluster.kill(&[behind]).await.unwrap();
-    let left = wait_until_member(&world, leader, |member| {
+    let load = LeaseLoad::start(&fixture.cluster.urls_without(behind), 1);
+    fixture.cluster.kill(&[behind]).await.unwrap();
+    let left = wait_until_member(&fixture, leader, |member| {
         member.snapshot_index.is_some() && member.match_index.is_some()
     })
     .await;
     let missed = left.match_index.unwrap() + setting("SNAPSHOT_MISSED_ENTRIES").unwrap_or(500);
-    wait_until_member(&world, leader, |member| {
+    wait_until_member(&fixture, leader, |member| {
         Some(missed) < member.snapshot_index
     })
     .await;
 
-    world.network().set_to(behind, slow(200_000));
-    world.cluster.start_all().unwrap();
+    fixture.network().set_to(behind, slow(200_000));
+    fixture.cluster.start_all().unwrap();
     let begun = Instant::now();
     let normal = |member: &MemberBody| {
         Some(missed) < member.snapshot_index && member.lag.is_some_and(|lag| lag < 64)
     };
-    wait_until_member(&world, behind, normal).await;
+    wait_until_member(&fixture, behind, normal).await;
     eprintln!("caught up after {:?}", begun.elapsed());
     load.wait_until_granted(100).await;
 
     let taken = load.stop().await;
-    world.check(lease_load::values(&taken)).await;
+    fixture.check(lease_load::values(&taken)).await;
 }
 
 // The follower sends no response while a large append arrives, and idle connections are closed. The
 // transfer must still complete.
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_catches_up_on_large_entries_over_slow_link() {
-    let mut world = TestCluster::with_network_and(ClusterSize::Three, &["--auto-create"]).await;
-    let leader = world.leader().await;
+    let mut fixture = TestCluster::with_network_and(ClusterSize::Three, &["--auto-create"]).await;
+    let leader = fixture.leader().await;
     let behind = leader % 3 + 1;
-    world.cluster.kill(&[behind]).await.unwrap();
-    create_sequences(&world.url(leader), 50_000).await;
+    fixture.cluster.kill(&[behind]).await.unwrap();
+    create_sequences(&fixture.url(leader), 50_000).await;
 
-    world.network().set_to(behind, slow(200_000));
-    world.cluster.start_all().unwrap();
+    fixture.network().set_to(behind, slow(200_000));
+    fixture.cluster.start_all().unwrap();
     let caught_up = |member: &MemberBody| member.lag == Some(0);
-    wait_until_member(&world, behind, caught_up).await;
+    wait_until_member(&fixture, behind, caught_up).await;
 
-    world.wait_for_convergence().await;
+    fixture.wait_for_convergence().await;
 }
 
 /// A node's snapshot directory.
@@ -139,8 +139,8 @@ pub(crate) struct SnapshotFiles {
 }
 
 impl SnapshotFiles {
-    pub(crate) fn of(world: &TestCluster, node: u64) -> Self {
-        let directory = world.cluster.data_dir(node).unwrap().join("snapshots");
+    pub(crate) fn of(fixture: &TestCluster, node: u64) -> Self {
+        let directory = fixture.cluster.data_dir(node).unwrap().join("snapshots");
         Self { directory }
     }
 
@@ -220,40 +220,40 @@ impl Phase {
     /// this phase.
     async fn kill_node(
         self,
-        world: &mut TestCluster,
+        fixture: &mut TestCluster,
         watched: &RecordedLoad,
         percent: u64,
     ) -> bool {
-        let leader = world.leader().await;
+        let leader = fixture.leader().await;
         if matches!(self, Self::Built) {
             // Cover both the leader and a follower that builds its own snapshot.
             let builder = if percent < 50 { leader } else { leader % 3 + 1 };
-            let files = SnapshotFiles::of(world, builder);
+            let files = SnapshotFiles::of(fixture, builder);
             files.wait_until_unfinished(percent).await;
-            world.cluster.kill(&[builder]).await.unwrap();
+            fixture.cluster.kill(&[builder]).await.unwrap();
             return files.has_unfinished();
         }
         let behind = leader % 3 + 1;
-        fall_behind(world, watched, behind).await;
-        let files = SnapshotFiles::of(world, behind);
+        fall_behind(fixture, watched, behind).await;
+        let files = SnapshotFiles::of(fixture, behind);
         let before = files.whole();
         match self {
             Self::Built | Self::Received => {
                 files.wait_until_arrived(percent).await;
-                world.cluster.kill(&[behind]).await.unwrap();
+                fixture.cluster.kill(&[behind]).await.unwrap();
                 files.has_unfinished()
             }
             Self::Sent => {
                 files.wait_until_arrived(percent).await;
-                world.cluster.kill(&[leader]).await.unwrap();
+                fixture.cluster.kill(&[leader]).await.unwrap();
                 // Also drop the bytes that the leader had already sent.
-                world.network().set_to(behind, FlowFault::Cut);
+                fixture.network().set_to(behind, FlowFault::Cut);
                 files.whole() == before
             }
             Self::Installed => {
                 files.wait_until_arrived(percent).await;
                 files.wait_until(|files| files.whole() != before).await;
-                world.cluster.kill(&[behind]).await.unwrap();
+                fixture.cluster.kill(&[behind]).await.unwrap();
                 // The previous snapshot is deleted only after the new one takes effect.
                 files.whole().len() == 2
             }
@@ -268,39 +268,42 @@ fn purged(member: &MemberBody) -> Option<u64> {
 
 /// Keeps a node down until the entries it lacks are purged. Then restarts it behind a slow link, so
 /// that it must receive a snapshot slowly.
-async fn fall_behind(world: &mut TestCluster, watched: &RecordedLoad, node: u64) {
-    world.cluster.kill(&[node]).await.unwrap();
+async fn fall_behind(fixture: &mut TestCluster, watched: &RecordedLoad, node: u64) {
+    fixture.cluster.kill(&[node]).await.unwrap();
     watched.wait_until_granted(1).await;
-    let leader = world.leader().await;
-    let now = wait_until_member(world, leader, |leader| leader.match_index.is_some()).await;
+    let leader = fixture.leader().await;
+    let now = wait_until_member(fixture, leader, |leader| leader.match_index.is_some()).await;
     let has = now.match_index.unwrap();
     // A newer snapshot is not enough: the leader keeps the entries that a follower lacks while they
     // are smaller than a snapshot.
-    wait_until_member(world, leader, |leader| {
+    wait_until_member(fixture, leader, |leader| {
         purged(leader).is_some_and(|purged| has < purged)
     })
     .await;
     // Make the transfer take about 2 seconds, whatever its size.
-    let bytes = SnapshotFiles::of(world, leader).whole().into_values().max();
-    world.network().set_to(node, slow(bytes.unwrap() / 2));
-    world.cluster.start(&[node]).unwrap();
+    let bytes = SnapshotFiles::of(fixture, leader)
+        .whole()
+        .into_values()
+        .max();
+    fixture.network().set_to(node, slow(bytes.unwrap() / 2));
+    fixture.cluster.start(&[node]).unwrap();
 }
 
 // databendlabs/openraft#753: a node killed with a partial snapshot must restart unaided and reach
 // the same state as the others.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_converge_after_kills_in_each_snapshot_phase() {
-    let mut world = cluster_with_sequences(1_000).await;
-    let watched = RecordedLoad::at_each(&world, 1);
+    let mut fixture = cluster_with_sequences(1_000).await;
+    let watched = RecordedLoad::at_each(&fixture, 1);
     for round in 0..setting("SNAPSHOT_KILLS").unwrap_or(4) {
         let phase = Phase::ALL[round % Phase::ALL.len()];
         // Kill at a different point in each round.
         let percent = u64::try_from(round * 37 % 100).unwrap();
         let mut tries = 0;
         loop {
-            let hit = phase.kill_node(&mut world, &watched, percent).await;
-            world.network().heal();
-            world.restart().await;
+            let hit = phase.kill_node(&mut fixture, &watched, percent).await;
+            fixture.network().heal();
+            fixture.restart().await;
             tries += 1;
             if hit {
                 break;
@@ -308,10 +311,10 @@ async fn nodes_converge_after_kills_in_each_snapshot_phase() {
             assert!(tries < 20, "{phase:?} was never interrupted");
         }
         eprintln!("round {round}: {phase:?} at {percent} %, {tries} tries");
-        for node in world.cluster.ids() {
-            watched.lease_at(&world, node).await;
+        for node in fixture.cluster.ids() {
+            watched.lease_at(&fixture, node).await;
         }
     }
 
-    watched.stop_and_check(&world).await;
+    watched.stop_and_check(&fixture).await;
 }

@@ -35,9 +35,9 @@ impl TestCluster {
 
     /// Starts three nodes and calls [`Self::create_cached`].
     pub(crate) async fn with_cached() -> Self {
-        let world = Self::new().await;
-        world.create_cached().await;
-        world
+        let fixture = Self::new().await;
+        fixture.create_cached().await;
+        fixture
     }
 
     /// Creates the sequence `cached`, whose windows are quickly exhausted.
@@ -81,12 +81,12 @@ impl TestCluster {
 
     /// Starts the nodes of `cluster` and creates the sequence `p`.
     pub(crate) async fn start(cluster: LocalCluster, directory: tempfile::TempDir) -> Self {
-        let mut world = Self { cluster, directory };
-        world.restart().await;
+        let mut fixture = Self { cluster, directory };
+        fixture.restart().await;
         let settings = CreateBody::default();
-        let created = world.client().create_sequence(&p(), &settings).await;
+        let created = fixture.client().create_sequence(&p(), &settings).await;
         created.unwrap();
-        world
+        fixture
     }
 
     pub(crate) fn network(&self) -> &Network {
@@ -170,10 +170,11 @@ impl TestCluster {
                 let mut connection = Connection::open(url).await?;
                 connection.ask("GET", path, "").await
             };
-            let said = timeout(Duration::from_secs(2), asked).await;
-            let said =
-                said.map(|said| said.map(|said| String::from_utf8_lossy(&said.body).into_owned()));
-            eprintln!("{url}{path}: {said:?}");
+            let output = timeout(Duration::from_secs(2), asked).await;
+            let output = output.map(|output| {
+                output.map(|output| String::from_utf8_lossy(&output.body).into_owned())
+            });
+            eprintln!("{url}{path}: {output:?}");
         }
     }
 
@@ -210,9 +211,9 @@ pub(crate) struct RecordedHistory {
 
 impl RecordedLoad {
     /// Starts `workers` workers per node. Each sends requests only to its own node.
-    pub(crate) fn at_each(world: &TestCluster, workers: usize) -> Self {
-        let urls = world.cluster.urls();
-        let mut load = Self::new(world.directory.path(), &p());
+    pub(crate) fn at_each(fixture: &TestCluster, workers: usize) -> Self {
+        let urls = fixture.cluster.urls();
+        let mut load = Self::new(fixture.directory.path(), &p());
         for (id, url) in (1..).zip(urls.chunks(1)) {
             for number in 0..workers {
                 load.add(format!("{id}.{number}"), (id, url));
@@ -222,24 +223,24 @@ impl RecordedLoad {
     }
 
     /// Leases one value at `node`, retrying until it succeeds.
-    pub(crate) async fn lease_at(&self, world: &TestCluster, node: u64) {
+    pub(crate) async fn lease_at(&self, fixture: &TestCluster, node: u64) {
         let name = format!("once-{node}");
-        let nodes = (node, &[world.url(node)][..]);
+        let nodes = (node, &[fixture.url(node)][..]);
         let worker = self.worker(name, nodes);
         let deadline = Instant::now() + WAIT_TIMEOUT;
         while let Err(error) = worker.lease(RangeCount::ONE).await {
             if deadline < Instant::now() {
-                world.print_status().await;
+                fixture.print_status().await;
                 panic!("node {node}: {error}");
             }
         }
     }
 
     /// Stops the workers and checks all guarantees.
-    pub(crate) async fn stop_and_check(mut self, world: &TestCluster) -> RecordedHistory {
+    pub(crate) async fn stop_and_check(mut self, fixture: &TestCluster) -> RecordedHistory {
         self.stop_workers().await;
-        let seen = self.check(world.high().await).await;
-        world.wait_for_convergence().await;
+        let seen = self.check(fixture.high().await).await;
+        fixture.wait_for_convergence().await;
         seen
     }
 

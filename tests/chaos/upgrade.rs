@@ -64,37 +64,41 @@ async fn wait_until_levels_reported(url: &str) {
 }
 
 /// Shuts the node down and restarts it with this binary and these options.
-async fn restart_with(world: &mut TestCluster, node: u64, (program, settings): (Program, &[&str])) {
-    let ended = world
+async fn restart_with(
+    fixture: &mut TestCluster,
+    node: u64,
+    (program, settings): (Program, &[&str]),
+) {
+    let ended = fixture
         .cluster
         .terminate(&[node], WAIT_TIMEOUT)
         .await
         .unwrap();
     assert!(ended.iter().all(std::process::ExitStatus::success));
-    world.cluster.start_by(program);
-    world.cluster.serve_with(settings);
-    world.cluster.start(&[node]).unwrap();
+    fixture.cluster.start_by(program);
+    fixture.cluster.serve_with(settings);
+    fixture.cluster.start(&[node]).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_feature_is_rejected_until_all_nodes_are_upgraded() {
-    let mut world = TestCluster::with_program(older(), BEFORE_IMPORTS).await;
-    let urls = world.cluster.urls();
+    let mut fixture = TestCluster::with_program(older(), BEFORE_IMPORTS).await;
+    let urls = fixture.cluster.urls();
     wait_until_levels_reported(&urls[0]).await;
     let (_, known) = levels(&urls[0]).await;
     eprintln!("feature levels before: {known:?}");
-    let mut watched = RecordedLoad::at_each(&world, 0);
+    let mut watched = RecordedLoad::at_each(&fixture, 0);
     for number in 0..WORKERS {
         watched.add(format!("w{number}"), (1, &urls));
     }
     watched.wait_until_granted(100).await;
 
     for node in 1..=3 {
-        restart_with(&mut world, node, (program(), &[])).await;
-        world.all_ready().await;
-        wait_until_levels_reported(&world.url(node)).await;
+        restart_with(&mut fixture, node, (program(), &[])).await;
+        fixture.all_ready().await;
+        wait_until_levels_reported(&fixture.url(node)).await;
         watched.wait_until_granted(100).await;
-        let (status, body) = import(&world.url(node)).await;
+        let (status, body) = import(&fixture.url(node)).await;
         eprintln!("node {node} is upgraded, and an import there is {status}: {body}");
         if node < 3 {
             assert_eq!((status, &body["code"]), (503, &json!("upgrade_unfinished")));
@@ -112,8 +116,8 @@ async fn new_feature_is_rejected_until_all_nodes_are_upgraded() {
     eprintln!("feature levels after: {in_use} in use, {known:?}");
     assert!(IMPORTS <= in_use && known.iter().all(|level| in_use <= *level));
     // Once the feature is in use, a rolled-back node refuses to start.
-    restart_with(&mut world, 3, (older(), BEFORE_IMPORTS)).await;
-    let died = world.cluster.all_ready(WAIT_TIMEOUT).await.unwrap_err();
+    restart_with(&mut fixture, 3, (older(), BEFORE_IMPORTS)).await;
+    let died = fixture.cluster.all_ready(WAIT_TIMEOUT).await.unwrap_err();
     eprintln!("{died}");
     // The second wording is that of release 0.1.0.
     let lines = ["but this node supports only", "and this node knows"]
@@ -123,10 +127,10 @@ async fn new_feature_is_rejected_until_all_nodes_are_upgraded() {
         lines.iter().any(|line| died.contains(line)) && died.contains("exit status: 1"),
         "{died}"
     );
-    world.cluster.start_by(program());
-    world.cluster.serve_with(&[]);
-    world.restart().await;
+    fixture.cluster.start_by(program());
+    fixture.cluster.serve_with(&[]);
+    fixture.restart().await;
     watched.wait_until_granted(100).await;
-    let seen = watched.stop_and_check(&world).await;
+    let seen = watched.stop_and_check(&fixture).await;
     assert_eq!(seen.not_granted(), 0);
 }

@@ -143,11 +143,14 @@ mod tests {
             .output()
             .unwrap();
 
-        let said = String::from_utf8(ended.stderr).unwrap();
+        let stderr = String::from_utf8(ended.stderr).unwrap();
         assert!(
             !ended.status.success(),
             "the child ran no test, or did not abort"
         );
-        assert!(said.contains("recorder: writev below the root"), "{said}");
+        assert!(
+            stderr.contains("recorder: writev below the root"),
+            "{stderr}"
+        );
     }
 }

@@ -17,7 +17,7 @@ pub(crate) async fn check_recovery(root: &Path, owed: &ExpectedState) -> Verdict
             Err(wrong) => Verdict::WrongState(wrong),
         },
         StartOutcome::Refused(line) => Verdict::Refused(line),
-        StartOutcome::Crashed(said) => Verdict::Crashed(said),
-        StartOutcome::Hung(said) => Verdict::Hung(said),
+        StartOutcome::Crashed(output) => Verdict::Crashed(output),
+        StartOutcome::Hung(output) => Verdict::Hung(output),
     }
 }

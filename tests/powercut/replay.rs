@@ -36,8 +36,8 @@ impl fmt::Display for Verdict {
             Self::Recovered => f.write_str("recovered"),
             Self::WrongState(what) => write!(f, "wrong: {what}"),
             Self::Refused(line) => write!(f, "refused: {line}"),
-            Self::Crashed(said) => write!(f, "crashed: {said}"),
-            Self::Hung(said) => write!(f, "hung: {said}"),
+            Self::Crashed(output) => write!(f, "crashed: {output}"),
+            Self::Hung(output) => write!(f, "hung: {output}"),
         }
     }
 }

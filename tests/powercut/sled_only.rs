@@ -107,10 +107,10 @@ impl SledRecording {
                 .envs(recorder.environment(&root))
                 .output()
                 .unwrap();
-            let said = String::from_utf8_lossy(&status.stderr);
+            let stderr = String::from_utf8_lossy(&status.stderr);
             assert!(
                 status.status.code().is_none(),
-                "the child ran no test, or exited before it was killed: {said}"
+                "the child ran no test, or exited before it was killed: {stderr}"
             );
         }
         Self {
@@ -205,14 +205,14 @@ fn open_in_child(root: &Path, broken: BrokenRule) -> Result<StoreContents, Verdi
         .unwrap();
     let deadline = Instant::now() + OPEN_TIMEOUT;
     let status = wait_for_exit(&mut child, deadline);
-    let said = fs::read_to_string(err).unwrap();
+    let output = fs::read_to_string(err).unwrap();
     let Some(status) = status else {
-        return Err(Verdict::Hung(said));
+        return Err(Verdict::Hung(output));
     };
     let Ok(found) = fs::read_to_string(out) else {
         // Some callers expect a crash, so a filter that matches no test must not look like one.
         assert!(!status.success(), "the child ran no test");
-        return Err(Verdict::Crashed(format!("{status}: {said}")));
+        return Err(Verdict::Crashed(format!("{status}: {output}")));
     };
     StoreContents::parse(&found).ok_or(Verdict::Refused(found))
 }

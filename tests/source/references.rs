@@ -179,8 +179,8 @@ fn read_path<'t>(tokens: &'t [TokenTree], prefix: &[String]) -> (Vec<SourcePath>
     (written.into_iter().collect(), rest)
 }
 
-fn is_punct(token: &TokenTree, sign: char) -> bool {
-    matches!(token, TokenTree::Punct(punct) if punct.as_char() == sign)
+fn is_punct(token: &TokenTree, character: char) -> bool {
+    matches!(token, TokenTree::Punct(punct) if punct.as_char() == character)
 }
 
 /// Returns whether the tokens are a visibility such as `(crate)`, `(super)` or `(in a::path)`,

@@ -62,8 +62,8 @@ fn walk(tokens: TokenStream, context: &mut FunctionContext, found: &mut dyn FnMu
     for (index, token) in tokens.iter().enumerate() {
         let line = token.span().start().line;
         match (token, tokens.get(index + 1)) {
-            (TokenTree::Punct(sign), Some(TokenTree::Group(attribute)))
-                if sign.as_char() == '#' =>
+            (TokenTree::Punct(character), Some(TokenTree::Group(attribute)))
+                if character.as_char() == '#' =>
             {
                 let words = attribute.stream().to_string();
                 if words.starts_with("ignore") {

@@ -36,7 +36,7 @@ pub(crate) enum Bug {
     /// The batches of an entry are applied in hash map order.
     HashOrder,
     /// A read is served without confirming leadership.
-    ReadUnproved,
+    ReadWithoutLeaderCheck,
     /// A request that was sent, and whose outcome is unknown, is reported as not applied.
     UnknownReportedAsRejected,
     /// A lost peer connection is not reopened.
@@ -44,7 +44,7 @@ pub(crate) enum Bug {
     /// The queue of waiting requests has no limit.
     QueueUnbounded,
     /// A leadership check joins the round that is already in progress.
-    ProofTooEarly,
+    LeaderCheckTooEarly,
     /// A re-elected leader reuses the windows of its previous term, and accepts a leadership check
     /// from any term.
     WindowsKept,
@@ -53,7 +53,7 @@ pub(crate) enum Bug {
     /// An advance does not close the sequence's window.
     WindowOpenAfterAdvance,
     /// Values taken for a lease whose leadership check failed are granted again.
-    UnprovedGivenAgain,
+    UnconfirmedValuesReused,
     /// A delayed acknowledgement of an earlier append confirms leadership.
     StaleAcknowledgement,
     /// Nodes do not compare their committed histories.
@@ -74,15 +74,15 @@ impl Bug {
         Self::WipedNodeVotes,
         Self::StateTimeFromClock,
         Self::HashOrder,
-        Self::ReadUnproved,
+        Self::ReadWithoutLeaderCheck,
         Self::UnknownReportedAsRejected,
         Self::LinkNotReopened,
         Self::QueueUnbounded,
-        Self::ProofTooEarly,
+        Self::LeaderCheckTooEarly,
         Self::WindowsKept,
         Self::LateReservation,
         Self::WindowOpenAfterAdvance,
-        Self::UnprovedGivenAgain,
+        Self::UnconfirmedValuesReused,
         Self::StaleAcknowledgement,
         Self::HistoryNotCompared,
         Self::CopyAccepted,

@@ -249,7 +249,8 @@ fn create_directory(path: &Path) -> Result<(), CliError> {
 
 /// Quotes a word for a POSIX shell, if it needs quoting.
 fn quote(word: &str) -> String {
-    let is_plain = |sign: char| sign.is_ascii_alphanumeric() || "/._-:,".contains(sign);
+    let is_plain =
+        |character: char| character.is_ascii_alphanumeric() || "/._-:,".contains(character);
     if word.chars().all(is_plain) {
         word.to_owned()
     } else {

@@ -68,7 +68,7 @@ pub(super) fn split(arg: &Arg, raw: &OsStr) -> Vec<OsString> {
         return vec![raw.to_owned()];
     };
     let delimiter = arg.get_value_delimiter();
-    let items = clean(text).split(|sign| Some(sign) == delimiter);
+    let items = clean(text).split(|character| Some(character) == delimiter);
     let items = items.map(clean).filter(|item| !item.is_empty());
     items.map(OsString::from).collect()
 }

@@ -27,20 +27,20 @@ fn body<T: DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).unwrap()
 }
 
-fn client(world: &TestCluster, token: TokenSecret) -> Client {
-    let builder = Client::builder().nodes(world.cluster.urls()).token(token);
+fn client(fixture: &TestCluster, token: TokenSecret) -> Client {
+    let builder = Client::builder().nodes(fixture.cluster.urls()).token(token);
     let builder = builder.spread(Spread::RoundRobin).deadline(WAIT_TIMEOUT);
     builder.build().unwrap()
 }
 
 /// Selects the binary and options of the nodes that start next.
-fn configure(world: &mut TestCluster, (program, options): (Program, &[&str])) {
-    let token = world.directory.path().join("admin.token");
+fn configure(fixture: &mut TestCluster, (program, options): (Program, &[&str])) {
+    let token = fixture.directory.path().join("admin.token");
     let entries = SNAPSHOT_ENTRIES.to_string();
     let token = ["--admin-token-file", token.to_str().unwrap()];
     let options = [&token[..], &["--snapshot-entries", &entries], options].concat();
-    world.cluster.start_by(program);
-    world.cluster.serve_with(&options);
+    fixture.cluster.start_by(program);
+    fixture.cluster.serve_with(&options);
 }
 
 /// Starts a cluster that requires tokens, and returns it with an admin's client.
@@ -53,12 +53,12 @@ async fn start(version: (Program, &[&str])) -> (TestCluster, Client) {
     fs::write(&file, token.reveal()).unwrap();
     fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
     let cluster = LocalCluster::create(directory.path(), ClusterSize::Three, program()).unwrap();
-    let mut world = TestCluster { cluster, directory };
-    world.cluster.show_token(&token).unwrap();
-    configure(&mut world, version);
-    world.restart().await;
-    let admin = client(&world, token);
-    (world, admin)
+    let mut fixture = TestCluster { cluster, directory };
+    fixture.cluster.show_token(&token).unwrap();
+    configure(&mut fixture, version);
+    fixture.restart().await;
+    let admin = client(&fixture, token);
+    (fixture, admin)
 }
 
 async fn create_token(admin: &Client, name: &str, scope: &str) -> TokenSecret {
@@ -175,9 +175,9 @@ async fn rolling_upgrade_and_rollback_at_level_2_keep_every_guarantee() {
 async fn upgrade_and_roll_back(old_options: &[&str]) {
     let old = (older(), old_options);
     let new = (program(), &[][..]);
-    let (mut world, admin) = start(old.clone()).await;
+    let (mut fixture, admin) = start(old.clone()).await;
     let level = wait_for_supported_level(&admin).await;
-    let worker = client(&world, create_token(&admin, "worker", "lease:*").await);
+    let worker = client(&fixture, create_token(&admin, "worker", "lease:*").await);
     let sequences: [SequenceName; 2] = [PLAIN, CACHED].map(|name| name.parse().unwrap());
     let first_key = IdempotencyKey::random();
     let mut history = Vec::new();
@@ -188,18 +188,18 @@ async fn upgrade_and_roll_back(old_options: &[&str]) {
     }
 
     for (direction, version) in [("upgrade", new), ("rollback", old)] {
-        configure(&mut world, version);
+        configure(&mut fixture, version);
         for node in 1..=3 {
             eprintln!("{direction} of node {node}");
             let load = Load::start(&worker);
-            let exits = world
+            let exits = fixture
                 .cluster
                 .terminate(&[node], WAIT_TIMEOUT)
                 .await
                 .unwrap();
             assert!(exits.iter().all(std::process::ExitStatus::success));
             wait_until_log_is_purged(&admin, node).await;
-            world.restart().await;
+            fixture.restart().await;
             // While the cluster is mixed, these two nodes run different versions.
             for leader in [node, 3] {
                 wait_until_leader_is(&admin, leader).await;

@@ -81,11 +81,11 @@ impl Agent {
     async fn stop(mut self) -> (String, Option<i32>) {
         let pid = i32::try_from(self.child.id().unwrap()).unwrap();
         kill_process(Pid::from_raw(pid).unwrap(), Signal::TERM).unwrap();
-        let mut said = String::new();
+        let mut output = String::new();
         let mut errors = self.child.stderr.take().unwrap();
-        errors.read_to_string(&mut said).await.unwrap();
+        errors.read_to_string(&mut output).await.unwrap();
         let ended = timeout(WAIT_TIMEOUT, self.child.wait()).await;
-        (said, ended.expect("the agent must exit").unwrap().code())
+        (output, ended.expect("the agent must exit").unwrap().code())
     }
 }
 
@@ -136,8 +136,11 @@ async fn serves_requested_count_as_text_or_json() {
     let expected = json!({"ready": true, "cluster_reachable": true, "sequences": remaining});
     assert_eq!((ready.status, ready.json()), (200, expected));
 
-    let (said, code) = agent.stop().await;
-    assert_eq!((said.as_str(), code), ("95 ids of p are unused\n", Some(0)));
+    let (output, code) = agent.stop().await;
+    assert_eq!(
+        (output.as_str(), code),
+        ("95 ids of p are unused\n", Some(0))
+    );
 }
 
 #[tokio::test]
@@ -154,9 +157,12 @@ async fn shutdown_does_not_wait_for_partial_request() {
     // A response to this later request shows that the agent has accepted the connection above.
     assert_eq!(agent.next("p", 1).await, [2]);
 
-    let (said, code) = agent.stop().await;
+    let (output, code) = agent.stop().await;
 
-    assert_eq!((said.as_str(), code), ("98 ids of p are unused\n", Some(0)));
+    assert_eq!(
+        (output.as_str(), code),
+        ("98 ids of p are unused\n", Some(0))
+    );
 }
 
 #[tokio::test]

@@ -36,10 +36,10 @@ async fn assert_unit_tests_pass(pattern: &str) {
     let arguments = ["-m", "unittest", "discover", "--pattern", pattern];
     let mut tests = python(Path::new(CLIENT), "", &arguments);
     tests.env("HIGHWATER_TEST_URL", cluster.urls().join(","));
-    let said = run_to_exit(tests).await;
+    let output = run_to_exit(tests).await;
 
-    let report = String::from_utf8_lossy(&said.stderr);
-    assert!(said.status.success(), "{report}");
+    let report = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{report}");
     assert!(!report.contains("skipped="), "{report}");
     assert!(!report.contains("Ran 0 tests"), "{report}");
 }

@@ -105,11 +105,11 @@ fn usage_error_exits_2_with_hint_on_stderr() {
             help,
         ),
     ] {
-        let said = highwater(arguments);
+        let text = highwater(arguments);
 
-        assert_eq!(said.exit, 2, "{arguments:?}");
+        assert_eq!(text.exit, 2, "{arguments:?}");
         let output = format!("highwater: {what}\n  hint: {hint}\n");
-        assert_eq!((said.out.as_str(), said.err), ("", output));
+        assert_eq!((text.out.as_str(), text.err), ("", output));
     }
 }
 
@@ -126,26 +126,30 @@ fn invalid_url_or_timeout_is_usage_error() {
              or https://\n",
         ),
     ] {
-        let said = highwater(arguments);
+        let output = highwater(arguments);
 
-        assert_eq!(said.exit, 2, "{arguments:?}");
-        assert_eq!((said.out.as_str(), said.err.as_str()), ("", line));
+        assert_eq!(output.exit, 2, "{arguments:?}");
+        assert_eq!((output.out.as_str(), output.err.as_str()), ("", line));
     }
 }
 
 #[test]
 fn invalid_sequence_name_is_usage_error() {
-    let said = highwater(&["sequence", "show", "../photos"]);
+    let output = highwater(&["sequence", "show", "../photos"]);
 
-    assert_eq!(said.exit, 2);
+    assert_eq!(output.exit, 2);
     assert!(
-        said.err.starts_with(
+        output.err.starts_with(
             "highwater: invalid value '../photos' for '<NAME>': invalid character '.' at byte 0"
         ),
         "{}",
-        said.err
+        output.err
     );
-    assert!(said.err.ends_with("\n  hint: see --help\n"), "{}", said.err);
+    assert!(
+        output.err.ends_with("\n  hint: see --help\n"),
+        "{}",
+        output.err
+    );
 }
 
 #[test]
@@ -227,17 +231,17 @@ fn lost_response_exits_7_as_unknown_outcome() {
 
 #[test]
 fn verify_exits_0_for_valid_history() {
-    let said = highwater_with_stdin(&["verify", "-"], GRANT);
+    let output = highwater_with_stdin(&["verify", "-"], GRANT);
 
-    assert_eq!((said.exit, said.err.as_str()), (0, ""));
-    let rows: Vec<(&str, &str)> = said
+    assert_eq!((output.exit, output.err.as_str()), (0, ""));
+    let rows: Vec<(&str, &str)> = output
         .out
         .lines()
         .skip(1)
         .map(|row| row.split_once("  ").unwrap())
         .map(|(what, count)| (what, count.trim()))
         .collect();
-    assert_eq!(said.out.lines().next(), Some("holds"));
+    assert_eq!(output.out.lines().next(), Some("holds"));
     assert_eq!(
         rows,
         [
@@ -305,10 +309,10 @@ fn witness_file_reproduces_violation() {
     let lines = format!("{GRANT}\n{later}\n{GRANT}\n");
 
     // Standard input can be read only once.
-    let said = highwater_with_stdin(&["verify", "-", "--witness", &few], &lines);
+    let output = highwater_with_stdin(&["verify", "-", "--witness", &few], &lines);
     let again = highwater(&["verify", &few]);
 
-    assert_eq!((said.exit, again.exit), (10, 10), "{}", said.err);
+    assert_eq!((output.exit, again.exit), (10, 10), "{}", output.err);
     let written = std::fs::read_to_string(&few).unwrap();
     assert_eq!(written, format!("{GRANT}\n{GRANT}\n"));
     assert!(again.out.contains("I1: two grants of photos overlap"));
@@ -327,14 +331,15 @@ fn witness_file_reproduces_violation() {
 fn verify_detects_lost_grant_from_final_read() {
     let last = "{\"v\":2,\"op\":\"final_read\",\"worker\":\"w\",\"node\":1,\"sequence\":\"photos\",\"sent_ns\":30,\"received_ns\":31,\"high\":2}";
 
-    let said = highwater_with_stdin(&["verify", "-"], &format!("{GRANT}\n{last}\n"));
+    let output = highwater_with_stdin(&["verify", "-"], &format!("{GRANT}\n{last}\n"));
 
-    assert_eq!(said.exit, 10);
+    assert_eq!(output.exit, 10);
     assert!(
-        said.out
+        output
+            .out
             .contains("I3: the final read of photos is below an acknowledged grant (1 in total)"),
         "{}",
-        said.out
+        output.out
     );
 }
 
@@ -372,11 +377,11 @@ fn verify_exits_2_for_unreadable_history() {
 
 #[test]
 fn the_version_is_on_standard_output() {
-    let said = highwater(&["--version"]);
+    let output = highwater(&["--version"]);
 
-    assert_eq!(said.exit, 0);
+    assert_eq!(output.exit, 0);
     assert_eq!(
-        said.out,
+        output.out,
         concat!("highwater ", env!("CARGO_PKG_VERSION"), "\n")
     );
 }
@@ -386,7 +391,7 @@ fn unsecured_non_loopback_address_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
 
-    let said = highwater(&[
+    let output = highwater(&[
         "serve",
         "--listen",
         "192.0.2.1:0",
@@ -396,9 +401,9 @@ fn unsecured_non_loopback_address_is_rejected() {
         data.to_str().unwrap(),
     ]);
 
-    assert_eq!(said.exit, 2);
+    assert_eq!(output.exit, 2);
     assert_eq!(
-        said.err,
+        output.err,
         "highwater: address 192.0.2.1:0 is not loopback and requires TLS and authentication; set \
          --tls-cert, --tls-key and --admin-token-file, or accept the risk with --insecure\n"
     );

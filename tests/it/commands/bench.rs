@@ -32,8 +32,8 @@ fn bench(url: &str, more: &[&str]) -> CliOutput {
 }
 
 #[track_caller]
-fn parse_results(said: &CliOutput) -> Value {
-    serde_json::from_str(&said.out).unwrap_or_else(|error| panic!("{error}: {}", said.err))
+fn parse_results(output: &CliOutput) -> Value {
+    serde_json::from_str(&output.out).unwrap_or_else(|error| panic!("{error}: {}", output.err))
 }
 
 #[tokio::test]
@@ -53,9 +53,14 @@ async fn closed_and_open_loop_runs_report_verified_results() {
         "{}",
         missing.err
     );
-    for said in [&closed, &open] {
-        assert_eq!((said.exit, said.err.as_str()), (0, ""), "{}", said.out);
-        let run = parse_results(said);
+    for output in [&closed, &open] {
+        assert_eq!(
+            (output.exit, output.err.as_str()),
+            (0, ""),
+            "{}",
+            output.out
+        );
+        let run = parse_results(output);
         assert_eq!(run["sequence"], "load");
         assert_eq!(
             (&run["verdict"], &run["errors"]),
@@ -127,9 +132,14 @@ async fn buffered_runs_report_verified_results() {
     let shown = highwater(&["sequence", "show", "load", "--json", "--url", &url]);
 
     let mut taken = 0;
-    for said in [&closed, &open] {
-        assert_eq!((said.exit, said.err.as_str()), (0, ""), "{}", said.out);
-        let run = parse_results(said);
+    for output in [&closed, &open] {
+        assert_eq!(
+            (output.exit, output.err.as_str()),
+            (0, ""),
+            "{}",
+            output.out
+        );
+        let run = parse_results(output);
         assert_eq!(
             (&run["verdict"], &run["buffered"]),
             (&json!("holds"), &json!(true))
@@ -283,15 +293,15 @@ fn sequence() -> Value {
 fn detects_duplicate_grant() {
     let twice = |number| if number == 7 { 7 } else { number + 1 };
     let alone = bench(&stub(Box::new(|number| number + 1)), &["--json"]);
-    let said = bench(&stub(Box::new(twice)), &["--json"]);
+    let output = bench(&stub(Box::new(twice)), &["--json"]);
     let text = bench(&stub(Box::new(twice)), &[]);
 
     assert_eq!(
         (alone.exit, &parse_results(&alone)["verdict"]),
         (0, &json!("holds"))
     );
-    assert_eq!(said.exit, 10, "{}", said.out);
-    let run = parse_results(&said);
+    assert_eq!(output.exit, 10, "{}", output.out);
+    let run = parse_results(&output);
     assert_eq!(
         (&run["verdict"], &run["duplicates"]),
         (&json!("violated"), &json!(1))
@@ -319,10 +329,10 @@ fn detects_out_of_order_grant() {
         }
     };
 
-    let said = bench(&stub(Box::new(falls)), &["--json"]);
+    let output = bench(&stub(Box::new(falls)), &["--json"]);
 
-    assert_eq!(said.exit, 10, "{}", said.out);
-    let run = parse_results(&said);
+    assert_eq!(output.exit, 10, "{}", output.out);
+    let run = parse_results(&output);
     assert_eq!(run["duplicates"], 0);
     assert!(0 < run["order_violations"].as_u64().unwrap(), "{run}");
 }
@@ -412,11 +422,11 @@ fn unsent_requests_count_as_late() {
         &url,
     ];
 
-    let said = highwater(&[&run[..], &load].concat());
+    let output = highwater(&[&run[..], &load].concat());
     drop(never);
 
-    assert_eq!(said.exit, 0, "{}", said.err);
-    let run = parse_results(&said);
+    assert_eq!(output.exit, 0, "{}", output.err);
+    let run = parse_results(&output);
     let count = |name: &str| run[name].as_u64().unwrap();
     let errors: u64 = run["errors"]
         .as_object()
@@ -455,9 +465,9 @@ fn grants_are_counted_despite_warmup_backlog() {
         &url,
     ];
 
-    let said = highwater(&[&run[..], &load].concat());
+    let output = highwater(&[&run[..], &load].concat());
 
-    let run = parse_results(&said);
+    let run = parse_results(&output);
     let count = |name: &str| run[name].as_u64().unwrap();
     assert_eq!((count("unsent"), count("late")), (20_000, 20_000), "{run}");
     assert!(0 < count("grants"), "{run}");
@@ -513,7 +523,7 @@ async fn interrupted_run_reports_partial_results() {
 
 #[test]
 fn unreachable_cluster_fails_before_load_starts() {
-    let said = bench("http://127.0.0.1:1", &["--timeout", "100ms"]);
+    let output = bench("http://127.0.0.1:1", &["--timeout", "100ms"]);
 
-    assert_eq!((said.exit, said.out.as_str()), (8, ""));
+    assert_eq!((output.exit, output.out.as_str()), (8, ""));
 }

@@ -130,8 +130,8 @@ impl Shell {
             directory,
             url,
         };
-        let said = shell.run("cluster status --json").await;
-        let cluster: Value = serde_json::from_str(&said.out).unwrap();
+        let output = shell.run("cluster status --json").await;
+        let cluster: Value = serde_json::from_str(&output.out).unwrap();
         let member = &cluster["members"][0];
         let mut mask = |value: &Value, mask| {
             let text = value.as_str().unwrap().to_owned();
@@ -214,7 +214,7 @@ fn mask_digits(text: &str, before: &str) -> String {
     let mut parts = text.split(before);
     let first = parts.next().unwrap_or_default().to_owned();
     parts.fold(first, |text, part| {
-        let rest = part.trim_start_matches(|sign: char| sign.is_ascii_digit());
+        let rest = part.trim_start_matches(|character: char| character.is_ascii_digit());
         let mask = if rest == part { "" } else { "_" };
         format!("{text}{before}{mask}{rest}")
     })

@@ -37,28 +37,28 @@ impl Shell {
 
     /// Runs a command that must succeed, and returns its standard output.
     fn out(&self, words: &str) -> String {
-        let said = self.run(words);
-        assert_eq!((said.exit, said.err.as_str()), (0, ""), "{words}");
-        said.out
+        let output = self.run(words);
+        assert_eq!((output.exit, output.err.as_str()), (0, ""), "{words}");
+        output.out
     }
 
     /// Runs a command that must fail with code `exit`, and returns its standard error.
     fn err(&self, words: &str, exit: i32) -> String {
-        let said = self.run(words);
+        let output = self.run(words);
         assert_eq!(
-            (said.exit, said.out.as_str()),
+            (output.exit, output.out.as_str()),
             (exit, ""),
             "{words}: {}",
-            said.err
+            output.err
         );
-        said.err
+        output.err
     }
 
     /// Runs a command that the cluster must reject, and returns the reason.
     fn rejection_reason(&self, words: &str, exit: i32) -> String {
-        let said = self.err(words, exit);
-        let [what, why, hint] = said.lines().collect::<Vec<_>>()[..] else {
-            panic!("{words}: {said}")
+        let output = self.err(words, exit);
+        let [what, why, hint] = output.lines().collect::<Vec<_>>()[..] else {
+            panic!("{words}: {output}")
         };
         let refused = "the request was rejected and not applied";
         assert!(what.ends_with(refused), "{words}: {what}");
@@ -232,10 +232,10 @@ async fn dry_run_previews_and_changes_nothing() {
     shell.out("lease p 10");
     let before = shell.out("sequence list");
     let would = |words: &str| {
-        let said = shell.run(&format!("{words} --dry-run"));
-        assert_eq!(said.exit, 0, "{words}: {}", said.err);
-        assert_eq!(said.err, "dry run: nothing was changed\n");
-        said.out
+        let output = shell.run(&format!("{words} --dry-run"));
+        assert_eq!(output.exit, 0, "{words}: {}", output.err);
+        assert_eq!(output.err, "dry run: nothing was changed\n");
+        output.out
     };
 
     let created = would("sequence create q --start 5");

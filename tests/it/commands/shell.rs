@@ -53,7 +53,7 @@ async fn next_prints_one_id_per_line_from_one_lease() {
 /// output.
 fn bash(script: &str, url: &str) -> String {
     let binary = env!("CARGO_BIN_EXE_highwater");
-    let said = Command::new("bash")
+    let output = Command::new("bash")
         .args([
             "-c",
             &format!("highwater() {{ {binary} \"$@\"; }}; {script}"),
@@ -61,8 +61,8 @@ fn bash(script: &str, url: &str) -> String {
         .env("URL", url)
         .output()
         .unwrap();
-    assert_eq!(String::from_utf8_lossy(&said.stderr), "");
-    String::from_utf8(said.stdout).unwrap()
+    assert_eq!(String::from_utf8_lossy(&output.stderr), "");
+    String::from_utf8(output.stdout).unwrap()
 }
 
 #[tokio::test]
@@ -99,11 +99,11 @@ async fn wait_succeeds_when_ready_or_reports_what_is_missing() {
     assert!(why.contains(" is unreachable: "), "{why}");
     assert_eq!(alone.exit, 7, "{}", alone.err);
     assert!(alone.err.contains(" returned starting: "), "{}", alone.err);
-    let said = String::from_utf8(waited.stdout).unwrap();
-    assert_eq!(waited.status.code(), Some(0), "{said}");
+    let output = String::from_utf8(waited.stdout).unwrap();
+    assert_eq!(waited.status.code(), Some(0), "{output}");
     assert!(
-        said.ends_with(" is the leader; 3 of 3 voters reachable\n"),
-        "{said}"
+        output.ends_with(" is the leader; 3 of 3 voters reachable\n"),
+        "{output}"
     );
     let reached: Value = serde_json::from_str(&json.out).unwrap();
     assert_eq!(
@@ -134,10 +134,14 @@ async fn wait_succeeds_when_ready_or_reports_what_is_missing() {
 
 #[test]
 fn wait_requires_a_condition() {
-    let said = highwater(&["wait"]);
+    let output = highwater(&["wait"]);
 
-    assert_eq!(said.exit, 2);
-    assert!(said.err.contains("<--ready|--members <N>>"), "{}", said.err);
+    assert_eq!(output.exit, 2);
+    assert!(
+        output.err.contains("<--ready|--members <N>>"),
+        "{}",
+        output.err
+    );
 }
 
 /// Returns bash's completions for the last of these words.
@@ -168,16 +172,16 @@ fn completions_are_printed_as_script_or_json() {
         ("zsh", "#compdef highwater"),
         ("fish", "# Print an optspec"),
     ] {
-        let said = highwater(&["completions", shell]);
+        let output = highwater(&["completions", shell]);
         let json = highwater(&["completions", shell, "--json"]);
 
-        assert_eq!((said.exit, said.err.as_str()), (0, ""), "{shell}");
-        assert!(said.out.starts_with(begins), "{}", said.out);
+        assert_eq!((output.exit, output.err.as_str()), (0, ""), "{shell}");
+        assert!(output.out.starts_with(begins), "{}", output.out);
         let value: Value = serde_json::from_str(&json.out).unwrap();
         assert_eq!(value["shell"], shell);
         assert_eq!(
             value["script"].as_str().unwrap().trim_end(),
-            said.out.trim_end()
+            output.out.trim_end()
         );
     }
 }

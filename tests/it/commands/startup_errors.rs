@@ -390,15 +390,15 @@ async fn foreign_directory_is_rejected_when_peers_are_running() {
         matches!(refused, HarnessError::Died { node: 1, .. }),
         "{refused}"
     );
-    let said = fs::read_to_string(&log).unwrap();
+    let output = fs::read_to_string(&log).unwrap();
     // The other nodes may have dialed before this node probed them. It then logs their rejection as
     // well.
-    let said: Vec<&str> = said
+    let output: Vec<&str> = output
         .lines()
         .filter(|line| !line.contains("peer rejected"))
         .collect();
     assert_eq!(
-        said,
+        output,
         [format!(
             "highwater: this data directory belongs to cluster {own}, but the nodes in the \
              cluster file belong to cluster {other}: start node 1 with the matching data \
@@ -601,9 +601,9 @@ async fn temporary_failure_to_read_a_file_exits_with_code_1() {
 
             let output = run_to_exit(wrapped_command(&strace, with_args(arguments, &[file]))).await;
 
-            let said = String::from_utf8(output.stderr).unwrap();
-            assert!(said.contains("(os error "), "{flags:?}: {said}");
-            assert_eq!(output.status.code(), Some(exit), "{flags:?}: {said}");
+            let stderr = String::from_utf8(output.stderr).unwrap();
+            assert!(stderr.contains("(os error "), "{flags:?}: {stderr}");
+            assert_eq!(output.status.code(), Some(exit), "{flags:?}: {stderr}");
         }
     }
 }
@@ -824,13 +824,13 @@ async fn only_even_cluster_size_logs_warning() {
         lease_photos(&urls).await;
 
         for node in running {
-            let said = node.log();
+            let output = node.log();
             assert_eq!(
-                said.matches("even number of nodes").count(),
+                output.matches("even number of nodes").count(),
                 usize::from(warning.is_some()),
-                "{said}"
+                "{output}"
             );
-            assert!(said.contains(warning.unwrap_or_default()), "{said}");
+            assert!(output.contains(warning.unwrap_or_default()), "{output}");
             node.kill().await;
         }
     }
@@ -888,8 +888,8 @@ async fn second_signal_skips_draining() {
     kill_process(pid, Signal::TERM).unwrap();
     let log = guard.path().join("node-1.log");
     wait_until("the node is stopping", async || {
-        let said = fs::read_to_string(&log).unwrap();
-        said.lines().any(|line| line.ends_with("stopping"))
+        let output = fs::read_to_string(&log).unwrap();
+        output.lines().any(|line| line.ends_with("stopping"))
     })
     .await;
     kill_process(pid, Signal::TERM).unwrap();

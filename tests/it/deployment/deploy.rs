@@ -224,8 +224,8 @@ async fn unit_passes_systemd_verify_and_security_checks() {
         let mut command = Command::new("systemd-analyze");
         command.args(arguments).arg(&unit);
         let output = run_to_exit(command).await;
-        let said = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
-        (output.status.success(), said)
+        let stderr = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
+        (output.status.success(), stderr)
     };
 
     let (verified, [_, complaints]) = analyzed(&["verify"]).await;

@@ -13,7 +13,7 @@ const BINARY: &str = "candidate";
 
 /// Runs the script with the test's own cluster file, and returns its standard output.
 fn script(directory: &Path, arguments: &[&str]) -> String {
-    let said = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/cluster"))
+    let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/cluster"))
         .args(arguments)
         .env("HIGHWATER_BIN", directory.join(BINARY))
         .env("HIGHWATER_CLUSTER", directory.join("cluster.toml"))
@@ -21,10 +21,10 @@ fn script(directory: &Path, arguments: &[&str]) -> String {
         .output()
         .unwrap();
     let (out, err) = (
-        String::from_utf8_lossy(&said.stdout),
-        String::from_utf8_lossy(&said.stderr),
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr),
     );
-    assert!(said.status.success(), "{arguments:?}: {out}{err}");
+    assert!(output.status.success(), "{arguments:?}: {out}{err}");
     out.into_owned()
 }
 

@@ -109,8 +109,10 @@ fn collapse(text: &str) -> String {
 
 /// Returns the long flag at the start of a word, without a value or punctuation.
 fn flag(word: &str) -> Option<&str> {
-    let is_part = |sign: char| sign.is_ascii_lowercase() || sign.is_ascii_digit() || sign == '-';
-    let name = word.split(|sign| !is_part(sign)).next()?;
+    let is_part = |character: char| {
+        character.is_ascii_lowercase() || character.is_ascii_digit() || character == '-'
+    };
+    let name = word.split(|character| !is_part(character)).next()?;
     // A name that ends with a dash stands for a family, as in `--peer-tls-*`.
     (name.starts_with("--") && !name.ends_with('-')).then_some(name)
 }

@@ -64,13 +64,13 @@ fn documented_types() -> Vec<(String, &'static str)> {
 
 #[tokio::test]
 async fn every_documented_type_sets_its_maximum() {
-    let world = Fixture::start().await;
+    let fixture = Fixture::start().await;
     let types = documented_types();
     assert_eq!(types.len(), 35);
 
     for (number, (column, max_value)) in types.into_iter().enumerate() {
         let body = json!({"column": column});
-        let created = world.request("PUT", &format!("s{number}"), &body).await;
+        let created = fixture.request("PUT", &format!("s{number}"), &body).await;
 
         assert_eq!(created.field("max_value"), max_value, "{column}");
     }
@@ -78,7 +78,7 @@ async fn every_documented_type_sets_its_maximum() {
 
 #[tokio::test]
 async fn flags_requests_and_import_files_accept_sql_spellings() {
-    let world = Fixture::start().await;
+    let fixture = Fixture::start().await;
 
     for (column, max_value) in [
         ("INTEGER", "2147483647"),
@@ -88,20 +88,20 @@ async fn flags_requests_and_import_files_accept_sql_spellings() {
         ("tinyint(3) zerofill", "255"),
     ] {
         let name = |via: &str| format!("{via}{max_value}");
-        world.request("PUT", &name("alter"), &json!({})).await;
-        world.request("PUT", &name("patch"), &json!({})).await;
+        fixture.request("PUT", &name("alter"), &json!({})).await;
+        fixture.request("PUT", &name("patch"), &json!({})).await;
         let csv = format!("sequence,at_least,column\n{},5,{column}\n", name("csv"));
         let object = json!({"sequence": name("json"), "column": column, "at_least": 5});
 
-        let patched = world
+        let patched = fixture
             .request("PATCH", &name("patch"), &json!({"column": column}))
             .await;
         let commands = [
-            world.run(&["create", &name("create"), "--column", column], ""),
-            world.run(&["alter", &name("alter"), "--column", column], ""),
-            world.run(&["import", "-"], &csv),
-            world.run(&["import", "-"], &object.to_string()),
-            world.run(&["check", "-"], &csv),
+            fixture.run(&["create", &name("create"), "--column", column], ""),
+            fixture.run(&["alter", &name("alter"), "--column", column], ""),
+            fixture.run(&["import", "-"], &csv),
+            fixture.run(&["import", "-"], &object.to_string()),
+            fixture.run(&["check", "-"], &csv),
         ];
 
         assert_eq!(patched.status, 200, "{}", patched.text);
@@ -110,7 +110,7 @@ async fn flags_requests_and_import_files_accept_sql_spellings() {
         }
         for via in ["patch", "create", "alter", "csv", "json"] {
             assert_eq!(
-                world.max_value(&name(via)).await,
+                fixture.max_value(&name(via)).await,
                 max_value,
                 "{via} {column}"
             );
@@ -120,7 +120,7 @@ async fn flags_requests_and_import_files_accept_sql_spellings() {
 
 #[tokio::test]
 async fn unknown_type_is_rejected_without_suggesting_a_wider_one() {
-    let world = Fixture::start().await;
+    let fixture = Fixture::start().await;
 
     for column in [
         "intger",
@@ -132,12 +132,14 @@ async fn unknown_type_is_rejected_without_suggesting_a_wider_one() {
         "js unsigned",
         "int signed unsigned",
     ] {
-        let flag = world.run(&["create", "s", "--column", column], "");
-        let file = world.run(
+        let flag = fixture.run(&["create", "s", "--column", column], "");
+        let file = fixture.run(
             &["import", "-"],
             &format!("sequence,at_least,column\ns,5,{column}\n"),
         );
-        let request = world.request("PUT", "s", &json!({"column": column})).await;
+        let request = fixture
+            .request("PUT", "s", &json!({"column": column}))
+            .await;
 
         assert_eq!(
             (flag.exit, file.exit, request.status),
@@ -156,9 +158,9 @@ async fn unknown_type_is_rejected_without_suggesting_a_wider_one() {
 
 #[tokio::test]
 async fn max_value_must_fit_the_column() {
-    let world = Fixture::start().await;
+    let fixture = Fixture::start().await;
     let create = |max_value| {
-        world.run(
+        fixture.run(
             &[
                 "create",
                 "flag",
@@ -172,11 +174,11 @@ async fn max_value_must_fit_the_column() {
     };
     let import = |max_value: u32| {
         let csv = format!("sequence,at_least,max_value,column\nfile,5,{max_value},smallint\n");
-        world.run(&["import", "-"], &csv)
+        fixture.run(&["import", "-"], &csv)
     };
     let put = async |max_value: u32| {
         let body = json!({"column": "smallint", "max_value": max_value});
-        world.request("PUT", "request", &body).await
+        fixture.request("PUT", "request", &body).await
     };
 
     let (flag, file, request) = (create("32768"), import(32768), put(32768).await);
@@ -189,6 +191,6 @@ async fn max_value_must_fit_the_column() {
         assert!(message.contains("max_value is above 32767"), "{message}");
     }
     for name in ["flag", "file", "request"] {
-        assert_eq!(world.max_value(name).await, "100");
+        assert_eq!(fixture.max_value(name).await, "100");
     }
 }

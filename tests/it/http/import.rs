@@ -61,9 +61,12 @@ impl Fixture {
 
     /// Runs a `highwater sequence` subcommand with `--json`, and returns its exit code and output.
     fn json(&self, verb: &str, list: &Path) -> (i32, Value) {
-        let said = self.run(verb, list, &["--json"]);
-        let json = serde_json::from_str(&said.out);
-        (said.exit, json.unwrap_or_else(|_| panic!("{}", said.err)))
+        let output = self.run(verb, list, &["--json"]);
+        let json = serde_json::from_str(&output.out);
+        (
+            output.exit,
+            json.unwrap_or_else(|_| panic!("{}", output.err)),
+        )
     }
 
     async fn high(&self, name: &str) -> Value {
@@ -101,18 +104,18 @@ fn counts(report: &Value) -> [u64; 4] {
 
 #[tokio::test]
 async fn large_import_succeeds_and_is_idempotent() {
-    let world = Fixture::start().await;
-    let list = world.list("many.csv", &generate_csv(LARGE_IMPORT));
+    let fixture = Fixture::start().await;
+    let list = fixture.list("many.csv", &generate_csv(LARGE_IMPORT));
 
-    let dry = world.run("import", &list, &["--dry-run"]);
-    let first = world.run("import", &list, &[]);
-    let before = wait_for_convergence(&world.url).await;
-    let (exit, again) = world.json("import", &list);
-    let (checked, report) = world.json("check", &list);
+    let dry = fixture.run("import", &list, &["--dry-run"]);
+    let first = fixture.run("import", &list, &[]);
+    let before = wait_for_convergence(&fixture.url).await;
+    let (exit, again) = fixture.json("import", &list);
+    let (checked, report) = fixture.json("check", &list);
 
     assert_eq!((dry.exit, first.exit, exit, checked), (0, 0, 0, 0));
-    let said = "10000 created, 0 advanced, 0 unchanged\n";
-    assert_eq!((dry.out.as_str(), first.out.as_str()), (said, said));
+    let output = "10000 created, 0 advanced, 0 unchanged\n";
+    assert_eq!((dry.out.as_str(), first.out.as_str()), (output, output));
     let mut preview = "dry run: nothing was changed\n".to_owned();
     for number in 0..LARGE_IMPORT {
         writeln!(preview, "would create {}", sequence_name(number)).unwrap();
@@ -131,11 +134,11 @@ async fn large_import_succeeds_and_is_idempotent() {
     );
     assert_eq!(report, json!({"checked": 10_000, "findings": []}));
     assert_ne!(
-        wait_for_convergence(&world.url).await,
+        wait_for_convergence(&fixture.url).await,
         before,
         "the repeated import must change the state hash"
     );
-    let granted = client(&world.cluster)
+    let granted = client(&fixture.cluster)
         .lease(&sequence_name(77).parse().unwrap(), RangeCount::ONE)
         .await
         .unwrap();
@@ -144,20 +147,20 @@ async fn large_import_succeeds_and_is_idempotent() {
 
 #[tokio::test]
 async fn marks_only_advance_and_rejections_name_their_line() {
-    let world = Fixture::start().await;
-    let first = world.list(
+    let fixture = Fixture::start().await;
+    let first = fixture.list(
         "first.csv",
         "sequence,at_least,start,increment,max_value\np,50,,,\nodd,501,1,2,\nwide,18446744073709551614,1,1,18446744073709551615\ngone,5,,,\nsmall,5,,,10\n",
     );
-    let second = world.list(
+    let second = fixture.list(
         "second.csv",
         "sequence,at_least,start,increment\np,40,,\nodd,601,2,2\nwide,18446744073709551615,,\ngone,6,,\nsmall,11,,\nnew,9,,\np,60,,\n",
     );
 
-    let created = world.run("import", &first, &[]);
-    let retired = highwater(&["sequence", "retire", "gone", "--url", &world.url]);
-    let partly = world.run("import", &second, &[]);
-    let (exit, again) = world.json("import", &second);
+    let created = fixture.run("import", &first, &[]);
+    let retired = highwater(&["sequence", "retire", "gone", "--url", &fixture.url]);
+    let partly = fixture.run("import", &second, &[]);
+    let (exit, again) = fixture.json("import", &second);
 
     assert_eq!((created.exit, retired.exit), (0, 0), "{}", created.err);
     assert_eq!(partly.exit, 4);
@@ -209,29 +212,29 @@ async fn marks_only_advance_and_rejections_name_their_line() {
             &Value::Null,
         ]
     );
-    assert_eq!(world.high("p").await, json!(60));
-    assert_eq!(world.high("odd").await, json!(501));
-    assert_eq!(world.high("wide").await, json!("18446744073709551615"));
-    assert_eq!(world.high("gone").await, json!(5));
-    assert_eq!(world.high("small").await, json!(5));
+    assert_eq!(fixture.high("p").await, json!(60));
+    assert_eq!(fixture.high("odd").await, json!(501));
+    assert_eq!(fixture.high("wide").await, json!("18446744073709551615"));
+    assert_eq!(fixture.high("gone").await, json!(5));
+    assert_eq!(fixture.high("small").await, json!(5));
 }
 
 #[tokio::test]
 async fn file_with_invalid_line_imports_nothing() {
-    let world = Fixture::start().await;
-    let bad = world.list("bad.csv", "sequence,at_least\np,1\nq,x\nr/s,1\n");
-    let said = world.run("import", &bad, &[]);
-    let json = world.run("import", &bad, &["--json"]);
-    let missing = world.run("import", Path::new("/nonexistent/list"), &[]);
-    let folder = world.run("check", world.directory.path(), &[]);
+    let fixture = Fixture::start().await;
+    let bad = fixture.list("bad.csv", "sequence,at_least\np,1\nq,x\nr/s,1\n");
+    let printed = fixture.run("import", &bad, &[]);
+    let json = fixture.run("import", &bad, &["--json"]);
+    let missing = fixture.run("import", Path::new("/nonexistent/list"), &[]);
+    let folder = fixture.run("check", fixture.directory.path(), &[]);
 
     let place = format!("{}:3", bad.display());
     let what = format!("{place}: invalid list of marks (2 invalid lines)");
     let why = "at_least of q is \"x\", which is not an integer";
     let hint = "write an integer from 0 to 18446744073709551615";
-    assert_eq!((said.exit, said.out.as_str()), (2, ""));
+    assert_eq!((printed.exit, printed.out.as_str()), (2, ""));
     let output = format!("highwater: {what}\n  cause: {why}\n  hint: {hint}\n");
-    assert_eq!(said.err, output);
+    assert_eq!(printed.err, output);
     let error: Value = serde_json::from_str(&json.err).unwrap();
     let text = format!("{what}: {why}; {hint}");
     assert_eq!(
@@ -247,49 +250,49 @@ async fn file_with_invalid_line_imports_nothing() {
          2)\n"
     );
     assert_eq!(folder.exit, 2);
-    let directory = world.directory.path().display();
+    let directory = fixture.directory.path().display();
     let unreadable = format!("cannot read {directory}\n  cause: Is a directory");
     assert!(folder.err.contains(&unreadable), "{}", folder.err);
-    assert_eq!(world.high("p").await, Value::Null);
+    assert_eq!(fixture.high("p").await, Value::Null);
 }
 
 // An error that only the server detects is also reported with its line. Earlier requests stay
 // applied.
 #[tokio::test]
 async fn server_side_rejection_names_its_line() {
-    let world = Fixture::start().await;
+    let fixture = Fixture::start().await;
     let mut text = generate_csv(300)
         .replace('\n', ",\n")
         .replace("at_least,", "at_least,cache");
     text.push_str("cached,5,4294967296\n");
-    let list = world.list("list.csv", &text);
+    let list = fixture.list("list.csv", &text);
 
-    let said = world.run("import", &list, &[]);
+    let output = fixture.run("import", &list, &[]);
 
-    assert_eq!((said.exit, said.out.as_str()), (2, ""));
+    assert_eq!((output.exit, output.out.as_str()), (2, ""));
     let line = format!(
         "highwater: {}:302: cached: the request was rejected and not applied\n  cause: at position 44: \
          cache is out of range: expected 0 to 2^32 - 1\n  hint: \
          correct this line and rerun the import (256 already imported)\n",
         list.display()
     );
-    assert_eq!(said.err, line);
-    assert_eq!(world.high(&sequence_name(255)).await, json!(mark(255)));
+    assert_eq!(output.err, line);
+    assert_eq!(fixture.high(&sequence_name(255)).await, json!(mark(255)));
     // The rejected request changed nothing (I5).
-    assert_eq!(world.high(&sequence_name(256)).await, Value::Null);
+    assert_eq!(fixture.high(&sequence_name(256)).await, Value::Null);
 }
 
 #[tokio::test]
 async fn accepts_all_formats_multiple_files_and_stdin() {
-    let world = Fixture::start().await;
+    let fixture = Fixture::start().await;
     // Both servers of an odd/even pair map to one sequence, and the higher mark wins.
-    let odd = world.list("odd.tsv", "sequence\tat_least\nphotos\t72157623227190423\n");
-    let even = world.list(
+    let odd = fixture.list("odd.tsv", "sequence\tat_least\nphotos\t72157623227190423\n");
+    let even = fixture.list(
         "even.json",
         "[{\"sequence\":\"photos\",\"at_least\":\"72157623227190426\"}]",
     );
     let lines = "{\"sequence\":\"albums\",\"at_least\":7,\"max_lease\":10}\n{\"sequence\":\"albums\",\"at_least\":6}\n";
-    let url = &world.url;
+    let url = &fixture.url;
     let wide = "sequence,at_least,max_value\nphotos,0,18446744073709551615\n";
 
     let made = highwater_with_stdin(&["sequence", "import", "-", "--url", url], wide);
@@ -307,18 +310,18 @@ async fn accepts_all_formats_multiple_files_and_stdin() {
     assert_eq!(pair.err, "");
     assert_eq!(pair.out, "0 created, 2 advanced, 0 unchanged\n");
     assert_eq!(read.out, "1 created, 0 advanced, 1 unchanged\n");
-    assert_eq!(world.high("photos").await, json!("72157623227190426"));
-    assert_eq!(world.high("albums").await, json!(7));
+    assert_eq!(fixture.high("photos").await, json!("72157623227190426"));
+    assert_eq!(fixture.high("albums").await, json!(7));
 }
 
 #[tokio::test]
 async fn check_lists_values_above_marks_and_exits_10() {
-    let world = Fixture::start().await;
-    let marks = world.list(
+    let fixture = Fixture::start().await;
+    let marks = fixture.list(
         "marks.csv",
         "sequence,at_least\na,50\nb,60\nwide,9007199254740993\nold,5\n",
     );
-    let values = world.list(
+    let values = fixture.list(
         "values.csv",
         "sequence,at_least\na,50\nb,61\nnone,5\nwide,9007199254740994\nfresh,0\nfresh,1\nold,5\nnone,4\n",
     );
@@ -329,17 +332,17 @@ async fn check_lists_values_above_marks_and_exits_10() {
         "--max-value",
         "18446744073709551615",
         "--url",
-        &world.url,
+        &fixture.url,
     ]);
-    highwater(&["sequence", "create", "fresh", "--url", &world.url]);
-    assert_eq!(world.run("import", &marks, &[]).exit, 0);
+    highwater(&["sequence", "create", "fresh", "--url", &fixture.url]);
+    assert_eq!(fixture.run("import", &marks, &[]).exit, 0);
 
     // A retired sequence keeps its mark, which covers its past grants.
-    highwater(&["sequence", "retire", "old", "--url", &world.url]);
+    highwater(&["sequence", "retire", "old", "--url", &fixture.url]);
 
-    let well = world.run("check", &marks, &[]);
-    let text = world.run("check", &values, &[]);
-    let (exit, json) = world.json("check", &values);
+    let well = fixture.run("check", &marks, &[]);
+    let text = fixture.run("check", &values, &[]);
+    let (exit, json) = fixture.json("check", &values);
 
     assert_eq!(
         (well.exit, well.out.as_str()),
@@ -383,16 +386,16 @@ async fn check_lists_values_above_marks_and_exits_10() {
         })
     );
     assert_eq!(json["findings"][1]["finding"], json!("unknown_sequence"));
-    assert_eq!(world.high("none").await, Value::Null);
+    assert_eq!(fixture.high("none").await, Value::Null);
 }
 
 /// Runs a large import through a proxy to the leader, and kills the leader partway through. `more`
 /// lists further node URLs for the CLI.
-async fn import_and_kill(world: &mut Fixture, more: &[String]) -> (PathBuf, Output) {
-    let list = world.list("many.csv", &generate_csv(INTERRUPTED_IMPORT));
-    let leader = world.cluster.leader(WAIT_TIMEOUT).await.unwrap();
+async fn import_and_kill(fixture: &mut Fixture, more: &[String]) -> (PathBuf, Output) {
+    let list = fixture.list("many.csv", &generate_csv(INTERRUPTED_IMPORT));
+    let leader = fixture.cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let at = usize::try_from(leader - 1).unwrap();
-    let api = world.cluster.urls()[at].clone();
+    let api = fixture.cluster.urls()[at].clone();
     let proxy = Proxy::start(api.trim_start_matches("http://").parse().unwrap())
         .await
         .unwrap();
@@ -404,16 +407,16 @@ async fn import_and_kill(world: &mut Fixture, more: &[String]) -> (PathBuf, Outp
     let urls = [&[proxy.url()], more].concat().join(",");
     let words = ["sequence", "import", list.to_str().unwrap(), "--url", &urls];
     let import = highwater_command(words).spawn().unwrap();
-    let some = format!("{}/v1/sequences/{}", world.url, sequence_name(300));
+    let some = format!("{}/v1/sequences/{}", fixture.url, sequence_name(300));
     wait_until("the import has started", async || {
         send("GET", &some, "", &[]).await.status == 200
     })
     .await;
 
     proxy.link().set(FlowFault::Hold);
-    world.cluster.kill(&[leader]).await.unwrap();
+    fixture.cluster.kill(&[leader]).await.unwrap();
     proxy.link().set(FlowFault::Cut);
-    wait_for_leader_change(&mut world.cluster, leader).await;
+    wait_for_leader_change(&mut fixture.cluster, leader).await;
 
     let ended = tokio::time::timeout(WAIT_TIMEOUT, import.wait_with_output());
     (list, ended.await.unwrap().unwrap())
@@ -421,21 +424,21 @@ async fn import_and_kill(world: &mut Fixture, more: &[String]) -> (PathBuf, Outp
 
 #[tokio::test]
 async fn interrupted_import_reports_progress_and_completes_on_rerun() {
-    let mut world = Fixture::start().await;
+    let mut fixture = Fixture::start().await;
 
-    let (list, cut_off) = import_and_kill(&mut world, &[]).await;
-    let (exit, again) = world.json("import", &list);
+    let (list, cut_off) = import_and_kill(&mut fixture, &[]).await;
+    let (exit, again) = fixture.json("import", &list);
 
-    let said = String::from_utf8(cut_off.stderr).unwrap();
-    assert_eq!(cut_off.status.code(), Some(7), "{said}");
-    let (place, rest) = said.split_once(": import.").unwrap();
+    let stderr = String::from_utf8(cut_off.stderr).unwrap();
+    assert_eq!(cut_off.status.code(), Some(7), "{stderr}");
+    let (place, rest) = stderr.split_once(": import.").unwrap();
     let line: usize = place.rsplit_once(':').unwrap().1.parse().unwrap();
     let done = line - 2;
-    assert_eq!(done % IMPORT_PARTS_MAX, 0, "{said}");
-    assert!((256..INTERRUPTED_IMPORT).contains(&done), "{said}");
-    assert!(rest.contains(": the outcome is unknown"), "{said}");
+    assert_eq!(done % IMPORT_PARTS_MAX, 0, "{stderr}");
+    assert!((256..INTERRUPTED_IMPORT).contains(&done), "{stderr}");
+    assert!(rest.contains(": the outcome is unknown"), "{stderr}");
     let stays = format!("rerun the import ({done} already imported)");
-    assert!(rest.contains(&stays), "{said}");
+    assert!(rest.contains(&stays), "{stderr}");
     let [created, advanced, unchanged, refused] = counts(&again);
     assert_eq!((exit, advanced, refused), (0, 0, 0));
     assert_eq!(created + unchanged, 4_000);
@@ -443,28 +446,28 @@ async fn interrupted_import_reports_progress_and_completes_on_rerun() {
         u64::try_from(done).unwrap() <= unchanged,
         "every line reported as imported must be stored"
     );
-    assert_eq!(world.run("check", &list, &[]).exit, 0);
+    assert_eq!(fixture.run("check", &list, &[]).exit, 0);
 }
 
 #[tokio::test]
 async fn import_fails_over_to_another_node() {
-    let mut world = Fixture::start().await;
-    let others = world.cluster.urls();
+    let mut fixture = Fixture::start().await;
+    let others = fixture.cluster.urls();
 
-    let (list, ended) = import_and_kill(&mut world, &others).await;
+    let (list, ended) = import_and_kill(&mut fixture, &others).await;
 
-    let said = String::from_utf8(ended.stderr).unwrap();
-    assert_eq!(ended.status.code(), Some(0), "{said}");
-    assert_eq!(world.run("check", &list, &[]).exit, 0);
-    let (_, again) = world.json("import", &list);
+    let stderr = String::from_utf8(ended.stderr).unwrap();
+    assert_eq!(ended.status.code(), Some(0), "{stderr}");
+    assert_eq!(fixture.run("check", &list, &[]).exit, 0);
+    let (_, again) = fixture.json("import", &list);
     assert_eq!(counts(&again), [0, 0, 4_000, 0]);
 }
 
 #[tokio::test]
 async fn progress_is_shown_only_on_terminal() {
-    let world = Fixture::start().await;
-    let list = world.list("list.csv", &generate_csv(1_000));
-    let node = world.url.trim_start_matches("http://").parse().unwrap();
+    let fixture = Fixture::start().await;
+    let list = fixture.list("list.csv", &generate_csv(1_000));
+    let node = fixture.url.trim_start_matches("http://").parse().unwrap();
     let proxy = Proxy::start(node).await.unwrap();
     // Make the import take several seconds, because progress is printed once per second.
     let bytes_per_second = NonZeroU64::new(32 * 1024).unwrap();
@@ -477,14 +480,14 @@ async fn progress_is_shown_only_on_terminal() {
     command.args(["sequence", "import", "--url", &proxy.url()]);
     command.arg(&list).env("TERM", "xterm");
 
-    let (said, status) = capture_terminal_output(command).await;
-    let unwatched = world.run("import", &list, &[]);
+    let (output, status) = capture_terminal_output(command).await;
+    let unwatched = fixture.run("import", &list, &[]);
 
-    assert!(status.success(), "{said}");
-    assert!(said.contains(" of 1000\r\n"), "{said}");
+    assert!(status.success(), "{output}");
+    assert!(output.contains(" of 1000\r\n"), "{output}");
     assert!(
-        said.ends_with("1000 created, 0 advanced, 0 unchanged\r\n"),
-        "{said}"
+        output.ends_with("1000 created, 0 advanced, 0 unchanged\r\n"),
+        "{output}"
     );
     assert_eq!((unwatched.exit, unwatched.err.as_str()), (0, ""));
 }
@@ -492,13 +495,13 @@ async fn progress_is_shown_only_on_terminal() {
 // If creation and advance were separate commands, a worker could lease between them.
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_leases_start_above_imported_mark() {
-    let world = Fixture::start().await;
+    let fixture = Fixture::start().await;
     let names: Vec<SequenceName> = (0..40)
         .map(|at| sequence_name(at).parse().unwrap())
         .collect();
     let mut workers = JoinSet::new();
     for name in names.clone() {
-        let client = client(&world.cluster);
+        let client = client(&fixture.cluster);
         workers.spawn(async move {
             loop {
                 match client.lease(&name, RangeCount::ONE).await {
@@ -516,7 +519,7 @@ async fn concurrent_leases_start_above_imported_mark() {
         .iter()
         .map(|name| ImportBody::new(name.as_str(), 500))
         .collect();
-    let answers = client(&world.cluster).import(&bodies).await.unwrap();
+    let answers = client(&fixture.cluster).import(&bodies).await.unwrap();
 
     assert!(
         answers
@@ -529,7 +532,7 @@ async fn concurrent_leases_start_above_imported_mark() {
 
 #[tokio::test]
 async fn request_size_limits_are_enforced() {
-    let world = Fixture::start().await;
+    let fixture = Fixture::start().await;
     let longest = |number: usize| format!("{number:0>NAME_LENGTH_MAX$}");
     let all = u64::MAX.to_string();
     let part = |number| {
@@ -540,9 +543,9 @@ async fn request_size_limits_are_enforced() {
     };
     let parts = |count| Value::Array((0..count).map(part).collect());
 
-    let most = world.import(&parts(IMPORT_PARTS_MAX)).await;
-    let more = world.import(&parts(IMPORT_PARTS_MAX + 1)).await;
-    let none = world.import(&parts(0)).await;
+    let most = fixture.import(&parts(IMPORT_PARTS_MAX)).await;
+    let more = fixture.import(&parts(IMPORT_PARTS_MAX + 1)).await;
+    let none = fixture.import(&parts(0)).await;
 
     assert_eq!(most.status, 200, "{}", most.text);
     let sequences = most.json()["sequences"].as_array().unwrap().clone();
@@ -558,7 +561,7 @@ async fn request_size_limits_are_enforced() {
             format!("an import must list 1 to 128 sequences, got {found}")
         );
     }
-    let url = &world.url;
+    let url = &fixture.url;
     let dry = send(
         "POST",
         &format!("{url}/v1/sequences?dry_run=true"),
@@ -567,12 +570,12 @@ async fn request_size_limits_are_enforced() {
     )
     .await;
     assert_eq!(dry.headers["highwater-dry-run"], "true");
-    assert_eq!(world.high("p").await, Value::Null);
+    assert_eq!(fixture.high("p").await, Value::Null);
 }
 
 #[tokio::test]
 async fn invalid_import_is_rejected_atomically_with_position() {
-    let world = Fixture::start().await;
+    let fixture = Fixture::start().await;
     for (body, code, position, detail) in [
         (
             json!([{"sequence": "p", "at_least": 1}, {"sequence": "q"}]),
@@ -611,7 +614,7 @@ async fn invalid_import_is_rejected_atomically_with_position() {
             "invalid request body: expected a list, got an object",
         ),
     ] {
-        let refused = world.import(&body).await;
+        let refused = fixture.import(&body).await;
 
         assert_eq!(refused.status, 400, "{}", refused.text);
         assert_eq!(refused.field("code"), code, "{}", refused.text);
@@ -622,9 +625,9 @@ async fn invalid_import_is_rejected_atomically_with_position() {
             refused.text
         );
         assert_eq!(refused.field("outcome"), "not_applied");
-        assert_eq!(world.high("p").await, Value::Null);
+        assert_eq!(fixture.high("p").await, Value::Null);
     }
-    let url = &world.url;
+    let url = &fixture.url;
     let keyed = send(
         "POST",
         &format!("{url}/v1/sequences"),
@@ -638,8 +641,8 @@ async fn invalid_import_is_rejected_atomically_with_position() {
 // When the whole request is rejected, the error gives the position of the invalid sequence.
 #[tokio::test]
 async fn rust_client_imports_and_reports_errors() {
-    let world = Fixture::start().await;
-    let client = Client::builder().nodes([&world.url]).build().unwrap();
+    let fixture = Fixture::start().await;
+    let client = Client::builder().nodes([&fixture.url]).build().unwrap();
     let mut bodies = vec![ImportBody::new("p", 5), ImportBody::new("q", u64::MAX)];
 
     let answers = client.import(&bodies).await.unwrap();

@@ -274,10 +274,10 @@ async fn low_open_file_limit_fails_startup() {
     let ended = run_to_exit(command).await;
 
     assert_eq!(ended.status.code(), Some(1));
-    let said = String::from_utf8(ended.stderr).unwrap();
+    let stderr = String::from_utf8(ended.stderr).unwrap();
     let expected = "the open file limit is 500, but a node needs at least 576; raise it with \
                     ulimit -n or LimitNOFILE";
-    assert!(said.contains(expected), "{said}");
+    assert!(stderr.contains(expected), "{stderr}");
     assert!(!data.exists());
 }
 

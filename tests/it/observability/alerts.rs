@@ -9,7 +9,7 @@ const DASHBOARD: &str = include_str!("../../../cluster/deploy/grafana/highwater.
 
 /// Returns the metric names in `text`.
 fn metrics(text: &str) -> BTreeSet<&str> {
-    let is_other = |sign: char| !(sign.is_ascii_alphanumeric() || sign == '_');
+    let is_other = |character: char| !(character.is_ascii_alphanumeric() || character == '_');
     let words = text.split(is_other);
     let metrics = words.filter(|word| word.starts_with("highwater_"));
     // Reduce a histogram's three series to its base name.

@@ -275,9 +275,12 @@ async fn unusable_advertised_address_is_rejected() {
         for (address, problem) in UNUSABLE {
             let output = run_to_exit(highwater_command(["config", flag, address])).await;
 
-            let said = String::from_utf8(output.stderr).unwrap();
-            assert_eq!(output.status.code(), Some(2), "{address}: {said}");
-            assert!(said.contains(flag) && said.contains(problem), "{said}");
+            let stderr = String::from_utf8(output.stderr).unwrap();
+            assert_eq!(output.status.code(), Some(2), "{address}: {stderr}");
+            assert!(
+                stderr.contains(flag) && stderr.contains(problem),
+                "{stderr}"
+            );
         }
         for address in ["node_1.example.:7", "10.0.0.1:7", "[fd00::1]:7", "0a:7"] {
             let output = run_to_exit(highwater_command(["config", flag, address])).await;

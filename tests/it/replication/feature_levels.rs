@@ -99,18 +99,18 @@ async fn level_rises_once_all_members_support_it_and_blocks_downgrade() {
     assert!(status.out.contains(&line), "{}", status.out);
     let list = directory.path().join("marks.csv");
     std::fs::write(&list, "sequence,at_least\nimported,5000\n").unwrap();
-    let said = highwater(&[
+    let output = highwater(&[
         "sequence",
         "import",
         list.to_str().unwrap(),
         "--url",
         &urls[1],
     ]);
-    assert_eq!(said.exit, 8, "{}", said.err);
+    assert_eq!(output.exit, 8, "{}", output.err);
     assert!(
-        said.err.contains("node 3 supports only up to level 1"),
+        output.err.contains("node 3 supports only up to level 1"),
         "{}",
-        said.err
+        output.err
     );
 
     restart_with(&mut cluster, 3, &[]).await;
@@ -233,11 +233,11 @@ async fn joiner_below_cluster_level_is_rejected_and_gets_no_id() {
     let refused = run_to_exit(joins(&path.join("2"), &LEVEL_1_FLAGS)).await;
 
     assert_eq!(refused.status.code(), Some(1));
-    let said = String::from_utf8(refused.stderr).unwrap();
+    let stderr = String::from_utf8(refused.stderr).unwrap();
     let line = format!(
         "highwater: the cluster rejected this node's join request: {LEVEL_TOO_HIGH_ERROR}\n"
     );
-    assert!(said.ends_with(&line), "{said}");
+    assert!(stderr.ends_with(&line), "{stderr}");
     let nothing_said = json!({
         "incarnation": format!("{:032x}", 9),
         "api": "127.0.0.1:9",
@@ -270,7 +270,8 @@ async fn a_restored_cluster_is_at_the_level_of_its_backup() {
         0
     );
     old.kill().await;
-    let restore = "highwater restore b --data-dir new --no-advance --old-cluster-is-stopped > said";
+    let restore =
+        "highwater restore b --data-dir new --no-advance --old-cluster-is-stopped > report";
     assert_prints(path, &url, restore, "");
 
     let refused = run_to_exit(highwater_command(with_args(
@@ -279,8 +280,8 @@ async fn a_restored_cluster_is_at_the_level_of_its_backup() {
     )))
     .await;
     assert_eq!(refused.status.code(), Some(1));
-    let said = String::from_utf8(refused.stderr).unwrap();
-    assert_eq!(said, format!("highwater: {LEVEL_TOO_HIGH_ERROR}\n"));
+    let stderr = String::from_utf8(refused.stderr).unwrap();
+    assert_eq!(stderr, format!("highwater: {LEVEL_TOO_HIGH_ERROR}\n"));
     let _new = Node::start(&path.join("new.log"), serve_args(&path.join("new")));
     let url = wait_until_ready(&path.join("new")).await;
     assert_eq!(cluster_status(&url).await["feature_level"], 2);
@@ -326,9 +327,9 @@ async fn out_of_range_feature_level_max_is_rejected() {
 
         let refused = run_to_exit(highwater_command(arguments)).await;
 
-        let said = String::from_utf8(refused.stderr).unwrap();
+        let stderr = String::from_utf8(refused.stderr).unwrap();
         let line = format!("highwater: feature level {level} is out of range; use 1 to 5\n");
-        assert_eq!(said, line);
+        assert_eq!(stderr, line);
         assert_eq!(refused.status.code(), Some(2));
         assert!(!data_dir.exists(), "the data directory is not created");
     }

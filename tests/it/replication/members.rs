@@ -144,8 +144,8 @@ async fn invalid_membership_requests_are_rejected() {
     ] {
         let answer = send(method, &format!("{url}{path}"), &body, &[]).await;
 
-        let said = (answer.status, answer.field("code"));
-        assert_eq!(said, (status, code.to_owned()), "{method} {path} {body}");
+        let output = (answer.status, answer.field("code"));
+        assert_eq!(output, (status, code.to_owned()), "{method} {path} {body}");
     }
     let members = send("GET", &url, "", &[]).await.json();
     assert_eq!(members["members"].as_array().unwrap().len(), 3);

@@ -260,7 +260,7 @@ async fn shutdown_does_not_wait_for_request_blocked_on_quorum() {
 
 fn can_stop(cluster: &LocalCluster, node: &str) -> (i32, String) {
     let url = cluster.urls().join(",");
-    let said = crate::commands::basics::highwater(&[
+    let output = crate::commands::basics::highwater(&[
         "cluster",
         "status",
         "--can-stop",
@@ -268,7 +268,7 @@ fn can_stop(cluster: &LocalCluster, node: &str) -> (i32, String) {
         "--url",
         &url,
     ]);
-    (said.exit, format!("{}{}", said.out, said.err))
+    (output.exit, format!("{}{}", output.out, output.err))
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -62,9 +62,9 @@ impl Server {
 
     fn admin(&self, command: &[&str]) -> String {
         let connect = ["--url", &self.url, "--token-file", &self.path("admin")];
-        let said = highwater(&[command, &connect].concat());
-        assert_eq!(said.exit, 0, "{command:?}: {}", said.err);
-        said.out
+        let output = highwater(&[command, &connect].concat());
+        assert_eq!(output.exit, 0, "{command:?}: {}", output.err);
+        output.out
     }
 
     async fn request(&self, token: &str, method: &str, path: &str, body: &str) -> HttpResponse {

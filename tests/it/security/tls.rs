@@ -108,14 +108,14 @@ impl SecuredCluster {
         cluster.serve_with(&settings);
         cluster.start_all().unwrap();
         cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
-        let world = Self {
+        let fixture = Self {
             cluster,
             certificates,
             directory,
         };
-        let (client, settings) = (world.client(), CreateBody::default());
+        let (client, settings) = (fixture.client(), CreateBody::default());
         client.create_sequence(&p(), &settings).await.unwrap();
-        world
+        fixture
     }
 
     /// Returns a new client, which has no open connections.
@@ -184,19 +184,19 @@ fn client(urls: Vec<String>, authorities: &str) -> Client {
 }
 
 /// Kills the leader, and asserts that a single client sees only a delay.
-async fn assert_survives_leader_loss(mut world: SecuredCluster) {
-    assert_eq!(world.lease(3).await, 3);
-    let leader = world.cluster.leader(WAIT_TIMEOUT).await.unwrap();
+async fn assert_survives_leader_loss(mut fixture: SecuredCluster) {
+    assert_eq!(fixture.lease(3).await, 3);
+    let leader = fixture.cluster.leader(WAIT_TIMEOUT).await.unwrap();
 
-    world.cluster.kill(&[leader]).await.unwrap();
+    fixture.cluster.kill(&[leader]).await.unwrap();
 
-    assert_eq!(world.lease(4).await, 7);
-    world.cluster.start_all().unwrap();
-    world.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
-    assert_eq!(world.lease(1).await, 8);
+    assert_eq!(fixture.lease(4).await, 7);
+    fixture.cluster.start_all().unwrap();
+    fixture.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    assert_eq!(fixture.lease(1).await, 8);
     // The leader may not have reconnected to the restarted node yet.
     wait_until("every member reports that it is secure", async || {
-        let shown = world.client().cluster().await.unwrap();
+        let shown = fixture.client().cluster().await.unwrap();
         let insecure = shown.members.iter().map(|member| member.insecure);
         insecure.eq([Some(false); 3])
     })
@@ -224,12 +224,12 @@ struct Load {
 }
 
 impl Load {
-    fn start(world: &SecuredCluster) -> Self {
+    fn start(fixture: &SecuredCluster) -> Self {
         let (leases, stop) = (Arc::<AtomicU64>::default(), CancellationToken::new());
         let mut workers = JoinSet::new();
         for _ in 0..2 {
             let (leases, stop) = (Arc::clone(&leases), stop.clone());
-            let (urls, file) = (world.cluster.urls(), world.certificates.path("ca.crt"));
+            let (urls, file) = (fixture.cluster.urls(), fixture.certificates.path("ca.crt"));
             workers.spawn(async move {
                 let kept = client(urls.clone(), &file);
                 while !stop.is_cancelled() {
@@ -250,22 +250,22 @@ impl Load {
 
     /// Stops the workers. Asserts that the number of leases equals the number of values granted, so
     /// no response was lost.
-    async fn stop_and_verify(mut self, world: &SecuredCluster) {
+    async fn stop_and_verify(mut self, fixture: &SecuredCluster) {
         self.stop.cancel();
         while let Some(ended) = self.workers.join_next().await {
             ended.unwrap();
         }
         let leases = self.leases.load(Ordering::Relaxed);
         assert!(20 < leases, "{leases}");
-        assert_eq!(world.lease(1).await, leases + 1);
+        assert_eq!(fixture.lease(1).await, leases + 1);
     }
 }
 
 #[tokio::test]
 async fn certificates_and_ca_rotate_under_load_without_errors() {
-    let mut world = SecuredCluster::new(Certificates::peer_flags).await;
-    let load = Load::start(&world);
-    let certificates = &world.certificates;
+    let mut fixture = SecuredCluster::new(Certificates::peer_flags).await;
+    let load = Load::start(&fixture);
+    let certificates = &fixture.certificates;
     let file = certificates.path("ca.crt");
     let old = fs::read_to_string(&file).unwrap();
 
@@ -275,51 +275,51 @@ async fn certificates_and_ca_rotate_under_load_without_errors() {
         fs::write(&new, text).unwrap();
         fs::rename(&new, &file).unwrap();
     };
-    let other = Certificates::new(&world.directory.path().join("other"));
+    let other = Certificates::new(&fixture.directory.path().join("other"));
     let new = fs::read_to_string(other.path("ca.crt")).unwrap();
     trust(&format!("{old}{new}"));
-    world.wait_until_reloaded(1).await;
+    fixture.wait_until_reloaded(1).await;
     for name in ["node.crt", "node.key"] {
         fs::rename(other.path(name), certificates.path(name)).unwrap();
     }
     // Both listeners reload the certificate, and each logs it.
-    world.wait_until_reloaded(3).await;
+    fixture.wait_until_reloaded(3).await;
     trust(&new);
-    world.wait_until_reloaded(4).await;
-    world.rolling_restart().await;
+    fixture.wait_until_reloaded(4).await;
+    fixture.rolling_restart().await;
 
-    load.stop_and_verify(&world).await;
+    load.stop_and_verify(&fixture).await;
 }
 
 #[tokio::test]
 async fn cluster_secret_rotates_under_load_without_errors() {
     let secret =
         |certificates: &Certificates| write_secret(&certificates.directory.join("secret"), &["a"]);
-    let mut world = SecuredCluster::new(secret).await;
-    let file = world.certificates.directory.join("secret");
-    let load = Load::start(&world);
+    let mut fixture = SecuredCluster::new(secret).await;
+    let file = fixture.certificates.directory.join("secret");
+    let load = Load::start(&fixture);
 
     write_secret(&file, &["a", "b"]);
-    world.wait_until_reloaded(1).await;
+    fixture.wait_until_reloaded(1).await;
     write_secret(&file, &["b"]);
-    world.wait_until_reloaded(2).await;
-    world.rolling_restart().await;
+    fixture.wait_until_reloaded(2).await;
+    fixture.rolling_restart().await;
 
-    load.stop_and_verify(&world).await;
+    load.stop_and_verify(&fixture).await;
 }
 
 #[tokio::test]
 async fn unauthenticated_peer_changes_neither_term_nor_state() {
-    let mut world = SecuredCluster::new(Certificates::peer_flags).await;
-    world.lease(5).await;
+    let mut fixture = SecuredCluster::new(Certificates::peer_flags).await;
+    fixture.lease(5).await;
     // The impostor has node 3's data directory but not its credentials.
-    world.cluster.kill(&[3]).await.unwrap();
-    world.lease(1).await;
-    let before = world.state().await;
-    let path = world.directory.path();
+    fixture.cluster.kill(&[3]).await.unwrap();
+    fixture.lease(1).await;
+    let before = fixture.state().await;
+    let path = fixture.directory.path();
     let other = Certificates::new(&path.join("other"));
     let cluster_file = path.join("cluster.toml");
-    let data_dir = world.cluster.data_dir(3).unwrap().to_owned();
+    let data_dir = fixture.cluster.data_dir(3).unwrap().to_owned();
 
     for (name, shown) in [
         ("plain", Vec::new()),
@@ -339,13 +339,13 @@ async fn unauthenticated_peer_changes_neither_term_nor_state() {
         .await;
         stranger.kill().await;
 
-        assert_eq!(world.state().await, before, "{name}");
+        assert_eq!(fixture.state().await, before, "{name}");
     }
 
-    assert!(world.log(1).contains("peer rejected"));
-    world.cluster.start(&[3]).unwrap();
-    world.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
-    assert_eq!(world.lease(1).await, 7);
+    assert!(fixture.log(1).contains("peer rejected"));
+    fixture.cluster.start(&[3]).unwrap();
+    fixture.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    assert_eq!(fixture.lease(1).await, 7);
 }
 
 #[tokio::test]
@@ -422,10 +422,10 @@ async fn security_page_tls_examples_print_documented_output() {
 
 #[tokio::test]
 async fn clients_lease_over_tls_and_cli_rejects_untrusted_ca() {
-    let world = SecuredCluster::new(Certificates::peer_flags).await;
+    let fixture = SecuredCluster::new(Certificates::peer_flags).await;
     let (urls, file) = (
-        world.cluster.urls().join(","),
-        world.certificates.path("ca.crt"),
+        fixture.cluster.urls().join(","),
+        fixture.certificates.path("ca.crt"),
     );
     let lease = |more: &[&str]| highwater(&[&["lease", "p", "2"], more].concat());
 
@@ -434,10 +434,10 @@ async fn clients_lease_over_tls_and_cli_rejects_untrusted_ca() {
     let plain = lease(&["--url", &urls.replace("https", "http")]);
     let script = "import highwater\nprint(highwater.Client().lease('p', 2).first)\n\
         try: highwater.Client(ca_file='none.crt')\nexcept OSError: print('refused')";
-    let mut python = python(world.directory.path(), &urls, &["-c", script]);
-    let said = combined_output(python.env("HIGHWATER_CA_CERT", &file)).await;
+    let mut python = python(fixture.directory.path(), &urls, &["-c", script]);
+    let output = combined_output(python.env("HIGHWATER_CA_CERT", &file)).await;
     let arguments = ["--listen", "127.0.0.1:0", "--ca-cert", &file];
-    let agent = Agent::start(&world.cluster.urls(), &arguments).await;
+    let agent = Agent::start(&fixture.cluster.urls(), &arguments).await;
     let next = format!("{}/v1/sequences/p/next", agent.address);
     wait_until("the agent hands out ids", async || {
         send("POST", &next, "", &[]).await.status == 200
@@ -450,14 +450,14 @@ async fn clients_lease_over_tls_and_cli_rejects_untrusted_ca() {
     assert_eq!(plain.exit, 2);
     let way_out = "use https:// in --url";
     assert!(plain.err.contains(way_out), "{}", plain.err);
-    assert_eq!(said, "3\nrefused\n");
+    assert_eq!(output, "3\nrefused\n");
 }
 
 async fn combined_output(command: &mut Command) -> String {
     let output = timeout(WAIT_TIMEOUT, command.output()).await;
     let output = output.expect("the process must exit").unwrap();
-    let said = String::from_utf8(output.stdout).unwrap();
-    format!("{said}{}", String::from_utf8(output.stderr).unwrap())
+    let text = String::from_utf8(output.stdout).unwrap();
+    format!("{text}{}", String::from_utf8(output.stderr).unwrap())
 }
 
 #[test]

@@ -322,9 +322,9 @@ async fn backup_token_takes_a_backup_and_is_denied_every_other_scope() {
     let root = guarded.directory.path().to_owned();
     let path = |name: &str| root.join(name).display().to_string();
     let run = |token: &str, command: &[&str]| {
-        let said = highwater(&[command, &["--url", &url, "--token-file", &path(token)]].concat());
-        assert_eq!(said.exit, 0, "{command:?}: {}", said.err);
-        said.out
+        let output = highwater(&[command, &["--url", &url, "--token-file", &path(token)]].concat());
+        assert_eq!(output.exit, 0, "{command:?}: {}", output.err);
+        output.out
     };
     let file = path("b.token");
     run(

@@ -23,17 +23,22 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_highwater");
 /// Takes a backup from the node at `url` and returns the command's JSON output.
 pub(crate) fn take_backup(url: &str, file: &Path) -> Value {
     let file = file.to_str().unwrap();
-    let said = highwater(&["backup", file, "--url", url, "--json"]);
-    assert_eq!((said.exit, said.err.as_str()), (0, ""), "{}", said.out);
-    serde_json::from_str(&said.out).unwrap()
+    let output = highwater(&["backup", file, "--url", url, "--json"]);
+    assert_eq!(
+        (output.exit, output.err.as_str()),
+        (0, ""),
+        "{}",
+        output.out
+    );
+    serde_json::from_str(&output.out).unwrap()
 }
 
 /// Returns the backup summary that `restore` prints when its required flags are missing.
 fn restore_preview(file: &Path) -> Value {
     let file = file.to_str().unwrap();
-    let said = highwater(&["restore", file, "--data-dir", "/nowhere", "--json"]);
-    assert_eq!(said.exit, 2, "{}", said.err);
-    serde_json::from_str(&said.out).unwrap()
+    let output = highwater(&["restore", file, "--data-dir", "/nowhere", "--json"]);
+    assert_eq!(output.exit, 2, "{}", output.err);
+    serde_json::from_str(&output.out).unwrap()
 }
 
 /// Returns the name and high-water mark of each sequence in a backup.
@@ -111,10 +116,10 @@ async fn backup_fails_without_quorum() {
     let file = directory.path().join("photos.backup");
     let (path, url) = (file.to_str().unwrap(), &cluster.urls()[2]);
 
-    let said = highwater(&["backup", path, "--url", url, "--timeout", "2s"]);
+    let output = highwater(&["backup", path, "--url", url, "--timeout", "2s"]);
 
-    assert_eq!(said.exit, 8, "{}", said.err);
-    assert!(said.err.contains("no_leader"), "{}", said.err);
+    assert_eq!(output.exit, 8, "{}", output.err);
+    assert!(output.err.contains("no_leader"), "{}", output.err);
     assert!(!file.exists());
 }
 
@@ -301,10 +306,10 @@ async fn truncated_download_leaves_existing_file_untouched() {
         );
 
         let url = start_one_shot_stub(answer);
-        let said = highwater(&["backup", path, "--force", "--url", &url, "--timeout", "1s"]);
+        let output = highwater(&["backup", path, "--force", "--url", &url, "--timeout", "1s"]);
 
-        assert_eq!(said.exit, exit, "{}", said.err);
-        assert!(said.err.contains(line), "{}", said.err);
+        assert_eq!(output.exit, exit, "{}", output.err);
+        assert!(output.err.contains(line), "{}", output.err);
         assert_eq!(fs::read_to_string(&file).unwrap(), "mine");
         assert_eq!(names(&files), ["photos.backup"]);
     }
@@ -397,8 +402,8 @@ async fn restore_suggests_advance_from_usage_rate_in_backup() {
     wait_until("the backup has usage rates", async || {
         assert_eq!(send("POST", &largest, "", &[]).await.status, 201);
         let path = file.to_str().unwrap();
-        let said = highwater(&["backup", path, "--force", "--url", &url]);
-        assert_eq!(said.exit, 0, "{}", said.err);
+        let output = highwater(&["backup", path, "--force", "--url", &url]);
+        assert_eq!(output.exit, 0, "{}", output.err);
         !restore_preview(&file)["window_seconds"].is_null()
     })
     .await;

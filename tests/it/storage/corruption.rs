@@ -103,8 +103,8 @@ async fn start_on(data_dir: &Path, owed: &ExpectedState) -> Recovery {
             Some((line, _)) => Recovery::Refused(normalize_error(line, data_dir)),
             None => Recovery::Fault(format!("refused to start without recovery advice: {line}")),
         },
-        StartOutcome::Crashed(said) => Recovery::Fault(format!("crashed: {said}")),
-        StartOutcome::Hung(said) => Recovery::Fault(format!("hung: {said}")),
+        StartOutcome::Crashed(output) => Recovery::Fault(format!("crashed: {output}")),
+        StartOutcome::Hung(output) => Recovery::Fault(format!("hung: {output}")),
     }
 }
 

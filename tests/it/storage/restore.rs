@@ -34,15 +34,15 @@ pub(crate) fn run_restore(file: &Path, data_dir: &Path, choices: &[&str]) -> Cli
 
 /// Restores a backup and asserts that the command succeeds.
 fn assert_restores(file: &Path, data_dir: &Path, choices: &[&str]) {
-    let said = run_restore(file, data_dir, choices);
-    assert_eq!(said.exit, 0, "{}", said.err);
+    let output = run_restore(file, data_dir, choices);
+    assert_eq!(output.exit, 0, "{}", output.err);
 }
 
 /// Backs up a stopped node's data directory to `file`.
 pub(crate) fn back_up_directory(data_dir: &Path, file: &Path) {
     let (file, from) = (file.to_str().unwrap(), data_dir.to_str().unwrap());
-    let said = highwater(&["backup", file, "--from-dir", from]);
-    assert_eq!(said.exit, 0, "{}", said.err);
+    let output = highwater(&["backup", file, "--from-dir", from]);
+    assert_eq!(output.exit, 0, "{}", output.err);
 }
 
 // A restore without an advance could repeat ids granted after the backup, so the operator must
@@ -71,19 +71,19 @@ async fn restore_requires_advance_and_stop_confirmation() {
         (&["--no-advance"], stopped.to_owned()),
         (&["--old-cluster-is-stopped"], how_far.to_owned()),
     ] {
-        let said = restore(choices);
+        let output = restore(choices);
 
-        assert_eq!(said.exit, 2, "{choices:?}");
+        assert_eq!(output.exit, 2, "{choices:?}");
         assert_eq!(
-            said.err,
+            output.err,
             format!("highwater: nothing was restored: specify {missing}\n")
         );
-        let lines: Vec<&str> = said.out.lines().collect();
+        let lines: Vec<&str> = output.out.lines().collect();
         let first = format!(
             "backup of cluster {}, epoch 1, up to log entry 4, ",
             cluster.as_str().unwrap()
         );
-        assert!(lines[0].starts_with(&first), "{}", said.out);
+        assert!(lines[0].starts_with(&first), "{}", output.out);
         assert_eq!(
             lines[2],
             "SEQUENCE  LAST IN BACKUP  NEXT  RETIRED  SUGGESTED ADVANCE"
@@ -95,7 +95,7 @@ async fn restore_requires_advance_and_stop_confirmation() {
         assert!(
             lines[6].starts_with("It is an estimate: 10% of"),
             "{}",
-            said.out
+            output.out
         );
     }
     let both = restore(&[
@@ -279,8 +279,8 @@ async fn restore_keeps_settings_and_applies_advance_and_floors() {
     let node = Node::start(&at("log"), serve_args(&at("old")));
     let url = wait_until_ready(&at("old")).await;
     for arguments in SETUP_COMMANDS {
-        let said = highwater(&[arguments, &["--url", &url][..]].concat());
-        assert_eq!(said.exit, 0, "{arguments:?}: {}", said.err);
+        let output = highwater(&[arguments, &["--url", &url][..]].concat());
+        assert_eq!(output.exit, 0, "{arguments:?}: {}", output.err);
     }
     let file = at("all.backup");
     take_backup(&url, &file);
@@ -296,10 +296,10 @@ async fn restore_keeps_settings_and_applies_advance_and_floors() {
         "--floor",
         "photos=400",
     ];
-    let said = run_restore(&file, &at("new"), &choices);
+    let output = run_restore(&file, &at("new"), &choices);
 
-    assert_eq!(said.exit, 0, "{}", said.err);
-    let (table, last) = said.out.split_once("\n\n").unwrap();
+    assert_eq!(output.exit, 0, "{}", output.err);
+    let (table, last) = output.out.split_once("\n\n").unwrap();
     assert_eq!(
         table,
         "SEQUENCE  LAST IN BACKUP    NEXT              RETIRED\n\

@@ -64,10 +64,10 @@ impl Drill {
         self.stop().await;
         let backup = self.path("backup");
         self.restores += 1;
-        let said = run_restore(&backup, &self.path("data"), choices);
-        assert_eq!(said.exit, 0, "{}", said.err);
+        let output = run_restore(&backup, &self.path("data"), choices);
+        assert_eq!(output.exit, 0, "{}", output.err);
         self.start().await;
-        said
+        output
     }
 
     fn try_run(&self, command: &str) -> CliOutput {
@@ -76,9 +76,9 @@ impl Drill {
     }
 
     fn run(&self, command: &str) -> String {
-        let said = self.try_run(command);
-        assert_eq!(said.exit, 0, "{command}: {}", said.err);
-        said.out
+        let output = self.try_run(command);
+        assert_eq!(output.exit, 0, "{command}: {}", output.err);
+        output.out
     }
 
     fn next(&self, name: &str) -> u64 {
@@ -382,13 +382,14 @@ async fn floor_of_an_unknown_name_is_reported_and_applies_when_the_name_is_creat
         "--floor",
         "phtos=9",
     ];
-    let said = drill.restore(&floors).await;
+    let output = drill.restore(&floors).await;
 
     assert!(
-        said.err
+        output
+            .err
             .contains("no sequence for these floors: albums, phtos\n"),
         "{}",
-        said.err
+        output.err
     );
     drill.run("sequence create albums --increment 2");
     assert_eq!(drill.next("albums"), 501);
@@ -454,12 +455,12 @@ async fn suggested_advance_skips_a_share_of_each_sequence() {
     ])
     .await;
 
-    let said = drill.restore(&["--advance-suggested"]).await;
+    let output = drill.restore(&["--advance-suggested"]).await;
 
     assert!(
-        said.err.contains("suggested advance of: even, full\n"),
+        output.err.contains("suggested advance of: even, full\n"),
         "{}",
-        said.err
+        output.err
     );
     assert_eq!(drill.next("even"), 202);
     assert_eq!(drill.next("full"), 911);
@@ -495,8 +496,8 @@ async fn restore_without_a_terminal_names_low_estimates_and_succeeds() {
     let report = run_restore(&backup, &data, &options);
     let text = drill.restore(&["--advance-suggested"]).await;
 
-    for said in [preview, report] {
-        let json: Value = serde_json::from_str(&said.out).unwrap();
+    for output in [preview, report] {
+        let json: Value = serde_json::from_str(&output.out).unwrap();
         assert_eq!(json["low_estimates"], json!(["day:20261225", "orders"]));
         assert_eq!(json["low_estimate_prefixes"], json!(["day:"]));
     }

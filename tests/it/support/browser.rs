@@ -85,20 +85,20 @@ impl Page {
         let command = format!("{command}\0");
         self.commands.write_all(command.as_bytes()).await.unwrap();
         loop {
-            let mut said = Vec::new();
-            let read = self.responses.read_until(0, &mut said);
+            let mut output = Vec::new();
+            let read = self.responses.read_until(0, &mut output);
             timeout(WAIT_TIMEOUT, read).await.expect(method).unwrap();
-            assert_eq!(said.pop(), Some(0), "chromium exited: is it installed?");
-            let said: Value = serde_json::from_slice(&said).unwrap();
-            if said["id"] == self.last_id {
+            assert_eq!(output.pop(), Some(0), "chromium exited: is it installed?");
+            let output: Value = serde_json::from_slice(&output).unwrap();
+            if output["id"] == self.last_id {
                 // A command sent during navigation returns no result, or this error.
-                if said["error"]["message"] != "Inspected target navigated or closed" {
-                    assert_eq!(said["error"], Value::Null, "{method}");
+                if output["error"]["message"] != "Inspected target navigated or closed" {
+                    assert_eq!(output["error"], Value::Null, "{method}");
                 }
-                return said["result"].clone();
+                return output["result"].clone();
             }
-            if is_error_or_warning(&said) {
-                self.errors.push(said["params"].clone());
+            if is_error_or_warning(&output) {
+                self.errors.push(output["params"].clone());
             }
         }
     }
@@ -152,9 +152,9 @@ impl Page {
     }
 }
 
-fn is_error_or_warning(said: &Value) -> bool {
-    let params = &said["params"];
-    match said["method"].as_str() {
+fn is_error_or_warning(output: &Value) -> bool {
+    let params = &output["params"];
+    match output["method"].as_str() {
         Some("Runtime.exceptionThrown") => true,
         Some("Runtime.consoleAPICalled") => {
             params["type"] == "error" || params["type"] == "warning"

@@ -133,14 +133,14 @@ pub(crate) async fn send(method: &str, url: &str, body: &str, headers: &[&str]) 
 pub(crate) async fn wait_for_readyz(url: &str, status: u16, text: &str) {
     let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     loop {
-        let said = send("GET", &format!("{url}/readyz"), "", &[]).await;
-        if (said.status, said.text.as_str()) == (status, text) {
+        let output = send("GET", &format!("{url}/readyz"), "", &[]).await;
+        if (output.status, output.text.as_str()) == (status, text) {
             return;
         }
         assert!(
             std::time::Instant::now() < deadline,
             "{url} returned {}",
-            said.text
+            output.text
         );
         tokio::time::sleep(POLL_INTERVAL).await;
     }

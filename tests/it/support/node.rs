@@ -73,18 +73,18 @@ pub(crate) async fn assert_fails_with(
     let json = run_to_exit(command(&["--json"])).await;
 
     let ExpectedFailure { exit, code, line } = expected;
-    let said = String::from_utf8(text.stderr).unwrap();
-    assert_eq!(said, format!("highwater: {line}\n"));
-    assert_eq!(text.status.code(), Some(*exit), "{said}");
-    assert_eq!(text.stdout, b"", "{said}");
-    let said = String::from_utf8(json.stderr).unwrap();
+    let stderr = String::from_utf8(text.stderr).unwrap();
+    assert_eq!(stderr, format!("highwater: {line}\n"));
+    assert_eq!(text.status.code(), Some(*exit), "{stderr}");
+    assert_eq!(text.stdout, b"", "{stderr}");
+    let stderr = String::from_utf8(json.stderr).unwrap();
     let error: Value =
-        serde_json::from_str(&said).unwrap_or_else(|error| panic!("{error}: {said}"));
+        serde_json::from_str(&stderr).unwrap_or_else(|error| panic!("{error}: {stderr}"));
     assert_eq!(error["error"]["text"], *line);
-    assert_eq!(error["error"]["exit"], *exit, "{said}");
-    assert_eq!(error["error"]["code"], *code, "{said}");
-    assert_eq!(json.status.code(), Some(*exit), "{said}");
-    assert_eq!(json.stdout, b"", "{said}");
+    assert_eq!(error["error"]["exit"], *exit, "{stderr}");
+    assert_eq!(error["error"]["code"], *code, "{stderr}");
+    assert_eq!(json.status.code(), Some(*exit), "{stderr}");
+    assert_eq!(json.stdout, b"", "{stderr}");
 }
 
 /// Returns every path under `path` with its mode and contents. The contents of a symlink are its

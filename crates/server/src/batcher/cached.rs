@@ -379,7 +379,10 @@ mod tests {
             panic!("{replies:?}");
         };
         assert!(1 < grant.range.first(), "I2: {grant:?}");
-        let lost = consensus.metrics().windows.count_lost(&[Loss::Unproved]);
+        let lost = consensus
+            .metrics()
+            .windows
+            .count_lost(&[Loss::LeaderCheckFailed]);
         assert_eq!(lost, grant.range.first() - 1);
         tasks.stop().await;
     }
@@ -418,7 +421,10 @@ mod tests {
         assert_eq!(from_current_leader, [given.clone(), CachedReply::NotCached]);
         let lost = [CachedReply::Unconfirmed, CachedReply::NotCached];
         assert_eq!(from_earlier_leader, lost);
-        let lost = consensus.metrics().windows.count_lost(&[Loss::Unproved]);
+        let lost = consensus
+            .metrics()
+            .windows
+            .count_lost(&[Loss::LeaderCheckFailed]);
         assert_eq!(lost, 3);
     }
 

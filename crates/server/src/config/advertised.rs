@@ -137,7 +137,7 @@ impl Address {
         let is_mistyped_ip = host.split('.').count() == 4
             && host.bytes().all(|byte| b"0123456789.".contains(&byte))
             && host.split('.').any(|part| part.parse::<u8>().is_err());
-        let is_allowed = |sign: char| sign.is_alphanumeric() || "-._".contains(sign);
+        let is_allowed = |character: char| character.is_alphanumeric() || "-._".contains(character);
         !is_mistyped_ip && host.chars().all(is_allowed)
     }
 }

@@ -100,12 +100,12 @@ pub fn scalar(value: &DeValue<'_>) -> Option<String> {
 fn explain(line: &str, message: &str) -> String {
     let line = line.trim_matches([' ', '\t']);
     let is_duplicate = message.contains("duplicate");
-    let is_invisible = |sign: &char| {
-        let is_blank = sign.is_control() || sign.is_whitespace();
-        is_blank && !" \t".contains(*sign) || "\u{200b}\u{feff}".contains(*sign)
+    let is_invisible = |character: &char| {
+        let is_blank = character.is_control() || character.is_whitespace();
+        is_blank && !" \t".contains(*character) || "\u{200b}\u{feff}".contains(*character)
     };
-    if let Some(sign) = line.chars().find(is_invisible) {
-        let code = u32::from(sign);
+    if let Some(character) = line.chars().find(is_invisible) {
+        let code = u32::from(character);
         return format!("the line has the invisible character U+{code:04X}; type it again");
     }
     let setting = line.split_once('=');
@@ -155,7 +155,10 @@ fn is_key(text: &str) -> bool {
 /// Names the likely mistake in the value of a `key = value` line.
 fn explain_value(key: &str, value: &str) -> String {
     let value = value.split(" #").next().unwrap_or_default().trim();
-    let quote = value.chars().next().filter(|sign| "\"'".contains(*sign));
+    let quote = value
+        .chars()
+        .next()
+        .filter(|character| "\"'".contains(*character));
     match quote {
         _ if value.is_empty() || value.starts_with('#') => {
             format!("{key} has no value; give it one, or remove the line")

@@ -246,10 +246,10 @@ mod tests {
                 theirs.writes.write_all(b"hello").await.unwrap();
                 theirs.writes.flush().await.unwrap();
                 drop(theirs);
-                let mut said = String::new();
-                ours.reads.read_to_string(&mut said).await.unwrap();
+                let mut output = String::new();
+                ours.reads.read_to_string(&mut output).await.unwrap();
                 assert_eq!(
-                    said, "hello",
+                    output, "hello",
                     "a close without TLS close_notify reads as end of file"
                 );
                 [None, None]
@@ -328,10 +328,10 @@ mod tests {
                 [distrusted, unknown],
             ),
         ] {
-            let said = handshake(listener_auth, caller_auth).await;
+            let output = handshake(listener_auth, caller_auth).await;
 
-            let said = said.each_ref().map(Option::as_deref);
-            assert_eq!(said, expected, "{name}");
+            let output = output.each_ref().map(Option::as_deref);
+            assert_eq!(output, expected, "{name}");
         }
     }
 

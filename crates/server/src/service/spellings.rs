@@ -108,14 +108,17 @@ fn highest(table: &Table, names: impl Iterator<Item = SequenceName>) -> Option<S
 /// Returns the spellings of `name`, in any letter case, with which the name of a sequence starts.
 fn in_any_case(table: &Table, name: &SequenceName) -> Vec<SequenceName> {
     let mut prefixes = vec![None];
-    for sign in name.as_str().chars() {
-        let mut signs = vec![sign.to_ascii_lowercase(), sign.to_ascii_uppercase()];
-        signs.dedup();
+    for character in name.as_str().chars() {
+        let mut characters = vec![
+            character.to_ascii_lowercase(),
+            character.to_ascii_uppercase(),
+        ];
+        characters.dedup();
         let longer = prefixes.iter().flat_map(|prefix: &Option<SequenceName>| {
             let prefix = prefix.as_ref().map_or("", SequenceName::as_str);
-            signs
+            characters
                 .iter()
-                .map(move |sign| format!("{prefix}{sign}").parse().ok())
+                .map(move |character| format!("{prefix}{character}").parse().ok())
         });
         let used = longer.filter(|prefix| table.page(prefix.as_ref(), None).next().is_some());
         prefixes = used.take(CASE_VARIANTS).collect();

@@ -23,7 +23,7 @@ const FOUND_BY: [(Bug, u64); 18] = [
     (Bug::WipedNodeVotes, 7),
     (Bug::StateTimeFromClock, 1),
     (Bug::HashOrder, 1),
-    (Bug::ReadUnproved, 4),
+    (Bug::ReadWithoutLeaderCheck, 4),
     (Bug::UnknownReportedAsRejected, 24),
     (Bug::LinkNotReopened, 1),
     (Bug::WindowOpenAfterAdvance, 1),
@@ -41,11 +41,11 @@ const FOUND_BY_TEST: [(Bug, &str); 4] = [
         "batcher::tests::full_queue_rejects_a_request_immediately",
     ),
     (
-        Bug::ProofTooEarly,
+        Bug::LeaderCheckTooEarly,
         "consensus::read::leader_check::tests::requests_that_arrive_during_a_round_share_the_next_one",
     ),
     (
-        Bug::UnprovedGivenAgain,
+        Bug::UnconfirmedValuesReused,
         "batcher::cached::tests::values_taken_without_leader_check_are_never_reissued",
     ),
     (

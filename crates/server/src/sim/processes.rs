@@ -16,7 +16,7 @@ use super::run::Run;
 use crate::injected_bugs::{Bug, INJECTED_BUG_VARIABLE};
 
 /// The variable that names the directory for a child's results.
-const OUTPUT_DIR: &str = "HIGHWATER_TEST_SIM_TOLD";
+const OUTPUT_DIR: &str = "HIGHWATER_TEST_SIM_OUTPUT";
 const SEED: &str = "HIGHWATER_TEST_SIM_SEED";
 
 /// The result of running one seed.

@@ -87,7 +87,7 @@ pub(super) enum Column {
 
 /// Reduces a column name to its letters and digits, in lower case.
 pub(super) fn normalize(name: &str) -> String {
-    let kept = name.chars().filter(|sign| sign.is_alphanumeric());
+    let kept = name.chars().filter(|character| character.is_alphanumeric());
     kept.flat_map(char::to_lowercase).collect()
 }
 

@@ -52,9 +52,10 @@ pub(super) fn check_complete(layout: &Layout, text: &str) -> Result<(), Problem>
     }
     if let Some((before, after)) = text.rsplit_once('"')
         && before.matches('"').count().is_multiple_of(2)
-        && before
-            .ends_with(|sign: char| sign == char::from(layout.separator) || "\t;| =".contains(sign))
-        && after.starts_with(|sign: char| sign.is_ascii_digit())
+        && before.ends_with(|character: char| {
+            character == char::from(layout.separator) || "\t;| =".contains(character)
+        })
+        && after.starts_with(|character: char| character.is_ascii_digit())
     {
         return Err(lines::unclosed_quote());
     }
@@ -110,7 +111,9 @@ pub(super) fn check_width(columns: &[Column], text: &str, cells: &[String]) -> R
     let is_named = |column: &Column| *column != Column::Unnamed;
     let is_short = columns.iter().skip(cells.len()).any(is_named);
     let is_stray = |(at, cell): (usize, &String)| match columns.get(at) {
-        Some(Column::Unnamed) => 0 < at && cell.contains(|sign: char| sign.is_ascii_digit()),
+        Some(Column::Unnamed) => {
+            0 < at && cell.contains(|character: char| character.is_ascii_digit())
+        }
         Some(_) => false,
         None => !cell.is_empty(),
     };

@@ -161,8 +161,8 @@ fn unwrap_cell(cell: &str) -> &str {
 }
 
 /// Returns whether a character is whitespace, a zero-width space, a byte order mark or Ctrl-Z.
-fn is_padding(sign: char) -> bool {
-    sign.is_whitespace() || matches!(sign, '\u{200b}' | '\u{feff}' | '\u{1a}')
+fn is_padding(character: char) -> bool {
+    character.is_whitespace() || matches!(character, '\u{200b}' | '\u{feff}' | '\u{1a}')
 }
 
 pub(super) fn trim(text: &str) -> &str {
@@ -206,8 +206,10 @@ pub(super) fn split_aligned(line: &str, rule: &[Range<usize>]) -> Option<Vec<Str
 /// Returns whether a line is a border or a row of empty cells. Dots do not qualify, because data
 /// tools print them in place of omitted rows.
 pub(super) fn is_border(line: &str) -> bool {
-    let is_drawing = |sign| matches!(sign, '\u{2500}'..='\u{257f}');
-    (line.chars()).all(|sign| is_padding(sign) || is_drawing(sign) || "-=+|:,;\"".contains(sign))
+    let is_drawing = |character| matches!(character, '\u{2500}'..='\u{257f}');
+    (line.chars()).all(|character| {
+        is_padding(character) || is_drawing(character) || "-=+|:,;\"".contains(character)
+    })
 }
 
 /// Returns the text of a comment line. A spreadsheet error such as `#REF!` is not a comment.

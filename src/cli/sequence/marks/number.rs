@@ -50,7 +50,7 @@ pub(super) fn parse(text: &str) -> Result<Reading, NumberError> {
     if is_digits(text) {
         return integer(text).map(Reading::Exact);
     }
-    if !text.starts_with(|sign: char| sign.is_ascii_digit()) {
+    if !text.starts_with(|character: char| character.is_ascii_digit()) {
         let magnitude = text.strip_prefix(['-', '\u{2212}']);
         return Err(match magnitude {
             Some(digits) if is_digits(digits) => NumberError::Negative,
@@ -70,7 +70,9 @@ pub(super) fn parse(text: &str) -> Result<Reading, NumberError> {
         });
     }
     let (whole, fraction) = text.rsplit_once([',', '.']).ok_or(NumberError::Invalid)?;
-    let point = text.chars().rfind(|sign| matches!(sign, ',' | '.'));
+    let point = text
+        .chars()
+        .rfind(|character| matches!(character, ',' | '.'));
     if !is_zeros(fraction) || point.is_some_and(|point| whole.contains(point)) {
         return Err(NumberError::Invalid);
     }
@@ -119,7 +121,9 @@ fn from_float(value: u64) -> Result<Reading, NumberError> {
 
 /// Removes grouping in threes (`1,234,567`) or in the Indian style (`12,34,567`).
 fn ungroup(text: &str) -> Option<String> {
-    let separator = text.chars().find(|sign| GROUPING.contains(sign))?;
+    let separator = text
+        .chars()
+        .find(|character| GROUPING.contains(character))?;
     let groups: Vec<&str> = text.split(separator).collect();
     let [first, middle @ .., last] = groups.as_slice() else {
         return None;

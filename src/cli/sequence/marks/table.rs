@@ -287,7 +287,7 @@ impl Table<'_, '_> {
         if let [index, name, ..] = cells.as_slice()
             && cells.len() == width + 1
             && is_digits(index)
-            && name.starts_with(|sign: char| sign.is_ascii_alphabetic())
+            && name.starts_with(|character: char| character.is_ascii_alphabetic())
         {
             cells.remove(0);
         }
@@ -357,5 +357,5 @@ fn is_floors_header(text: &str) -> bool {
     ["sequence", "name"].contains(&first.as_str())
         && !["start", "increment", "cache", "maxlease"].contains(&second.as_str())
         && names.all(|name| name.is_empty())
-        && !text.contains(|sign: char| sign.is_ascii_digit())
+        && !text.contains(|character: char| character.is_ascii_digit())
 }

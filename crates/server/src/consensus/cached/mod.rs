@@ -157,7 +157,7 @@ impl WindowCache {
             "leadership not confirmed; discarding ids taken from the window"
         );
         #[cfg(test)]
-        if Bug::UnprovedGivenAgain.is_injected() {
+        if Bug::UnconfirmedValuesReused.is_injected() {
             self.windows().reissue(leases, replies);
         }
         self.discard(replies);
@@ -168,7 +168,10 @@ impl WindowCache {
         for reply in replies {
             if let CachedReply::Granted(grant, _) = reply {
                 let values = grant.range.count();
-                self.handle.metrics().windows.lost(Loss::Unproved, values);
+                self.handle
+                    .metrics()
+                    .windows
+                    .lost(Loss::LeaderCheckFailed, values);
                 *reply = CachedReply::Unconfirmed;
             }
         }

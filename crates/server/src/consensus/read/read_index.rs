@@ -20,7 +20,7 @@ impl Reads {
     /// The read index comes from the leader, which confirms its leadership first.
     pub(crate) async fn linearize(&self, deadline: Instant) -> Result<(), ReadError> {
         #[cfg(test)]
-        if Bug::ReadUnproved.is_injected() {
+        if Bug::ReadWithoutLeaderCheck.is_injected() {
             return Ok(());
         }
         let _permit = self.limiter.acquire_read(deadline).await?;

@@ -135,7 +135,7 @@ fn is_name(word: &str) -> bool {
     word.starts_with(|first: char| !first.is_ascii_digit())
         && word
             .chars()
-            .all(|sign| sign.is_ascii_alphanumeric() || sign == '_')
+            .all(|character| character.is_ascii_alphanumeric() || character == '_')
         && !matches!(word, "if" | "return" | "while" | "until")
 }
 

@@ -82,7 +82,7 @@ pub(crate) enum Loss {
     /// The window was closed before its reservation completed.
     Late,
     /// They were taken for a lease, but the leadership check failed.
-    Unproved,
+    LeaderCheckFailed,
     /// They were taken for a command that did not grant them.
     Refused,
 }
@@ -94,7 +94,7 @@ impl Loss {
         Self::Remainder,
         Self::Unused,
         Self::Late,
-        Self::Unproved,
+        Self::LeaderCheckFailed,
         Self::Refused,
     ];
 
@@ -105,7 +105,7 @@ impl Loss {
             Self::Remainder => "remainder",
             Self::Unused => "unused",
             Self::Late => "late",
-            Self::Unproved => "unproved",
+            Self::LeaderCheckFailed => "unproved",
             Self::Refused => "refused",
         }
     }

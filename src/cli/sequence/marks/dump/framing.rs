@@ -64,7 +64,7 @@ pub(in super::super) fn detect(head: &str) -> Option<Dialect> {
         && head.contains(';')
         && !columns::normalize(&head).contains("atleast");
     let is_mysql = !head.contains("pg_catalog")
-        && (["`", "/*!", "auto_increment", "do setval"].iter()).any(|sign| head.contains(sign));
+        && (["`", "/*!", "auto_increment", "do setval"].iter()).any(|marker| head.contains(marker));
     is_sql.then_some(if is_mysql {
         Dialect::Mysql
     } else {

@@ -105,7 +105,7 @@ impl LeaderCheck {
         #[cfg(test)]
         let waiters = waiters
             .into_iter()
-            .chain(match Bug::ProofTooEarly.is_injected() {
+            .chain(match Bug::LeaderCheckTooEarly.is_injected() {
                 true => mem::take(&mut *self.waiters()),
                 false => Vec::new(),
             });
