@@ -24,7 +24,7 @@ from typing import Any, Callable, Iterator, NamedTuple, Optional
 from unittest import mock
 
 import highwater
-from highwater._protocol import Request, Response
+from highwater._protocol import Request, Response, quota_limit
 from highwater._runtime import run_blocking
 
 # Longer than anything takes on a busy machine.
@@ -386,6 +386,25 @@ class Hints(Case):
             client = self.client(node.address)
             client._router.token.value = token
             self.assertRaisesRegex(highwater.Refused, hint, client.lease, "photos")
+
+
+class Quotas(unittest.TestCase):
+    def limit(self, retryable: bool, detail: str, **fields: object) -> int:
+        return quota_limit({"code": "quota", "retryable": retryable, "detail": detail, **fields}, 100)
+
+    def test_field_takes_precedence_over_the_text(self) -> None:
+        self.assertEqual(self.limit(True, "more than 9 ids per second", ids_per_second=40), 40)
+        self.assertEqual(self.limit(False, "lease at most 9 per request", lease_max=40), 40)
+
+    def test_limit_is_parsed_from_the_text_of_older_releases(self) -> None:
+        for retryable, detail in (
+            (True, "more than 40 values a second"),
+            (True, "rate limit exceeded: more than 40 ids per second"),
+            (False, "a lease of 100 values is too large here: lease at most 40 at once"),
+            (False, "a lease of 100 ids exceeds the quota: lease at most 40 per request"),
+        ):
+            self.assertEqual(self.limit(retryable, detail), 40, detail)
+        self.assertEqual(self.limit(True, "rate limit exceeded: more than 40 requests per second"), 0)
 
 
 class Leases(Case):

@@ -75,7 +75,7 @@ impl Diagnostic {
         Self {
             what: format!("{sequence}: {what}"),
             why,
-            hint: hint.map(|hint| hint.replace(" NAME", &format!(" {sequence}"))),
+            hint: hint.map(|hint| hints::with_name(&hint, sequence)),
         }
     }
 }
@@ -95,21 +95,19 @@ impl CliError {
         let suggested = suggested.into_iter().flatten().next();
         let usage = error.remove(ContextKind::Usage);
         error.remove(ContextKind::Suggested);
-        let instead = match (suggested, usage) {
-            (Some(ContextValue::Strings(similar)), _) => {
-                format!("did you mean {}? Otherwise ", similar.join(" or "))
-            }
-            (Some(similar), _) => format!("did you mean {similar}? Otherwise "),
+        let question = suggested.map(|similar| match similar {
+            ContextValue::Strings(similar) => format!("did you mean {}?", similar.join(" or ")),
+            similar => format!("did you mean {similar}?"),
+        });
+        let what = clap_message(&error);
+        let (text, instead) = match (question, usage) {
+            (Some(question), _) => (format!("{what}; {question}"), question + " Otherwise "),
             (None, Some(usage)) => {
                 let usage = collapse_whitespace(&usage.to_string());
-                format!("usage: {}; ", usage.trim_start_matches("Usage: "))
+                let usage = usage.trim_start_matches("Usage: ");
+                (what.clone(), format!("usage: {usage}; "))
             }
-            (None, None) => String::new(),
-        };
-        let what = clap_message(&error);
-        let text = match instead.strip_suffix("? Otherwise ") {
-            Some(question) => format!("{what}; {question}?"),
-            None => what.clone(),
+            (None, None) => (what.clone(), String::new()),
         };
         Self::Usage {
             text,

@@ -12,6 +12,10 @@ export interface Problem {
   readonly detail?: string;
   readonly hint?: string;
   readonly request_id?: string;
+  /** With the code `quota`: the limit on ids per second that the request exceeded. */
+  readonly ids_per_second?: number;
+  /** With the code `quota`: the most ids that a lease may have, if the request exceeded that. */
+  readonly lease_max?: number;
 }
 
 /** The base class of the client's errors. */

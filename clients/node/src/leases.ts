@@ -108,17 +108,17 @@ function parseLease({ body, headers }: Success, name: string, count: number): { 
   return { grant, isReplay: "idempotency-replayed" in headers };
 }
 
-/** Returns the ids per second of a rate quota. A node reports a quota's limit only in the text of the error. */
-function quotaRate({ code, retryable, detail }: Problem): number | undefined {
+/** Returns the ids per second of a rate quota. Releases 0.1.0 and 0.2.0 report a limit only in the error's text. */
+function quotaRate({ code, retryable, detail, ids_per_second }: Problem): number | undefined {
   const match = code === "quota" && retryable && /(\d+) (?:values|ids) (?:a|per) second/.exec(String(detail));
-  return match ? Number(match[1]) : undefined;
+  return ids_per_second ?? (match ? Number(match[1]) : undefined);
 }
 
 /** Returns the count to request after a quota rejected `count`. */
 function fitQuota(problem: Problem, count: number, refill: Refill): number {
   const rate = quotaRate(problem);
   if (rate !== undefined && count <= rate) return Math.ceil(count / CONTENDED_DIVISOR);
-  const reported = rate ?? Number(/at most (\d+)/.exec(String(problem.detail))?.[1]);
+  const reported = rate ?? problem.lease_max ?? Number(/at most (\d+)/.exec(String(problem.detail))?.[1]);
   const limit = reported > 0 && reported < count ? reported : Math.floor(count / 2);
   refill.onLimit(limit);
   return limit;

@@ -75,6 +75,16 @@ test("a refill shrinks to one second of a rate quota instead of waiting", async 
   assert.equal(await client.sequence("photos").nextId(), 1n);
 });
 
+test("a refill shrinks to the limit in a field of a quota error", async (t) => {
+  for (const [retryable, field] of [[true, "ids_per_second"], [false, "lease_max"]]) {
+    const quota = { ...problem("quota", "not_applied", retryable), detail: "reworded", [field]: 40 };
+    const granted = [201, { ...GRANT, count: 40, last: 40 }];
+    const { client } = await scripted(t, [429, quota, { "retry-after": "60" }], granted);
+
+    assert.equal(await client.sequence("photos").nextId(), 1n);
+  }
+});
+
 test("a grant that contradicts an earlier one is fenced", async (t) => {
   const later = { ...GRANT, first: 2, last: 2 };
   for (const [earlier, grant, message] of [

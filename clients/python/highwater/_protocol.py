@@ -16,7 +16,7 @@ from ._errors import Unavailable
 from ._results import Grant
 
 TIMEOUT_HINT = "check the node's load and the network path to it, or raise the deadline"
-# A `quota` error reports its limit only in its text.
+# Releases 0.1.0 and 0.2.0 report the limit of a `quota` error only in its text.
 _QUOTA_SIZE = re.compile(r"at most (\d+)")
 _QUOTA_RATE = re.compile(r"(\d+) (?:values|ids) (?:a|per) second")
 
@@ -136,9 +136,11 @@ def quota_limit(problem: Mapping[str, Any], count: int) -> int:
     if problem.get("code") != "quota":
         return 0
     # A rate quota is retryable, and one second's worth of ids fits after at most one second.
-    stated = (_QUOTA_RATE if problem["retryable"] else _QUOTA_SIZE).search(str(problem.get("detail")))
-    if stated and int(stated[1]) < count:
-        return int(stated[1])
+    field, pattern = ("ids_per_second", _QUOTA_RATE) if problem["retryable"] else ("lease_max", _QUOTA_SIZE)
+    stated = pattern.search(str(problem.get("detail")))
+    limit = problem.get(field, stated and int(stated[1]))
+    if isinstance(limit, int) and 0 < limit < count:
+        return limit
     return 0 if problem["retryable"] else count // 2
 
 

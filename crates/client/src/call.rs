@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use highwater_common::sequence::RangeCount;
-use highwater_common::wire::{KEY_HEADER, Problem};
+use highwater_common::wire::{KEY_HEADER, ProblemFacts};
 use reqwest::Method;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use serde::Serialize;
@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use crate::error::{ClientError, Setback, SetbackReason};
 use crate::nodes::{Candidate, Fallback, NodeUrl};
 use crate::response::{AttemptOutcome, SuccessResponse, classify_response};
-use crate::{Client, IdempotencyKey, quota, to_json};
+use crate::{Client, IdempotencyKey, to_json};
 
 /// The shortest request timeout that a node accepts.
 pub(crate) const NODE_TIMEOUT_MIN: Duration = Duration::from_millis(10);
@@ -138,10 +138,10 @@ impl Request {
     /// Returns whether a smaller lease is better than waiting for a rate quota. That is the case if
     /// this lease needs more than one second's quota, or if other workers used up the quota while
     /// it waited.
-    fn should_shrink(&self, problem: &Problem, candidate: Candidate<'_>) -> bool {
-        let limits = self.shrinkable.zip(quota::ids_per_second(problem));
+    fn should_shrink(&self, facts: ProblemFacts, candidate: Candidate<'_>) -> bool {
+        let limits = self.shrinkable.zip(facts.ids_per_second);
         limits.is_some_and(|(count, rate)| {
-            RangeCount::ONE < count && (rate < count.get() || candidate.is_retry())
+            RangeCount::ONE < count && (rate < u64::from(count.get()) || candidate.is_retry())
         })
     }
 }
@@ -177,6 +177,17 @@ impl AttemptHistory {
 
 impl Client {
     pub(crate) async fn call(&self, request: Request) -> Result<SuccessResponse, ClientError> {
+        self.call_with_facts(request, &mut ProblemFacts::default())
+            .await
+    }
+
+    /// Sends the request, and stores the facts of the last error response, which [`ClientError`]
+    /// cannot carry.
+    pub(crate) async fn call_with_facts(
+        &self,
+        request: Request,
+        facts: &mut ProblemFacts,
+    ) -> Result<SuccessResponse, ClientError> {
         let deadline = Instant::now() + self.deadline;
         let shared = self.shared();
         if shared.check.is_due() {
@@ -196,7 +207,8 @@ impl Client {
             history.attempts += 1;
             let budget = attempt_budget(rotation.others(), history.attempts, deadline);
             let authorization = shared.credentials.authorization();
-            let attempt = self.attempt((&request, &authorization), budget, candidate.url, deadline);
+            let node = candidate.url;
+            let attempt = self.attempt(&request, &authorization, budget, node, deadline, facts);
             let retry_after = match attempt.await {
                 AttemptOutcome::Success(response) => {
                     rotation.record_response(candidate);
@@ -221,7 +233,7 @@ impl Client {
                 AttemptOutcome::NotApplied {
                     reason: SetbackReason::Problem(problem),
                     ..
-                } if history.unknown.is_none() && request.should_shrink(&problem, candidate) => {
+                } if history.unknown.is_none() && request.should_shrink(*facts, candidate) => {
                     return Err(ClientError::Refused { problem });
                 }
                 AttemptOutcome::NotApplied {
@@ -250,10 +262,12 @@ impl Client {
     /// node's own error arrives before the client gives up.
     pub(crate) async fn attempt(
         &self,
-        (request, authorization): (&Request, &Option<HeaderValue>),
+        request: &Request,
+        authorization: &Option<HeaderValue>,
         attempt_budget: Duration,
         node: &NodeUrl,
         deadline: Instant,
+        facts: &mut ProblemFacts,
     ) -> AttemptOutcome {
         let connections = match &self.state().connections {
             Ok(connections) => connections,
@@ -286,12 +300,8 @@ impl Client {
                 .body(body.clone());
         }
         let exchange = async {
-            classify_response(
-                self.transport.send(builder, connections).await,
-                node,
-                (request.effect, request.response_mode),
-            )
-            .await
+            let response = self.transport.send(builder, connections).await;
+            classify_response(response, node, request.effect, request.response_mode, facts).await
         };
         timeout_at(until, exchange)
             .await

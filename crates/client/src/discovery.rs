@@ -3,7 +3,7 @@
 //! A configured URL may lead to a reverse proxy. The advertised addresses may then be unreachable
 //! or use another scheme, and trying them would waste a call's deadline or fail the call.
 
-use highwater_common::wire::ClusterBody;
+use highwater_common::wire::{ClusterBody, ProblemFacts};
 use reqwest::Method;
 use tokio::time::Instant;
 
@@ -44,10 +44,9 @@ impl Client {
         let request = Request::new(Method::GET, "/livez".to_owned(), Effect::None);
         let budget = self.deadline.min(FIRST_ATTEMPT_BUDGET * 2);
         let deadline = Instant::now() + budget;
-        match self
-            .attempt((&request, &None), budget, &url, deadline)
-            .await
-        {
+        let facts = &mut ProblemFacts::default();
+        let attempt = self.attempt(&request, &None, budget, &url, deadline, facts);
+        match attempt.await {
             AttemptOutcome::Success(response) => response.node_id() == Some(cluster.node),
             _ => false,
         }

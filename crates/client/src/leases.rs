@@ -7,21 +7,22 @@
 use std::time::Duration;
 
 use highwater_common::sequence::{RangeCount, SequenceName};
-use highwater_common::wire::{GrantsBody, LeaseBody, LeasePartBody, ProblemCode};
+use highwater_common::wire::{GrantsBody, LeaseBody, LeasePartBody, ProblemCode, ProblemFacts};
 use reqwest::Method;
 
 use crate::call::{Effect, Request};
 use crate::{Client, ClientError, DEADLINE_MAX, DEADLINE_MIN, FenceReason, Grant, IdempotencyKey};
 
 /// What a lease is for.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 enum Purpose<'a> {
     /// A new range for the caller.
     Range,
     /// The range of the caller's idempotency key.
     Keyed(&'a IdempotencyKey),
-    /// A range for a handle's buffer, with the highest id that the handle has been granted.
-    Refill(Option<u64>),
+    /// A range for a handle's buffer, with the highest id that the handle has been granted, and
+    /// the destination for the facts of an error response.
+    Refill(Option<u64>, &'a mut ProblemFacts),
 }
 
 impl Client {
@@ -83,14 +84,15 @@ impl Client {
     }
 
     /// Leases a range above `highest` for a handle. Returns a rate quota as
-    /// [`ClientError::Refused`] if a smaller lease would help.
+    /// [`ClientError::Refused`] if a smaller lease would help. Stores the quota's limit in `facts`.
     pub(crate) async fn lease_for_refill(
         &self,
         sequence: &SequenceName,
         count: RangeCount,
         highest: Option<u64>,
+        facts: &mut ProblemFacts,
     ) -> Result<Grant, ClientError> {
-        let leased = self.send_lease(sequence, count, Purpose::Refill(highest));
+        let leased = self.send_lease(sequence, count, Purpose::Refill(highest, facts));
         Ok(leased.await?.0)
     }
 
@@ -114,12 +116,18 @@ impl Client {
             _ if known.cached => post(Effect::Cached),
             _ => post(Effect::Keyed).with_key(IdempotencyKey::random()),
         };
-        let (request, previous_highest) = match purpose {
+        let has_callers_key = matches!(purpose, Purpose::Keyed(_));
+        let (request, previous_highest, facts) = match purpose {
             // The fence may have forgotten the sequence of an idle handle.
-            Purpose::Refill(highest) => (request.shrinkable(count), known.highest.max(highest)),
-            Purpose::Range | Purpose::Keyed(_) => (request, known.highest),
+            Purpose::Refill(highest, facts) => {
+                (request.shrinkable(count), known.highest.max(highest), facts)
+            }
+            Purpose::Range | Purpose::Keyed(_) => {
+                (request, known.highest, &mut ProblemFacts::default())
+            }
         };
-        let response = self.call(request).await.inspect_err(|error| {
+        let response = self.call_with_facts(request, facts).await;
+        let response = response.inspect_err(|error| {
             // A cluster never forgets a name, so this response comes from another cluster.
             let code = error.problem().map(|problem| problem.code.as_str());
             if previous_highest.is_some() && code == Some(ProblemCode::UnknownSequence.name()) {
@@ -128,7 +136,7 @@ impl Client {
         })?;
         let node = response.node_id();
         // A replay of the caller's key returns the original range, which may be below later grants.
-        let is_replay = matches!(purpose, Purpose::Keyed(_)) && response.is_replay();
+        let is_replay = has_callers_key && response.is_replay();
         let previous_highest = previous_highest.filter(|_| !is_replay);
         let grant =
             response.parse_body(|body| Grant::from_response(body, node, sequence, count))?;

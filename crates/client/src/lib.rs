@@ -22,7 +22,6 @@ mod leases;
 mod members;
 mod nodes;
 mod per_process;
-mod quota;
 mod reads;
 mod response;
 mod retries;
@@ -41,7 +40,9 @@ pub use fake::{FakeCluster, FakeFault};
 pub use fence::FenceReason;
 pub use grant::{Created, Grant};
 pub use highwater_common::trust::TrustError;
-pub use highwater_common::wire::{IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey, IdempotencyKeyError};
+pub use highwater_common::wire::{
+    IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey, IdempotencyKeyError, ProblemFacts,
+};
 pub use members::Members;
 pub use nodes::NodeUrl;
 pub use reads::{Consistency, ListQuery, Reads};
@@ -280,9 +281,17 @@ impl Client {
     /// # Errors
     /// [`ClientError::Unavailable`] if no node responds.
     pub async fn cluster(&self) -> Result<ClusterBody, ClientError> {
-        let path = "/v1/cluster".to_owned();
-        let request = Request::new(Method::GET, path, Effect::None);
-        self.call(request).await?.parse_body(Some)
+        self.cluster_with_facts(&mut ProblemFacts::default()).await
+    }
+
+    /// Returns the result of [`Client::cluster`], and stores the facts of the last error response.
+    #[doc(hidden)]
+    pub async fn cluster_with_facts(
+        &self,
+        facts: &mut ProblemFacts,
+    ) -> Result<ClusterBody, ClientError> {
+        let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None);
+        self.call_with_facts(request, facts).await?.parse_body(Some)
     }
 }
 

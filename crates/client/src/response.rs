@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use highwater_common::connection::ConnectionFailure;
 use highwater_common::trust;
-use highwater_common::wire::{Problem, ProblemOutcome, REPLAYED_HEADER};
+use highwater_common::wire::{Problem, ProblemFacts, ProblemOutcome, REPLAYED_HEADER};
 use reqwest::header::{HeaderMap, RETRY_AFTER};
 use reqwest::{Response, StatusCode};
 use serde::de::DeserializeOwned;
@@ -111,10 +111,13 @@ impl SuccessResponse {
 }
 
 /// Reads a response and classifies it. Leaves the body of a successful streaming response unread.
+/// Stores the facts of a problem document in `facts`.
 pub(crate) async fn classify_response(
     response: Result<Response, SendError>,
     node: &NodeUrl,
-    (effect, response_mode): (Effect, ResponseMode),
+    effect: Effect,
+    response_mode: ResponseMode,
+    facts: &mut ProblemFacts,
 ) -> AttemptOutcome {
     let mut response = match response {
         Ok(response) => response,
@@ -150,7 +153,11 @@ pub(crate) async fn classify_response(
     }
     let retry_after = retry_after(&headers);
     match serde_json::from_slice::<Problem>(&body) {
-        Ok(problem) => classify_problem(status, Box::new(problem), retry_after),
+        Ok(problem) => {
+            let sent: ProblemFacts = serde_json::from_slice(&body).unwrap_or_default();
+            *facts = sent.or_parse(&problem);
+            classify_problem(status, Box::new(problem), retry_after)
+        }
         Err(_) => {
             let reason = SetbackReason::Foreign {
                 status: status.as_u16(),
@@ -178,14 +185,13 @@ fn classify_problem(
     retry_after: Option<Duration>,
 ) -> AttemptOutcome {
     match problem.outcome {
-        ProblemOutcome::NotApplied if problem.retryable => AttemptOutcome::NotApplied {
-            reason: SetbackReason::Problem(problem),
-            retry_after,
-        },
-        ProblemOutcome::NotApplied if status.is_server_error() => AttemptOutcome::NotApplied {
-            reason: SetbackReason::Problem(problem),
-            retry_after,
-        },
+        ProblemOutcome::NotApplied if problem.retryable || status.is_server_error() => {
+            let reason = SetbackReason::Problem(problem);
+            AttemptOutcome::NotApplied {
+                reason,
+                retry_after,
+            }
+        }
         ProblemOutcome::NotApplied => AttemptOutcome::Rejected(problem),
         ProblemOutcome::Unknown => AttemptOutcome::Unknown {
             reason: SetbackReason::Problem(problem),

@@ -2,57 +2,8 @@
 
 use highwater_client::{ClientError, SetbackReason};
 use highwater_common::connection::ConnectionFailure;
-use highwater_common::wire::{Problem, ProblemOutcome};
-
-/// The requests that a node's hints name, and the equivalent commands. Earlier entries take
-/// precedence. `NAME` stands for the sequence.
-const COMMANDS: [(&str, &str); 18] = [
-    (
-        "PATCH /v1/sequences/NAME?allow_string_ids=true",
-        "`highwater sequence alter NAME --column int8 --allow-string-ids`",
-    ),
-    ("?allow_string_ids=true", "--allow-string-ids"),
-    (
-        "max_value with PATCH /v1/sequences/NAME",
-        "max_value with `highwater sequence alter NAME --max-value N`",
-    ),
-    (
-        "max_lease with PATCH /v1/sequences/NAME",
-        "max_lease with `highwater sequence alter NAME --max-lease N`",
-    ),
-    (
-        "a new sequence with PUT /v1/sequences/NAME",
-        "a new sequence with `highwater sequence create`",
-    ),
-    ("PUT /v1/sequences/NAME", "`highwater sequence create NAME`"),
-    ("GET /v1/sequences/NAME", "`highwater sequence show NAME`"),
-    (
-        "PUT /v1/tokens/NAME/sequence-limit",
-        "`highwater token sequence-limit`",
-    ),
-    (
-        "rotate it with PUT /v1/tokens/NAME",
-        "rotate it with `highwater token rotate`",
-    ),
-    ("PUT /v1/tokens/NAME", "`highwater token create --scope`"),
-    ("DELETE /v1/tokens/NAME", "`highwater token revoke`"),
-    ("GET /v1/tokens", "`highwater token list`"),
-    (
-        "POST /v1/cluster/finish-restore",
-        "`highwater cluster finish-restore`",
-    ),
-    (
-        "DELETE /v1/cluster/members/ID",
-        "`highwater member remove ID`",
-    ),
-    ("GET /v1/cluster/members", "`highwater member list`"),
-    ("GET /v1/cluster", "`highwater cluster status`"),
-    (
-        "when GET /readyz returns 200",
-        "after `highwater wait --ready`",
-    ),
-    ("Idempotency-Key", "--key"),
-];
+use highwater_common::sequence::SequenceName;
+use highwater_common::wire::{Problem, ProblemOutcome, facts, hint};
 
 const CHECK_PORT: &str = "check that --url has the node's API port (--listen), not its peer port, \
                           and that the node is running";
@@ -60,8 +11,8 @@ const CHECK_PORT: &str = "check that --url has the node's API port (--listen), n
 /// Returns the fix for a failed request, or an empty string if none is known.
 pub(super) fn for_error(error: &ClientError) -> String {
     match error {
-        ClientError::Refused { problem } => for_problem(problem),
-        ClientError::Unavailable { last, .. } => for_attempt(&last.reason),
+        ClientError::Refused { problem } => for_problem(problem).to_owned(),
+        ClientError::Unavailable { last, .. } => for_attempt(&last.reason).to_owned(),
         ClientError::Unknown { last, way_out } => match &last.reason {
             SetbackReason::Problem(problem) if problem.outcome == ProblemOutcome::Unknown => {
                 format!("{way_out}; if this persists, run `highwater cluster status`")
@@ -73,9 +24,9 @@ pub(super) fn for_error(error: &ClientError) -> String {
 }
 
 /// Returns the fix for a failed attempt at one node.
-pub(super) fn for_attempt(reason: &SetbackReason) -> String {
-    let hint = match reason {
-        SetbackReason::Problem(problem) => return for_problem(problem),
+pub(super) fn for_attempt(reason: &SetbackReason) -> &str {
+    match reason {
+        SetbackReason::Problem(problem) => for_problem(problem),
         SetbackReason::NotConnected { cause } | SetbackReason::Lost { cause } => {
             ConnectionFailure::from_message(cause).map_or(CHECK_PORT, for_connection)
         }
@@ -88,8 +39,7 @@ pub(super) fn for_attempt(reason: &SetbackReason) -> String {
         SetbackReason::Foreign { .. } => {
             "another HTTP server is at this address: set --url to a node's API address (--listen)"
         }
-    };
-    hint.to_owned()
+    }
 }
 
 fn for_connection(failure: ConnectionFailure) -> &'static str {
@@ -129,9 +79,9 @@ fn for_connection(failure: ConnectionFailure) -> &'static str {
 }
 
 /// Returns the fix for an error response, or an empty string if its detail already has the fix.
-pub(in crate::cli) fn for_problem(problem: &Problem) -> String {
-    let hint = match problem.code.as_str() {
-        "unauthenticated" if problem.detail.contains("has no token") => {
+pub(in crate::cli) fn for_problem(problem: &Problem) -> &str {
+    match problem.code.as_str() {
+        "unauthenticated" if problem.detail == facts::MISSING_TOKEN => {
             "pass a token with --token-file or HIGHWATER_TOKEN_FILE"
         }
         "unauthenticated" => {
@@ -143,16 +93,14 @@ pub(in crate::cli) fn for_problem(problem: &Problem) -> String {
             "if the node has --admin-listen, set --url to that address; otherwise check that the \
              node runs the same version as this command"
         }
-        _ if problem.hint.contains("/openapi.json") => "",
-        _ => return to_commands(&problem.hint),
-    };
-    hint.to_owned()
+        _ => hint::for_cli(&problem.hint),
+    }
 }
 
 /// Returns the fix for a rejected line of an import. A node's own hint may suggest a lower mark or
 /// another name, which would leave the application's sequence below its stored ids.
-pub(in crate::cli) fn for_import(problem: &Problem) -> String {
-    let hint = match problem.code.as_str() {
+pub(in crate::cli) fn for_import(problem: &Problem) -> &str {
+    match problem.code.as_str() {
         "sequence_exists" => {
             "the mark was not raised; compare the settings with `highwater sequence show NAME`, and \
              change them with `sequence alter`, or with `sequence retire` and `sequence create` for \
@@ -166,15 +114,13 @@ pub(in crate::cli) fn for_import(problem: &Problem) -> String {
             "if NAME is still needed and not purged, recreate it with `highwater sequence create \
              NAME` and its earlier --start and --increment"
         }
-        _ => return for_problem(problem),
-    };
-    hint.to_owned()
+        _ => for_problem(problem),
+    }
 }
 
-/// Replaces the HTTP requests in a node's hint with commands.
-fn to_commands(hint: &str) -> String {
-    let replace = |hint: String, (request, command): &(&str, &str)| hint.replace(request, command);
-    COMMANDS.iter().fold(hint.to_owned(), replace)
+/// Replaces the placeholder in a hint with the name of the sequence.
+pub(in crate::cli) fn with_name(hint: &str, sequence: &SequenceName) -> String {
+    hint.replace(" NAME", &format!(" {sequence}"))
 }
 
 #[cfg(test)]
@@ -192,7 +138,9 @@ mod tests {
 
         assert!(!problems.is_empty());
         for hint in problems.iter().map(for_problem) {
-            assert!(!hint.contains(" /"), "{hint}");
+            for part in [" /", "?allow_string_ids", "Idempotency-Key"] {
+                assert!(!hint.contains(part), "{hint}");
+            }
         }
     }
 }

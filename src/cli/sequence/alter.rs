@@ -2,7 +2,7 @@
 //! strings, so it needs a flag or a confirmation on a terminal.
 
 use highwater_client::ClientError;
-use highwater_common::wire::{AlterBody, ColumnType, Number, SequenceBody};
+use highwater_common::wire::{AlterBody, ColumnType, Number, SequenceBody, hint};
 
 use super::{Change, column, confirmation};
 use crate::cli::args::block_on;
@@ -82,9 +82,8 @@ fn alter(change: &Change, body: &AlterBody, output: &Output) -> Result<SequenceB
 /// Returns whether the node would accept the change as a widening. The error code alone also covers
 /// narrowing, and nodes that cannot widen.
 fn offers_widening(error: &ClientError) -> bool {
-    error
-        .problem()
-        .is_some_and(|problem| problem.hint.contains("allow_string_ids"))
+    let hint = error.problem().map(|problem| problem.hint.as_str());
+    matches!(hint, Some(hint::WIDEN | hint::WIDEN_EXHAUSTED))
 }
 
 fn widen(change: &Change, body: &AlterBody) -> Result<SequenceBody, CliError> {

@@ -143,7 +143,7 @@ async fn import(
                 } = mark;
                 let (detail, code) = (&problem.detail, &problem.code);
                 output.note(format_args!("{location}: {sequence}: {detail} ({code})"));
-                let hint = hints::for_import(problem).replace("NAME", sequence.as_str());
+                let hint = hints::with_name(hints::for_import(problem), sequence);
                 if !hint.is_empty() {
                     output.note(format_args!("  hint: {hint}"));
                 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_common::wire::Problem;
+use highwater_common::wire::{Problem, ProblemFacts};
 use reqwest::Method;
 use serde::Deserialize;
 use tokio::task::JoinSet;
@@ -140,13 +140,12 @@ impl Client {
         // not respond in time.
         let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None)
             .with_node_timeout(NODE_TIMEOUT_MIN);
-        let attempt_budget = FIRST_ATTEMPT_BUDGET.saturating_mul(1 << failures.min(2));
+        let budget = FIRST_ATTEMPT_BUDGET.saturating_mul(1 << failures.min(2));
         let credentials = &self.shared().credentials;
         let authorization = credentials.authorization();
-        match self
-            .attempt((&request, &authorization), attempt_budget, node, latest)
-            .await
-        {
+        let facts = &mut ProblemFacts::default();
+        let attempt = self.attempt(&request, &authorization, budget, node, latest, facts);
+        match attempt.await {
             AttemptOutcome::Success(response) => {
                 let identity = response.parse_body(Some);
                 identity.map_or(Report::Anonymous, Report::Member)

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use highwater_common::sequence::RangeCount;
-use highwater_common::wire::Problem;
+use highwater_common::wire::ProblemFacts;
 use tokio::sync::oneshot;
 use tokio::time::sleep_until;
 
@@ -25,7 +25,7 @@ use super::size::Sizer;
 use super::supply::Supply;
 use super::telemetry;
 use crate::retries::with_jitter;
-use crate::{ClientError, FenceReason, Grant, Setback, SetbackReason, quota};
+use crate::{ClientError, FenceReason, Grant, Setback, SetbackReason};
 
 /// The backoff after the first failure. It is short because the failed call has already retried
 /// every node for its whole deadline.
@@ -150,15 +150,14 @@ impl Refill {
         let (client, sequence) = (self.supply.client().clone(), self.supply.sequence().clone());
         let mut tries_left = SMALLER_LEASES_MAX;
         loop {
-            let problem = match client
-                .lease_for_refill(&sequence, count, self.highest)
-                .await
-            {
+            let mut facts = ProblemFacts::default();
+            let leased = client.lease_for_refill(&sequence, count, self.highest, &mut facts);
+            let problem = match leased.await {
                 Err(ClientError::Refused { problem }) if 0 < tries_left => problem,
                 done => return done,
             };
             let max_count = match problem.code.as_str() {
-                "quota" => self.fit_quota(&problem, count.get()),
+                "quota" => self.fit_quota(facts, count.get()),
                 "invalid_count" | "exhausted" => self.fit_sequence(count.get()).await?,
                 _ => 0,
             };
@@ -176,13 +175,14 @@ impl Refill {
     }
 
     /// Returns the count to request after a quota rejected `count`, or 0 if no lease can succeed.
-    fn fit_quota(&mut self, problem: &Problem, count: u32) -> u32 {
-        let limit = match quota::ids_per_second(problem) {
+    fn fit_quota(&mut self, facts: ProblemFacts, count: u32) -> u32 {
+        let as_count = |limit: Option<u64>| u32::try_from(limit?).ok();
+        let limit = match as_count(facts.ids_per_second) {
             Some(rate) if count <= rate => return count.div_ceil(CONTENDED_DIVISOR),
             // One second's quota keeps each wait well within the default deadline.
             Some(rate) => rate,
             None => {
-                let reported = quota::lease_max(problem).filter(|max_count| *max_count < count);
+                let reported = as_count(facts.lease_max).filter(|max_count| *max_count < count);
                 reported.unwrap_or(count / 2)
             }
         };

@@ -280,6 +280,52 @@ async fn grant_exposes_response_fields() {
     assert_eq!((grant.count(), grant.node()), (3, Some(3)));
 }
 
+/// Returns an error response with an extra field, and a text that states no facts.
+fn rejected_with(status: u16, code: &str, field: &str, value: serde_json::Value) -> Reply {
+    let mut body = serde_json::json!(problem(status, code, ProblemOutcome::NotApplied));
+    body["retryable"] = (field == "ids_per_second").into();
+    body[field] = value;
+    http_reply(status, &body.to_string())
+}
+
+#[tokio::test]
+async fn refill_gets_the_limit_from_a_quota_field() {
+    for field in ["lease_max", "ids_per_second"] {
+        let stub = Stub::start([rejected_with(429, "quota", field, 2.into()), granted()]).await;
+        let client = client_for(&[&stub]);
+        let (name, count) = ("photos".parse().unwrap(), RangeCount::constant(3));
+        let mut facts = ProblemFacts::default();
+
+        let leased = client
+            .lease_for_refill(&name, count, None, &mut facts)
+            .await;
+
+        assert!(
+            matches!(leased, Err(ClientError::Refused { .. })),
+            "{field}"
+        );
+        assert_eq!(serde_json::json!(facts), serde_json::json!({field: 2}));
+    }
+}
+
+#[tokio::test]
+async fn facts_are_those_of_the_last_error_response() {
+    let waiting = |status| rejected_with(status, "starting", "waiting_for_cluster", true.into());
+    // A 4xx status ends the retries.
+    for (replies, is_waiting) in [
+        ([rejected(503, "starting"), waiting(409)], true),
+        ([waiting(503), rejected(409, "starting")], false),
+    ] {
+        let stub = Stub::start(replies).await;
+        let client = client_for(&[&stub]);
+        let mut facts = ProblemFacts::default();
+
+        client.cluster_with_facts(&mut facts).await.unwrap_err();
+
+        assert_eq!(facts.waiting_for_cluster, is_waiting);
+    }
+}
+
 #[tokio::test]
 async fn node_timeout_is_shorter_than_client_deadline() {
     let stub = Stub::start([granted()]).await;

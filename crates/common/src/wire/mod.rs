@@ -8,6 +8,8 @@ mod cluster;
 mod code;
 mod column;
 mod column_type;
+pub mod facts;
+pub mod hint;
 mod import;
 mod key;
 mod number;
@@ -27,6 +29,7 @@ pub use cluster::{
 pub use code::ProblemCode;
 pub use column::Column;
 pub use column_type::{ColumnOverflow, ColumnType, WithColumn};
+pub use facts::{ProblemBody, ProblemFacts};
 pub use import::{ImportBody, ImportResult, ImportedBody, ImportsBody};
 pub use key::{
     IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey, IdempotencyKeyError, KEY_HEADER, REPLAYED_HEADER,

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use highwater_common::sequence::{RangeCount, Scope, SequenceName, TokenLimits};
 use highwater_common::sync::IgnorePoison as _;
+use highwater_common::wire::facts;
 use tokio::time::Instant;
 
 use super::key_shares::KeyUsage;
@@ -47,7 +48,7 @@ pub(crate) enum QuotaError {
         wait: Duration,
     },
     /// The rate of leased values is exceeded.
-    #[error("rate limit exceeded: more than {limit} ids per second")]
+    #[error("{}", facts::id_rate_exceeded(limit.get()))]
     Ids {
         /// Values per second.
         limit: NonZeroU64,
@@ -55,7 +56,7 @@ pub(crate) enum QuotaError {
         wait: Duration,
     },
     /// The lease is too large ever to be served.
-    #[error("a lease of {requested} ids exceeds the quota: lease at most {limit} per request")]
+    #[error("{}", facts::lease_exceeds_quota(*requested, *limit))]
     Lease {
         /// The number of values requested.
         requested: u64,

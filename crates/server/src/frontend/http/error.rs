@@ -8,7 +8,10 @@ use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use highwater_common::sequence::{NameError, SettingsError, TokenNameError};
-use highwater_common::wire::{ColumnOverflow, IDEMPOTENCY_KEY_BYTES_MAX, Problem, ProblemCode};
+use highwater_common::wire::facts::{MISSING_TOKEN, ProblemBody, ProblemFacts};
+use highwater_common::wire::{
+    ColumnOverflow, IDEMPOTENCY_KEY_BYTES_MAX, Problem, ProblemCode, hint,
+};
 
 use super::guard::CallerName;
 use super::middleware::body_budget::{BODIES_BYTES_MAX, RESPONSES_BYTES_MAX};
@@ -28,7 +31,7 @@ pub(crate) enum ApiError {
     MethodNotAllowed,
     #[error("this port requires TLS, but the request used plain HTTP")]
     TlsRequired,
-    #[error("this node requires authentication, and the request has no token")]
+    #[error("{MISSING_TOKEN}")]
     MissingToken,
     #[error("the request must have exactly one Authorization header, of the form `Bearer TOKEN`")]
     MalformedAuthorization,
@@ -109,10 +112,10 @@ pub(crate) enum ApiError {
 #[derive(Debug, Clone)]
 pub(super) struct ProblemExtension {
     pub(super) code: ProblemCode,
-    pub(super) problem: Problem,
+    pub(super) problem: ProblemBody,
 }
 
-pub(super) fn problem_body(problem: &Problem) -> Body {
+pub(super) fn problem_body(problem: &ProblemBody) -> Body {
     Body::from(serde_json::to_vec(problem).unwrap_or_default())
 }
 
@@ -138,10 +141,7 @@ impl ApiError {
 
     fn kind(&self) -> Kind {
         match self {
-            Self::UnknownPath => kind(
-                ProblemCode::UnknownPath,
-                "GET /openapi.json lists the endpoints; sequences are at /v1/sequences/NAME",
-            ),
+            Self::UnknownPath => kind(ProblemCode::UnknownPath, hint::LIST_ENDPOINTS),
             Self::MethodNotAllowed => kind(
                 ProblemCode::MethodNotAllowed,
                 "use one of the methods in the Allow response header",
@@ -161,24 +161,15 @@ impl ApiError {
                 ProblemCode::InvalidCount,
                 "pass the count once, as ?count=N or {\"count\":N}",
             ),
-            Self::InvalidKey | Self::NoKey => kind(
-                ProblemCode::InvalidKey,
-                "correct or remove the Idempotency-Key header",
-            ),
-            Self::InvalidQuery { .. } => kind(
-                ProblemCode::InvalidQuery,
-                "GET /openapi.json describes the query parameters of each endpoint",
-            ),
+            Self::InvalidKey | Self::NoKey => kind(ProblemCode::InvalidKey, hint::CORRECT_KEY),
+            Self::InvalidQuery { .. } => kind(ProblemCode::InvalidQuery, hint::DESCRIBE_QUERY),
             Self::InvalidBody { .. }
             | Self::InvalidSettings(_)
             | Self::InvalidLeases(_)
             | Self::InvalidImport(_)
             | Self::NothingToAlter
             | Self::ColumnOverflow(_)
-            | Self::OutOfBounds { .. } => kind(
-                ProblemCode::InvalidBody,
-                "GET /openapi.json describes the request body of each endpoint",
-            ),
+            | Self::OutOfBounds { .. } => kind(ProblemCode::InvalidBody, hint::DESCRIBE_BODY),
             Self::UnknownField { .. } => kind(
                 ProblemCode::UnknownField,
                 "correct the field name, or remove the field",
@@ -193,14 +184,8 @@ impl ApiError {
             ),
             Self::BodiesFull | Self::ResponsesFull | Self::StreamsFull { .. } => overloaded(),
             Self::At { error, .. } => error.kind(),
-            Self::InvalidNodeId { .. } => kind(
-                ProblemCode::InvalidNodeId,
-                "GET /v1/cluster/members lists the members",
-            ),
-            Self::InvalidTokenName(_) => kind(
-                ProblemCode::InvalidTokenName,
-                "use the token's name in the path, not its secret; GET /v1/tokens lists the names",
-            ),
+            Self::InvalidNodeId { .. } => kind(ProblemCode::InvalidNodeId, hint::LIST_MEMBERS),
+            Self::InvalidTokenName(_) => kind(ProblemCode::InvalidTokenName, hint::USE_TOKEN_NAME),
             Self::CrossSite(_) => kind(ProblemCode::CrossSite, CROSS_SITE_HINT),
             Self::Service(error) => error.kind(),
         }
@@ -248,27 +233,27 @@ impl ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let status = self.kind().code.status();
-        let retry_after = self.retry_after();
+        let code = self.kind().code;
+        let (facts, denied_token) = match &self {
+            Self::Service(error) => (error.facts(), error.denied_token()),
+            _ => (ProblemFacts::default(), None),
+        };
         let problem = self.problem();
-        let mut response = (status, problem_body(&problem)).into_response();
+        let problem = ProblemBody { problem, facts };
+        let mut response = (code.status(), problem_body(&problem)).into_response();
         let headers = response.headers_mut();
         let is_problem = HeaderValue::from_static("application/problem+json");
         headers.insert(CONTENT_TYPE, is_problem);
-        if status == StatusCode::UNAUTHORIZED {
+        if code.status() == StatusCode::UNAUTHORIZED {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
-        if let Some(seconds) = retry_after {
+        if let Some(seconds) = self.retry_after() {
             headers.insert(RETRY_AFTER, seconds.into());
         }
-        let code = self.kind().code;
-        response
-            .extensions_mut()
-            .insert(ProblemExtension { code, problem });
-        if let Self::Service(error) = &self
-            && let Some(token) = error.denied_token()
-        {
-            response.extensions_mut().insert(CallerName::new(token));
+        let extensions = response.extensions_mut();
+        extensions.insert(ProblemExtension { code, problem });
+        if let Some(token) = denied_token {
+            extensions.insert(CallerName::new(token));
         }
         response
     }

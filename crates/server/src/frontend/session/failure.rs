@@ -1,7 +1,7 @@
 //! An error before a front end encodes it in its own protocol.
 
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{ProblemCode, ProblemOutcome};
+use highwater_common::wire::{ProblemCode, ProblemOutcome, hint};
 
 use crate::frontend::net::error_log::redacted_text;
 use crate::service::ServiceError;
@@ -65,26 +65,7 @@ impl Failure {
 impl From<ServiceError> for Failure {
     fn from(error: ServiceError) -> Self {
         let kind = error.kind();
-        // The service's hints name HTTP routes and headers, which these clients do not use.
-        let hint = match kind.code {
-            ProblemCode::UnknownSequence => {
-                "check the name; use highwater sequence import for a counter that has issued ids, \
-                 and highwater sequence create for a new one"
-            }
-            ProblemCode::TimedOut | ProblemCode::LeaderLost => {
-                "retry; a repeated lease may leave a gap, but never a duplicate"
-            }
-            ProblemCode::Exhausted | ProblemCode::AboveMaxValue => {
-                "see highwater sequence alter --help for how far the maximum can be raised"
-            }
-            ProblemCode::Retired => "use another sequence",
-            ProblemCode::Unauthenticated => "use a current token of this cluster",
-            ProblemCode::NoLeader => "retry; if the error persists, run highwater status",
-            _ if kind.hint.contains("/v1/") || kind.hint.contains("/readyz") => {
-                "highwater errors explains each code"
-            }
-            _ => kind.hint,
-        };
+        let hint = hint::for_session(kind.code, kind.hint);
         Self {
             denied_token: error.denied_token().map(str::to_owned),
             ..Self::new(kind.code, error.to_string(), hint)

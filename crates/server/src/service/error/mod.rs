@@ -4,11 +4,10 @@
 //! request was not applied and changed nothing (I5), or its outcome is unknown. A front end must
 //! keep these two distinct in its own error format.
 
-mod auth;
 mod cluster;
 mod table;
 
-use highwater_common::wire::{ProblemCode, ProblemOutcome};
+use highwater_common::wire::{ProblemCode, ProblemFacts, ProblemOutcome, facts, hint};
 
 use super::purge::UnsafePurge;
 use super::quota::QuotaError;
@@ -47,9 +46,8 @@ pub(crate) enum ServiceError {
     At { position: u32, error: Box<Self> },
     #[error("this node is starting and has not caught up with the cluster yet")]
     Starting,
-    /// An `--auto-join` node has no data. Other nodes recognize this text and the next one, and
-    /// take any other text for a node that belongs to a cluster.
-    #[error("this node has no data and is waiting for a cluster")]
+    /// An `--auto-join` node has no data. With any other error, a node may belong to a cluster.
+    #[error("{}", facts::WAITING_FOR_CLUSTER)]
     NoCluster,
     /// An `--auto-join` node has the permission of `highwater init`.
     #[error("this node is about to start a new cluster in data directory {0}")]
@@ -136,38 +134,47 @@ impl ServiceError {
         }
     }
 
+    /// Returns the facts that clients and other nodes act on.
+    pub(crate) fn facts(&self) -> ProblemFacts {
+        let mut facts = ProblemFacts::default();
+        match self {
+            Self::At { error, .. } => return error.facts(),
+            Self::NoCluster => facts.waiting_for_cluster = true,
+            Self::Quota(QuotaError::Ids { limit, .. }) => facts.ids_per_second = Some(limit.get()),
+            Self::Quota(QuotaError::Lease { limit, .. }) => facts.lease_max = Some(*limit),
+            _ => {}
+        }
+        facts
+    }
+
     pub(crate) fn kind(&self) -> Kind {
         match self {
             Self::Refused(refusal) => table::refusal_kind(refusal),
-            Self::ExhaustedAtLimit(_) => table::exhausted_at_limit(),
-            Self::ExhaustedAsNumbers(_) => table::exhausted_as_numbers(),
-            Self::MixedAutoCreate => kind(
-                ProblemCode::UnknownSequence,
-                "lease from this sequence in a separate request first, or create it with PUT \
-                 /v1/sequences/NAME",
-            ),
-            Self::RecreatedWider { .. } => kind(
-                ProblemCode::Retired,
-                "create it with that max_value, and then raise max_value with PATCH \
-                 /v1/sequences/NAME, which skips the ids that the old cluster may have granted",
-            ),
+            Self::ExhaustedAtLimit(_) => kind(ProblemCode::Exhausted, hint::REPLACE_SEQUENCE),
+            Self::ExhaustedAsNumbers(_) => kind(ProblemCode::Exhausted, hint::WIDEN_EXHAUSTED),
+            Self::MixedAutoCreate => kind(ProblemCode::UnknownSequence, hint::CREATE_SEPARATELY),
+            Self::RecreatedWider { .. } => kind(ProblemCode::Retired, hint::RECREATE_THEN_WIDEN),
             Self::UnsafePurge(error) => kind(ProblemCode::InvalidBody, error.hint()),
             Self::At { error, .. } => error.kind(),
-            Self::Starting | Self::NoCluster | Self::Initializing(_) => kind(
-                ProblemCode::Starting,
-                "use another node, or retry when GET /readyz returns 200",
-            ),
+            Self::Starting | Self::NoCluster | Self::Initializing(_) => {
+                kind(ProblemCode::Starting, hint::WAIT_UNTIL_READY)
+            }
             Self::HistoryConflict(_) => kind(ProblemCode::NoLeader, CONFLICT_ADVICE),
             Self::Submit(error) => submit_kind(*error),
             Self::Read(error) => read_kind(error),
             Self::LeaderTransfer(error) => cluster::leader_transfer_kind(error),
             Self::Members(error) => cluster::members_kind(error),
             Self::Level(error) => cluster::level_kind(error),
-            Self::OlderNode(_) => cluster::older_node_kind(),
-            Self::Unauthenticated => auth::unauthenticated(),
-            Self::Denied { .. } => auth::denied(),
-            Self::Quota(error) => auth::quota(error),
-            Self::NoAdmin => auth::no_admin(),
+            Self::OlderNode(_) => kind(ProblemCode::OlderNode, hint::MATCH_VERSION),
+            Self::Unauthenticated => kind(ProblemCode::Unauthenticated, hint::USE_CURRENT_TOKEN),
+            Self::Denied { .. } => kind(ProblemCode::Denied, hint::USE_SCOPED_TOKEN),
+            Self::Quota(QuotaError::Keys) => kind(ProblemCode::Quota, hint::USE_FEWER_KEYS),
+            Self::Quota(QuotaError::Lease { .. }) => kind(ProblemCode::Quota, hint::FIT_QUOTA),
+            Self::Quota(_) => kind(ProblemCode::Quota, hint::WAIT_FOR_QUOTA),
+            Self::NoAdmin => kind(
+                ProblemCode::Denied,
+                "start every node with the same --admin-token-file",
+            ),
         }
     }
 }
@@ -199,31 +206,21 @@ pub(crate) fn overloaded() -> Kind {
 }
 
 fn no_leader() -> Kind {
-    kind(
-        ProblemCode::NoLeader,
-        "retry; if the error persists, check with GET /v1/cluster that a majority of the voters is \
-         running and reachable",
-    )
+    kind(ProblemCode::NoLeader, hint::CHECK_QUORUM)
 }
 
 fn submit_kind(error: SubmitError) -> Kind {
-    const LEASE_AGAIN: &str = "retry with the same Idempotency-Key, if any; a lease without one may leave a gap, but \
-         never a duplicate";
     match error {
         SubmitError::Overloaded | SubmitError::ExpiredInQueue => overloaded(),
         SubmitError::NoLeader => no_leader(),
-        SubmitError::DiskFull => kind(
-            ProblemCode::DiskFull,
-            "free disk space on the nodes, and leases resume automatically; GET /v1/cluster shows \
-             which disks are full",
-        ),
+        SubmitError::DiskFull => kind(ProblemCode::DiskFull, hint::FREE_DISK_SPACE),
         SubmitError::DiskStuck => kind(
             ProblemCode::DiskStuck,
             "retry on another node, and check this node's disk",
         ),
         SubmitError::Stopping => kind(ProblemCode::Draining, "retry on another node"),
-        SubmitError::TimedOut => kind(ProblemCode::TimedOut, LEASE_AGAIN),
-        SubmitError::LeaderLost => kind(ProblemCode::LeaderLost, LEASE_AGAIN),
+        SubmitError::TimedOut => kind(ProblemCode::TimedOut, hint::RETRY_WITH_KEY),
+        SubmitError::LeaderLost => kind(ProblemCode::LeaderLost, hint::RETRY_WITH_KEY),
     }
 }
 

@@ -16,6 +16,7 @@ use crate::consensus::{
 };
 use crate::service::quota::QuotaError;
 use crate::table::{FeatureLevel, FixedSetting, GrantParts, Refusal, UnsupportedLevel};
+use crate::types::Incarnation;
 
 const GOLDEN_PATH: &str = "src/frontend/http/error/responses.txt";
 
@@ -178,6 +179,48 @@ async fn every_error_response_matches_the_golden_file() {
         assert_eq!(line, expected);
     }
     assert_eq!(text.lines().count(), golden.lines().count());
+}
+
+#[tokio::test]
+async fn facts_are_sent_as_fields_and_in_the_text() {
+    let (limit, wait) = (NonZeroU32::MIN, Duration::from_secs(1));
+    let too_large = || {
+        ServiceError::from(QuotaError::Lease {
+            requested: 7,
+            limit: 5,
+        })
+    };
+    let too_fast = QuotaError::Ids {
+        limit: limit.into(),
+        wait,
+    };
+    let incarnation = Incarnation::from_bits(1);
+    for (error, fields) in [
+        (too_large(), r#"{"lease_max":5}"#),
+        (too_large().at(Some(1)), r#"{"lease_max":5}"#),
+        (too_fast.into(), r#"{"ids_per_second":1}"#),
+        (QuotaError::Requests { limit, wait }.into(), "{}"),
+        (ServiceError::NoCluster, r#"{"waiting_for_cluster":true}"#),
+        (ServiceError::Starting, "{}"),
+        (ServiceError::Initializing(incarnation), "{}"),
+    ] {
+        let body = ApiError::from(error).into_response().into_body();
+        let body = axum::body::to_bytes(body, usize::MAX).await.unwrap();
+        let sent: ProblemFacts = serde_json::from_slice(&body).unwrap();
+        let problem: Problem = serde_json::from_slice(&body).unwrap();
+
+        assert_eq!(serde_json::to_string(&sent).unwrap(), fields);
+        assert_eq!(ProblemFacts::default().or_parse(&problem), sent);
+    }
+}
+
+#[test]
+fn no_session_hint_names_a_route() {
+    for Kind { code, hint } in all_errors().map(|error| error.kind()) {
+        let hint = hint::for_session(code, hint);
+
+        assert!(!hint.contains(" /"), "{hint}");
+    }
 }
 
 #[test]

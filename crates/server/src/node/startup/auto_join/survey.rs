@@ -4,12 +4,11 @@
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use highwater_client::{Client, ClientError, SetbackReason};
 use highwater_common::secrets::TokenSecret;
-use highwater_common::wire::{ClusterBody, ProblemCode};
+use highwater_common::wire::{ClusterBody, ProblemCode, ProblemFacts};
 
 use crate::config::JoinConfig;
 use crate::node::startup::JoinError;
 use crate::node::startup::join::client;
-use crate::service::ServiceError;
 
 /// What one `--join` node reports about itself.
 #[derive(Debug)]
@@ -35,7 +34,8 @@ pub(in crate::node::startup) struct Target {
 
 impl Target {
     async fn query(&self) -> Report {
-        let error = match self.client.cluster().await {
+        let mut facts = ProblemFacts::default();
+        let error = match self.client.cluster_with_facts(&mut facts).await {
             Ok(status) => return Report::Member(Box::new(status)),
             Err(error) => error,
         };
@@ -48,7 +48,7 @@ impl Target {
                 Report::Unreachable(last.to_string())
             }
             SetbackReason::Problem(problem) if problem.code == ProblemCode::Starting.name() => {
-                if problem.detail == ServiceError::NoCluster.to_string() {
+                if facts.or_parse(problem).waiting_for_cluster {
                     return Report::Vacant;
                 }
                 Report::Starting(problem.detail.clone())

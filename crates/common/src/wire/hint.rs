@@ -1,0 +1,251 @@
+//! The hints whose wording depends on the audience: HTTP, the command line, or Redis and SQL.
+//!
+//! A node sends the HTTP wording, and the command line looks up its own by the whole text. After
+//! rewording a hint, keep the released wording in a row named `_`. `NAME` stands for the sequence.
+
+use super::ProblemCode;
+
+/// Defines a constant with the HTTP wording of each hint, and a table of (HTTP, command line)
+/// wordings for each group. The two differ only in the part `[http => command line]`.
+macro_rules! hints {
+    ($($table:ident {
+        $($name:tt = $($start:literal)? [$http:literal => $cli:literal] $($end:literal)?;)+
+    })+) => {$(
+        $(#[doc = concat!($($start,)? $http $(, $end)?)]
+        pub const $name: &str = concat!($($start,)? $http $(, $end)?);)+
+
+        const $table: &[(&str, &str)] = &[$(
+            (concat!($($start,)? $http $(, $end)?), concat!($($start,)? $cli $(, $end)?)),
+        )+];
+    )+};
+}
+
+hints! {
+    // Hints that name a route.
+    ROUTES {
+        CREATE_SEQUENCE = "check the name, or create the sequence with "
+            ["PUT /v1/sequences/NAME" => "`highwater sequence create NAME`"];
+        CREATE_SEPARATELY =
+            "lease from this sequence in a separate request first, or create it with "
+            ["PUT /v1/sequences/NAME" => "`highwater sequence create NAME`"];
+        COMPARE_SETTINGS = "compare the settings with "
+            ["GET /v1/sequences/NAME" => "`highwater sequence show NAME`"] ", or use another name";
+        SHOW_MARK = ["GET /v1/sequences/NAME" => "`highwater sequence show NAME`"]
+            " shows the high-water mark";
+        RECREATE = "use another sequence, or recreate this one with "
+            ["PUT /v1/sequences/NAME" => "`highwater sequence create NAME`"];
+        RECREATE_THEN_WIDEN = "create it with that max_value, and then raise max_value with "
+            ["PATCH /v1/sequences/NAME" => "`highwater sequence alter NAME --max-value N`"]
+            ", which skips the ids that the old cluster may have granted";
+        OMIT_SETTING = "omit this setting, or create a new sequence with "
+            ["PUT /v1/sequences/NAME" => "`highwater sequence create`"];
+        RAISE_MAX_LEASE = "lease fewer ids, or raise max_lease with "
+            ["PATCH /v1/sequences/NAME" => "`highwater sequence alter NAME --max-lease N`"];
+        RAISE_MAX_VALUE = "raise max_value with "
+            ["PATCH /v1/sequences/NAME" => "`highwater sequence alter NAME --max-value N`"];
+        LEASE_FEWER = "lease fewer ids, or raise max_value with "
+            ["PATCH /v1/sequences/NAME" => "`highwater sequence alter NAME --max-value N`"];
+        ADVANCE_LESS = "advance to max_value or less, or first raise max_value with "
+            ["PATCH /v1/sequences/NAME" => "`highwater sequence alter NAME --max-value N`"];
+        REPLACE_SEQUENCE = "max_value cannot be raised above 2^64 - 1; create a new sequence with "
+            ["PUT /v1/sequences/NAME" => "`highwater sequence create`"];
+        WIDEN_EXHAUSTED =
+            "if all clients accept ids as JSON strings, raise max_value past 2^53 - 1 with "
+            ["PATCH /v1/sequences/NAME?allow_string_ids=true"
+            => "`highwater sequence alter NAME --column int8 --allow-string-ids`"];
+        FINISH_RESTORE = "use a larger max_value; if the name has no floor, you can instead use "
+            ["POST /v1/cluster/finish-restore" => "`highwater cluster finish-restore`"]
+            " and then import its last id";
+        LIST_TOKENS = ["GET /v1/tokens" => "`highwater token list`"] " lists the tokens";
+        USE_TOKEN_NAME = "use the token's name in the path, not its secret; "
+            ["GET /v1/tokens" => "`highwater token list`"] " lists the names";
+        USE_CURRENT_TOKEN = "use a current token of this cluster; an admin can check with "
+            ["GET /v1/tokens" => "`highwater token list`"];
+        USE_SCOPED_TOKEN = "use a token that has this scope; an admin can create one with "
+            ["PUT /v1/tokens/NAME" => "`highwater token create --scope`"];
+        ROTATE_TOKEN = "use another name, or rotate it with "
+            ["PUT /v1/tokens/NAME" => "`highwater token rotate`"];
+        REVOKE_TOKEN = "revoke an unused token with "
+            ["DELETE /v1/tokens/NAME" => "`highwater token revoke`"];
+        RAISE_SEQUENCE_LIMIT = "use an existing sequence, or have an admin raise the limit with "
+            ["PUT /v1/tokens/NAME/sequence-limit" => "`highwater token sequence-limit`"];
+        WAIT_FOR_QUOTA = "retry after a pause, or have an admin raise the limit of the token ("
+            ["GET /v1/tokens" => "`highwater token list`"] ") or the node's --quota";
+        FIT_QUOTA = "lease fewer ids, or have an admin raise the limit of the token ("
+            ["GET /v1/tokens" => "`highwater token list`"] ") or the node's --quota";
+        WAIT_UNTIL_READY = "use another node, or retry "
+            ["when GET /readyz returns 200" => "after `highwater wait --ready`"];
+        CHECK_QUORUM = "retry; if the error persists, check with "
+            ["GET /v1/cluster" => "`highwater cluster status`"]
+            " that a majority of the voters is running and reachable";
+        FREE_DISK_SPACE = "free disk space on the nodes, and leases resume automatically; "
+            ["GET /v1/cluster" => "`highwater cluster status`"] " shows which disks are full";
+        LIST_VOTERS = ["GET /v1/cluster" => "`highwater cluster status`"] " lists the voters";
+        LIST_MEMBERS = ["GET /v1/cluster/members" => "`highwater member list`"]
+            " lists the members";
+        CHECK_LEADER = "check the current leader with "
+            ["GET /v1/cluster" => "`highwater cluster status`"];
+        LEADER_UNCHANGED = "the leader is unchanged; retry when "
+            ["GET /v1/cluster" => "`highwater cluster status`"] " shows another healthy voter";
+        WAIT_FOR_VOTER = "retry when " ["GET /v1/cluster" => "`highwater cluster status`"]
+            " shows another healthy voter";
+        WAIT_FOR_CATCH_UP = "retry when the node has caught up; "
+            ["GET /v1/cluster" => "`highwater cluster status`"] " shows its lag";
+        START_VOTERS = "start or replace the unreachable voters first; "
+            ["GET /v1/cluster" => "`highwater cluster status`"] " shows them";
+        REMOVE_NODE = "remove an unused node with "
+            ["DELETE /v1/cluster/members/ID" => "`highwater member remove ID`"];
+        FINISH_UPGRADE = "finish the upgrade, then retry; "
+            ["GET /v1/cluster" => "`highwater cluster status`"] " shows each node's version";
+        MATCH_VERSION = "run the same version as the members; "
+            ["GET /v1/cluster" => "`highwater cluster status`"] " shows it";
+        LIST_ENDPOINTS =
+            ["GET /openapi.json lists the endpoints; sequences are at /v1/sequences/NAME" => ""];
+        DESCRIBE_QUERY =
+            ["GET /openapi.json describes the query parameters of each endpoint" => ""];
+        DESCRIBE_BODY = ["GET /openapi.json describes the request body of each endpoint" => ""];
+
+        // The wordings of release 0.1.0.
+        _ = ["GET /v1/cluster/members" => "`highwater member list`"] " to see the members";
+        _ = ["GET /v1/cluster" => "`highwater cluster status`"] " to see the members";
+        _ = ["GET /v1/cluster" => "`highwater cluster status`"] " to see who leads";
+        _ = ["GET /v1/cluster" => "`highwater cluster status`"]
+            " to see which version the members run";
+        _ = ["GET /v1/tokens" => "`highwater token list`"] " to see all of them";
+        _ = "revoke one with " ["DELETE /v1/tokens/NAME" => "`highwater token revoke`"];
+        _ = "use another sequence, or create this one again with "
+            ["PUT /v1/sequences/NAME" => "`highwater sequence create NAME`"];
+        _ = "remove a node that is not needed, with "
+            ["DELETE /v1/cluster/members/ID" => "`highwater member remove ID`"];
+    }
+    // Hints that name only a header or a query parameter.
+    OPTIONS {
+        WIDEN = "to widen the sequence and permanently turn its ids into JSON strings, add "
+            ["?allow_string_ids=true" => "--allow-string-ids"];
+        RETRY_WITH_KEY = "retry with the same " ["Idempotency-Key" => "--key"]
+            ", if any; a lease without one may leave a gap, but never a duplicate";
+        USE_NEW_KEY = "use a new " ["Idempotency-Key" => "--key"]
+            " for each request, and reuse it only for retries";
+        USE_FEWER_KEYS = "retry after a pause; lease more ids in fewer requests, or omit the "
+            ["Idempotency-Key" => "--key"];
+        CORRECT_KEY = "correct or remove the " ["Idempotency-Key" => "--key"] " header";
+    }
+}
+
+/// Returns the command line's wording of a node's hint, or the hint itself if it has no other. The
+/// result is empty if the hint does not apply to the command line.
+pub fn for_cli(hint: &str) -> &str {
+    let found = ROUTES.iter().chain(OPTIONS).find(|(http, _)| *http == hint);
+    found.map_or(hint, |(_, cli)| cli)
+}
+
+/// Returns the wording for Redis, SQL and segment clients, which have no routes or headers.
+pub fn for_session(code: ProblemCode, hint: &'static str) -> &'static str {
+    match code {
+        ProblemCode::UnknownSequence => {
+            "check the name; use highwater sequence import for a counter that has issued ids, and \
+             highwater sequence create for a new one"
+        }
+        ProblemCode::TimedOut | ProblemCode::LeaderLost => {
+            "retry; a repeated lease may leave a gap, but never a duplicate"
+        }
+        ProblemCode::Exhausted | ProblemCode::AboveMaxValue => {
+            "see highwater sequence alter --help for how far the maximum can be raised"
+        }
+        ProblemCode::Retired => "use another sequence",
+        ProblemCode::Unauthenticated => "use a current token of this cluster",
+        ProblemCode::NoLeader => "retry; if the error persists, run highwater status",
+        _ if ROUTES.iter().any(|(http, _)| *http == hint) => "highwater errors explains each code",
+        _ => hint,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_audience_gets_its_own_wording() {
+        let session = |hint| for_session(ProblemCode::UnknownToken, hint);
+
+        assert_eq!(LIST_TOKENS, "GET /v1/tokens lists the tokens");
+        assert_eq!(
+            for_cli(LIST_TOKENS),
+            "`highwater token list` lists the tokens"
+        );
+        assert_eq!(session(LIST_TOKENS), "highwater errors explains each code");
+        assert_eq!(for_cli("an unknown hint"), "an unknown hint");
+        assert_eq!(session("an unknown hint"), "an unknown hint");
+    }
+
+    #[test]
+    fn hint_of_release_0_1_0_has_a_command_line_wording() {
+        assert_eq!(
+            for_cli("GET /v1/cluster to see who leads"),
+            "`highwater cluster status` to see who leads"
+        );
+    }
+
+    // The command line of release 0.2.0 replaces these parts with commands and flags. It offers
+    // widening if the hint contains `allow_string_ids`, and omits a hint with `/openapi.json`.
+    #[test]
+    fn hints_keep_the_parts_that_release_0_2_0_reads() {
+        for (hint, part) in [
+            (CREATE_SEQUENCE, "PUT /v1/sequences/NAME"),
+            (CREATE_SEPARATELY, "PUT /v1/sequences/NAME"),
+            (COMPARE_SETTINGS, "GET /v1/sequences/NAME"),
+            (SHOW_MARK, "GET /v1/sequences/NAME"),
+            (RECREATE, "PUT /v1/sequences/NAME"),
+            (
+                RECREATE_THEN_WIDEN,
+                "max_value with PATCH /v1/sequences/NAME",
+            ),
+            (OMIT_SETTING, "a new sequence with PUT /v1/sequences/NAME"),
+            (RAISE_MAX_LEASE, "max_lease with PATCH /v1/sequences/NAME"),
+            (RAISE_MAX_VALUE, "max_value with PATCH /v1/sequences/NAME"),
+            (LEASE_FEWER, "max_value with PATCH /v1/sequences/NAME"),
+            (ADVANCE_LESS, "max_value with PATCH /v1/sequences/NAME"),
+            (
+                REPLACE_SEQUENCE,
+                "a new sequence with PUT /v1/sequences/NAME",
+            ),
+            (
+                WIDEN_EXHAUSTED,
+                "PATCH /v1/sequences/NAME?allow_string_ids=true",
+            ),
+            (FINISH_RESTORE, "POST /v1/cluster/finish-restore"),
+            (LIST_TOKENS, "GET /v1/tokens"),
+            (USE_TOKEN_NAME, "GET /v1/tokens"),
+            (USE_CURRENT_TOKEN, "GET /v1/tokens"),
+            (USE_SCOPED_TOKEN, "PUT /v1/tokens/NAME"),
+            (ROTATE_TOKEN, "rotate it with PUT /v1/tokens/NAME"),
+            (REVOKE_TOKEN, "DELETE /v1/tokens/NAME"),
+            (RAISE_SEQUENCE_LIMIT, "PUT /v1/tokens/NAME/sequence-limit"),
+            (WAIT_FOR_QUOTA, "GET /v1/tokens"),
+            (FIT_QUOTA, "GET /v1/tokens"),
+            (WAIT_UNTIL_READY, "when GET /readyz returns 200"),
+            (CHECK_QUORUM, "GET /v1/cluster"),
+            (FREE_DISK_SPACE, "GET /v1/cluster"),
+            (LIST_VOTERS, "GET /v1/cluster"),
+            (LIST_MEMBERS, "GET /v1/cluster/members"),
+            (CHECK_LEADER, "GET /v1/cluster"),
+            (LEADER_UNCHANGED, "GET /v1/cluster"),
+            (WAIT_FOR_VOTER, "GET /v1/cluster"),
+            (WAIT_FOR_CATCH_UP, "GET /v1/cluster"),
+            (START_VOTERS, "GET /v1/cluster"),
+            (REMOVE_NODE, "DELETE /v1/cluster/members/ID"),
+            (FINISH_UPGRADE, "GET /v1/cluster"),
+            (MATCH_VERSION, "GET /v1/cluster"),
+            (LIST_ENDPOINTS, "/openapi.json"),
+            (DESCRIBE_QUERY, "/openapi.json"),
+            (DESCRIBE_BODY, "/openapi.json"),
+            (WIDEN, "?allow_string_ids=true"),
+            (RETRY_WITH_KEY, "Idempotency-Key"),
+            (USE_NEW_KEY, "Idempotency-Key"),
+            (USE_FEWER_KEYS, "Idempotency-Key"),
+            (CORRECT_KEY, "Idempotency-Key"),
+        ] {
+            assert!(hint.contains(part), "{hint:?} lacks {part:?}");
+        }
+    }
+}
