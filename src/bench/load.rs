@@ -182,14 +182,14 @@ impl Run {
             let Some(answer) = source.take().await else {
                 return;
             };
-            let answered = (due.elapsed(), answer);
-            last = answered.1.as_ref().map_or(last, |range| Some(range.last()));
+            let latency = due.elapsed();
+            last = answer.as_ref().map_or(last, |range| Some(range.last()));
             let request = Request {
                 due,
                 sent_at,
                 floor,
             };
-            self.tally().record_response(request, answered);
+            self.tally().record_response(request, latency, answer);
         }
     }
 

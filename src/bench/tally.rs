@@ -85,7 +85,8 @@ impl Tally {
     pub(super) fn record_response(
         &mut self,
         request: Request,
-        (latency, response): (Duration, Result<Range, ClientError>),
+        latency: Duration,
+        response: Result<Range, ClientError>,
     ) {
         let Request {
             due,

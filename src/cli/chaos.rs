@@ -100,7 +100,7 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
         runtime.block_on(run_target(&target_plan(args), &log))
     };
     let (verdict, text) = (result.summary.verdict, text(&result));
-    report_result(result, (verdict, text), output)
+    report_result(result, verdict, text, output)
 }
 
 fn plan(args: Args) -> Result<ChaosPlan, CliError> {

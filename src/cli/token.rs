@@ -226,7 +226,7 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
                 expires_in_seconds: None,
                 overlap_seconds: Some(overlap.as_secs()),
             };
-            issue_secret(&connect.client()?, (&name, request), &secret, output)?;
+            issue_secret(&connect.client()?, &name, request, &secret, output)?;
         }
         TokenCommand::SequenceLimit {
             name,
@@ -274,19 +274,16 @@ fn create(args: CreateArgs, output: &Output) -> Result<(), CliError> {
         expires_in_seconds: None,
         overlap_seconds: None,
     };
-    issue_secret(
-        &args.connect.client()?,
-        (&name, request),
-        &args.secret,
-        output,
-    )
+    let client = args.connect.client()?;
+    issue_secret(&client, &name, request, &args.secret, output)
 }
 
 /// Generates a secret, registers its hash with the cluster, and prints the secret or writes it to a
 /// file.
 fn issue_secret(
     client: &Client,
-    (name, request): (&TokenName, PutTokenBody),
+    name: &TokenName,
+    request: PutTokenBody,
     args: &SecretArgs,
     output: &Output,
 ) -> Result<(), CliError> {

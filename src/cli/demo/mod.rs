@@ -103,7 +103,7 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
         None => runtime.block_on(run_demo(&plan, console, Some((&log, interval)))),
     };
     let (verdict, text) = (result.summary.verdict, summary::text(&result));
-    report_result(result, (verdict, text), output)
+    report_result(result, verdict, text, output)
 }
 
 /// Displays the run and forwards key presses to it until it ends.
@@ -132,7 +132,8 @@ fn event_loop(mut screen: Screen, remote: &mut Remote) -> io::Result<()> {
 /// Prints the result of a run and maps its verdict to an exit code.
 pub(super) fn report_result<S: Serialize>(
     result: RunResult<S>,
-    (verdict, text): (RunVerdict, String),
+    verdict: RunVerdict,
+    text: String,
     output: &Output,
 ) -> Result<Exit, CliError> {
     if let Some(kept) = &result.kept_directory {

@@ -50,9 +50,9 @@ impl Advice {
 
     fn at(backup: &Backup, age: Option<Duration>) -> Self {
         let rows = backup.table.iter().map(|(name, sequence)| {
-            let suggested_advance = suggested(backup, (name, &sequence), age.unwrap_or_default());
+            let suggested_advance = suggested(backup, name, &sequence, age.unwrap_or_default());
             AdviceRow {
-                row: Row::of((name, &sequence), sequence.high),
+                row: Row::of(name, &sequence, sequence.high),
                 suggested_advance,
             }
         });
@@ -115,7 +115,7 @@ impl Advice {
 }
 
 /// Returns the larger of the rate estimate and a percentage of the remaining ids.
-fn suggested(backup: &Backup, (name, sequence): (&SequenceName, &Sequence), age: Duration) -> u64 {
+fn suggested(backup: &Backup, name: &SequenceName, sequence: &Sequence, age: Duration) -> u64 {
     let percent = Skip::Percent.distance(&sequence.settings, sequence.high);
     rate_estimate(backup, name, age).max(percent)
 }

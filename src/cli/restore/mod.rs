@@ -301,7 +301,7 @@ const HEADING: [&str; 4] = ["SEQUENCE", "LAST IN BACKUP", "NEXT", "RETIRED"];
 
 impl Row {
     /// Builds the row for a sequence whose high-water mark in the backup is `high`.
-    fn of((name, sequence): (&SequenceName, &Sequence), high: Option<u64>) -> Self {
+    fn of(name: &SequenceName, sequence: &Sequence, high: Option<u64>) -> Self {
         let settings = &sequence.settings;
         let number = |value| Number::new(value, settings.id_form());
         Self {
@@ -327,7 +327,7 @@ impl Report {
     fn new(args: &Args, backup: &Backup, restored: &RestoreSummary, raise: &RaisePolicy) -> Self {
         let row = |(name, sequence)| {
             let before = backup.table.get(name).and_then(|before| before.high);
-            Row::of((name, &sequence), before)
+            Row::of(name, &sequence, before)
         };
         Self {
             cluster: restored.cluster.to_string(),

@@ -69,7 +69,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, dashboard: &Dashboard, colours: Colour
     ];
     let [top, members, sequences, charts, events, bottom] = Layout::vertical(heights).areas(area);
     frame.render_widget(fit::paragraph(summary, area.width), top);
-    draw_members(frame, members, (&sample.cluster, dashboard), colours);
+    draw_members(frame, members, &sample.cluster, dashboard, colours);
     draw_sequences(frame, sequences, &sample.sequences, colours);
     draw_charts(frame, charts, &dashboard.loads);
     let lines = dashboard
@@ -97,7 +97,8 @@ fn draw_section(
 fn draw_members(
     frame: &mut Frame<'_>,
     area: Rect,
-    (cluster, dashboard): (&ClusterBody, &Dashboard),
+    cluster: &ClusterBody,
+    dashboard: &Dashboard,
     colours: Colours,
 ) {
     let ms = |ms: Option<f64>| or_dash(ms.map(|ms| format!("{ms:.1} ms")));
