@@ -3,6 +3,8 @@
 //! `highwater demo`, `highwater chaos` and the tests use this crate. Applications use its public part
 //! as `highwater::chaos`.
 
+#[expect(missing_docs, reason = "used only by the `highwater` command")]
+mod chaos;
 mod clock;
 mod cluster;
 mod connection;
@@ -18,8 +20,6 @@ mod process;
 mod protocols;
 mod proxy;
 mod recorder;
-#[expect(missing_docs, reason = "used only by the `highwater` command")]
-mod run;
 mod signals;
 #[expect(missing_docs, reason = "used only by the `highwater` command")]
 mod summary;
@@ -39,11 +39,11 @@ pub use proxy::{Link, Proxy};
 pub use recorder::{Progress, Recorder};
 pub use worker::Worker;
 
-pub use demo::{DemoInjection, DemoPlan, run_demo, view as demo_view};
-pub use protocols::Protocol;
-pub use run::{
+pub use chaos::{
     ChaosInjection, ChaosPlan, ChaosSummary, Kind, Need, RunPaths, Schedule, SkippedKind,
     TargetPlan, run_chaos, run_target,
 };
+pub use demo::{DemoInjection, DemoPlan, run_demo, view as demo_view};
+pub use protocols::Protocol;
 pub use signals::interrupted;
 pub use summary::{RunResult, RunVerdict, Summary};
