@@ -126,7 +126,7 @@ async fn cluster_grows_and_shrinks_while_nodes_are_killed() {
     let seed = setting("MEMBER_SEED").unwrap_or(SEED);
     let mut chance = StdRng::seed_from_u64(seed);
     let mut fixture = TestCluster::new().await;
-    let mut watched = RecordedLoad::at_each(&fixture, 1);
+    let watched = RecordedLoad::at_each(&fixture, 1);
 
     for round in 0..setting("MEMBER_ROUNDS").unwrap_or(ROUNDS) {
         eprintln!(
@@ -144,7 +144,7 @@ async fn cluster_grows_and_shrinks_while_nodes_are_killed() {
                     members.promote(node).await
                 })
                 .await;
-            watched.add(format!("at-{node}"), (node, &[fixture.url(node)]));
+            watched.add(format!("at-{node}"), node, &[fixture.url(node)]);
         }
         fixture.all_ready().await;
         for _ in 0..2 {

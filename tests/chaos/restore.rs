@@ -53,7 +53,7 @@ async fn wait_for_node(data_dir: &Path) -> (Child, String) {
 #[tokio::test]
 async fn restored_cluster_grants_no_duplicates() {
     let mut fixture = TestCluster::new().await;
-    let mut watched = RecordedLoad::at_each(&fixture, 2);
+    let watched = RecordedLoad::at_each(&fixture, 2);
     watched.wait_until_granted(200).await;
     let file = fixture.directory.path().join("p.backup");
     let data_dir = fixture.directory.path().join("restored");
@@ -72,7 +72,7 @@ async fn restored_cluster_grants_no_duplicates() {
     run(&[&["restore", file, "--data-dir", target], &choices[..]].concat()).await;
     let (_node, url) = wait_for_node(&data_dir).await;
     for number in 0..4 {
-        watched.add(format!("after-{number}"), (1, std::slice::from_ref(&url)));
+        watched.add(format!("after-{number}"), 1, std::slice::from_ref(&url));
     }
     watched.wait_until_granted(400).await;
     watched.stop_workers().await;

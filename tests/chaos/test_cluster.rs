@@ -213,10 +213,10 @@ impl RecordedLoad {
     /// Starts `workers` workers per node. Each sends requests only to its own node.
     pub(crate) fn at_each(fixture: &TestCluster, workers: usize) -> Self {
         let urls = fixture.cluster.urls();
-        let mut load = Self::new(fixture.directory.path(), &p());
+        let load = Self::new(fixture.directory.path(), &p());
         for (id, url) in (1..).zip(urls.chunks(1)) {
             for number in 0..workers {
-                load.add(format!("{id}.{number}"), (id, url));
+                load.add(format!("{id}.{number}"), id, url);
             }
         }
         load
@@ -225,8 +225,7 @@ impl RecordedLoad {
     /// Leases one value at `node`, retrying until it succeeds.
     pub(crate) async fn lease_at(&self, fixture: &TestCluster, node: u64) {
         let name = format!("once-{node}");
-        let nodes = (node, &[fixture.url(node)][..]);
-        let worker = self.worker(name, nodes);
+        let worker = self.worker(name, node, &[fixture.url(node)]);
         let deadline = Instant::now() + WAIT_TIMEOUT;
         while let Err(error) = worker.lease(RangeCount::ONE).await {
             if deadline < Instant::now() {
@@ -237,7 +236,7 @@ impl RecordedLoad {
     }
 
     /// Stops the workers and checks all guarantees.
-    pub(crate) async fn stop_and_check(mut self, fixture: &TestCluster) -> RecordedHistory {
+    pub(crate) async fn stop_and_check(self, fixture: &TestCluster) -> RecordedHistory {
         self.stop_workers().await;
         let seen = self.check(fixture.high().await).await;
         fixture.wait_for_convergence().await;
@@ -246,7 +245,7 @@ impl RecordedLoad {
 
     /// Checks the history against all guarantees, given the final high-water mark.
     pub(crate) async fn check(self, high: u64) -> RecordedHistory {
-        let path = self.path.clone();
+        let path = self.run.path.clone();
         self.finish(Some(high)).await;
         let file = std::fs::File::open(path).unwrap();
         let lines = read_history(std::io::BufReader::new(file));

@@ -87,9 +87,9 @@ async fn new_feature_is_rejected_until_all_nodes_are_upgraded() {
     wait_until_levels_reported(&urls[0]).await;
     let (_, known) = levels(&urls[0]).await;
     eprintln!("feature levels before: {known:?}");
-    let mut watched = RecordedLoad::at_each(&fixture, 0);
+    let watched = RecordedLoad::at_each(&fixture, 0);
     for number in 0..WORKERS {
-        watched.add(format!("w{number}"), (1, &urls));
+        watched.add(format!("w{number}"), 1, &urls);
     }
     watched.wait_until_granted(100).await;
 

@@ -142,4 +142,9 @@ impl HarnessError {
             source,
         }
     }
+
+    /// Returns a function that wraps a client's error in [`Self::Call`].
+    pub(crate) fn call(step: &'static str) -> impl FnOnce(ClientError) -> Self {
+        move |source| Self::Call { step, source }
+    }
 }

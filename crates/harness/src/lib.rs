@@ -19,7 +19,9 @@ mod preload;
 mod process;
 mod protocols;
 mod proxy;
+mod recorded_run;
 mod recorder;
+mod runner;
 mod signals;
 #[expect(missing_docs, reason = "used only by the `highwater` command")]
 mod summary;
@@ -40,10 +42,12 @@ pub use recorder::{Progress, Recorder};
 pub use worker::Worker;
 
 pub use chaos::{
-    ChaosInjection, ChaosPlan, ChaosSummary, Kind, Need, RunPaths, Schedule, SkippedKind,
-    TargetPlan, run_chaos, run_target,
+    ChaosInjection, ChaosPlan, ChaosSummary, Kind, Need, Schedule, SkippedKind, TargetPlan,
+    run_chaos, run_target,
 };
 pub use demo::{DemoInjection, DemoPlan, run_demo, view as demo_view};
 pub use protocols::Protocol;
+pub use recorded_run::RecordedRun;
+pub use runner::RunPaths;
 pub use signals::interrupted;
 pub use summary::{RunResult, RunVerdict, Summary};

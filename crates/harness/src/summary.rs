@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use highwater_history::Report;
 use serde::Serialize;
@@ -63,4 +64,26 @@ pub struct RunResult<S> {
     pub failure: Option<HarnessError>,
     /// The directory with data, logs and history, if it was kept.
     pub kept_directory: Option<PathBuf>,
+}
+
+impl RunResult<RunVerdict> {
+    /// Returns a count of the report, or 0 if there is no report.
+    pub(crate) fn count(&self, of: fn(&Report) -> u64) -> u64 {
+        self.report.as_ref().map_or(0, of)
+    }
+
+    /// Replaces the verdict with a full summary.
+    pub(crate) fn with_summary<S>(self, summary: S) -> RunResult<S> {
+        RunResult {
+            summary,
+            report: self.report,
+            failure: self.failure,
+            kept_directory: self.kept_directory,
+        }
+    }
+}
+
+/// Converts a duration to seconds with one decimal place.
+pub(crate) fn rounded_seconds(time: Duration) -> f64 {
+    (time.as_secs_f64() * 10.0).round() / 10.0
 }

@@ -236,7 +236,7 @@ fn is_malformed_response(error: &ClientError) -> bool {
     matches!(error, ClientError::Unknown { last, .. } if matches!(last.reason, SetbackReason::Foreign { .. }))
 }
 
-fn granted(grant: &Grant) -> LeaseOutcome {
+pub(crate) fn granted(grant: &Grant) -> LeaseOutcome {
     LeaseOutcome::Granted {
         first: grant.first(),
         last: grant.last(),

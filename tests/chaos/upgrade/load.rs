@@ -4,46 +4,28 @@ use highwater::chaos::monotonic_ns;
 use highwater::client::{Client, IdempotencyKey};
 use highwater::history::{LeaseOutcome, Line, Operation};
 use highwater::{RangeCount, SequenceName};
-use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
+use highwater_harness::RecordedRun;
 
 pub(super) const PLAIN: &str = "plain";
 pub(super) const CACHED: &str = "cached";
 
-pub(super) struct Load {
-    stop: CancellationToken,
-    workers: JoinSet<Vec<Line>>,
-}
-
-impl Load {
-    /// Starts two workers per sequence. One of them sends each lease twice under an idempotency
-    /// key.
-    pub(super) fn start(client: &Client) -> Self {
-        let (stop, mut workers) = (CancellationToken::new(), JoinSet::new());
-        for sequence in [PLAIN, CACHED] {
-            for keyed in [false, true] {
-                let (client, stop) = (client.clone(), stop.clone());
-                workers.spawn(async move {
-                    let sequence = sequence.parse().unwrap();
-                    let mut lines = Vec::new();
-                    while !stop.is_cancelled() {
-                        let key = keyed.then(IdempotencyKey::random);
-                        lines.push(lease(&client, &sequence, key.as_ref()).await);
-                        if keyed {
-                            lines.push(lease(&client, &sequence, key.as_ref()).await);
-                        }
+/// Starts two workers per sequence. One of them sends each lease twice under an idempotency key.
+pub(super) fn start_workers(run: &RecordedRun, client: &Client) {
+    for sequence in [PLAIN, CACHED] {
+        for (keyed, attempts) in [(false, 1), (true, 2)] {
+            let (client, stop, lines) = (client.clone(), run.stop_token(), run.lines.clone());
+            run.spawn(async move {
+                let sequence = sequence.parse().unwrap();
+                while !stop.is_cancelled() {
+                    let key = keyed.then(IdempotencyKey::random);
+                    for _ in 0..attempts {
+                        let line = lease(&client, &sequence, key.as_ref()).await;
+                        lines.send(line).await.unwrap();
                     }
-                    lines
-                });
-            }
+                }
+                Ok(())
+            });
         }
-        Self { stop, workers }
-    }
-
-    /// Stops the workers and returns their history.
-    pub(super) async fn stop(self) -> Vec<Line> {
-        self.stop.cancel();
-        self.workers.join_all().await.concat()
     }
 }
 

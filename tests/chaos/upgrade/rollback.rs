@@ -7,14 +7,15 @@ use std::time::Instant;
 
 use highwater::chaos::{ClusterSize, LocalCluster, Program};
 use highwater::client::{Client, IdempotencyKey, Run, Spread};
-use highwater::history::{Checker, GapRule, Line, Source, Verdict};
+use highwater::history::{GapRule, Verdict};
 use highwater::wire::{AlterBody, ImportBody};
 use highwater::{RangeCount, SequenceName, TokenSecret};
+use highwater_harness::RecordedRun;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::load::{CACHED, Load, PLAIN, lease};
+use super::load::{CACHED, PLAIN, lease, start_workers};
 use super::older;
 use crate::support::settings::program;
 use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
@@ -180,18 +181,20 @@ async fn upgrade_and_roll_back(old_options: &[&str]) {
     let worker = client(&fixture, create_token(&admin, "worker", "lease:*").await);
     let sequences: [SequenceName; 2] = [PLAIN, CACHED].map(|name| name.parse().unwrap());
     let first_key = IdempotencyKey::random();
-    let mut history = Vec::new();
+    let history = fixture.directory.path().join("history.ndjson");
+    let run = RecordedRun::start(&history, |_| ()).unwrap();
     for (sequence, cache) in sequences.iter().zip([0, 200]) {
         let settings = body(json!({"cache": cache}));
         admin.create_sequence(sequence, &settings).await.unwrap();
-        history.push(lease(&worker, sequence, Some(&first_key)).await);
+        let line = lease(&worker, sequence, Some(&first_key)).await;
+        run.lines.send(line).await.unwrap();
     }
 
     for (direction, version) in [("upgrade", new), ("rollback", old)] {
         configure(&mut fixture, version);
         for node in 1..=3 {
             eprintln!("{direction} of node {node}");
-            let load = Load::start(&worker);
+            start_workers(&run, &worker);
             let exits = fixture
                 .cluster
                 .terminate(&[node], WAIT_TIMEOUT)
@@ -209,9 +212,10 @@ async fn upgrade_and_roll_back(old_options: &[&str]) {
                     send_level_4_commands(&admin, &name).await;
                 }
             }
-            history.extend(load.stop().await);
+            run.stop_workers().await.unwrap();
             for sequence in &sequences {
-                history.push(lease(&worker, sequence, Some(&first_key)).await);
+                let line = lease(&worker, sequence, Some(&first_key)).await;
+                run.lines.send(line).await.unwrap();
             }
             wait_for_convergence(&admin, WAIT_TIMEOUT).await;
             // The older version's features must not raise the cluster above its level.
@@ -219,10 +223,7 @@ async fn upgrade_and_roll_back(old_options: &[&str]) {
         }
     }
 
-    let lines: Vec<String> = history.iter().map(Line::to_json).collect();
-    let history = Source::text("history", lines.join("\n"));
-    let checker = Checker::new(GapRule::Allowed).source(history);
-    let report = checker.check().unwrap();
+    let report = run.finish(GapRule::Allowed).await.unwrap();
     assert_eq!(report.verdict(), Verdict::Holds, "{report:#?}");
     assert!(0 < report.replays);
 }

@@ -16,18 +16,18 @@ impl RecordedLoad {
         workers: usize,
         directory: &Path,
     ) -> Self {
-        let mut load = Self::new(directory, sequence);
+        let load = Self::new(directory, sequence);
         for number in 0..workers {
-            load.add(format!("w{number}"), (1, &cluster.urls()));
+            load.add(format!("w{number}"), 1, &cluster.urls());
         }
         load
     }
 
     /// Stops the workers, and asserts that no acknowledged grant is lost, duplicated or out of
     /// order.
-    pub(crate) async fn verify(mut self, cluster: &LocalCluster) -> Report {
+    pub(crate) async fn verify(self, cluster: &LocalCluster) -> Report {
         self.stop_workers().await;
-        let last = self.worker("last".to_owned(), (1, &cluster.urls()));
+        let last = self.worker("last".to_owned(), 1, &cluster.urls());
         last.read_finally().await.unwrap();
         drop(last);
         let report = self.finish(None).await;

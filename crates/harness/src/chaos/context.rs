@@ -86,7 +86,7 @@ pub(super) struct RunContext<'a> {
     pub(super) log_sink: &'a dyn Fn(String),
     pub(super) started: Instant,
     pub(super) cluster: Mutex<LocalCluster>,
-    pub(super) workload: Workload,
+    pub(super) workload: Workload<'a>,
     pub(super) disks: FaultLibraries,
     pub(super) coverage: RefCell<Coverage>,
     pub(super) tally: RefCell<Tally>,
@@ -117,9 +117,10 @@ impl Drop for ClaimGuard<'_> {
 
 impl<'a> RunContext<'a> {
     pub(super) fn new(
-        (plan, log_sink): (&'a ChaosPlan, &'a dyn Fn(String)),
+        plan: &'a ChaosPlan,
+        log_sink: &'a dyn Fn(String),
         cluster: LocalCluster,
-        workload: Workload,
+        workload: Workload<'a>,
         disks: FaultLibraries,
     ) -> Self {
         Self {

@@ -6,8 +6,6 @@
 use std::time::Duration;
 
 use highwater_common::sequence::RangeCount;
-use highwater_history::Line;
-use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::ChaosInjection;
@@ -33,8 +31,7 @@ impl RunContext<'_> {
     /// violation if grants stop. All nodes must be running, and no other fault may be active.
     pub(super) async fn check_grants_under_latency(
         &self,
-        nodes: &NodeEndpoints,
-        lines: &mpsc::Sender<Line>,
+        nodes: &NodeEndpoints<'_>,
     ) -> Result<(), HarnessError> {
         let (link_fault, timeout) = match self.plan.injection {
             ChaosInjection::Idle => return Ok(()),
@@ -60,7 +57,7 @@ impl RunContext<'_> {
         }
         let faults = faults.join(" and ");
         self.log(format_args!("checking for grants with {faults}"));
-        match self.lease_in_turn(nodes, lines, timeout).await? {
+        match self.lease_in_turn(nodes, timeout).await? {
             None => self.log(format_args!("{LEASES} leases were granted with {faults}")),
             Some(error) => self.report_violation(
                 "I10",
@@ -74,8 +71,7 @@ impl RunContext<'_> {
     /// is granted for `timeout`.
     async fn lease_in_turn(
         &self,
-        nodes: &NodeEndpoints,
-        lines: &mpsc::Sender<Line>,
+        nodes: &NodeEndpoints<'_>,
         timeout: Duration,
     ) -> Result<Option<String>, HarnessError> {
         // The first sequence is uncached, so each of its grants needs a commit.
@@ -83,8 +79,9 @@ impl RunContext<'_> {
             return Ok(None);
         };
         let (mut granted, mut last_grant) = (0, Instant::now());
-        for at in nodes.urls.iter().cycle() {
-            let worker = nodes.worker(format!("latency-{}", at.0), at, sequence, lines)?;
+        for (node, url) in nodes.urls.iter().cycle() {
+            let name = format!("latency-{node}");
+            let worker = nodes.recorded.worker(name, *node, &[url], sequence)?;
             match worker.lease(RangeCount::ONE).await {
                 Ok(_) => (granted, last_grant) = (granted + 1, Instant::now()),
                 Err(error) if timeout < last_grant.elapsed() => return Ok(Some(error.to_string())),

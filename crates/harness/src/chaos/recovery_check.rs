@@ -6,38 +6,25 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use highwater_client::{Client, ClientBuilder, Grant};
+use highwater_client::{Client, Grant};
 use highwater_common::sequence::{RangeCount, SequenceName};
 use highwater_common::wire::MemberBody;
-use highwater_history::Line;
-use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use super::ChaosInjection;
 use super::context::{Finding, POLL_INTERVAL, RunContext};
 use crate::HarnessError;
 use crate::cluster::LocalCluster;
-use crate::demo::duplicate_of;
-use crate::worker::Worker;
+use crate::recorded_run::RecordedRun;
 
 /// Time allowed for recovery. Covers restarts, elections and a snapshot transfer on a busy machine,
 /// yet is short enough for a user to wait.
 pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The result of a completed recovery check.
-#[derive(Debug)]
-pub(super) struct Recovery {
-    /// Time from lifting the faults to the end of the check.
-    pub(super) duration: Duration,
-}
-
 impl RunContext<'_> {
     /// Lifts all faults, restarts all nodes, and checks that the cluster recovers. Runs the latency
-    /// check once the nodes are ready.
-    pub(super) async fn check_recovery(
-        &self,
-        lines: &mpsc::Sender<Line>,
-    ) -> Result<Recovery, HarnessError> {
+    /// check once the nodes are ready. Returns the time that the recovery took.
+    pub(super) async fn check_recovery(&self) -> Result<Duration, HarnessError> {
         let started = Instant::now();
         let mut cluster = self.cluster.lock().await;
         self.lift_faults(&cluster)?;
@@ -46,8 +33,10 @@ impl RunContext<'_> {
             cluster.thaw(*node)?;
         }
         cluster.start(&ids)?;
-        let urls = ids.iter().copied().zip(cluster.urls());
-        let nodes = NodeEndpoints::new(urls.collect(), Client::builder());
+        let nodes = NodeEndpoints {
+            urls: ids.iter().copied().zip(cluster.urls()).collect(),
+            recorded: self.workload.recorded,
+        };
         drop(cluster);
         self.log(format_args!(
             "all faults lifted; waiting for nodes {ids:?} to recover"
@@ -57,21 +46,20 @@ impl RunContext<'_> {
         let ready = Instant::now();
         // After a violation, latency may not be the only fault.
         if self.findings.borrow().is_empty() {
-            self.check_grants_under_latency(&nodes, lines).await?;
+            self.check_grants_under_latency(&nodes).await?;
         }
         // The latency check does not count as recovery time.
         let started = started + ready.elapsed();
         let deadline = started + RECOVERY_TIMEOUT;
-        self.workload.shutdown().await;
+        nodes.recorded.stop_workers().await?;
         let sequences = self.workload.sequences();
         let mut findings = Vec::new();
         let grant = nodes
-            .final_leases(sequences, (lines, deadline), &mut findings)
+            .final_leases(sequences, deadline, &mut findings)
             .await?;
         if let (ChaosInjection::Duplicate, Some((grant, sequence))) = (self.plan.injection, grant) {
             self.log("injecting a duplicate: recording the last grant twice");
-            // The recorder runs as long as this sender exists.
-            drop(lines.send(duplicate_of(&grant, &sequence)).await);
+            nodes.recorded.record_duplicate(&grant, &sequence).await;
         }
         let members = wait_for_convergence(&self.client().await?, deadline, &mut findings).await;
         let members: BTreeSet<u64> = members.iter().map(|member| member.id).collect();
@@ -80,14 +68,12 @@ impl RunContext<'_> {
             findings.push(Finding::new("I12", text));
         }
         nodes
-            .final_reads(sequences, (lines, deadline), &mut findings)
+            .final_reads(sequences, deadline, &mut findings)
             .await?;
         for finding in findings {
             self.report_violation(finding.invariant, finding.text);
         }
-        Ok(Recovery {
-            duration: started.elapsed(),
-        })
+        Ok(started.elapsed())
     }
 
     /// Lifts all link and disk faults.
@@ -117,42 +103,25 @@ impl RunContext<'_> {
     }
 }
 
-/// The id and URL of each node.
-pub(super) struct NodeEndpoints {
+/// The id and URL of each node, and the run that records the requests to them.
+pub(super) struct NodeEndpoints<'a> {
     pub(super) urls: Vec<(u64, String)>,
-    /// Client options for reaching the nodes, without their addresses.
-    client: ClientBuilder,
+    pub(super) recorded: &'a RecordedRun,
 }
 
-impl NodeEndpoints {
-    pub(super) fn new(urls: Vec<(u64, String)>, client: ClientBuilder) -> Self {
-        Self { urls, client }
-    }
-
-    /// Creates a worker that sends requests to this node only.
-    pub(super) fn worker(
-        &self,
-        name: String,
-        (node, url): &(u64, String),
-        sequence: &SequenceName,
-        lines: &mpsc::Sender<Line>,
-    ) -> Result<Worker, HarnessError> {
-        let client = self.client.clone().nodes([url]);
-        Worker::with_client(name, (*node, client), sequence, lines)
-    }
-
+impl NodeEndpoints<'_> {
     /// Leases from every sequence through every node, retrying until the deadline, and records the
     /// results. Returns the last grant.
     pub(super) async fn final_leases(
         &self,
         sequences: &[SequenceName],
-        (lines, deadline): (&mpsc::Sender<Line>, Instant),
+        deadline: Instant,
         findings: &mut Vec<Finding>,
     ) -> Result<Option<(Grant, SequenceName)>, HarnessError> {
         let mut last = None;
-        for (at, sequence) in self.node_sequence_pairs(sequences) {
-            let (node, _) = at;
-            let worker = self.worker(format!("last-{node}"), at, sequence, lines)?;
+        for ((node, url), sequence) in self.node_sequence_pairs(sequences) {
+            let name = format!("last-{node}");
+            let worker = self.recorded.worker(name, *node, &[url], sequence)?;
             loop {
                 let error = match worker.lease(RangeCount::ONE).await {
                     Ok(grant) => {
@@ -176,12 +145,12 @@ impl NodeEndpoints {
     pub(super) async fn final_reads(
         &self,
         sequences: &[SequenceName],
-        (lines, deadline): (&mpsc::Sender<Line>, Instant),
+        deadline: Instant,
         findings: &mut Vec<Finding>,
     ) -> Result<(), HarnessError> {
-        for (at, sequence) in self.node_sequence_pairs(sequences) {
-            let (node, _) = at;
-            let worker = self.worker(format!("last-{node}"), at, sequence, lines)?;
+        for ((node, url), sequence) in self.node_sequence_pairs(sequences) {
+            let name = format!("last-{node}");
+            let worker = self.recorded.worker(name, *node, &[url], sequence)?;
             while let Err(error) = worker.read_finally().await {
                 if deadline < Instant::now() {
                     let text = format!("cannot read {sequence} through node {node}: {error}");

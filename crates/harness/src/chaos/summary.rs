@@ -1,17 +1,20 @@
-//! The summary and verdict of a chaos run.
+//! The summary of a chaos run, from its history and its other results.
 
-use std::path::PathBuf;
+use std::path::Path;
 use std::time::Duration;
 
-use highwater_history::{Report, Verdict};
+use highwater_history::{GapRule, Report};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::coverage::{KindCoverage, Tally};
+use super::context::Finding;
+use super::coverage::{Coverage, KindCoverage, Tally};
 use super::kind::Kind;
 use super::protocol_check::ProtocolTally;
-use super::recording::RunRecord;
-use crate::summary::{RunResult, RunVerdict};
+use crate::HarnessError;
+use crate::recorded_run::RecordedRun;
+use crate::runner::{RunOutcome, RunPaths, run_and_check};
+use crate::summary::{RunResult, RunVerdict, rounded_seconds};
 
 /// A fault kind that was skipped because it is unavailable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -57,54 +60,70 @@ pub struct ChaosSummary {
     pub seconds: f64,
 }
 
-/// The parts of the summary that do not come from observing the cluster.
-pub(super) struct RunMetadata {
-    pub(super) seed: Option<u64>,
-    pub(super) repeat: String,
-    pub(super) left_out: Vec<SkippedKind>,
-    pub(super) kept: Option<PathBuf>,
+/// The results of a run other than its history.
+#[derive(Debug, Default)]
+pub(super) struct Observations {
+    pub(super) coverage: Coverage,
+    pub(super) tally: Tally,
+    pub(super) protocols: Vec<ProtocolTally>,
+    pub(super) findings: Vec<Finding>,
+    /// Time from lifting the faults to the end of the recovery check. `None` if the run was
+    /// aborted.
+    pub(super) recovery: Option<Duration>,
 }
 
-impl RunMetadata {
-    /// Builds the result of a run that began at `started`.
-    pub(super) fn into_result(
+/// The properties of a run that are known before it starts.
+pub(super) struct RunMetadata<'a> {
+    pub(super) seed: Option<u64>,
+    pub(super) repeat: &'a str,
+    pub(super) left_out: &'a [SkippedKind],
+    pub(super) paths: &'a RunPaths,
+    /// The rule for the history of a run that is not aborted.
+    pub(super) gap_rule: GapRule,
+}
+
+impl RunMetadata<'_> {
+    /// Calls `execute` in the run's directory, checks the history and summarizes the results.
+    pub(super) async fn run(
         self,
-        recorded: RunRecord,
-        started: Instant,
+        execute: impl AsyncFnOnce(
+            &Path,
+            &mut RecordedRun,
+            &mut Observations,
+        ) -> Result<(), HarnessError>,
     ) -> RunResult<ChaosSummary> {
-        let verdict = verdict(&recorded);
-        let (report, observations) = recorded;
-        let count = |of: fn(&Report) -> u64| report.as_ref().map_or(0, of);
-        let seconds = |time: Duration| (time.as_secs_f64() * 10.0).round() / 10.0;
-        let summary = ChaosSummary {
-            verdict,
-            seed: self.seed,
-            repeat: self.repeat,
-            grants: count(|report| report.grants),
-            unknown: count(|report| report.unknown),
-            overlaps: count(|report| report.overlaps),
-            order_violations: count(|report| report.order_violations),
-            gaps: count(|report| report.gaps),
-            tally: observations.tally,
-            protocols: with_http(observations.protocols, report.as_ref()),
-            faults: observations.coverage.into_kinds(),
-            left_out: self.left_out,
-            findings: observations
-                .findings
-                .iter()
-                .map(ToString::to_string)
-                .collect(),
-            healing_seconds: observations
-                .recovery
-                .map(|recovery| seconds(recovery.duration)),
-            seconds: seconds(started.elapsed()),
+        let started = Instant::now();
+        let mut observed = Observations::default();
+        let execute = async |directory: &Path, recorded: &mut RecordedRun| {
+            let result = execute(directory, recorded, &mut observed).await;
+            RunOutcome {
+                gap_rule: match observed.recovery {
+                    Some(_) => self.gap_rule,
+                    None => GapRule::Allowed,
+                },
+                has_findings: !observed.findings.is_empty(),
+                failure: result.err(),
+            }
         };
-        RunResult {
-            summary,
-            report,
-            failure: observations.failure,
-            kept_directory: self.kept,
-        }
+        let result = run_and_check(self.paths, "highwater-chaos-", |_| (), execute).await;
+        let summary = ChaosSummary {
+            verdict: result.summary,
+            seed: self.seed,
+            repeat: self.repeat.to_owned(),
+            grants: result.count(|report| report.grants),
+            unknown: result.count(|report| report.unknown),
+            overlaps: result.count(|report| report.overlaps),
+            order_violations: result.count(|report| report.order_violations),
+            gaps: result.count(|report| report.gaps),
+            tally: observed.tally,
+            protocols: with_http(observed.protocols, result.report.as_ref()),
+            faults: observed.coverage.into_kinds(),
+            left_out: self.left_out.to_vec(),
+            findings: observed.findings.iter().map(ToString::to_string).collect(),
+            healing_seconds: observed.recovery.map(rounded_seconds),
+            seconds: rounded_seconds(started.elapsed()),
+        };
+        result.with_summary(summary)
     }
 }
 
@@ -122,14 +141,4 @@ fn with_http(mut others: Vec<ProtocolTally>, report: Option<&Report>) -> Vec<Pro
         others.insert(0, http);
     }
     others
-}
-
-/// Returns the run's verdict. A violation takes precedence over a harness failure.
-pub(super) fn verdict((report, observations): &RunRecord) -> RunVerdict {
-    match (report.as_ref().map(Report::verdict), &observations.failure) {
-        (Some(Verdict::Violated), _) => RunVerdict::Violated,
-        _ if !observations.findings.is_empty() => RunVerdict::Violated,
-        (Some(Verdict::Holds), None) => RunVerdict::Holds,
-        (Some(Verdict::Holds), Some(_)) | (None, _) => RunVerdict::HarnessFailure,
-    }
 }

@@ -1,32 +1,27 @@
 //! `highwater chaos --target`: runs the workers and the checker against an existing cluster, while
 //! the user injects the faults.
 
-use std::path::Path;
 use std::time::Duration;
 
 use highwater_client::{Client, ClientBuilder};
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::CreateBody;
-use highwater_history::Line;
-use tokio::sync::mpsc;
-use tokio::task::JoinSet;
+use highwater_history::GapRule;
 use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
 
-use super::paths::{RunPaths, run_in_directory};
-use super::recording::{Observations, SequenceUse, record};
-use super::recovery_check::{NodeEndpoints, RECOVERY_TIMEOUT, Recovery, wait_for_convergence};
-use super::summary::{ChaosSummary, RunMetadata};
+use super::PROGRESS_INTERVAL;
+use super::recovery_check::{NodeEndpoints, RECOVERY_TIMEOUT, wait_for_convergence};
+use super::summary::{ChaosSummary, Observations, RunMetadata};
 use crate::HarnessError;
+use crate::recorded_run::{RecordedRun, sequence_name};
 use crate::recorder::Progress;
+use crate::runner::RunPaths;
 use crate::signals::interrupted;
 use crate::summary::RunResult;
-use crate::worker::Worker;
 
 /// Name prefix of the sequence that the run creates if the user names none.
 const NAME_PREFIX: &str = "chaos-";
 const WORKERS_PER_NODE: usize = 2;
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The configuration of a run against an existing cluster.
 #[derive(Debug, Clone)]
@@ -47,53 +42,42 @@ pub struct TargetPlan {
 
 /// Runs the workers and checks their history. Calls `log` with periodic progress lines.
 pub async fn run_target(plan: &TargetPlan, log: &dyn Fn(String)) -> RunResult<ChaosSummary> {
-    let started = Instant::now();
-    let run = async |directory: &Path| {
-        record(&plan.paths.history(directory), async |progress, lines| {
-            let mut observations = Observations::default();
-            match execute(plan, (progress, lines), log, &mut observations).await {
-                Ok(recovery) => observations.recovery = Some(recovery),
-                Err(error) => observations.failure = Some(error),
-            }
-            observations
-        })
-        .await
-    };
-    let (recorded, kept) = run_in_directory(&plan.paths, run).await;
     let metadata = RunMetadata {
         seed: None,
-        repeat: plan.repeat.clone(),
-        left_out: Vec::new(),
-        kept,
+        repeat: &plan.repeat,
+        left_out: &[],
+        paths: &plan.paths,
+        gap_rule: match plan.sequence {
+            // Other clients may lease from the sequence too, and their leases are not recorded.
+            Some(_) => GapRule::Allowed,
+            None => GapRule::MustBeExplained,
+        },
     };
-    metadata.into_result(recorded, started)
+    let run = metadata.run(async |_, recorded, observations| {
+        recorded.client = plan.client.clone();
+        execute(plan, log, recorded, observations).await
+    });
+    run.await
 }
 
 async fn execute(
     plan: &TargetPlan,
-    (progress, lines): (&Progress, &mpsc::Sender<Line>),
     log: &dyn Fn(String),
+    recorded: &RecordedRun,
     observations: &mut Observations,
-) -> Result<Recovery, HarnessError> {
-    let nodes = discover_nodes(plan).await?;
-    let all = plan.client.clone().nodes(&plan.urls);
-    let client = all.clone().build()?;
+) -> Result<(), HarnessError> {
+    let urls = discover_nodes(plan).await?;
+    let nodes = NodeEndpoints { urls, recorded };
+    let client = plan.client.clone().nodes(&plan.urls).build()?;
     let sequence = match &plan.sequence {
-        Some(named) => {
-            observations.sequence_use = SequenceUse::Shared;
-            named.clone()
-        }
+        Some(named) => named.clone(),
         None => create_private_sequence(&client).await?,
     };
-    let first = Worker::with_client("first".to_owned(), (0, all), &sequence, lines)?;
-    let step = "cannot read the initial high-water mark";
-    let read = first.read().await;
-    read.map_err(|source| HarnessError::Call { step, source })?;
-    let (stop, mut workers) = (CancellationToken::new(), JoinSet::new());
-    for at in &nodes.urls {
+    recorded.record_initial_read(&plan.urls, &sequence).await?;
+    for (node, url) in &nodes.urls {
         for number in 0..WORKERS_PER_NODE {
-            let worker = nodes.worker(format!("{}.{number}", at.0), at, &sequence, lines)?;
-            workers.spawn(worker.run(stop.clone()));
+            let worker = recorded.worker(format!("{node}.{number}"), *node, &[url], &sequence)?;
+            recorded.spawn(worker.run(recorded.stop_token()));
         }
     }
     log(format!(
@@ -105,59 +89,44 @@ async fn execute(
         () = sleep(plan.duration) => {}
         // An interrupt ends the workload early, but the run still produces a verdict.
         () = interrupted() => log("interrupted; finishing early".to_owned()),
-        () = report_progress(progress, log) => {}
-        Some(Ok(Err(error))) = workers.join_next() => return Err(error),
+        () = report_progress(&recorded.progress, log) => {}
+        error = recorded.wait_for_failure() => return Err(error),
     }
-    stop.cancel();
-    while let Some(result) = workers.join_next().await {
-        // The panic hook exits the process on a panic.
-        result.unwrap_or(Ok(()))?;
-    }
+    recorded.stop_workers().await?;
     let started = Instant::now();
     let (deadline, findings) = (started + RECOVERY_TIMEOUT, &mut observations.findings);
     let sequences = [sequence];
     log("workers stopped; waiting for every node to recover".to_owned());
-    nodes
-        .final_leases(&sequences, (lines, deadline), findings)
-        .await?;
+    nodes.final_leases(&sequences, deadline, findings).await?;
     wait_for_convergence(&client, deadline, findings).await;
-    nodes
-        .final_reads(&sequences, (lines, deadline), findings)
-        .await?;
+    nodes.final_reads(&sequences, deadline, findings).await?;
     if let (None, [own]) = (&plan.sequence, &sequences) {
         let step = "cannot retire the test sequence";
         let retired = client.retire_sequence(own).await;
-        retired.map_err(|source| HarnessError::Call { step, source })?;
+        retired.map_err(HarnessError::call(step))?;
     }
-    Ok(Recovery {
-        duration: started.elapsed(),
-    })
+    observations.recovery = Some(started.elapsed());
+    Ok(())
 }
 
 /// Asks each target URL for its node id.
-async fn discover_nodes(plan: &TargetPlan) -> Result<NodeEndpoints, HarnessError> {
+async fn discover_nodes(plan: &TargetPlan) -> Result<Vec<(u64, String)>, HarnessError> {
     let mut nodes = Vec::new();
     for url in &plan.urls {
         let client = plan.client.clone().nodes([url]).build()?;
         let step = "cannot get the status of a --target node";
-        let status = client.cluster().await;
-        let status = status.map_err(|source| HarnessError::Call { step, source })?;
+        let status = client.cluster().await.map_err(HarnessError::call(step))?;
         nodes.push((status.node, url.clone()));
     }
-    Ok(NodeEndpoints::new(nodes, plan.client.clone()))
+    Ok(nodes)
 }
 
 /// Creates a sequence with a random name for this run.
 async fn create_private_sequence(client: &Client) -> Result<SequenceName, HarnessError> {
-    let name = format!("{NAME_PREFIX}{:016x}", rand::random::<u64>());
-    #[expect(
-        clippy::expect_used,
-        reason = "the name has only letters, digits and a hyphen"
-    )]
-    let name: SequenceName = name.parse().expect("the sequence name is valid");
+    let name = sequence_name(&format!("{NAME_PREFIX}{:016x}", rand::random::<u64>()));
     let step = "cannot create the test sequence";
     let created = client.create_sequence(&name, &CreateBody::default()).await;
-    created.map_err(|source| HarnessError::Call { step, source })?;
+    created.map_err(HarnessError::call(step))?;
     Ok(name)
 }
 

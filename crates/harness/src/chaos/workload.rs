@@ -9,27 +9,23 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use highwater_common::sequence::SequenceName;
-use highwater_history::Line;
-use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::protocol_check::WorkerWatch;
 use crate::protocols::{Protocol, ProtocolWorker, WorkerStats};
 use crate::proxy::Proxy;
-use crate::worker::Worker;
+use crate::recorded_run::RecordedRun;
 use crate::{FlowFault, HarnessError};
 
-/// The workers of all nodes. A worker's fatal error is sent to `failures`.
+/// The workers of all nodes.
 #[derive(Debug)]
-pub(super) struct Workload {
+pub(super) struct Workload<'a> {
+    pub(super) recorded: &'a RecordedRun,
     sequences: Vec<SequenceName>,
     nodes: RefCell<BTreeMap<u64, NodeWorkers>>,
     /// The workers of other protocols, including those of removed nodes.
     protocol_workers: RefCell<Vec<WorkerWatch>>,
-    tasks: RefCell<JoinSet<()>>,
-    failures: mpsc::Sender<HarnessError>,
-    lines: mpsc::Sender<Line>,
 }
 
 /// The proxy and stop token of one node's workers.
@@ -39,23 +35,15 @@ struct NodeWorkers {
     stop: CancellationToken,
 }
 
-impl Workload {
-    /// Creates a workload without workers. Also returns the channel that receives a fatal worker
-    /// error.
-    pub(super) fn new(
-        sequences: &[SequenceName],
-        lines: &mpsc::Sender<Line>,
-    ) -> (Self, mpsc::Receiver<HarnessError>) {
-        let (failures, failed) = mpsc::channel(1);
-        let workload = Self {
-            sequences: sequences.to_vec(),
+impl<'a> Workload<'a> {
+    /// Creates a workload without workers.
+    pub(super) fn new(sequences: Vec<SequenceName>, recorded: &'a RecordedRun) -> Self {
+        Self {
+            recorded,
+            sequences,
             nodes: RefCell::default(),
             protocol_workers: RefCell::default(),
-            tasks: RefCell::default(),
-            failures,
-            lines: lines.clone(),
-        };
-        (workload, failed)
+        }
     }
 
     /// Returns the sequences that the workers lease from.
@@ -77,12 +65,12 @@ impl Workload {
         protocols: &[(Protocol, SocketAddr)],
     ) -> Result<(), HarnessError> {
         let proxy = Proxy::start(api).await?;
-        let stop = CancellationToken::new();
+        let stop = self.recorded.stop_token();
         let urls = [proxy.url()];
         for (number, sequence) in self.sequences.iter().enumerate() {
             let name = format!("{node}.{number}");
-            let worker = Worker::new(name, (node, &urls), sequence, &self.lines)?;
-            self.spawn(worker.run(stop.clone()));
+            let worker = self.recorded.worker(name, node, &urls, sequence)?;
+            self.recorded.spawn(worker.run(stop.clone()));
         }
         for &(protocol, address) in protocols {
             let (sender, stats) = watch::channel(WorkerStats::default());
@@ -91,10 +79,10 @@ impl Workload {
                 node,
                 address,
                 sequences: self.sequences.clone(),
-                lines: self.lines.clone(),
+                lines: self.recorded.lines.clone(),
                 stats: sender,
             };
-            self.spawn(worker.run(stop.clone()));
+            self.recorded.spawn(worker.run(stop.clone()));
             let watched = WorkerWatch {
                 node,
                 protocol,
@@ -105,16 +93,6 @@ impl Workload {
         let workers = NodeWorkers { proxy, stop };
         self.nodes.borrow_mut().insert(node, workers);
         Ok(())
-    }
-
-    fn spawn(&self, worker: impl Future<Output = Result<(), HarnessError>> + Send + 'static) {
-        let failures = self.failures.clone();
-        self.tasks.borrow_mut().spawn(async move {
-            if let Err(error) = worker.await {
-                // The channel may be full: one error is enough to end the run.
-                failures.try_send(error).ok();
-            }
-        });
     }
 
     /// Stops the workers of a node that is leaving, and closes their proxy.
@@ -138,15 +116,5 @@ impl Workload {
             .values()
             .map(|workers| workers.proxy.link().answers.lost())
             .sum()
-    }
-
-    /// Stops all workers and waits for their in-flight requests.
-    pub(super) async fn shutdown(&self) {
-        for workers in self.nodes.borrow().values() {
-            workers.stop.cancel();
-        }
-        // Ignore join errors, because a panic exits the process.
-        let mut tasks = self.tasks.take();
-        while tasks.join_next().await.is_some() {}
     }
 }

@@ -30,6 +30,12 @@ use crate::protocols::Protocol;
 pub use size::ClusterSize;
 pub(crate) use status_client::StatusClient;
 
+/// Time allowed for a node of a demo or chaos run to become ready. Bootstrap and log replay both
+/// take well under a second on an idle machine.
+pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time allowed for a node of a demo or chaos run to exit after SIGTERM.
+pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Returns the extra environment variables for a node, given the name of its data directory.
 type Environment = Box<dyn Fn(&str) -> Vec<(OsString, OsString)> + Send + Sync>;
 

@@ -13,13 +13,9 @@ use tokio::time::{Instant, sleep};
 use super::reporter::Reporter;
 use super::view::{NodeAction, NodeState, NodeView};
 use crate::HarnessError;
-use crate::cluster::{ClusterSize, LocalCluster, StatusClient};
+use crate::cluster::{ClusterSize, LocalCluster, READY_TIMEOUT, STOP_TIMEOUT, StatusClient};
 use crate::node::Program;
 
-/// Time allowed for a node to become ready. Bootstrap and log replay both take well under a second
-/// on an idle machine.
-pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(30);
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often node states are polled.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

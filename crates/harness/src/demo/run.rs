@@ -2,20 +2,17 @@
 //! shuts the cluster down.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
 
-use highwater_client::{Client, Grant};
 use highwater_common::sequence::{RangeCount, SequenceName};
-use highwater_common::wire::{ClusterBody, CreateBody};
-use highwater_history::{LeaseOutcome, Line, Operation};
+use highwater_common::wire::ClusterBody;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::nemesis::Nemesis;
-use super::nodes::{Nodes, POLL_INTERVAL, READY_TIMEOUT};
+use super::nodes::{Nodes, POLL_INTERVAL};
 use super::reporter::Reporter;
 use super::stats::Stats;
 use super::view::{Command, Leader, NodeStatus, Phase};
@@ -24,11 +21,13 @@ use crate::HarnessError;
 use crate::clock::monotonic_ns;
 use crate::cluster::{LocalCluster, StatusClient};
 use crate::node::Program;
-use crate::recorder::Progress;
-use crate::worker::Worker;
+use crate::recorded_run::{RecordedRun, sequence_name};
 
-/// Sequence names and cache sizes. Half of the workers lease from each sequence.
-const SEQUENCES: [(&str, u64); 2] = [(UNCACHED, 0), ("demo-cached", 100)];
+/// Sequence names, start values and cache sizes. Half of the workers lease from each sequence.
+const SEQUENCES: [(&str, u64, Option<u64>); 2] = [
+    (UNCACHED, SEQUENCE_START, Some(0)),
+    ("demo-cached", SEQUENCE_START, Some(100)),
+];
 pub(super) const UNCACHED: &str = "demo";
 pub(super) const SEQUENCE_START: u64 = 1;
 const WORKERS: usize = 8;
@@ -45,39 +44,20 @@ pub(super) struct Controls {
 
 #[derive(Debug)]
 pub(super) struct Run<'a> {
-    plan: &'a DemoPlan,
-    directory: &'a Path,
-    reporter: &'a Reporter<'a>,
-    progress: Arc<Progress>,
-    lines: mpsc::Sender<Line>,
-    sequences: Vec<SequenceName>,
-    pub(super) stats: Arc<Mutex<Stats>>,
+    pub(super) plan: &'a DemoPlan,
+    pub(super) reporter: &'a Reporter<'a>,
+    pub(super) recorded: &'a RecordedRun,
+    pub(super) stats: &'a Mutex<Stats>,
 }
 
-impl<'a> Run<'a> {
-    pub(super) fn new(
-        (plan, directory): (&'a DemoPlan, &'a Path),
-        reporter: &'a Reporter<'a>,
-        (progress, lines): (Arc<Progress>, mpsc::Sender<Line>),
-    ) -> Self {
-        #[expect(clippy::expect_used, reason = "the names are valid constants")]
-        let name = |(name, _): (&str, u64)| name.parse().expect("the sequence name is valid");
-        let sequences: Vec<SequenceName> = SEQUENCES.into_iter().map(name).collect();
-        let stats = Stats::new(workers(&sequences));
-        Self {
-            plan,
-            directory,
-            reporter,
-            progress,
-            lines,
-            sequences,
-            stats: Arc::new(Mutex::new(stats)),
-        }
-    }
-
-    pub(super) async fn execute(&self, controls: Controls) -> Result<(), HarnessError> {
+impl Run<'_> {
+    pub(super) async fn execute(
+        &self,
+        directory: &Path,
+        controls: Controls,
+    ) -> Result<(), HarnessError> {
         let program = Program::current()?;
-        let mut nodes = Nodes::create(self.directory, self.plan.size, program, self.reporter)?;
+        let mut nodes = Nodes::create(directory, self.plan.size, program, self.reporter)?;
         // Let the user lease from any other sequence without creating it first.
         nodes.cluster.serve_with(&["--auto-create"]);
         let status_client = nodes.cluster.status_client();
@@ -92,80 +72,36 @@ impl<'a> Run<'a> {
         nodes: &mut Nodes<'_>,
         controls: Controls,
     ) -> Result<(), HarnessError> {
-        let (count, directory) = (self.plan.size.nodes(), self.directory.display());
+        let (count, directory) = (self.plan.size.nodes(), nodes.cluster.directory().display());
         self.reporter
             .log(format_args!("starting {count} nodes in {directory}"));
         nodes.start_all().await?;
-        self.create_sequences(&nodes.cluster).await?;
-        self.record_initial_reads(&nodes.cluster).await?;
-        let stop = CancellationToken::new();
-        let mut workers = self.start_workers(&nodes.cluster, &stop)?;
+        let (urls, step) = (nodes.cluster.urls(), "cannot create the demo sequences");
+        let created = self.recorded.create_sequences(&urls, &SEQUENCES, step);
+        let sequences = created.await?;
+        for (name, sequence) in workers() {
+            let worker = self.recorded.worker(name, 1, &urls, &sequence)?;
+            self.recorded.spawn(worker.run(self.recorded.stop_token()));
+        }
         self.reporter.log(format_args!(
             "{WORKERS} workers are leasing ids from all nodes for {:?}",
             self.plan.duration
         ));
         tokio::select! {
             result = self.kill_leaders(nodes, controls) => result?,
-            result = join_worker(&mut workers) => result?,
+            error = self.recorded.wait_for_failure() => return Err(error),
             () = self.report_progress() => {}
         }
         self.reporter
             .update_view(|view| view.phase = Phase::Finishing);
         self.reporter
             .log("workers stopped; checking that every node still grants ids");
-        stop.cancel();
+        let stopped = self.recorded.stop_workers();
         // Restart the nodes first, so that the workers' last requests can complete.
         nodes.start_all().await?;
-        while !workers.is_empty() {
-            join_worker(&mut workers).await?;
-        }
-        self.finish(&nodes.cluster).await?;
+        stopped.await?;
+        self.finish(&nodes.cluster, &sequences).await?;
         nodes.stop_all().await
-    }
-
-    async fn create_sequences(&self, cluster: &LocalCluster) -> Result<(), HarnessError> {
-        let step = "cannot create the demo sequences";
-        let client = Client::builder()
-            .nodes(cluster.urls())
-            .deadline(READY_TIMEOUT)
-            .build()?;
-        for (name, (_, cache)) in self.sequences.iter().zip(SEQUENCES) {
-            let settings = CreateBody {
-                start: Some(SEQUENCE_START.into()),
-                cache: Some(cache.into()),
-                ..CreateBody::default()
-            };
-            let created = client.create_sequence(name, &settings).await;
-            created.map_err(|source| HarnessError::Call { step, source })?;
-        }
-        Ok(())
-    }
-
-    /// Records an initial read of each sequence, so that the checker knows its start value and that
-    /// nothing is granted yet.
-    async fn record_initial_reads(&self, cluster: &LocalCluster) -> Result<(), HarnessError> {
-        let urls = cluster.urls();
-        for sequence in &self.sequences {
-            let first = Worker::new("first".to_owned(), (1, &urls), sequence, &self.lines)?;
-            let step = "cannot read the initial high-water mark";
-            let read = first.read().await;
-            read.map_err(|source| HarnessError::Call { step, source })?;
-        }
-        Ok(())
-    }
-
-    fn start_workers(
-        &self,
-        cluster: &LocalCluster,
-        stop: &CancellationToken,
-    ) -> Result<JoinSet<Result<(), HarnessError>>, HarnessError> {
-        let urls = cluster.urls();
-        let mut started = JoinSet::new();
-        for (name, sequence) in workers(&self.sequences) {
-            let worker = Worker::new(name, (1, &urls), &sequence, &self.lines)?;
-            started.spawn(worker.run(stop.clone()));
-        }
-        Ok(started)
     }
 
     /// Runs the kill schedule and handles user commands until the run ends.
@@ -203,29 +139,35 @@ impl<'a> Run<'a> {
 
     /// Leases once from each sequence at each node, then records the final reads. This shows that
     /// all nodes serve again and grant above every acknowledged value.
-    async fn finish(&self, cluster: &LocalCluster) -> Result<(), HarnessError> {
+    async fn finish(
+        &self,
+        cluster: &LocalCluster,
+        sequences: &[SequenceName],
+    ) -> Result<(), HarnessError> {
         let urls = cluster.urls();
         let mut last = None;
-        for sequence in &self.sequences {
+        for sequence in sequences {
             for (id, url) in cluster.ids().into_iter().zip(urls.chunks(1)) {
-                let worker = Worker::new(format!("last-{id}"), (id, url), sequence, &self.lines)?;
+                let name = format!("last-{id}");
+                let worker = self.recorded.worker(name, id, url, sequence)?;
                 let leased = worker.lease(RangeCount::ONE).await;
                 let step = "the final lease from a node failed";
-                let grant = leased.map_err(|source| HarnessError::Call { step, source })?;
+                let grant = leased.map_err(HarnessError::call(step))?;
                 last = Some((grant, sequence));
             }
         }
         if let (DemoInjection::Duplicate, Some((grant, sequence))) = (self.plan.injection, last) {
             self.reporter
                 .log("injecting a duplicate: recording the last grant twice");
-            // The recorder runs as long as this sender exists.
-            drop(self.lines.send(duplicate_of(&grant, sequence)).await);
+            self.recorded.record_duplicate(&grant, sequence).await;
         }
-        for sequence in &self.sequences {
-            let last = Worker::new("last".to_owned(), (1, &urls), sequence, &self.lines)?;
+        for sequence in sequences {
+            let last = self
+                .recorded
+                .worker("last".to_owned(), 1, &urls, sequence)?;
             let step = "cannot read the final high-water mark";
             let read = last.read_finally().await;
-            read.map_err(|source| HarnessError::Call { step, source })?;
+            read.map_err(HarnessError::call(step))?;
         }
         Ok(())
     }
@@ -244,8 +186,8 @@ impl<'a> Run<'a> {
             self.reporter.log(format_args!(
                 "{:>4} s  grants: {}, unknown outcome: {}, leader kills: {kills}",
                 started.elapsed().as_secs(),
-                self.progress.grants(),
-                self.progress.unknown(),
+                self.recorded.progress.grants(),
+                self.recorded.progress.unknown(),
             ));
         }
     }
@@ -254,9 +196,9 @@ impl<'a> Run<'a> {
     async fn refresh_view(&self, status_client: &StatusClient) {
         let stats = async {
             loop {
-                let stats = lock_stats(&self.stats).view(monotonic_ns());
+                let stats = lock_stats(self.stats).view(monotonic_ns());
                 self.reporter.update_view(|view| {
-                    view.unknown = self.progress.unknown();
+                    view.unknown = self.recorded.progress.unknown();
                     view.stats = stats;
                 });
                 sleep(REFRESH_INTERVAL).await;
@@ -279,9 +221,10 @@ impl<'a> Run<'a> {
 }
 
 /// Returns each worker's name and sequence.
-fn workers(sequences: &[SequenceName]) -> Vec<(String, SequenceName)> {
+pub(super) fn workers() -> impl Iterator<Item = (String, SequenceName)> {
     let names = (1..=WORKERS).map(|number| format!("w{number}"));
-    names.zip(sequences.iter().cycle().cloned()).collect()
+    let sequences = SEQUENCES.map(|(name, ..)| sequence_name(name));
+    names.zip(sequences.into_iter().cycle())
 }
 
 /// Returns the node that reports itself as leader. If there are several, the highest term wins,
@@ -308,34 +251,4 @@ fn node_status(id: u64, statuses: &[ClusterBody]) -> Option<NodeStatus> {
         applied: member.and_then(|member| member.applied_index),
         lag: member.and_then(|member| member.lag),
     })
-}
-
-/// Waits for one worker and returns its result. Ignores panics, because the panic hook exits the
-/// process.
-async fn join_worker(workers: &mut JoinSet<Result<(), HarnessError>>) -> Result<(), HarnessError> {
-    match workers.join_next().await {
-        Some(Ok(result)) => result,
-        Some(Err(_)) | None => Ok(()),
-    }
-}
-
-/// Builds a history line that gives the same grant to a second worker.
-pub(crate) fn duplicate_of(grant: &Grant, sequence: &SequenceName) -> Line {
-    let now = monotonic_ns();
-    Line {
-        worker: "planted".to_owned(),
-        node: grant.node(),
-        sequence: sequence.clone(),
-        sent_ns: now,
-        received_ns: now,
-        operation: Operation::Lease {
-            count: RangeCount::ONE,
-            key: None,
-            outcome: LeaseOutcome::Granted {
-                first: grant.first(),
-                last: grant.last(),
-                increment: grant.increment(),
-            },
-        },
-    }
 }

@@ -34,8 +34,6 @@ pub struct DemoView {
     pub leader_kills: u64,
     /// Number of leases with an unknown outcome.
     pub unknown: u64,
-    /// Number of gaps in the uncached sequence. Set when the history is complete.
-    pub uncached_gaps: u64,
     pub stats: StatsView,
     /// Oldest first.
     pub events: VecDeque<Event>,

@@ -55,7 +55,6 @@ fn view() -> DemoView {
         kills: KillStatus::Recovering,
         leader_kills: 3,
         unknown: 8,
-        uncached_gaps: 0,
         stats: StatsView {
             grants: 8_452,
             rate: 423,

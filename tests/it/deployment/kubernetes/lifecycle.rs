@@ -42,9 +42,9 @@ async fn no_id_repeats_from_first_start_to_restore() {
     let mut release = Release::install(guard.path());
     let first = start(&mut release).await;
     let mut load = RecordedLoad::new(guard.path(), &"photos".parse().unwrap());
-    load.client = release.client();
+    load.run.client = release.client();
     for name in ["w1", "w2"] {
-        load.add(name.to_owned(), (1, &release.urls()));
+        load.add(name.to_owned(), 1, &release.urls());
     }
     load.wait_until_granted(20).await;
 
@@ -59,7 +59,7 @@ async fn no_id_repeats_from_first_start_to_restore() {
     lose_cluster(&mut release, &load, &backup).await;
 
     load.stop_workers().await;
-    let history = load.path.clone();
+    let history = load.run.path.clone();
     load.finish(None).await;
     let history = fs::read_to_string(history).unwrap();
     let lines = history
