@@ -68,11 +68,8 @@ impl Program {
 
     /// Returns the binary of the current process.
     pub(crate) fn current() -> Result<Self, HarnessError> {
-        let path = std::env::current_exe().map_err(|source| HarnessError::File {
-            path: PathBuf::from("highwater"),
-            action: "find",
-            source,
-        })?;
+        let failed = HarnessError::file(Path::new("highwater"), "find");
+        let path = std::env::current_exe().map_err(failed)?;
         Ok(Self {
             path,
             arguments: Vec::new(),
@@ -179,15 +176,8 @@ impl NodeProcess {
         if self.is_running() {
             return Ok(());
         }
-        let log = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(&self.log)
-            .map_err(|source| HarnessError::File {
-                path: self.log.clone(),
-                action: "open",
-                source,
-            })?;
+        let log = OpenOptions::new().create(true).append(true).open(&self.log);
+        let log = log.map_err(HarnessError::file(&self.log, "open"))?;
         let mut command = Command::new(&program.path);
         command
             .args(&program.arguments)

@@ -50,11 +50,7 @@ impl Recorder {
     /// # Errors
     /// Returns [`HarnessError::File`] if the file cannot be created.
     pub fn create(path: &Path) -> Result<(Self, mpsc::Sender<Line>), HarnessError> {
-        let file = File::create(path).map_err(|source| HarnessError::File {
-            path: path.to_owned(),
-            action: "write",
-            source,
-        })?;
+        let file = File::create(path).map_err(HarnessError::file(path, "write"))?;
         let (sender, lines) = mpsc::channel(QUEUE_LINES_MAX);
         let recorder = Self {
             path: path.to_owned(),
@@ -86,7 +82,7 @@ impl Recorder {
         while let Some(line) = self.lines.recv().await {
             observe(&line);
             let written = self.write(&line);
-            written.map_err(|source| self.file_error(source))?;
+            written.map_err(HarnessError::file(&self.path, "write"))?;
             let counter = match line.lease() {
                 Some(LeaseOutcome::Granted { .. }) => Some(&self.progress.grants),
                 Some(LeaseOutcome::Unknown) => Some(&self.progress.unknown),
@@ -97,20 +93,12 @@ impl Recorder {
             }
         }
         let flushed = self.file.flush();
-        flushed.map_err(|source| self.file_error(source))
+        flushed.map_err(HarnessError::file(&self.path, "write"))
     }
 
     fn write(&mut self, line: &Line) -> io::Result<()> {
         self.file.write_all(line.to_json().as_bytes())?;
         self.file.write_all(b"\n")
-    }
-
-    fn file_error(&self, source: io::Error) -> HarnessError {
-        HarnessError::File {
-            path: self.path.clone(),
-            action: "write",
-            source,
-        }
     }
 }
 

@@ -39,9 +39,7 @@ impl RunContext<'_> {
     /// (I6, linearizable reads).
     pub(super) async fn backup(&self, victim: Victim) -> Result<StepOutcome, HarnessError> {
         let Some(held) = self.claim_victim(victim, Claim::Shared).await else {
-            return Ok(StepOutcome::NoEffect(
-                "no eligible node was available".to_owned(),
-            ));
+            return Ok(StepOutcome::no_victim());
         };
         let node = held.node;
         self.log(format_args!("taking a backup from node {node}"));

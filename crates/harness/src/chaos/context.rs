@@ -67,6 +67,13 @@ pub(super) enum StepOutcome {
     NoEffect(String),
 }
 
+impl StepOutcome {
+    /// Returns the outcome of a step that could not claim a node.
+    pub(super) fn no_victim() -> Self {
+        Self::NoEffect("no eligible node was available".to_owned())
+    }
+}
+
 /// Describes an exit code for a message. A process that a signal killed has none.
 pub(super) fn describe_exit(code: Option<i32>) -> String {
     code.map_or_else(|| "a signal".to_owned(), |code| format!("code {code}"))

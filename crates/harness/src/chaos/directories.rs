@@ -43,9 +43,7 @@ impl RunContext<'_> {
     ) -> Result<StepOutcome, HarnessError> {
         let _membership_guard = self.membership_lock.lock().await;
         let Some(held) = self.claim_victim(victim, Claim::Exclusive).await else {
-            return Ok(StepOutcome::NoEffect(
-                "no eligible node was available".to_owned(),
-            ));
+            return Ok(StepOutcome::no_victim());
         };
         let node = held.node;
         let directory = self.kill_and_get_directory(node).await?;
@@ -98,9 +96,7 @@ impl RunContext<'_> {
     ) -> Result<StepOutcome, HarnessError> {
         let _membership_guard = self.membership_lock.lock().await;
         let Some(held) = self.claim_victim(victim, Claim::Exclusive).await else {
-            return Ok(StepOutcome::NoEffect(
-                "no eligible node was available".to_owned(),
-            ));
+            return Ok(StepOutcome::no_victim());
         };
         let node = held.node;
         let directory = self.kill_and_get_directory(node).await?;

@@ -127,9 +127,7 @@ impl RunContext<'_> {
             _ => Claim::Shared,
         };
         let Some(held) = self.claim_victim(victim, claim).await else {
-            return Ok(StepOutcome::NoEffect(
-                "no eligible node was available".to_owned(),
-            ));
+            return Ok(StepOutcome::no_victim());
         };
         self.log(format_args!(
             "node {}: every fsync {action} (for {lasts:?})",
@@ -177,9 +175,7 @@ impl RunContext<'_> {
         lasts: Duration,
     ) -> Result<StepOutcome, HarnessError> {
         let Some(held) = self.claim_victim(victim, Claim::Exclusive).await else {
-            return Ok(StepOutcome::NoEffect(
-                "no eligible node was available".to_owned(),
-            ));
+            return Ok(StepOutcome::no_victim());
         };
         let node = held.node;
         let (call, nth, action) = fault;
@@ -220,9 +216,7 @@ impl RunContext<'_> {
         lasts: Duration,
     ) -> Result<StepOutcome, HarnessError> {
         let Some(held) = self.claim_victim(victim, Claim::Shared).await else {
-            return Ok(StepOutcome::NoEffect(
-                "no eligible node was available".to_owned(),
-            ));
+            return Ok(StepOutcome::no_victim());
         };
         let node = held.node;
         let (name, peer) = {

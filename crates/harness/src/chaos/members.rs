@@ -160,9 +160,7 @@ impl RunContext<'_> {
 
     async fn remove(&self, victim: Victim) -> Result<StepOutcome, HarnessError> {
         let Some(held) = self.claim_victim(victim, Claim::Exclusive).await else {
-            return Ok(StepOutcome::NoEffect(
-                "no eligible node was available".to_owned(),
-            ));
+            return Ok(StepOutcome::no_victim());
         };
         let node = held.node;
         self.log(format_args!("removing node {node}"));
@@ -178,9 +176,7 @@ impl RunContext<'_> {
     pub(super) async fn member_replace(&self, victim: Victim) -> Result<StepOutcome, HarnessError> {
         let _membership_guard = self.membership_lock.lock().await;
         let Some(held) = self.claim_victim(victim, Claim::Exclusive).await else {
-            return Ok(StepOutcome::NoEffect(
-                "no eligible node was available".to_owned(),
-            ));
+            return Ok(StepOutcome::no_victim());
         };
         let Some(joined) = self.join().await? else {
             return Ok(StepOutcome::NoEffect(

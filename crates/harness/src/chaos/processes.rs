@@ -16,9 +16,7 @@ impl RunContext<'_> {
         lasts: Duration,
     ) -> Result<StepOutcome, HarnessError> {
         let Some(held) = self.claim_for_kill(victim).await else {
-            return Ok(StepOutcome::NoEffect(
-                "no eligible node was available".to_owned(),
-            ));
+            return Ok(StepOutcome::no_victim());
         };
         let role = match victim {
             Victim::Leader => "leader",
@@ -53,9 +51,7 @@ impl RunContext<'_> {
         lasts: Duration,
     ) -> Result<StepOutcome, HarnessError> {
         let Some(held) = self.claim_victim(victim, Claim::Exclusive).await else {
-            return Ok(StepOutcome::NoEffect(
-                "no eligible node was available".to_owned(),
-            ));
+            return Ok(StepOutcome::no_victim());
         };
         let node = held.node;
         self.log(format_args!("sending SIGTERM to node {node}"));
@@ -86,9 +82,7 @@ impl RunContext<'_> {
         lasts: Duration,
     ) -> Result<StepOutcome, HarnessError> {
         let Some(held) = self.claim_victim(victim, Claim::Shared).await else {
-            return Ok(StepOutcome::NoEffect(
-                "no eligible node was available".to_owned(),
-            ));
+            return Ok(StepOutcome::no_victim());
         };
         let node = held.node;
         self.log(format_args!("pausing node {node} for {lasts:?}"));
