@@ -78,7 +78,7 @@ impl LeaseLoad {
         for url in urls.iter().flat_map(|url| vec![url; each]) {
             let (stop, granted) = (load.stop.clone(), Arc::clone(&load.granted));
             load.leasing
-                .spawn(lease_until(stop, (sequence, url.clone()), granted));
+                .spawn(lease_until(stop, sequence, url.clone(), granted));
         }
         load
     }
@@ -109,7 +109,8 @@ impl LeaseLoad {
 
 async fn lease_until(
     stop: CancellationToken,
-    (sequence, url): (&str, String),
+    sequence: &str,
+    url: String,
     granted: Arc<AtomicU64>,
 ) -> Vec<TimedGrant> {
     let mut client = RawClient::connect(&url).await.unwrap();

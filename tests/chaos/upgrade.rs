@@ -29,7 +29,7 @@ fn older() -> Program {
     older
 }
 
-async fn request(url: &str, (method, path): (&str, &str), body: &str) -> (u16, Value) {
+async fn request(url: &str, method: &str, path: &str, body: &str) -> (u16, Value) {
     let mut connection = Connection::open(url).await.unwrap();
     let answer = connection.ask(method, path, body).await.unwrap();
     (answer.status, serde_json::from_slice(&answer.body).unwrap())
@@ -38,12 +38,12 @@ async fn request(url: &str, (method, path): (&str, &str), body: &str) -> (u16, V
 /// Imports a high-water mark through this node.
 async fn import(url: &str) -> (u16, Value) {
     let body = json!([{ "sequence": "imported", "at_least": 5000 }]).to_string();
-    request(url, ("POST", "/v1/sequences?timeout=30s"), &body).await
+    request(url, "POST", "/v1/sequences?timeout=30s", &body).await
 }
 
 /// Returns the feature level in use and the highest level that each member supports.
 async fn levels(url: &str) -> (u64, Vec<u64>) {
-    let (_, shown) = request(url, ("GET", "/v1/cluster"), "").await;
+    let (_, shown) = request(url, "GET", "/v1/cluster", "").await;
     let members = shown["members"].as_array().unwrap().iter();
     let known = members.map(|member| member["feature_level_max"].as_u64().unwrap());
     (shown["feature_level"].as_u64().unwrap(), known.collect())
@@ -53,7 +53,7 @@ async fn levels(url: &str) -> (u64, Vec<u64>) {
 async fn wait_until_levels_reported(url: &str) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        let (_, shown) = request(url, ("GET", "/v1/cluster"), "").await;
+        let (_, shown) = request(url, "GET", "/v1/cluster", "").await;
         let mut members = shown["members"].as_array().unwrap().iter();
         if members.all(|member| member["feature_level_max"].is_u64()) {
             return;
@@ -64,11 +64,7 @@ async fn wait_until_levels_reported(url: &str) {
 }
 
 /// Shuts the node down and restarts it with this binary and these options.
-async fn restart_with(
-    fixture: &mut TestCluster,
-    node: u64,
-    (program, settings): (Program, &[&str]),
-) {
+async fn restart_with(fixture: &mut TestCluster, node: u64, program: Program, settings: &[&str]) {
     let ended = fixture
         .cluster
         .terminate(&[node], WAIT_TIMEOUT)
@@ -94,7 +90,7 @@ async fn new_feature_is_rejected_until_all_nodes_are_upgraded() {
     watched.wait_until_granted(100).await;
 
     for node in 1..=3 {
-        restart_with(&mut fixture, node, (program(), &[])).await;
+        restart_with(&mut fixture, node, program(), &[]).await;
         fixture.all_ready().await;
         wait_until_levels_reported(&fixture.url(node)).await;
         watched.wait_until_granted(100).await;
@@ -116,7 +112,7 @@ async fn new_feature_is_rejected_until_all_nodes_are_upgraded() {
     eprintln!("feature levels after: {in_use} in use, {known:?}");
     assert!(IMPORTS <= in_use && known.iter().all(|level| in_use <= *level));
     // Once the feature is in use, a rolled-back node refuses to start.
-    restart_with(&mut fixture, 3, (older(), BEFORE_IMPORTS)).await;
+    restart_with(&mut fixture, 3, older(), BEFORE_IMPORTS).await;
     let died = fixture.cluster.all_ready(WAIT_TIMEOUT).await.unwrap_err();
     eprintln!("{died}");
     // The second wording is that of release 0.1.0.

@@ -63,7 +63,7 @@ pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let mut measurements = MEASUREMENTS.to_vec();
     for round in 1..=bench.plan.rounds {
         for (caller, source) in std::mem::take(&mut measurements) {
-            let measured = measure(bench, (caller, source), &cluster, &redis).await;
+            let measured = measure(bench, caller, source, &cluster, &redis).await;
             let Some(ids_per_second) = bench.record_failure(measured) else {
                 continue;
             };
@@ -88,7 +88,8 @@ pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
 /// Returns the ids per second of a new caller.
 async fn measure(
     bench: &mut Bench<'_>,
-    (caller, source): (Caller, IdSource),
+    caller: Caller,
+    source: IdSource,
     cluster: &Highwater,
     redis: &Redis,
 ) -> Result<f64, BenchError> {

@@ -19,7 +19,8 @@ pub(super) fn rate(results: &Results, caller: Caller, source: IdSource) -> Optio
 pub(super) fn ratio(
     results: &Results,
     caller: Caller,
-    (source, other): (IdSource, IdSource),
+    source: IdSource,
+    other: IdSource,
 ) -> Option<Spread> {
     let pair = |(round, rate)| {
         let mut others = results.id_rates(caller, other);
@@ -49,7 +50,7 @@ fn libraries(results: &Results) -> String {
                 cell(rates),
                 redis.to_owned(),
                 cell(rate(results, caller, IdSource::Redis)),
-                cell(ratio(results, caller, (IdSource::Buffer, IdSource::Redis))),
+                cell(ratio(results, caller, IdSource::Buffer, IdSource::Redis)),
             ]);
         }
     }
@@ -60,8 +61,13 @@ fn libraries(results: &Results) -> String {
 }
 
 fn threads(results: &Results) -> String {
-    let sources = (IdSource::TwoBuffers, IdSource::Buffer);
-    ratio(results, Caller::Rust, sources).map_or_else(String::new, |speedup| {
+    let speedup = ratio(
+        results,
+        Caller::Rust,
+        IdSource::TwoBuffers,
+        IdSource::Buffer,
+    );
+    speedup.map_or_else(String::new, |speedup| {
         let speedup = speedup.written(number);
         format!("In Rust, 2 handles on 2 threads serve {speedup} times as many ids as 1 handle.\n")
     })
@@ -78,7 +84,7 @@ fn agent(results: &Results) -> String {
             rows.push(vec![
                 count(ids),
                 cell(rates),
-                cell(ratio(results, Caller::Python, (source, IdSource::Redis))),
+                cell(ratio(results, Caller::Python, source, IdSource::Redis)),
             ]);
         }
     }

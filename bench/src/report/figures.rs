@@ -98,7 +98,8 @@ impl Results {
     /// slow round affects both loads.
     pub(crate) fn ratio(
         &self,
-        (work, other): (Work, Work),
+        work: Work,
+        other: Work,
         figure: impl Fn(&Load) -> f64,
     ) -> Option<Spread> {
         let pair = |load: &Load| {

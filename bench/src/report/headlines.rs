@@ -44,7 +44,7 @@ fn throughput(run: &Run) -> Option<String> {
     let results = run.parts.get(&Part::Load)?;
     let [own, etcd] = [Subject::Highwater, Subject::EtcdPut].map(|s| Work::plain(s, WORKERS));
     let leases = number(results.spread(own, rate)?.median);
-    let ratio = number(results.ratio((own, etcd), rate)?.median);
+    let ratio = number(results.ratio(own, etcd, rate)?.median);
     Some(format!("{leases} leases per second, {ratio} × etcd"))
 }
 
@@ -58,7 +58,7 @@ fn redis(run: &Run) -> Option<String> {
     let results = run.parts.get(&Part::Protocols)?;
     let [own, redis] = [Subject::RedisListener, Subject::Redis].map(|s| Work::plain(s, WORKERS));
     let ids = number(results.spread(own, rate)?.median);
-    let ratio = number(results.ratio((own, redis), rate)?.median);
+    let ratio = number(results.ratio(own, redis, rate)?.median);
     Some(format!(
         "{ids} per second, {ratio} × one Redis with `appendfsync always`"
     ))
@@ -67,7 +67,7 @@ fn redis(run: &Run) -> Option<String> {
 fn buffer(run: &Run, caller: Caller) -> Option<String> {
     let results = run.parts.get(&Part::Clients)?;
     let millions = number(clients::rate(results, caller, IdSource::Buffer)?.median / 1e6);
-    let ratio = clients::ratio(results, caller, (IdSource::Buffer, IdSource::Redis));
+    let ratio = clients::ratio(results, caller, IdSource::Buffer, IdSource::Redis);
     let ratio = ratio.map_or_else(String::new, |ratio| {
         format!(", {} × one Redis `INCR` per id", number(ratio.median))
     });

@@ -25,9 +25,9 @@ pub(super) fn comparison(results: &Results) -> String {
         (Handler, "baseline"),
     ] {
         for workers in [1, WORKERS] {
-            let works = (Work::plain(Highwater, workers), Work::plain(other, workers));
+            let (own, other) = (Work::plain(Highwater, workers), Work::plain(other, workers));
             let name = format!("Throughput vs. {name}, c={workers}");
-            rows.push((name, results.ratio(works, rate)));
+            rows.push((name, results.ratio(own, other, rate)));
         }
     }
     let append = Spread::of(
@@ -59,7 +59,7 @@ pub(super) fn builds(results: &Results) -> String {
             rows.push(vec![
                 build.title(Subject::Highwater),
                 cell(rates),
-                cell(results.ratio((work(build), work(Build::Previous)), rate)),
+                cell(results.ratio(work(build), work(Build::Previous), rate)),
                 cell(results.spread(work(build), |load| load.server_cpu_us)),
             ]);
         }
@@ -96,7 +96,7 @@ pub(super) fn protocols(results: &Results) -> String {
                     system.build.title(system.subject),
                     leases.to_string(),
                     cell(rates),
-                    cell(results.ratio((system, work((original, Build::Dist))), rate)),
+                    cell(results.ratio(system, work((original, Build::Dist)), rate)),
                 ]);
             }
         }
@@ -130,7 +130,7 @@ pub(super) fn round_trip(results: &Results) -> String {
                     node.to_owned(),
                     cell(alone),
                     cell(results.spread(many, p50_ms)),
-                    cell(results.ratio((many, one), p50_ms)),
+                    cell(results.ratio(many, one, p50_ms)),
                 ]);
             }
         }

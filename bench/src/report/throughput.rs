@@ -92,7 +92,7 @@ pub(super) fn sequences(results: &Results) -> String {
             count(work.sequences.into()),
             background.to_owned(),
             cell(results.spread(work, rate)),
-            cell(results.ratio((work, one), rate)),
+            cell(results.ratio(work, one, rate)),
             cell(results.spread(work, p50_ms)),
             cell(results.spread(work, p99_ms)),
             cell(results.spread(work, |load| load.memory_mib)),

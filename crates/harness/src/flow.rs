@@ -140,7 +140,7 @@ impl Flow {
         let mut faults = self.fault.subscribe();
         let mut free = Instant::now();
         while let Some(chunk) = chunks.recv().await {
-            let fault = self.wait_until_due(&mut faults, (chunk.sent, free)).await;
+            let fault = self.wait_until_due(&mut faults, chunk.sent, free).await;
             if let FlowFault::LoseEvery(number) = fault
                 && self.should_drop(number)
             {
@@ -153,8 +153,7 @@ impl Flow {
             }
         }
         // The end of the stream is held and delayed like data.
-        self.wait_until_due(&mut faults, (Instant::now(), free))
-            .await;
+        self.wait_until_due(&mut faults, Instant::now(), free).await;
         Ok(())
     }
 
@@ -163,7 +162,8 @@ impl Flow {
     async fn wait_until_due(
         &self,
         faults: &mut watch::Receiver<FlowFault>,
-        (sent, free): (Instant, Instant),
+        sent: Instant,
+        free: Instant,
     ) -> FlowFault {
         let mut counted = FlowFault::None;
         loop {

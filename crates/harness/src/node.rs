@@ -111,7 +111,8 @@ impl NodeProcess {
         directory: &Path,
         id: u64,
         origin: NodeOrigin,
-        (api, peer): (ClaimedPort, ClaimedPort),
+        api: ClaimedPort,
+        peer: ClaimedPort,
     ) -> Self {
         Self {
             id,

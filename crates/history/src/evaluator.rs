@@ -76,9 +76,9 @@ impl Evaluator {
             } else {
                 self.rule
             };
-            let by_time = order::sweep_by_time(rule, (number, sequence), &mut streams)?;
+            let by_time = order::sweep_by_time(rule, number, sequence, &mut streams)?;
             let open = &by_time.open;
-            let by_value = values::sweep_by_value(rule, (number, sequence), open, &mut streams)?;
+            let by_value = values::sweep_by_value(rule, number, sequence, open, &mut streams)?;
             report.add(sequence, &by_time, &by_value);
             let mut reads = by_time.reads;
             reads.merge(by_value.marks);

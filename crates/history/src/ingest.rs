@@ -201,7 +201,7 @@ impl SequenceSummary {
                         high: Some(last),
                         ..base
                     };
-                    let Some(increment) = range_increment(*count, (first, last, increment)) else {
+                    let Some(increment) = range_increment(*count, first, last, increment) else {
                         self.record_malformed(&grant, &grant);
                         return None;
                     };

@@ -102,7 +102,9 @@ impl Lattice {
 /// Returns the increment if `first`, `last` and `increment` form a range of exactly `count` ids.
 pub(crate) fn range_increment(
     count: RangeCount,
-    (first, last, increment): (u64, u64, u64),
+    first: u64,
+    last: u64,
+    increment: u64,
 ) -> Option<NonZeroU64> {
     let increment = NonZeroU64::new(increment)?;
     let range = Range::starting_at(first, count, increment)?;

@@ -57,14 +57,15 @@ impl OpenRequest {
 /// Sweeps one sequence's operations in time order.
 pub(crate) fn sweep_by_time(
     rule: GapRule,
-    (number, sequence): (u32, &SequenceSummary),
+    number: u32,
+    sequence: &SequenceSummary,
     streams: &mut SortedStreams,
 ) -> io::Result<OrderFindings> {
     let name = &sequence.name;
     let mut findings = OrderFindings::default();
     let mut frontier = Frontier::default();
     while let Some(later) = streams.by_sent.next_of(number)? {
-        frontier.advance_to(later.sent_ns, (number, sequence), streams)?;
+        frontier.advance_to(later.sent_ns, number, sequence, streams)?;
         if sequence.lattice_conflict(&later).is_some() {
             continue;
         }
@@ -140,7 +141,8 @@ impl Frontier {
     fn advance_to(
         &mut self,
         sent_ns: u64,
-        (number, sequence): (u32, &SequenceSummary),
+        number: u32,
+        sequence: &SequenceSummary,
         streams: &mut SortedStreams,
     ) -> io::Result<()> {
         let is_before = |op: &&Op| op.sequence == number && op.received_ns < sent_ns;

@@ -44,7 +44,8 @@ struct Gap {
 /// Sweeps one sequence's operations in increasing id order.
 pub(crate) fn sweep_by_value(
     rule: GapRule,
-    (number, sequence): (u32, &mut SequenceSummary),
+    number: u32,
+    sequence: &mut SequenceSummary,
     open: &[OpenRequest],
     streams: &mut SortedStreams,
 ) -> io::Result<ValueFindings> {

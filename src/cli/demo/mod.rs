@@ -75,6 +75,11 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
         } else {
             DemoInjection::Nothing
         },
+        progress_interval: if output.is_interactive() {
+            PROGRESS_INTERVAL_TERMINAL
+        } else {
+            PROGRESS_INTERVAL_LOG
+        },
     };
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -90,17 +95,12 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
         (true, _) | (_, Format::Json) => None,
     };
     let log = |line| output.note(line);
-    let interval = if output.is_interactive() {
-        PROGRESS_INTERVAL_TERMINAL
-    } else {
-        PROGRESS_INTERVAL_LOG
-    };
     let result = match screen {
         Some(screen) => thread::scope(|threads| {
             threads.spawn(|| run_screen(screen, remote));
             runtime.block_on(run_demo(&plan, console, None))
         }),
-        None => runtime.block_on(run_demo(&plan, console, Some((&log, interval)))),
+        None => runtime.block_on(run_demo(&plan, console, Some(&log))),
     };
     let (verdict, text) = (result.summary.verdict, summary::text(&result));
     report_result(result, verdict, text, output)

@@ -96,8 +96,7 @@ async fn wait_and_sample(cluster: &mut LocalCluster, load: &Load, wanted: u64) -
             .iter()
             .all(|member| member.log_bytes.is_some())
         {
-            let now = (begun.elapsed(), load.grants());
-            samples.push(Sample::of(cluster, &shown, now));
+            samples.push(Sample::of(cluster, &shown, begun.elapsed(), load.grants()));
         }
     }
     samples

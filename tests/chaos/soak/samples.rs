@@ -57,7 +57,8 @@ impl Sample {
     pub(super) fn of(
         cluster: &LocalCluster,
         shown: &ClusterBody,
-        (at, grants): (Duration, u64),
+        at: Duration,
+        grants: u64,
     ) -> Self {
         let node = |member| NodeSample::of(cluster, member);
         Self {

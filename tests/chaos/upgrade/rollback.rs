@@ -35,7 +35,7 @@ fn client(fixture: &TestCluster, token: TokenSecret) -> Client {
 }
 
 /// Selects the binary and options of the nodes that start next.
-fn configure(fixture: &mut TestCluster, (program, options): (Program, &[&str])) {
+fn configure(fixture: &mut TestCluster, program: Program, options: &[&str]) {
     let token = fixture.directory.path().join("admin.token");
     let entries = SNAPSHOT_ENTRIES.to_string();
     let token = ["--admin-token-file", token.to_str().unwrap()];
@@ -45,7 +45,7 @@ fn configure(fixture: &mut TestCluster, (program, options): (Program, &[&str])) 
 }
 
 /// Starts a cluster that requires tokens, and returns it with an admin's client.
-async fn start(version: (Program, &[&str])) -> (TestCluster, Client) {
+async fn start(version: Program, options: &[&str]) -> (TestCluster, Client) {
     let directory = tempfile::tempdir().unwrap();
     let (token, file) = (
         TokenSecret::generate(),
@@ -56,7 +56,7 @@ async fn start(version: (Program, &[&str])) -> (TestCluster, Client) {
     let cluster = LocalCluster::create(directory.path(), ClusterSize::Three, program()).unwrap();
     let mut fixture = TestCluster { cluster, directory };
     fixture.cluster.show_token(&token).unwrap();
-    configure(&mut fixture, version);
+    configure(&mut fixture, version, options);
     fixture.restart().await;
     let admin = client(&fixture, token);
     (fixture, admin)
@@ -174,9 +174,7 @@ async fn rolling_upgrade_and_rollback_at_level_2_keep_every_guarantee() {
 }
 
 async fn upgrade_and_roll_back(old_options: &[&str]) {
-    let old = (older(), old_options);
-    let new = (program(), &[][..]);
-    let (mut fixture, admin) = start(old.clone()).await;
+    let (mut fixture, admin) = start(older(), old_options).await;
     let level = wait_for_supported_level(&admin).await;
     let worker = client(&fixture, create_token(&admin, "worker", "lease:*").await);
     let sequences: [SequenceName; 2] = [PLAIN, CACHED].map(|name| name.parse().unwrap());
@@ -190,8 +188,11 @@ async fn upgrade_and_roll_back(old_options: &[&str]) {
         run.lines.send(line).await.unwrap();
     }
 
-    for (direction, version) in [("upgrade", new), ("rollback", old)] {
-        configure(&mut fixture, version);
+    for (direction, version, options) in [
+        ("upgrade", program(), &[][..]),
+        ("rollback", older(), old_options),
+    ] {
+        configure(&mut fixture, version, options);
         for node in 1..=3 {
             eprintln!("{direction} of node {node}");
             start_workers(&run, &worker);

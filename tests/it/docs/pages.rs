@@ -126,7 +126,7 @@ fn documented_output_matches_only_with_its_literal_parts() {
 
 /// Asserts that a command prints `output`. Retries a status command until it does, and runs any
 /// other command once.
-async fn wait_until_printed(directory: &Path, (command, output): (&str, &str), urls: &str) {
+async fn wait_until_printed(directory: &Path, command: &str, output: &str, urls: &str) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let only_shows = ["member list", "cluster status"]
         .iter()
@@ -152,7 +152,7 @@ pub(crate) async fn run_page(
 ) {
     for (command, output) in console_examples(page) {
         let Some(arguments) = command.strip_suffix(" &") else {
-            wait_until_printed(directory, (&command, &output), urls).await;
+            wait_until_printed(directory, &command, &output, urls).await;
             if command.starts_with("kill ") {
                 let killed = |path: &Path| {
                     let path = path.strip_prefix(directory).unwrap();

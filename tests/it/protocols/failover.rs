@@ -18,15 +18,28 @@ use crate::support::cluster::{create_sequence, program, with_stable_leader};
 use crate::support::timeouts::WAIT_TIMEOUT;
 
 /// A page of the manual, the listener that it describes, and the port in its examples.
-type Page = (&'static str, &'static str, &'static str);
+#[derive(Clone, Copy)]
+struct Page {
+    text: &'static str,
+    listener: &'static str,
+    port: &'static str,
+}
 
-const POSTGRES: Page = (
-    include_str!("../../../docs/postgres.md"),
-    "postgres",
-    "5432",
-);
-const MYSQL: Page = (include_str!("../../../docs/mysql.md"), "mysql", "3307");
-const REDIS: Page = (include_str!("../../../docs/redis.md"), "sentinel", "26379");
+const POSTGRES: Page = Page {
+    text: include_str!("../../../docs/postgres.md"),
+    listener: "postgres",
+    port: "5432",
+};
+const MYSQL: Page = Page {
+    text: include_str!("../../../docs/mysql.md"),
+    listener: "mysql",
+    port: "3307",
+};
+const REDIS: Page = Page {
+    text: include_str!("../../../docs/redis.md"),
+    listener: "sentinel",
+    port: "26379",
+};
 
 /// Each library, its program, its page, and the text that precedes its settings there.
 const LIBRARIES: [(&str, &str, Page, &str); 9] = [
@@ -44,15 +57,14 @@ const LIBRARIES: [(&str, &str, Page, &str); 9] = [
 /// Returns the first code after `label` that lists three nodes. It gets the addresses of `nodes`,
 /// and no TLS.
 fn settings(cluster: &LocalCluster, nodes: &[u64], page: Page, label: &str) -> String {
-    let (text, listener, port) = page;
-    let (_, text) = text.split_once(label).expect(label);
+    let (_, text) = page.text.split_once(label).expect(label);
     let code = text.split('`').find(|code| code.contains("ids3")).unwrap();
     let mut code = code
         .replace("sslmode=verify-full&sslrootcert=ca.crt", "sslmode=disable")
         .replace("useSsl=true&serverSslCert=ca.crt", "useSsl=false")
-        .replace(port, "PORT");
+        .replace(page.port, "PORT");
     for (number, id) in (1..).zip(nodes) {
-        let address = address(cluster.data_dir(*id).unwrap(), listener);
+        let address = address(cluster.data_dir(*id).unwrap(), page.listener);
         code = code
             .replace(&format!("ids{number}"), &address.ip().to_string())
             .replacen("PORT", &address.port().to_string(), 1);

@@ -70,7 +70,8 @@ async fn start_single_node_with(program: Program, directory: &Path) -> LocalClus
 async fn lease_until_one_fails(
     client: &Client,
     sequence: &SequenceName,
-    (faults, what): (&FaultInjector, &str),
+    faults: &FaultInjector,
+    what: &str,
     last: &mut u64,
 ) -> ClientError {
     let deadline = Instant::now() + WAIT_TIMEOUT;
@@ -160,8 +161,7 @@ async fn single_node_exits_on_io_error_without_acknowledging() {
         for ((call, path), number) in PERSIST_STEPS.into_iter().zip(round..) {
             faults.inject(eio_fault(call, path, 1 + number * 3 % 7));
             let what = format!("{call} {path}");
-            let on = (&faults, what.as_str());
-            let error = lease_until_one_fails(&client, &sequence, on, &mut last).await;
+            let error = lease_until_one_fails(&client, &sequence, &faults, &what, &mut last).await;
 
             assert_eq!(
                 error.outcome(),
@@ -377,7 +377,7 @@ async fn node_exits_on_write_error_that_sled_does_not_report() {
             action: DiskAction::FailLate(EIO, 500),
             ..eio_fault("pwrite", "/sled/db", nth)
         });
-        lease_until_one_fails(&client, &sequence, (&faults, "pwrite"), &mut last).await;
+        lease_until_one_fails(&client, &sequence, &faults, "pwrite", &mut last).await;
 
         let NodeExit {
             code,

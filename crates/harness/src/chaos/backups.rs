@@ -50,7 +50,7 @@ impl RunContext<'_> {
         let deadline = Instant::now() + STEP_TIMEOUT;
         while Instant::now() < deadline {
             if let Some(before) = self.high_water_marks().await?
-                && self.run_backup((node, &program), &file).await?
+                && self.run_backup(node, &program, &file).await?
             {
                 let contents = contents(&program, &file).await?;
                 for (sequence, high) in before {
@@ -91,7 +91,8 @@ impl RunContext<'_> {
     /// Runs `highwater backup` and returns whether it succeeded.
     async fn run_backup(
         &self,
-        (node, program): (u64, &Program),
+        node: u64,
+        program: &Program,
         file: &Path,
     ) -> Result<bool, HarnessError> {
         let url = self.cluster.lock().await.url(node).unwrap_or_default();

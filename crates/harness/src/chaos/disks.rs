@@ -98,7 +98,9 @@ impl RunContext<'_> {
     pub(super) async fn inject_disk_fault(
         &self,
         node: u64,
-        (call, nth, action): (&str, u32, DiskAction),
+        call: &str,
+        nth: u32,
+        action: DiskAction,
     ) -> Result<FaultyDisk, HarnessError> {
         let disk = self.disks.disk(&*self.cluster.lock().await, node);
         let Some((disk, path)) = disk else {
@@ -133,9 +135,7 @@ impl RunContext<'_> {
             "node {}: every fsync {action} (for {lasts:?})",
             held.node
         ));
-        let disk = self
-            .inject_disk_fault(held.node, (SYNCS, 1, action))
-            .await?;
+        let disk = self.inject_disk_fault(held.node, SYNCS, 1, action).await?;
         sleep(lasts).await;
         let hit = disk.is_hit();
         disk.lift().map_err(self.disks.control_error())?;
@@ -150,10 +150,11 @@ impl RunContext<'_> {
     pub(super) async fn failing_sync(
         &self,
         victim: Victim,
-        (call, nth): (&str, u32),
+        call: &str,
+        nth: u32,
         lasts: Duration,
     ) -> Result<StepOutcome, HarnessError> {
-        self.fatal_disk_fault(victim, (call, nth, DiskAction::Fail(EIO)), lasts)
+        self.fatal_disk_fault(victim, call, nth, DiskAction::Fail(EIO), lasts)
             .await
     }
 
@@ -164,23 +165,24 @@ impl RunContext<'_> {
         victim: Victim,
         lasts: Duration,
     ) -> Result<StepOutcome, HarnessError> {
-        self.fatal_disk_fault(victim, (WRITES, 1, DiskAction::FailAll(ENOSPC)), lasts)
+        self.fatal_disk_fault(victim, WRITES, 1, DiskAction::FailAll(ENOSPC), lasts)
             .await
     }
 
     async fn fatal_disk_fault(
         &self,
         victim: Victim,
-        fault: (&str, u32, DiskAction),
+        call: &str,
+        nth: u32,
+        action: DiskAction,
         lasts: Duration,
     ) -> Result<StepOutcome, HarnessError> {
         let Some(held) = self.claim_victim(victim, Claim::Exclusive).await else {
             return Ok(StepOutcome::no_victim());
         };
         let node = held.node;
-        let (call, nth, action) = fault;
         self.log(format_args!("node {node}: {call} {action} (at call {nth})"));
-        let disk = self.inject_disk_fault(node, fault).await?;
+        let disk = self.inject_disk_fault(node, call, nth, action).await?;
         let exit = self.wait_for_exit(node, STEP_TIMEOUT).await?;
         if exit.is_some() && disk.is_hit() {
             self.update_tally(|tally| tally.disk_ends += 1);

@@ -78,14 +78,14 @@ impl RunContext<'_> {
             Fault::KillAll => self.kill_all(lasts).await,
             Fault::Terminate(victim) => self.terminate(victim, lasts).await,
             Fault::FailingSync(victim, call, nth) => {
-                self.failing_sync(victim, (call, nth), lasts).await
+                self.failing_sync(victim, call, nth, lasts).await
             }
             Fault::FullDisk(victim) => self.full_disk(victim, lasts).await,
             Fault::OldDirectory(victim, recovery) => self.old_directory(victim, recovery).await,
             Fault::Rollback(subset, witness) => self.roll_back(subset, witness).await,
             Fault::Copies(subset) => self.start_copies(subset, lasts).await,
             Fault::Damage(victim, damage) => self.damage_directory(victim, damage).await,
-            Fault::Links(scope, fault) => self.fault_links((scope, fault), lasts).await,
+            Fault::Links(scope, fault) => self.fault_links(scope, fault, lasts).await,
             Fault::LostReplies(every) => self.lost_replies(every, lasts).await,
             Fault::Stop(victim) => self.stop(victim, lasts).await,
             Fault::SlowSync(victim, delay_ms) => {

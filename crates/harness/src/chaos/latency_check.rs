@@ -47,8 +47,8 @@ impl RunContext<'_> {
         }
         if self.plan.schedule.kinds.contains(&Kind::SlowSync) {
             for (node, _) in &nodes.urls {
-                let fault = (SYNCS, 1, DiskAction::Slow(FSYNC_MS));
-                self.inject_disk_fault(*node, fault).await?;
+                let action = DiskAction::Slow(FSYNC_MS);
+                self.inject_disk_fault(*node, SYNCS, 1, action).await?;
             }
             faults.push(format!("fsyncs of {FSYNC_MS}ms on all nodes"));
         }

@@ -17,7 +17,8 @@ impl RunContext<'_> {
     /// Applies a fault to the links in `scope` for `lasts`. Extends it if no traffic was affected.
     pub(super) async fn fault_links(
         &self,
-        (scope, fault): (LinkScope, FlowFault),
+        scope: LinkScope,
+        fault: FlowFault,
         lasts: Duration,
     ) -> Result<StepOutcome, HarnessError> {
         let leader = self.leader().await;
@@ -29,7 +30,7 @@ impl RunContext<'_> {
                 ids: cluster.ids(),
                 leader,
             };
-            let description = apply_fault(network, (scope, fault), &nodes);
+            let description = apply_fault(network, scope, fault, &nodes);
             self.log(format_args!("{description} for {lasts:?}"));
             hits(network)
         };
@@ -102,11 +103,7 @@ impl Topology {
 }
 
 /// Applies the fault to the network and returns a description of it.
-fn apply_fault(
-    network: &Network,
-    (scope, fault): (LinkScope, FlowFault),
-    nodes: &Topology,
-) -> String {
+fn apply_fault(network: &Network, scope: LinkScope, fault: FlowFault, nodes: &Topology) -> String {
     match scope {
         LinkScope::All => {
             network.set_all(fault);

@@ -51,8 +51,8 @@ impl LocalCluster {
         let before = self.removed.iter().chain(&self.nodes).chain(&self.joining);
         let number = before.fold(1, |number, _| number + 1);
         let origin = NodeOrigin::Join(self.urls());
-        let ports = ClaimedPort::claim_two()?;
-        let mut node = NodeProcess::new(&self.directory, number, origin, ports);
+        let (api, peer) = ClaimedPort::claim_two()?;
+        let mut node = NodeProcess::new(&self.directory, number, origin, api, peer);
         node.claim_protocol_ports(&self.protocols)?;
         let environment = (self.environment)(node.name());
         node.start(&self.program, &self.serve_args, &environment)?;
@@ -64,7 +64,8 @@ impl LocalCluster {
     /// but is not part of this cluster.
     pub(crate) fn start_copy(&self, id: u64, data_dir: &Path) -> Result<NodeProcess, HarnessError> {
         let (number, origin) = (id + COPY_NUMBERS, NodeOrigin::Join(self.urls()));
-        let mut copy = NodeProcess::new(&self.directory, number, origin, ClaimedPort::claim_two()?);
+        let (api, peer) = ClaimedPort::claim_two()?;
+        let mut copy = NodeProcess::new(&self.directory, number, origin, api, peer);
         data_dir.clone_into(&mut copy.data_dir);
         copy.start(&self.program, &self.serve_args, &[])?;
         if let (Some(network), Some(pid)) = (&self.network, copy.pid()) {

@@ -109,7 +109,7 @@ impl LocalCluster {
             .zip(apis.into_iter().zip(peers))
             .map(|(id, (api, peer))| {
                 let origin = NodeOrigin::ClusterFile(file.clone());
-                NodeProcess::new(directory, id, origin, (api, peer))
+                NodeProcess::new(directory, id, origin, api, peer)
             })
             .collect();
         write_cluster_file(&file, &nodes)?;

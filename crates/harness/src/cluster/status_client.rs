@@ -112,24 +112,28 @@ impl StatusClient {
     /// Returns the leader. If several nodes claim to be leader, the highest term wins, because a
     /// deposed leader may not have noticed yet.
     pub(crate) async fn leader(&self) -> Option<u64> {
-        let claims = join_all(self.nodes.iter().map(|node| self.leader_term(node))).await;
+        let claims = self
+            .nodes
+            .iter()
+            .map(|(id, url)| self.leader_term(*id, url));
+        let claims = join_all(claims).await;
         claims.into_iter().flatten().max().map(|(_, leader)| leader)
     }
 
     /// Returns the node's term and id if it reports itself as leader. Reports from other nodes may
     /// be stale.
-    async fn leader_term(&self, node: &(u64, String)) -> Option<(u64, u64)> {
-        let (id, cluster) = (node.0, self.status_of(node).await?);
+    async fn leader_term(&self, id: u64, url: &str) -> Option<(u64, u64)> {
+        let cluster = self.status_of(url).await?;
         (cluster.leader == Some(id)).then_some((cluster.term, id))
     }
 
     /// Returns the cluster status as seen by each reachable node.
     pub(crate) async fn statuses(&self) -> Vec<ClusterBody> {
-        let request = self.nodes.iter().map(|node| self.status_of(node));
+        let request = self.nodes.iter().map(|(_, url)| self.status_of(url));
         join_all(request).await.into_iter().flatten().collect()
     }
 
-    async fn status_of(&self, (_, url): &(u64, String)) -> Option<ClusterBody> {
+    async fn status_of(&self, url: &str) -> Option<ClusterBody> {
         self.get_json(&format!("{url}/v1/cluster")).await
     }
 

@@ -42,6 +42,8 @@ pub struct DemoPlan {
     pub history: Option<PathBuf>,
     /// A violation to inject, for the checker to detect.
     pub injection: DemoInjection,
+    /// The time between progress lines in plain mode.
+    pub progress_interval: Duration,
 }
 
 /// A violation injected into the history to show that the checker detects it.

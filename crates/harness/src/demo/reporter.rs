@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -16,8 +15,8 @@ pub(super) struct Reporter<'a> {
     views: watch::Sender<DemoView>,
 }
 
-/// A callback that prints one line, and the interval between progress lines.
-pub(crate) type LineSink<'a> = (&'a dyn Fn(String), Duration);
+/// A callback that prints one line.
+pub(crate) type LineSink<'a> = &'a dyn Fn(String);
 
 impl<'a> Reporter<'a> {
     pub(super) fn new(lines: Option<LineSink<'a>>, views: watch::Sender<DemoView>) -> Self {
@@ -36,14 +35,14 @@ impl<'a> Reporter<'a> {
             text: text.clone(),
         };
         self.update_view(|view| push(&mut view.events, event));
-        if let Some((print, _)) = self.lines {
+        if let Some(print) = self.lines {
             print(text);
         }
     }
 
-    /// Returns the interval between progress lines, or `None` if the screen shows progress.
-    pub(super) fn line_interval(&self) -> Option<Duration> {
-        self.lines.map(|(_, interval)| interval)
+    /// Returns whether progress is printed as lines instead of shown on the screen.
+    pub(super) fn is_plain(&self) -> bool {
+        self.lines.is_some()
     }
 
     /// Updates the published view.

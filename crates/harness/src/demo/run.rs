@@ -63,7 +63,7 @@ impl Run<'_> {
         let status_client = nodes.cluster.status_client();
         tokio::select! {
             result = self.execute_on(&mut nodes, controls) => result,
-            () = self.refresh_view(&status_client), if self.reporter.line_interval().is_none() => Ok(()),
+            () = self.refresh_view(&status_client), if !self.reporter.is_plain() => Ok(()),
         }
     }
 
@@ -174,11 +174,11 @@ impl Run<'_> {
 
     /// Prints a progress line at regular intervals in plain mode. Never returns.
     async fn report_progress(&self) {
-        let Some(every) = self.reporter.line_interval() else {
+        if !self.reporter.is_plain() {
             return std::future::pending().await;
-        };
+        }
         let started = Instant::now();
-        let mut ticks = interval(every);
+        let mut ticks = interval(self.plan.progress_interval);
         ticks.tick().await;
         loop {
             ticks.tick().await;
