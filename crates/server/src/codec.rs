@@ -6,6 +6,7 @@
 //! stored format.
 
 use bincode::config::{self, Configuration, Fixint, Limit, LittleEndian};
+use bincode::enc::write::SizeWriter;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -31,6 +32,13 @@ pub enum DecodeError {
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     bincode::serde::encode_to_vec(value, config::legacy())
         .expect("every encoded type has a known length")
+}
+
+/// Returns the length of a value's encoding, without allocating.
+pub(crate) fn encoded_len<T: Serialize>(value: &T) -> usize {
+    let mut writer = SizeWriter::default();
+    let encoded = bincode::serde::encode_into_writer(value, &mut writer, config::legacy());
+    encoded.map_or(usize::MAX, |()| writer.bytes_written)
 }
 
 /// Decodes exactly one value from at most `LIMIT` bytes.

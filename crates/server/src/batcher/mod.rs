@@ -31,8 +31,9 @@ use tokio::time::{Instant, timeout_at};
 pub(crate) use self::cached::{CachedHandle, Relay};
 
 use self::forwarder::{BatchHeader, Delivery, Forwarder, OpenSessionResult};
-use self::queue::{Queue, size};
+use self::queue::Queue;
 use self::request::{AbandonOnDrop, PendingRequest, SendState};
+use crate::codec::encoded_len;
 use crate::consensus::{Consensus, ForwardedBatch, Pipeline, Step};
 #[cfg(test)]
 use crate::injected_bugs::Bug;
@@ -122,11 +123,11 @@ impl Handle {
     ) -> Result<Committed, SubmitError> {
         let send_state = Arc::new(SendState::default());
         let (reply, response) = oneshot::channel();
-        let bytes = u32::try_from(size(&command)).unwrap_or(u32::MAX);
+        let bytes = u32::try_from(encoded_len(&command)).unwrap_or(u32::MAX);
         let permit = Arc::clone(&self.byte_budget).try_acquire_many_owned(bytes);
         let pending = PendingRequest {
             command,
-            _permit: permit.map_err(|_full| SubmitError::Overloaded)?,
+            permit: permit.map_err(|_full| SubmitError::Overloaded)?,
             deadline,
             send_state: Arc::clone(&send_state),
             traced: Span::current(),
@@ -516,7 +517,7 @@ mod tests {
     async fn byte_budget_rejects_excess_and_is_released() {
         let (batcher, handle, _directory) = idle_batcher().await;
         // Leave enough budget for one more command, but not for two.
-        let left = size(&grant_command()) * 3 / 2;
+        let left = encoded_len(&grant_command()) * 3 / 2;
         let others = u32::try_from(QUEUE_BYTES_MAX - left).unwrap();
         let others = handle.byte_budget.try_acquire_many(others).unwrap();
         let deadline = Instant::now() + Duration::from_secs(60);

@@ -1,38 +1,14 @@
-//! The batcher's request queue. It cuts batches that stay within the limits on commands and bytes,
-//! using an upper bound on each command's encoded size.
+//! The batcher's request queue. It cuts batches that stay within the limits on commands and bytes.
 
 use std::collections::VecDeque;
 
 use tokio::sync::mpsc;
 
 use super::request::PendingRequest;
-use crate::table::{Command, TokenChange};
 use crate::types::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX};
 
 /// Encoded size of a batch without its commands: session, number, ack, hash and length.
 const ENVELOPE_BYTES: usize = 8 + 8 + 8 + 16 + 8;
-/// Encoded size of a grant without its sequence name: tag, name length and count. Grants make up
-/// most batches, so this size is exact.
-const GRANT_BYTES: usize = 4 + 8 + 4;
-/// Maximum encoded size of any other command, without its names.
-const COMMAND_BYTES: usize = 64;
-/// Maximum encoded size of a command with an idempotency key, without its names.
-const KEYED_BYTES: usize = COMMAND_BYTES + 32;
-/// Encoded size of a token id.
-const TOKEN_ID_BYTES: usize = 8;
-/// Maximum encoded size of a token change without its names and scopes: tags, hash, limits and
-/// times.
-const TOKEN_CHANGE_BYTES: usize = 160;
-/// Maximum encoded size of a scope without its text, or of one recorded token use.
-const TOKEN_PART_BYTES: usize = 16;
-/// Encoded size of one part of a multi-sequence lease without its name: name length and count.
-const PART_BYTES: usize = 8 + 4;
-/// Encoded size of a part with values taken from a window. It adds the option tag, the reservation
-/// index, and the range's first, last and increment.
-const TAKEN_PART_BYTES: usize = PART_BYTES + 1 + 8 + 24;
-/// Encoded size of one imported sequence without its name: name length, settings, flags for the
-/// specified settings, and mark.
-const IMPORT_PART_BYTES: usize = 8 + 36 + 5 + 8;
 
 /// Requests in arrival order.
 #[derive(Debug)]
@@ -66,7 +42,7 @@ impl Queue {
         let mut waiting = Vec::new();
         let mut next = Some(first);
         while let Some(pending) = next {
-            let size = size(&pending.command);
+            let size = pending.permit.num_permits();
             if room < size {
                 self.held.push_front(pending);
                 break;
@@ -93,68 +69,6 @@ impl Queue {
     }
 }
 
-/// Returns an upper bound on the command's encoded size.
-pub(super) fn size(command: &Command) -> usize {
-    match command {
-        Command::Grant { sequence, .. } => GRANT_BYTES + sequence.as_str().len(),
-        Command::Create { sequence, .. }
-        | Command::Advance { sequence, .. }
-        | Command::Alter { sequence, .. }
-        | Command::Widen { sequence, .. }
-        | Command::Retire { sequence }
-        | Command::Reserve { sequence, .. } => COMMAND_BYTES + sequence.as_str().len(),
-        Command::AdvanceKeyed { sequence, .. } | Command::CreateWithToken { sequence, .. } => {
-            KEYED_BYTES + sequence.as_str().len()
-        }
-        Command::OpenSession { .. } | Command::RaiseLevel { .. } | Command::FinishRestore => {
-            COMMAND_BYTES
-        }
-        Command::LimitNames { token, .. } => COMMAND_BYTES + token.as_str().len(),
-        Command::Purge { names } => {
-            COMMAND_BYTES + names.from.as_str().len() + names.before.as_str().len()
-        }
-        Command::Admit { node } => COMMAND_BYTES + node.api.len() + node.peer.len(),
-        Command::GrantAll { parts, .. } | Command::GrantAllKeyed { parts, .. } => {
-            let sizes = parts.iter().map(|part| part.sequence.as_str().len());
-            KEYED_BYTES + sizes.map(|length| PART_BYTES + length).sum::<usize>()
-        }
-        Command::GrantWithToken { sequence, .. } => {
-            GRANT_BYTES + TOKEN_ID_BYTES + sequence.as_str().len()
-        }
-        Command::Token(change) => TOKEN_CHANGE_BYTES + token_size(change),
-        Command::GrantFromWindows { parts, .. } | Command::GrantAllWithToken { parts, .. } => {
-            let sizes = parts.iter().map(|part| part.part.sequence.as_str().len());
-            KEYED_BYTES
-                + TOKEN_ID_BYTES
-                + sizes.map(|length| TAKEN_PART_BYTES + length).sum::<usize>()
-        }
-        Command::Import { parts } => {
-            let sizes = parts.iter().map(|part| part.sequence.as_str().len());
-            COMMAND_BYTES
-                + sizes
-                    .map(|length| IMPORT_PART_BYTES + length)
-                    .sum::<usize>()
-        }
-    }
-}
-
-fn token_size(change: &TokenChange) -> usize {
-    match change {
-        TokenChange::Create { name, scopes, .. } => {
-            let scopes = scopes
-                .all()
-                .into_iter()
-                .map(|scope| scope.to_string().len());
-            name.as_str().len()
-                + scopes
-                    .map(|length| TOKEN_PART_BYTES + length)
-                    .sum::<usize>()
-        }
-        TokenChange::Rotate { name, .. } | TokenChange::Revoke { name } => name.as_str().len(),
-        TokenChange::RecordUses { uses } => uses.len() * TOKEN_PART_BYTES,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::num::NonZeroU64;
@@ -162,8 +76,8 @@ mod tests {
 
     use futures::FutureExt as _;
     use highwater_common::sequence::{
-        IMPORT_PARTS_MAX, NAME_LENGTH_MAX, Range, RangeCount, Scope, SequenceName, Settings,
-        TokenLimits, TokenName,
+        IMPORT_PARTS_MAX, NAME_LENGTH_MAX, Range, RangeCount, Scope, Settings, TokenLimits,
+        TokenName,
     };
     use tokio::sync::{Semaphore, oneshot};
 
@@ -171,10 +85,9 @@ mod tests {
     use crate::batcher::forwarder::{BatchHeader, encode};
     use crate::codec;
     use crate::table::{
-        Batch, BatchHash, Changes, GRANT_PARTS_MAX, GrantPart, ImportPart, NamedSettings, NodeInfo,
-        Origin, RequestKey, SessionId, TokenHash, TokenId, WindowPart, WindowRange,
+        Batch, BatchHash, Command, GRANT_PARTS_MAX, GrantPart, ImportPart, NamedSettings,
+        RequestKey, SessionId, TokenChange, TokenHash, TokenId, WindowPart, WindowRange,
     };
-    use crate::types::ADDRESS_BYTES_MAX;
 
     /// Returns a command with the most leases and the longest names.
     fn largest_lease() -> Command {
@@ -261,96 +174,19 @@ mod tests {
         changes.map(Command::Token)
     }
 
-    fn largest_create() -> Command {
-        Command::CreateWithToken {
-            token: token(),
-            sequence: "x".repeat(NAME_LENGTH_MAX).parse().unwrap(),
-            settings: Settings::default(),
-        }
-    }
-
-    fn largest_name_limit() -> Command {
-        Command::LimitNames {
-            token: "x".repeat(64).parse().unwrap(),
-            limit: u64::MAX,
-        }
-    }
-
     const KEY: RequestKey = RequestKey {
         id: u128::MAX,
         request: u128::MAX,
     };
 
     #[test]
-    fn size_is_an_upper_bound_on_encoded_size() {
-        let sequence: SequenceName = "x".repeat(NAME_LENGTH_MAX).parse().unwrap();
-        let commands = [
-            Command::Grant {
-                sequence: sequence.clone(),
-                count: RangeCount::ONE,
-            },
-            Command::Create {
-                sequence: sequence.clone(),
-                settings: Settings::default(),
-            },
-            Command::Advance {
-                sequence: sequence.clone(),
-                to: u64::MAX,
-            },
-            Command::Alter {
-                sequence: sequence.clone(),
-                changes: Changes {
-                    start: Some(u64::MAX),
-                    increment: Some(u64::MAX),
-                    max_value: Some(u64::MAX),
-                    cache: Some(u64::MAX),
-                    max_lease: Some(RangeCount::ONE),
-                },
-            },
-            Command::Retire {
-                sequence: sequence.clone(),
-            },
-            Command::Reserve {
-                sequence: sequence.clone(),
-                count: RangeCount::ONE,
-            },
-            Command::OpenSession {
-                origin: Origin {
-                    node: u64::MAX,
-                    nonce: u128::MAX,
-                },
-            },
-            Command::Admit {
-                node: NodeInfo {
-                    incarnation: u128::MAX,
-                    api: "x".repeat(ADDRESS_BYTES_MAX),
-                    peer: "x".repeat(ADDRESS_BYTES_MAX),
-                },
-            },
-            Command::AdvanceKeyed {
-                key: KEY,
-                sequence,
-                to: u64::MAX,
-            },
-            largest_name_limit(),
-            largest_create(),
-            largest_lease(),
-            largest_taken(),
-            largest_import(),
-            largest_taken().with_token(Some(token())),
-            grant().with_token(Some(token())),
-        ]
-        .into_iter()
-        .chain(token_changes());
-        for command in commands {
-            assert!(
-                codec::encode(&command).len() <= size(&command),
-                "{command:?}"
-            );
-        }
+    fn largest_commands_fit_in_a_batch() {
         let authorized = largest_taken().with_token(Some(token()));
-        for largest in [largest_lease(), authorized, largest_import()] {
-            assert!(ENVELOPE_BYTES + size(&largest) <= BATCH_BYTES_MAX);
+        let commands = [largest_lease(), authorized, largest_import()];
+        for command in commands.into_iter().chain(token_changes()) {
+            let size = codec::encoded_len(&command);
+            assert_eq!(size, codec::encode(&command).len(), "{command:?}");
+            assert!(ENVELOPE_BYTES + size <= BATCH_BYTES_MAX, "{command:?}");
         }
     }
 
@@ -362,10 +198,13 @@ mod tests {
     }
 
     fn pending(command: Command) -> PendingRequest {
-        let room = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+        let size = codec::encoded_len(&command);
+        let budget = Arc::new(Semaphore::new(size));
         PendingRequest {
             command,
-            _permit: room,
+            permit: budget
+                .try_acquire_many_owned(size.try_into().unwrap())
+                .unwrap(),
             deadline: tokio::time::Instant::now(),
             send_state: Arc::default(),
             traced: None,

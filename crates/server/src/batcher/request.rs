@@ -16,8 +16,8 @@ use crate::telemetry::trace::Span;
 #[derive(Debug)]
 pub(super) struct PendingRequest {
     pub(super) command: Command,
-    /// The command's share of the batcher's byte budget.
-    pub(super) _permit: OwnedSemaphorePermit,
+    /// The command's share of the batcher's byte budget: one permit per encoded byte.
+    pub(super) permit: OwnedSemaphorePermit,
     pub(super) deadline: Instant,
     pub(super) send_state: Arc<SendState>,
     /// The request's span, if the client sampled its trace.
