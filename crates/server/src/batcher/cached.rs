@@ -1,8 +1,8 @@
 //! Routes leases of cached sequences from the service to the leader's windows.
 //!
-//! If this node is the leader, [`CachedHandle`] calls `Consensus::lease_cached` directly. Otherwise
+//! If this node is the leader, [`CachedHandle`] calls `WindowCache::lease_cached` directly. Otherwise
 //! the [`Relay`] task combines concurrent leases into one `Call::LeaseCached` to the leader, and
-//! passes the replies through `Consensus::confirm_cached_replies`, which may have to complete the
+//! passes the replies through `WindowCache::confirm_cached_replies`, which may have to complete the
 //! leadership check. Either way, `consensus::cached` takes the values.
 //!
 //! These leases bypass the batcher and its sessions, because they write no log entry that could be
@@ -124,7 +124,7 @@ impl CachedHandle {
     /// deadline.
     async fn try_lease(&self, leases: &[CachedLease], deadline: Instant) -> Vec<CachedReply> {
         if self.consensus.leadership().is_some() {
-            return self.consensus.lease_cached(leases, deadline).await;
+            return self.consensus.cached.lease_cached(leases, deadline).await;
         }
         let (reply, replies) = oneshot::channel();
         let request = RelayRequest {
@@ -248,7 +248,7 @@ async fn call(
     // A deposed leader may never respond, so stop waiting once another leader is known.
     match select(reply, pin!(consensus.wait_for_other_leader(&leader))).await {
         Either::Left((Ok(Reply::LeaseCached(replies)), _)) if replies.per_lease.len() == count => {
-            consensus.confirm_cached_replies(replies).await
+            consensus.cached.confirm_cached_replies(replies).await
         }
         Either::Left((Err(CallError::NotSent { .. }), _)) => vec![CachedReply::NotTaken; count],
         Either::Left(_) | Either::Right(_) => vec![CachedReply::Unconfirmed; count],
@@ -260,6 +260,7 @@ mod tests {
     use std::cell::RefCell;
     use std::collections::BTreeMap;
     use std::future::pending;
+    use std::sync::Arc;
     use std::time::Duration;
 
     use futures::poll;
@@ -345,7 +346,7 @@ mod tests {
         let end = Instant::now() + Duration::from_secs(20);
         loop {
             let deadline = Instant::now() + Duration::from_millis(100);
-            match &consensus.lease_cached(&[lease()], deadline).await[..] {
+            match &consensus.cached.lease_cached(&[lease()], deadline).await[..] {
                 [CachedReply::Unconfirmed] => return,
                 other => assert!(Instant::now() < end, "{other:?}"),
             }
@@ -358,10 +359,10 @@ mod tests {
         let tasks = Tasks::default();
         let (proposals, queue) = Proposer::queue();
         tasks.spawn(Proposer::new(consensus.clone(), queue).run());
-        tasks.spawn(consensus.clone().reserve_windows(proposals.clone()));
+        tasks.spawn(Arc::clone(&consensus.cached).reserve_windows(proposals.clone()));
         let (batcher, handle) = Batcher::new(consensus.clone(), proposals);
         tasks.spawn(batcher.run());
-        consensus.run();
+        consensus.raft().run();
         let members = BTreeMap::from([(consensus.node(), Member::default())]);
         consensus.raft().initialize(members).await.unwrap();
         let deadline = Instant::now() + Duration::from_secs(20);
@@ -372,9 +373,9 @@ mod tests {
         handle.submit(create, deadline).await.unwrap();
         wait_until_taken(&consensus).await;
 
-        tasks.spawn(consensus.clone().run_leader_checks());
+        tasks.spawn(Arc::clone(&consensus.reads).run_leader_checks());
 
-        let replies = consensus.lease_cached(&[lease()], deadline).await;
+        let replies = consensus.cached.lease_cached(&[lease()], deadline).await;
         let [CachedReply::Granted(grant, _)] = replies[..] else {
             panic!("{replies:?}");
         };
@@ -390,7 +391,7 @@ mod tests {
     #[tokio::test]
     async fn grant_from_deposed_leader_is_discarded() {
         let (consensus, _directory) = consensus().await;
-        consensus.run();
+        consensus.raft().run();
         let members = BTreeMap::from([(consensus.node(), Member::default())]);
         consensus.raft().initialize(members).await.unwrap();
         let mut changes = consensus.changes();
@@ -408,7 +409,7 @@ mod tests {
                 per_lease: vec![given.clone(), CachedReply::NotCached],
                 leadership_to_confirm: Some(leadership.into()),
             };
-            consensus.confirm_cached_replies(replies)
+            consensus.cached.confirm_cached_replies(replies)
         };
 
         let from_current_leader = settled(current).await;

@@ -172,7 +172,7 @@ impl Forwarder {
         }
         // A stuck disk keeps this node from hearing from its leader, probably for some time. The
         // client should try another node.
-        if self.consensus.disk().state() == DiskState::Stuck {
+        if self.consensus.monitor.disk().state() == DiskState::Stuck {
             return Err(NoLeaderReason::DiskStuck);
         }
         Err(NoLeaderReason::Unknown)
@@ -412,7 +412,7 @@ mod tests {
                     sequence: "p".parse().unwrap(),
                     to: 1,
                 },
-                _permit: Arc::clone(&budget).try_acquire_owned().unwrap(),
+                permit: Arc::clone(&budget).try_acquire_owned().unwrap(),
                 deadline: Instant::now(),
                 send_state: Arc::default(),
                 traced: (number < recorded).then(|| span.unwrap()),

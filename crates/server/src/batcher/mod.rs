@@ -366,7 +366,13 @@ mod tests {
         .unwrap();
         let store = Store::open(&dir, FeatureLevel::LATEST).unwrap();
         let disk = Disk::default();
-        let parts = (store.log, store.machine, store.tables, store.log_size, disk);
+        let parts = crate::consensus::StoreParts {
+            log: store.log,
+            machine: store.machine,
+            tables: store.tables,
+            log_size: store.log_size,
+            disk,
+        };
         let peers = Peers::new(
             local,
             Timing::default(),
@@ -545,7 +551,7 @@ mod tests {
         tasks.spawn(Proposer::new(consensus.clone(), queue).run());
         let (batcher, handle) = Batcher::new(consensus.clone(), proposals.clone());
         let (forwarder, origin) = (batcher.forwarder.clone(), batcher.origin);
-        consensus.run();
+        consensus.raft().run();
         let members = BTreeMap::from([(consensus.node(), Member::default())]);
         consensus.raft().initialize(members).await.unwrap();
         tasks.spawn(batcher.run());

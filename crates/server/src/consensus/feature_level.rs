@@ -27,7 +27,7 @@ pub(crate) type LevelError = LeaderError<LevelRefusal>;
 
 /// The component that checks which feature levels the nodes support.
 #[derive(Debug)]
-pub(super) struct LevelCheck {
+pub(crate) struct LevelCheck {
     handle: Arc<RaftHandle>,
     reads: Arc<Reads>,
     /// The highest feature level that this node supports.
@@ -45,7 +45,7 @@ impl LevelCheck {
 
     /// Checks that all nodes support `level`, including admitted nodes that are not members yet.
     /// Changes nothing, whatever the result.
-    pub(super) async fn check_level_supported(
+    pub(crate) async fn check_level_supported(
         &self,
         level: FeatureLevel,
         deadline: Instant,

@@ -27,7 +27,7 @@ use crate::types::{Leadership, Member, NodeId, StoredMembership, TypeConfig, Vot
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// A receiver that is notified when the leadership or membership changes.
-pub(super) type Changes = WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>;
+pub(crate) type Changes = WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>;
 
 /// The current leader, according to this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub(crate) enum Leader {
 }
 
 /// The Raft instance, with everything that all components share.
-pub(super) struct RaftHandle {
+pub(crate) struct RaftHandle {
     raft: Raft<TypeConfig, StateMachine>,
     peers: Peers,
     tables: TableReader,
@@ -80,17 +80,17 @@ impl RaftHandle {
     }
 
     /// Returns the Raft instance.
-    pub(super) fn raft(&self) -> &Raft<TypeConfig, StateMachine> {
+    pub(crate) fn raft(&self) -> &Raft<TypeConfig, StateMachine> {
         &self.raft
     }
 
     /// Returns this node's id.
-    pub(super) fn node(&self) -> NodeId {
+    pub(crate) fn node(&self) -> NodeId {
         *self.raft.node_id()
     }
 
     /// Returns the heartbeat interval and the timeouts for the measured latency.
-    pub(super) fn timing(&self) -> Timing {
+    pub(crate) fn timing(&self) -> Timing {
         self.latency.timing()
     }
 
@@ -100,18 +100,18 @@ impl RaftHandle {
     }
 
     /// Returns the network round trip that a request at this node has to wait for.
-    pub(super) fn round_trip(&self) -> Duration {
+    pub(crate) fn round_trip(&self) -> Duration {
         let leader = self.raft.server_metrics().borrow_watched().current_leader;
         self.latency.round_trip(leader)
     }
 
     /// Returns the reader for this node's applied state.
-    pub(super) fn tables(&self) -> &TableReader {
+    pub(crate) fn tables(&self) -> &TableReader {
         &self.tables
     }
 
     /// Returns this node's metrics.
-    pub(super) fn metrics(&self) -> &Metrics {
+    pub(crate) fn metrics(&self) -> &Metrics {
         &self.metrics
     }
 
@@ -126,7 +126,7 @@ impl RaftHandle {
     }
 
     /// Returns the current leader, according to this node.
-    pub(super) fn leader(&self) -> Leader {
+    pub(crate) fn leader(&self) -> Leader {
         if let Ok(leader) = self.raft.as_leader() {
             return Leader::Local(leader.to_committed_leader_id());
         }
@@ -141,7 +141,7 @@ impl RaftHandle {
 
     /// Returns this node's leadership, or `None` if it is not the leader. Use it instead of
     /// [`RaftHandle::leader`] if other leaders are of no interest.
-    pub(super) fn leadership(&self) -> Option<Leadership> {
+    pub(crate) fn leadership(&self) -> Option<Leadership> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let is_leader =
@@ -150,7 +150,7 @@ impl RaftHandle {
     }
 
     /// Returns a receiver that is notified when the leadership or membership changes.
-    pub(super) fn changes(&self) -> Changes {
+    pub(crate) fn changes(&self) -> Changes {
         self.raft.server_metrics()
     }
 
@@ -159,7 +159,7 @@ impl RaftHandle {
     ///
     /// The wait is shorter right after an election. A new leader rejects requests until a quorum
     /// has acknowledged it, and other nodes cannot observe that moment.
-    pub(super) async fn wait_for_change(&self, changes: &mut Changes) {
+    pub(crate) async fn wait_for_change(&self, changes: &mut Changes) {
         let age = self.leadership_age().unwrap_or(Duration::MAX);
         let pause = (age / 2).clamp(RETRY_PAUSE_MIN, self.timing().heartbeat());
         let changed = async {
@@ -185,7 +185,7 @@ impl RaftHandle {
     }
 
     /// Resolves when a leader other than `leader` is known.
-    pub(super) async fn wait_for_other_leader(&self, leader: &Leader) {
+    pub(crate) async fn wait_for_other_leader(&self, leader: &Leader) {
         let mut changes = self.changes();
         loop {
             let now = self.leader();
@@ -199,7 +199,7 @@ impl RaftHandle {
     /// Returns whether a request sent now is likely to reach a leader. That holds if, within the
     /// maximum election timeout, this node was acknowledged by a quorum as the leader or accepted
     /// an append as a follower.
-    pub(super) fn has_leader_contact(&self) -> bool {
+    pub(crate) fn has_leader_contact(&self) -> bool {
         let limit = self.timing().election_max();
         match self.raft.as_leader() {
             // A sole voter needs no acknowledgment.
@@ -219,7 +219,7 @@ impl RaftHandle {
     }
 
     /// Returns the membership if it is committed and applied to the table.
-    pub(super) fn applied_membership(&self) -> Option<StoredMembership> {
+    pub(crate) fn applied_membership(&self) -> Option<StoredMembership> {
         let membership = self.membership();
         let (_, applied) = self.tables().table_at();
         (*membership.log_id() <= applied).then_some(membership)
@@ -242,7 +242,7 @@ impl RaftHandle {
     }
 
     /// Sends one call to a node. The error states whether the node may have executed it.
-    pub(super) async fn call(
+    pub(crate) async fn call(
         &self,
         to: NodeId,
         member: &Member,
@@ -267,7 +267,7 @@ impl RaftHandle {
 
     /// Keeps a connection open to every other member, so that the first call after an election does
     /// not have to connect.
-    pub(super) async fn maintain_peer_connections(&self) {
+    pub(super) async fn maintain_peer_connections(self: Arc<Self>) {
         let mut changes = self.changes();
         loop {
             let members = {
@@ -284,7 +284,7 @@ impl RaftHandle {
 
     /// Resolves with the reason when Raft has stopped. The process must then exit (liveness or
     /// exit, I10; databendlabs/openraft#2116).
-    pub(super) async fn wait_for_stop(&self) -> String {
+    pub(crate) async fn wait_for_stop(&self) -> String {
         // The core drops the server metrics when it stops, and updates them far less often than the
         // full metrics.
         let mut changes = self.changes();
@@ -296,7 +296,7 @@ impl RaftHandle {
     }
 
     /// Stops Raft. Nothing is proposed, voted on or applied afterwards.
-    pub(super) async fn shutdown(&self) {
+    pub(crate) async fn shutdown(&self) {
         // The only possible error is a panic in the core task, and the panic hook has then already
         // terminated the process.
         drop(self.raft.shutdown().await);

@@ -49,7 +49,7 @@ const LEADER_WAIT: Duration = Duration::from_millis(200);
 
 /// The component that compares this node's committed history with those of its peers.
 #[derive(Debug)]
-pub(super) struct HistoryCheck {
+pub(crate) struct HistoryCheck {
     handle: Arc<RaftHandle>,
     reads: Arc<Reads>,
     digests: LogDigests,

@@ -260,7 +260,7 @@ impl PeerService for Inbound {
     }
 
     fn sentinel_addresses(&self) -> Option<SentinelAddresses> {
-        self.monitor.sentinels.own.get().cloned()
+        self.monitor.sentinel_addresses()
     }
 
     async fn latest_leadership(&self) -> Option<Leadership> {

@@ -1,7 +1,7 @@
 //! Raft integration and the peer protocol.
 //!
-//! [`Consensus`] assembles one component per subject, and is the facade through which the layers
-//! above use them. Only this file and `tasks` refer to it. This module knows nothing of HTTP.
+//! [`Consensus`] holds one component per subject, and the layers above call the components
+//! directly. Only this file and `tasks` refer to it. This module knows nothing of HTTP.
 //!
 //! # Map
 //!
@@ -60,16 +60,16 @@ mod tasks;
 mod tests;
 mod ticks;
 
+use std::ops::Deref;
 use std::sync::Arc;
-use std::time::Duration;
 
-use highwater_common::sequence::SequenceName;
 use openraft::Raft;
-use tokio::time::Instant;
 
 pub(crate) use bootstrap::cluster_id_check::cluster_mismatch;
 pub(crate) use bootstrap::initial_members::{InitialMembers, MemberAddresses};
-pub(crate) use bootstrap::{FormationError, form};
+pub(crate) use bootstrap::{
+    FormationError, form, initialize, member_count, warn_about_non_members,
+};
 pub(crate) use feature_level::LevelError;
 pub(crate) use handle::{Leader, left_ms};
 pub(crate) use inbound::Inbound;
@@ -77,7 +77,7 @@ pub(crate) use leadership::transfer::LeaderTransferError;
 pub(crate) use membership::MemberError;
 pub(crate) use monitor::divergence::DivergenceError;
 pub(crate) use monitor::progress::Progress;
-pub(crate) use peer::comparison::HistoryConflict;
+pub(crate) use peer::comparison::{Comparer, HistoryConflict};
 pub(crate) use peer::foreign_dials::{ForeignDials, redial_time};
 pub(crate) use peer::handler::ForwardedBatch;
 pub(crate) use peer::listener::Listener;
@@ -99,64 +99,65 @@ pub(crate) use retention::Retention;
 
 use self::cached::WindowCache;
 use self::feature_level::LevelCheck;
-use self::handle::{Changes, RaftHandle};
+use self::handle::RaftHandle;
 use self::history::HistoryCheck;
 use self::leadership::LeaderTransfer;
 use self::membership::MembershipManager;
 use self::monitor::Monitor;
 use self::peer::append::LagLimit;
-use self::peer::comparison::Comparer as _;
-use self::peer::messages::LogStatus;
 use self::raft_config::raft_config;
 use self::read::Reads;
 use self::read::limiter::ReadLimiter;
 use self::retention::SnapshotTrigger;
 use crate::config::Timing;
-use crate::store::{Disk, FormationRecord, LogSize, LogStore, StateMachine, TableReader};
-use crate::table::{FeatureLevel, Table};
-use crate::telemetry::metrics::{LoadHistory, LoadSampler, Metrics};
-use crate::types::{
-    Leadership, LogId, Member, NodeId, OtherSentinel, SentinelAddresses, StoredMembership,
-    TypeConfig,
-};
+use crate::store::{Disk, LogSize, LogStore, StateMachine, TableReader};
+use crate::telemetry::metrics::Metrics;
+use crate::types::TypeConfig;
 
-/// The facade of this module. Clones share the components, whose methods document each contract.
+/// The consensus components of a node, which clones share. It dereferences to the [`RaftHandle`]
+/// that all of them use.
 #[derive(Debug, Clone)]
 pub(crate) struct Consensus {
     handle: Arc<RaftHandle>,
-    reads: Arc<Reads>,
-    history: Arc<HistoryCheck>,
-    cached: Arc<WindowCache>,
-    transfer: Arc<LeaderTransfer>,
-    monitor: Arc<Monitor>,
-    levels: Arc<LevelCheck>,
-    membership: Arc<MembershipManager>,
+    pub(crate) reads: Arc<Reads>,
+    pub(crate) history: Arc<HistoryCheck>,
+    pub(crate) cached: Arc<WindowCache>,
+    pub(crate) transfer: Arc<LeaderTransfer>,
+    pub(crate) monitor: Arc<Monitor>,
+    pub(crate) levels: Arc<LevelCheck>,
+    pub(crate) membership: Arc<MembershipManager>,
     snapshot_trigger: Arc<SnapshotTrigger>,
 }
 
 /// The parts of the store that Raft runs on.
-type StoreParts = (LogStore, StateMachine, TableReader, LogSize, Disk);
+pub(crate) struct StoreParts {
+    pub(crate) log: LogStore,
+    pub(crate) machine: StateMachine,
+    pub(crate) tables: TableReader,
+    pub(crate) log_size: LogSize,
+    pub(crate) disk: Disk,
+}
 
 impl Consensus {
-    /// Builds Raft over the store. Raft neither votes nor replies until [`Consensus::run`] is
-    /// called.
+    /// Builds Raft over the store. Raft neither votes nor replies until its `run` method is called.
     pub(crate) async fn build(
-        (log, mut machine, tables, log_size, disk): StoreParts,
+        store: StoreParts,
         peers: Peers,
         timing: Timing,
         retention: Retention,
         metrics: Metrics,
     ) -> Result<Self, ConsensusError> {
+        let (mut machine, log_size, disk) = (store.machine, store.log_size, store.disk);
         let config = Arc::new(raft_config(timing, retention)?);
         let level_max = machine.level_max();
         let lag_limit = LagLimit::new(log_size.clone(), retention.kept, retention.lag);
         let network = peers.network(Some(lag_limit));
         machine.hold_log_for_transfers(log_size.clone(), retention.lag.bytes);
-        let digests = log.digests();
-        let raft = Raft::build(peers.node(), config, network, log, machine).await?;
+        let digests = store.log.digests();
+        let raft = Raft::build(peers.node(), config, network, store.log, machine).await?;
         disk.measure(metrics.disk_syncs.clone());
 
-        let handle = Arc::new(RaftHandle::new(raft, peers, tables, timing, metrics));
+        let handle = Arc::new(RaftHandle::new(raft, peers, store.tables, timing, metrics));
         let shared = || Arc::clone(&handle);
         let limiter = ReadLimiter::default();
         let reads = Arc::new(Reads::new(shared(), limiter.clone()));
@@ -193,240 +194,14 @@ impl Consensus {
             monitor,
         })
     }
-
-    /// Starts Raft, so that it can vote, lead and follow.
-    pub(crate) fn run(&self) {
-        self.raft().run();
-    }
-
-    // Raft, the leader and the other nodes.
-
-    pub(crate) fn raft(&self) -> &Raft<TypeConfig, StateMachine> {
-        self.handle.raft()
-    }
-
-    pub(crate) fn node(&self) -> NodeId {
-        self.handle.node()
-    }
-
-    /// Sets the addresses that this node reports to the sentinels of its peers.
-    pub(crate) fn set_sentinel_addresses(&self, addresses: SentinelAddresses) {
-        self.monitor.sentinels.own.get_or_init(|| addresses);
-    }
-
-    pub(crate) async fn other_sentinels(&self) -> Vec<OtherSentinel> {
-        self.monitor.other_sentinels().await
-    }
-
-    pub(crate) fn timing(&self) -> Timing {
-        self.handle.timing()
-    }
-
-    pub(crate) fn round_trip(&self) -> Duration {
-        self.handle.round_trip()
-    }
-
-    pub(crate) fn tables(&self) -> &TableReader {
-        self.handle.tables()
-    }
-
-    pub(crate) fn metrics(&self) -> &Metrics {
-        self.handle.metrics()
-    }
-
-    pub(crate) fn leader(&self) -> Leader {
-        self.handle.leader()
-    }
-
-    pub(crate) fn leadership(&self) -> Option<Leadership> {
-        self.handle.leadership()
-    }
-
-    pub(crate) fn has_leader_contact(&self) -> bool {
-        self.handle.has_leader_contact()
-    }
-
-    pub(crate) fn changes(&self) -> Changes {
-        self.handle.changes()
-    }
-
-    pub(crate) async fn wait_for_change(&self, changes: &mut Changes) {
-        self.handle.wait_for_change(changes).await;
-    }
-
-    pub(crate) async fn wait_for_other_leader(&self, leader: &Leader) {
-        self.handle.wait_for_other_leader(leader).await;
-    }
-
-    pub(crate) async fn call(
-        &self,
-        to: NodeId,
-        member: &Member,
-        call: Call,
-        deadline: Instant,
-    ) -> Result<Reply, CallError> {
-        self.handle.call(to, member, call, deadline).await
-    }
-
-    pub(crate) async fn wait_for_stop(&self) -> String {
-        self.handle.wait_for_stop().await
-    }
-
-    pub(crate) async fn shutdown(&self) {
-        self.handle.shutdown().await;
-    }
-
-    // Reads.
-
-    pub(crate) async fn linearize(&self, deadline: Instant) -> Result<(), ReadError> {
-        self.reads.linearize(deadline).await
-    }
-
-    pub(crate) async fn wait_for_recovery(
-        &self,
-        started_with: Option<LogId>,
-    ) -> Result<(), ReadError> {
-        self.reads.wait_for_recovery(started_with).await
-    }
-
-    pub(crate) async fn wait_for_apply_barrier(
-        &self,
-        index: u64,
-        deadline: Instant,
-    ) -> Vec<NodeId> {
-        self.reads.wait_for_apply_barrier(index, deadline).await
-    }
-
-    // Cached sequences.
-
-    pub(crate) fn is_cached(&self, sequence: &SequenceName) -> bool {
-        self.tables().is_cached(sequence)
-    }
-
-    pub(crate) async fn lease_cached(
-        &self,
-        leases: &[CachedLease],
-        deadline: Instant,
-    ) -> Vec<CachedReply> {
-        self.cached.lease_cached(leases, deadline).await
-    }
-
-    pub(crate) async fn confirm_cached_replies(&self, replies: CachedReplies) -> Vec<CachedReply> {
-        self.cached.confirm_cached_replies(replies).await
-    }
-
-    pub(crate) fn windows_are_above(&self, table: &Table, name: &SequenceName, floor: u64) -> bool {
-        self.cached.windows_are_above(table, name, floor)
-    }
-
-    pub(crate) fn close_stale_windows(&self) {
-        self.cached.close_stale_windows();
-    }
-
-    // Leadership transfer.
-
-    pub(crate) async fn request_leader_transfer(
-        &self,
-        to: Option<NodeId>,
-        deadline: Instant,
-    ) -> Result<NodeId, LeaderTransferError> {
-        self.transfer.request_leader_transfer(to, deadline).await
-    }
-
-    pub(crate) async fn resign(&self) {
-        self.transfer.resign().await;
-    }
-
-    // Status.
-
-    pub(crate) fn disk(&self) -> &Disk {
-        self.monitor.disk()
-    }
-
-    pub(crate) fn recent(&self) -> &LoadSampler {
-        self.monitor.recent()
-    }
-
-    pub(crate) fn load_history(&self) -> &LoadHistory {
-        &self.monitor.history
-    }
-
-    pub(crate) fn progress(&self) -> Progress {
-        self.monitor.progress()
-    }
-
-    pub(crate) fn log_status(&self) -> LogStatus {
-        self.monitor.log_status()
-    }
-
-    pub(crate) fn snapshot(&self) -> (u64, Option<u64>) {
-        self.monitor.snapshot()
-    }
-
-    pub(crate) async fn cluster(&self, deadline: Instant) -> Result<ClusterView, ReadError> {
-        self.monitor.cluster(deadline).await
-    }
-
-    pub(crate) async fn wait_for_divergence(&self) -> DivergenceError {
-        self.monitor.wait_for_divergence().await
-    }
-
-    pub(crate) fn history_conflict(&self) -> Option<HistoryConflict> {
-        self.history.conflict()
-    }
-
-    // Feature levels.
-
-    pub(crate) fn level(&self) -> FeatureLevel {
-        self.tables().level()
-    }
-
-    pub(crate) async fn check_level_supported(
-        &self,
-        level: FeatureLevel,
-        deadline: Instant,
-    ) -> Result<(), LevelError> {
-        self.levels.check_level_supported(level, deadline).await
-    }
-
-    // Membership.
-
-    pub(crate) async fn change_member(
-        &self,
-        change: MemberChange,
-        deadline: Instant,
-    ) -> Result<MemberChangeOutcome, MemberError> {
-        self.membership.change_member(change, deadline).await
-    }
-
-    pub(crate) fn applied_membership(&self) -> Option<StoredMembership> {
-        self.handle.applied_membership()
-    }
-
-    pub(crate) fn has_caught_up(&self) -> bool {
-        self.membership.has_caught_up()
-    }
-
-    pub(crate) async fn wait_for_rejection(&self) -> RejectedByPeer {
-        self.membership.wait_for_rejection().await
-    }
-
-    pub(crate) async fn member_count(&self) -> usize {
-        bootstrap::member_count(&self.handle).await
-    }
-
-    pub(crate) async fn warn_about_non_members(&self, initial: &InitialMembers) {
-        bootstrap::warn_about_non_members(&self.handle, initial).await;
-    }
 }
 
-/// Gives Raft its initial membership. See [`bootstrap::initialize`].
-pub(crate) async fn initialize(
-    consensus: &Consensus,
-    initial: &InitialMembers,
-    record: Option<&FormationRecord>,
-) -> Result<(), FormationError> {
-    bootstrap::initialize(&consensus.handle, initial, record).await
+impl Deref for Consensus {
+    type Target = RaftHandle;
+
+    fn deref(&self) -> &RaftHandle {
+        &self.handle
+    }
 }
 
 /// The failure to build Raft.

@@ -94,7 +94,7 @@ impl SnapshotTrigger {
 
     /// Triggers a snapshot whenever the bytes applied since the last one reach the limit, and
     /// limits the bytes kept below each snapshot. openraft itself does both by entry count.
-    pub(super) async fn run(&self) {
+    pub(super) async fn run(self: Arc<Self>) {
         let mut changes = self.handle.raft().data_metrics();
         // The last request: the snapshot that was current, and how many multiples of the byte limit
         // had been applied. No snapshot is built while one is being sent, so the request is

@@ -16,21 +16,6 @@ use crate::telemetry::events::Events;
 use crate::types::LogId;
 
 impl Consensus {
-    /// Confirms leadership for reads and cached leases.
-    pub(crate) async fn run_leader_checks(self) {
-        self.reads.run_leader_checks().await;
-    }
-
-    /// Proposes reservations for cached sequences.
-    pub(crate) async fn reserve_windows(self, proposals: mpsc::Sender<ForwardedBatch>) {
-        self.cached.reserve_windows(proposals).await;
-    }
-
-    /// Keeps a connection open to every member.
-    pub(super) async fn maintain_peer_connections(self) {
-        self.handle.maintain_peer_connections().await;
-    }
-
     /// Starts an election whenever the leader has exited or has been silent for too long.
     pub(super) async fn run_election_timer(self) {
         // This fails only if Raft has stopped, and then the process exits.
@@ -44,32 +29,28 @@ impl Consensus {
         tasks.spawn(async move { this.transfer.transfer_to_preferred().await });
     }
 
-    /// Limits the size of the log.
-    pub(super) async fn trigger_snapshots_by_size(self) {
-        self.snapshot_trigger.run().await;
-    }
-
     /// Spawns the tasks that are not on the path of a request. The node reports its addresses
     /// in `plan` to the leader when the membership has others.
     pub(crate) fn spawn_maintenance_tasks(
         &self,
         tasks: &Tasks,
-        sinks: (Audit, Events),
+        audit: Audit,
+        events: Events,
         started_with: Option<LogId>,
         plan: InitialMembers,
     ) {
-        tasks.spawn(self.clone().maintain_peer_connections());
+        tasks.spawn(Arc::clone(&self.handle).maintain_peer_connections());
         tasks.spawn(self.clone().run_election_timer());
-        tasks.spawn(self.recent().clone().run());
-        tasks.spawn(self.clone().trigger_snapshots_by_size());
+        tasks.spawn(self.monitor.recent().clone().run());
+        tasks.spawn(Arc::clone(&self.snapshot_trigger).run());
         let (raft, interval) = (self.raft().clone(), self.timing().stall_time());
         tasks.spawn(pause_ticks_while_blocked(raft, interval));
         let this = self.clone();
         tasks.spawn(async move { this.transfer.transfer_on_disk_fault().await });
         let this = self.clone();
         tasks.spawn(async move { this.membership.run_reconciler().await });
-        let (this, events) = (self.clone(), sinks.1.clone());
-        tasks.spawn(async move { this.monitor.emit_leader_events(sinks, started_with).await });
+        let (monitor, sink) = (Arc::clone(&self.monitor), events.clone());
+        tasks.spawn(async move { monitor.emit_leader_events(audit, sink, started_with).await });
         let this = self.clone();
         tasks.spawn(async move { this.monitor.emit_peer_events(events).await });
         let this = self.clone();

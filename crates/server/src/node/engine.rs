@@ -4,6 +4,7 @@
 //! for cached sequences and the maintenance tasks. It returns the [`Service`] that the front ends
 //! call. A real node and a simulated one both start through it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -11,18 +12,17 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::batcher::{Batcher, Relay};
-use crate::config::{AutoCreate, Exposure, SnapshotInterval, Timing};
+use crate::config::{AutoCreate, Config, Exposure, SnapshotInterval, Timing};
 use crate::consensus::{
-    BootInfo, Consensus, ConsensusError, DurablePosition, Inbound, InitialMembers, LocalNode,
-    Peers, Proposer, Retention,
+    self, BootInfo, Consensus, ConsensusError, DurablePosition, Inbound, InitialMembers, LocalNode,
+    Peers, Proposer, Retention, StoreParts,
 };
 use crate::security::PeerAuth;
 use crate::service::headroom::HeadroomMonitor;
 use crate::service::quota::Quotas;
 use crate::service::{Components, Service};
 use crate::store::{
-    DataDir, Disk, FailureReceiver, FormationRecord, LogSize, LogStore, RateTracker, SnapshotInbox,
-    StateMachine, Store, StoreClosed, TableReader,
+    DataDir, Disk, FailureReceiver, FormationRecord, RateTracker, SnapshotInbox, Store, StoreClosed,
 };
 use crate::tasks::Tasks;
 use crate::telemetry::audit::{Audit, GrantLog};
@@ -32,7 +32,7 @@ use crate::types::LogId;
 
 /// The parts of an open store that the engine takes over.
 pub(crate) struct EngineStore {
-    raft: (LogStore, StateMachine, TableReader, LogSize, Disk),
+    raft: StoreParts,
     snapshots: SnapshotInbox,
     position: DurablePosition,
     last_log_id: Option<LogId>,
@@ -43,12 +43,40 @@ impl EngineStore {
     /// start fails or is cancelled.
     pub(crate) fn split(store: Store, disk: Disk) -> (Self, FailureReceiver, StoreClosed) {
         let parts = Self {
-            raft: (store.log, store.machine, store.tables, store.log_size, disk),
+            raft: StoreParts {
+                log: store.log,
+                machine: store.machine,
+                tables: store.tables,
+                log_size: store.log_size,
+                disk,
+            },
             snapshots: store.snapshots,
             position: DurablePosition::new(store.vote, store.last_log_id),
             last_log_id: store.last_log_id,
         };
         (parts, store.failed, store.closed)
+    }
+}
+
+/// The settings that the engine uses. Tests and the simulation start from the defaults.
+#[derive(Default)]
+pub(crate) struct EngineConfig {
+    pub(crate) timing: Timing,
+    pub(crate) leader_priority: u32,
+    pub(crate) snapshot_interval: SnapshotInterval,
+    pub(crate) auto_create: AutoCreate,
+    pub(crate) quotas: Quotas,
+}
+
+impl From<&Config> for EngineConfig {
+    fn from(config: &Config) -> Self {
+        Self {
+            timing: config.timing,
+            leader_priority: config.leader_priority,
+            snapshot_interval: config.snapshot_interval,
+            auto_create: config.auto_create.clone(),
+            quotas: Quotas::new(&config.quotas),
+        }
     }
 }
 
@@ -61,12 +89,8 @@ pub(crate) struct Engine {
     pub(crate) redial_time: Duration,
     pub(crate) exposure: Exposure,
     pub(crate) peer_auth: PeerAuth,
-    pub(crate) timing: Timing,
-    pub(crate) leader_priority: u32,
-    pub(crate) snapshot_interval: SnapshotInterval,
+    pub(crate) config: EngineConfig,
     pub(crate) metrics: Metrics,
-    pub(crate) auto_create: AutoCreate,
-    pub(crate) quotas: Quotas,
     /// Cancelled when a graceful shutdown begins.
     pub(crate) stopping: CancellationToken,
     /// The group in which all tasks are spawned.
@@ -95,9 +119,9 @@ impl Engine {
             },
             exposure: self.exposure,
         };
-        let (timing, metrics) = (self.timing, self.metrics.clone());
+        let (timing, metrics) = (self.config.timing, self.metrics.clone());
         let peers = Peers::new(local, timing, self.tasks.clone(), self.peer_auth.clone());
-        let retention = Retention::from_interval(self.snapshot_interval);
+        let retention = Retention::from_interval(self.config.snapshot_interval);
         let consensus = Consensus::build(store.raft, peers, timing, retention, metrics).await?;
         let service = self.spawn_tasks(&consensus, store.snapshots, store.last_log_id, inbound);
         Ok((consensus, service))
@@ -118,9 +142,10 @@ impl Engine {
         self.tasks.spawn(batcher.run());
         let (relay, cached) = Relay::new(consensus.clone());
         self.tasks.spawn(relay.run());
-        self.tasks.spawn(consensus.clone().run_leader_checks());
         self.tasks
-            .spawn(consensus.clone().reserve_windows(proposals.clone()));
+            .spawn(Arc::clone(&consensus.reads).run_leader_checks());
+        self.tasks
+            .spawn(Arc::clone(&consensus.cached).reserve_windows(proposals.clone()));
 
         inbound.send_replace(Some(Inbound::new(
             consensus.clone(),
@@ -128,12 +153,12 @@ impl Engine {
             proposals,
             self.record.clone(),
         )));
-        consensus.run();
-        let sinks = (self.audit.clone(), self.events.clone());
-        consensus.spawn_maintenance_tasks(&self.tasks, sinks, last_log_id, self.plan.clone());
+        consensus.raft().run();
+        let (audit, events, plan) = (self.audit.clone(), self.events.clone(), self.plan.clone());
+        consensus.spawn_maintenance_tasks(&self.tasks, audit, events, last_log_id, plan);
         self.tasks
             .spawn(consensus.clone().record_history_conflict(self.dir.clone()));
-        consensus.spawn_leader_priority(&self.tasks, self.leader_priority);
+        consensus.spawn_leader_priority(&self.tasks, self.config.leader_priority);
         let recovered = self.watch_recovery(consensus.clone(), last_log_id);
         let rate_tracker = RateTracker::new(consensus.tables().clone());
         self.tasks
@@ -148,10 +173,10 @@ impl Engine {
             cluster: self.record.cluster,
             headroom_monitor,
             rate_tracker,
-            quotas: self.quotas,
+            quotas: self.config.quotas,
             metrics: self.metrics,
             grant_log: self.grant_log,
-            auto_create: self.auto_create,
+            auto_create: self.config.auto_create,
             stopping: self.stopping,
             recovered,
         })
@@ -167,19 +192,24 @@ impl Engine {
         let dialed_by = Instant::now() + self.redial_time;
         self.tasks.spawn(async move {
             // This fails only if Raft has stopped, and then the process exits.
-            if consensus.wait_for_recovery(started_with).await.is_err() {
+            if consensus
+                .reads
+                .wait_for_recovery(started_with)
+                .await
+                .is_err()
+            {
                 return;
             }
             // A sole voter recovers without any peer. Its directory may be a copy from before the
             // cluster grew, which only a dial from one of the later members can show.
             let is_alone = consensus.raft().voter_ids().eq([consensus.node()]);
-            let rejection = timeout_at(dialed_by, consensus.wait_for_rejection());
+            let rejection = timeout_at(dialed_by, consensus.membership.wait_for_rejection());
             if is_alone && started_with.is_some() && rejection.await.is_ok() {
                 return;
             }
             tracing::info!("recovered");
             recovered.send_replace(true);
-            consensus.warn_about_non_members(&plan).await;
+            consensus::warn_about_non_members(&consensus, &plan).await;
         });
         receiver
     }

@@ -34,7 +34,6 @@ use self::startup::{JoinProgress, Joiner, Lobby, Probation, StartMode};
 use crate::config::{Config, ConfigError};
 use crate::consensus::{Consensus, InitialMembers};
 use crate::service::Service;
-use crate::service::quota::Quotas;
 use crate::telemetry::audit::{Audit, GrantLog};
 use highwater_common::secrets::{self, TokenSecret};
 
@@ -118,7 +117,7 @@ async fn run_until_stopped(
         Ok(()) => {
             // After a drain delay, the node may have been elected again.
             if let Some(consensus) = &consensus {
-                consensus.resign().await;
+                consensus.transfer.resign().await;
             }
             node.stop(consensus, DRAIN_TIMEOUT).await;
         }
@@ -287,7 +286,7 @@ impl Node {
         let (consensus, service) = started
             .map_err(|error| ServerError::raft(error, self.failed.as_mut(), self.dir.path()))?;
         if let Some(addresses) = self.sockets.sentinel_addresses(&self.config.protocols) {
-            consensus.set_sentinel_addresses(addresses);
+            consensus.monitor.set_sentinel_addresses(addresses);
         }
         let joiner = self.joiner(record, &consensus);
         if let Some(joiner) = &joiner {
@@ -318,12 +317,8 @@ impl Node {
             redial_time,
             exposure: self.sockets.exposure(),
             peer_auth: self.peer_auth.clone(),
-            timing: self.config.timing,
-            leader_priority: self.config.leader_priority,
-            snapshot_interval: self.config.snapshot_interval,
+            config: (&self.config).into(),
             metrics: self.metrics.clone(),
-            auto_create: self.config.auto_create.clone(),
-            quotas: Quotas::new(&self.config.quotas),
             stopping: self.stopping.clone(),
             tasks: self.tasks.clone(),
             audit: self.audit.clone(),
@@ -378,8 +373,8 @@ impl Node {
             error = join_failure => error,
             lost = lost => lost.into(),
             conflict = self.probation.wait_for_conflict(&self.dir, stop_granting) => conflict.into(),
-            diverged = consensus.wait_for_divergence() => diverged.into(),
-            disowned = consensus.wait_for_rejection() => Box::new(disowned).into(),
+            diverged = consensus.monitor.poll_members() => diverged.into(),
+            disowned = consensus.membership.wait_for_rejection() => Box::new(disowned).into(),
         };
         if let ServerError::Disk { .. }
         | ServerError::DiskFull { .. }

@@ -41,7 +41,7 @@ impl Drain {
         let delay_ms = u64::try_from(self.delay.as_millis()).unwrap_or(u64::MAX);
         tracing::info!(delay_ms, "serving until the drain delay has passed");
         supervisor::extend_stop_timeout(self.delay);
-        join(consensus.resign(), sleep(self.delay)).await;
+        join(consensus.transfer.resign(), sleep(self.delay)).await;
     }
 }
 

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::engine::{Engine, EngineStore};
+use super::engine::{Engine, EngineConfig, EngineStore};
 use crate::config::{AutoCreate, Exposure, SnapshotInterval, Timing};
 use crate::consensus::{self, InitialMembers, MemberAddresses};
 use crate::security::PeerAuth;
@@ -62,13 +62,14 @@ impl Fixture {
             dir: data.clone(),
             redial_time: Duration::ZERO,
             exposure: Exposure::Secure,
-            leader_priority: 0,
+            config: EngineConfig {
+                snapshot_interval: SnapshotInterval::from_entries(1_000).unwrap(),
+                auto_create: AutoCreate::default().with_fallback(),
+                quotas: Quotas::new(&["photos.small lease_max=2".parse().unwrap()]),
+                ..EngineConfig::default()
+            },
             peer_auth: PeerAuth::default(),
-            timing: Timing::default(),
-            snapshot_interval: SnapshotInterval::from_entries(1_000).unwrap(),
             metrics: metrics.clone(),
-            auto_create: AutoCreate::default().with_fallback(),
-            quotas: Quotas::new(&["photos.small lease_max=2".parse().unwrap()]),
             stopping: CancellationToken::new(),
             tasks: tasks.clone(),
             audit: Audit::default(),

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::error::unexpected_outcome;
 use super::{Caller, Permission, RequestContext, Service, ServiceError, ServiceHandle, now_ms};
 use crate::batcher::SubmitError;
-use crate::consensus::{ClusterView, MemberChange, MemberChangeOutcome};
+use crate::consensus::{ClusterView, Comparer as _, MemberChange, MemberChangeOutcome};
 use crate::store::{Backup, DiskState};
 use crate::table::{Command, FeatureLevel, NodeInfo, Outcome, RestoreSteps};
 use crate::telemetry::metrics::Load;
@@ -65,7 +65,7 @@ impl ServiceHandle {
         if service.stopping.is_cancelled() {
             return Err(NotReady::Draining);
         }
-        match service.consensus.disk().state() {
+        match service.consensus.monitor.disk().state() {
             // Check this first: a stuck disk also keeps the node from hearing from its leader.
             DiskState::Stuck => Err(NotReady::DiskStuck),
             _ if !service.consensus.has_leader_contact() => Err(NotReady::NoLeader),
@@ -87,12 +87,12 @@ impl ServiceHandle {
         let service = self.running()?;
         service.check_history()?;
         let latest = context.deadline.min(Instant::now() + STATUS_TIMEOUT);
-        let view = service.consensus.cluster(latest).await?;
+        let view = service.consensus.monitor.cluster(latest).await?;
         Ok(ClusterStatus {
             cluster: service.cluster,
             epoch: service.epoch(),
             node: service.consensus.node(),
-            level: service.consensus.level(),
+            level: service.consensus.tables().level(),
             view,
         })
     }
@@ -100,7 +100,7 @@ impl ServiceHandle {
     /// Returns the other members that are known to serve Sentinel.
     pub(crate) async fn other_sentinels(self) -> Vec<OtherSentinel> {
         match self.service() {
-            Ok(service) => service.consensus.other_sentinels().await,
+            Ok(service) => service.consensus.monitor.other_sentinels().await,
             Err(_) => Vec::new(),
         }
     }
@@ -111,7 +111,7 @@ impl ServiceHandle {
         caller: &Caller,
     ) -> Result<Vec<(Duration, Load)>, ServiceError> {
         caller.check(Permission::Read)?;
-        Ok(self.running()?.consensus.load_history().samples())
+        Ok(self.running()?.consensus.monitor.history.samples())
     }
 
     /// Returns a function that records in the metrics that a backup has been sent in full. It does
@@ -133,7 +133,7 @@ impl ServiceHandle {
 impl Service {
     /// Fails if this node has halted because of a history conflict.
     pub(super) fn check_history(&self) -> Result<(), ServiceError> {
-        let conflict = self.consensus.history_conflict();
+        let conflict = self.consensus.history.conflict();
         conflict.map_or(Ok(()), |conflict| Err(Box::new(conflict).into()))
     }
 
@@ -173,7 +173,10 @@ impl Service {
         change: MemberChange,
     ) -> Result<bool, ServiceError> {
         self.authorize_change(context).await?;
-        let outcome = self.consensus.change_member(change, context.deadline);
+        let outcome = self
+            .consensus
+            .membership
+            .change_member(change, context.deadline);
         Ok(outcome.await? == MemberChangeOutcome::Changed)
     }
 
@@ -184,7 +187,10 @@ impl Service {
         to: Option<NodeId>,
     ) -> Result<NodeId, ServiceError> {
         self.authorize_change(context).await?;
-        let leader = self.consensus.request_leader_transfer(to, context.deadline);
+        let leader = self
+            .consensus
+            .transfer
+            .request_leader_transfer(to, context.deadline);
         Ok(leader.await?)
     }
 

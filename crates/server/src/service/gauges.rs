@@ -21,7 +21,7 @@ impl ServiceHandle {
         let service = self.running().ok();
         let service = service.as_deref();
         if let Some(service) = service {
-            service.consensus.close_stale_windows();
+            service.consensus.cached.close_stale_windows();
         }
         let mut gauges = GaugeSet::new();
         let consensus = service.map(|service| &service.consensus);
@@ -38,7 +38,7 @@ impl ServiceHandle {
 }
 
 fn add_raft_gauges(gauges: &mut GaugeSet, consensus: Option<&Consensus>) {
-    let progress = consensus.map(Consensus::progress);
+    let progress = consensus.map(|consensus| consensus.monitor.progress());
     let progress = progress.as_ref();
     let count = |read: fn(&Progress) -> u64| progress.map(|progress| float(read(progress)));
     gauges.add(
@@ -93,7 +93,7 @@ fn add_raft_gauges(gauges: &mut GaugeSet, consensus: Option<&Consensus>) {
 }
 
 fn add_store_gauges(gauges: &mut GaugeSet, consensus: Option<&Consensus>) {
-    let disk = consensus.map(Consensus::disk);
+    let disk = consensus.map(|consensus| consensus.monitor.disk());
     let is = |state| disk.map(|disk| disk.state() == state);
     gauges.add(
         "disk_full",
@@ -115,7 +115,7 @@ fn add_store_gauges(gauges: &mut GaugeSet, consensus: Option<&Consensus>) {
         "Free-space threshold below which this node stops proposing writes",
         disk.map(|disk| float(disk.threshold())),
     );
-    let log = consensus.map(Consensus::log_status);
+    let log = consensus.map(|consensus| consensus.monitor.log_status());
     gauges.add(
         "log_entries",
         "Number of entries retained in the log",
@@ -126,7 +126,7 @@ fn add_store_gauges(gauges: &mut GaugeSet, consensus: Option<&Consensus>) {
         "Size of the entries retained in the log",
         log.map(|log| float(log.bytes)),
     );
-    let snapshot = consensus.map(Consensus::snapshot);
+    let snapshot = consensus.map(|consensus| consensus.monitor.snapshot());
     gauges.add(
         "snapshot_bytes",
         "Size of the current snapshot",

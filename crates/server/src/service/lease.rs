@@ -67,7 +67,7 @@ impl Service {
         let caller = context.caller;
         caller.check_sequence(Permission::Lease, &part.sequence)?;
         self.charge_quotas(caller, iter::once(&part))?;
-        let cached = self.consensus.is_cached(&part.sequence);
+        let cached = self.consensus.tables().is_cached(&part.sequence);
         let committed = match key {
             Some(key) => {
                 let parts = GrantParts::from(part.clone());
@@ -120,7 +120,7 @@ impl Service {
         let granted = parts.into_iter().zip(&leased.granted);
         let granted: Vec<GrantedLease> = granted
             .map(|(part, &grant)| GrantedLease {
-                cached: self.consensus.is_cached(&part.sequence),
+                cached: self.consensus.tables().is_cached(&part.sequence),
                 part,
                 grant,
             })
@@ -230,7 +230,7 @@ impl Service {
             Some(key) => self.charge_key(key, ranges, context).await?,
             None => None,
         };
-        let is_cached = |part: &GrantPart| self.consensus.is_cached(&part.sequence);
+        let is_cached = |part: &GrantPart| self.consensus.tables().is_cached(&part.sequence);
         let committed = if parts.iter().any(is_cached) {
             Box::pin(self.lease_from_windows(key, &parts, create, context)).await
         } else {

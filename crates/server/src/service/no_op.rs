@@ -17,7 +17,8 @@ impl Service {
         context: RequestContext<'_>,
     ) -> Result<Outcome, ServiceError> {
         let mut names_cached = false;
-        command.for_each_closed_window(|name| names_cached |= self.consensus.is_cached(name));
+        command
+            .for_each_closed_window(|name| names_cached |= self.consensus.tables().is_cached(name));
         if names_cached && let Some(outcome) = self.no_op_outcome(&command, context).await? {
             return Ok(outcome);
         }
@@ -33,7 +34,7 @@ impl Service {
         // An advance below the mark must still close a window that holds a lower value.
         let windows_are_above = |name: &SequenceName, to| {
             leader == Some(self.consensus.node())
-                && self.consensus.windows_are_above(&table, name, to)
+                && self.consensus.cached.windows_are_above(&table, name, to)
         };
         let outcome = table.dry_run(command);
         let is_no_op = match (command, &outcome) {

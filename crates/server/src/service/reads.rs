@@ -142,7 +142,7 @@ impl Service {
         consistency: Consistency,
     ) -> Result<Table, ServiceError> {
         match consistency {
-            Consistency::Linearizable => self.consensus.linearize(context.deadline).await?,
+            Consistency::Linearizable => self.consensus.reads.linearize(context.deadline).await?,
             Consistency::Local => {}
         }
         self.recheck_token(context.caller)?;
@@ -163,7 +163,7 @@ impl Service {
         &self,
         deadline: Instant,
     ) -> Result<(Table, Option<NodeId>), ServiceError> {
-        let read = self.consensus.linearize(deadline).await;
+        let read = self.consensus.reads.linearize(deadline).await;
         read.map_err(|error| match error {
             ReadError::Overloaded => SubmitError::ExpiredInQueue,
             ReadError::NoLeader | ReadError::Stopped => SubmitError::NoLeader,

@@ -47,10 +47,13 @@ impl Service {
         to: FeatureLevel,
         deadline: Instant,
     ) -> Result<(), ServiceError> {
-        if to <= self.consensus.level() {
+        if to <= self.consensus.tables().level() {
             return Ok(());
         }
-        self.consensus.check_level_supported(to, deadline).await?;
+        self.consensus
+            .levels
+            .check_level_supported(to, deadline)
+            .await?;
         let raise = Command::RaiseLevel { to };
         let raised = self.batcher.submit(raise, deadline).await?;
         match raised.outcome {

@@ -79,7 +79,11 @@ impl Service {
         }
         let until = context.deadline.min(Instant::now() + APPLY_BARRIER_TIMEOUT);
         let index = committed.entry.index;
-        let unconfirmed = self.consensus.wait_for_apply_barrier(index, until).await;
+        let unconfirmed = self
+            .consensus
+            .reads
+            .wait_for_apply_barrier(index, until)
+            .await;
         Ok(TokensChanged {
             tokens: self.consensus.tables().tokens(),
             unconfirmed: unconfirmed.into_iter().map(NodeId::get).collect(),

@@ -25,7 +25,7 @@ use crate::config::{AutoCreate, Exposure, SnapshotInterval, Timing};
 use crate::consensus::{self, Consensus, Inbound, InitialMembers, Listener, MemberAddresses};
 use crate::frontend::http::Api;
 use crate::frontend::net::Audience;
-use crate::node::engine::{Engine, EngineStore};
+use crate::node::engine::{Engine, EngineConfig, EngineStore};
 use crate::security::PeerAuth;
 use crate::service::ServiceHandle;
 use crate::service::quota::Quotas;
@@ -163,13 +163,13 @@ impl Machine {
             dir: dir.clone(),
             redial_time: Duration::ZERO,
             exposure: Exposure::Secure,
-            leader_priority: 0,
+            config: EngineConfig {
+                snapshot_interval: SnapshotInterval::from_entries(SNAPSHOT_ENTRIES).unwrap(),
+                auto_create: AutoCreate::default().with_fallback(),
+                ..EngineConfig::default()
+            },
             peer_auth: PeerAuth::default(),
-            timing: Timing::default(),
-            snapshot_interval: SnapshotInterval::from_entries(SNAPSHOT_ENTRIES).unwrap(),
             metrics,
-            auto_create: AutoCreate::default().with_fallback(),
-            quotas: Quotas::default(),
             stopping: CancellationToken::new(),
             tasks: tasks.clone(),
             audit: Audit::default(),
@@ -217,8 +217,8 @@ async fn wait_for_exit_reason(
         failure = failed.wait() => format!("{failure:?}"),
         reason = consensus.wait_for_stop() => reason,
         refused = refused => error_chain(&refused),
-        diverged = consensus.wait_for_divergence() => error_chain(&diverged),
-        disowned = consensus.wait_for_rejection() => error_chain(&disowned),
+        diverged = consensus.monitor.poll_members() => error_chain(&diverged),
+        disowned = consensus.membership.wait_for_rejection() => error_chain(&disowned),
     }
 }
 

@@ -172,7 +172,7 @@ pub(crate) async fn form(
 
 /// Gives Raft its initial membership once every member has the record. Only the node with the
 /// lowest id does so. Repeating the call is harmless.
-pub(super) async fn initialize(
+pub(crate) async fn initialize(
     handle: &RaftHandle,
     initial: &InitialMembers,
     record: Option<&FormationRecord>,
@@ -203,7 +203,7 @@ pub(super) async fn initialize(
 }
 
 /// Waits until Raft has a membership, and returns the number of voters and learners.
-pub(super) async fn member_count(handle: &RaftHandle) -> usize {
+pub(crate) async fn member_count(handle: &RaftHandle) -> usize {
     let mut changes = handle.changes();
     loop {
         let count = handle.membership().nodes().count();
@@ -219,7 +219,7 @@ pub(super) async fn member_count(handle: &RaftHandle) -> usize {
 ///
 /// Listing a node does not make it a member, and a restored node serves alone regardless of its
 /// cluster file.
-pub(super) async fn warn_about_non_members(handle: &RaftHandle, initial: &InitialMembers) {
+pub(crate) async fn warn_about_non_members(handle: &RaftHandle, initial: &InitialMembers) {
     // Ask the Raft core. Its metrics may not show a membership that has just been applied.
     let membership =
         (handle.raft()).with_raft_state(|state| Arc::clone(state.membership_state.effective()));

@@ -50,7 +50,7 @@ const COMMAND_WINDOWS_MAX: usize = 4;
 
 /// The component that grants cached leases from the leader's windows.
 #[derive(Debug)]
-pub(super) struct WindowCache {
+pub(crate) struct WindowCache {
     handle: Arc<RaftHandle>,
     reads: Arc<Reads>,
     windows: Mutex<Windows>,
@@ -81,14 +81,14 @@ impl WindowCache {
     /// Later leaders reserve above the mark, and earlier ones cannot confirm their leadership. An
     /// earlier leader can still take values for a command, though, and the log grants them for as
     /// long as the table records that window. A reservation of this node replaces the record.
-    pub(super) fn windows_are_above(&self, table: &Table, name: &SequenceName, floor: u64) -> bool {
+    pub(crate) fn windows_are_above(&self, table: &Table, name: &SequenceName, floor: u64) -> bool {
         let windows = self.windows();
         windows.is_above(name, floor) && (windows.has_free_values(name) || !table.has_window(name))
     }
 
     /// Serves cached leases if this node is the leader. A lease that no window can serve waits for
     /// a reservation until the deadline.
-    pub(super) async fn lease_cached(
+    pub(crate) async fn lease_cached(
         &self,
         leases: &[CachedLease],
         deadline: Instant,
@@ -130,7 +130,7 @@ impl WindowCache {
 
     /// Completes the leadership check on the node that forwarded the leases. Discards the values if
     /// this node has seen a leadership later than their owner, or if Raft has stopped.
-    pub(super) async fn confirm_cached_replies(&self, replies: CachedReplies) -> Vec<CachedReply> {
+    pub(crate) async fn confirm_cached_replies(&self, replies: CachedReplies) -> Vec<CachedReply> {
         let mut per_lease = replies.per_lease;
         if let Some(owner) = replies.leadership_to_confirm
             && !self.reads.has_seen_no_later_leadership(owner.into()).await
@@ -179,7 +179,7 @@ impl WindowCache {
 
     /// Closes the windows of a leadership that has ended. Without this call they would stay open,
     /// and their loss uncounted, until this node leads again.
-    pub(super) fn close_stale_windows(&self) {
+    pub(crate) fn close_stale_windows(&self) {
         let mut windows = self.windows();
         // Read the leadership while holding the lock, so that the windows cannot belong to a later
         // leadership than the one read.

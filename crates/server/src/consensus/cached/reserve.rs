@@ -1,5 +1,7 @@
 //! The task that reserves windows in the log, through the proposer's queue.
 
+use std::sync::Arc;
+
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -21,7 +23,7 @@ impl WindowCache {
     /// Proposes the requested reservations. On a fast link one batch is in flight at a time, and
     /// requests that arrive meanwhile form the next batch. A sequence waits for at most one
     /// reservation, so batches may finish in any order.
-    pub(crate) async fn reserve_windows(&self, proposals: mpsc::Sender<ForwardedBatch>) {
+    pub(crate) async fn reserve_windows(self: Arc<Self>, proposals: mpsc::Sender<ForwardedBatch>) {
         let mut batches = Pipeline::new(1);
         loop {
             let step = batches.next(self.handle.round_trip(), self.next_requests());

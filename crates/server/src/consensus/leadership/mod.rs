@@ -24,7 +24,7 @@ use crate::store::Disk;
 
 /// The component that transfers this node's leadership.
 #[derive(Debug)]
-pub(super) struct LeaderTransfer {
+pub(crate) struct LeaderTransfer {
     handle: Arc<RaftHandle>,
     reads: Arc<Reads>,
     disk: Disk,

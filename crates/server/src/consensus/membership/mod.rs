@@ -53,7 +53,7 @@ pub(crate) type MemberError = LeaderError<MemberRefusal>;
 
 /// The component that changes the membership.
 #[derive(Debug)]
-pub(super) struct MembershipManager {
+pub(crate) struct MembershipManager {
     handle: Arc<RaftHandle>,
     reads: Arc<Reads>,
     transfer: Arc<LeaderTransfer>,
@@ -83,7 +83,7 @@ impl MembershipManager {
 
     /// Runs a membership change at the leader, waiting until the deadline for its preconditions.
     /// The error states whether the change may have taken effect. Retrying is safe.
-    pub(super) async fn change_member(
+    pub(crate) async fn change_member(
         &self,
         change: MemberChange,
         deadline: Instant,
@@ -138,7 +138,7 @@ impl MembershipManager {
 
     /// Returns whether this node is in contact with a leader and has applied all but at most
     /// `LAG_MAX` of the entries that it knows to be committed.
-    pub(super) fn has_caught_up(&self) -> bool {
+    pub(crate) fn has_caught_up(&self) -> bool {
         let metrics = self.handle.raft().metrics();
         let metrics = metrics.borrow_watched();
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index());

@@ -8,21 +8,12 @@
 //! version may hash differently.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
-
-use futures::future::join_all;
-use tokio::time::{Instant, sleep};
 
 use super::Monitor;
-use crate::consensus::latency::Sample;
 use crate::consensus::peer::messages::{ClusterView, NodeStatus};
 use crate::store::CONFLICT_ADVICE;
 use crate::table::StateHash;
 use crate::types::{LogId, NodeId};
-
-/// Interval between comparisons, and the timeout of each. A node that replies later is skipped
-/// until the next comparison.
-const INTERVAL: Duration = Duration::from_secs(1);
 
 /// A mismatch between this node's state and the state of a majority.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -44,47 +35,11 @@ pub struct DivergenceError {
 }
 
 impl Monitor {
-    /// Compares state hashes periodically. Resolves only if this node has diverged.
-    pub(crate) async fn wait_for_divergence(&self) -> DivergenceError {
-        loop {
-            sleep(INTERVAL).await;
-            if let Some(diverged) = self.check_divergence().await {
-                return diverged;
-            }
-        }
-    }
-
-    /// Compares state hashes with all members once, and records their load and latency.
-    pub(crate) async fn check_divergence(&self) -> Option<DivergenceError> {
-        let mut view = self.local_view();
-        self.query_and_measure(&mut view, Instant::now() + INTERVAL)
-            .await;
-        let statuses = view
-            .members
-            .values()
-            .filter_map(|member| member.status.as_ref());
-        self.history.record(statuses.map(|status| status.load));
-        let differing = differing(self.handle.node(), &view);
-        self.handle.metrics().raft.differing(differing);
-        find_divergence(self.handle.node(), &view)
-    }
-
-    async fn query_and_measure(&self, view: &mut ClusterView, deadline: Instant) {
-        let queries = view.members.iter_mut().map(|(id, member)| async move {
-            let sent = Instant::now();
-            self.query_status(*id, member, deadline).await;
-            let status = member.status.as_ref();
-            let sample = Sample {
-                is_voter: member.votes,
-                round_trip: status.map(|_| sent.elapsed()),
-                fsync: status.and_then(|status| status.load.sync_us.map(Duration::from_micros)),
-            };
-            (*id, sample)
-        });
-        let samples = join_all(queries).await.into_iter().collect();
-        let mut round_trips = self.handle.latency().record(&samples);
-        round_trips.retain(|(id, _)| *id != self.handle.node());
-        self.handle.metrics().raft.set_round_trips(&round_trips);
+    /// Compares this node's state hashes with those that the other members reported.
+    pub(crate) fn check_divergence(&self, view: &ClusterView) -> Option<DivergenceError> {
+        let node = self.handle.node();
+        self.handle.metrics().raft.differing(differing(node, view));
+        find_divergence(node, view)
     }
 }
 

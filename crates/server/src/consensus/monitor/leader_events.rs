@@ -18,7 +18,8 @@ impl Monitor {
     /// The leadership of `started_with`, the last log entry at startup, is not reported.
     pub(crate) async fn emit_leader_events(
         &self,
-        (audit, events): (Audit, Events),
+        audit: Audit,
+        events: Events,
         started_with: Option<LogId>,
     ) {
         let mut changes = self.handle.changes();

@@ -11,6 +11,7 @@ mod cluster_status;
 pub(super) mod divergence;
 mod leader_events;
 mod peer_events;
+mod poll;
 pub(super) mod progress;
 mod sentinels;
 
@@ -27,7 +28,7 @@ use crate::types::NodeId;
 
 /// The component that reports the status of this node and of the cluster.
 #[derive(Debug)]
-pub(super) struct Monitor {
+pub(crate) struct Monitor {
     handle: Arc<RaftHandle>,
     limiter: ReadLimiter,
     disk: Disk,
@@ -35,11 +36,10 @@ pub(super) struct Monitor {
     /// The highest feature level that this node supports.
     level_max: FeatureLevel,
     recent: LoadSampler,
-    /// The members whose latest status reported a stalled disk. The divergence check refreshes it
-    /// every second.
+    /// The members whose latest status reported a stalled disk. Each poll refreshes it.
     stalled: Mutex<BTreeSet<NodeId>>,
-    pub(super) history: LoadHistory,
-    pub(super) sentinels: Sentinels,
+    pub(crate) history: LoadHistory,
+    sentinels: Sentinels,
 }
 
 impl Monitor {
@@ -65,12 +65,12 @@ impl Monitor {
     }
 
     /// Returns the disk that stores this node's vote and log.
-    pub(super) fn disk(&self) -> &Disk {
+    pub(crate) fn disk(&self) -> &Disk {
         &self.disk
     }
 
     /// Returns this node's load over the last few seconds.
-    pub(super) fn recent(&self) -> &LoadSampler {
+    pub(crate) fn recent(&self) -> &LoadSampler {
         &self.recent
     }
 }

@@ -25,8 +25,8 @@ const RELEASES_WITHOUT_CALL: [&str; 2] = ["0.1.0", "0.2.0"];
 
 /// The Sentinel addresses of this node and of its peers.
 #[derive(Debug, Default)]
-pub(in crate::consensus) struct Sentinels {
-    pub(in crate::consensus) own: OnceLock<SentinelAddresses>,
+pub(super) struct Sentinels {
+    own: OnceLock<SentinelAddresses>,
     others: Mutex<Replies>,
 }
 
@@ -38,6 +38,16 @@ struct Replies {
 }
 
 impl Monitor {
+    /// Sets the addresses that this node reports to the sentinels of its peers.
+    pub(crate) fn set_sentinel_addresses(&self, addresses: SentinelAddresses) {
+        self.sentinels.own.get_or_init(|| addresses);
+    }
+
+    /// Returns this node's addresses, if it serves Sentinel.
+    pub(crate) fn sentinel_addresses(&self) -> Option<SentinelAddresses> {
+        self.sentinels.own.get().cloned()
+    }
+
     /// Returns the other members that are known to serve Sentinel.
     pub(crate) async fn other_sentinels(&self) -> Vec<OtherSentinel> {
         let mut replies = self.sentinels.others.lock().await;

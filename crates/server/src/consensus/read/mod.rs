@@ -34,7 +34,7 @@ pub(crate) enum ReadError {
 
 /// The component that confirms leadership and linearizes reads.
 #[derive(Debug)]
-pub(super) struct Reads {
+pub(crate) struct Reads {
     handle: Arc<RaftHandle>,
     limiter: ReadLimiter,
     leader_check: LeaderCheck,

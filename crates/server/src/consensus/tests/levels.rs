@@ -24,6 +24,7 @@ async fn level_2_cluster_except(nodes: u64, held_back: &[u64]) -> Cluster {
 /// Runs the check for level 2 from this node.
 async fn check_level_2(node: &StoredNode) -> Result<(), LevelError> {
     node.consensus
+        .levels
         .check_level_supported(level(2), deadline())
         .await
 }

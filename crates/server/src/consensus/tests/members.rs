@@ -100,7 +100,11 @@ async fn leader_removal_with_an_unfinished_transfer_is_reported_as_unknown() {
 
     successor.disk.hang();
     let remove = MemberChange::Remove { node };
-    let outcome = leader.consensus.change_member(remove, deadline()).await;
+    let outcome = leader
+        .consensus
+        .membership
+        .change_member(remove, deadline())
+        .await;
     successor.disk.resume();
 
     let error = outcome.unwrap_err();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Condvar;
+use std::sync::{Arc, Condvar};
 
 use highwater_common::sequence::{RangeCount, SequenceName, Settings};
 use openraft::ChangeMembers;
@@ -174,7 +174,13 @@ impl NodeSlot {
             self.free_bytes_min,
             IoTimer::default(),
         );
-        let parts = (store.log, store.machine, store.tables, store.log_size, disk);
+        let parts = crate::consensus::StoreParts {
+            log: store.log,
+            machine: store.machine,
+            tables: store.tables,
+            log_size: store.log_size,
+            disk,
+        };
         let built = Consensus::build(parts, peers, timing, retention, Metrics::default());
         let consensus = built.await.unwrap();
         let (proposals, queue) = Proposer::queue();
@@ -193,11 +199,11 @@ impl NodeSlot {
             audit: Audit::default(),
         };
         tasks.spawn(listener.serve(TcpListener::bind(self.address).await.unwrap()));
-        consensus.run();
+        consensus.raft().run();
         tasks.spawn(consensus.clone().run_election_timer());
-        tasks.spawn(consensus.clone().run_leader_checks());
-        tasks.spawn(consensus.clone().maintain_peer_connections());
-        tasks.spawn(consensus.clone().trigger_snapshots_by_size());
+        tasks.spawn(Arc::clone(&consensus.reads).run_leader_checks());
+        tasks.spawn(Arc::clone(&consensus.handle).maintain_peer_connections());
+        tasks.spawn(Arc::clone(&consensus.snapshot_trigger).run());
         StoredNode {
             consensus,
             inbound,
@@ -342,7 +348,7 @@ async fn node_recovers_in_an_idle_cluster_after_a_shorter_log_replaces_its_tail(
 
     let node = partitioned.start(Retention::default()).await;
     let started_with = node.started_with.unwrap();
-    with_timeout(node.consensus.wait_for_recovery(node.started_with))
+    with_timeout(node.consensus.reads.wait_for_recovery(node.started_with))
         .await
         .unwrap();
 
@@ -364,13 +370,14 @@ async fn only_the_diverged_node_reports_divergence() {
     for slot in &cluster.slots {
         nodes.push(slot.start(Retention::default()).await);
     }
-    let diverged = with_timeout(nodes[2].consensus.wait_for_divergence()).await;
+    let diverged = with_timeout(nodes[2].consensus.monitor.poll_members()).await;
 
     assert_eq!(diverged.node, id(3));
     assert!(applied.unwrap().index() < diverged.index, "{diverged}");
     for node in &nodes[..2] {
+        let (view, _) = node.consensus.monitor.measure_members().await;
         assert_eq!(
-            node.consensus.monitor.check_divergence().await,
+            node.consensus.monitor.check_divergence(&view),
             None,
             "a node in the majority must not report divergence"
         );
@@ -468,14 +475,14 @@ async fn follower_read_waits_until_the_read_index_is_applied() {
     propose(&nodes, &[grant]).await;
     let granted = stored_leader(&nodes).await.applied();
     let soon = Instant::now() + Duration::from_millis(500);
-    let early = follower.consensus.linearize(soon).await;
+    let early = follower.consensus.reads.linearize(soon).await;
     reader.end();
 
     assert!(
         early.is_err(),
         "I6: the read completed before the table contained the grant"
     );
-    with_timeout(follower.consensus.linearize(deadline()))
+    with_timeout(follower.consensus.reads.linearize(deadline()))
         .await
         .unwrap();
     assert!(granted <= follower.applied());

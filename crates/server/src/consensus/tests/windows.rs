@@ -21,7 +21,7 @@ async fn outdated_rejection_of_a_reservation_does_not_reject_the_lease() {
     assert!(leader.propose(vec![create]).await);
     let (intercept, mut reservations) = mpsc::channel(1);
     let tasks = Tasks::default();
-    tasks.spawn(leader.consensus.clone().reserve_windows(intercept));
+    tasks.spawn(Arc::clone(&leader.consensus.cached).reserve_windows(intercept));
     let proposals = leader.proposals.clone();
     let count = RangeCount::ONE;
     tasks.spawn(async move {
@@ -45,7 +45,11 @@ async fn outdated_rejection_of_a_reservation_does_not_reject_the_lease() {
         token: None,
     };
 
-    let replies = leader.consensus.lease_cached(&[lease], deadline()).await;
+    let replies = leader
+        .consensus
+        .cached
+        .lease_cached(&[lease], deadline())
+        .await;
 
     assert!(
         matches!(*replies, [CachedReply::Granted(..)]),

@@ -170,7 +170,7 @@ impl Joiner {
     }
 
     async fn is_alone(&self) -> bool {
-        self.record.members.len() == 1 && self.consensus.member_count().await == 1
+        self.record.members.len() == 1 && crate::consensus::member_count(&self.consensus).await == 1
     }
 }
 

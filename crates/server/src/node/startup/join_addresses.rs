@@ -74,7 +74,7 @@ impl Joiner {
         };
         tasks.spawn(async move {
             tokio::select! {
-                _count = announcer.consensus.member_count() => {}
+                _count = crate::consensus::member_count(&announcer.consensus) => {}
                 () = announcer.run() => {}
             }
         });

@@ -121,7 +121,7 @@ impl Promotion {
     /// Returns the membership once this node has caught up with the leader.
     async fn current_membership(&self) -> Option<StoredMembership> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        self.consensus.linearize(deadline).await.ok()?;
+        self.consensus.reads.linearize(deadline).await.ok()?;
         self.consensus.applied_membership()
     }
 
@@ -156,7 +156,11 @@ impl Promotion {
             None => promotion(node, &self.leader_view().await?)?,
         };
         let deadline = Instant::now() + REQUEST_TIMEOUT * 2;
-        let changed = self.consensus.change_member(change, deadline).await;
+        let changed = self
+            .consensus
+            .membership
+            .change_member(change, deadline)
+            .await;
         changed.map_err(|error| match error {
             MemberError::Refused(MemberRefusal::VoterUnavailable { voter }) => {
                 Obstacle::VoterUnavailable { voter, node }
@@ -185,7 +189,10 @@ impl Promotion {
     }
 
     async fn leader_view(&self) -> Result<ClusterView, Obstacle> {
-        let view = self.consensus.cluster(Instant::now() + REQUEST_TIMEOUT);
+        let view = self
+            .consensus
+            .monitor
+            .cluster(Instant::now() + REQUEST_TIMEOUT);
         match view.await {
             Ok(view) if view.leader.is_some() => Ok(view),
             Ok(_) => Err(Obstacle::Transient(

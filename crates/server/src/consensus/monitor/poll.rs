@@ -1,0 +1,62 @@
+//! Polls the status of every member. Each round updates the measured latency, extends the load
+//! history and checks for divergence.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::{Instant, sleep};
+
+use super::Monitor;
+use super::divergence::DivergenceError;
+use crate::consensus::latency::Sample;
+use crate::consensus::peer::messages::ClusterView;
+use crate::types::NodeId;
+
+/// The interval between rounds, and the timeout of each. A node that replies later is skipped until
+/// the next round.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+impl Monitor {
+    /// Polls the members. Resolves only if this node has diverged from them.
+    pub(crate) async fn poll_members(&self) -> DivergenceError {
+        loop {
+            sleep(INTERVAL).await;
+            let (view, samples) = self.measure_members().await;
+            self.record_latency(&samples);
+            let statuses = view.members.values().flat_map(|member| &member.status);
+            self.history.record(statuses.map(|status| status.load));
+            if let Some(diverged) = self.check_divergence(&view) {
+                return diverged;
+            }
+        }
+    }
+
+    /// Queries the status of each member, and times the query.
+    pub(in crate::consensus) async fn measure_members(
+        &self,
+    ) -> (ClusterView, BTreeMap<NodeId, Sample>) {
+        let mut view = self.local_view();
+        let deadline = Instant::now() + INTERVAL;
+        let queries = view.members.iter_mut().map(|(id, member)| async move {
+            let sent = Instant::now();
+            self.query_status(*id, member, deadline).await;
+            let status = member.status.as_ref();
+            let sample = Sample {
+                is_voter: member.votes,
+                round_trip: status.map(|_| sent.elapsed()),
+                fsync: status.and_then(|status| status.load.sync_us.map(Duration::from_micros)),
+            };
+            (*id, sample)
+        });
+        let samples = join_all(queries).await.into_iter().collect();
+        (view, samples)
+    }
+
+    /// Updates the latency from which the Raft timeouts are derived.
+    fn record_latency(&self, samples: &BTreeMap<NodeId, Sample>) {
+        let mut round_trips = self.handle.latency().record(samples);
+        round_trips.retain(|(id, _)| *id != self.handle.node());
+        self.handle.metrics().raft.set_round_trips(&round_trips);
+    }
+}
