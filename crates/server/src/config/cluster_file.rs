@@ -70,7 +70,7 @@ fn sections(document: &Document) -> Result<(String, Vec<(NodeId, MemberConfig)>)
         let problem = match (key, entry.value) {
             ("cluster", value @ DeValue::Table(_)) => {
                 let missing = |_key: &str| entry.locate("[cluster] has no name; add one");
-                let ([(_, text)], _) = fields(document, value, (["name"], &[]), missing)?;
+                let ([(_, text)], _) = fields(document, value, ["name"], &[], missing)?;
                 name = Some(text);
                 continue;
             }
@@ -109,11 +109,10 @@ fn node(
     position: usize,
 ) -> Result<(NodeId, MemberConfig), String> {
     let missing = |key: &str| format!("[[node]] section {position} has no {key}; add one");
-    let keys = (
-        ["id", "api", "peer"],
-        &Protocol::OPTIONAL.map(Protocol::name)[..],
-    );
-    let ([(entry, id), api, peer], mut optional) = fields(document, section, keys, missing)?;
+    let keys = ["id", "api", "peer"];
+    let protocols = Protocol::OPTIONAL.map(Protocol::name);
+    let ([(entry, id), api, peer], mut optional) =
+        fields(document, section, keys, &protocols, missing)?;
     let id = id.parse().map_err(|_not_a_number| {
         entry.locate(&format!("invalid id {id:?}: use a whole number, such as 1"))
     })?;
@@ -148,7 +147,8 @@ type Field<'a> = (Entry<'a>, String);
 fn fields<'a, const N: usize>(
     document: &'a Document,
     section: &'a DeValue<'a>,
-    (keys, optional): ([&str; N], &[&str]),
+    keys: [&str; N],
+    optional: &[&str],
     missing: impl Fn(&str) -> String,
 ) -> Result<([Field<'a>; N], BTreeMap<&'a str, Field<'a>>), String> {
     let entries = section.as_table().map(|table| document.entries(table));

@@ -14,7 +14,10 @@
 //!
 //! The other modules:
 //!
-//! - `disk`: the data directory, its identity file, durable file operations and disk health.
+//! - `disk`: the data directory, its identity file, durable file operations and free space.
+//! - `health` and `directory_watch`: detection of a slow or full disk, and of a lost directory.
+//! - `init`: the preparation of an empty data directory.
+//! - `io_hook`: the timing of disk operations, and the faults that tests inject into them.
 //! - `db`: the sled database and the log record format.
 //! - `snapshot`: building, receiving and encoding the snapshots that replace a purged log.
 //! - `backup`: backups, restoring one as a new cluster, and salvaging one from a stopped node.
@@ -25,12 +28,16 @@
 
 mod backup;
 mod db;
+mod directory_watch;
 mod disk;
 mod error;
 mod failure;
 #[cfg(any(fuzzing, test))]
 pub(crate) mod fuzzing;
+mod health;
+mod init;
 mod inspect;
+mod io_hook;
 mod log;
 mod recovery;
 mod snapshot;
@@ -44,18 +51,18 @@ pub use backup::salvage::salvage;
 pub use backup::{Backup, BackupError, MarkGrowth};
 #[cfg(test)]
 pub(crate) use db::memory::MemoryDisk;
+pub(crate) use directory_watch::{DirectoryLost, DirectoryWatch};
 pub(crate) use disk::bootstrap_state::{BootstrapState, ForeignDial};
-pub(crate) use disk::directory_watch::{DirectoryLost, DirectoryWatch};
-pub(crate) use disk::health::{Disk, DiskState, DiskWatch, IoTimer};
 pub(crate) use disk::identity::{DataDir, FormationRecord, Identity, StoreState};
-pub use disk::init::{InitError, init};
-#[cfg(test)]
-pub(crate) use disk::io_hook::IoHook;
 pub(crate) use disk::space::DiskSpace;
 pub(crate) use error::{CONFLICT_ADVICE, RECOVERY_ADVICE, StoreError};
 pub(crate) use failure::{FailureReceiver, StoreFailure};
+pub(crate) use health::{Disk, DiskState, DiskWatch, IoTimer};
+pub use init::{InitError, init};
 pub use inspect::report::{EntryView, Inspection, Verdict, VoteView};
 pub use inspect::{InspectError, inspect};
+#[cfg(test)]
+pub(crate) use io_hook::IoHook;
 pub(crate) use log::LogStore;
 pub(crate) use log::digests::LogDigests;
 pub(crate) use log::size::{LogSize, LogSpan};
@@ -74,7 +81,7 @@ use tokio::sync::oneshot;
 
 use self::db::Database;
 #[cfg(not(test))]
-use self::disk::io_hook::IoHook;
+use self::io_hook::IoHook;
 use self::log::writer::Writer;
 use self::snapshot::{CurrentSnapshot, SnapshotManager};
 use crate::table::FeatureLevel;

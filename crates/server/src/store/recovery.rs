@@ -19,8 +19,8 @@ use tokio::sync::oneshot;
 use super::db::{Database, MetaKey};
 use super::disk::durable_file;
 use super::disk::identity::{DataDir, Identity, StoreState};
-use super::disk::io_hook::IoHook;
 use super::error::{StoreError, or_none};
+use super::io_hook::IoHook;
 use super::log::cache::{LogCache, SharedLog, next_index};
 use super::log::superblock::{self, HardState, Owner, Superblock, SuperblockContents};
 use super::snapshot::file::{SnapshotDirectory, SnapshotFile};
@@ -94,7 +94,7 @@ pub(super) fn recover(
         cache,
         snapshot,
         state,
-    } = check(&paths, (owner, level_max), io_hook.clone(), closed, |_| {})?;
+    } = check(&paths, owner, level_max, io_hook.clone(), closed, |_| {})?;
 
     let mut superblock = Superblock::open(&paths.superblock, &slot, io_hook)?;
     let directory = SnapshotDirectory::open(&paths.snapshots, slot.hard_state.snapshot)?;
@@ -247,7 +247,8 @@ pub(super) struct VerifiedStore {
 /// called with the database after the journal is replayed and before the log is verified.
 pub(super) fn check(
     paths: &Paths,
-    (owner, level_max): (Owner, FeatureLevel),
+    owner: Owner,
+    level_max: FeatureLevel,
     io_hook: IoHook,
     closed: oneshot::Sender<()>,
     observe: impl FnOnce(&Database) + Send + 'static,

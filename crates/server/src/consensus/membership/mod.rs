@@ -175,13 +175,14 @@ impl MembershipManager {
                 changes,
                 former_voters,
             } => {
-                self.write_membership((changes, former_voters), &state.membership, deadline)
+                self.write_membership(changes, former_voters, &state.membership, deadline)
                     .await?;
                 Ok(MemberChangeOutcome::Changed)
             }
             Action::ChangeThenTransferLeader { changes } => {
                 let written = self.write_membership(
-                    (changes, FormerVoters::KeepAsLearners),
+                    changes,
+                    FormerVoters::KeepAsLearners,
                     &state.membership,
                     deadline,
                 );
@@ -216,7 +217,8 @@ impl MembershipManager {
 
     async fn write_membership(
         &self,
-        (changes, former_voters): (ChangeMembers<NodeId, Member>, FormerVoters),
+        changes: ChangeMembers<NodeId, Member>,
+        former_voters: FormerVoters,
         state: &StoredMembership,
         deadline: Instant,
     ) -> Result<(), MemberReply> {

@@ -56,7 +56,7 @@ impl ClusterState {
             MemberChange::Promote { node } => self.promote(*node),
             MemberChange::Demote { node } => self.demote(*node),
             MemberChange::Remove { node } => self.remove(*node),
-            MemberChange::Replace { old, new } => self.replace((*old, *new)),
+            MemberChange::Replace { old, new } => self.replace(*old, *new),
             MemberChange::Move { node, member } => self.relocate(*node, member),
             MemberChange::AutoPromote { node } => self.auto_promote(*node),
         }
@@ -109,7 +109,7 @@ impl ClusterState {
         self.without_voter(node, FormerVoters::Remove)
     }
 
-    fn replace(&self, (old, new): (NodeId, NodeId)) -> Result<Action, MemberReply> {
+    fn replace(&self, old: NodeId, new: NodeId) -> Result<Action, MemberReply> {
         self.check_member(new)?;
         let needs_promotion = !self.is_voter(new);
         match self.check_member(old) {

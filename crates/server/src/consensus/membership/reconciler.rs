@@ -56,11 +56,8 @@ impl MembershipManager {
             (false, true) => return,
         };
         let deadline = Instant::now() + self.handle.timing().election_max();
-        let written = self.write_membership(
-            (changes, FormerVoters::KeepAsLearners),
-            &membership,
-            deadline,
-        );
+        let written =
+            self.write_membership(changes, FormerVoters::KeepAsLearners, &membership, deadline);
         match written.await {
             Ok(()) => {
                 for peer in admitted.keys() {

@@ -39,7 +39,7 @@ impl Monitor {
                 // of the time. Its reply then arrives before this node gives up.
                 let now = Instant::now();
                 let halfway = now + deadline.saturating_duration_since(now) / 2;
-                let mut reply = pin!(self.query_leader((id, &member), halfway, deadline));
+                let mut reply = pin!(self.query_leader(id, &member, halfway, deadline));
                 match timeout_at(halfway, &mut reply).await {
                     Ok(reported) => reported,
                     // The leader itself may be silent, so use the other half for the members too.
@@ -62,7 +62,8 @@ impl Monitor {
     /// `deadline`.
     async fn query_leader(
         &self,
-        (id, member): (NodeId, &Member),
+        id: NodeId,
+        member: &Member,
         collect_by: Instant,
         deadline: Instant,
     ) -> Option<ClusterView> {

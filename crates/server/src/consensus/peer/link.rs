@@ -91,7 +91,8 @@ pub(crate) struct NotConnected {
 impl Link {
     /// Starts connecting in the background.
     pub(crate) fn start(
-        (peer_auth, address): (PeerAuth, Address),
+        peer_auth: PeerAuth,
+        address: Address,
         hello: PeerHello,
         limits: Limits,
         tasks: &Tasks,

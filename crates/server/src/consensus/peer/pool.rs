@@ -208,7 +208,8 @@ impl Peers {
     pub(super) fn connect(&self, to: NodeId, member: &Member, purpose: Purpose) -> Link {
         let hello = self.hello(to, member, purpose);
         Link::start(
-            (self.peer_auth().clone(), member.peer.clone()),
+            self.peer_auth().clone(),
+            member.peer.clone(),
             hello,
             self.limits(),
             &self.shared.tasks,

@@ -137,13 +137,13 @@ impl PeerClient {
             Ok(channel) => channel,
             Err(error) => return Err(Unreachable::new(&error).into()),
         };
-        let guarded_peer = (self.peers.rollback_guard().clone(), self.peer_identity());
+        let (guard, peer) = (self.peers.rollback_guard().clone(), self.peer_identity());
         if let Some(heartbeats) = &mut self.heartbeats {
             let result = match pin!(requests).next().await {
                 Some(request) => {
                     heartbeats
                         .get_mut()
-                        .send(&channel, stream, guarded_peer, &request)
+                        .send(&channel, stream, guard, peer, &request)
                         .await
                 }
                 None => None,
@@ -151,12 +151,12 @@ impl PeerClient {
             return Ok(stream::iter(result).boxed());
         }
         let Some(lag) = self.lag.clone() else {
-            return Ok(append::send(channel, stream, guarded_peer, requests).boxed());
+            return Ok(append::send(channel, stream, guard, peer, requests).boxed());
         };
         let progress = StreamProgress::default();
         let request_progress = progress.clone();
         let requests = requests.inspect(move |request| request_progress.begin(request.prev_log_id));
-        let results = append::send(channel, stream, guarded_peer, requests);
+        let results = append::send(channel, stream, guard, peer, requests);
         let interval = self.peers.limits().ping;
         Ok(progress.enforce_lag_limit(results, lag, interval).boxed())
     }
@@ -249,9 +249,11 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let hello = self.peers.hello(self.to, &self.member, Purpose::Snapshot);
         let current = self.peers.current_member(self.to, &self.member);
         let sent = Box::pin(snapshot_transfer::send(
-            (self.peers.peer_auth(), &current.peer),
+            self.peers.peer_auth(),
+            &current.peer,
             hello,
-            (vote, snapshot),
+            vote,
+            snapshot,
             self.peers.limits(),
             option.soft_ttl(),
         ));

@@ -73,9 +73,11 @@ impl SnapshotHeader {
 ///
 /// An unreadable snapshot file is a storage error. Every other error makes openraft retry.
 pub(super) async fn send(
-    (peer_auth, address): (&PeerAuth, &Address),
+    peer_auth: &PeerAuth,
+    address: &Address,
     hello: PeerHello,
-    (vote, snapshot): (Vote, Snapshot),
+    vote: Vote,
+    snapshot: Snapshot,
     limits: Limits,
     step: Duration,
 ) -> Result<Vote, StreamingError<TypeConfig>> {

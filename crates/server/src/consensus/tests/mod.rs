@@ -273,7 +273,8 @@ impl Caller {
             .peers
             .hello(id(NODE), &member(NODE, address), Purpose::Calls);
         Link::start(
-            (PeerAuth::default(), address.into()),
+            PeerAuth::default(),
+            address.into(),
             hello,
             limits,
             &self.tasks,

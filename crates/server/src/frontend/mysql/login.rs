@@ -10,7 +10,7 @@ use rand::distr::Alphanumeric;
 use super::error::{Error, Stop};
 use super::packet::{Channel, Reader};
 use super::{SERVER_VERSION, reply};
-use crate::frontend::session::{Failure, Session};
+use crate::frontend::session::{ClientSession, Failure};
 
 const CONNECT_WITH_DB: u32 = 1 << 3;
 const PROTOCOL_41: u32 = 1 << 9;
@@ -133,7 +133,7 @@ impl<'a> Credentials<'a> {
 /// Runs the exchange up to, but not including, the final OK packet.
 pub(super) async fn authenticate(
     channel: &mut Channel,
-    session: &mut Session,
+    session: &mut ClientSession,
     credentials: &Credentials<'_>,
 ) -> Result<(), Stop> {
     if channel.connection.needs_tls() {

@@ -34,7 +34,7 @@ use self::reply::{Reply, RowFormat};
 use self::state::State;
 use self::statement::Statement;
 use self::value::Value;
-use super::session::{Connection, Failure, Session};
+use super::session::{ClientSession, Connection, Failure};
 use super::sql::{Dialect, Tokens};
 
 /// The version that the server reports. Clients choose their features by its number.
@@ -54,7 +54,7 @@ const COM_SET_OPTION: u8 = 0x1b;
 const COM_RESET_CONNECTION: u8 = 0x1f;
 
 /// Serves one connection until it closes.
-pub(crate) async fn serve(connection: Connection, session: Session) -> io::Result<()> {
+pub(crate) async fn serve(connection: Connection, session: ClientSession) -> io::Result<()> {
     let mut channel = Channel::new(connection);
     login::greet(&mut channel);
     let mut first = channel.receive().await;
@@ -90,7 +90,7 @@ pub(crate) async fn serve(connection: Connection, session: Session) -> io::Resul
 /// A connection and everything that its client has set up.
 struct Client {
     channel: Channel,
-    session: Session,
+    session: ClientSession,
     state: State,
     prepared: PreparedStatements,
     allows_multiple_statements: bool,

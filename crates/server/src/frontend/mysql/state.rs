@@ -11,7 +11,7 @@ use super::select::Expression;
 use super::statement::Statement;
 use super::value::Value;
 use crate::frontend::session::{
-    Failure, Lease, Reported, Session, Spellings, quoted, sequence_name,
+    ClientSession, Failure, Lease, Reported, Spellings, quoted, sequence_name,
 };
 use crate::frontend::sql::Position;
 
@@ -82,7 +82,7 @@ impl State {
 
     pub(super) async fn run(
         &mut self,
-        session: &Session,
+        session: &ClientSession,
         statement: Statement,
         parameters: &[Value],
     ) -> Result<Reply, Error> {
@@ -171,7 +171,7 @@ impl State {
     /// Evaluates a row. All of its `NEXTVAL` calls are granted atomically.
     async fn select(
         &mut self,
-        session: &Session,
+        session: &ClientSession,
         expressions: &[Expression],
     ) -> Result<Vec<Value>, Error> {
         let mut leases = Vec::new();
@@ -231,7 +231,11 @@ impl State {
 }
 
 /// Leases a block from a table. The reply describes it by one of its ids.
-async fn lease(session: &Session, name: impl Into<Spellings>, count: i128) -> Result<Range, Error> {
+async fn lease(
+    session: &ClientSession,
+    name: impl Into<Spellings>,
+    count: i128,
+) -> Result<Range, Error> {
     let lease = Lease::new(name, count, Reported::AsOneNumber)?;
     let range = session.lease(&lease).await;
     range.map_err(|failure| Error::from(failure).recode(UNKNOWN_SEQUENCE, UNKNOWN_TABLE))

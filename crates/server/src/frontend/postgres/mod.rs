@@ -30,12 +30,12 @@ use self::execute::Transaction;
 use self::message::{Framing, Message};
 use self::query::{Portal, Prepared};
 use self::select::CurrentValues;
-use super::session::{Connection, Session};
+use super::session::{ClientSession, Connection};
 
 /// The state of one connection after the login.
 struct Backend {
     connection: Connection,
-    session: Session,
+    session: ClientSession,
     transaction: Option<Transaction>,
     statements: BTreeMap<Vec<u8>, Arc<Prepared>>,
     portals: BTreeMap<Vec<u8>, Portal>,
@@ -43,7 +43,7 @@ struct Backend {
 }
 
 /// Serves one connection until it ends.
-pub(crate) async fn serve(connection: Connection, mut session: Session) -> io::Result<()> {
+pub(crate) async fn serve(connection: Connection, mut session: ClientSession) -> io::Result<()> {
     let Some(connection) = Box::pin(startup::accept(connection, &mut session)).await? else {
         return Ok(());
     };
@@ -124,7 +124,11 @@ async fn read_frame(connection: &mut Connection, framing: Framing) -> Result<Byt
 }
 
 /// Sends the reason as a fatal error, unless the connection is broken, and closes it.
-async fn close_with(mut connection: Connection, session: &Session, stop: Stop) -> io::Result<()> {
+async fn close_with(
+    mut connection: Connection,
+    session: &ClientSession,
+    stop: Stop,
+) -> io::Result<()> {
     let error = match stop {
         Stop::Io(error) => return Err(error),
         // No request was rejected, so there is nothing to report.

@@ -8,7 +8,7 @@ use super::error::{Error, Severity, Stop};
 use super::message::{Framing, Message, Opening};
 use super::reply::{self, Authentication};
 use super::{close_with, read_frame, settings};
-use crate::frontend::session::{Connection, Failure, Session};
+use crate::frontend::session::{ClientSession, Connection, Failure};
 
 /// What follows an opening message.
 enum Next {
@@ -21,7 +21,7 @@ enum Next {
 /// Negotiates TLS and logs the client in. Returns `None` if it closed the connection instead.
 pub(super) async fn accept(
     mut connection: Connection,
-    session: &mut Session,
+    session: &mut ClientSession,
 ) -> io::Result<Option<Connection>> {
     // A client may request GSSAPI encryption and then TLS before its startup message.
     for _ in 0..3 {
@@ -46,7 +46,7 @@ pub(super) async fn accept(
 }
 
 /// Handles one opening message.
-async fn open(connection: &mut Connection, session: &mut Session) -> Result<Next, Stop> {
+async fn open(connection: &mut Connection, session: &mut ClientSession) -> Result<Next, Stop> {
     let frame = read_frame(connection, Framing::Startup).await?;
     match Opening::parse(&frame)? {
         Opening::SslRequest if connection.needs_tls() => {
@@ -87,7 +87,7 @@ async fn open(connection: &mut Connection, session: &mut Session) -> Result<Next
 }
 
 /// Verifies the password as a token, if the node requires one. The user name is not used.
-async fn log_in(connection: &mut Connection, session: &mut Session) -> Result<(), Stop> {
+async fn log_in(connection: &mut Connection, session: &mut ClientSession) -> Result<(), Stop> {
     if session.requires_token() {
         reply::authentication(&mut connection.output, Authentication::CleartextPassword);
         let frame = read_frame(connection, Framing::Tagged).await?;

@@ -9,7 +9,7 @@ use super::counters;
 use super::reply::{Error, Reply, Version};
 use super::sentinel::{self, Sentinel};
 use super::transaction::Transaction;
-use crate::frontend::session::Session;
+use crate::frontend::session::ClientSession;
 
 /// The Redis version that the node reports, so that clients use RESP3.
 const REDIS_VERSION: &str = "7.2.0";
@@ -19,7 +19,7 @@ static NEXT_CLIENT_ID: AtomicU32 = AtomicU32::new(1);
 /// One client of the Redis listener or the Sentinel listener.
 #[derive(Debug)]
 pub(super) struct Client {
-    pub(super) session: Session,
+    pub(super) session: ClientSession,
     pub(super) version: Version,
     pub(super) transaction: Option<Transaction>,
     /// Set on the Sentinel listener.
@@ -28,7 +28,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(session: Session, sentinel: Option<Sentinel>) -> Self {
+    pub(super) fn new(session: ClientSession, sentinel: Option<Sentinel>) -> Self {
         Self {
             session,
             version: Version::Resp2,

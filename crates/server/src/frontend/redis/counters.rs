@@ -9,9 +9,9 @@ use highwater_common::wire::ProblemCode;
 use super::command::{Command, CounterCommand, Key, SUPPORTED};
 use super::reply::{Error, Reply};
 use super::script::check_no_failed_script;
-use crate::frontend::session::{Failure, Session, starting_above};
+use crate::frontend::session::{ClientSession, Failure, starting_above};
 
-async fn execute(session: &Session, command: CounterCommand) -> Result<Reply, Failure> {
+async fn execute(session: &ClientSession, command: CounterCommand) -> Result<Reply, Failure> {
     let as_text = |value: Option<i128>| value.map_or(Reply::Null, Reply::text);
     Ok(match command {
         CounterCommand::Get(key) => as_text(read(session, &key).await?),
@@ -45,7 +45,7 @@ async fn execute(session: &Session, command: CounterCommand) -> Result<Reply, Fa
 }
 
 /// Runs a command that reads, leases or sets counters.
-pub(super) async fn run(session: &Session, mut command: Command) -> Result<Reply, Error> {
+pub(super) async fn run(session: &ClientSession, mut command: Command) -> Result<Reply, Error> {
     if let Command::Expiring(name, inner) = command {
         check_expiry(session, &name)?;
         command = *inner;
@@ -66,7 +66,7 @@ pub(super) async fn run(session: &Session, mut command: Command) -> Result<Reply
 }
 
 /// Succeeds if the client may set an expiry on this counter. The expiry has no effect.
-pub(super) fn check_expiry(session: &Session, name: &SequenceName) -> Result<(), Failure> {
+pub(super) fn check_expiry(session: &ClientSession, name: &SequenceName) -> Result<(), Failure> {
     if session.accepts_expiry(name) {
         return Ok(());
     }
@@ -80,7 +80,7 @@ pub(super) fn check_expiry(session: &Session, name: &SequenceName) -> Result<(),
 }
 
 /// Returns the value of a counter. A retired sequence keeps its value, so `SETNX` cannot revive it.
-async fn value(session: &Session, name: &SequenceName) -> Result<Option<i128>, Failure> {
+async fn value(session: &ClientSession, name: &SequenceName) -> Result<Option<i128>, Failure> {
     Ok(session.get(name).await?.map(|found| {
         let before_start = i128::from(found.settings.start()) - 1;
         found
@@ -90,14 +90,14 @@ async fn value(session: &Session, name: &SequenceName) -> Result<Option<i128>, F
     }))
 }
 
-async fn read(session: &Session, key: &Key) -> Result<Option<i128>, Failure> {
+async fn read(session: &ClientSession, key: &Key) -> Result<Option<i128>, Failure> {
     match key {
         Some(name) => value(session, name).await,
         None => session.check().map(|()| None),
     }
 }
 
-async fn read_each(session: &Session, keys: &[Key]) -> Result<Vec<Option<i128>>, Failure> {
+async fn read_each(session: &ClientSession, keys: &[Key]) -> Result<Vec<Option<i128>>, Failure> {
     let mut values = Vec::with_capacity(keys.len());
     for key in keys {
         values.push(read(session, key).await?);
@@ -107,7 +107,7 @@ async fn read_each(session: &Session, keys: &[Key]) -> Result<Vec<Option<i128>>,
 
 /// Raises a counter to `to`, or creates it there. Fails if it is higher, because the client would
 /// otherwise assume that the counter went back.
-async fn set(session: &Session, name: &SequenceName, to: u64) -> Result<(), Failure> {
+async fn set(session: &ClientSession, name: &SequenceName, to: u64) -> Result<(), Failure> {
     let check = |current: Option<i128>| match current {
         Some(current) if i128::from(to) < current => Err(Failure::new(
             ProblemCode::BelowGranted,
@@ -133,7 +133,7 @@ async fn set(session: &Session, name: &SequenceName, to: u64) -> Result<(), Fail
 /// Returns whether this call created the counter. It reads first, so that a token that only leases
 /// can run `SETNX` on an existing one.
 pub(super) async fn set_if_absent(
-    session: &Session,
+    session: &ClientSession,
     name: &SequenceName,
     to: u64,
 ) -> Result<bool, Failure> {
@@ -141,7 +141,7 @@ pub(super) async fn set_if_absent(
 }
 
 /// Creates a sequence that starts above `value`, in one commit. Returns false if the name exists.
-async fn create(session: &Session, name: &SequenceName, value: u64) -> Result<bool, Failure> {
+async fn create(session: &ClientSession, name: &SequenceName, value: u64) -> Result<bool, Failure> {
     let settings = starting_above(session.rule(name).unwrap_or_default(), value)?;
     session.create(name, settings).await
 }

@@ -28,7 +28,7 @@ use self::reply::{Error, Reply};
 use self::request::{NoRequest, Request};
 pub(crate) use self::sentinel::Discover;
 use self::sentinel::Sentinel;
-use super::session::{COMMAND_BYTES_MAX, Connection, Failure, Lease, Session};
+use super::session::{COMMAND_BYTES_MAX, ClientSession, Connection, Failure, Lease};
 use crate::types::Address;
 
 /// Maximum number of pipelined leases that are in flight together.
@@ -37,14 +37,14 @@ const PIPELINE_MAX: usize = 256;
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Serves a connection to the Redis listener.
-pub(crate) async fn serve(connection: Connection, session: Session) -> io::Result<()> {
+pub(crate) async fn serve(connection: Connection, session: ClientSession) -> io::Result<()> {
     run(connection, Client::new(session, None)).await
 }
 
 /// Serves a connection to the Sentinel listener. `redis` is this node's Redis address.
 pub(crate) async fn serve_sentinel(
     connection: Connection,
-    session: Session,
+    session: ClientSession,
     redis: Address,
     discover: Discover,
 ) -> io::Result<()> {

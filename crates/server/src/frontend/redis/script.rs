@@ -18,7 +18,7 @@ use super::counters;
 use super::reply::{Error, Reply};
 use super::request::integer;
 use super::script_shape::{Operand, Shape};
-use crate::frontend::session::{Failure, Session, sequence_name};
+use crate::frontend::session::{ClientSession, Failure, sequence_name};
 
 /// Maximum number of scripts that a node remembers for `EVALSHA`.
 const SCRIPTS_MAX: usize = 1_024;
@@ -68,7 +68,7 @@ impl ScriptCommand {
         })
     }
 
-    pub(super) async fn execute(self, session: &Session) -> Result<Reply, Error> {
+    pub(super) async fn execute(self, session: &ClientSession) -> Result<Reply, Error> {
         // Only an authenticated client may change the node's state.
         session.check()?;
         let (shape, call) = match self {
@@ -95,7 +95,7 @@ impl ScriptCommand {
 }
 
 impl Call {
-    async fn run(&self, session: &Session, shape: Shape) -> Result<Reply, Error> {
+    async fn run(&self, session: &ClientSession, shape: Shape) -> Result<Reply, Error> {
         let key = self.value(Operand::Key(1))?;
         let (command, expiry) = match shape {
             Shape::Increment { count, expiry } => (
@@ -173,7 +173,7 @@ fn unrecognized() -> Error {
 /// Fails if a script of this token has just failed on this key. django-redis then computes the next id
 /// from `GET` and stores it with `SET`, and concurrent clients would all get the same id.
 pub(super) fn check_no_failed_script(
-    session: &Session,
+    session: &ClientSession,
     name: &SequenceName,
 ) -> Result<(), Failure> {
     let failed = FAILURES
@@ -193,7 +193,7 @@ pub(super) fn check_no_failed_script(
     ))
 }
 
-fn slot(session: &Session, name: &SequenceName) -> u16 {
+fn slot(session: &ClientSession, name: &SequenceName) -> u16 {
     let [low, high, ..] = BuildHasherDefault::<DefaultHasher>::default()
         .hash_one((session.token().map(|token| token.0), name))
         .to_le_bytes();

@@ -16,7 +16,7 @@ use futures::future::BoxFuture;
 
 use super::command::{SentinelCommand, Topic};
 use super::reply::{Error, Reply};
-use crate::frontend::session::Session;
+use crate::frontend::session::ClientSession;
 use crate::types::{Address, OtherSentinel};
 
 /// Maximum number of channels and patterns of one connection.
@@ -198,7 +198,7 @@ fn describe_sentinel(other: &OtherSentinel) -> Reply {
 /// If not, the connection must be closed without a reply. Only that makes every client try its next
 /// sentinel: Lettuce gives up after any reply to its query, Predis after an error or a null, and
 /// Redisson after a null. Redisson also repeats its handshake indefinitely after `LOADING`.
-pub(super) async fn admit(session: &Session) -> bool {
+pub(super) async fn admit(session: &ClientSession) -> bool {
     let health = session.wait_until_healthy().await;
     health
         .inspect_err(|failure| session.report(failure))

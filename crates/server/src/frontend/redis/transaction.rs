@@ -6,7 +6,7 @@ use highwater_common::wire::ProblemCode;
 use super::command::{Command, CounterCommand};
 use super::counters::{check_expiry, set_if_absent};
 use super::reply::{Error, Reply};
-use crate::frontend::session::{Failure, Lease, Session};
+use crate::frontend::session::{ClientSession, Failure, Lease};
 use crate::table::GRANT_PARTS_MAX;
 
 /// Maximum number of commands in a transaction: each lease may have an `EXPIRE`.
@@ -29,7 +29,11 @@ enum Queued {
 }
 
 impl Transaction {
-    pub(super) fn queue(&mut self, session: &Session, command: Command) -> Result<Reply, Error> {
+    pub(super) fn queue(
+        &mut self,
+        session: &ClientSession,
+        command: Command,
+    ) -> Result<Reply, Error> {
         let is_lease = matches!(command, Command::Lease(_));
         if QUEUED_MAX <= self.queued.len() || is_lease && GRANT_PARTS_MAX <= self.leases.len() {
             let detail = format!(
@@ -68,7 +72,7 @@ impl Transaction {
     }
 
     /// Creates the missing counters, and then grants all leases or none.
-    pub(super) async fn execute(self, session: &Session) -> Result<Reply, Error> {
+    pub(super) async fn execute(self, session: &ClientSession) -> Result<Reply, Error> {
         let mut has_created = false;
         let result = if self.is_aborted {
             let detail = "Transaction discarded because of previous errors";
@@ -92,7 +96,11 @@ impl Transaction {
         })
     }
 
-    async fn apply(self, session: &Session, has_created: &mut bool) -> Result<Reply, Failure> {
+    async fn apply(
+        self,
+        session: &ClientSession,
+        has_created: &mut bool,
+    ) -> Result<Reply, Failure> {
         let mut replies = Vec::new();
         for queued in self.queued {
             replies.push(match queued {

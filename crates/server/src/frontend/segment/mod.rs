@@ -29,7 +29,7 @@ use tokio::time::timeout;
 use self::request::{Query, Route};
 use super::net::connections::ConnectionPermit;
 use super::net::http1::{BODY_TIMEOUT, WatchedBody, serve_connection};
-use super::session::{COMMAND_BYTES_MAX, Connection, Failure, Session};
+use super::session::{COMMAND_BYTES_MAX, ClientSession, Connection, Failure};
 use crate::config::Protocol;
 use crate::cross_site::{BrowserPolicy, CROSS_SITE_HINT};
 
@@ -51,7 +51,7 @@ pub(crate) struct Settings {
 /// Serves the requests of one connection. At shutdown, it finishes the request in flight.
 pub(crate) async fn serve(
     connection: Connection,
-    session: Session,
+    session: ClientSession,
     settings: Arc<Settings>,
 ) -> io::Result<()> {
     let reject_plaintext = || {
@@ -82,7 +82,7 @@ pub(crate) async fn serve(
 /// The state that the requests of one connection share.
 struct Handler {
     /// Has no token. Each request uses a copy with its own.
-    session: Session,
+    session: ClientSession,
     settings: Arc<Settings>,
     permit: Arc<ConnectionPermit>,
 }

@@ -4,13 +4,13 @@
 use highwater_common::sequence::{SequenceName, Settings};
 use highwater_common::wire::ProblemCode;
 
-use super::{Failure, Request, Session};
+use super::{ClientSession, Failure, Request};
 use crate::frontend::net::Audience;
 use crate::service::{Advance, Advanced, DryRun, ServiceError};
 use crate::table::{Changes, Sequence};
 use crate::telemetry::audit::{Event, RequestRecord};
 
-impl Session {
+impl ClientSession {
     /// Returns the settings of the auto-create rule that covers this name, if any.
     pub(crate) fn rule(&self, name: &SequenceName) -> Option<Settings> {
         let (service, protocol) = (self.listener.handle.service().ok()?, self.listener.protocol);
@@ -118,7 +118,7 @@ pub(crate) fn starting_above(settings: Settings, used: u64) -> Result<Settings, 
 }
 
 impl Request<'_> {
-    /// Records a change in the audit log. `Session::report` records a denied one.
+    /// Records a change in the audit log. `ClientSession::report` records a denied one.
     fn audited<T>(&self, what: &str, result: Result<T, ServiceError>) -> Result<T, Failure> {
         let result = result.map_err(Failure::from);
         let code = result.as_ref().err().map(|failure| failure.code);

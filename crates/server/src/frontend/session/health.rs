@@ -8,14 +8,14 @@ use std::time::Duration;
 use highwater_common::wire::ProblemCode;
 use tokio::time::{Instant, sleep};
 
-use super::{Failure, Session};
+use super::{ClientSession, Failure};
 use crate::service::NotReady;
 
 /// How long a login or a health check waits for the node to recover. It covers a leader election.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-impl Session {
+impl ClientSession {
     /// Fails unless the node can grant ids within [`HEALTH_TIMEOUT`]. Call it for a login and for a
     /// command that clients use as a health check.
     pub(crate) async fn wait_until_healthy(&self) -> Result<(), Failure> {

@@ -9,7 +9,7 @@ use futures::future::{join_all, try_join_all};
 use highwater_common::sequence::{Range, RangeCount};
 use highwater_common::wire::ProblemCode;
 
-use super::{Failure, Request, Session};
+use super::{ClientSession, Failure, Request};
 use crate::service::Spellings;
 use crate::table::{GrantPart, GrantParts};
 
@@ -105,7 +105,7 @@ struct Group<'a> {
     members: Vec<(&'a Lease, &'a mut Option<Result<Range, Failure>>)>,
 }
 
-impl Session {
+impl ClientSession {
     /// Leases one range.
     pub(crate) async fn lease(&self, lease: &Lease) -> Result<Range, Failure> {
         let request = self.request()?;

@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{Connection, Session};
+use super::{ClientSession, Connection};
 use crate::config::Protocol;
 use crate::frontend::net::Audience;
 use crate::frontend::net::connections::Connections;
@@ -45,8 +45,11 @@ pub(crate) struct Listener {
 
 impl Listener {
     /// Runs `serve` in a task for each connection, until the node closes its listeners.
-    pub(crate) async fn run<F>(self, socket: TcpListener, serve: impl Fn(Connection, Session) -> F)
-    where
+    pub(crate) async fn run<F>(
+        self,
+        socket: TcpListener,
+        serve: impl Fn(Connection, ClientSession) -> F,
+    ) where
         F: Future<Output = io::Result<()>> + Send + 'static,
     {
         let (shared, tasks) = (Arc::new(self), Tasks::default());
@@ -82,13 +85,13 @@ impl Listener {
     async fn accept(
         self: &Arc<Self>,
         socket: &TcpListener,
-    ) -> io::Result<Option<(Connection, Session)>> {
+    ) -> io::Result<Option<(Connection, ClientSession)>> {
         let (stream, peer) = socket.accept().await?;
         let open = || -> io::Result<_> {
             SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;
             let local = stream.local_addr()?;
             let stream = TrackedStream::new(stream, &self.connections)?;
-            let session = Session {
+            let session = ClientSession {
                 listener: Arc::clone(self),
                 peer,
                 local,

@@ -1,11 +1,11 @@
 //! What the Redis, MySQL, PostgreSQL, Leaf and TinyId front ends have in common.
 //!
-//! A front end is a function of a [`Connection`], which it reads and writes, and a [`Session`],
+//! A front end is a function of a [`Connection`], which it reads and writes, and a [`ClientSession`],
 //! through which it reaches the service. The session authenticates every command and writes the
 //! audit log. The front end has two duties:
 //!
-//! - Call [`Session::check`] for a command that calls no other method of the session.
-//! - Call [`Session::report`] once for every error that it sends.
+//! - Call [`ClientSession::check`] for a command that calls no other method of the session.
+//! - Call [`ClientSession::report`] once for every error that it sends.
 
 mod changes;
 mod connection;
@@ -39,7 +39,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One client's access to the service.
 #[derive(Debug, Clone)]
-pub(crate) struct Session {
+pub(crate) struct ClientSession {
     listener: Arc<Listener>,
     peer: SocketAddr,
     local: SocketAddr,
@@ -49,7 +49,7 @@ pub(crate) struct Session {
 
 /// One authenticated command.
 struct Request<'a> {
-    session: &'a Session,
+    session: &'a ClientSession,
     service: Arc<Service>,
     caller: Caller,
     deadline: Instant,
@@ -70,7 +70,7 @@ impl Request<'_> {
     }
 }
 
-impl Session {
+impl ClientSession {
     /// Returns the address at which the client reached this node.
     pub(crate) fn local_address(&self) -> SocketAddr {
         self.local

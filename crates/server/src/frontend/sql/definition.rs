@@ -6,7 +6,7 @@ use highwater_common::wire::ProblemCode;
 
 use super::Cursor;
 use super::position::mark_after;
-use crate::frontend::session::{Failure, Session, quoted, sequence_name, starting_above};
+use crate::frontend::session::{ClientSession, Failure, quoted, sequence_name, starting_above};
 use crate::table::{Changes, Sequence};
 
 const SUPPORTED_OPTIONS: &str =
@@ -118,7 +118,7 @@ impl Definition {
     }
 
     /// Runs the statement. `DROP` retires the sequence, so a later `CREATE` continues above its mark.
-    pub(crate) async fn execute(&self, session: &Session) -> Result<Defined, Failure> {
+    pub(crate) async fn execute(&self, session: &ClientSession) -> Result<Defined, Failure> {
         let name = &self.name;
         // Applications run `CREATE … IF NOT EXISTS` at every start, with a token that only leases.
         let found = session.get(name).await?;
@@ -146,7 +146,7 @@ impl Definition {
     /// Creates a sequence. Its rule provides the settings that the statement omits.
     async fn run_create(
         &self,
-        session: &Session,
+        session: &ClientSession,
         options: &Options,
         mut found: Option<Sequence>,
     ) -> Result<(), Failure> {

@@ -6,7 +6,7 @@
 
 use highwater_common::sequence::{SequenceName, Settings};
 
-use crate::frontend::session::{Failure, Session, starting_above};
+use crate::frontend::session::{ClientSession, Failure, starting_above};
 
 /// The value to which a statement sets a sequence.
 #[derive(Debug, Clone, Copy)]
@@ -36,7 +36,7 @@ impl Position {
     /// it is already past this position.
     pub(crate) async fn set(
         self,
-        session: &Session,
+        session: &ClientSession,
         name: &SequenceName,
     ) -> Result<Option<u64>, Failure> {
         let mut found = session.get(name).await?;

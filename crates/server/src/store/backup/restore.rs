@@ -17,11 +17,11 @@ use tokio::sync::oneshot;
 use super::Backup;
 use super::raise::{RaiseError, RaisePolicy};
 use crate::formats::{LogIdFormat, VoteFormat};
-use crate::store::db::{Changes, Database, MetaKey};
+use crate::store::db::{Database, MetaKey, WriteBatch};
 use crate::store::disk::identity::{self, DataDir, FormationRecord, Identity, StoreState};
-use crate::store::disk::io_hook::IoHook;
 use crate::store::disk::{directory, durable_file, removal};
 use crate::store::error::StoreError;
+use crate::store::io_hook::IoHook;
 use crate::store::log::superblock::{HardState, Owner, Superblock};
 use crate::store::recovery::Paths;
 use crate::store::snapshot::file::SnapshotDirectory;
@@ -96,7 +96,7 @@ pub fn restore(
         node,
         incarnation,
     };
-    create_store(&Paths::of(path), owner, backup.last, (&table, &members))?;
+    create_store(&Paths::of(path), owner, backup.last, &table, &members)?;
 
     let file = path.join(identity::FILE_NAME);
     let identity = Identity {
@@ -149,7 +149,8 @@ fn create_store(
     paths: &Paths,
     owner: Owner,
     old_last: Option<LogId>,
-    (table, members): (&Table, &BTreeMap<NodeId, Member>),
+    table: &Table,
+    members: &BTreeMap<NodeId, Member>,
 ) -> Result<(), StoreError> {
     // Start above the backup's term and index, so that log ids keep increasing.
     let old_term = old_last.map_or(0, |last| last.committed_leader_id().term);
@@ -174,7 +175,7 @@ fn create_store(
     snapshot.keep();
 
     Database::create(&paths.database)?;
-    let mut changes = Changes::default();
+    let mut changes = WriteBatch::default();
     changes.put_meta(MetaKey::Vote, &VoteFormat::from(vote));
     changes.put_meta(MetaKey::Purged, &LogIdFormat::from(last));
     changes.put_meta(MetaKey::Committed, &LogIdFormat::from(last));

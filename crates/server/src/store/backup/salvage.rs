@@ -17,10 +17,10 @@ use tokio::sync::oneshot;
 use super::{Backup, MarkGrowth};
 use crate::store::DATABASE_NAME;
 use crate::store::disk::frame::FrameError;
-use crate::store::disk::io_hook::IoHook;
 use crate::store::disk::{directory, identity};
 use crate::store::error::StoreError;
 use crate::store::inspect::{InspectError, with_private_database};
+use crate::store::io_hook::IoHook;
 use crate::store::recovery::{self, Paths, StorePresence};
 use crate::store::snapshot::format::State;
 use crate::store::state_machine::apply::DecodedEntry;
@@ -44,8 +44,14 @@ pub fn salvage(path: &Path) -> Result<Backup, InspectError> {
     }
     let owner = recovery::owner(&identity, path)?;
     let (closed, _) = oneshot::channel();
-    let expected = (owner, FeatureLevel::LATEST);
-    let checked = recovery::check(&paths, expected, IoHook::default(), closed, |_| {});
+    let checked = recovery::check(
+        &paths,
+        owner,
+        FeatureLevel::LATEST,
+        IoHook::default(),
+        closed,
+        |_| {},
+    );
     let checked = checked.map_err(to_original)?;
     let mut state = checked.state;
     let first = state

@@ -7,7 +7,7 @@ use std::path::Path;
 
 #[cfg(test)]
 use super::memory::MemoryDisk;
-use super::{Changes, MetaKey};
+use super::{MetaKey, WriteBatch};
 use crate::store::disk::durable_file;
 use crate::store::error::StoreError;
 
@@ -97,7 +97,7 @@ impl Backend {
     }
 
     /// Applies the changes. They become visible but are not yet durable.
-    pub(super) fn apply(&self, changes: Changes) -> sled::Result<()> {
+    pub(super) fn apply(&self, changes: WriteBatch) -> sled::Result<()> {
         match self {
             Self::Sled { db, log, meta, .. } => {
                 let mut batch = sled::Batch::default();

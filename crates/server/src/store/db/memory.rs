@@ -11,7 +11,7 @@ use bytes::Bytes;
 use rand::Rng;
 
 use super::backend::Value;
-use super::{Changes, MetaKey};
+use super::{MetaKey, WriteBatch};
 
 /// The default maximum duration of an fsync, slightly more than a good disk needs.
 const SYNC_TIME: Duration = Duration::from_millis(3);
@@ -90,7 +90,7 @@ impl MemoryDisk {
         rand::rng().random_range(Duration::ZERO..=longest)
     }
 
-    pub(super) fn apply(&self, changes: Changes) {
+    pub(super) fn apply(&self, changes: WriteBatch) {
         self.with(|inner| {
             for (index, record) in changes.log {
                 match record {

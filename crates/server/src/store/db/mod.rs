@@ -31,8 +31,8 @@ use self::record::{Record, RecordError};
 use self::sled_guard::{CHECK_TIME_MAX, OPEN_TIME_MAX, run_guarded, wait_until_unlocked};
 use super::disk::durable_file;
 use super::disk::frame::{self, FrameError};
-use super::disk::io_hook::{IoHook, IoStep};
 use super::error::StoreError;
+use super::io_hook::{IoHook, IoStep};
 use crate::codec;
 
 /// The maximum size of the changes between two fsyncs, counted as key + value + [`OPERATION_BYTES`]
@@ -98,7 +98,7 @@ impl std::fmt::Debug for Database {
 
 /// A set of changes small enough to commit with one fsync.
 #[derive(Debug, Default)]
-pub(super) struct Changes {
+pub(super) struct WriteBatch {
     /// Records to write (`Some`) or remove (`None`), by log index.
     pub(super) log: Vec<(u64, Option<Bytes>)>,
     pub(super) meta: Vec<(MetaKey, Bytes)>,
@@ -106,7 +106,7 @@ pub(super) struct Changes {
     cost: usize,
 }
 
-impl Changes {
+impl WriteBatch {
     /// Returns whether there is room to write or remove a value of this size, followed by one
     /// metadata value.
     pub(super) fn has_room(&self, value_bytes: usize) -> bool {
@@ -247,9 +247,9 @@ impl Database {
     ///
     /// After an error the caller must neither retry nor write anything else: the kernel may have
     /// dropped the pages that it failed to write.
-    pub(super) fn commit(&self, changes: Changes) -> io::Result<()> {
+    pub(super) fn commit(&self, changes: WriteBatch) -> io::Result<()> {
         let (operations, cost) = (changes.operations, changes.cost);
-        debug_assert!(Changes::default().has_room_for(&changes));
+        debug_assert!(WriteBatch::default().has_room_for(&changes));
         let _io = self.io_hook.start_io();
         self.backend.apply(changes).map_err(to_io_error)?;
         self.io_hook.before(IoStep::Database { operations, cost })?;
@@ -260,12 +260,12 @@ impl Database {
     /// effect.
     ///
     /// Fails on a disk error, or if the pages that the groups modify are corrupt.
-    pub(super) fn replay(&self, groups: Vec<Changes>) -> Result<(), StoreError> {
+    pub(super) fn replay(&self, groups: Vec<WriteBatch>) -> Result<(), StoreError> {
         let commit = |changes| {
             let committed = self.commit(changes);
             committed.map_err(StoreError::database_write(&self.path))
         };
-        let mut merged = Changes::default();
+        let mut merged = WriteBatch::default();
         for group in groups {
             if !merged.has_room_for(&group) {
                 commit(std::mem::take(&mut merged))?;
@@ -345,8 +345,12 @@ impl Database {
 
     /// Returns as many removals from `range` as fit into one fsync. The result is empty if the
     /// range has no records.
-    pub(super) fn removals(&self, range: impl RangeBounds<u64>, end: End) -> io::Result<Changes> {
-        let mut changes = Changes::default();
+    pub(super) fn removals(
+        &self,
+        range: impl RangeBounds<u64>,
+        end: End,
+    ) -> io::Result<WriteBatch> {
+        let mut changes = WriteBatch::default();
         let mut scan = self.backend.scan(range);
         while let Some(found) = match end {
             End::Front => scan.next(),

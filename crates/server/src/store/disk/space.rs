@@ -44,7 +44,7 @@ impl DiskSpace {
         Self::at(dir.path())
     }
 
-    pub(super) fn at(path: &Path) -> Result<Self, StoreError> {
+    pub(in crate::store) fn at(path: &Path) -> Result<Self, StoreError> {
         let directory =
             File::open(path).map_err(StoreError::io("open the data directory", path))?;
         Ok(Self {
@@ -54,7 +54,7 @@ impl DiskSpace {
     }
 
     /// Returns the number of bytes available to this process.
-    pub(super) fn free(&self) -> io::Result<u64> {
+    pub(in crate::store) fn free(&self) -> io::Result<u64> {
         available_bytes(&self.directory)
     }
 
@@ -91,7 +91,7 @@ impl DiskSpace {
 
     /// Creates the ballast if it is missing or incomplete, provided that free space is at least the
     /// threshold plus twice the ballast's size. Removes a partial file on error.
-    pub(super) fn ensure_ballast(&self, threshold: u64) -> io::Result<()> {
+    pub(in crate::store) fn ensure_ballast(&self, threshold: u64) -> io::Result<()> {
         let path = self.ballast();
         if is_fully_allocated(&path) || self.free()? < threshold.saturating_add(2 * BALLAST_BYTES) {
             return Ok(());

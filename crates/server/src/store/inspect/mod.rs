@@ -23,9 +23,9 @@ use self::report::{
 };
 use super::DATABASE_NAME;
 use super::db::{Database, MetaKey};
-use super::disk::io_hook::IoHook;
 use super::disk::{directory, identity};
 use super::error::{StoreError, error_chain};
+use super::io_hook::IoHook;
 use super::log::superblock::{self, SuperblockContents};
 use super::recovery::{self, Paths, StorePresence};
 use super::snapshot::file::{COMPLETE_EXTENSION, SnapshotFile};
@@ -160,10 +160,10 @@ fn run_startup_check(
     };
     let (closed, _) = oneshot::channel();
     let seen = Arc::clone(parts);
-    let expected = (owner, FeatureLevel::LATEST);
     recovery::check(
         paths,
-        expected,
+        owner,
+        FeatureLevel::LATEST,
         IoHook::default(),
         closed,
         move |database| {

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::superblock::{HardState, HardStateFormat};
 use crate::codec;
-use crate::store::db::{CHANGES_BYTES_MAX, Changes, META_BYTES_MAX, MetaKey};
+use crate::store::db::{CHANGES_BYTES_MAX, META_BYTES_MAX, MetaKey, WriteBatch};
 use crate::store::disk::frame::{self, CHECKSUM_LENGTH};
 use crate::types::RECORD_BYTES_MAX;
 
@@ -61,7 +61,7 @@ pub(super) struct Groups {
     /// The hard state recorded in the last group.
     pub(super) hard_state: Option<HardState>,
     /// The changes of each group, in write order.
-    pub(super) changes: Vec<Changes>,
+    pub(super) changes: Vec<WriteBatch>,
 }
 
 /// The error for a missing or invalid group in the journal.
@@ -88,7 +88,7 @@ impl JournalPosition {
     }
 
     /// Returns whether a group with these changes fits at this position.
-    pub(super) fn has_room(self, changes: &Changes) -> bool {
+    pub(super) fn has_room(self, changes: &WriteBatch) -> bool {
         let bytes = (ENVELOPE_BYTES + changes.cost()).next_multiple_of(PAGE_BYTES);
         self.offset + bytes <= HALF_BYTES
     }
@@ -103,7 +103,7 @@ impl JournalPosition {
     }
 
     /// Encodes a group for this position, padded to whole pages.
-    pub(crate) fn encode_group(self, hard_state: &HardState, changes: &Changes) -> Vec<u8> {
+    pub(crate) fn encode_group(self, hard_state: &HardState, changes: &WriteBatch) -> Vec<u8> {
         let records = changes.log.iter();
         // Removals never go through the journal.
         let records = records.filter_map(|(index, record)| Some((*index, record.clone()?)));
@@ -189,13 +189,15 @@ fn decode(bytes: &[u8]) -> Option<(GroupFormat, usize)> {
 
 /// Rebuilds a group's changes. Returns `None` if the writer cannot have produced them: a metadata
 /// key is unknown, or they exceed the limits of one fsync.
-fn changes(records: Vec<(u64, Bytes)>, meta: Vec<(u8, Bytes)>) -> Option<Changes> {
-    let mut changes = Changes::default();
+fn changes(records: Vec<(u64, Bytes)>, meta: Vec<(u8, Bytes)>) -> Option<WriteBatch> {
+    let mut changes = WriteBatch::default();
     for (index, record) in records {
         changes.put_record(index, record);
     }
     for (key, value) in meta {
         changes.put_framed(MetaKey::from_code(key)?, value);
     }
-    Changes::default().has_room_for(&changes).then_some(changes)
+    WriteBatch::default()
+        .has_room_for(&changes)
+        .then_some(changes)
 }

@@ -33,7 +33,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use self::cache::{ReadPlan, SharedLog, next_index};
-use self::writer::{Command, Done, EncodedRecord};
+use self::writer::{Done, EncodedRecord, WriterCommand};
 use super::db::record;
 use crate::host;
 #[cfg(test)]
@@ -53,7 +53,7 @@ const QUEUE_BYTES_MAX: u32 = 64 * 1024 * 1024;
 #[derive(Debug)]
 pub(crate) struct LogStore {
     reader: LogReader,
-    queue: mpsc::Sender<Command>,
+    queue: mpsc::Sender<WriterCommand>,
     queue_bytes: Arc<Semaphore>,
     /// Commands that found the queue full and must not block. They are sent before the next
     /// command.
@@ -73,7 +73,7 @@ pub(crate) struct LogReader {
 }
 
 impl LogStore {
-    pub(super) fn new(shared: Arc<SharedLog>, queue: mpsc::Sender<Command>) -> Self {
+    pub(super) fn new(shared: Arc<SharedLog>, queue: mpsc::Sender<WriterCommand>) -> Self {
         Self {
             reader: LogReader { shared },
             queue,
@@ -125,10 +125,10 @@ impl LogStore {
             .map_err(io::Error::other)
     }
 
-    async fn send(&mut self, command: Command) -> io::Result<()> {
+    async fn send(&mut self, command: WriterCommand) -> io::Result<()> {
         let Deferred { purge, committed } = std::mem::take(&mut self.deferred);
-        let purge = purge.map(|upto| Command::Purge { upto });
-        let committed = committed.map(|committed| Command::SaveCommitted { committed });
+        let purge = purge.map(|upto| WriterCommand::Purge { upto });
+        let committed = committed.map(|committed| WriterCommand::SaveCommitted { committed });
         for command in purge.into_iter().chain(committed).chain([command]) {
             self.queue
                 .send(command)
@@ -139,7 +139,10 @@ impl LogStore {
     }
 
     /// Sends a command and waits until it is durable.
-    async fn send_and_wait(&mut self, command: impl FnOnce(Done) -> Command) -> io::Result<()> {
+    async fn send_and_wait(
+        &mut self,
+        command: impl FnOnce(Done) -> WriterCommand,
+    ) -> io::Result<()> {
         let (done, reply) = oneshot::channel();
         self.send(command(done)).await?;
         reply.await.map_err(|_closed| writer_stopped())?
@@ -148,14 +151,17 @@ impl LogStore {
     /// Queues the deferred commands without blocking. Any that do not fit stay deferred.
     fn send_deferred(&mut self) -> io::Result<()> {
         if let Some(upto) = self.deferred.purge {
-            match self.queue.try_send(Command::Purge { upto }) {
+            match self.queue.try_send(WriterCommand::Purge { upto }) {
                 Ok(()) => self.deferred.purge = None,
                 Err(TrySendError::Full(_)) => return Ok(()),
                 Err(TrySendError::Closed(_)) => return Err(writer_stopped()),
             }
         }
         if let Some(committed) = self.deferred.committed {
-            match self.queue.try_send(Command::SaveCommitted { committed }) {
+            match self
+                .queue
+                .try_send(WriterCommand::SaveCommitted { committed })
+            {
                 Ok(()) => self.deferred.committed = None,
                 Err(TrySendError::Full(_)) => {}
                 Err(TrySendError::Closed(_)) => return Err(writer_stopped()),
@@ -191,11 +197,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         #[cfg(test)]
         if Bug::VoteNotSynced.is_injected() {
             let (done, _) = oneshot::channel();
-            self.send(Command::SaveVote { vote, done }).await?;
+            self.send(WriterCommand::SaveVote { vote, done }).await?;
             self.reader.shared.cache().vote = Some(vote);
             return Ok(());
         }
-        self.send_and_wait(|done| Command::SaveVote { vote, done })
+        self.send_and_wait(|done| WriterCommand::SaveVote { vote, done })
             .await?;
         self.reader.shared.cache().vote = Some(vote);
         Ok(())
@@ -221,7 +227,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let records = self.encode_and_cache(entries)?;
         let permit = self.reserve_queue_bytes(&records).await?;
-        self.send(Command::Append {
+        self.send(WriterCommand::Append {
             records,
             flushed: callback,
             permit,
@@ -233,7 +239,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if !self.reader.shared.cache().truncate_after(last_log_id) {
             return Ok(());
         }
-        self.send_and_wait(|done| Command::Truncate {
+        self.send_and_wait(|done| WriterCommand::Truncate {
             after: last_log_id,
             done,
         })

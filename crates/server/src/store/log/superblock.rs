@@ -23,10 +23,10 @@ use serde::{Deserialize, Serialize};
 use super::journal::{self, Groups, HALF_BYTES, JOURNAL_BYTES, JournalPosition};
 use crate::codec;
 use crate::formats::{LogIdFormat, VoteFormat};
-use crate::store::db::Changes;
-use crate::store::disk::io_hook::{IoHook, IoStep};
+use crate::store::db::WriteBatch;
 use crate::store::disk::{durable_file, frame};
 use crate::store::error::StoreError;
+use crate::store::io_hook::{IoHook, IoStep};
 use crate::store::snapshot::file::SnapshotName;
 use crate::types::{ClusterId, Incarnation, LogId, NodeId, Vote};
 
@@ -69,7 +69,7 @@ pub(crate) struct SuperblockContents {
     /// The hard state of the last group, or of the slot if no group follows it.
     pub(crate) hard_state: HardState,
     /// Changes that may not have reached the database, in write order.
-    pub(crate) groups: Vec<Changes>,
+    pub(crate) groups: Vec<WriteBatch>,
     /// The next slot is written with this counter plus 1.
     counter: u64,
 }
@@ -191,7 +191,7 @@ impl Superblock {
     }
 
     /// Returns whether the journal has room for a group with these changes.
-    pub(super) fn has_room(&self, changes: &Changes) -> bool {
+    pub(super) fn has_room(&self, changes: &WriteBatch) -> bool {
         self.position.has_room(changes)
     }
 
@@ -202,7 +202,7 @@ impl Superblock {
     pub(super) fn write_group(
         &mut self,
         hard_state: &HardState,
-        changes: &Changes,
+        changes: &WriteBatch,
     ) -> io::Result<()> {
         let _io = self.io_hook.start_io();
         let operations = changes.operations();

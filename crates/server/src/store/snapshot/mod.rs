@@ -25,7 +25,7 @@ use tokio::sync::{mpsc, oneshot};
 use self::file::{SnapshotDirectory, SnapshotFile};
 use self::format::State;
 use super::failure::FailureSender;
-use super::log::writer::Command;
+use super::log::writer::WriterCommand;
 use crate::host;
 use crate::types::{LogId, TypeConfig};
 
@@ -57,7 +57,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 #[derive(Debug, Clone)]
 pub(super) struct SnapshotManager {
     directory: SnapshotDirectory,
-    queue: mpsc::Sender<Command>,
+    queue: mpsc::Sender<WriterCommand>,
     current: CurrentSnapshot,
     /// Serializes replacements, so that an older snapshot never replaces a newer one.
     replace_lock: Arc<tokio::sync::Mutex<()>>,
@@ -68,7 +68,7 @@ impl SnapshotManager {
     pub(super) fn new(
         directory: SnapshotDirectory,
         current: Option<SnapshotFile>,
-        queue: mpsc::Sender<Command>,
+        queue: mpsc::Sender<WriterCommand>,
         failures: FailureSender,
     ) -> Self {
         Self {
@@ -106,7 +106,7 @@ impl SnapshotManager {
         let (done, reply) = oneshot::channel();
         // Keep the file from here on. Even if the reply is lost, the superblock may reference it.
         file.keep();
-        let command = Command::SetSnapshot {
+        let command = WriterCommand::SetSnapshot {
             name: file.name(),
             done,
         };

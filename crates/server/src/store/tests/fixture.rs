@@ -17,7 +17,7 @@ use openraft::{RaftLogReader, RaftSnapshotBuilder};
 use tempfile::TempDir;
 
 use crate::codec;
-use crate::store::disk::io_hook::{IoHook, IoStep};
+use crate::store::io_hook::{IoHook, IoStep};
 use crate::store::{DataDir, FormationRecord, SnapshotFile, Store, StoreError};
 use crate::table::{Batch, BatchHash, Command, FeatureLevel, SessionId};
 use crate::types::{

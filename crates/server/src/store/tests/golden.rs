@@ -11,7 +11,7 @@ use openraft::vote::RaftLeaderId;
 
 use super::fixture::*;
 use crate::codec;
-use crate::store::db::{Changes, MetaKey, record};
+use crate::store::db::{MetaKey, WriteBatch, record};
 use crate::store::disk::identity::{self, StoreState};
 use crate::store::log::journal::JournalPosition;
 use crate::store::log::superblock::{self, HardState, Owner};
@@ -118,7 +118,7 @@ fn record_format_is_stable() {
 
 #[test]
 fn journal_group_format_is_stable() {
-    let mut changes = Changes::default();
+    let mut changes = WriteBatch::default();
     changes.put_record(7, vec![0xaa, 0xbb].into());
     changes.put_meta(MetaKey::Vote, &3_u8);
     let hard_state = HardState {

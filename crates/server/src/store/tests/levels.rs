@@ -6,7 +6,7 @@ use openraft::RaftSnapshotBuilder as _;
 use openraft::storage::RaftStateMachine as _;
 
 use super::fixture::*;
-use crate::store::disk::io_hook::IoHook;
+use crate::store::io_hook::IoHook;
 use crate::store::{DataDir, Store, StoreError, StoreFailure};
 use crate::table::{Command, FeatureLevel, UnsupportedLevel};
 use crate::types::Entry;

@@ -8,7 +8,7 @@ use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use super::fixture::*;
 use crate::store::StoreFailure;
 use crate::store::db::{CHANGES_BYTES_MAX, CHANGES_OPERATIONS_MAX};
-use crate::store::disk::io_hook::IoStep;
+use crate::store::io_hook::IoStep;
 
 /// Returns `(operations, bytes)` for each database fsync in `steps`.
 fn syncs(steps: &[IoStep]) -> Vec<(usize, usize)> {

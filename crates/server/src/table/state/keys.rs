@@ -144,7 +144,8 @@ impl Keys {
     pub(super) fn insert(
         &mut self,
         key: RequestKey,
-        (entry, at_ms): (EntryId, u64),
+        entry: EntryId,
+        at_ms: u64,
         reply: KeyedReply,
         sum: &mut PartsSum,
     ) {

@@ -96,7 +96,8 @@ impl Sequence {
         &mut self,
         index: u64,
         count: RangeCount,
-        (taken, window): (&WindowRange, Option<&Window>),
+        taken: &WindowRange,
+        window: Option<&Window>,
     ) -> Result<Grant, Refusal> {
         self.check_lease_size(count)?;
         let range = taken.range;

@@ -220,7 +220,7 @@ impl Tokens {
                     limits: *limits,
                     made_ms: *now_ms,
                     used_ms: None,
-                    credential: self.new_credential(*hash, (*now_ms, *expires_ms), sum),
+                    credential: self.new_credential(*hash, *now_ms, *expires_ms, sum),
                     former: None,
                 };
                 self.put(name.clone(), Some(token), sum);
@@ -246,7 +246,7 @@ impl Tokens {
                     ..found.credential
                 };
                 let token = Token {
-                    credential: self.new_credential(*hash, (*now_ms, *expires_ms), sum),
+                    credential: self.new_credential(*hash, *now_ms, *expires_ms, sum),
                     former: Some(former),
                     ..found
                 };
@@ -277,7 +277,8 @@ impl Tokens {
     fn new_credential(
         &mut self,
         hash: TokenHash,
-        (made_ms, expires_ms): (u64, Option<u64>),
+        made_ms: u64,
+        expires_ms: Option<u64>,
         sum: &mut PartsSum,
     ) -> Credential {
         self.set_changes(self.changes + 1, sum);

@@ -42,7 +42,8 @@ impl Heartbeats {
         &mut self,
         channel: &Channel,
         stream: u64,
-        (rollback_guard, peer): (RollbackGuard, PeerIdentity),
+        rollback_guard: RollbackGuard,
+        peer: PeerIdentity,
         request: &AppendEntriesRequest<TypeConfig>,
     ) -> Option<AppendResult> {
         self.0

@@ -38,7 +38,8 @@ pub(crate) type AppendResult = Result<StreamAppendResult<TypeConfig>, RPCError<T
 pub(crate) fn send<'a>(
     channel: Arc<Channel>,
     stream: u64,
-    (rollback_guard, peer): (RollbackGuard, PeerIdentity),
+    rollback_guard: RollbackGuard,
+    peer: PeerIdentity,
     requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'a,
 ) -> impl Stream<Item = AppendResult> + Send + 'a {
     let byte_budget = Arc::new(Semaphore::new(STREAM_BYTES_IN_FLIGHT_MAX));

@@ -60,7 +60,7 @@ pub(crate) enum MemberRefusal {
         lag: Option<u64>,
     },
     /// The change would leave too few reachable voters for a quorum.
-    #[error("the change would leave {}", describe_voters(voters, (*answering, *needed), silent))]
+    #[error("the change would leave {}", describe_voters(voters, *answering, *needed, silent))]
     LosesQuorum {
         /// The voters after the change.
         voters: Vec<NodeId>,
@@ -100,11 +100,7 @@ fn join_ids(nodes: &[NodeId]) -> String {
     ids.join(", ")
 }
 
-fn describe_voters(
-    voters: &[NodeId],
-    (answering, needed): (u64, u64),
-    silent: &[NodeId],
-) -> String {
+fn describe_voters(voters: &[NodeId], answering: u64, needed: u64, silent: &[NodeId]) -> String {
     if voters.is_empty() {
         return "no voters, and a cluster needs at least one".to_owned();
     }

@@ -34,7 +34,7 @@ use self::waiter::Waiter;
 use super::cache::SharedLog;
 use super::superblock::{HardState, Superblock};
 use crate::formats::{LogIdFormat, VoteFormat};
-use crate::store::db::{Changes, META_BYTES_MAX, MetaKey};
+use crate::store::db::{META_BYTES_MAX, MetaKey, WriteBatch};
 use crate::store::failure::{FailureSender, WriterFailure};
 use crate::store::snapshot::file::SnapshotName;
 use crate::types::{LogId, TypeConfig, Vote};
@@ -46,7 +46,7 @@ pub(super) const QUEUE_COMMANDS_MAX: usize = 1024;
 pub(super) type Done = oneshot::Sender<io::Result<()>>;
 
 /// A request to the writer. Commands run in queue order.
-pub(crate) enum Command {
+pub(crate) enum WriterCommand {
     Append {
         records: Vec<EncodedRecord>,
         flushed: IOFlushed<TypeConfig>,
@@ -84,14 +84,14 @@ pub(crate) struct EncodedRecord {
 /// The changes collected for the next journal write, and their waiters.
 #[derive(Default)]
 struct PendingGroup {
-    changes: Changes,
+    changes: WriteBatch,
     waiters: Vec<Waiter>,
 }
 
 /// The changes that are in the journal but not yet in the database.
 #[derive(Default)]
 struct JournaledChanges {
-    changes: Changes,
+    changes: WriteBatch,
     /// The hard state as of these changes.
     hard_state: HardState,
 }
@@ -130,7 +130,7 @@ impl Writer {
             remove_upto: hard_state.purged.map(|purged| purged.index()),
             pending: PendingGroup::default(),
             journaled: JournaledChanges {
-                changes: Changes::default(),
+                changes: WriteBatch::default(),
                 hard_state,
             },
             current_waiter: None,
@@ -139,7 +139,7 @@ impl Writer {
     }
 
     /// Starts the thread, which exits when all senders are dropped.
-    pub(crate) fn start(self) -> io::Result<mpsc::Sender<Command>> {
+    pub(crate) fn start(self) -> io::Result<mpsc::Sender<WriterCommand>> {
         let (sender, queue) = mpsc::channel(QUEUE_COMMANDS_MAX);
         #[cfg(test)]
         if crate::host::is_simulated() {
@@ -152,7 +152,7 @@ impl Writer {
         Ok(sender)
     }
 
-    fn run(mut self, mut queue: mpsc::Receiver<Command>) {
+    fn run(mut self, mut queue: mpsc::Receiver<WriterCommand>) {
         let Err(error) = self.serve(&mut queue) else {
             return;
         };
@@ -176,7 +176,7 @@ impl Writer {
         }
     }
 
-    fn serve(&mut self, queue: &mut mpsc::Receiver<Command>) -> io::Result<()> {
+    fn serve(&mut self, queue: &mut mpsc::Receiver<WriterCommand>) -> io::Result<()> {
         // If no record follows the purged ones, remove them all before accepting an append, which
         // could leave a hole after them.
         if self.hard_state.last == self.hard_state.purged {
@@ -191,8 +191,8 @@ impl Writer {
     /// Makes the queued commands durable, then removes one batch of purged records.
     fn write_group(
         &mut self,
-        first: Command,
-        queue: &mut mpsc::Receiver<Command>,
+        first: WriterCommand,
+        queue: &mut mpsc::Receiver<WriterCommand>,
     ) -> io::Result<()> {
         self.add(first)?;
         for _ in 1..QUEUE_COMMANDS_MAX {
@@ -207,7 +207,10 @@ impl Writer {
 
     /// Returns the next command, removing purged records while the queue is empty. Returns `None`
     /// once all senders are dropped.
-    fn next_command(&mut self, queue: &mut mpsc::Receiver<Command>) -> io::Result<Option<Command>> {
+    fn next_command(
+        &mut self,
+        queue: &mut mpsc::Receiver<WriterCommand>,
+    ) -> io::Result<Option<WriterCommand>> {
         while self.remove_upto.is_some() {
             match queue.try_recv() {
                 Ok(command) => return Ok(Some(command)),
@@ -218,9 +221,9 @@ impl Writer {
         Ok(queue.blocking_recv())
     }
 
-    fn add(&mut self, command: Command) -> io::Result<()> {
+    fn add(&mut self, command: WriterCommand) -> io::Result<()> {
         match command {
-            Command::Append {
+            WriterCommand::Append {
                 records,
                 flushed,
                 permit,
@@ -228,21 +231,21 @@ impl Writer {
                 self.current_waiter = Some(Waiter::Append(flushed, permit));
                 self.append(records)
             }
-            Command::SaveVote { vote, done } => {
+            WriterCommand::SaveVote { vote, done } => {
                 self.current_waiter = Some(Waiter::Done(done));
                 self.save_vote(vote)
             }
-            Command::SaveCommitted { committed } => {
+            WriterCommand::SaveCommitted { committed } => {
                 self.committed = Some(committed);
                 Ok(())
             }
-            Command::Truncate { after, done } => {
+            WriterCommand::Truncate { after, done } => {
                 self.current_waiter = Some(Waiter::Done(done));
                 self.checkpoint()?;
                 self.truncate(after)
             }
-            Command::Purge { upto } => self.purge(upto),
-            Command::SetSnapshot { name, done } => {
+            WriterCommand::Purge { upto } => self.purge(upto),
+            WriterCommand::SetSnapshot { name, done } => {
                 self.current_waiter = Some(Waiter::Done(done));
                 self.checkpoint()?;
                 self.set_snapshot(name)

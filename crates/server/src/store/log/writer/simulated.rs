@@ -2,12 +2,12 @@
 
 use tokio::sync::mpsc;
 
-use super::{Command, Writer};
+use super::{Writer, WriterCommand};
 
 impl Writer {
     /// Runs the writer as a task on a simulated machine. Each group is written after the disk's
     /// fsync delay, so a power cut during the delay loses the whole group.
-    pub(super) async fn run_simulated(mut self, mut queue: mpsc::Receiver<Command>) {
+    pub(super) async fn run_simulated(mut self, mut queue: mpsc::Receiver<WriterCommand>) {
         let written = async {
             if self.hard_state.last == self.hard_state.purged {
                 self.remove_all_purged()?;

@@ -5,7 +5,7 @@ use std::io;
 use openraft::storage::IOFlushed;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{Command, Done};
+use super::{Done, WriterCommand};
 use crate::types::TypeConfig;
 
 /// The callback or channel to notify when a command is durable.
@@ -14,7 +14,7 @@ pub(super) enum Waiter {
     Done(Done),
 }
 
-impl Command {
+impl WriterCommand {
     /// Returns the command's waiter, if it has one.
     pub(super) fn into_waiter(self) -> Option<Waiter> {
         match self {

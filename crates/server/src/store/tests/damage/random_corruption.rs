@@ -12,8 +12,8 @@ use tokio::task::JoinSet;
 
 use super::corruption::{Corruption, CorruptionKind, corruption_count, seeded_rng};
 use super::{AcknowledgedState, OpenOutcome, check_outcome, template, template_in_database};
-use crate::store::disk::io_hook::{IoHook, SuperblockCheck};
 use crate::store::error::RECOVERY_ADVICE;
+use crate::store::io_hook::{IoHook, SuperblockCheck};
 use crate::store::tests::fixture::*;
 
 /// The default number of corruptions.

@@ -259,7 +259,7 @@ impl<'table> EntryApplier<'table> {
                     let window = self.table.windows.get(sequence);
                     found
                         .active()?
-                        .grant_from_window(index, *count, (taken, window))
+                        .grant_from_window(index, *count, taken, window)
                 }
             });
             match granted {
@@ -310,7 +310,7 @@ impl<'table> EntryApplier<'table> {
             _ => return outcome,
         };
         let Table { keys, sum, .. } = &mut *self.table;
-        keys.insert(key, (self.entry, now_ms), reply, sum);
+        keys.insert(key, self.entry, now_ms, reply, sum);
         outcome
     }
 

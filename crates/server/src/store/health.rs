@@ -13,7 +13,7 @@ use highwater_common::sync::IgnorePoison as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::space::DiskSpace;
+use super::disk::space::DiskSpace;
 use crate::store::db::Database;
 use crate::telemetry::events::{Event, Events};
 use crate::telemetry::metrics::Timings;

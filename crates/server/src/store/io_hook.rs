@@ -13,7 +13,7 @@ pub(crate) enum IoStep {
     Database {
         /// The number of key writes and removals.
         operations: usize,
-        /// The size of the changes, as `Changes::cost` counts it.
+        /// The size of the changes, as `WriteBatch::cost` counts it.
         cost: usize,
     },
     /// A write of a superblock slot.

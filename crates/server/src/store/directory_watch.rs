@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::identity;
+use super::disk::identity;
 use crate::host;
 use crate::store::snapshot::CurrentSnapshot;
 use crate::store::{DATABASE_NAME, RECOVERY_ADVICE, SNAPSHOTS_NAME, SUPERBLOCK_NAME};

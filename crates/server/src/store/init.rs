@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use super::bootstrap_state::BootstrapState;
-use super::identity::DataDir;
+use super::disk::bootstrap_state::BootstrapState;
+use super::disk::identity::DataDir;
 use crate::store::error::StoreError;
 use crate::store::recovery;
 use crate::types::ClusterId;
