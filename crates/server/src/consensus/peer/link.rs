@@ -1,6 +1,7 @@
 //! Keeps one connection to a peer open. A background task connects and reconnects with backoff, so
 //! callers do not wait for a peer that is down.
 
+use std::collections::BTreeMap;
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
@@ -53,6 +54,18 @@ pub(crate) struct PeerChecks {
     pub(super) crashes: CrashDetector,
     /// Set once Raft is built. The reference is weak because the comparer owns the links.
     pub(super) comparer: Arc<OnceLock<Weak<dyn Comparer>>>,
+    /// The latest process of each peer that needs no further comparison of histories.
+    compared: Arc<Mutex<BTreeMap<NodeId, u64>>>,
+}
+
+#[cfg(test)]
+impl PeerChecks {
+    pub(crate) fn with_comparer(comparer: Weak<dyn Comparer>) -> Self {
+        Self {
+            comparer: Arc::new(comparer.into()),
+            ..Self::default()
+        }
+    }
 }
 
 /// What a link and its background task know about the dialed address.
@@ -267,14 +280,27 @@ impl Reconnector {
         let peer = self.hello.to.node;
         self.checks.rollback_guard.record_acceptance(peer);
         // Another link can reach a new process first, and its appends would hide that it is a copy.
-        if !self.is_permanent() && !self.target.occupant().is(boot_info.process) {
-            self.compare_histories().await?;
+        // It compares only then, because each election opens new links.
+        let is_compared = || self.compared().get(&peer) == Some(&boot_info.process);
+        if !self.is_permanent() && !is_compared() {
+            let is_older_release = self.compare_histories().await?;
+            if !is_older_release && !is_compared() {
+                // The comparison reached another process at this address.
+                return Err(PeerRefusal::Starting.into());
+            }
         }
         self.register(boot_info)?;
-        if is_skipped && self.target.occupant().compares_histories {
-            return Err(PeerRefusal::Starting.into());
+        if is_skipped {
+            if self.target.occupant().compares_histories {
+                return Err(PeerRefusal::Starting.into());
+            }
+            self.compared().insert(peer, boot_info.process);
         }
         Ok(connection)
+    }
+
+    fn compared(&self) -> MutexGuard<'_, BTreeMap<NodeId, u64>> {
+        self.checks.compared.lock().ignore_poison()
     }
 
     fn comparer(&self) -> Option<Arc<dyn Comparer>> {
@@ -292,6 +318,8 @@ impl Reconnector {
                 Ok(boot_info) => {
                     self.register(boot_info)?;
                     self.target.occupant().compares_histories = true;
+                    self.compared()
+                        .insert(self.hello.to.node, boot_info.process);
                     return Ok(false);
                 }
                 Err(HandshakeError::Connection(_)) => {}

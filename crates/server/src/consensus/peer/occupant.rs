@@ -49,11 +49,6 @@ impl Occupant {
         self.dialed_at = Some(Instant::now());
     }
 
-    /// Returns whether this process has passed all checks at the address.
-    pub(super) fn is(&self, process: u64) -> bool {
-        self.process == Some(process)
-    }
-
     /// Records a failed dial.
     pub(super) fn record_failure(&mut self, error: &HandshakeError) {
         let now = Instant::now();
@@ -91,7 +86,7 @@ impl Occupant {
         process: u64,
         given: SocketAddr,
     ) -> Result<(), PeerRefusal> {
-        if self.is(process) || self.is_vacant() {
+        if self.process == Some(process) || self.is_vacant() {
             return Ok(());
         }
         Err(match self.connected_at {

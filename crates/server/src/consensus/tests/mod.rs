@@ -5,6 +5,7 @@ mod authentication;
 mod bounds;
 mod calls;
 mod cluster;
+mod comparisons;
 mod forgeries;
 mod fuzz;
 mod installs;

@@ -1,0 +1,71 @@
+//! Which links compare histories with a peer.
+
+use futures::future::BoxFuture;
+
+use super::*;
+use crate::consensus::peer::comparison::{Comparer, HistoryConflict};
+use crate::consensus::peer::handshake::{HandshakeError, PeerHello};
+
+/// A comparer that finds no conflict with `process`, and counts its calls.
+struct Counter {
+    process: u64,
+    calls: AtomicUsize,
+}
+
+impl Comparer for Counter {
+    fn conflict(&self) -> Option<HistoryConflict> {
+        None
+    }
+
+    fn compare_with<'a>(
+        &'a self,
+        _: &'a Address,
+        _: PeerHello,
+    ) -> BoxFuture<'a, Result<BootInfo, HandshakeError>> {
+        self.calls.fetch_add(1, Ordering::SeqCst);
+        let boot_info = BootInfo {
+            process: self.process,
+            ..BootInfo::default()
+        };
+        Box::pin(async move { Ok(boot_info) })
+    }
+}
+
+/// Opens a link for each purpose in turn, while comparisons reach `process`. Returns whether each
+/// link connected, and the number of comparisons until then.
+async fn open(process: u64, purposes: &[Purpose]) -> Vec<(bool, usize)> {
+    let (node, caller) = (Node::start().await, Caller::new());
+    let calls = AtomicUsize::new(0);
+    let counter = Arc::new(Counter { process, calls });
+    let comparer = Arc::downgrade(&counter);
+    let checks = PeerChecks::with_comparer(comparer);
+    let mut results = Vec::new();
+    for purpose in purposes {
+        let hello = caller.peers.hello(id(NODE), &node.member(), *purpose);
+        let (auth, address) = (PeerAuth::default(), node.address.into());
+        let limits = caller.peers.limits();
+        let link = Link::start(auth, address, hello, limits, &caller.tasks, &checks);
+        let is_connected = link.channel().await.is_ok();
+        results.push((is_connected, counter.calls.load(Ordering::SeqCst)));
+    }
+    results
+}
+
+#[tokio::test]
+async fn append_link_compares_only_if_no_other_link_has() {
+    let process = BootInfo::default().process;
+    for first in [Purpose::Calls, Purpose::Append] {
+        let results = open(process, &[first, Purpose::Append]).await;
+
+        assert_eq!(results, [(true, 1), (true, 1)], "{first:?}");
+    }
+}
+
+#[tokio::test]
+async fn append_link_rejects_a_process_that_the_comparison_did_not_reach() {
+    let other = BootInfo::default().process + 1;
+
+    let results = open(other, &[Purpose::Append]).await;
+
+    assert!(matches!(results[..], [(false, 1..)]), "{results:?}");
+}
