@@ -269,7 +269,8 @@ impl State {
         &mut self,
         node: usize,
         command: Command,
-        (floor, value): (u8, u8),
+        floor: u8,
+        value: u8,
     ) -> Option<CommandState> {
         let by = self.leads(node)?;
         // A node proposes nothing while its advance is in flight.
@@ -296,7 +297,7 @@ impl State {
         {
             return None;
         }
-        let CommandState::Proposed { at, by, .. } = self.propose(node, Command::Reserve, (0, 0))?
+        let CommandState::Proposed { at, by, .. } = self.propose(node, Command::Reserve, 0, 0)?
         else {
             return None;
         };
@@ -309,7 +310,7 @@ impl State {
         if self.advance != CommandState::NotSent {
             return None;
         }
-        self.advance = self.propose(node, Command::Advance(to), (0, to))?;
+        self.advance = self.propose(node, Command::Advance(to), 0, to)?;
         self.nodes[node].paused = Some((self.nodes[node].log.len() - 1, self.leads(node)?));
         Some(())
     }
@@ -391,7 +392,7 @@ impl Cluster {
                 else {
                     return None;
                 };
-                state.keyed = state.propose(node, Command::Taken(value, entry), (floor, value))?;
+                state.keyed = state.propose(node, Command::Taken(value, entry), floor, value)?;
                 Some(())
             }
             Action::ProposeAdvance(node, to) => state.propose_advance(node, to),

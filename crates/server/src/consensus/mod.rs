@@ -82,13 +82,12 @@ pub(crate) use peer::foreign_dials::{ForeignDials, redial_time};
 pub(crate) use peer::handler::ForwardedBatch;
 pub(crate) use peer::listener::Listener;
 pub(crate) use peer::log_throttle::LogThrottle;
-#[cfg(test)]
-pub(crate) use peer::messages::LevelRefusal;
 pub(crate) use peer::messages::{
-    CachedLease, CachedReplies, CachedReply, Call, ClusterView, ForwardReply,
-    LeaderTransferRefusal, MemberChange, MemberChangeOutcome, MemberRefusal, MemberView, Reply,
-    ValueUse,
+    CachedLease, CachedReply, Call, ClusterView, ForwardReply, LeaderTransferRefusal, MemberChange,
+    MemberChangeOutcome, MemberRefusal, MemberView, Reply, ValueUse,
 };
+#[cfg(test)]
+pub(crate) use peer::messages::{CachedReplies, LevelRefusal};
 pub(crate) use peer::pool::{CallError, LocalNode, Peers};
 pub(crate) use peer::rollback_guard::{BootInfo, DurablePosition, RejectedByPeer};
 pub(crate) use pipeline::{Pipeline, Step};

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::engine::{Engine, EngineConfig, EngineStore};
-use crate::config::{AutoCreate, Exposure, SnapshotInterval, Timing};
+use crate::config::{AutoCreate, Exposure, SnapshotInterval};
 use crate::consensus::{self, InitialMembers, MemberAddresses};
 use crate::security::PeerAuth;
 use crate::service::quota::{QuotaError, Quotas};

@@ -28,7 +28,6 @@ use crate::frontend::net::Audience;
 use crate::node::engine::{Engine, EngineConfig, EngineStore};
 use crate::security::PeerAuth;
 use crate::service::ServiceHandle;
-use crate::service::quota::Quotas;
 use crate::store::{DataDir, Disk, FailureReceiver, FormationRecord, Identity, Store};
 use crate::table::FeatureLevel;
 use crate::tasks::Tasks;

@@ -14,6 +14,7 @@ async fn leader_rejects_only_automatic_promotions_while_a_voter_is_down() {
     let apply = async |change: MemberChange| {
         wait_until_async(async || {
             first
+                .membership
                 .change_member(change.clone(), deadline())
                 .await
                 .is_ok()
@@ -26,7 +27,10 @@ async fn leader_rejects_only_automatic_promotions_while_a_voter_is_down() {
 
     let assert_rejected = async |node| {
         wait_until_async(async || {
-            let outcome = first.change_member(automatic(node), deadline()).await;
+            let outcome = first
+                .membership
+                .change_member(automatic(node), deadline())
+                .await;
             let voter = id(3);
             outcome.unwrap_err() == MemberError::Refused(MemberRefusal::VoterUnavailable { voter })
         })
@@ -48,8 +52,8 @@ async fn uncommitted_change_is_not_reported_as_done() {
     let soon = || Instant::now() + Duration::from_secs(2);
     cluster.slots[0].disk.hang();
 
-    let first = leader.change_member(remove(), soon()).await;
-    let second = leader.change_member(remove(), soon()).await;
+    let first = leader.membership.change_member(remove(), soon()).await;
+    let second = leader.membership.change_member(remove(), soon()).await;
 
     assert!(
         matches!(first, Err(MemberError::Unknown { .. })),
@@ -58,7 +62,7 @@ async fn uncommitted_change_is_not_reported_as_done() {
     // The removal is only in this node's log, so another leader could undo it.
     assert_eq!(second, Err(MemberError::Refused(MemberRefusal::Busy)));
     cluster.slots[0].disk.resume();
-    let third = leader.change_member(remove(), deadline()).await;
+    let third = leader.membership.change_member(remove(), deadline()).await;
     assert_eq!(third, Ok(MemberChangeOutcome::Unchanged));
 }
 
@@ -73,6 +77,7 @@ async fn partial_leader_replacement_is_reported_as_unknown() {
     let (old, new) = (id(1), id(2));
 
     let outcome = leader
+        .membership
         .change_member(MemberChange::Replace { old, new }, deadline())
         .await
         .unwrap_err();

@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 
 use axum::http::{Method, Request, Uri};
+use highwater_common::wire::facts::WAITING_FOR_CLUSTER;
 use highwater_common::wire::{Problem, ProblemCode};
 use tracing::{info, warn};
 
 use crate::frontend::net::error_log::{ErrorLog, redacted_text};
-use crate::service::ServiceError;
 
 /// A request's method, URI and client, kept in case it fails. Copying them does not allocate.
 #[derive(Debug)]
@@ -37,8 +37,7 @@ impl ErrorLog {
         request: Option<&RequestLine>,
     ) {
         // Nodes that wait for a cluster poll each other, which would bury the reason for the wait.
-        let is_poll =
-            code == ProblemCode::Starting && problem.detail == ServiceError::NoCluster.to_string();
+        let is_poll = code == ProblemCode::Starting && problem.detail == WAITING_FOR_CLUSTER;
         if is_poll || !self.admit(code) {
             return;
         }

@@ -38,7 +38,7 @@ const fn text(description: &'static str) -> ResponseBody {
 
 fn sequence_operations() -> [Operation; 3] {
     [
-        Operation::new((POST, "/v1/sequences/{name}/next"), "nextIds")
+        Operation::new(POST, "/v1/sequences/{name}/next", "nextIds")
             .summary("Take ids from the buffer")
             .details("Waits for the cluster only if the buffer has too few ids.")
             .options(&["next_count", "timeout"])
@@ -47,7 +47,7 @@ fn sequence_operations() -> [Operation; 3] {
             .responses(200, text("One id per line."))
             .errors(ID_ERRORS)
             .errors(&[Overloaded, Draining, Internal]),
-        Operation::new((POST, "/v1/sequences/{name}/leases"), "lease")
+        Operation::new(POST, "/v1/sequences/{name}/leases", "lease")
             .summary("Lease a range of ids")
             .details("Forwards the lease to the cluster, and does not use the buffer.")
             .options(&["count", "timeout", "idempotency_key"])
@@ -56,7 +56,7 @@ fn sequence_operations() -> [Operation; 3] {
             .responses(201, text("The first and last id, separated by a space."))
             .errors(ID_ERRORS)
             .errors(&[InvalidKey, KeyReused]),
-        Operation::new((POST, "/v1/sequences/{name}/discard"), "discard")
+        Operation::new(POST, "/v1/sequences/{name}/discard", "discard")
             .summary("Drop the buffered ids")
             .details("Later requests get newly leased ids. The dropped ids become a gap.")
             .responses(200, ResponseBody::Json(typed!(DiscardedBody)))
@@ -67,19 +67,19 @@ fn sequence_operations() -> [Operation; 3] {
 
 fn status_operations() -> [Operation; 4] {
     let readiness = |path, id| {
-        Operation::new((GET, path), id)
+        Operation::new(GET, path, id)
             .details("Returns 200 if the cluster has a leader or every open sequence has ids.")
             .responses(200, ResponseBody::Json(typed!(ReadyBody)))
             .responses(503, ResponseBody::Json(typed!(ReadyBody)))
     };
     [
-        Operation::new((GET, "/livez"), "live")
+        Operation::new(GET, "/livez", "live")
             .summary("Check liveness")
             .details("Returns 200 while the agent is running.")
             .responses(200, text("`ok`.")),
         readiness("/readyz", "ready").summary("Check readiness"),
         readiness("/healthz", "health").summary("Check readiness (alias of /readyz)"),
-        Operation::new((GET, "/openapi.json"), "openapi")
+        Operation::new(GET, "/openapi.json", "openapi")
             .summary("Get this OpenAPI document")
             .details("A node serves the document of the full API at the same path.")
             .responses(200, ResponseBody::Json(typed!(Map<String, Value>))),

@@ -52,7 +52,7 @@ pub(super) struct Operation {
 }
 
 impl Operation {
-    pub(super) fn new((method, path): (MethodFilter, &'static str), id: &'static str) -> Self {
+    pub(super) fn new(method: MethodFilter, path: &'static str, id: &'static str) -> Self {
         Self {
             method,
             path,

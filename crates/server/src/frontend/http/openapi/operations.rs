@@ -58,12 +58,12 @@ const SEQUENCE: &str = "/v1/sequences/{name}";
 fn sequences() -> Vec<Operation> {
     const ALL: &str = "/v1/sequences";
     vec![
-        Operation::new((GET, SEQUENCE), "showSequence")
+        Operation::new(GET, SEQUENCE, "showSequence")
             .summary("Get a sequence's settings and state")
             .options(&["timeout", "consistency"])
             .responses(200, ResponseBody::Json(typed!(SequenceBody)))
             .errors(&[UnknownSequence, Retired]),
-        Operation::new((GET, ALL), "listSequences")
+        Operation::new(GET, ALL, "listSequences")
             .summary("List sequences in name order")
             .options(&[
                 "prefix",
@@ -74,7 +74,7 @@ fn sequences() -> Vec<Operation> {
                 "consistency",
             ])
             .responses(200, ResponseBody::Json(typed!(SequencesBody))),
-        Operation::new((POST, ALL), "importSequences")
+        Operation::new(POST, ALL, "importSequences")
             .summary("Import sequences with their high-water marks")
             .details("Creates missing sequences and raises marks. Each entry has its own result.")
             .options(&["timeout", "dry_run"])
@@ -82,7 +82,7 @@ fn sequences() -> Vec<Operation> {
             .responses(200, ResponseBody::Json(typed!(ImportsBody)))
             .errors(COMMIT_ERRORS)
             .errors(&[InvalidName, UpgradeUnfinished]),
-        Operation::new((POST, "/v1/sequences/{name}/advance"), "advanceSequence")
+        Operation::new(POST, "/v1/sequences/{name}/advance", "advanceSequence")
             .summary("Raise a sequence's high-water mark")
             .details("Later leases get only higher ids. The mark never decreases.")
             .options(&["timeout", "dry_run", "idempotency_key"])
@@ -96,7 +96,7 @@ fn sequences() -> Vec<Operation> {
                 Exhausted,
                 KeyReused,
             ]),
-        Operation::new((POST, "/v1/purges"), "purgeSequences")
+        Operation::new(POST, "/v1/purges", "purgeSequences")
             .summary("Purge old sequences with dated names")
             .details(
                 "Removes the sequences in the range, retired or not, and permanently forbids its \
@@ -113,7 +113,7 @@ fn sequences() -> Vec<Operation> {
 fn settings() -> Vec<Operation> {
     let sequence = ResponseBody::Json(typed!(SequenceBody));
     vec![
-        Operation::new((PUT, SEQUENCE), "createSequence")
+        Operation::new(PUT, SEQUENCE, "createSequence")
             .summary("Create a sequence")
             .details("Returns 200 if the sequence already exists with the same settings.")
             .options(&["timeout", "dry_run"])
@@ -129,7 +129,7 @@ fn settings() -> Vec<Operation> {
                 TooManySequences,
                 UpgradeUnfinished,
             ]),
-        Operation::new((PATCH, SEQUENCE), "alterSequence")
+        Operation::new(PATCH, SEQUENCE, "alterSequence")
             .summary("Change a sequence's settings")
             .options(&["timeout", "dry_run", "allow_string_ids"])
             .request_body(RequestBody::Object(typed!(AlterBody)))
@@ -142,7 +142,7 @@ fn settings() -> Vec<Operation> {
                 BelowGranted,
                 UpgradeUnfinished,
             ]),
-        Operation::new((DELETE, SEQUENCE), "retireSequence")
+        Operation::new(DELETE, SEQUENCE, "retireSequence")
             .summary("Retire a sequence")
             .details("Later leases fail. The name and its high-water mark are kept permanently.")
             .options(&["timeout", "dry_run"])
@@ -154,7 +154,7 @@ fn settings() -> Vec<Operation> {
 
 fn leases() -> Vec<Operation> {
     vec![
-        Operation::new((POST, "/v1/sequences/{name}/leases"), "lease")
+        Operation::new(POST, "/v1/sequences/{name}/leases", "lease")
             .summary("Lease a range of ids")
             .options(&["count", "timeout", "idempotency_key"])
             .request_body(RequestBody::Optional(typed!(LeaseBody)))
@@ -162,7 +162,7 @@ fn leases() -> Vec<Operation> {
             .responses(201, RANGE)
             .errors(COMMIT_ERRORS)
             .errors(LEASE_ERRORS),
-        Operation::new((POST, "/v1/leases"), "leaseAll")
+        Operation::new(POST, "/v1/leases", "leaseAll")
             .summary("Lease ranges from several sequences atomically")
             .details("Either every lease is granted, in one commit, or none is.")
             .options(&["timeout", "idempotency_key"])
@@ -177,24 +177,24 @@ fn leases() -> Vec<Operation> {
 
 fn cluster() -> Vec<Operation> {
     vec![
-        Operation::new((GET, "/v1/cluster"), "showCluster")
+        Operation::new(GET, "/v1/cluster", "showCluster")
             .summary("Get the cluster status")
             .options(&["timeout"])
             .responses(200, ResponseBody::Json(typed!(ClusterStatusBody))),
-        Operation::new((POST, "/v1/cluster/transfer-leader"), "transferLeader")
+        Operation::new(POST, "/v1/cluster/transfer-leader", "transferLeader")
             .summary("Transfer leadership")
             .details("Other requests wait during the transfer and do not fail.")
             .options(&["timeout"])
             .request_body(RequestBody::Optional(typed!(TransferBody)))
             .responses(200, ResponseBody::Json(typed!(TransferredBody)))
             .errors(&[UnknownVoter, NoSuccessor, TimedOut]),
-        Operation::new((POST, "/v1/cluster/finish-restore"), "finishRestore")
+        Operation::new(POST, "/v1/cluster/finish-restore", "finishRestore")
             .summary("Finish a restore")
             .details("Sequences created afterwards are no longer advanced by the restore.")
             .options(&["timeout"])
             .responses(200, ResponseBody::Json(typed!(FinishedRestoreBody)))
             .errors(COMMIT_ERRORS),
-        Operation::new((GET, "/v1/backup"), "backup")
+        Operation::new(GET, "/v1/backup", "backup")
             .summary("Download a backup")
             .details("The backup includes every change acknowledged before the request.")
             .options(&["timeout"])
@@ -212,11 +212,11 @@ fn members() -> Vec<Operation> {
     const ALL: &str = "/v1/cluster/members";
     let changed = ResponseBody::Json(typed!(MemberChangedBody));
     vec![
-        Operation::new((GET, ALL), "listMembers")
+        Operation::new(GET, ALL, "listMembers")
             .summary("List the cluster's members")
             .options(&["timeout"])
             .responses(200, ResponseBody::Json(typed!(MembersBody))),
-        Operation::new((POST, ALL), "admitMember")
+        Operation::new(POST, ALL, "admitMember")
             .summary("Assign an id to a joining node")
             .details("`highwater serve --join` sends this request.")
             .options(&["timeout"])
@@ -224,27 +224,27 @@ fn members() -> Vec<Operation> {
             .responses(200, ResponseBody::Json(typed!(AdmittedBody)))
             .errors(COMMIT_ERRORS)
             .errors(&[OlderNode, TooManyNodes]),
-        Operation::new((DELETE, "/v1/cluster/members/{id}"), "removeMember")
+        Operation::new(DELETE, "/v1/cluster/members/{id}", "removeMember")
             .summary("Remove a member")
             .details("Removal is permanent, and the node id is never reused.")
             .options(&["timeout"])
             .responses(200, changed)
             .errors(MEMBERSHIP_ERRORS)
             .errors(&[NoSuccessor]),
-        Operation::new((POST, "/v1/cluster/members/{id}/promote"), "promoteMember")
+        Operation::new(POST, "/v1/cluster/members/{id}/promote", "promoteMember")
             .summary("Promote a learner to voter")
             .details("Waits until the learner has caught up with the leader.")
             .options(&["timeout"])
             .responses(200, changed)
             .errors(MEMBERSHIP_ERRORS)
             .errors(&[MemberLeft]),
-        Operation::new((POST, "/v1/cluster/members/{id}/demote"), "demoteMember")
+        Operation::new(POST, "/v1/cluster/members/{id}/demote", "demoteMember")
             .summary("Demote a voter to learner")
             .options(&["timeout"])
             .responses(200, changed)
             .errors(MEMBERSHIP_ERRORS)
             .errors(&[MemberLeft, NoSuccessor]),
-        Operation::new((POST, "/v1/cluster/members/{id}/replace"), "replaceMember")
+        Operation::new(POST, "/v1/cluster/members/{id}/replace", "replaceMember")
             .summary("Replace a member with a learner")
             .details("The learner becomes a voter, and the member is removed permanently.")
             .options(&["timeout"])
@@ -261,17 +261,17 @@ fn tokens() -> Vec<Operation> {
     let limit = ResponseBody::Json(typed!(SequenceLimitBody));
     let token = ResponseBody::Json(typed!(TokenBody));
     vec![
-        Operation::new((GET, "/v1/tokens"), "listTokens")
+        Operation::new(GET, "/v1/tokens", "listTokens")
             .summary("List tokens")
             .details("Includes expired tokens. Secrets are never returned.")
             .options(&["timeout"])
             .responses(200, ResponseBody::Json(typed!(TokensBody))),
-        Operation::new((GET, NAME), "showToken")
+        Operation::new(GET, NAME, "showToken")
             .summary("Get a token's metadata")
             .options(&["timeout"])
             .responses(200, token)
             .errors(&[UnknownToken]),
-        Operation::new((PUT, NAME), "putToken")
+        Operation::new(PUT, NAME, "putToken")
             .summary("Create or rotate a token")
             .details("The client generates the secret and sends only its hash.")
             .options(&["timeout"])
@@ -285,18 +285,18 @@ fn tokens() -> Vec<Operation> {
                 TooManyTokens,
                 UpgradeUnfinished,
             ]),
-        Operation::new((DELETE, NAME), "revokeToken")
+        Operation::new(DELETE, NAME, "revokeToken")
             .summary("Revoke a token")
             .options(&["timeout"])
             .responses(200, ResponseBody::Json(typed!(RevokedTokenBody)))
             .errors(COMMIT_ERRORS)
             .errors(&[UnknownToken, UpgradeUnfinished]),
-        Operation::new((GET, LIMIT), "showSequenceLimit")
+        Operation::new(GET, LIMIT, "showSequenceLimit")
             .summary("Get a token's sequence limit and usage")
             .options(&["timeout"])
             .responses(200, limit)
             .errors(&[UnknownToken]),
-        Operation::new((PUT, LIMIT), "setSequenceLimit")
+        Operation::new(PUT, LIMIT, "setSequenceLimit")
             .summary("Set a token's sequence limit")
             .options(&["timeout"])
             .request_body(RequestBody::Object(typed!(SetSequenceLimitBody)))
@@ -313,19 +313,19 @@ fn node() -> Vec<Operation> {
         "Metrics in the OpenMetrics text format, if the Accept header prefers it or is absent.",
     );
     vec![
-        Operation::new((GET, "/livez"), "live")
+        Operation::new(GET, "/livez", "live")
             .summary("Check liveness")
             .responses(200, SHORT_TEXT),
-        Operation::new((GET, "/readyz"), "ready")
+        Operation::new(GET, "/readyz", "ready")
             .summary("Check readiness")
             .details("Returns 200 if the node has a leader with a quorum and a healthy disk.")
             .responses(200, SHORT_TEXT)
             .responses(503, SHORT_TEXT),
-        Operation::new((GET, "/healthz"), "health")
+        Operation::new(GET, "/healthz", "health")
             .summary("Check readiness (alias of /readyz)")
             .responses(200, SHORT_TEXT)
             .responses(503, SHORT_TEXT),
-        Operation::new((GET, "/v1/events"), "events")
+        Operation::new(GET, "/v1/events", "events")
             .summary("Stream node and cluster events")
             .options(&["last_event_id"])
             .responses(
@@ -335,14 +335,14 @@ fn node() -> Vec<Operation> {
                     "Server-sent events. The node closes the stream after 60 seconds.",
                 ),
             ),
-        Operation::new((GET, "/v1/cluster/history"), "showLoadHistory")
+        Operation::new(GET, "/v1/cluster/history", "showLoadHistory")
             .summary("Get the cluster's load over the last 10 minutes")
             .responses(200, ResponseBody::Json(typed!(HistoryBody))),
-        Operation::new((GET, "/metrics"), "metrics")
+        Operation::new(GET, "/metrics", "metrics")
             .summary("Get this node's metrics")
             .responses(200, metrics)
             .responses(200, open_metrics),
-        Operation::new((GET, "/openapi.json"), "openapi")
+        Operation::new(GET, "/openapi.json", "openapi")
             .summary("Get this OpenAPI document")
             .responses(
                 200,
