@@ -48,6 +48,8 @@ pub(crate) async fn blocking<T: Send + 'static>(
     if is_simulated() {
         return Ok(work());
     }
+    // The box lets all callers with the same result type share tokio's task machinery.
+    let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
     tokio::task::spawn_blocking(work)
         .await
         .map_err(io::Error::other)

@@ -4,7 +4,7 @@
 use std::future::Future;
 use std::pin::pin;
 
-use futures::future::{Either, select};
+use futures::future::{BoxFuture, Either, select};
 use tokio::task::yield_now;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -45,9 +45,14 @@ pub(crate) struct Tasks {
 impl Tasks {
     /// Spawns a task. If the group is stopped first, the task is dropped at its next await point.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    /// Takes a boxed task, so that tokio's task machinery is compiled once and not for each type.
+    fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
         let stop = self.stop.clone();
         self.tracker.spawn(async move {
-            match select(pin!(stop.cancelled()), pin!(task)).await {
+            match select(pin!(stop.cancelled()), task).await {
                 Either::Left(((), _)) | Either::Right(((), _)) => {}
             }
         });

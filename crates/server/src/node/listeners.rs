@@ -3,11 +3,9 @@
 //! Client and admin connections go to the HTTP API, which is where a lease enters the node. Peer
 //! connections go to the consensus layer.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use super::sockets::{BoundSocket, Sockets};
 use super::{Node, ServerError};
@@ -16,6 +14,7 @@ use crate::consensus::{Inbound, InitialMembers, Listener};
 use crate::cross_site::BrowserPolicy;
 use crate::frontend::http::{self, Api, Middleware};
 use crate::frontend::net::Audience;
+use crate::frontend::net::accept::Shutdown;
 use crate::frontend::net::connections::Connections;
 use crate::security::ApiTls;
 use crate::service::ServiceHandle;
@@ -37,8 +36,6 @@ impl Node {
         inbound: watch::Receiver<Option<Inbound>>,
     ) -> Result<(), ServerError> {
         let listener = self.sockets.peers.listener()?;
-        let unusable = |source| self.sockets.peers.bind_error(source);
-        let listener = tokio::net::TcpListener::from_std(listener).map_err(unusable)?;
         let port = Listener {
             node: plan.node,
             file_hash: plan.file_hash(),
@@ -79,8 +76,7 @@ impl Node {
             tls: self.tls.as_ref(),
             audit: &self.audit,
             grant_log: &self.grant_log,
-            http: &self.http,
-            closing: &self.closing,
+            shutdown: &self.shutdown,
             tasks: &self.api_tasks,
         };
         server.serve(handle, &self.events)
@@ -95,10 +91,7 @@ pub(super) struct ApiServer<'a> {
     pub(super) tls: Option<&'a ApiTls>,
     pub(super) audit: &'a Audit,
     pub(super) grant_log: &'a GrantLog,
-    /// Shuts the HTTP listeners down.
-    pub(super) http: &'a axum_server::Handle<SocketAddr>,
-    /// Shuts the listeners of the other protocols down.
-    pub(super) closing: &'a CancellationToken,
+    pub(super) shutdown: &'a Shutdown,
     pub(super) tasks: &'a Tasks,
 }
 
@@ -127,13 +120,9 @@ impl ApiServer<'_> {
         let middleware = middleware.with_logs(self.audit.clone(), self.grant_log);
         let middleware = middleware.with_browsers(self.browser_policy());
         let middleware = middleware.with_proxies(&self.config.trusted_proxies);
-        let (http, tls) = (self.http.clone(), self.tls.cloned());
-        self.tasks.spawn(async move {
-            let served = http::serve(listener, middleware, http, connections, tls);
-            if let Err(error) = served.await {
-                tracing::error!(%error, "API listener failed");
-            }
-        });
+        let (shutdown, tls) = (self.shutdown.clone(), self.tls.cloned());
+        let served = http::serve(listener, middleware, shutdown, connections, tls);
+        self.tasks.spawn(served);
         Ok(())
     }
 

@@ -18,7 +18,6 @@ mod supervisor;
 mod tests;
 
 use std::future::Future;
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -33,6 +32,7 @@ pub use self::error::ServerError;
 use self::startup::{JoinProgress, Joiner, Lobby, Probation, StartMode};
 use crate::config::{Config, ConfigError};
 use crate::consensus::{Consensus, InitialMembers};
+use crate::frontend::net::accept::Shutdown;
 use crate::service::Service;
 use crate::telemetry::audit::{Audit, GrantLog};
 use highwater_common::secrets::{self, TokenSecret};
@@ -138,7 +138,6 @@ struct Node {
     dir: DataDir,
     sockets: Sockets,
     connections_max: usize,
-    http: axum_server::Handle<SocketAddr>,
     service: watch::Sender<Option<Arc<Service>>>,
     metrics: Metrics,
     audit: Audit,
@@ -154,8 +153,8 @@ struct Node {
     stopping: CancellationToken,
     /// Unused without `--auto-join`.
     join_progress: JoinProgress,
-    /// Cancelled when the listeners close, after the drain delay.
-    closing: CancellationToken,
+    /// Closes the listeners, after the drain delay.
+    shutdown: Shutdown,
     failed: Option<FailureReceiver>,
     closed: Option<StoreClosed>,
     directory_watch: Option<DirectoryWatch>,
@@ -215,7 +214,6 @@ impl Node {
             dir,
             sockets,
             connections_max,
-            http: axum_server::Handle::new(),
             service: watch::Sender::new(None),
             metrics,
             tls: credentials.api,
@@ -226,7 +224,7 @@ impl Node {
             admin_token,
             stopping: CancellationToken::new(),
             join_progress: JoinProgress::default(),
-            closing: CancellationToken::new(),
+            shutdown: Shutdown::default(),
             failed: None,
             closed: None,
             directory_watch: None,
@@ -390,14 +388,8 @@ impl Node {
     /// while Raft still runs, then stops Raft.
     async fn stop(self, consensus: Option<Consensus>, drain: Duration) {
         self.events.close();
-        self.http.graceful_shutdown(Some(drain));
-        self.closing.cancel();
-        if tokio::time::timeout(drain + CLOSE_TIMEOUT, self.api_tasks.finish())
-            .await
-            .is_err()
-        {
-            self.api_tasks.stop().await;
-        }
+        self.shutdown.begin(drain);
+        self.api_tasks.finish().await;
         self.service.send_replace(None);
         // Stop the peer tasks before Raft, because openraft treats a stream that outlives its Raft
         // as an error.

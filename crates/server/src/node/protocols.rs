@@ -67,7 +67,7 @@ impl ApiServer<'_> {
                 error_log: ErrorLog::default(),
                 connections: connections.clone(),
                 tls: tls.map(|tls| TlsAcceptor::new(tls.for_protocol(protocol))),
-                closing: self.closing.clone(),
+                shutdown: self.shutdown.clone(),
             };
             self.serve_protocol(listener, socket)?;
             tracing::info!(%protocol, address = %socket.address(), "listening");
@@ -76,8 +76,7 @@ impl ApiServer<'_> {
     }
 
     fn serve_protocol(&self, listener: Listener, bound: &BoundSocket) -> Result<(), ServerError> {
-        let socket = tokio::net::TcpListener::from_std(bound.listener()?);
-        let socket = socket.map_err(|cause| bound.bind_error(cause))?;
+        let socket = bound.listener()?;
         let (config, tasks) = (&self.config.protocols, self.tasks);
         match listener.protocol {
             Protocol::Http => {}

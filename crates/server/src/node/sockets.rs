@@ -187,11 +187,11 @@ impl BoundSocket {
     }
 
     /// Returns a non-blocking clone of the socket, for the task that serves it.
-    pub(super) fn listener(&self) -> Result<TcpListener, ServerError> {
+    pub(super) fn listener(&self) -> Result<tokio::net::TcpListener, ServerError> {
         let listener = self.listener.try_clone();
         let set = listener.and_then(|listener| {
             listener.set_nonblocking(true)?;
-            Ok(listener)
+            tokio::net::TcpListener::from_std(listener)
         });
         set.map_err(|cause| self.bind_error(cause))
     }

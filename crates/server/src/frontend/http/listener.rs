@@ -4,29 +4,30 @@
 //! closes connections that stall (bounded resources, I9). Each HTTP/1.1 request goes next to the
 //! `Middleware`.
 
-use std::future::ready;
+use std::future::pending;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::response::IntoResponse;
-use axum_server::Handle;
-use axum_server::accept::Accept;
-use futures::future::BoxFuture;
 use highwater_common::wire::ProblemCode;
-use tokio::net::TcpStream;
+use hyper::server::conn::http1::Builder;
+use hyper_util::rt::TokioTimer;
+use tokio::net::TcpListener;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use super::error::ApiError;
 use super::middleware::Middleware;
-use super::middleware::audit::MakeMiddleware;
 use super::pipelining::{Throttle, TrackedService};
+use crate::frontend::net::accept::{Served, Shutdown};
 use crate::frontend::net::connections::Connections;
 use crate::frontend::net::error_log::ErrorLog;
+use crate::frontend::net::http1::serve_connection;
 use crate::frontend::net::stream::TrackedStream;
 use crate::frontend::net::tls::{Stream, TlsAcceptor};
 use crate::security::ApiTls;
-use crate::tasks::Tasks;
 
 /// How long a client may take to send its first complete request head.
 const FIRST_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,79 +36,73 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
 /// Maximum size of a request head.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 
-/// Serves the API on `listener` until `handle` shuts it down. Counts each connection against
-/// `connections`, and requires TLS if `tls` is set.
+/// Serves the API on `listener` until the shutdown. Counts each connection against `connections`,
+/// and requires TLS if `tls` is set.
 pub(crate) async fn serve(
     listener: TcpListener,
     middleware: Middleware,
-    handle: Handle<SocketAddr>,
+    shutdown: Shutdown,
     connections: Connections,
     tls: Option<ApiTls>,
-) -> io::Result<()> {
-    let error_log = Arc::clone(middleware.error_log());
-    let discards = Arc::<Tasks>::default();
-    let acceptor = ConnectionAcceptor {
-        connections,
-        discards: Arc::clone(&discards),
-        error_log: Arc::clone(&error_log),
-        throttle: Throttle::default(),
-        tls: tls.map(TlsAcceptor::new),
+) {
+    let (throttle, tls) = (Throttle::default(), tls.map(TlsAcceptor::new));
+    let open = |stream, peer, closing| -> io::Result<Served> {
+        let stream = TrackedStream::new(stream, &connections)?;
+        let service = TrackedService {
+            middleware: middleware.clone().for_peer(peer),
+            permit: Arc::clone(stream.permit()),
+            throttle: throttle.clone(),
+        };
+        Ok(Box::pin(serve_client(
+            stream,
+            tls.clone(),
+            service,
+            closing,
+        )))
     };
-    // Allow only HTTP/1.1. Otherwise the server would guess the protocol from the first bytes.
-    let mut server = axum_server::from_tcp(listener)?
-        .http1_only()
-        .acceptor(acceptor)
-        .first_request_timeout(FIRST_HEAD_TIMEOUT)
-        .handle(handle);
-    server
-        .http_builder()
-        .http1()
-        .half_close(true)
+    shutdown
+        .accept(listener, middleware.error_log(), &open)
+        .await;
+}
+
+async fn serve_client(
+    stream: TrackedStream,
+    tls: Option<TlsAcceptor>,
+    service: TrackedService,
+    closing: CancellationToken,
+) -> io::Result<()> {
+    let stream = match tls {
+        None => Stream::Plain(stream),
+        Some(tls) => {
+            let rejection = || plaintext_rejection(service.middleware.error_log());
+            // The state of a handshake is large, and a plain connection needs none.
+            let handshake = Box::pin(tls.accept(stream, rejection));
+            let Some(stream) = closing.run_until_cancelled(handshake).await else {
+                return Ok(());
+            };
+            stream?
+        }
+    };
+    let has_request = AtomicBool::new(false);
+    let respond = |request| {
+        has_request.store(true, Ordering::Relaxed);
+        service.respond(request)
+    };
+    let silence = async {
+        sleep(FIRST_HEAD_TIMEOUT).await;
+        if has_request.load(Ordering::Relaxed) {
+            pending::<()>().await;
+        }
+    };
+    let mut builder = Builder::new();
+    builder
+        .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX);
-    let result = tokio::select! {
+    tokio::select! {
         biased;
-        result = server.serve(MakeMiddleware(middleware)) => result,
-        never = error_log.run() => match never {},
-    };
-    discards.stop().await;
-    error_log.end_interval();
-    result
-}
-
-/// An acceptor that gives each connection a permit, which is held for the life of its stream.
-#[derive(Debug, Clone)]
-struct ConnectionAcceptor {
-    connections: Connections,
-    /// The tasks that discard unread request bodies.
-    discards: Arc<Tasks>,
-    error_log: Arc<ErrorLog>,
-    throttle: Throttle,
-    tls: Option<TlsAcceptor>,
-}
-
-impl<S: Send + 'static> Accept<TcpStream, S> for ConnectionAcceptor {
-    type Stream = Stream;
-    type Service = TrackedService<S>;
-    type Future = BoxFuture<'static, io::Result<(Stream, TrackedService<S>)>>;
-
-    fn accept(&self, stream: TcpStream, service: S) -> Self::Future {
-        let stream = match TrackedStream::new(stream, &self.connections) {
-            Ok(stream) => stream,
-            Err(error) => return Box::pin(ready(Err(error))),
-        };
-        let tracked_service = TrackedService {
-            service,
-            permit: Arc::clone(stream.permit()),
-            throttle: self.throttle.clone(),
-            discards: Arc::clone(&self.discards),
-        };
-        let Some(tls) = self.tls.clone() else {
-            return Box::pin(ready(Ok((Stream::Plain(stream), tracked_service))));
-        };
-        let error_log = Arc::clone(&self.error_log);
-        let rejection = move || plaintext_rejection(&error_log);
-        Box::pin(async move { Ok((tls.accept(stream, rejection).await?, tracked_service)) })
+        () = silence => Ok(()),
+        result = serve_connection(&mut builder, stream, respond, &closing) => result,
     }
 }
 
@@ -133,6 +128,8 @@ fn plaintext_rejection(error_log: &ErrorLog) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
     use axum::Router;
     use axum::body::Body;
     use axum::extract::Request;
@@ -141,11 +138,11 @@ mod tests {
     use highwater_common::trust;
     use rustls::ClientConfig;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
     use tokio::sync::{Notify, Semaphore};
     use tokio::task::JoinSet;
     use tokio::time::{Instant, sleep, timeout};
     use tokio_rustls::TlsConnector;
-    use tower_service::Service;
 
     use super::*;
     use crate::config::SecurityConfig;
@@ -175,7 +172,9 @@ mod tests {
     }
 
     fn api_over(connections_max: usize, tls: Option<ApiTls>) -> Api {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let listener = TcpListener::from_std(listener).unwrap();
         let address = listener.local_addr().unwrap();
         let response = Arc::new(Notify::new());
         let arrived = Arc::new(Semaphore::new(0));
@@ -194,11 +193,8 @@ mod tests {
         let middleware = Middleware::new(crate::frontend::http::Api::starting(), routes);
         let connections = Connections::with_limit(connections_max);
         let mut server = JoinSet::new();
-        server.spawn(async move {
-            serve(listener, middleware, Handle::new(), connections, tls)
-                .await
-                .unwrap();
-        });
+        let shutdown = Shutdown::default();
+        server.spawn(serve(listener, middleware, shutdown, connections, tls));
         Api {
             address,
             arrived,
@@ -324,27 +320,27 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn pipelined_requests_beyond_the_limit_are_throttled() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let mut client = TcpStream::connect(address).await.unwrap();
-        let acceptor = ConnectionAcceptor {
-            discards: Arc::default(),
-            error_log: Arc::default(),
-            connections: Connections::with_limit(1),
+        let connections = Connections::with_limit(1);
+        let mut stream =
+            TrackedStream::new(listener.accept().await.unwrap().0, &connections).unwrap();
+        let routes = Router::new().route("/", get(async || "ok"));
+        let service = TrackedService {
+            middleware: Middleware::new(crate::frontend::http::Api::starting(), routes),
+            permit: Arc::clone(stream.permit()),
             throttle: Throttle::default(),
-            tls: None,
         };
-        let routes: Router = Router::new().route("/", get(async || "ok"));
-        let accepted = acceptor.accept(listener.accept().await.unwrap().0, routes);
-        let (mut stream, mut service) = accepted.await.unwrap();
-        let mut send = || service.call(Request::<String>::default());
+        let request = || Request::get("/").header("host", "h").body(String::new());
+        let send = || Box::pin(service.respond(request().unwrap()));
 
         for _ in 0..PIPELINED_MAX {
             assert!(send().now_or_never().is_some());
         }
         let mut further = send();
         assert!((&mut further).now_or_never().is_none());
-        assert_eq!(further.await.unwrap().status(), 200);
+        assert_eq!(further.await.status(), 200);
 
         client.write_u8(b'G').await.unwrap();
         stream.read_u8().await.unwrap();

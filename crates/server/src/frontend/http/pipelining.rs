@@ -7,22 +7,19 @@
 //! protocol in which pipelining is normal, such as Redis.
 
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::HttpBody;
 use axum::http::Request;
 use axum::http::header::AUTHORIZATION;
 use axum::response::Response;
-use futures::future::BoxFuture;
-use futures::{FutureExt, TryFutureExt};
+use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
-use tower_service::Service;
+use tower_service::Service as _;
 
+use super::Middleware;
 use crate::frontend::net::connections::ConnectionPermit;
-use crate::frontend::net::http1::{WatchedBody, watch_body};
-use crate::tasks::Tasks;
 
 /// Pipelined requests per socket read that are served without throttling.
 pub(super) const PIPELINED_MAX: u64 = 8;
@@ -48,46 +45,33 @@ impl Throttle {
     }
 }
 
-/// A connection's service. It marks the connection busy during each request, throttles pipelined
-/// requests and discards unread bodies.
-#[derive(Debug, Clone)]
-pub(super) struct TrackedService<S> {
-    pub(super) service: S,
+/// A connection's service. It marks the connection busy during each request, and throttles
+/// pipelined requests.
+#[derive(Debug)]
+pub(super) struct TrackedService {
+    pub(super) middleware: Middleware,
     pub(super) permit: Arc<ConnectionPermit>,
     pub(super) throttle: Throttle,
-    pub(super) discards: Arc<Tasks>,
 }
 
-impl<S, B> Service<Request<B>> for TrackedService<S>
-where
-    B: HttpBody + Send + Unpin + 'static,
-    S: Service<Request<WatchedBody<B>>, Response = Response>,
-    S::Future: Send + 'static,
-{
-    type Response = Response;
-    type Error = S::Error;
-    type Future = BoxFuture<'static, Result<Response, S::Error>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.service.poll_ready(context)
-    }
-
-    fn call(&mut self, mut request: Request<B>) -> Self::Future {
+impl TrackedService {
+    pub(super) fn respond<B>(&self, mut request: Request<B>) -> impl Future<Output = Response>
+    where
+        B: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static,
+    {
         let busy = Arc::clone(&self.permit).mark_busy();
         if request.headers().contains_key(AUTHORIZATION) {
             request.extensions_mut().insert(Arc::clone(&self.permit));
         }
-        let (request, unread) = watch_body(request, &self.discards);
-        let response = self.service.call(request);
-        let response = response.map_ok(|response| unread.discard(response));
-        if PIPELINED_MAX < self.permit.count_request() {
-            let throttle = self.throttle.clone();
-            return Box::pin(async move {
-                let _busy = busy;
-                throttle.wait().await;
-                response.await
-            });
+        let response = self.middleware.clone().call(request);
+        let is_throttled = PIPELINED_MAX < self.permit.count_request();
+        async move {
+            let _busy = busy;
+            if is_throttled {
+                self.throttle.wait().await;
+            }
+            let Ok(response) = response.await;
+            response
         }
-        response.inspect(move |_| drop(busy)).boxed()
     }
 }

@@ -1,11 +1,11 @@
 //! The rules for closing an HTTP/1.1 connection, shared by the API, Leaf, TinyId and the agent.
 //!
 //! A client whose connection closes without notice cannot tell whether its request was applied.
-//! hyper would close one in two cases, which every HTTP server here must prevent:
+//! hyper would close one in two cases, which this module prevents:
 //!
-//! - The client shuts down its side after the request. Servers enable hyper's `half_close`. A
-//!   client that has disconnected looks the same, so its request runs until its deadline.
-//! - The response is ready before the request body has been read. See [`watch_body`].
+//! - The client shuts down its side after the request. This module enables hyper's `half_close`.
+//!   A client that has disconnected looks the same, so its request runs until its deadline.
+//! - The response is ready before the request body has been read. See `watch_body`.
 
 use std::convert::Infallible;
 use std::io;
@@ -64,7 +64,7 @@ pub(crate) async fn serve_connection<F: Future<Output = Response>>(
 
 /// Prepares a request for a handler that may respond without reading the whole body. Pass the
 /// response to [`UnreadBody::discard`], which spawns its work in `tasks`.
-pub(crate) fn watch_body<B: Body>(
+fn watch_body<B: Body>(
     request: Request<B>,
     tasks: &Tasks,
 ) -> (Request<WatchedBody<B>>, UnreadBody<B>) {
@@ -86,7 +86,7 @@ pub(crate) fn watch_body<B: Body>(
     (request, unread)
 }
 
-/// A request body that passes its rest to an [`UnreadBody`] if it is dropped before its end.
+/// A request body that passes its rest to an `UnreadBody` if it is dropped before its end.
 pub(crate) struct WatchedBody<B> {
     /// `None` only while this value is dropped.
     body: Option<B>,
@@ -131,7 +131,7 @@ impl<B> Drop for WatchedBody<B> {
 }
 
 /// The part of a request body that the handler leaves unread. `None` if the request has no body.
-pub(crate) struct UnreadBody<B>(Option<Watch<B>>);
+struct UnreadBody<B>(Option<Watch<B>>);
 
 struct Watch<B> {
     rest: oneshot::Receiver<B>,
@@ -144,7 +144,7 @@ struct Watch<B> {
 impl<B: Body + Send + Unpin + 'static> UnreadBody<B> {
     /// Discards the rest of the body while `response` is sent, so that the connection can carry
     /// another request. If the rest may be too large or may not arrive, it adds `Connection: close`.
-    pub(crate) fn discard(self, mut response: Response) -> Response {
+    fn discard(self, mut response: Response) -> Response {
         let Some(mut watch) = self.0 else {
             return response;
         };

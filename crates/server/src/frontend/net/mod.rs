@@ -1,6 +1,7 @@
-//! Connection limits, write timeouts, TLS handshakes, the closing of HTTP connections and the error
-//! log's rate limit, shared by all front ends.
+//! The accept loop, connection limits, write timeouts, TLS handshakes, the closing of HTTP
+//! connections and the error log's rate limit, shared by all front ends.
 
+pub(crate) mod accept;
 pub(crate) mod connections;
 pub(crate) mod error_log;
 pub(super) mod http1;

@@ -150,10 +150,10 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
     use tokio::sync::watch;
     use tokio::time::Instant;
-    use tokio_util::sync::CancellationToken;
 
     use super::*;
     use crate::frontend::net::Audience;
+    use crate::frontend::net::accept::Shutdown;
     use crate::frontend::net::connections::Connections;
     use crate::frontend::net::error_log::ErrorLog;
     use crate::frontend::session::Listener;
@@ -176,7 +176,7 @@ mod tests {
             error_log: ErrorLog::default(),
             connections: Connections::with_limit(1),
             tls: None,
-            closing: CancellationToken::new(),
+            shutdown: Shutdown::default(),
         };
         let settings = Arc::new(Settings {
             protocol: Protocol::Tinyid,

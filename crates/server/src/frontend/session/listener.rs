@@ -5,25 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::TcpListener;
-use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
+use tokio::net::{TcpListener, TcpStream};
 
 use super::{ClientSession, Connection};
 use crate::config::Protocol;
 use crate::frontend::net::Audience;
+use crate::frontend::net::accept::{Served, Shutdown};
 use crate::frontend::net::connections::Connections;
 use crate::frontend::net::error_log::ErrorLog;
 use crate::frontend::net::stream::TrackedStream;
 use crate::frontend::net::tls::TlsAcceptor;
 use crate::service::ServiceHandle;
-use crate::tasks::Tasks;
 use crate::telemetry::audit::Audit;
 
-/// How long the commands in flight may take once the node closes its listeners.
-const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause after a failed accept, for example for lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// The idle time before TCP probes a client. A dead client would otherwise count against its
 /// token's connection limit indefinitely.
 const KEEPALIVE: Duration = Duration::from_secs(60);
@@ -39,8 +33,7 @@ pub(crate) struct Listener {
     pub(crate) connections: Connections,
     /// Set if clients must use TLS.
     pub(crate) tls: Option<TlsAcceptor>,
-    /// Cancelled when the node closes its listeners.
-    pub(crate) closing: CancellationToken,
+    pub(crate) shutdown: Shutdown,
 }
 
 impl Listener {
@@ -48,59 +41,26 @@ impl Listener {
     pub(crate) async fn run<F>(
         self,
         socket: TcpListener,
-        serve: impl Fn(Connection, ClientSession) -> F,
+        serve: impl Fn(Connection, ClientSession) -> F + Sync,
     ) where
         F: Future<Output = io::Result<()>> + Send + 'static,
     {
-        let (shared, tasks) = (Arc::new(self), Tasks::default());
-        let accept = async {
-            loop {
-                match shared.accept(&socket).await {
-                    Ok(Some((connection, session))) => {
-                        let served = serve(connection, session);
-                        tasks.spawn(async move {
-                            if let Err(error) = served.await {
-                                tracing::debug!(%error, "client connection closed");
-                            }
-                        });
-                    }
-                    Ok(None) => {}
-                    Err(_) => sleep(ACCEPT_PAUSE).await,
-                }
-            }
-        };
-        tokio::select! {
-            () = shared.closing.cancelled() => {}
-            () = accept => {}
-            never = shared.error_log.run() => match never {},
-        }
-        drop(socket);
-        if timeout(FINISH_TIMEOUT, tasks.finish()).await.is_err() {
-            tasks.stop().await;
-        }
-        shared.error_log.end_interval();
-    }
-
-    /// Accepts a connection. Returns `None` if it is already broken, or if the node has no slot.
-    async fn accept(
-        self: &Arc<Self>,
-        socket: &TcpListener,
-    ) -> io::Result<Option<(Connection, ClientSession)>> {
-        let (stream, peer) = socket.accept().await?;
-        let open = || -> io::Result<_> {
+        let shared = Arc::new(self);
+        let open = |stream: TcpStream, peer, closing| -> io::Result<Served> {
             SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;
             let local = stream.local_addr()?;
-            let stream = TrackedStream::new(stream, &self.connections)?;
+            let stream = TrackedStream::new(stream, &shared.connections)?;
             let session = ClientSession {
-                listener: Arc::clone(self),
+                listener: Arc::clone(&shared),
                 peer,
                 local,
                 permit: Arc::clone(stream.permit()),
                 token: None,
             };
-            let closing = self.closing.child_token();
-            Ok((Connection::new(stream, self.tls.clone(), closing), session))
+            let connection = Connection::new(stream, shared.tls.clone(), closing);
+            Ok(Box::pin(serve(connection, session)))
         };
-        Ok(open().ok())
+        let (shutdown, error_log) = (&shared.shutdown, &shared.error_log);
+        shutdown.accept(socket, error_log, &open).await;
     }
 }

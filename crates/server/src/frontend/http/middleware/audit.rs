@@ -3,19 +3,14 @@
 //! The log records backups, all changes except leases and dry runs, and every request rejected with
 //! 401 or 403.
 
-use std::convert::Infallible;
-use std::future::{Ready, ready};
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll};
 
 use axum::http::{Method, Request, StatusCode, Uri};
 use axum::response::Response;
 use bytes::Bytes;
 use serde_json::Value;
-use tower_service::Service;
 
-use super::Middleware;
 use crate::frontend::http::guard::CallerName;
 use crate::frontend::http::handlers::sequences::DRY_RUN_HEADER;
 use crate::frontend::net::error_log::redacted_text;
@@ -26,24 +21,6 @@ use crate::telemetry::audit::{Audit, Event, RequestRecord};
 const ENTRIES_MAX: usize = 16;
 /// The body field that is never logged: a token's hash.
 const REDACTED_FIELD: &str = "hash";
-
-/// A service factory that gives each connection a `Middleware` with its remote address.
-#[derive(Debug, Clone)]
-pub(crate) struct MakeMiddleware(pub(crate) Middleware);
-
-impl Service<SocketAddr> for MakeMiddleware {
-    type Response = Middleware;
-    type Error = Infallible;
-    type Future = Ready<Result<Middleware, Infallible>>;
-
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, from: SocketAddr) -> Self::Future {
-        ready(Ok(self.0.clone().for_peer(from)))
-    }
-}
 
 /// A slot for the request body, filled once the extractor has read and parsed it.
 #[derive(Debug, Clone, Default)]

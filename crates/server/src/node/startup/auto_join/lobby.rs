@@ -11,11 +11,11 @@ use highwater_common::secrets::TokenSecret;
 use highwater_common::wire::{ClusterBody, MemberRole};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-use tokio_util::sync::CancellationToken;
 
 use super::survey::{Report, Survey};
 use crate::config::{Config, JoinConfig};
 use crate::consensus::{self, InitialMembers, LogThrottle};
+use crate::frontend::net::accept::Shutdown;
 use crate::host;
 use crate::node::listeners::ApiServer;
 use crate::node::sockets::Sockets;
@@ -220,15 +220,10 @@ impl Lobby<'_> {
         absence: ServiceError,
         work: impl Future<Output = T>,
     ) -> Result<T, ServerError> {
-        let (http, tasks, events) = (
-            axum_server::Handle::new(),
-            Tasks::default(),
-            Events::default(),
-        );
+        let (shutdown, tasks, events) = (Shutdown::default(), Tasks::default(), Events::default());
         let (_no_service, service) = watch::channel(None);
         let metrics = self.metrics.clone();
         let handle = ServiceHandle::new(Default::default(), service, metrics, self.admin_token);
-        let closing = CancellationToken::new();
         let server = ApiServer {
             config: self.config,
             sockets: self.sockets,
@@ -237,8 +232,7 @@ impl Lobby<'_> {
             // The logs may be in the data directory, which must stay empty.
             audit: &Audit::default(),
             grant_log: &GrantLog::default(),
-            http: &http,
-            closing: &closing,
+            shutdown: &shutdown,
             tasks: &tasks,
         };
         server.serve(handle.with_absence(absence), &events)?;
@@ -251,8 +245,7 @@ impl Lobby<'_> {
             never = watchdog => never,
         };
         events.close();
-        http.graceful_shutdown(Some(DRAIN_TIMEOUT_FAILED));
-        closing.cancel();
+        shutdown.begin(DRAIN_TIMEOUT_FAILED);
         tasks.finish().await;
         Ok(result)
     }
