@@ -9,7 +9,7 @@ exec </dev/null # No step may wait for input.
 
 # Tools that the machine lacks are installed in the checkout.
 TOOLS=$PWD/target/tools
-PATH=$PATH:$TOOLS/bin:$TOOLS/cargo-deny/bin:$TOOLS/helm/bin
+PATH=$PATH:$TOOLS/bin:$TOOLS/cargo-nextest/bin:$TOOLS/cargo-deny/bin:$TOOLS/helm/bin
 
 STEP="starting"
 PASSED=()
@@ -147,21 +147,24 @@ install_debian() {
     apt-get install -y -q --no-install-recommends ca-certificates "$@"
 }
 
-# nextest only starts the tests, so it is built without optimization.
-install_nextest() {
-    cargo nextest --version >/dev/null 2>&1 ||
-        CARGO_PROFILE_RELEASE_OPT_LEVEL=0 cargo install cargo-nextest --locked --root "$TOOLS"
+# install_cargo_tool NAME VERSION: installs cargo-NAME if it is missing. It prefers a prebuilt
+# binary, because a build takes minutes even without optimization.
+install_cargo_tool() {
+    if cargo "$1" --version >/dev/null 2>&1; then
+        return
+    elif command -v micromamba >/dev/null &&
+        micromamba create --yes --quiet --prefix "$TOOLS/cargo-$1" --channel conda-forge "cargo-$1>=$2"; then
+        return
+    fi
+    CARGO_PROFILE_RELEASE_OPT_LEVEL=0 cargo install "cargo-$1" --locked --root "$TOOLS"
 }
 
-# Prefers a prebuilt cargo-deny, because building it takes minutes.
+install_nextest() {
+    install_cargo_tool nextest 0.9.132
+}
+
 install_deny() {
-    if cargo deny --version >/dev/null 2>&1; then
-        return
-    elif command -v micromamba >/dev/null; then
-        micromamba create --yes --quiet --prefix "$TOOLS/cargo-deny" --channel conda-forge 'cargo-deny>=0.19'
-    else
-        CARGO_PROFILE_RELEASE_OPT_LEVEL=0 cargo install cargo-deny --locked --root "$TOOLS"
-    fi
+    install_cargo_tool deny 0.19
 }
 
 # Debian has no package for helm.
@@ -201,20 +204,13 @@ install_node_tools() {
     fi
 }
 
-# node_tool NAME ARGUMENT…: runs a tool from the Node.js packages, or skips it if they are not
-# installed.
-node_tool() {
-    if [[ ! -f $NODE_TOOLS/installed.json ]]; then
-        echo "skipped: $1 is not installed; scripts/test-system installs it"
-        return
-    fi
-    "$NODE_TOOLS/node_modules/.bin/$1" "${@:2}"
-}
-
 require_compilers() {
     command -v cc >/dev/null || { echo "cc is missing: install a C compiler" >&2 && return 1; }
     command -v cargo >/dev/null ||
         { echo "cargo is missing: install Rust from https://rustup.rs" >&2 && return 1; }
+}
+
+require_linters() {
     local component
     for component in fmt clippy; do
         cargo "$component" --version >/dev/null 2>&1 ||
@@ -222,123 +218,13 @@ require_compilers() {
     done
 }
 
-# Prints the nextest filterset that selects the system tests.
-system_tests() {
-    grep -vE '^(#|$)' .config/system-tests.txt | paste -s -d '|'
+# listed_tests KIND: prints the nextest filterset of .config/KIND-tests.txt.
+listed_tests() {
+    echo "($(grep -vE '^(#|$)' ".config/$1-tests.txt" | paste -s -d '|'))"
 }
 
 # run_tests FILTERSET [NAME…]: fails if no test matches.
 run_tests() {
     # Backtraces would bury the failure messages in a long log.
     RUST_BACKTRACE=${RUST_BACKTRACE:-0} cargo nextest run --locked --profile ci --filterset "$@"
-}
-
-check_docs() {
-    RUSTDOCFLAGS="-D warnings" cargo doc --locked --no-deps
-}
-
-# An application that uses only the client must not build Raft, the store or the HTTP server.
-check_client_tree() {
-    local tree found count
-    tree=$(cargo tree --locked -p highwater --no-default-features --edges normal,build --prefix none --format '{p}')
-    if found=$(grep -E '^(openraft|sled|axum) ' <<<"$tree"); then
-        printf 'without default features the crate still depends on:\n%s\n' "$found" >&2
-        return 1
-    fi
-    count=$(cut -d' ' -f1,2 <<<"$tree" | sort -u | wc -l)
-    if ! grep -q "builds $count crates" docs/rust.md; then
-        echo "docs/rust.md must state that the client builds $count crates" >&2
-        return 1
-    fi
-}
-
-# scripts/deny also checks for known vulnerabilities. That list changes daily, so it must not fail
-# an unrelated change.
-check_licences() {
-    if ! cargo deny --version >/dev/null 2>&1; then
-        echo "skipped: cargo-deny is not installed; scripts/test-system installs it"
-        return
-    fi
-    cargo deny --locked check bans licenses sources
-}
-
-# CI builds neither of these workspaces, so their lock files could go stale unnoticed.
-check_lock_files() {
-    cargo metadata --locked --format-version 1 --manifest-path bench/Cargo.toml >/dev/null
-    cargo metadata --locked --format-version 1 --manifest-path fuzz/Cargo.toml >/dev/null
-}
-
-check_shell() {
-    if ! command -v shellcheck >/dev/null; then
-        echo "skipped: shellcheck is not installed; scripts/test-system installs it"
-        return
-    fi
-    shellcheck --external-sources scripts/* .ci/run cluster/deploy/package/debian/p* tests/it/deployment/boot.sh
-}
-
-# Checks the Go, Java, PHP and Ruby programs of the protocol tests.
-check_client_programs() {
-    local clients=tests/it/protocols/clients file jars problems
-    if [[ ! -d /usr/share/gocode/src/github.com/jackc/pgx/v4 || ! -e /usr/share/java/hibernate-core.jar ]]; then
-        echo "skipped: the client libraries are not installed; scripts/test-system installs them"
-        return
-    fi
-    for file in "$clients"/*.go; do
-        GO111MODULE=off GOPATH=/usr/share/gocode GOCACHE=$TOOLS/go-cache go vet "$file"
-    done
-    # The manifests of Debian's jars name optional jars, which `path` would report as missing.
-    jars=$(paste -s -d : "$clients/jars.txt")
-    javac -Xlint:all,-path -Werror -classpath "$jars" -d target/java-clients "$clients"/*.java
-    for file in "$clients"/*.php; do
-        php -l "$file"
-    done
-    # These two succeed even if they report a problem.
-    problems=$(gofmt -d "$clients" && for file in "$clients"/*.rb; do ruby -wc "$file" 2>&1 >/dev/null; done) || true
-    [[ -z $problems ]] || { echo "$problems" >&2 && return 1; }
-}
-
-# python_tool NAME ARGUMENT…: runs a tool from the virtual environment, or skips it if that is not
-# installed.
-python_tool() {
-    if [[ ! -f $PYTHON_TOOLS/requirements.txt ]]; then
-        echo "skipped: $1 is not installed; scripts/test-system installs it"
-        return
-    fi
-    "$PYTHON_TOOLS/bin/python" -m "$@"
-}
-
-# Checks all Python source except tests.
-check_python_types() {
-    local sources
-    mapfile -t sources < <(find . \( -name target -o -name tests -o -name '.?*' \) -prune -o -name '*.py' ! -name 'test_*' -print)
-    python_tool mypy --strict --cache-dir target/mypy "${sources[@]}"
-}
-
-# check_features FEATURES: runs clippy on the root package with only these features.
-check_features() {
-    cargo clippy --locked -p highwater --no-default-features --features "$1" -- -D warnings
-}
-
-# The checks that need only Rust.
-basic_checks() {
-    step "format" cargo fmt --all --check
-    step "clippy" cargo clippy --locked --all-targets -- -D warnings
-}
-
-# The checks beyond formatting and clippy. They write only to the target directory.
-further_checks() {
-    step "format, benchmark" cargo fmt --manifest-path bench/Cargo.toml --check
-    step "lock files" check_lock_files
-    step "shell" check_shell
-    step "python, lints" python_tool ruff check --no-cache
-    step "python, types" check_python_types
-    step "javascript, lints" node_tool oxlint --deny-warnings bench/clients clients/node tests/conformance tests/it/protocols tests/it/python
-    step "typescript, types" node_tool tsc --strict --noEmit --project clients/node --typeRoots "$NODE_TOOLS/node_modules/@types"
-    step "client programs, lints" check_client_programs
-    step "features, none" check_features ""
-    step "features, testing" check_features testing
-    step "features, server" check_features server
-    step "dependencies, client only" check_client_tree
-    step "licenses and sources" check_licences
-    step "docs" check_docs
 }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
+use futures::future::join_all;
 use highwater_common::secrets::TokenSecret;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, date_time_ymd};
 use tempfile::TempDir;
@@ -203,7 +204,7 @@ async fn tls_failures_are_described_in_words() {
     scratch.certificate("expired", expired, Some(&ca));
     scratch.certificate("early", early, Some(&ca));
 
-    for (name, cause, hint) in [
+    let cases = [
         ("unknown", "signed by an unknown CA", "--ca-cert"),
         (
             "recreated",
@@ -214,13 +215,16 @@ async fn tls_failures_are_described_in_words() {
         ("expired", "has expired", "highwater cert node"),
         ("early", "not valid yet", "clocks"),
         ("ca", "presents a CA certificate", "--tls-cert"),
-    ] {
+    ];
+    // Each command retries until its timeout, so they run concurrently.
+    join_all(cases.map(async |(name, cause, hint)| {
         let flags = format!("--tls-cert {name}.crt --tls-key {name}.key");
         let (_node, api, _) = scratch.start(name, &flags).await;
         let command = list(&format!("https://{api} --ca-cert ca.crt"));
 
         scratch.fails(&command, 8, cause, hint).await;
-    }
+    }))
+    .await;
 
     let (node, api, _) = scratch
         .start("tls", "--tls-cert unknown.crt --tls-key unknown.key")
