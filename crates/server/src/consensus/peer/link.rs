@@ -282,7 +282,7 @@ impl Reconnector {
         // Another link can reach a new process first, and its appends would hide that it is a copy.
         // It compares only then, because each election opens new links.
         let is_compared = || self.compared().get(&peer) == Some(&boot_info.process);
-        if !self.is_permanent() && !is_compared() {
+        if !self.is_permanent() && !is_compared() && self.comparer().is_some() {
             let is_older_release = self.compare_histories().await?;
             if !is_older_release && !is_compared() {
                 // The comparison reached another process at this address.
