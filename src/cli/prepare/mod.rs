@@ -101,10 +101,15 @@ impl Args {
         }
         self.write("cli", 0o700, self.cli_script().as_bytes())?;
 
+        let path = self.dir.join("ca.crt");
+        let name = path.display().to_string();
+        let ca = fs::read_to_string(path).map_err(|source| CliError::Read { name, source })?;
+
         let mut archives = Vec::new();
         for (host, id) in self.hosts.iter().zip(1..) {
             let tls = cert::issue(&self.dir, &host.to_string())?;
             let own = [
+                ("ca.crt", PUBLIC, ca.clone()),
                 ("node.toml", PUBLIC, node_file(id, host)),
                 ("tls.crt", PUBLIC, tls.certificate),
                 ("tls.key", PRIVATE, tls.key),

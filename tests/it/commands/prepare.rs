@@ -59,9 +59,10 @@ fn archives_match_the_samples_and_omit_the_ca_key() {
     let [first, second] = ["10.0.0.1", "10.0.0.2"].map(|host| extract(&dir, host));
     assert_eq!(
         listing(&first),
-        "admin.token 600, cluster.secret 600, cluster.toml 644, node.toml 644, tls.crt 644, \
-         tls.key 600"
+        "admin.token 600, ca.crt 644, cluster.secret 600, cluster.toml 644, node.toml 644, \
+         tls.crt 644, tls.key 600"
     );
+    assert_eq!(read(&first, "ca.crt"), read(&dir, "ca.crt"));
     assert!(!read(&dir, "10.0.0.1.tar").contains(&read(&dir, "ca.key")));
     let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("cluster/deploy/package");
     for name in ["node.toml", "cluster.toml"] {
