@@ -240,6 +240,17 @@ pub(super) fn format_duration(seconds: u64) -> String {
     }
 }
 
+/// Quotes a word for a POSIX shell, if it needs quoting.
+pub(super) fn quote(word: &str) -> String {
+    let is_plain =
+        |character: char| character.is_ascii_alphanumeric() || "/._-:,".contains(character);
+    if word.chars().all(is_plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

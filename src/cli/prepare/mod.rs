@@ -18,7 +18,7 @@ use time::OffsetDateTime;
 
 use super::cert;
 use super::error::{CliError, Exit};
-use super::output::Output;
+use super::output::{Output, quote};
 use archive::Archive;
 use host::Host;
 
@@ -249,16 +249,5 @@ fn create_directory(path: &Path) -> Result<(), CliError> {
             path.display()
         ))),
         created => created.map_err(failed),
-    }
-}
-
-/// Quotes a word for a POSIX shell, if it needs quoting.
-fn quote(word: &str) -> String {
-    let is_plain =
-        |character: char| character.is_ascii_alphanumeric() || "/._-:,".contains(character);
-    if word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
     }
 }

@@ -29,7 +29,7 @@ use self::floors::Floor;
 use self::warnings::Warnings;
 use super::diagnostic::Diagnostic;
 use super::error::{CliError, Exit};
-use super::output::{Output, Table, or_dash};
+use super::output::{Output, Table, or_dash, quote};
 use super::sequence::confirmation;
 use super::sequence::marks::read_floors;
 use super::serve::address;
@@ -150,7 +150,7 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
     };
     let restored = restore(&args.data_dir, &backup, raise, addresses)?;
     let report = Report::new(&args, &backup, &restored, raise);
-    output.data(report.text(), &report)?;
+    output.data(report.text(&args), &report)?;
     report.warnings.print(output);
     if let Some((path, log)) = &mut log {
         let event = args.event(raise, &restored);
@@ -339,17 +339,18 @@ impl Report {
         }
     }
 
-    fn text(&self) -> String {
+    fn text(&self, args: &Args) -> String {
         let shown = self.sequences.iter().take(SHOWN_MAX);
         let table = shown.fold(Table::new().row(HEADING), |table, row| {
             table.row(row.cells())
         });
-        let Self {
-            cluster,
-            epoch,
-            data_dir,
-            ..
-        } = self;
+        let Self { cluster, epoch, .. } = self;
+        let mut serve = format!("highwater serve --data-dir {}", quote(&self.data_dir));
+        for (flag, address) in [("listen", &args.listen), ("peer-listen", &args.peer_listen)] {
+            if let Some(address) = address {
+                serve = format!("{serve} --{flag} {}", quote(&address.to_string()));
+            }
+        }
         let mut more = more(self.sequences.len());
         more.push_str("\ntake a new backup before workers connect: restoring this one again would repeat their ids");
         if self.pending {
@@ -358,7 +359,7 @@ impl Report {
             );
         }
         format!(
-            "{table}{more}\nrestored as cluster {cluster}, epoch {epoch}: highwater serve --data-dir {data_dir} --cluster-id {cluster}"
+            "{table}{more}\nrestored as cluster {cluster}, epoch {epoch}: {serve} --cluster-id {cluster}"
         )
     }
 }

@@ -561,3 +561,30 @@ async fn offline_backup_rejects_in_use_or_empty_directory() {
     .await;
     assert!(!file.exists());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn printed_command_serves_at_the_given_addresses() {
+    let directory = tempfile::tempdir().unwrap();
+    let at = |name: &str| directory.path().join(name);
+    let old = Node::start(&at("old.log"), serve_args(&at("old")));
+    take_backup(&wait_until_ready(&at("old")).await, &at("backup"));
+    old.kill().await;
+    let ports = ClaimedPort::claim(2).unwrap();
+    let [api, peer] = [0, 1].map(|index| ports[index].address().to_string());
+    let choices = ["--no-advance", "--listen", &api, "--peer-listen", &peer];
+    let data_dir = at("the operator's data");
+
+    let output = run_restore(&at("backup"), &data_dir, &choices);
+
+    let (_, arguments) = output.out.rsplit_once(": highwater ").unwrap();
+    let program = env!("CARGO_BIN_EXE_highwater");
+    let mut shell = tokio::process::Command::new("sh");
+    shell.args(["-c", &format!("exec \"$0\" {arguments}"), program]);
+    let node = Node::spawn(shell.kill_on_drop(true), &at("new.log"));
+    assert_eq!(wait_until_ready(&data_dir).await, format!("http://{api}"));
+    assert!(
+        node.log().contains(&format!(" peer={peer}")),
+        "{}",
+        node.log()
+    );
+}
