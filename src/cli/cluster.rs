@@ -101,7 +101,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
         } => {
             let status = block_on(connect.client()?.cluster_status())??;
             if *check {
-                let health = Health::of(&status.cluster);
+                let health = Health::of(&status.cluster).with_restore(status.restore.as_ref());
                 output.data(health.text(), &health)?;
                 return Ok(health.exit());
             }

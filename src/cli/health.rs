@@ -1,6 +1,6 @@
 //! Judges a cluster's health from its status, for `cluster status`, `wait` and `top`.
 
-use highwater_common::wire::{ClusterBody, MemberBody, MemberDisk, MemberRole};
+use highwater_common::wire::{ClusterBody, MemberBody, MemberDisk, MemberRole, RestoreBody};
 use serde::Serialize;
 
 use super::error::Exit;
@@ -47,11 +47,11 @@ pub(super) fn failed_voters(cluster: &ClusterBody, failure: Failure) -> Vec<u64>
     failed.map(|member| member.id).collect()
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum State {
     Healthy,
-    /// The cluster grants ids, but a member needs attention.
+    /// The cluster grants ids, but needs attention.
     Degraded,
     /// The cluster cannot grant ids.
     Unavailable,
@@ -76,6 +76,15 @@ impl Health {
         };
         let problems = outage.into_iter().chain(members).collect();
         Self { health, problems }
+    }
+
+    /// Adds a restore that the operator has not finished.
+    pub(super) fn with_restore(mut self, restore: Option<&RestoreBody>) -> Self {
+        if restore.is_some_and(|restore| restore.pending) {
+            self.problems.push("a restore is pending".to_owned());
+            self.health = self.health.max(State::Degraded);
+        }
+        self
     }
 
     /// Returns whether the cluster can grant ids.

@@ -157,3 +157,33 @@ tests:
           {labels: '{alertname="HighwaterStateDiffers"}', value: 1},
           {labels: '{alertname="HighwaterVersionSkew"}', value: 1},
           {labels: '{alertname="HighwaterCertificateEnds"}', value: 1}]}
+
+  - name: a restore is pending for more than an hour
+    interval: 1m
+    input_series:
+      - {series: 'highwater_restore_pending{job="ids", instance="a"}', values: '1x70 0x10'}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertname="HighwaterRestorePending", alertstate="firing"})', eval_time: 55m, exp_samples: []}
+      - {expr: 'count(ALERTS{alertname="HighwaterRestorePending", alertstate="firing"})', eval_time: 65m, exp_samples: [{labels: '{}', value: 1}]}
+      - {expr: 'count(ALERTS{alertname="HighwaterRestorePending", alertstate="firing"})', eval_time: 75m, exp_samples: []}
+
+  - name: a mark that fell is reported for an hour after it has recovered
+    interval: 1m
+    input_series:
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="p"}', values: '100+100x10 stale _x8 300 400 2000x90'}
+      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x10 stale _x8 1x92'}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertname="HighwaterMarkFell", alertstate="firing"})', eval_time: 19m, exp_samples: []}
+      - {expr: 'count(ALERTS{alertname="HighwaterMarkFell", alertstate="firing"})', eval_time: 21m30s, exp_samples: [{labels: '{}', value: 1}]}
+      - {expr: 'count(ALERTS{alertname="HighwaterMarkFell", alertstate="firing"})', eval_time: 70m, exp_samples: [{labels: '{}', value: 1}]}
+      - {expr: 'count(ALERTS{alertname="HighwaterMarkFell", alertstate="firing"})', eval_time: 90m, exp_samples: []}
+
+  - name: a lagging node and a leader that replays its log do not lower the mark
+    interval: 30s
+    input_series:
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="p"}', values: '100+100x10 stale _x3 100 1100x10'}
+      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x10 stale _x3 1x11'}
+      - {series: 'highwater_sequence_high{job="ids", instance="b", sequence="p"}', values: '0+100x10 1000 stale'}
+      - {series: 'highwater_leads{job="ids", instance="b"}', values: '0x11 stale'}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertname="HighwaterMarkFell", alertstate="firing"})', eval_time: 25m, exp_samples: []}

@@ -167,3 +167,26 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has not been backed up for more than a day"
           runbook_url: docs/alerts.md#highwaterbackupoverdue
+      - alert: HighwaterRestorePending
+        expr: max by (job) (highwater_restore_pending) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The restore of {{ $labels.job }} has not been finished"
+          runbook_url: docs/alerts.md#highwaterrestorepending
+      # The marks that are lower on the leader than they were before. The offset allows for scrapes
+      # that happen at different times.
+      - record: job_sequence:highwater_sequence_high:lower
+        expr: |
+          max by (job, sequence) (highwater_sequence_high and on (job, instance) highwater_leads == 1)
+          < max by (job, sequence) (max_over_time(highwater_sequence_high[1d] offset 2m))
+      # After a crash, a leader reports lower marks until it has applied its log.
+      - record: job_sequence:highwater_sequence_high:fallen
+        expr: job_sequence:highwater_sequence_high:lower and job_sequence:highwater_sequence_high:lower offset 45s
+      - alert: HighwaterMarkFell
+        # A busy sequence soon passes its old mark, so the alert lasts for another hour.
+        expr: last_over_time(job_sequence:highwater_sequence_high:fallen[1h])
+        labels: {severity: critical}
+        annotations:
+          summary: "The high-water mark of {{ $labels.sequence }} in {{ $labels.job }} fell, so ids can repeat"
+          runbook_url: docs/alerts.md#highwatermarkfell

@@ -9,6 +9,8 @@ use highwater::chaos::{ClusterSize, DiskAction, DiskFault, LocalCluster};
 use serde_json::{Value, json};
 
 use crate::commands::basics::highwater;
+use crate::storage::backup::take_backup;
+use crate::storage::restore::run_restore;
 use crate::support::cluster::{self, WAIT_TIMEOUT, send};
 use crate::support::node::{run_to_exit, wait_until};
 use crate::support::preload::FaultInjector;
@@ -19,8 +21,10 @@ const ALERTS: &str = include_str!("../../../cluster/deploy/prometheus/alerts.yml
 const DASHBOARD: &str = include_str!("../../../cluster/deploy/grafana/highwater.json");
 
 /// Thresholds that a short test of one correct build cannot reach: 5,000 entries of lag, two
-/// versions and a diverged replica. `alerts.test.yml` checks the real values.
-const LOWERED_THRESHOLDS: [(&str, &str); 3] = [
+/// versions, a diverged replica and a mark from minutes ago. `alerts.test.yml` checks the real values.
+const LOWERED_THRESHOLDS: [(&str, &str); 5] = [
+    ("lower offset 45s", "lower offset 5s"),
+    ("[1d] offset 2m", "[1d] offset 10s"),
     ("lag_entries > 5000", "lag_entries > 20"),
     ("(highwater_build_info)) > 1", "(highwater_build_info)) > 0"),
     (
@@ -310,10 +314,33 @@ fn secured_node(directory: &Path) -> (LocalCluster, Value) {
     (cluster, job)
 }
 
+/// Restores a backup with an advance that does not cover the ids granted after it.
+async fn restore_too_low(prometheus: &Prometheus, mut cluster: LocalCluster, directory: &Path) {
+    start(&mut cluster).await;
+    let (url, backup) = (cluster.urls().remove(0), directory.join("backup"));
+    request("PUT", &url, "sequences/p", json!({})).await;
+    request("POST", &url, "sequences/p/leases", json!({"count": 1})).await;
+    take_backup(&url, &backup);
+    request("POST", &url, "sequences/p/leases", json!({"count": 999})).await;
+    let granted = r#"highwater_sequence_high{job="restored"} == 1000"#;
+    prometheus.wait_for(granted).await;
+    cluster.kill(&[1]).await.unwrap();
+    let data_dir = cluster.data_dir(1).unwrap().to_owned();
+    std::fs::remove_dir_all(&data_dir).unwrap();
+    let restored = run_restore(&backup, &data_dir, &["--advance-by", "10"]);
+    assert_eq!(restored.exit, 0, "{}", restored.err);
+
+    start(&mut cluster).await;
+
+    for alert in ["RestorePending", "MarkFell"] {
+        prometheus.wait_for(&firing("restored", alert)).await;
+    }
+}
+
 #[tokio::test]
 async fn every_alert_fires_and_critical_alerts_outlast_the_nodes() {
-    let directories = [(); 3].map(|()| tempfile::tempdir().unwrap());
-    let [first, second, third] = directories.each_ref().map(|directory| directory.path());
+    let directories = [(); 4].map(|()| tempfile::tempdir().unwrap());
+    let [first, second, third, fourth] = directories.each_ref().map(|directory| directory.path());
     let five = create(first, ClusterSize::Five);
     let faults = FaultInjector::new(second);
     let one = LocalCluster::create(second, ClusterSize::One, faults.program(&[])).unwrap();
@@ -323,7 +350,13 @@ async fn every_alert_fires_and_critical_alerts_outlast_the_nodes() {
         assert_eq!(rules.matches(shipped).count(), 1, "{shipped}");
         rules = rules.replace(shipped, lowered);
     }
-    let jobs = [job("five", &five), job("one", &one), secured_job];
+    let restored = create(fourth, ClusterSize::One);
+    let jobs = [
+        job("five", &five),
+        job("one", &one),
+        job("restored", &restored),
+        secured_job,
+    ];
     let prometheus = Prometheus::start(first, &rules, &jobs);
 
     let absent = firing("", "MetricsAbsent");
@@ -331,7 +364,8 @@ async fn every_alert_fires_and_critical_alerts_outlast_the_nodes() {
     secured.start_all().unwrap();
     tokio::join!(
         lose_all_nodes(&prometheus, five),
-        fail_disk(&prometheus, one, &faults)
+        fail_disk(&prometheus, one, &faults),
+        restore_too_low(&prometheus, restored, fourth)
     );
 
     let lines = ALERTS.lines();

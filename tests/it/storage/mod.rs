@@ -1,6 +1,6 @@
 //! Durability, disk faults, backups and stored formats.
 
-mod backup;
+pub(crate) mod backup;
 mod compat;
 mod corruption;
 mod directory_lost;

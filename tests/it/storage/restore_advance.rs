@@ -163,8 +163,14 @@ async fn every_way_to_create_a_sequence_applies_the_advance_until_the_restore_is
         status.contains("restore pending: new sequences are advanced by 1000000 until"),
         "{status}"
     );
+    let health = drill.try_run("status --check");
+    assert_eq!(
+        (health.exit, &*health.out),
+        (10, "degraded: a restore is pending\n")
+    );
     assert_eq!(drill.json("cluster finish-restore")["changed"], true);
     assert_eq!(drill.json("cluster finish-restore")["changed"], false);
+    assert_eq!(drill.run("status --check"), "healthy\n");
     assert_eq!(drill.json("cluster status")["restore"], Value::Null);
     drill.run("sequence create small --max-value 99");
     assert_eq!(drill.next("small"), 1);

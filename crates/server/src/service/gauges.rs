@@ -151,6 +151,11 @@ fn add_table_gauges(gauges: &mut GaugeSet, service: Option<&Service>) {
         count(|table| table.len()),
     );
     gauges.add(
+        "restore_pending",
+        "1 from a restore until highwater cluster finish-restore, otherwise 0",
+        count(|table| usize::from(!table.restore_steps().pending().is_empty())),
+    );
+    gauges.add(
         "sessions",
         "Number of open sessions used to deduplicate batches",
         count(|table| table.sessions().len()),
