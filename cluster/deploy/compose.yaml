@@ -25,7 +25,8 @@ x-node: &node
   depends_on:
     keys:
       condition: service_completed_successfully
-  restart: on-failure
+  # Unlike on-failure, this also starts the nodes after a reboot.
+  restart: unless-stopped
   stop_grace_period: 30s
   environment:
     HIGHWATER_CLUSTER: /etc/highwater/cluster.toml

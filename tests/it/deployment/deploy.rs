@@ -124,7 +124,7 @@ impl Machine {
         let root = self.root.display().to_string();
         let line = line.replace("/etc/highwater", &root).replace("%S", &root);
         let line = line.replace("%L", &format!("{root}/log"));
-        let line = line.replace("%d", &format!("{root}/credentials"));
+        let line = line.replace("${CREDENTIALS_DIRECTORY}", &format!("{root}/credentials"));
         let mut command = wrapped_command(wrapper, line.split_whitespace().skip(1));
         for variable in unit_values("Environment") {
             command.envs(variable.split_once('='));

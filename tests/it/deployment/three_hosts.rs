@@ -50,6 +50,16 @@ const BOOT: &str = r#"
     exec setpriv --pdeathsig KILL nsenter "--net=/run/netns/host$1" \
         unshare --pid --kill-child --mount --uts --ipc --cgroup sh "$3" "$4""#;
 
+/// Replaces the node with a process that does not handle SIGHUP, and reloads the service.
+const RELOAD_WITHOUT_HANDLER: &str = r"
+    mkdir /etc/systemd/system/highwater.service.d
+    printf '[Service]\nType=exec\nWatchdogSec=0\nExecStart=\nExecStart=/bin/sleep infinity\n' \
+        >/etc/systemd/system/highwater.service.d/test.conf
+    systemctl daemon-reload
+    systemctl restart highwater
+    systemctl reload highwater 2>/dev/null || echo rejected
+    systemctl is-active highwater";
+
 /// Returns a command that runs a script outside the machines. Further arguments go to the script.
 fn script(text: &str) -> Command {
     let mut shell = Command::new("sh");
@@ -169,6 +179,8 @@ fn page_leads_to_a_lease_over_tls_in_8_commands() {
         follow(&workstation, example);
     }
 
+    run(&mut workstation.shell("ssh root@10.0.0.1 systemctl reload highwater"));
+
     // Each node serves TLS with its own certificate, and requires a token.
     let statuses = run(&mut workstation.shell(
         "for h in 10.0.0.{1,2,3}; do
@@ -177,4 +189,10 @@ fn page_leads_to_a_lease_over_tls_in_8_commands() {
         done",
     ));
     assert_eq!(statuses, "401 401 401 ");
+
+    // A process that does not handle SIGHUP, like release 0.1.0, survives a reload.
+    let state = run(&mut workstation.shell(&format!(
+        "ssh root@10.0.0.1 sh -eu <<'END'\n{RELOAD_WITHOUT_HANDLER}\nEND"
+    )));
+    assert_eq!(state, "rejected\nactive\n");
 }
