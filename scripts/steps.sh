@@ -9,7 +9,7 @@ exec </dev/null # No step may wait for input.
 
 # Tools that the machine lacks are installed in the checkout.
 TOOLS=$PWD/target/tools
-PATH=$PATH:$TOOLS/bin:$TOOLS/cargo-nextest/bin:$TOOLS/cargo-deny/bin:$TOOLS/helm/bin
+PATH=$PATH:$TOOLS/bin:$TOOLS/cargo-nextest/bin:$TOOLS/cargo-deny/bin:$TOOLS/kubernetes/bin
 
 STEP="starting"
 PASSED=()
@@ -52,6 +52,7 @@ install_test_packages() {
     install_chaos_packages
     local wanted=()
     command -v strace >/dev/null || wanted+=(strace)
+    command -v openssl >/dev/null || wanted+=(openssl)
     command -v curl >/dev/null || wanted+=(curl)
     command -v git >/dev/null || wanted+=(git)
     { command -v unshare && command -v setpriv; } >/dev/null || wanted+=(util-linux)
@@ -167,15 +168,19 @@ install_deny() {
     install_cargo_tool deny 0.19
 }
 
-# Debian has no package for helm.
-install_helm() {
-    if command -v helm >/dev/null; then
-        return
-    elif ! command -v micromamba >/dev/null; then
-        echo "helm is missing: install it from https://helm.sh, or install micromamba and run this again" >&2
-        return 1
-    fi
-    micromamba create --yes --quiet --prefix "$TOOLS/helm" --channel conda-forge kubernetes-helm
+# Installs helm and a Kubernetes control plane, for which Debian has no packages.
+install_kubernetes() {
+    local program
+    for program in helm etcd kubectl kube-apiserver kube-controller-manager; do
+        if command -v "$program" >/dev/null; then
+            continue
+        elif ! command -v micromamba >/dev/null; then
+            echo "$program is missing: install it, or install micromamba and run this again" >&2
+            return 1
+        fi
+        micromamba create --yes --quiet --prefix "$TOOLS/kubernetes" --channel conda-forge \
+            kubernetes-helm etcd kubernetes-client kubernetes-server
+    done
 }
 
 # The virtual environment with the Python linters, build tools, and the frameworks and servers that

@@ -23,7 +23,8 @@ tls:
   existingSecret: ""
   # A cert-manager issuer that provides ca.crt, for example {name: my-ca, kind: ClusterIssuer}.
   issuerRef: {}
-  # More host names for the certificate. A generated certificate gets them only when it is created.
+  # More host names or IP addresses for the certificate. A generated certificate gets them only when
+  # it is created.
   extraNames: []
 
 # Kubernetes does not allow changes to these values after the installation.
@@ -60,6 +61,11 @@ nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 podAnnotations: {}
+# More labels for the pods of the nodes and the Jobs.
+podLabels: {}
+
+# The user and group id of all pods. With 0, the chart sets no id, as OpenShift requires.
+userId: 7101
 
 # Requires the Prometheus Operator.
 serviceMonitor:

@@ -4,7 +4,8 @@ use std::process::{Command, Output};
 
 use serde_json::{Value, json};
 
-const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster/deploy/helm/highwater");
+pub(super) const CHART: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/cluster/deploy/helm/highwater");
 const BACKUP: &str = "backup.enabled=true,backup.claimName=backups";
 
 /// Runs a helm command on the chart. Each of `values` is an argument for `--set`.
@@ -83,6 +84,9 @@ fn each_option_passes_lint_and_reaches_its_manifest() {
         ("tls.existingSecret=a", pod("volumes/0/secret/secretName"), json!("a")),
         ("tls.issuerRef.name=a", at("Certificate", "/spec/secretName"), json!("ids-tls")),
         ("tls.issuerRef.name=a,tls.extraNames={a.test}", at("Certificate", "/spec/dnsNames/6"), json!("a.test")),
+        ("tls.issuerRef.name=a,tls.extraNames={::1,10.0.0.1}", at("Certificate", "/spec/ipAddresses"), json!(["::1", "10.0.0.1"])),
+        ("userId=1000650000", job("securityContext/runAsUser"), json!(1_000_650_000)),
+        ("podLabels.a=b", at("Job", "/spec/template/metadata/labels/a"), json!("b")),
         ("storage.size=5Gi", claim("resources/requests/storage"), json!("5Gi")),
         ("storage.className=a", claim("storageClassName"), json!("a")),
         ("drainDelaySeconds=60", pod("terminationGracePeriodSeconds"), json!(90)),

@@ -10,6 +10,13 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/component: node
 {{- end }}
 
+{{/* The user's labels for all pods. They cannot replace the labels that selectors use. */}}
+{{- define "highwater.podLabels" -}}
+{{- range $name, $value := omit (.Values.podLabels | default dict) "app.kubernetes.io/name" "app.kubernetes.io/instance" "app.kubernetes.io/component" }}
+{{ quote $name }}: {{ quote $value }}
+{{- end }}
+{{- end }}
+
 {{- define "highwater.serviceHost" -}}
 {{ .Release.Name }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
@@ -36,14 +43,18 @@ app.kubernetes.io/component: node
 
 {{/* The pod settings that nodes and Jobs share. */}}
 {{- define "highwater.pod" -}}
+{{- /* An upgrade with --reuse-values from an older chart has no userId. */ -}}
+{{- $user := ternary .Values.userId 7101 (hasKey .Values "userId") -}}
 automountServiceAccountToken: false
 # Service links would add variables such as HIGHWATER_PORT.
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
-  runAsUser: 7101
-  runAsGroup: 7101
-  fsGroup: 7101
+  {{- with $user }}
+  runAsUser: {{ int64 . }}
+  runAsGroup: {{ int64 . }}
+  fsGroup: {{ int64 . }}
+  {{- end }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile:
     type: RuntimeDefault

@@ -19,6 +19,7 @@ spec:
           labels:
             {{- include "highwater.labels" . | nindent 12 }}
             app.kubernetes.io/component: backup
+            {{- include "highwater.podLabels" . | indent 12 }}
         spec:
           {{- include "highwater.pod" . | nindent 10 }}
           restartPolicy: Never

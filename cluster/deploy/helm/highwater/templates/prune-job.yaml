@@ -23,6 +23,7 @@ spec:
       labels:
         {{- include "highwater.labels" . | nindent 8 }}
         app.kubernetes.io/component: prune
+        {{- include "highwater.podLabels" . | indent 8 }}
     spec:
       {{- include "highwater.pod" . | nindent 6 }}
       restartPolicy: Never

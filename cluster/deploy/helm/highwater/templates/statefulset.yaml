@@ -17,7 +17,6 @@ spec:
   serviceName: {{ .Release.Name }}-nodes
   # No pod is ready without a quorum, so pods must not wait for each other.
   podManagementPolicy: Parallel
-  minReadySeconds: 5
   selector:
     matchLabels:
       {{- include "highwater.nodeLabels" . | nindent 6 }}
@@ -25,6 +24,7 @@ spec:
     metadata:
       labels:
         {{- include "highwater.nodeLabels" . | nindent 8 }}
+        {{- include "highwater.podLabels" . | indent 8 }}
       {{- with .Values.podAnnotations }}
       annotations: {{ toJson . }}
       {{- end }}
@@ -86,6 +86,8 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 2
+            # This paces a rolling update. Kubernetes can ignore minReadySeconds under Parallel.
+            successThreshold: 3
           {{- end }}
           ports:
             - name: https

@@ -1,7 +1,15 @@
 {{- $secret := include "highwater.tlsSecret" . }}
 {{- $service := printf "%s.%s" .Release.Name .Release.Namespace }}
 {{- $names := list .Release.Name $service (printf "%s.svc" $service) (include "highwater.serviceHost" .) }}
-{{- $names = concat $names (list (printf "*.%s" (include "highwater.podDomain" .)) "localhost") .Values.tls.extraNames }}
+{{- $names = concat $names (list (printf "*.%s" (include "highwater.podDomain" .)) "localhost") }}
+{{- $addresses := list }}
+{{- range .Values.tls.extraNames }}
+{{- if regexMatch "^[0-9.]+$|:" . }}
+{{- $addresses = append $addresses . }}
+{{- else }}
+{{- $names = append $names . }}
+{{- end }}
+{{- end }}
 {{- if and .Values.tls.existingSecret .Values.tls.issuerRef }}
 {{- fail "set only one of tls.existingSecret and tls.issuerRef" }}
 {{- else if .Values.tls.issuerRef }}
@@ -15,6 +23,9 @@ spec:
   secretName: {{ $secret }}
   issuerRef: {{ toJson .Values.tls.issuerRef }}
   dnsNames: {{ toJson $names }}
+  {{- with $addresses }}
+  ipAddresses: {{ toJson . }}
+  {{- end }}
 {{- else if not .Values.tls.existingSecret }}
 apiVersion: v1
 kind: Secret
@@ -22,13 +33,19 @@ metadata:
   name: {{ $secret }}
   labels:
     {{- include "highwater.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/resource-policy: keep
 type: kubernetes.io/tls
-{{- /* An upgrade keeps the certificate, because clients trust its CA. */}}
-{{- with (lookup "v1" "Secret" .Release.Namespace $secret).data }}
+{{- /* An upgrade or a reinstall keeps the certificate, because clients trust its CA. */}}
+{{- $existing := lookup "v1" "Secret" .Release.Namespace $secret }}
+{{- if dig "metadata" "annotations" "cert-manager.io/certificate-name" "" $existing }}
+{{- fail (printf "nothing would renew the certificate from cert-manager; set tls.issuerRef, or delete the Secret %s" $secret) }}
+{{- end }}
+{{- with $existing.data }}
 data: {{ toJson . }}
 {{- else }}
 {{- $ca := genCA (printf "%s CA" .Release.Name) 3650 }}
-{{- $certificate := genSignedCert .Release.Name nil $names 3650 $ca }}
+{{- $certificate := genSignedCert .Release.Name $addresses $names 3650 $ca }}
 data:
   ca.crt: {{ b64enc $ca.Cert }}
   tls.crt: {{ b64enc $certificate.Cert }}
