@@ -78,6 +78,7 @@ install_test_packages() {
         # The test starts its own sshd in a namespace. This file keeps Debian from starting one here.
         ((EUID != 0)) || install -D -m 644 /dev/null /etc/ssh/sshd_not_to_be_run
     fi
+    [[ -x /usr/sbin/logrotate ]] || wanted+=(logrotate)
     [[ -x /usr/sbin/nginx ]] || wanted+=(nginx)
     [[ -x /usr/sbin/haproxy ]] || wanted+=(haproxy)
     # Runs the alert rules and the dashboard queries.

@@ -57,21 +57,28 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     if args.file == Path::new("-") {
-        write_stdout(args, output)?;
+        reject_terminal()?;
+        write_stdout(args.source(), output)?;
     } else {
         write_file(args, output)?;
     }
     Ok(Exit::Ok)
 }
 
-fn write_stdout(args: &Args, output: &Output) -> Result<(), CliError> {
+/// Fails if standard output is a terminal.
+pub(super) fn reject_terminal() -> Result<(), CliError> {
     if io::stdout().is_terminal() {
         return Err(CliError::usage(
-            "cannot write a backup to a terminal; redirect standard output, or name a file",
+            "cannot write a backup to a terminal; redirect standard output to a file",
         ));
     }
+    Ok(())
+}
+
+/// Writes a verified backup to standard output, and its summary to standard error.
+pub(super) fn write_stdout(from: Source<'_>, output: &Output) -> Result<(), CliError> {
     let mut bytes = PipedBackup::default();
-    args.fetch(&mut bytes, |source| CliError::Output { source }, output)?;
+    from.fetch(&mut bytes, |source| CliError::Output { source }, output)?;
     let backup = bytes.decode(Path::new("received data"))?;
     // Unlike other output, a backup is useless in part, so a closed pipe is an error.
     let mut stdout = io::stdout().lock();
@@ -79,7 +86,7 @@ fn write_stdout(args: &Args, output: &Output) -> Result<(), CliError> {
         .and_then(|()| stdout.flush())
         .and_then(|()| sync_if_file(&stdout))
         .map_err(|source| CliError::Output { source })?;
-    let summary = BackupSummary::new(&args.file, &backup, bytes.0.len() as u64);
+    let summary = BackupSummary::new(Path::new("-"), &backup, bytes.0.len() as u64);
     match output.format() {
         Format::Text => output.note(summary.text("standard output")),
         Format::Json => output.note(serde_json::json!(summary)),
@@ -115,7 +122,7 @@ fn write_file(args: &Args, output: &Output) -> Result<(), CliError> {
         .prefix(".highwater-backup-")
         .tempfile_in(directory)
         .map_err(failed)?;
-    args.fetch(&mut temporary, failed, output)?;
+    args.source().fetch(&mut temporary, failed, output)?;
     temporary.as_file().sync_all().map_err(failed)?;
     let backup = Backup::read(temporary.reopen().map_err(failed)?, file)?;
     let bytes = temporary.as_file().metadata().map_err(failed)?.len();
@@ -137,18 +144,33 @@ fn write_file(args: &Args, output: &Output) -> Result<(), CliError> {
 }
 
 impl Args {
+    fn source(&self) -> Source<'_> {
+        let directory = self.from_dir.as_deref();
+        directory.map_or(Source::Cluster(&self.connect), Source::Directory)
+    }
+}
+
+/// The origin of a backup.
+#[derive(Clone, Copy)]
+pub(super) enum Source<'a> {
+    Cluster(&'a Connect),
+    Directory(&'a Path),
+}
+
+impl Source<'_> {
     /// Writes an unverified backup to `target`. `failed` describes an error of that writer.
     fn fetch(
-        &self,
+        self,
         target: &mut impl Write,
         failed: impl Fn(io::Error) -> CliError,
         output: &Output,
     ) -> Result<(), CliError> {
-        if let Some(directory) = &self.from_dir {
-            let written = salvage(directory)?.write(BufWriter::new(target));
-            return written.map_err(failed);
-        }
-        let client = self.connect.client()?;
+        let client = match self {
+            Self::Cluster(connect) => connect.client()?,
+            Self::Directory(path) => {
+                return salvage(path)?.write(BufWriter::new(target)).map_err(failed);
+            }
+        };
         let downloaded = block_on(download(&client, target, failed, output));
         output.progress("");
         downloaded?

@@ -30,6 +30,7 @@ mod next;
 mod openapi;
 mod output;
 mod prepare;
+mod reset;
 mod restore;
 mod screen;
 mod sequence;
@@ -134,6 +135,8 @@ enum CliCommand {
     Inspect(inspect::Args),
     /// Back up a running cluster or a stopped node's data directory
     Backup(backup::Args),
+    /// Set a stopped node's data aside, to replace the node or restore in place
+    Reset(reset::Args),
     /// Restore a backup as the first node of a new cluster
     Restore(restore::Args),
     /// Check recorded histories for duplicate, out-of-order or lost ids
@@ -175,7 +178,7 @@ pub fn main() -> ExitCode {
         Format::Text
     };
     let error_style = match line.name() {
-        "serve" | "config" | "init" | "inspect" | "restore" => ErrorStyle::SingleLine,
+        "serve" | "config" | "init" | "inspect" | "reset" | "restore" => ErrorStyle::SingleLine,
         _ => ErrorStyle::MultiLine,
     };
     let output = Output::new(format, error_style);
@@ -244,6 +247,7 @@ fn run(invocation: Invocation, output: &Output) -> Result<Exit, CliError> {
         CliCommand::Bench(args) => bench::run(&args, output),
         CliCommand::Inspect(args) => inspect::run(&args, output),
         CliCommand::Backup(args) => backup::run(&args, output),
+        CliCommand::Reset(args) => reset::run(&args, output),
         CliCommand::Restore(args) => restore::run(args, output),
         CliCommand::Verify(args) => verify::run(&args, output),
         CliCommand::Cert(args) => cert::run(&args, output),

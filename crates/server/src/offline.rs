@@ -4,5 +4,6 @@
 pub use crate::frontend::http::OPENAPI;
 pub use crate::store::{
     Backup, BackupError, EntryView, InitError, InspectError, Inspection, MarkGrowth, RaisePolicy,
-    RestoreError, RestoreSummary, Verdict, VoteView, init, inspect, restore, salvage,
+    RestoreError, RestoreSummary, Verdict, VoteView, init, inspect, reset, restore, salvage,
+    was_reset,
 };

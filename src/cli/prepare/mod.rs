@@ -207,6 +207,7 @@ data_dir = "/var/lib/highwater"
 # A lost or unmounted volume must not become a new cluster.
 require_init = true
 
+ca_cert = "/{CONFIG_DIR}/ca.crt"
 tls_cert = "/{CONFIG_DIR}/tls.crt"
 tls_key = "/{CONFIG_DIR}/tls.key"
 admin_token_file = "/{CONFIG_DIR}/admin.token"

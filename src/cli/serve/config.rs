@@ -8,6 +8,7 @@ use highwater_server::config::{
     Config, ConfigError, Exposure, FreeSpaceThreshold, JoinConfig, PEER_LISTEN_DEFAULT,
     SnapshotInterval, Threads, Timing,
 };
+use highwater_server::offline::was_reset;
 use highwater_server::table::FeatureLevel;
 use highwater_server::types::{Address, AddressError};
 
@@ -21,31 +22,11 @@ const DATA_DIR_DEFAULT: &str = "./highwater-data";
 /// Validates the options and returns the configuration. Creates no file.
 pub(super) fn build(options: Options) -> Result<Config, CliError> {
     let mut config = base(&options)?;
-    if !options.join.is_empty() {
-        if let ClusterMode::Formation { .. } = config.mode {
-            return Err(CliError::usage(
-                "--join and --cluster cannot be combined; use --cluster to form a new cluster, \
-                 or --join to add a node to a running one",
-            ));
-        }
-        // Validate the URLs and CA certificates now, before the node creates any file.
-        let nodes = Client::builder().nodes(&options.join);
-        let ca_file = options.security.ca_cert.clone();
-        match &ca_file {
-            Some(file) => nodes.ca_certificate(file).build()?,
-            None => nodes.build()?,
-        };
-        let urls = options.join;
-        config.mode = ClusterMode::Join(JoinConfig {
-            urls,
-            ca_file,
-            is_automatic: options.auto_join,
-        });
-    } else if options.auto_join {
-        return Err(CliError::usage(
-            "--auto-join requires --join, the URLs of the cluster's first nodes",
-        ));
-    }
+    let join = JoinConfig {
+        urls: options.join,
+        ca_file: options.security.ca_cert.clone(),
+        is_automatic: options.auto_join,
+    };
     config.bootstrap = BootstrapGuard {
         cluster_id: options.cluster_id,
         require_init: options.require_init,
@@ -57,12 +38,7 @@ pub(super) fn build(options: Options) -> Result<Config, CliError> {
     options.protocols.apply(&mut config.protocols);
     config.check_distinct_addresses()?;
     config.set_advertised(options.advertise, options.peer_advertise)?;
-    if options.auto_join && config.derives_peer_address() {
-        return Err(CliError::usage(
-            "--auto-join with a wildcard --peer-listen requires --peer-advertise, because a node \
-             that takes over another node's IP address would replace that node",
-        ));
-    }
+    set_join(&mut config, join)?;
     config.drain_delay = options.drain_delay;
     if options.insecure {
         config.exposure = Exposure::Insecure;
@@ -91,6 +67,49 @@ pub(super) fn build(options: Options) -> Result<Config, CliError> {
     config.level_max = FeatureLevel::supported(level).ok_or(ConfigError::FeatureLevel { level })?;
     config.set_quotas(options.quota)?;
     Ok(config)
+}
+
+/// Applies `--join` and `--auto-join`. A node whose directory was reset joins automatically, by default
+/// through the nodes in its cluster file.
+fn set_join(config: &mut Config, mut given: JoinConfig) -> Result<(), CliError> {
+    if !given.urls.is_empty() {
+        // Validate the URLs and CA certificates now, before the node creates any file.
+        let nodes = Client::builder().nodes(&given.urls);
+        match &given.ca_file {
+            Some(file) => nodes.ca_certificate(file).build()?,
+            None => nodes.build()?,
+        };
+    } else if given.is_automatic {
+        return Err(CliError::usage(
+            "--auto-join requires --join, the URLs of the cluster's first nodes",
+        ));
+    }
+    if given.is_automatic && config.derives_peer_address() {
+        return Err(CliError::usage(
+            "--auto-join with a wildcard --peer-listen requires --peer-advertise, because a node \
+             that takes over another node's IP address would replace that node",
+        ));
+    }
+    let was_reset = was_reset(&config.data_dir);
+    given.is_automatic |= was_reset && !config.derives_peer_address();
+    match &mut config.mode {
+        ClusterMode::Formation { members, join, .. } => {
+            if given.urls.is_empty() {
+                let scheme = config.security.api.as_ref().map_or("http", |_| "https");
+                let urls = members.values().map(|it| format!("{scheme}://{}", it.api));
+                given.urls = urls.collect();
+            } else if !was_reset {
+                return Err(CliError::usage(
+                    "--join and --cluster cannot be combined; use --cluster to form a new cluster, \
+                     or run highwater reset to replace this node in a running one",
+                ));
+            }
+            *join = given;
+        }
+        mode if !given.urls.is_empty() => *mode = ClusterMode::Join(given),
+        _ => {}
+    }
+    Ok(())
 }
 
 fn auto_create(rules: Vec<AutoCreateRule>) -> Result<AutoCreate, CliError> {

@@ -28,7 +28,7 @@ pub(super) struct SecurityFiles {
     #[arg(long, value_name = "FILE", env = "HIGHWATER_PEER_TLS_CA", help_heading = SECURITY)]
     peer_tls_ca: Option<PathBuf>,
     #[arg(long, value_name = "FILE", env = "HIGHWATER_CA_CERT", help_heading = SECURITY,
-        help = "CA certificates for verifying the https:// nodes in --join \
+        help = "CA certificates for verifying the https:// nodes in --join or the cluster file \
             [default: system trust store]")]
     pub(super) ca_cert: Option<PathBuf>,
 }

@@ -2,10 +2,12 @@
 
 mod compose;
 mod deploy;
+mod hosts;
 mod kubernetes;
 mod machine;
 mod package;
 mod proxies;
+mod runbooks;
 mod scripts;
 mod signals;
 mod three_hosts;

@@ -13,8 +13,6 @@ use crate::support::node::{Node, lease_photos, os_args, serve_args, wait_until_r
 /// A documented command and its output.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Example {
-    /// The heading of the enclosing section.
-    section: String,
     pub(crate) command: String,
     /// `None` for a command in an `sh` block, which shows no output.
     pub(crate) output: Option<String>,
@@ -24,7 +22,6 @@ pub(crate) struct Example {
 /// a command.
 pub(crate) fn examples(page: &str) -> Vec<Example> {
     let mut found: Vec<Example> = Vec::new();
-    let mut section = "";
     let mut block = None;
     let mut indentation = 0;
     for whole in page.lines() {
@@ -39,7 +36,6 @@ pub(crate) fn examples(page: &str) -> Vec<Example> {
                 let command = line.strip_prefix("$ ").filter(|_| kind == "console");
                 match (command.or((kind == "sh").then_some(line)), found.last_mut()) {
                     (Some(command), _) => found.push(Example {
-                        section: section.to_owned(),
                         command: command.to_owned(),
                         output: (kind == "console").then(String::new),
                     }),
@@ -63,7 +59,7 @@ pub(crate) fn examples(page: &str) -> Vec<Example> {
                     (None, _) => panic!("output without a command: {line}"),
                 }
             }
-            (None, line) => section = line.strip_prefix("## ").unwrap_or(section),
+            (None, _) => {}
         }
     }
     found
@@ -225,20 +221,19 @@ async fn restore_page_examples_print_documented_output() {
     let mut cluster = three_nodes(path).await;
     lease_photos(&cluster.urls()).await;
     let mut url = cluster.urls().remove(0);
-    // Link the data directory to the path that the page uses.
-    std::fs::create_dir(path.join("data")).unwrap();
-    std::os::unix::fs::symlink(cluster.data_dir(1).unwrap(), path.join("data/1")).unwrap();
+    assert_prints(
+        path,
+        &url,
+        "highwater backup photos.backup",
+        "photos.backup: …",
+    );
+    cluster.kill(&[1, 2, 3]).await.unwrap();
+    // The deployment test runs the earlier sections.
+    let page = include_str!("../../../docs/backup-and-restore.md");
+    let (_, page) = page.split_once("## Choose the advance").unwrap();
     let mut served = None;
 
-    for example in examples(include_str!("../../../docs/backup-and-restore.md")) {
-        let Example {
-            section,
-            command,
-            output,
-        } = &example;
-        if section == "Restore" && cluster.pid(1).is_some() {
-            cluster.kill(&[1, 2, 3]).await.unwrap();
-        }
+    for Example { command, output } in &examples(page) {
         match output {
             Some(output) => assert_prints(path, &url, command, output),
             None => {

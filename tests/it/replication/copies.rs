@@ -142,6 +142,35 @@ impl Site {
         row.split_whitespace().nth(1).unwrap().parse().unwrap()
     }
 
+    /// Resets these nodes, and restores their backups on the first one without an advance.
+    async fn restore_in_place(&self, ids: &[u64]) {
+        let mut backups = Vec::new();
+        for id in ids {
+            let reset = self.run(&["reset", "--backup"], *id).await;
+            assert!(reset.status.success(), "{reset:?}");
+            backups.extend(reset.stdout);
+        }
+        let file = self.path("all.backup");
+        fs::write(&file, backups).unwrap();
+        let [api, peer] = self.addresses(ids[0]);
+        let restore = [
+            "restore",
+            file.to_str().unwrap(),
+            "--no-advance",
+            "--old-cluster-is-stopped",
+        ];
+        let restore = [restore, ["--listen", &api, "--peer-listen", &peer]].concat();
+        let restored = self.run(&restore, ids[0]).await;
+        assert!(restored.status.success(), "{restored:?}");
+    }
+
+    /// Runs a subcommand on a node's data directory.
+    async fn run(&self, arguments: &[&str], id: u64) -> std::process::Output {
+        let mut command = highwater_command(arguments);
+        command.arg("--data-dir").arg(self.path(id));
+        run_to_exit(command).await
+    }
+
     /// Asserts that every node serves, and is on record at this site's address.
     async fn assert_serves_above(&self, last: u64) {
         for id in ALL {
@@ -179,6 +208,50 @@ async fn assert_halts_after_a_second_history(leases: u64) {
     assert_eq!(site.stored_mark(3).await, last);
     let log = site.spawn(1, &[]).wait_until_failed().await;
     assert!(log.contains("records a history conflict"), "{log}");
+
+    site.restore_in_place(&[2, 1, 3]).await;
+    site.start(&ALL).await;
+    for id in ALL {
+        wait_for_readyz(&site.url(id), 200, "ok\n").await;
+        assert_eq!(site.lease(id, 1).await.first(), last + id);
+    }
+}
+
+#[tokio::test]
+async fn nodes_that_missed_the_reset_exit_instead_of_reviving_the_old_cluster() {
+    let (mut site, _, last) = Site::with_older_copy().await;
+    site.restore_in_place(&[1]).await;
+    site.start(&[1]).await;
+
+    for mut node in [2, 3].map(|id| site.spawn(id, &[])) {
+        let log = node.wait_until_failed().await;
+        assert!(log.contains("belong to the restored cluster"), "{log}");
+    }
+
+    assert_eq!(site.lease(1, 1).await.first(), last + 1);
+}
+
+#[tokio::test]
+async fn reset_needs_a_stopped_node_and_never_leads_to_an_empty_cluster() {
+    let mut site = Site::new();
+    site.start(&ALL).await;
+    assert_eq!(site.run(&["reset"], 1).await.status.code(), Some(1));
+    site.lease(1, 1).await;
+    site.stop(&ALL).await;
+
+    assert!(site.run(&["reset"], 1).await.status.success());
+
+    let serve = ["serve", "--listen=127.0.0.1:0", "--peer-listen=127.0.0.1:0"];
+    for arguments in [&["init"][..], &serve] {
+        let error = String::from_utf8(site.run(arguments, 1).await.stderr).unwrap();
+        assert!(error.contains("cannot start a new cluster"), "{error}");
+    }
+    fs::rename(site.path("1/reset/1"), site.path("old")).unwrap();
+    let arguments = member_args(&site.path("cluster.toml"), 1, &site.path("old"));
+    let log = Node::start(&site.path("old.log"), arguments)
+        .wait_until_failed()
+        .await;
+    assert!(log.contains("no node can start from it"), "{log}");
 }
 
 #[tokio::test]

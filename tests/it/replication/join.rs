@@ -174,7 +174,7 @@ async fn old_member_exits_when_join_names_the_restored_cluster() {
         .await;
 
     let expected = format!(
-        "this data directory belongs to cluster {old}, but the --join nodes belong to the restored cluster {new}"
+        "this data directory belongs to cluster {old}, but other nodes belong to the restored cluster {new}"
     );
     assert!(error.contains(&expected), "{error}");
 }

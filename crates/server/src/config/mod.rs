@@ -116,13 +116,16 @@ pub enum ClusterMode {
         node: NodeId,
         /// All initial members, including this node.
         members: BTreeMap<NodeId, MemberConfig>,
+        /// The APIs of those members. If it is automatic, the directory was reset, and the node joins
+        /// their cluster instead of forming one.
+        join: JoinConfig,
     },
     /// The node joins an existing cluster.
     Join(JoinConfig),
 }
 
 /// The cluster that a new node contacts to get its id.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct JoinConfig {
     /// The API URLs of some of the cluster's nodes.
     pub urls: Vec<String>,
@@ -136,7 +139,7 @@ pub struct JoinConfig {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberConfig {
     /// The address for clients.
-    pub(crate) api: Address,
+    pub api: Address,
     /// The address for peers.
     pub(crate) peer: Address,
     /// The addresses of the optional protocols.
@@ -177,12 +180,18 @@ impl Config {
         }
     }
 
-    /// Returns the nodes to join through, if the node runs with `--auto-join`.
-    pub(crate) fn auto_join(&self) -> Option<&JoinConfig> {
+    /// Returns the nodes to join through, unless the node would form a cluster.
+    pub(crate) fn join(&self) -> Option<&JoinConfig> {
         match &self.mode {
-            ClusterMode::Join(join_config) if join_config.is_automatic => Some(join_config),
-            _ => None,
+            ClusterMode::Standalone => None,
+            ClusterMode::Formation { join, .. } => join.is_automatic.then_some(join),
+            ClusterMode::Join(join) => Some(join),
         }
+    }
+
+    /// Returns the nodes to join through, if the node manages its own membership.
+    pub(crate) fn auto_join(&self) -> Option<&JoinConfig> {
+        self.join().filter(|join| join.is_automatic)
     }
 
     /// Sets the quota rules. Fails if there are too many.
@@ -215,6 +224,7 @@ impl Config {
             mode: ClusterMode::Formation {
                 node,
                 members: file.members.clone(),
+                join: JoinConfig::default(),
             },
             api_advertise: Some(own.api.clone()),
             peer_advertise: Some(own.peer.clone()),

@@ -65,7 +65,7 @@ use std::sync::Arc;
 
 use openraft::Raft;
 
-pub(crate) use bootstrap::cluster_id_check::cluster_mismatch;
+pub(crate) use bootstrap::cluster_id_check::{ListedNodes, cluster_mismatch};
 pub(crate) use bootstrap::initial_members::{InitialMembers, MemberAddresses};
 pub(crate) use bootstrap::{
     FormationError, form, initialize, member_count, warn_about_non_members,

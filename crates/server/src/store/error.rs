@@ -104,6 +104,24 @@ pub enum StoreError {
         /// The file that records the conflict.
         path: PathBuf,
     },
+    /// `highwater reset` has set this data aside, or was interrupted.
+    #[error(
+        "{path} contains data that highwater reset has set aside, and no node can start from it; \
+         if the reset was interrupted, run it again"
+    )]
+    SetAside {
+        /// The data directory.
+        path: PathBuf,
+    },
+    /// A directory that was reset is about to start an empty cluster.
+    #[error(
+        "{path} was reset, so it cannot start a new cluster, which would grant the same ids \
+         again; restore a backup into it, or start the node with --cluster or --join"
+    )]
+    WasReset {
+        /// The data directory.
+        path: PathBuf,
+    },
     /// The store was opened before the node formed or joined a cluster.
     #[error("{path} does not belong to a cluster yet; form or join a cluster first")]
     NotInCluster {

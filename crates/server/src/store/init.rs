@@ -31,7 +31,7 @@ pub enum InitError {
 /// Allows the directory to start one new cluster. The permission is stored in the directory, so it
 /// is lost with it.
 ///
-/// Fails if the directory already belongs to a cluster or cannot be used.
+/// Fails if the directory already belongs to a cluster, was reset or cannot be used.
 pub fn init(path: &Path) -> Result<(), InitError> {
     let dir = DataDir::open(path)?;
     recovery::check_no_orphan(&dir)?;
@@ -40,6 +40,9 @@ pub fn init(path: &Path) -> Result<(), InitError> {
             path: path.to_path_buf(),
             cluster: record.cluster,
         });
+    }
+    if super::was_reset(path) {
+        return Err(StoreError::WasReset { path: path.into() }.into());
     }
     Ok(dir.set_bootstrap_state(Some(BootstrapState::Allowed))?)
 }

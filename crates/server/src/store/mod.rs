@@ -54,6 +54,7 @@ pub(crate) use db::memory::MemoryDisk;
 pub(crate) use directory_watch::{DirectoryLost, DirectoryWatch};
 pub(crate) use disk::bootstrap_state::{BootstrapState, ForeignDial};
 pub(crate) use disk::identity::{DataDir, FormationRecord, Identity, StoreState};
+pub use disk::reset::{reset, was_reset};
 pub(crate) use disk::space::DiskSpace;
 pub(crate) use error::{CONFLICT_ADVICE, RECOVERY_ADVICE, StoreError};
 pub(crate) use failure::{FailureReceiver, StoreFailure};

@@ -1,15 +1,13 @@
 //! Takes a release through the procedures of docs/kubernetes.md, while workers lease ids.
 
 use std::fs::{self, File};
-use std::path::Path;
 use std::process::Output;
 
 use rand::seq::SliceRandom as _;
-use serde_json::Value;
 use tokio::process::Command;
 
-use super::pod::shell;
 use super::release::Release;
+use crate::deployment::runbooks::finish_with_gaps;
 use crate::support::namespaces::enter;
 use crate::support::node::run_to_exit;
 use crate::support::recorded_load::RecordedLoad;
@@ -55,21 +53,12 @@ async fn no_id_repeats_from_first_start_to_restore() {
     scale(&mut release, &load, &first).await;
     replace_volumes(&mut release, &load).await;
     back_up(&mut release).await;
-    let backup = guard.path().join("last.backup");
-    lose_cluster(&mut release, &load, &backup).await;
+    lose_and_restore(&mut release, &load, &[0, 1], Vec::new()).await;
+    let backup = succeed(exec(&release, 0, "backup -")).await;
+    load.wait_until_granted(20).await;
+    lose_and_restore(&mut release, &load, &[0, 1, 2], backup).await;
 
-    load.stop_workers().await;
-    let history = load.run.path.clone();
-    load.finish(None).await;
-    let history = fs::read_to_string(history).unwrap();
-    let lines = history
-        .lines()
-        .map(|line| serde_json::from_str::<Value>(line).unwrap());
-    let highest = lines
-        .filter_map(|line| line["last"].as_u64())
-        .max()
-        .unwrap();
-    assert!(highest < restore(&mut release, &backup).await);
+    finish_with_gaps(load).await;
 }
 
 /// Waits until the cluster is healthy and grants ids. Returns the pods' node ids.
@@ -168,38 +157,33 @@ async fn assert_waiting(release: &Release, empty: &[u64]) {
     }
 }
 
-/// Loses a majority of the volumes, saves the last one's data in `backup`, and then loses all.
-async fn lose_cluster(release: &mut Release, load: &RecordedLoad, backup: &Path) {
-    eprintln!("lose a majority of the volumes");
-    release.lose_volumes(&[0, 1]).await;
-    assert_waiting(release, &[0, 1]).await;
-    let granted = load.granted();
+/// Loses volumes, and restores from the remaining ones and `backups` with the page's commands.
+async fn lose_and_restore(
+    release: &mut Release,
+    load: &RecordedLoad,
+    lost: &[u64],
+    mut backups: Vec<u8>,
+) {
+    eprintln!("lose volumes {lost:?}");
+    release.lose_volumes(lost).await;
+    assert_waiting(release, lost).await;
+    load.stop_workers().await;
+    let reset = "reset --data-dir /data --backup";
+    let restore = "restore - --data-dir /data --advance-suggested --old-cluster-is-stopped";
+    let page = include_str!("../../../../docs/kubernetes.md");
+    assert!(page.contains(reset) && page.contains(restore));
 
     release.recreate_pods("maintenance=true").await;
-    succeed(exec(release, 2, "inspect /data")).await;
-    let bytes = succeed(exec(release, 2, "backup - --from-dir /data")).await;
-    fs::write(backup, bytes).unwrap();
-
-    eprintln!("lose all volumes");
-    shell(&release.machine.directory, "rm -r claims/data-ids-[34]");
-    release.lose_volumes(&[0, 1, 2]).await;
-    release.recreate_pods("maintenance=false").await;
-    assert_waiting(release, &[0, 1, 2]).await;
-    assert_eq!(load.granted(), granted);
-}
-
-/// Restores a backup, and returns the first id that the new cluster grants.
-async fn restore(release: &mut Release, backup: &Path) -> u64 {
-    eprintln!("restore");
-    release.recreate_pods("maintenance=true").await;
-    release.lose_volumes(&[0, 1, 2]).await;
-    let arguments = "restore - --data-dir /data --advance-suggested --old-cluster-is-stopped";
-    let mut restore = exec(release, 0, arguments);
-    restore.stdin(File::open(backup).unwrap());
+    for ordinal in 0..3 {
+        backups.extend(succeed(exec(release, ordinal, reset)).await);
+    }
+    let file = release.machine.directory.join("all.backup");
+    fs::write(&file, backups).unwrap();
+    let mut restore = exec(release, 0, restore);
+    restore.stdin(File::open(file).unwrap());
     succeed(restore).await;
     release.recreate_pods("maintenance=false").await;
 
-    release.wait_until_healthy().await;
-    let id = succeed(exec(release, 1, "next photos")).await;
-    String::from_utf8(id).unwrap().trim().parse().unwrap()
+    load.add(format!("after-{}", lost.len()), 1, &release.urls());
+    wait_for_grants(release, load).await;
 }

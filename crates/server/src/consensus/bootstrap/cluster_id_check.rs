@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use super::initial_members::InitialMembers;
-use super::{FormationError, Replies, probe_all};
+use super::{FormationError, ProbeError, Replies, probe_all, probe_each};
 use crate::store::FormationRecord;
 use crate::types::Incarnation;
 
@@ -30,6 +30,39 @@ pub(super) enum ClusterIdCheck {
     Unknown,
     /// The file lists another cluster's nodes, so this node must not run.
     Mismatch(FormationError),
+}
+
+/// Which nodes run at the other addresses in the cluster file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ListedNodes {
+    /// Each is the listed node of this cluster.
+    Unchanged,
+    /// Some did not reply, or have no cluster yet.
+    Unknown,
+    /// At least one has another id or belongs to another cluster.
+    Changed,
+}
+
+impl ListedNodes {
+    /// Runs one round of probes.
+    pub(crate) async fn probe(initial: &InitialMembers, record: &FormationRecord) -> Self {
+        let Some(own) = record.members.get(&record.node) else {
+            return Self::Unknown;
+        };
+        let results = probe_each(initial, own.incarnation, TIMEOUT).await;
+        let found = results
+            .into_iter()
+            .map(|result| match result.map(|(_, reply)| reply.record) {
+                Ok(Some(reported)) if reported.cluster == record.cluster => Self::Unchanged,
+                Ok(Some(_))
+                | Err(ProbeError::Refused {
+                    is_other_node: true,
+                    ..
+                }) => Self::Changed,
+                Ok(None) | Err(_) => Self::Unknown,
+            });
+        found.max().unwrap_or(Self::Unchanged)
+    }
 }
 
 /// Runs one round of probes, before this node takes part in Raft.

@@ -31,7 +31,7 @@ use tokio::sync::watch;
 use self::cluster_id_check::ClusterIdCheck;
 use self::initial_members::InitialMembers;
 use super::handle::RaftHandle;
-use super::peer::probe::{Probe, ProbeReply, probe};
+use super::peer::probe::{Probe, ProbeError, ProbeReply, probe};
 use crate::store::{DataDir, FormationRecord, Identity, StoreError};
 use crate::types::{ClusterId, Incarnation, Member, NodeId};
 
@@ -226,9 +226,16 @@ pub(crate) async fn warn_about_non_members(handle: &RaftHandle, initial: &Initia
     let Ok(membership) = membership.await else {
         return;
     };
-    let others = initial.members.keys().filter(|id| **id != initial.node);
-    let outsiders = others.filter(|id| membership.get_node(id).is_none());
-    let outsiders: Vec<String> = outsiders.map(ToString::to_string).collect();
+    let others = initial
+        .members
+        .iter()
+        .filter(|(id, _)| **id != initial.node);
+    // A host that was reset is a member under another id.
+    let outsiders = others.filter(|(id, listed)| {
+        let mut members = membership.nodes();
+        !members.any(|(known, member)| known == *id || member.peer == listed.peer)
+    });
+    let outsiders: Vec<String> = outsiders.map(|(id, _)| id.to_string()).collect();
     if !outsiders.is_empty() {
         let what = format!(
             "the cluster runs without these nodes because they are not members: {}; add each \
@@ -261,6 +268,15 @@ pub(super) async fn probe_all(
     incarnation: Incarnation,
     within: Duration,
 ) -> Replies {
+    let results = probe_each(initial, incarnation, within).await;
+    results.into_iter().flatten().collect()
+}
+
+async fn probe_each(
+    initial: &InitialMembers,
+    incarnation: Incarnation,
+    within: Duration,
+) -> Vec<Result<(NodeId, ProbeReply), ProbeError>> {
     let file_hash = initial.file_hash();
     let others = initial
         .members
@@ -273,14 +289,10 @@ pub(super) async fn probe_all(
             incarnation,
             file_hash,
         };
-        Some((
-            *id,
-            probe(&initial.peer_auth, &member.peer, request, within)
-                .await
-                .ok()?,
-        ))
+        let reply = probe(&initial.peer_auth, &member.peer, request, within);
+        Ok((*id, reply.await?))
     });
-    join_all(requested).await.into_iter().flatten().collect()
+    join_all(requested).await
 }
 
 /// Returns the record that the other members report, adapted for this node to adopt. Fails if the

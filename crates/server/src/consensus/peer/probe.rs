@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::handshake::{self, HandshakeError, Hello, HelloReply};
+use super::handshake::{self, HandshakeError, Hello, HelloReply, PeerRefusal};
 use crate::host::Socket;
 use crate::security::PeerAuth;
 use crate::store::FormationRecord;
@@ -56,6 +56,8 @@ pub(crate) enum ProbeError {
         /// The probed address.
         peer: Address,
         reason: String,
+        /// Whether a node with another id replied.
+        is_other_node: bool,
     },
 }
 
@@ -80,6 +82,10 @@ pub(crate) async fn probe(
     let refused = |error: HandshakeError| ProbeError::Refused {
         peer: peer.clone(),
         reason: error.to_string(),
+        is_other_node: matches!(
+            error,
+            HandshakeError::Refused(PeerRefusal::OtherNode { .. })
+        ),
     };
     match result {
         Ok((_, HelloReply::Probed(reply))) => Ok(reply),

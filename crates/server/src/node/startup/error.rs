@@ -13,8 +13,8 @@ pub enum BootstrapError {
     /// `--require-init` is set and the directory was not prepared.
     #[error(
         "{} contains no cluster data, and --require-init forbids creating a new cluster; mount or \
-         put back the data directory, or replace the node with a new one using --join; run \
-         highwater init only for the first start of a new cluster",
+         put back the data directory, or run highwater reset to replace the node; run highwater \
+         init only for the first start of a new cluster",
         path.display()
     )]
     NotInitialized {
@@ -24,7 +24,7 @@ pub enum BootstrapError {
     /// `--cluster-id` is set and the directory belongs to no cluster.
     #[error(
         "{} contains no data for cluster {pinned}, which --cluster-id requires; mount or put back \
-         the data directory, or replace the node with a new one using --join",
+         the data directory, or run highwater reset to replace the node",
         path.display()
     )]
     NoCluster {
@@ -89,10 +89,10 @@ pub enum JoinError {
         /// The cluster that responded.
         other: String,
     },
-    /// The `--join` nodes belong to a cluster that was restored after this directory's.
+    /// A `--join` or `--cluster` node belongs to a cluster that was restored after this directory's.
     #[error(
-        "this data directory belongs to cluster {own}, but the --join nodes belong to the \
-         restored cluster {other}; to join them, use an empty data directory; remove --join only \
+        "this data directory belongs to cluster {own}, but other nodes belong to the restored \
+         cluster {other}; to join them, run highwater reset; start with --cluster-id {own} only \
          if the clusters are unrelated"
     )]
     Superseded {

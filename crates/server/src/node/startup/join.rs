@@ -3,7 +3,7 @@
 //! The node requests an id from any of the `--join` nodes and retries until it gets one. The
 //! request is idempotent, because the directory's incarnation identifies the node, so a lost
 //! response is harmless. On later starts, the node checks that the `--join` nodes do not conflict
-//! with the cluster in its directory.
+//! with the cluster in its directory. A node with a cluster file checks the nodes in that file.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -19,7 +19,7 @@ use super::JoinError;
 use super::auto_join::{JoinProgress, Report, Survey};
 use super::rules::{self, JoinMode, OtherCluster, OwnCluster};
 use crate::config::{Config, JoinConfig};
-use crate::consensus::{Consensus, LogThrottle, MemberAddresses};
+use crate::consensus::{Consensus, InitialMembers, ListedNodes, LogThrottle, MemberAddresses};
 use crate::node::ServerError;
 use crate::store::FormationRecord;
 use crate::tasks::Tasks;
@@ -48,9 +48,11 @@ pub(super) fn client(
     builder.build()
 }
 
-/// The work that `--join` and `--auto-join` add to a running node.
+/// The work that `--cluster`, `--join` and `--auto-join` add to a running node.
 pub(in crate::node) struct Joiner {
     pub(super) config: JoinConfig,
+    /// The members in the cluster file, if this node formed its cluster with them.
+    pub(super) listed: Option<InitialMembers>,
     pub(super) token: Option<TokenSecret>,
     /// Whether the node has `--cluster-id`.
     pub(super) is_pinned: bool,
@@ -67,6 +69,9 @@ impl Joiner {
     /// repeats the check.
     pub(in crate::node) async fn check_before_serving(&self) -> Result<(), JoinError> {
         let check = async {
+            if let Some(listed) = &self.listed {
+                return self.check_listed(listed).await.map(drop);
+            }
             match self.survey()? {
                 Some(survey) => self.check_each(&survey).await,
                 None if !self.is_pinned && self.is_alone().await => self.check_any().await,
@@ -78,7 +83,9 @@ impl Joiner {
 
     /// Starts the tasks that complete this node's membership.
     pub(in crate::node) fn spawn_tasks(&self, tasks: &Tasks, stopping: &CancellationToken) {
-        self.announce_until_reached(tasks);
+        if self.listed.is_none() {
+            self.announce_until_reached(tasks);
+        }
         if self.config.is_automatic {
             self.promote_automatically(tasks, stopping.clone());
         }
@@ -87,6 +94,16 @@ impl Joiner {
     /// Resolves if the `--join` nodes show that this node must not serve the cluster in its
     /// directory.
     pub(in crate::node) async fn wait_for_failure(&self) -> ServerError {
+        if let Some(listed) = &self.listed {
+            loop {
+                match self.check_listed(listed).await {
+                    Ok(ListedNodes::Unchanged) => pending().await,
+                    Ok(ListedNodes::Unknown) => sleep(RETRY_INTERVAL).await,
+                    Ok(ListedNodes::Changed) => sleep(MEMBER_INTERVAL).await,
+                    Err(error) => return error.into(),
+                }
+            }
+        }
         let error = match self.survey() {
             Ok(Some(survey)) => tokio::select! {
                 biased;
@@ -100,6 +117,20 @@ impl Joiner {
             Err(error) => error,
         };
         error.into()
+    }
+
+    /// Fails if a host in the cluster file runs a restored successor of this node's cluster. Only the
+    /// API reports the epoch, so it is queried once a probe has found an unexpected node.
+    async fn check_listed(&self, listed: &InitialMembers) -> Result<ListedNodes, JoinError> {
+        let found = ListedNodes::probe(listed, &self.record).await;
+        // A cluster file may have API addresses that are not valid in a URL.
+        if found == ListedNodes::Changed
+            && let Ok(survey) = Survey::new(&self.config, self.token.as_ref())
+            && let Err(error @ JoinError::Superseded { .. }) = self.check_each(&survey).await
+        {
+            return Err(error);
+        }
+        Ok(found)
     }
 
     /// Returns the `--join` nodes, if this node runs with `--auto-join`.

@@ -7,7 +7,7 @@
 //! - `rules`: the decisions, as pure functions. The other modules gather their inputs.
 //! - `probation`: a new cluster's node listens for the peers of an older cluster.
 //! - `join`, `join_addresses`: `--join`.
-//! - `auto_join`: `--auto-join`.
+//! - `auto_join`: `--auto-join`, which also applies to a directory that was reset.
 
 mod auto_join;
 mod error;
@@ -30,7 +30,9 @@ pub(super) use self::probation::Probation;
 use super::{Node, ServerError};
 use crate::config::{ClusterMode, Config, JoinConfig};
 use crate::consensus::{self, Consensus, InitialMembers, MemberAddresses};
-use crate::store::{BootstrapState, DataDir, FormationRecord, Identity, Store};
+use crate::store::{
+    BootstrapState, DataDir, FormationRecord, Identity, Store, StoreError, was_reset,
+};
 use crate::types::{ClusterId, Member, NodeId};
 
 /// How the node gets its id.
@@ -42,13 +44,17 @@ pub(super) enum StartMode {
 
 /// Opens the data directory if the configuration allows this node to run from it.
 pub(super) fn open_directory(config: &Config) -> Result<DataDir, ServerError> {
-    if DataDir::is_new(&config.data_dir) {
+    if DataDir::is_new(&config.data_dir) && !was_reset(&config.data_dir) {
         // Nothing is created for a start that is refused: the path may be the mount point of a
         // missing volume.
         rules::check(config, None, None)?;
     }
     let dir = DataDir::open(&config.data_dir)?;
     Store::check_no_orphan(&dir)?;
+    if cluster_of(&dir).is_none() && config.join().is_none() && was_reset(dir.path()) {
+        let path = absolute(dir.path());
+        return Err(StoreError::WasReset { path }.into());
+    }
     rules::check(config, cluster_of(&dir), dir.bootstrap_state()?)?;
     Ok(dir)
 }
@@ -67,21 +73,31 @@ fn cluster_of(dir: &DataDir) -> Option<ClusterId> {
 impl Node {
     /// Returns the initial members, or the nodes to join through.
     pub(super) fn start_mode(&self) -> StartMode {
-        match &self.config.mode {
-            ClusterMode::Standalone => StartMode::Known(self.single_member_plan(NodeId::from(1))),
-            ClusterMode::Formation { node, members } => {
-                let planned = members.iter();
-                let planned = planned.map(|(id, member)| (*id, MemberAddresses::from(member)));
-                StartMode::Known(InitialMembers {
-                    node: *node,
-                    members: planned.collect(),
-                    peer_auth: self.peer_auth.clone(),
-                })
-            }
-            ClusterMode::Join(join_config) => match &self.dir.identity().formation {
-                Some(record) => StartMode::Known(self.single_member_plan(record.node)),
-                None => StartMode::Join(join_config.clone()),
-            },
+        let stored = self.dir.identity().formation.as_ref();
+        let (stored, join) = (stored.map(|record| record.node), self.config.join());
+        if let (None, Some(join)) = (stored, join) {
+            return StartMode::Join(join.clone());
+        }
+        let configured = self.configured_plan();
+        // The id of a node that has joined, or was restored in place, is not in its configuration.
+        let assigned = stored.filter(|_| join.is_some() || was_reset(self.dir.path()));
+        StartMode::Known(match assigned {
+            Some(node) if node != configured.node => self.single_member_plan(node),
+            _ => configured,
+        })
+    }
+
+    /// Returns the members in the cluster file, or else this node alone as node 1.
+    fn configured_plan(&self) -> InitialMembers {
+        let ClusterMode::Formation { node, members, .. } = &self.config.mode else {
+            return self.single_member_plan(NodeId::from(1));
+        };
+        let planned = members.iter();
+        let planned = planned.map(|(id, member)| (*id, MemberAddresses::from(member)));
+        InitialMembers {
+            node: *node,
+            members: planned.collect(),
+            peer_auth: self.peer_auth.clone(),
         }
     }
 
@@ -164,13 +180,16 @@ impl Node {
         ))
     }
 
-    /// Returns the `Joiner` of a node that runs with `--join`.
+    /// Returns the `Joiner` of a node that runs with `--join` or `--cluster`.
     pub(super) fn joiner(&self, record: FormationRecord, consensus: &Consensus) -> Option<Joiner> {
-        let ClusterMode::Join(config) = &self.config.mode else {
+        let (ClusterMode::Join(config) | ClusterMode::Formation { join: config, .. }) =
+            &self.config.mode
+        else {
             return None;
         };
         Some(Joiner {
             config: config.clone(),
+            listed: self.config.join().is_none().then(|| self.configured_plan()),
             token: self.admin_token.clone(),
             is_pinned: self.config.bootstrap.cluster_id.is_some(),
             record,

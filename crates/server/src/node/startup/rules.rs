@@ -63,7 +63,7 @@ pub(super) fn check(
         }
         (Some(_), ..) => Ok(()),
         // Joining never starts a cluster.
-        (None, ..) if matches!(config.mode, ClusterMode::Join(_)) => Ok(()),
+        (None, ..) if config.join().is_some() => Ok(()),
         (None, Some(pinned), _) => Err(BootstrapError::NoCluster { path, pinned }),
         (None, None, _) if require_init && state != Some(BootstrapState::Allowed) => {
             Err(BootstrapError::NotInitialized { path })
@@ -85,7 +85,7 @@ pub(super) fn next_state(
 ) -> Option<BootstrapState> {
     let probation = (!has_ephemeral_peer_port(config)).then_some(BootstrapState::Probation);
     match (cluster, found) {
-        (None, _) if matches!(config.mode, ClusterMode::Join(_)) => None,
+        (None, _) if config.join().is_some() => None,
         (None, Some(BootstrapState::Allowed)) => found,
         // The operator has confirmed that this is the intended cluster.
         (Some(_), _) if config.bootstrap.cluster_id.is_some() => None,

@@ -19,6 +19,7 @@ use super::raise::{RaiseError, RaisePolicy};
 use crate::formats::{LogIdFormat, VoteFormat};
 use crate::store::db::{Database, MetaKey, WriteBatch};
 use crate::store::disk::identity::{self, DataDir, FormationRecord, Identity, StoreState};
+use crate::store::disk::reset::was_reset;
 use crate::store::disk::{directory, durable_file, removal};
 use crate::store::error::StoreError;
 use crate::store::io_hook::IoHook;
@@ -34,14 +35,17 @@ use crate::types::{
 
 /// The only entry that a freshly formatted disk may contain.
 const LOST_AND_FOUND: &str = "lost+found";
+/// The id of a node that is restored in place. The other hosts join in any order, and must not get ids
+/// that their cluster file gives to other hosts.
+const NODE_AFTER_RESET: u64 = 101;
 
 /// An error that prevents a restore.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// The directory is not empty, and may hold another node's vote and log.
     #[error(
-        "{} is not empty; restore into an empty directory, and delete this one only if it \
-         contains nothing but an interrupted restore",
+        "{} is not empty; restore into an empty directory, or first set this one's data aside \
+         with highwater reset",
         path.display()
     )]
     NotEmpty {
@@ -65,8 +69,8 @@ pub struct RestoreSummary {
     pub table: Table,
 }
 
-/// Creates a data directory from a backup, with raised marks. The node becomes node 1 of a
-/// single-node cluster, at the given addresses.
+/// Creates a data directory from a backup, with raised marks. The node becomes the only member of
+/// a new cluster, at the given addresses.
 ///
 /// Fails if the directory is not empty or not writable, or if the marks cannot be raised.
 pub fn restore(
@@ -81,7 +85,7 @@ pub fn restore(
     clear_if_empty(path)?;
 
     let incarnation = Incarnation::generate();
-    let node = NodeId::from(1);
+    let node = NodeId::from(if was_reset(path) { NODE_AFTER_RESET } else { 1 });
     let member = Member {
         api,
         peer,
@@ -120,15 +124,15 @@ fn next_epoch(old: u64, now: SystemTime) -> u64 {
     old.saturating_add(1).max(seconds)
 }
 
-/// Fails unless the directory is empty, except for what a node that waits for a cluster leaves in
-/// it. Deletes that node's identity, so that an interrupted restore has none.
+/// Fails unless the directory is empty, except for what a reset or a node that waits for a cluster
+/// leaves in it. Deletes that node's identity, so that an interrupted restore has none.
 fn clear_if_empty(path: &Path) -> Result<(), RestoreError> {
     let unreadable = |error: io::Error| StoreError::io("read", path)(error);
     let is_vacant = DataDir::is_vacant(path);
     for entry in fs::read_dir(path).map_err(unreadable)? {
         let name = entry.map_err(unreadable)?.file_name();
-        let is_unused_identity = is_vacant && name == identity::FILE_NAME;
-        if name != LOST_AND_FOUND && name != removal::COPY_NAME && !is_unused_identity {
+        let is_unused = is_vacant && (name == identity::FILE_NAME || was_reset(path));
+        if name != LOST_AND_FOUND && name != removal::COPY_NAME && !is_unused {
             return Err(RestoreError::NotEmpty {
                 path: path.to_path_buf(),
             });

@@ -10,7 +10,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::identity::{self, DataDir};
-use super::{durable_file, frame};
+use super::{durable_file, frame, reset};
 use crate::codec;
 use crate::store::error::StoreError;
 use crate::types::{ClusterId, NodeId};
@@ -49,7 +49,10 @@ impl DataDir {
     pub(crate) fn is_vacant(path: &Path) -> bool {
         let has_no_cluster = identity::read(path)
             .is_ok_and(|found| found.is_none_or(|(identity, _)| identity.formation.is_none()));
-        has_no_cluster && !identity::has_store(path) && !path.join(FILE_NAME).exists()
+        has_no_cluster
+            && !identity::has_store(path)
+            && !path.join(FILE_NAME).exists()
+            && reset::check_not_set_aside(path).is_ok()
     }
 
     /// Reads the bootstrap state. A corrupt file is treated as probation: it allows nothing, and a

@@ -7,7 +7,7 @@ use super::durable_file;
 use super::identity::DataDir;
 use crate::store::error::StoreError;
 
-const FILE_NAME: &str = "history-conflict";
+pub(super) const FILE_NAME: &str = "history-conflict";
 
 impl DataDir {
     /// Durably records a history conflict. The description is only for the operator.

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde::{Deserialize, Serialize};
 
 use super::frame::{self, FrameError};
-use super::{directory, durable_file};
+use super::{directory, durable_file, reset};
 use crate::codec;
 use crate::store::error::StoreError;
 use crate::store::{DATABASE_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME};
@@ -82,6 +82,7 @@ impl DataDir {
     /// identity file is corrupt, or is missing although a store exists.
     pub(crate) fn open(path: &Path) -> Result<Self, StoreError> {
         let lock = directory::create_and_lock(path)?;
+        reset::check_not_set_aside(path)?;
         let (identity, store) = match read(path)? {
             Some(found) => found,
             None => create(path)?,
@@ -166,12 +167,13 @@ impl DataDir {
     }
 }
 
-/// Reads a directory's identity and store state. Returns `None` if the directory has no identity
-/// yet.
+/// Reads a directory's identity and store state, even if it was set aside. Returns `None` if the
+/// directory has no identity yet.
 ///
 /// Fails if the file is unreadable or corrupt, or is missing although a store exists.
 pub(crate) fn read(path: &Path) -> Result<Option<(Identity, StoreState)>, StoreError> {
-    let file = path.join(FILE_NAME);
+    let set_aside = Some(path.join(reset::IDENTITY_NAME)).filter(|file| file.exists());
+    let file = set_aside.unwrap_or_else(|| path.join(FILE_NAME));
     let bytes = match fs::read(&file) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {

@@ -9,4 +9,5 @@ pub(super) mod durable_file;
 pub(super) mod frame;
 pub(super) mod identity;
 pub(super) mod removal;
+pub(super) mod reset;
 pub(super) mod space;

@@ -17,7 +17,7 @@ use crate::store::{DATABASE_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME};
 /// The subdirectory with the data from before the latest removal.
 pub(crate) const COPY_NAME: &str = "removed";
 /// The name of that subdirectory until it is complete.
-const PENDING_NAME: &str = "removed.new";
+pub(super) const PENDING_NAME: &str = "removed.new";
 
 /// The identity comes last: until it has moved, the directory cannot be taken for an empty one.
 const MOVED: [&str; 6] = [
@@ -58,16 +58,22 @@ fn move_aside(path: &Path, pending: &Path, copy: &Path) -> io::Result<()> {
     ignore_missing(fs::remove_dir_all(copy))?;
     // Once the identity has moved, any file with one of these names belongs to a later node.
     if !pending.join(identity::FILE_NAME).try_exists()? {
-        ignore_missing(fs::remove_file(path.join(BALLAST_NAME)))?;
-        for name in MOVED {
-            ignore_missing(durable_file::publish(&path.join(name), &pending.join(name)))?;
-            durable_file::sync_directory(path)?;
-        }
+        move_files(path, pending, &[])?;
     }
     durable_file::publish(pending, copy)
 }
 
-fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+/// Durably moves the node's files, and then those named in `more`. Skips missing files.
+pub(super) fn move_files(from: &Path, to: &Path, more: &[&str]) -> io::Result<()> {
+    ignore_missing(fs::remove_file(from.join(BALLAST_NAME)))?;
+    for name in MOVED.iter().chain(more) {
+        ignore_missing(durable_file::publish(&from.join(name), &to.join(name)))?;
+        durable_file::sync_directory(from)?;
+    }
+    Ok(())
+}
+
+pub(super) fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,

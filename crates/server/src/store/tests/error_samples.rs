@@ -71,6 +71,8 @@ samples! {
     StoreError::HistoryConflict { .. } => [StoreError::HistoryConflict {
         path: path("DIR/history-conflict"),
     }],
+    StoreError::SetAside { .. } => [StoreError::SetAside { path: path("DIR") }],
+    StoreError::WasReset { .. } => [StoreError::WasReset { path: path("DIR") }],
     StoreError::NotInCluster { .. } => [StoreError::NotInCluster { path: path("DIR") }],
     StoreError::SuperblockMissing { .. } => [StoreError::SuperblockMissing {
         path: path("DIR/superblock"),

@@ -150,8 +150,8 @@ async fn restore_requires_empty_directory_except_lost_and_found() {
     assert_eq!(
         refused.to_string(),
         format!(
-            "{} is not empty; restore into an empty directory, and delete this one only if it \
-             contains nothing but an interrupted restore",
+            "{} is not empty; restore into an empty directory, or first set this one's data aside \
+             with highwater reset",
             guard.path().display()
         )
     );

@@ -125,7 +125,11 @@ impl Fixture {
             match option {
                 "--cluster" => {
                     let (node, members) = (1.into(), BTreeMap::new());
-                    config.mode = ClusterMode::Formation { node, members };
+                    config.mode = ClusterMode::Formation {
+                        node,
+                        members,
+                        join: JoinConfig::default(),
+                    };
                 }
                 "--join" | "--auto-join" => {
                     config.mode = ClusterMode::Join(JoinConfig {

@@ -1,0 +1,140 @@
+//! `highwater reset`: moves a node's data to `reset/N` in its data directory, so that the machine can
+//! start as a new node. The `reset` subdirectory stays, and marks the data directory permanently.
+//!
+//! Invariant: no node starts from data that was set aside, because it could revive an old cluster
+//! (uniqueness, I1). The first step renames the identity file, and every release refuses to start from
+//! a store without one. Every step can be repeated after a crash.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::identity::{self, DataDir};
+use super::removal::{self, ignore_missing, move_files};
+use super::{conflict, directory, durable_file};
+use crate::store::error::StoreError;
+
+/// The subdirectory with the data from before each reset.
+const COPIES_NAME: &str = "reset";
+/// The name of a copy until it is complete.
+const PENDING_NAME: &str = "reset/new";
+/// The name of the identity file in a copy.
+pub(super) const IDENTITY_NAME: &str = "identity.reset";
+
+/// Sets aside the data in a directory, which is created if needed. Returns the latest copy that
+/// holds a store, which may come from an earlier reset.
+///
+/// Fails if a node is running on the directory or it is not writable.
+pub fn reset(path: &Path) -> Result<Option<PathBuf>, StoreError> {
+    let _lock = directory::create_and_lock(path)?;
+    set_aside(path).map_err(StoreError::io("reset", path))
+}
+
+/// Returns whether the directory was ever reset.
+#[must_use]
+pub fn was_reset(path: &Path) -> bool {
+    path.join(COPIES_NAME).is_dir()
+}
+
+/// Fails if the directory is a copy that was set aside, or its reset was interrupted.
+pub(crate) fn check_not_set_aside(path: &Path) -> Result<(), StoreError> {
+    if path.join(IDENTITY_NAME).exists() || path.join(PENDING_NAME).exists() {
+        return Err(StoreError::SetAside { path: path.into() });
+    }
+    Ok(())
+}
+
+fn set_aside(path: &Path) -> io::Result<Option<PathBuf>> {
+    let (copies, pending) = (path.join(COPIES_NAME), path.join(PENDING_NAME));
+    if !DataDir::is_vacant(path) {
+        let identity = path.join(identity::FILE_NAME);
+        ignore_missing(durable_file::publish(&identity, &path.join(IDENTITY_NAME)))?;
+        durable_file::create_directory(&pending)?;
+        let more = [
+            conflict::FILE_NAME,
+            removal::COPY_NAME,
+            removal::PENDING_NAME,
+            IDENTITY_NAME,
+        ];
+        move_files(path, &pending, &more)?;
+        let last = copy_numbers(&copies)?.pop().unwrap_or(0);
+        durable_file::publish(&pending, &copies.join(last.saturating_add(1).to_string()))?;
+    }
+    durable_file::create_directory(&copies)?;
+    let numbers = copy_numbers(&copies)?.into_iter();
+    let mut paths = numbers.map(|number| copies.join(number.to_string()));
+    Ok(paths.rfind(|copy| identity::has_store(copy) && copy.join(IDENTITY_NAME).exists()))
+}
+
+/// Returns the numbers of the complete copies, in ascending order.
+fn copy_numbers(copies: &Path) -> io::Result<Vec<u64>> {
+    let mut numbers = Vec::new();
+    for entry in fs::read_dir(copies)? {
+        numbers.extend(entry?.file_name().to_string_lossy().parse::<u64>());
+    }
+    numbers.sort_unstable();
+    Ok(numbers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::SUPERBLOCK_NAME;
+
+    const FILES: [&str; 3] = [SUPERBLOCK_NAME, conflict::FILE_NAME, IDENTITY_NAME];
+
+    fn fill(path: &Path, text: &str) {
+        drop(DataDir::open(path).unwrap());
+        for name in [SUPERBLOCK_NAME, conflict::FILE_NAME] {
+            fs::write(path.join(name), text).unwrap();
+        }
+    }
+
+    fn assert_set_aside(path: &Path) {
+        let error = DataDir::open(path).unwrap_err();
+        assert!(matches!(error, StoreError::SetAside { .. }), "{error}");
+    }
+
+    #[test]
+    fn each_reset_keeps_its_own_copy_that_no_node_can_open() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path();
+        assert_eq!(reset(path).unwrap(), None);
+        assert!(was_reset(path));
+
+        let copies = ["first", "second"].map(|text| {
+            fill(path, text);
+            (reset(path).unwrap().unwrap(), text)
+        });
+
+        assert_eq!(reset(path).unwrap().unwrap(), copies[1].0);
+        for (copy, text) in copies {
+            assert_eq!(
+                fs::read_to_string(copy.join(SUPERBLOCK_NAME)).unwrap(),
+                text
+            );
+            assert!(!copy.join(identity::FILE_NAME).exists());
+            assert_set_aside(&copy);
+        }
+    }
+
+    #[test]
+    fn interrupted_reset_blocks_the_directory_until_it_is_repeated() {
+        for moved in 0..=FILES.len() {
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path();
+            fill(path, "");
+            fs::rename(path.join(identity::FILE_NAME), path.join(IDENTITY_NAME)).unwrap();
+            for name in &FILES[..moved] {
+                fs::create_dir_all(path.join(PENDING_NAME)).unwrap();
+                fs::rename(path.join(name), path.join(PENDING_NAME).join(name)).unwrap();
+            }
+            assert_set_aside(path);
+
+            let copy = reset(path).unwrap().unwrap();
+
+            assert!(FILES.iter().all(|name| copy.join(name).exists()));
+            assert!(DataDir::is_vacant(path));
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! `highwater reset`: sets a stopped node's data aside, so that its machine starts as a new node.
+
+use std::path::PathBuf;
+
+use highwater_server::offline::{InspectError, reset};
+use serde_json::json;
+
+use super::backup;
+use super::error::{CliError, Exit};
+use super::output::{Format, Output};
+
+const EXAMPLES: &str = "\
+Examples:
+  highwater reset --data-dir /var/lib/highwater
+  highwater reset --data-dir /var/lib/highwater --backup > node-2.backup
+
+Reset one node to replace it. Reset all nodes to restore a backup on the same
+machines. The data moves to DIR/reset/N, where no node can start from it.
+
+The node keeps its configuration. It joins the nodes in its cluster file or
+--join list under a new id, and manages its membership as with --auto-join.
+
+Exit codes: 0 reset, 1 DIR is in use or not writable, or the backup failed";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct Args {
+    /// Data directory of the stopped node; created if it does not exist
+    #[arg(long, value_name = "DIR", env = "HIGHWATER_DATA_DIR")]
+    data_dir: PathBuf,
+    /// Write a backup of the data that was last set aside, if any, to standard output
+    #[arg(long)]
+    backup: bool,
+}
+
+pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
+    if args.backup {
+        backup::reject_terminal()?;
+    }
+    let copy = reset(&args.data_dir).map_err(InspectError::from)?;
+    let data_dir = args.data_dir.display().to_string();
+    let old_data = copy.as_ref().map(|copy| copy.display().to_string());
+    let text = match &old_data {
+        Some(copy) => format!("{data_dir} is reset; its old data is in {copy}"),
+        None => format!("{data_dir} is reset; it has no old data to back up"),
+    };
+    let result = json!({ "data_dir": data_dir, "old_data": old_data });
+    match (args.backup, output.format()) {
+        (false, _) => output.data(text, &result)?,
+        (true, Format::Text) => output.note(text),
+        (true, Format::Json) => output.note(result),
+    }
+    if let Some(copy) = copy.filter(|_| args.backup) {
+        backup::write_stdout(backup::Source::Directory(&copy), output)?;
+    }
+    Ok(Exit::Ok)
+}
