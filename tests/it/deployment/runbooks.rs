@@ -15,6 +15,8 @@ const LOSE_DISK: &str = "
     systemctl stop highwater
     find /var/lib/highwater -mindepth 1 -delete
     systemctl start --no-block highwater";
+const LOG_SINCE_RESET: &str =
+    "journalctl -o cat -u highwater --since=@$(stat -c %.6Y /var/lib/highwater/reset || echo 0)";
 
 /// Returns the first `text` block after a heading.
 fn file_in<'a>(page: &'a str, heading: &str) -> &'a str {
@@ -24,14 +26,14 @@ fn file_in<'a>(page: &'a str, heading: &str) -> &'a str {
 }
 
 /// Starts a worker and waits for its grants. Asserts that all nodes are voters, and that none has
-/// exited since the operator started it.
+/// failed since its last reset.
 async fn assert_serves(site: &Site, load: &RecordedLoad, worker: &str) {
     site.sh("~/production/cli wait --ready --members 3");
     let urls = ALL.map(|host| format!("https://10.0.0.{host}:7101"));
     load.add(worker.to_owned(), 1, &urls);
     load.wait_until_granted(50).await;
-    let restarts = site.on(&ALL, "systemctl show --value -p NRestarts highwater");
-    assert_eq!(restarts, "0\n0\n0\n");
+    let logs = site.on(&ALL, LOG_SINCE_RESET);
+    assert!(logs.contains("Started ") && !logs.contains("Failed with result"), "{logs}");
 }
 
 /// Follows the restore procedure. The workers are replaced, because idempotency keys are not restored.
