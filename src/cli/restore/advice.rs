@@ -9,6 +9,7 @@ use highwater_server::offline::Backup;
 use highwater_server::table::{Sequence, Skip};
 use serde::Serialize;
 
+use super::source::Backups;
 use super::{HEADING, Row, SHOWN_MAX, more};
 use crate::cli::output::{Table, or_dash};
 
@@ -27,6 +28,8 @@ pub(super) struct Advice {
     age_seconds: Option<u64>,
     /// The period over which rates were measured, or `None` if the backup has no rates.
     window_seconds: Option<u64>,
+    /// The backup that the rates come from, unless it is this one.
+    rates_from: Option<String>,
     /// One value for `--advance-by`. It must suit the smallest sequence, so it can be far below the
     /// suggestion for a large one.
     suggested_advance: u64,
@@ -42,22 +45,25 @@ struct AdviceRow {
 }
 
 impl Advice {
-    pub(super) fn of(backup: &Backup) -> Self {
-        let taken = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(backup.taken_ms));
-        let age = taken.and_then(|taken| taken.elapsed().ok());
-        Self::at(backup, age)
+    pub(super) fn of(backups: &Backups) -> Self {
+        let (base, rates) = (&backups.base, backups.rate_source());
+        Self {
+            rates_from: (rates.source != base.source).then(|| rates.source.clone()),
+            ..Self::new(&base.backup, &rates.backup, age)
+        }
     }
 
-    fn at(backup: &Backup, age: Option<Duration>) -> Self {
+    fn new(backup: &Backup, rates: &Backup, age_of: impl Fn(&Backup) -> Option<Duration>) -> Self {
+        let (age, rates_age) = (age_of(backup), age_of(rates).unwrap_or_default());
         let rows = backup.table.iter().map(|(name, sequence)| {
-            let suggested_advance = suggested(backup, name, &sequence, age.unwrap_or_default());
+            let suggested_advance = suggested(rates, name, &sequence, rates_age);
             AdviceRow {
                 row: Row::of(name, &sequence, sequence.high),
                 suggested_advance,
             }
         });
         let sequences: Vec<AdviceRow> = rows.collect();
-        let window_ms = backup.growth.window_ms;
+        let window_ms = rates.growth.window_ms;
         Self {
             cluster: backup.cluster.to_string(),
             epoch: backup.table.header().epoch,
@@ -65,7 +71,8 @@ impl Advice {
             taken_ms: backup.taken_ms,
             age_seconds: age.map(|age| age.as_secs()),
             window_seconds: (0 < window_ms).then_some(window_ms / 1_000),
-            suggested_advance: common_advance(backup, age.unwrap_or_default()),
+            rates_from: None,
+            suggested_advance: common_advance(backup, rates, rates_age),
             sequences,
         }
     }
@@ -96,9 +103,13 @@ impl Advice {
             Some(age) => format!("taken {} ago", format_age(*age)),
             None => "with a timestamp ahead of this machine's clock".to_owned(),
         };
+        let rates_age = match &self.rates_from {
+            Some(source) => format!("the age of {source}"),
+            None => "the backup's age".to_owned(),
+        };
         let rates = match self.window_seconds {
             Some(window) => format!(
-                "or, if larger,\n{SAFETY_FACTOR} times the backup's age multiplied by the grant rate in the {} before it",
+                "or, if larger,\n{SAFETY_FACTOR} times {rates_age} multiplied by the grant rate in the {} before it",
                 format_age(window)
             ),
             None => "because the backup has no rates".to_owned(),
@@ -114,22 +125,33 @@ impl Advice {
     }
 }
 
+/// Returns the time since the backup's timestamp, or `None` if the local clock is behind it.
+pub(super) fn age(backup: &Backup) -> Option<Duration> {
+    let taken = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(backup.taken_ms))?;
+    taken.elapsed().ok()
+}
+
 /// Returns the larger of the rate estimate and a percentage of the remaining ids.
-fn suggested(backup: &Backup, name: &SequenceName, sequence: &Sequence, age: Duration) -> u64 {
+pub(super) fn suggested(
+    backup: &Backup,
+    name: &SequenceName,
+    sequence: &Sequence,
+    age: Duration,
+) -> u64 {
     let percent = Skip::Percent.distance(&sequence.settings, sequence.high);
     rate_estimate(backup, name, age).max(percent)
 }
 
 /// Returns one advance for all sequences. It covers every sequence's rate estimate and largest
 /// lease, and the percentage of the smallest sequence.
-fn common_advance(backup: &Backup, age: Duration) -> u64 {
+fn common_advance(backup: &Backup, rates: &Backup, age: Duration) -> u64 {
     let mut needed = 0;
     // New sequences with default settings must remain possible.
     let mut affordable = Skip::Percent.distance(&Settings::default(), None);
     for (name, Sequence { settings, high, .. }) in backup.table.iter() {
         let lease =
             u64::from(settings.max_lease().get()).saturating_mul(settings.increment().get());
-        needed = rate_estimate(backup, name, age).max(lease).max(needed);
+        needed = rate_estimate(rates, name, age).max(lease).max(needed);
         affordable = Skip::Percent.distance(&settings, high).min(affordable);
     }
     needed.max(affordable)
@@ -164,9 +186,14 @@ mod tests {
     use highwater_server::table::Table as Sequences;
     use highwater_server::types::ClusterId;
 
+    use super::super::source::Part;
     use super::*;
 
     const HOUR: Duration = Duration::from_secs(60 * 60);
+
+    fn advice_at(backup: &Backup, age: Option<Duration>) -> Advice {
+        Advice::new(backup, backup, |_| age)
+    }
 
     fn name(text: &str) -> SequenceName {
         text.parse().unwrap()
@@ -200,8 +227,8 @@ mod tests {
 
     #[test]
     fn suggestion_is_the_larger_of_the_rate_estimate_and_a_share_of_the_remaining_ids() {
-        let advice = Advice::at(&backup(), Some(HOUR));
-        let young = Advice::at(&backup(), Some(Duration::from_secs(1)));
+        let advice = advice_at(&backup(), Some(HOUR));
+        let young = advice_at(&backup(), Some(Duration::from_secs(1)));
 
         let suggested = |advice: &Advice| {
             let rows = advice.sequences.iter();
@@ -221,7 +248,7 @@ mod tests {
         };
         backup.table.restore(name("large"), large);
 
-        assert_eq!(Advice::at(&backup, None).suggested_advance, 99_900);
+        assert_eq!(advice_at(&backup, None).suggested_advance, 99_900);
     }
 
     #[test]
@@ -232,7 +259,7 @@ mod tests {
         };
 
         assert_eq!(
-            Advice::at(&backup(), Some(HOUR + Duration::from_secs(300))).text(),
+            advice_at(&backup(), Some(HOUR + Duration::from_secs(300))).text(),
             "backup of cluster 00000000000000000000000000000000, epoch 1, up to log entry -, taken 1 h 5 min ago\n\n\
              SEQUENCE  LAST IN BACKUP  NEXT  RETIRED  SUGGESTED ADVANCE\n\
              busy      1000            1001  no       195000\n\
@@ -241,7 +268,7 @@ mod tests {
              It is an estimate: 10% of each sequence's remaining ids, or, if larger,\n\
              10 times the backup's age multiplied by the grant rate in the 1 min 40 s before it."
         );
-        let text = Advice::at(&unknown, None).text();
+        let text = advice_at(&unknown, None).text();
         assert!(
             text.contains(", with a timestamp ahead of this machine's clock\n"),
             "{text}"
@@ -250,6 +277,21 @@ mod tests {
             text.ends_with("remaining ids, because the backup has no rates."),
             "{text}"
         );
+    }
+
+    #[test]
+    fn backup_without_rates_uses_those_of_an_older_one() {
+        let part = |source: &str, growth| Part {
+            source: source.to_owned(),
+            backup: Backup { growth, ..backup() },
+        };
+        let advice = Advice::of(&Backups {
+            base: part("directory", MarkGrowth::default()),
+            others: vec![part("hourly", backup().growth)],
+        });
+
+        assert!(advice.text().contains("10 times the age of hourly"));
+        assert!(99_900 < advice.estimates()[&name("busy")]);
     }
 
     #[test]

@@ -18,7 +18,7 @@ const DEMAND_IDS_MAX: u64 = 100_000_000_000_000;
 /// The names whose estimate may be lower than what the old cluster granted after the backup.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct LowEstimates {
-    /// Sequences in the backup that have no floor.
+    /// Sequences in the backup that have no exact floor, or evidence above it.
     #[serde(rename = "low_estimates")]
     pub(super) sequences: Vec<SequenceName>,
     /// Prefixes of sequences that may have been created after the backup.
@@ -31,24 +31,51 @@ type SiblingKey<'a> = (&'a str, u64, u64);
 
 impl LowEstimates {
     pub(super) fn new(backup: &Table, raise: &RaisePolicy) -> Self {
+        let evidence = |name: &SequenceName| raise.evidence.get(name).map(|found| found.value);
+        // A name that is only in the evidence has unknown settings, so its prefix makes it a sibling.
+        let mut new_marks = BTreeMap::new();
+        for name in raise.evidence.keys().filter(|name| backup.is_unused(name)) {
+            if let Some(prefix) = prefix(name) {
+                let highest: &mut Option<u64> = new_marks.entry(prefix).or_default();
+                *highest = evidence(name).max(*highest);
+            }
+        }
+        let demand_of = |name: &SequenceName, sequence: &Sequence| {
+            let new_mark = prefix(name).and_then(|prefix| *new_marks.get(prefix)?);
+            demand(
+                &sequence.settings,
+                sequence.high.max(evidence(name)).max(new_mark),
+            )
+        };
         let mut demands = BTreeMap::new();
         for (name, sequence) in backup.iter() {
             if let Some(key) = sibling_key(name, &sequence.settings) {
                 let highest: &mut u64 = demands.entry(key).or_default();
-                *highest = demand(&sequence).max(*highest);
+                *highest = demand_of(name, &sequence).max(*highest);
             }
         }
         let mut low = Self::default();
         for (name, sequence) in backup.iter() {
             let key = sibling_key(name, &sequence.settings);
             let shared = key.and_then(|key| demands.get(&key).copied());
-            let is_low = |estimate| estimate <= shared.unwrap_or_else(|| demand(&sequence));
-            let estimate = raise.estimates.as_ref().and_then(|all| all.get(name));
-            if estimate.copied().is_some_and(is_low) && !raise.floors.contains_key(name) {
+            let is_low =
+                |estimate| estimate <= shared.unwrap_or_else(|| demand_of(name, &sequence));
+            let estimate = match raise.evidence.get(name) {
+                _ if raise.by.is_some() => None,
+                Some(found) => Some(found.margin.distance(&sequence.settings, Some(found.value))),
+                None => raise
+                    .estimates
+                    .as_ref()
+                    .and_then(|all| all.get(name).copied()),
+            };
+            let has_floor =
+                (raise.floors.get(name)).is_some_and(|floor| evidence(name) <= Some(*floor));
+            if estimate.is_some_and(is_low) && !has_floor {
                 low.sequences.push(name.clone());
             }
             if let Some((prefix, ..)) = key
-                && raise.estimates_new_sequences()
+                && (raise.estimates_new_sequences()
+                    || (raise.by.is_none() && new_marks.contains_key(prefix)))
                 && is_low(Skip::Percent.distance(&sequence.settings, None))
             {
                 low.prefixes.insert(prefix.to_owned());
@@ -64,7 +91,7 @@ impl LowEstimates {
 
 /// Returns the distance that the sequence has covered since its start, or that of two leases or
 /// windows if that is more.
-fn demand(Sequence { settings, high, .. }: &Sequence) -> u64 {
+fn demand(settings: &Settings, high: Option<u64>) -> u64 {
     let distance = |ids: u64| ids.saturating_mul(settings.increment().get());
     let used = (high.unwrap_or(0)).saturating_sub(settings.start().saturating_sub(1));
     let lease = settings.cache().max(settings.max_lease().get().into());
@@ -72,13 +99,20 @@ fn demand(Sequence { settings, high, .. }: &Sequence) -> u64 {
     demand.min(distance(DEMAND_IDS_MAX))
 }
 
-/// Returns `None` if the name has no prefix. The prefix ends before the first digit or, in a name
-/// without digits, with the last colon.
+/// Returns `None` if the name has no prefix.
 fn sibling_key<'a>(name: &'a SequenceName, settings: &Settings) -> Option<SiblingKey<'a>> {
+    Some((
+        prefix(name)?,
+        settings.increment().get(),
+        settings.max_value(),
+    ))
+}
+
+/// Returns the text before the first digit or, in a name without digits, up to the last colon.
+fn prefix(name: &SequenceName) -> Option<&str> {
     let name = name.as_str();
     let digit = name.find(|letter: char| letter.is_ascii_digit());
-    let prefix = name.get(..digit.or_else(|| Some(name.rfind(':')? + 1))?)?;
-    Some((prefix, settings.increment().get(), settings.max_value()))
+    name.get(..digit.or_else(|| Some(name.rfind(':')? + 1))?)
 }
 
 #[cfg(test)]

@@ -1,65 +1,212 @@
-//! Parses the `NAME=VALUE` argument of `--floor`.
+//! Collects the highest floors of each sequence, and describes where they came from.
+//!
+//! An *exact* floor is the operator's statement that no higher id was granted. *Evidence* shows only
+//! that an id was granted, so it raises the backup's mark and the advance is counted from there.
 
-use std::str::FromStr;
+use std::collections::BTreeMap;
+use std::rc::Rc;
 
-use highwater_common::sequence::{NameError, SequenceName};
+use highwater_common::sequence::{IdForm, SequenceName, source};
+use highwater_common::wire::Number;
+use highwater_server::offline::{Evidence, RaisePolicy};
+use highwater_server::table::{Sequence, Skip, Table};
+use serde::Serialize;
 
-/// The minimum high-water mark of a sequence after the restore.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Floor {
-    pub(super) name: SequenceName,
-    pub(super) value: u64,
+use super::source::Backups;
+use super::{SHOWN_MAX, advice, more};
+use crate::cli::output;
+
+/// The kind of source that a floor comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Kind {
+    /// `--floor` or a list. Every other kind is evidence.
+    Exact,
+    /// A backup that is concatenated with the restored one.
+    ConcatenatedBackup,
 }
 
-/// An invalid floor.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum FloorError {
-    /// The separator is missing, or the value is not a number.
-    #[error("expected NAME=VALUE with an integer from 0 to 2^64 - 1, such as photos=5000")]
-    Form,
-    /// The sequence name is invalid.
-    #[error(transparent)]
-    Name(#[from] NameError),
+/// The highest floor of a sequence so far.
+#[derive(Debug, Clone)]
+struct Highest {
+    value: u64,
+    kind: Kind,
+    source: Rc<str>,
+    /// Whether the operator chose any of the sequence's sources as floors.
+    is_chosen: bool,
 }
 
-impl FromStr for Floor {
-    type Err = FloorError;
+/// The floors of one restore.
+pub(super) struct Floors<'a> {
+    backups: &'a Backups,
+    exact: BTreeMap<SequenceName, Highest>,
+    evidence: BTreeMap<SequenceName, Highest>,
+}
 
-    fn from_str(text: &str) -> Result<Self, FloorError> {
-        let (name, value) = text.split_once('=').ok_or(FloorError::Form)?;
-        let value = value.trim().parse().ok().ok_or(FloorError::Form)?;
-        let name = name.trim().parse()?;
-        Ok(Self { name, value })
+/// A floor in the preview or the report.
+#[derive(Debug, Serialize)]
+pub(super) struct FloorRow {
+    sequence: SequenceName,
+    value: Number,
+    kind: Kind,
+    source: Rc<str>,
+    /// `None` if the margin is a percentage of a sequence that is not created yet.
+    margin: Option<Number>,
+}
+
+impl<'a> Floors<'a> {
+    /// Starts with the marks of the other backups that exceed those of the base.
+    pub(super) fn new(backups: &'a Backups) -> Self {
+        let mut floors = Self {
+            backups,
+            exact: BTreeMap::new(),
+            evidence: BTreeMap::new(),
+        };
+        let table = floors.table();
+        for other in &backups.others {
+            let higher = marks(&other.backup.table)
+                .filter(|(name, high)| table.get(name).and_then(|own| own.high) < Some(*high));
+            floors.add(Kind::ConcatenatedBackup, &other.source, higher);
+        }
+        floors
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    fn table(&self) -> &'a Table {
+        &self.backups.base.backup.table
+    }
 
-    fn floor(name: &str, value: u64) -> Floor {
-        Floor {
-            name: name.parse().unwrap(),
-            value,
+    pub(super) fn add(
+        &mut self,
+        kind: Kind,
+        source: &str,
+        values: impl IntoIterator<Item = (SequenceName, u64)>,
+    ) {
+        let (table, source) = (self.table(), Rc::<str>::from(source));
+        let is_chosen = kind != Kind::ConcatenatedBackup;
+        let floors = if kind == Kind::Exact {
+            &mut self.exact
+        } else {
+            &mut self.evidence
+        };
+        for (name, value) in values {
+            for name in other_spelling(table, &name).into_iter().chain([name]) {
+                let new = |is_chosen| Highest {
+                    value,
+                    kind,
+                    source: Rc::clone(&source),
+                    is_chosen,
+                };
+                let highest = floors.entry(name).or_insert_with(|| new(is_chosen));
+                highest.is_chosen |= is_chosen;
+                if highest.value < value {
+                    *highest = new(highest.is_chosen);
+                }
+            }
         }
     }
 
-    #[test]
-    fn parses_name_and_value() {
-        let largest = format!("p={}", u64::MAX);
-
-        assert_eq!("photos=17".parse(), Ok(floor("photos", 17)));
-        assert_eq!(largest.parse(), Ok(floor("p", u64::MAX)));
-        for text in [
-            "photos",
-            "photos=",
-            "photos=-1",
-            "photos=1e3",
-            "=17",
-            "photos,17",
-        ] {
-            assert!(text.parse::<Floor>().is_err(), "{text}");
-        }
-        assert_eq!("photos=many".parse::<Floor>(), Err(FloorError::Form));
+    /// Returns whether the operator gave any floor.
+    pub(super) fn has_chosen(&self) -> bool {
+        !self.exact.is_empty() || self.evidence.values().any(|floor| floor.is_chosen)
     }
+
+    /// Returns the policy for these floors and the advance `by`. Without that advance, the margin of
+    /// evidence is the suggested advance of the raised mark.
+    pub(super) fn policy(&self, by: Option<u64>) -> RaisePolicy {
+        let rates = &self.backups.rate_source().backup;
+        let age = advice::age(rates).unwrap_or_default();
+        let evidence = self.evidence.iter().map(|(name, floor)| {
+            let suggested = self.table().get(name).map(|sequence| {
+                let high = sequence.high.max(Some(floor.value));
+                advice::suggested(rates, name, &Sequence { high, ..sequence }, age)
+            });
+            let evidence = Evidence {
+                value: floor.value,
+                margin: by.or(suggested).map_or(Skip::Percent, Skip::Distance),
+                is_chosen: floor.is_chosen,
+            };
+            (name.clone(), evidence)
+        });
+        let exact = self.exact.iter();
+        RaisePolicy {
+            by,
+            floors: exact
+                .map(|(name, floor)| (name.clone(), floor.value))
+                .collect(),
+            evidence: evidence.collect(),
+            ..RaisePolicy::default()
+        }
+    }
+
+    /// Lists the floors in name order. Omits purged names, on which a floor has no effect.
+    pub(super) fn rows(&self, raise: &RaisePolicy) -> Vec<FloorRow> {
+        let row = |(name, floor): (&SequenceName, &Highest)| {
+            let form = match self.table().get(name) {
+                Some(sequence) => sequence.settings.id_form(),
+                None if self.table().is_unused(name) => IdForm::Text,
+                None => return None,
+            };
+            let evidence = raise
+                .evidence
+                .get(name)
+                .filter(|_| floor.kind != Kind::Exact);
+            let margin = match evidence.map(|evidence| evidence.margin) {
+                None => Some(0),
+                Some(Skip::Distance(distance)) => Some(distance),
+                Some(Skip::Percent) => None,
+            };
+            Some(FloorRow {
+                sequence: name.clone(),
+                value: Number::new(floor.value, form),
+                kind: floor.kind,
+                source: Rc::clone(&floor.source),
+                margin: margin.map(|margin| Number::new(margin, form)),
+            })
+        };
+        let mut rows: Vec<_> = self
+            .exact
+            .iter()
+            .chain(&self.evidence)
+            .filter_map(row)
+            .collect();
+        rows.sort_by(|one, other| one.sequence.cmp(&other.sequence));
+        rows
+    }
+}
+
+/// Returns the other spelling of `name` if a floor applies to it too: if it exists, or if neither
+/// exists and it is the one without `public.`, which a listener prefers to create.
+fn other_spelling(table: &Table, name: &SequenceName) -> Option<SequenceName> {
+    source::alias(name).filter(|alias| {
+        let is_unqualified = alias.as_str().len() < name.as_str().len();
+        table.get(alias).is_some() || (is_unqualified && table.is_unused(name))
+    })
+}
+
+/// Iterates over the sequences that have a high-water mark.
+pub(super) fn marks(table: &Table) -> impl Iterator<Item = (SequenceName, u64)> {
+    (table.iter()).filter_map(|(name, sequence)| Some((name.clone(), sequence.high?)))
+}
+
+/// Returns a blank line and a table of the floors, or nothing if there are none.
+pub(super) fn text(rows: &[FloorRow]) -> String {
+    if rows.is_empty() {
+        return String::new();
+    }
+    let heading = output::Table::new().row(["SEQUENCE", "FLOOR", "MARGIN", "SOURCE"]);
+    let table = rows.iter().take(SHOWN_MAX).fold(heading, |table, row| {
+        let percent = || format!("{}%", Skip::PERCENT);
+        table.row([
+            row.sequence.to_string(),
+            row.value.to_string(),
+            row.margin.map_or_else(percent, |margin| margin.to_string()),
+            row.source.to_string(),
+        ])
+    });
+    let rule = if rows.iter().all(|row| row.kind == Kind::Exact) {
+        ""
+    } else {
+        "The margin is added to the floor or to the backup's mark, whichever is higher.\n"
+    };
+    format!("\n{table}{}{rule}", more(rows.len()))
 }

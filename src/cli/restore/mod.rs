@@ -6,11 +6,11 @@
 
 mod advice;
 mod estimates;
+mod floor_option;
 mod floors;
 mod source;
 mod warnings;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -25,7 +25,9 @@ use rustix::process::getuid;
 use serde::Serialize;
 
 use self::advice::Advice;
-use self::floors::Floor;
+use self::floor_option::Floor;
+use self::floors::{FloorRow, Floors, Kind};
+use self::source::{Backups, PartSummary};
 use self::warnings::Warnings;
 use super::diagnostic::Diagnostic;
 use super::error::{CliError, Exit};
@@ -45,6 +47,9 @@ Examples:
   zcat photos.gz | highwater restore - --data-dir ./restored \\
       --advance-suggested --old-cluster-is-stopped
   highwater serve --data-dir ./restored --require-init
+
+FILE can hold concatenated backups. The most recent one is restored, with the
+highest marks of all of them.
 
 The backup lacks the ids granted after it, so every sequence must be raised: by
 --advance-suggested (an estimate), by --advance-by, or to a --floor such as the
@@ -123,34 +128,50 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
             "the backup and --floors cannot both come from standard input; name a file for one",
         ));
     }
-    let backup = source::read(&args.file)?;
-    let raise = args.raise(&backup, output)?;
-    let (Some(raise), true) = (&raise, args.old_cluster_is_stopped) else {
+    let backups = Backups::read(&args.file)?;
+    let backup = &backups.base.backup;
+    let floors = args.read_floors(&backups, output)?;
+    let raise = &RaisePolicy {
+        estimates: (args.advance_suggested).then(|| Advice::of(&backups).estimates()),
+        all_sequences_known: args.all_sequences_known,
+        ..floors.policy(args.no_advance.then_some(0).or(args.advance_by))
+    };
+    let sources = Sources {
+        backups: backups.summaries(),
+        floors: floors.rows(raise),
+    };
+    let is_decided = raise.by.is_some() || args.advance_suggested || floors.has_chosen();
+    if !is_decided || !args.old_cluster_is_stopped {
+        let decision = is_decided.then_some(raise);
+        let (advice, floors) = (Advice::of(&backups), floors::text(&sources.floors));
+        let text = format!("{}{}\n{floors}", backups.text(), advice.text());
+        let warnings = decision.and_then(|raise| predict(backup, raise));
         let preview = Preview {
-            advice: Advice::of(&backup),
-            warnings: raise.as_ref().and_then(|raise| predict(&backup, raise)),
+            advice,
+            sources,
+            warnings,
         };
-        output.data(preview.advice.text(), &preview)?;
+        output.data(text.trim_end(), &preview)?;
         if let Some(warnings) = preview.warnings {
             warnings.print(output);
         }
-        return Err(args.undecided(raise.as_ref()));
-    };
+        return Err(args.undecided(decision));
+    }
     let addresses = (
         advertisable_address(&args.listen, API_LISTEN_DEFAULT)?,
         advertisable_address(&args.peer_listen, PEER_LISTEN_DEFAULT)?,
     );
     if !args.yes && confirmation::has_terminal() {
-        confirm_estimates(&backup, raise, output)?;
+        confirm_estimates(backup, raise, output)?;
     }
     // Open the audit log first, so that an unwritable log fails before anything is restored.
     let mut log = match &args.audit_log {
         Some(path) => Some((path, AuditFile::open(path).map_err(write_error(path))?)),
         None => None,
     };
-    let restored = restore(&args.data_dir, &backup, raise, addresses)?;
-    let report = Report::new(&args, &backup, &restored, raise);
-    output.data(report.text(&args), &report)?;
+    let restored = restore(&args.data_dir, backup, raise, addresses)?;
+    let report = Report::new(&args, backup, &restored, raise, sources);
+    output.data(backups.text() + &report.text(&args), &report)?;
     report.warnings.print(output);
     if let Some((path, log)) = &mut log {
         let event = args.event(raise, &restored);
@@ -185,41 +206,24 @@ fn confirm_estimates(
 }
 
 impl Args {
-    /// Returns how to raise the high-water marks, or `None` if no option specifies it.
-    fn raise(&self, backup: &Backup, output: &Output) -> Result<Option<RaisePolicy>, CliError> {
-        if self.no_advance {
-            let by = Some(0);
-            return Ok(Some(RaisePolicy {
-                by,
-                ..RaisePolicy::default()
-            }));
+    fn read_floors<'a>(
+        &self,
+        backups: &'a Backups,
+        output: &Output,
+    ) -> Result<Floors<'a>, CliError> {
+        let mut floors = Floors::new(backups);
+        let options = (self.floors.iter()).map(|floor| (floor.name.clone(), floor.value));
+        floors.add(Kind::Exact, "--floor", options);
+        if let Some(path) = &self.floors_file {
+            let source = super::input::display_name(path);
+            floors.add(Kind::Exact, &source, read_floors(path, output)?);
         }
-        let mut floors = BTreeMap::new();
-        let from_file = match &self.floors_file {
-            Some(path) => read_floors(path, output)?,
-            None => Vec::new(),
-        };
-        let from_options = (self.floors.iter()).map(|floor| (floor.name.clone(), floor.value));
-        for (name, value) in from_options.chain(from_file) {
-            let floor: &mut u64 = floors.entry(name).or_default();
-            *floor = value.max(*floor);
-        }
-        let by = self.advance_by;
-        let estimates = self
-            .advance_suggested
-            .then(|| Advice::of(backup).estimates());
-        let is_specified = by.is_some() || estimates.is_some() || !floors.is_empty();
-        Ok(is_specified.then_some(RaisePolicy {
-            by,
-            estimates,
-            floors,
-            all_sequences_known: self.all_sequences_known,
-        }))
+        Ok(floors)
     }
 
     /// Builds the audit log event for this restore.
     fn event(&self, raise: &RaisePolicy, restored: &RestoreSummary) -> Event {
-        let floors = raise.floors.iter().take(FLOORS_LOGGED_MAX);
+        let floors = raise.highest_floors();
         Event::Restored {
             uid: getuid().as_raw(),
             backup: self.file.display().to_string(),
@@ -227,8 +231,8 @@ impl Args {
             epoch: restored.table.header().epoch,
             advance_by: raise.by,
             advance_suggested: self.advance_suggested,
-            floors: floors.map(|(name, floor)| (name.clone(), *floor)).collect(),
-            floors_count: raise.floors.len(),
+            floors_count: floors.len(),
+            floors: floors.into_iter().take(FLOORS_LOGGED_MAX).collect(),
         }
     }
 
@@ -263,11 +267,21 @@ fn advertisable_address(given: &Option<Address>, default: &str) -> Result<Addres
     Ok(address)
 }
 
+/// The inputs of a restore.
+#[derive(Debug, Serialize)]
+struct Sources {
+    /// The restored backup, followed by those that are concatenated with it.
+    backups: Vec<PartSummary>,
+    floors: Vec<FloorRow>,
+}
+
 /// The output of a restore that lacks a decision.
 #[derive(Debug, Serialize)]
 struct Preview {
     #[serde(flatten)]
     advice: Advice,
+    #[serde(flatten)]
+    sources: Sources,
     #[serde(flatten)]
     warnings: Option<Warnings>,
 }
@@ -281,6 +295,8 @@ struct Report {
     sequences: Vec<Row>,
     /// Whether new sequences are advanced until the operator finishes the restore.
     pending: bool,
+    #[serde(flatten)]
+    sources: Sources,
     #[serde(flatten)]
     warnings: Warnings,
 }
@@ -324,7 +340,13 @@ impl Row {
 }
 
 impl Report {
-    fn new(args: &Args, backup: &Backup, restored: &RestoreSummary, raise: &RaisePolicy) -> Self {
+    fn new(
+        args: &Args,
+        backup: &Backup,
+        restored: &RestoreSummary,
+        raise: &RaisePolicy,
+        sources: Sources,
+    ) -> Self {
         let row = |(name, sequence)| {
             let before = backup.table.get(name).and_then(|before| before.high);
             Row::of(name, &sequence, before)
@@ -335,6 +357,7 @@ impl Report {
             data_dir: args.data_dir.display().to_string(),
             sequences: restored.table.iter().map(row).collect(),
             pending: !restored.table.restore_steps().pending().is_empty(),
+            sources,
             warnings: Warnings::new(&backup.table, &restored.table, raise),
         }
     }
@@ -351,7 +374,7 @@ impl Report {
                 serve = format!("{serve} --{flag} {}", quote(&address.to_string()));
             }
         }
-        let mut more = more(self.sequences.len());
+        let mut more = more(self.sequences.len()) + &floors::text(&self.sources.floors);
         more.push_str("\ntake a new backup before workers connect: restoring this one again would repeat their ids");
         if self.pending {
             more.push_str(

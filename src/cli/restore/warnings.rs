@@ -1,7 +1,7 @@
 //! Warnings about the results of a restore that need the operator's attention. Each warning lists
 //! every affected sequence.
 
-use highwater_common::sequence::SequenceName;
+use highwater_common::sequence::{SequenceName, source};
 use highwater_server::offline::RaisePolicy;
 use highwater_server::table::{Sequence, Table};
 use serde::Serialize;
@@ -26,10 +26,13 @@ impl Warnings {
         let exhausted = before.iter().filter(|(name, sequence)| {
             has_ids(sequence) && after.get(name).is_some_and(|raised| !has_ids(&raised))
         });
-        let unknown = raise.floors.keys().filter(|name| before.is_unused(name));
+        let unknown = raise.highest_floors().into_keys().filter(|name| {
+            before.is_unused(name)
+                && source::alias(name).is_none_or(|alias| before.get(&alias).is_none())
+        });
         Self {
             exhausted: exhausted.map(|(name, _)| name.clone()).collect(),
-            unknown_floors: unknown.cloned().collect(),
+            unknown_floors: unknown.collect(),
             low_estimates: LowEstimates::new(before, raise),
         }
     }

@@ -9,4 +9,5 @@ mod fsync;
 pub(crate) mod inspect;
 pub(crate) mod restore;
 mod restore_advance;
+mod restore_floors;
 mod sync_errors;

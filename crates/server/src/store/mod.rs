@@ -45,7 +45,7 @@ mod state_machine;
 #[cfg(test)]
 mod tests;
 
-pub use backup::raise::RaisePolicy;
+pub use backup::raise::{Evidence, RaisePolicy};
 pub use backup::restore::{RestoreError, RestoreSummary, restore};
 pub use backup::salvage::salvage;
 pub use backup::{Backup, BackupError, MarkGrowth};

@@ -18,8 +18,29 @@ pub struct RaisePolicy {
     /// Minimum marks by sequence name. A name need not be in the backup. The floor of a purged name
     /// is ignored.
     pub floors: BTreeMap<SequenceName, u64>,
+    /// Lower bounds of the old cluster's marks. Names are treated as in `floors`.
+    pub evidence: BTreeMap<SequenceName, Evidence>,
     /// The operator declares that every sequence created after the backup has a floor.
     pub all_sequences_known: bool,
+}
+
+/// A value that a sequence is known to have reached. The old cluster may have granted more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Evidence {
+    /// The value.
+    pub value: u64,
+    /// The advance from the value, or from the mark if that is higher.
+    pub margin: Skip,
+    /// Whether the operator gave it as a floor. If not, the sequence needs another instruction.
+    pub is_chosen: bool,
+}
+
+impl Evidence {
+    /// Returns the steps that raise a mark to the value, and then by the margin or to `floor`.
+    fn steps(self, floor: Option<u64>) -> [RestoreStep; 2] {
+        [(Skip::NONE, Some(self.value)), (self.margin, floor)]
+            .map(|(skip, floor)| RestoreStep { skip, floor })
+    }
 }
 
 /// An error in the instructions for raising marks.
@@ -48,11 +69,15 @@ impl RaisePolicy {
             let floor = self.floors.get(name).copied();
             let estimate = || self.estimates.as_ref()?.get(name).copied();
             let by = self.by.or_else(estimate);
-            if floor.is_none() && by.is_none() {
+            let evidence = self.evidence.get(name);
+            if floor.is_none() && by.is_none() && !evidence.is_some_and(|found| found.is_chosen) {
                 return Err(RaiseError::Undecided { name: name.clone() });
             }
             let skip = by.map_or(Skip::NONE, Skip::Distance);
-            let high = RestoreStep { skip, floor }.raise(&sequence.settings, sequence.high);
+            let raise = |high, step: RestoreStep| step.raise(&sequence.settings, high);
+            let steps = evidence.into_iter().flat_map(|found| found.steps(floor));
+            let high = raise(sequence.high, RestoreStep { skip, floor })
+                .max(steps.fold(sequence.high, raise));
             assert!(
                 sequence.high <= high,
                 "I1: the high-water mark of {name} would decrease"
@@ -69,19 +94,35 @@ impl RaisePolicy {
         step.is_some_and(|step| step.skip == Skip::Percent)
     }
 
+    /// Returns the names that have a floor or evidence, each with the higher of the two.
+    pub fn highest_floors(&self) -> BTreeMap<SequenceName, u64> {
+        let mut floors = self.floors.clone();
+        for (name, evidence) in &self.evidence {
+            let floor = floors.entry(name.clone()).or_default();
+            *floor = evidence.value.max(*floor);
+        }
+        floors
+    }
+
     /// Adds the steps for names that are not in the backup, after those of earlier restores.
     fn add_steps(&self, table: &Table, raised: &mut Table) {
         let earlier = table.restore_steps();
         let earlier_names: BTreeSet<_> = earlier.names().collect();
         let mut names = earlier_names.clone();
-        names.extend(self.floors.keys().filter(|name| table.is_unused(name)));
+        let given = self.floors.keys().chain(self.evidence.keys());
+        names.extend(given.filter(|name| table.is_unused(name)));
         for name in names {
             if !earlier_names.contains(name) {
                 for step in earlier.pending() {
                     raised.push_restore_step(Some(name), *step);
                 }
             }
-            if let Some(step) = self.step_for_unknown_name(self.floors.get(name).copied()) {
+            let floor = self.floors.get(name).copied();
+            if let Some(evidence) = self.evidence.get(name) {
+                for step in evidence.steps(floor) {
+                    raised.push_restore_step(Some(name), step);
+                }
+            } else if let Some(step) = self.step_for_unknown_name(floor) {
                 raised.push_restore_step(Some(name), step);
             }
         }

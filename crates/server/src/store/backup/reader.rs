@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufReader, Read, Seek};
+use std::io::{self, BufRead, BufReader, Read, Seek};
 use std::path::{Path, PathBuf};
 
 use highwater_common::sequence::SequenceName;
@@ -17,6 +17,12 @@ pub(crate) const CHECKSUM_BYTES: usize = 32;
 const HEADER_BYTES_MAX: usize = 256;
 /// A growth entry takes at most 144 bytes: the longest name, its length and the number.
 const PIECE_BYTES_MAX: usize = PIECE_GROWTH_ENTRIES_MAX * 144 + 8;
+
+/// The start of the magic, which every format version shares.
+const SIGNATURE: [u8; 6] = {
+    let [signature @ .., _, _] = *MAGIC;
+    signature
+};
 
 /// An error that makes a backup file unusable.
 #[derive(Debug, thiserror::Error)]
@@ -32,6 +38,10 @@ pub struct BackupError {
 enum Fault {
     #[error("cannot read the backup")]
     Read(#[source] io::Error),
+    #[error("the input is empty; check that the command that wrote it succeeded and had data")]
+    Empty,
+    #[error("the backup is corrupt, or exceeds the limit of {} MiB", .0 >> 20)]
+    TooLarge(u64),
     #[error("not a Highwater backup, or its header is corrupt")]
     NotBackup,
     #[error("the backup was written by a newer version of highwater; use that version")]
@@ -56,6 +66,37 @@ impl Backup {
     /// `source` as the file.
     pub fn from_bytes(bytes: &[u8], source: &Path) -> Result<Self, BackupError> {
         Self::read_from(io::Cursor::new(bytes), Ok(bytes.len() as u64), source)
+    }
+
+    /// Returns whether `start` is the start of a backup.
+    pub fn has_signature(start: &[u8]) -> bool {
+        (start.strip_prefix(&SIGNATURE)).is_some_and(|rest| rest.first() == Some(&0))
+    }
+
+    /// Verifies and decodes concatenated backups of up to `bytes_max` bytes each. Fails if there is
+    /// none, or if any byte is not part of a valid backup.
+    pub fn read_all(
+        input: impl Read,
+        source: &Path,
+        bytes_max: u64,
+    ) -> Result<Vec<Self>, BackupError> {
+        let mut input = BufReader::new(input);
+        let (mut backups, mut bytes) = (Vec::new(), Vec::new());
+        loop {
+            let path = match backups.len() {
+                0 => source.to_path_buf(),
+                valid => format!("{}, backup {}", source.display(), valid + 1).into(),
+            };
+            let rest = match read_part(&mut input, &mut bytes, bytes_max) {
+                Ok(length) => bytes.split_off(length),
+                Err(fault) => return Err(BackupError { path, fault }),
+            };
+            backups.push(Self::from_bytes(&bytes, &path)?);
+            if rest.is_empty() {
+                return Ok(backups);
+            }
+            bytes = rest;
+        }
     }
 
     fn read_from(
@@ -107,6 +148,35 @@ impl Backup {
             last: state.meta.last_log_id,
             table: state.table,
         })
+    }
+}
+
+/// Appends input to `bytes` until it holds one backup, and returns that backup's length. A backup
+/// ends with the input, or where a signature follows the checksum of the preceding bytes. A
+/// signature alone is not enough, because a sequence name can contain it.
+fn read_part(input: impl BufRead, bytes: &mut Vec<u8>, bytes_max: u64) -> Result<usize, Fault> {
+    let mut input = input.take(bytes_max);
+    let mut start = input.by_ref().take((MAGIC.len() + CHECKSUM_BYTES) as u64);
+    start.read_to_end(bytes).map_err(Fault::Read)?;
+    let [.., delimiter] = SIGNATURE;
+    let (mut hasher, mut hashed) = (blake3::Hasher::new(), 0);
+    while Backup::has_signature(bytes)
+        && 0 < input.read_until(delimiter, bytes).map_err(Fault::Read)?
+    {
+        if let Some(part) = bytes.strip_suffix(&SIGNATURE)
+            && let Some((body, checksum)) = part.split_last_chunk::<CHECKSUM_BYTES>()
+        {
+            hasher.update(body.get(hashed..).unwrap_or_default());
+            hashed = body.len();
+            if hasher.finalize() == *checksum {
+                return Ok(part.len());
+            }
+        }
+    }
+    match bytes.len() {
+        0 => Err(Fault::Empty),
+        _ if input.limit() == 0 => Err(Fault::TooLarge(bytes_max)),
+        length => Ok(length),
     }
 }
 
@@ -287,6 +357,24 @@ mod tests {
             read_error(&with_checksum(b"-- a dump".to_vec())),
             "not a Highwater backup, or its header is corrupt"
         );
+    }
+
+    #[test]
+    fn concatenated_backups_are_split_only_at_a_valid_checksum() {
+        let mut first = backup();
+        first.growth.by_name.insert(name("HWbkup"), 256);
+        let bytes = [written(&first), written(&backup())].concat();
+        let read = |bytes: &[u8]| Backup::read_all(bytes, Path::new("f"), 1 << 20);
+
+        assert_eq!(read(&bytes).unwrap(), [first.clone(), backup()]);
+        for at in 0..bytes.len() {
+            let mut flipped = bytes.clone();
+            flipped[at] ^= 1;
+            assert!(read(&flipped).is_err(), "byte {at}");
+            assert_eq!(read(&bytes[..at]).is_ok(), at == written(&first).len());
+        }
+        let endless = Backup::read_all(MAGIC.chain(io::repeat(0)), Path::new("f"), 1 << 20);
+        assert!(matches!(endless.unwrap_err().fault, Fault::TooLarge(_)));
     }
 
     #[test]

@@ -1,0 +1,127 @@
+//! Tests restores from several backups, and floors from the evidence that outlives a cluster.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::backup::take_backup;
+use super::restore::back_up_directory;
+use crate::commands::basics::highwater;
+use crate::support::node::{Node, populated_data_dir, serve_args, wait_until_ready, with_args};
+
+fn run(url: &str, command: &str) -> String {
+    let arguments: Vec<&str> = command.split(' ').chain(["--url", url]).collect();
+    let output = highwater(&arguments);
+    assert_eq!(output.exit, 0, "{command}: {}", output.err);
+    output.out
+}
+
+/// Returns a directory with the backup `old`, in which `p` is at 10 of 1,000. In the backup `new`,
+/// the directory `data` and the log `grants`, `p` is at 500 and `late` is at 200.
+async fn lost_cluster() -> TempDir {
+    let guard = tempfile::tempdir().unwrap();
+    let at = |name| guard.path().join(name);
+    let grants = at("grants").display().to_string();
+    let arguments = with_args(serve_args(&at("data")), &["--grant-log", &grants]);
+    // Backups of a directory have no rates, so the suggested advance does not depend on time.
+    for (commands, backup) in [
+        ("sequence create p --max-value 1000,lease p 10", "old"),
+        ("lease p 490,sequence create late,lease late 200", "new"),
+    ] {
+        let node = Node::start(&at("log"), arguments.clone());
+        let url = wait_until_ready(&at("data")).await;
+        for command in commands.split(',') {
+            run(&url, command);
+        }
+        assert!(node.terminate().await.success());
+        back_up_directory(&at("data"), &at(backup));
+    }
+    guard
+}
+
+/// Runs a script in which `restore` creates the directory `restored`. Returns the standard output
+/// and the standard error.
+fn shell(directory: &Path, script: &str, exit: i32) -> (String, String) {
+    let prelude = r#"rm -rf restored
+        restore() { "$hw" restore --data-dir restored --old-cluster-is-stopped --yes "$@"; }"#;
+    let output = Command::new("bash")
+        .args(["-c", &format!("{prelude}\n{script}")])
+        .env("hw", env!("CARGO_BIN_EXE_highwater"))
+        .current_dir(directory)
+        .output()
+        .unwrap();
+    let [out, err] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+    assert_eq!(output.status.code(), Some(exit), "{script}: {out}{err}");
+    assert!(exit == 0 || !directory.join("restored").exists());
+    (out, err)
+}
+
+fn report(directory: &Path, script: &str) -> Value {
+    serde_json::from_str(&shell(directory, &format!("{script} --json"), 0).0).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn most_recent_backup_is_restored_and_the_others_are_evidence() {
+    let guard = lost_cluster().await;
+    let directory = guard.path();
+
+    let (text, _) = shell(directory, "cat old new old | restore - --no-advance", 0);
+    assert!(text.contains("backup, standard input (2 of 3): "), "{text}");
+    let exact = report(
+        directory,
+        "cat old new | restore - --floor p=501 --floor late=0",
+    );
+    assert_eq!(exact["sequences"][1]["next"], 502);
+
+    // This backup has a higher epoch and lower marks.
+    shell(directory, "restore old --no-advance", 0);
+    back_up_directory(&directory.join("restored"), &directory.join("later"));
+    let raised = report(directory, "cat new later > all; restore all --advance-by 7");
+    assert_eq!(raised["backups"][0]["source"], "all (2 of 2)");
+    assert_eq!(raised["sequences"][0]["next"], 508);
+    assert_eq!(raised["unknown_floors"], json!(["late"]));
+    let (preview, error) = shell(directory, "restore all", 2);
+    assert!(preview.contains("500    50      all (1 of 2)"), "{preview}");
+    assert!(error.contains("specify how far"), "{error}");
+    let (_, error) = shell(directory, "restore all --floor late=1", 2);
+    assert!(error.contains("mark for sequence p;"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_corrupt_and_unrelated_backups_restore_nothing() {
+    let guard = lost_cluster().await;
+    let at = |name| guard.path().join(name);
+    let other = populated_data_dir(guard.path(), "other").await;
+    let _node = Node::start(&at("log"), serve_args(&other));
+    take_backup(&wait_until_ready(&other).await, &at("unrelated"));
+    fs::write(at("empty"), "").unwrap();
+
+    for (input, exit, text) in [
+        ("cat empty", 1, "the input is empty"),
+        ("head -c -1 old; cat new", 1, "corrupt or truncated"),
+        (
+            "cat old; head -c -1 new",
+            1,
+            "backup 2: the backup is corrupt",
+        ),
+        ("cat old new; echo", 1, "corrupt or truncated"),
+        ("cat old unrelated new", 2, "(2 of 3) is of cluster"),
+    ] {
+        let script = format!("({input}) | restore - --no-advance");
+        let (_, error) = shell(guard.path(), &script, exit);
+        assert!(error.contains(text), "{input}: {error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn floor_applies_to_the_spelling_that_exists() {
+    let guard = lost_cluster().await;
+
+    let report = report(guard.path(), "restore old --floor public.p=700");
+
+    assert_eq!(report["sequences"][0]["next"], 701);
+    assert_eq!(report["unknown_floors"], json!([]));
+}
