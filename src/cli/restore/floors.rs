@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use highwater_common::sequence::{IdForm, SequenceName, source};
 use highwater_common::wire::Number;
-use highwater_server::offline::{Evidence, RaisePolicy};
+use highwater_server::offline::{Backup, Evidence, RaisePolicy};
 use highwater_server::table::{Sequence, Skip, Table};
 use serde::Serialize;
 
@@ -24,6 +24,11 @@ pub(super) enum Kind {
     Exact,
     /// A backup that is concatenated with the restored one.
     ConcatenatedBackup,
+    Backup,
+    Directory,
+    GrantLog,
+    Prometheus,
+    Dump,
 }
 
 /// The highest floor of a sequence so far.
@@ -71,8 +76,13 @@ impl<'a> Floors<'a> {
         floors
     }
 
+    /// Returns the backup that is restored.
+    pub(super) fn base(&self) -> &'a Backup {
+        &self.backups.base.backup
+    }
+
     fn table(&self) -> &'a Table {
-        &self.backups.base.backup.table
+        &self.base().table
     }
 
     pub(super) fn add(

@@ -6,6 +6,7 @@
 
 mod advice;
 mod estimates;
+mod floor_files;
 mod floor_option;
 mod floors;
 mod source;
@@ -33,7 +34,6 @@ use super::diagnostic::Diagnostic;
 use super::error::{CliError, Exit};
 use super::output::{Output, Table, or_dash, quote};
 use super::sequence::confirmation;
-use super::sequence::marks::read_floors;
 use super::serve::address;
 
 const EXAMPLES: &str = "\
@@ -43,7 +43,7 @@ Examples:
   highwater restore photos.backup --data-dir ./restored \\
       --advance-suggested --old-cluster-is-stopped
   highwater restore photos.backup --data-dir ./restored \\
-      --floor photos=5120000 --floors other-floors.csv --old-cluster-is-stopped
+      --floor photos=5120000 --floors grants.log --old-cluster-is-stopped
   zcat photos.gz | highwater restore - --data-dir ./restored \\
       --advance-suggested --old-cluster-is-stopped
   highwater serve --data-dir ./restored --require-init
@@ -62,9 +62,11 @@ advances every new sequence until you run highwater cluster finish-restore.
 A warning names each sequence and prefix whose estimate may be too low. On a
 terminal, the command then asks for confirmation.
 
-A floors file has lines such as photos,5120000, or any format that `sequence
-import` reads. Its limits are 256 MiB, 1,000,000 entries, 4,000,000 lines and
-64 KiB per line. See docs/list-format.md.
+--floors detects the kind of each source, and the highest value applies. A list
+with lines such as photos,5120000 is exact. Grant logs, Prometheus results in
+JSON, backups, data directories and SQL dumps are only lower bounds, so the
+advance is added to them, by default the suggested one. For formats and limits,
+see docs/list-format.md.
 
 Exit codes:
   0  The backup was restored
@@ -101,11 +103,12 @@ pub(super) struct Args {
     /// Raise a sequence at least to this value, even if it is not in the backup; may be repeated
     #[arg(long = "floor", value_name = "NAME=VALUE")]
     floors: Vec<Floor>,
-    /// Read floors from a file with one NAME,VALUE line per sequence; - reads standard input
+    /// Read floors from a list, grant log, Prometheus result, backup, data directory or dump; -
+    /// reads standard input; may be repeated
     #[arg(long = "floors", value_name = "FILE")]
-    floors_file: Option<PathBuf>,
+    floor_files: Vec<PathBuf>,
     /// Keep the marks of the backup; safe only if the old cluster granted no ids after it
-    #[arg(long, conflicts_with_all = ["advance_by", "advance_suggested", "floors", "floors_file"])]
+    #[arg(long, conflicts_with_all = ["advance_by", "advance_suggested", "floors", "floor_files"])]
     no_advance: bool,
     /// Do not advance new sequences; safe only if every sequence of the old cluster is in the
     /// backup or has a floor
@@ -123,9 +126,10 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
-    if args.file == Path::new("-") && args.floors_file.as_deref() == Some(Path::new("-")) {
+    let inputs = args.floor_files.iter().chain([&args.file]);
+    if 1 < inputs.filter(|path| *path == Path::new("-")).count() {
         return Err(CliError::usage(
-            "the backup and --floors cannot both come from standard input; name a file for one",
+            "two inputs cannot both come from standard input; name a file for the backup or --floors",
         ));
     }
     let backups = Backups::read(&args.file)?;
@@ -214,9 +218,8 @@ impl Args {
         let mut floors = Floors::new(backups);
         let options = (self.floors.iter()).map(|floor| (floor.name.clone(), floor.value));
         floors.add(Kind::Exact, "--floor", options);
-        if let Some(path) = &self.floors_file {
-            let source = super::input::display_name(path);
-            floors.add(Kind::Exact, &source, read_floors(path, output)?);
+        for path in &self.floor_files {
+            floor_files::read(path, &mut floors, output)?;
         }
         Ok(floors)
     }

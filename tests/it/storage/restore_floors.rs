@@ -125,3 +125,79 @@ async fn floor_applies_to_the_spelling_that_exists() {
     assert_eq!(report["sequences"][0]["next"], 701);
     assert_eq!(report["unknown_floors"], json!([]));
 }
+
+const VECTOR: &str = r#"{"status":"success","data":{"resultType":"vector","result":[
+    {"metric":{"sequence":"p"},"value":[1.5,"500"]}]}}"#;
+const MATRIX: &str = r#"[{"metric":{"sequence":"p"},"values":[[1,"499.5"],[2,"20"]]}]"#;
+const DUMP: &str = "CREATE SEQUENCE public.p;
+CREATE SEQUENCE public.ring CYCLE;
+SELECT pg_catalog.setval('public.p', 500, true);
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_kind_of_evidence_gets_the_same_margin_and_keeps_the_warning() {
+    let guard = lost_cluster().await;
+    for (name, text) in [("vector", VECTOR), ("matrix", MATRIX), ("dump", DUMP)] {
+        fs::write(guard.path().join(name), text).unwrap();
+    }
+
+    for (source, kind) in [
+        ("grants", "grant_log"),
+        ("new", "backup"),
+        ("data", "directory"),
+        ("vector", "prometheus"),
+        ("matrix", "prometheus"),
+        ("dump", "dump"),
+    ] {
+        for (options, margin, next, low) in [
+            ("", 50, 551, json!(["p"])),
+            ("--advance-suggested", 50, 551, json!(["p"])),
+            ("--advance-by 7", 7, 508, json!([])),
+            ("--floor p=400", 50, 551, json!(["p"])),
+            ("--floors <(echo p,600)", 50, 601, json!([])),
+        ] {
+            let script = format!("restore old --floors {source} --floors - {options} < old");
+            let report = report(guard.path(), &script);
+
+            assert_eq!(report["sequences"][0]["next"], next, "{script}");
+            assert_eq!(report["low_estimates"], low, "{script}");
+            assert_eq!(
+                report["floors"].as_array().unwrap().last().unwrap(),
+                &json!({"sequence": "p", "value": 500, "kind": kind, "source": source, "margin": margin})
+            );
+        }
+    }
+    let script = r#"(head -c 9 grants; cat grants; echo '{"missing":3}') | restore old --floors - --floors dump"#;
+    let (_, warnings) = shell(guard.path(), script, 0);
+    for text in [
+        "invalid lines: 1;",
+        "not logged: 3;",
+        "ring\" gives no floor",
+    ] {
+        assert!(warnings.contains(text), "{warnings}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn name_that_is_only_in_the_evidence_gets_the_margin_when_it_is_created() {
+    let guard = lost_cluster().await;
+    let restored = guard.path().join("restored");
+
+    for (options, range) in [
+        ("--all-sequences-known", "281 281\n"),
+        ("--advance-by 7", "208 208\n"),
+    ] {
+        shell(
+            guard.path(),
+            &format!("restore old --floors grants {options}"),
+            0,
+        );
+        let node = Node::start(&guard.path().join("log"), serve_args(&restored));
+        let url = wait_until_ready(&restored).await;
+        run(&url, "cluster finish-restore");
+        run(&url, "sequence create late --max-value 1000");
+
+        assert_eq!(run(&url, "lease late"), range);
+        assert!(node.terminate().await.success());
+    }
+}

@@ -22,12 +22,13 @@ mod table;
 mod tests;
 
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use highwater_common::sequence::SequenceName;
+use highwater_common::sequence::{SequenceName, source};
 use highwater_common::wire::ImportBody;
+use highwater_server::table::Table;
 
 use self::counter::{Counter, Unusable};
 use self::entry::{Cell, Entry};
@@ -114,28 +115,39 @@ pub(super) fn read(
     Ok(marks)
 }
 
-/// Reads the floors of a restore and prints any warnings. Fails if the file has no floors.
+/// Returns whether `head`, the start of a file, is a database dump.
+pub(in crate::cli) fn is_dump(head: &str) -> bool {
+    dump::detect(head).is_some()
+}
+
+/// Reads the floors in a list or a dump, and prints any warnings. Fails if there are none. `backup`
+/// supplies the increments that a dump lacks.
 pub(in crate::cli) fn read_floors(
-    file: &Path,
+    input: Input,
+    backup: &Table,
     output: &Output,
 ) -> Result<Vec<(SequenceName, u64)>, CliError> {
-    let marks = Input::open(file).and_then(|input| {
-        let list = List::new(&input.name, Purpose::Floors, Vec::new());
-        read_file(input, list, output)
-    });
-    let marks = marks.map_err(|error| match error {
-        // `restore` reports every unreadable floors file with the code `cannot_open`.
-        CliError::Read { name, source } => CliError::Open { name, source },
-        other => other,
-    })?;
-    // Validation guarantees that every mark fits in 64 bits.
-    let floor = |mark: Mark| (mark.sequence, mark.body.at_least.get().unwrap_or(u64::MAX));
-    Ok(marks.into_iter().map(floor).collect())
+    let list = List::new(&input.name, Purpose::Floors, Vec::new());
+    let floor = |mark: Mark| {
+        // Validation guarantees that every mark fits in 64 bits.
+        let mut value = mark.body.at_least.get().unwrap_or(u64::MAX);
+        let alias = || backup.get(&source::alias(&mark.sequence)?);
+        if mark.origin == Origin::LastValue
+            && let Some(found) = backup.get(&mark.sequence).or_else(alias)
+        {
+            value = value.saturating_add(found.settings.increment().get() - 1);
+        }
+        (mark.sequence, value)
+    };
+    Ok(read_file(input, list, output)?
+        .into_iter()
+        .map(floor)
+        .collect())
 }
 
 /// Appends the entries of one file to those of `list`.
 fn read_file(input: Input, mut list: List<'_>, output: &Output) -> Result<Vec<Mark>, CliError> {
-    let dialect = dump::detect(&input.head()).filter(|_| list.purpose == Purpose::Marks);
+    let dialect = dump::detect(&input.head());
     let (marks, warnings) = if let Some(dialect) = dialect {
         let name = input.name.clone();
         let mut source = Progress {
@@ -276,9 +288,13 @@ impl List<'_> {
         }
     }
 
-    /// Reports a counter that cannot be imported, unless the user has left it out.
+    /// Reports a counter that cannot be imported, unless the user has left it out. A restore only
+    /// warns, because a database can have counters that Highwater never served.
     fn omit(&mut self, line: usize, name: &str, reason: Unusable) {
-        if !self.is_skipped(name) {
+        if self.purpose == Purpose::Floors {
+            self.report
+                .warn(line, Warning::NoFloor(name.to_owned(), reason));
+        } else if !self.is_skipped(name) {
             self.report.omit(line, name, reason);
         }
     }

@@ -48,6 +48,8 @@ impl Display for Excerpt<'_> {
 pub(super) enum Warning {
     #[error("column {} is ignored", Excerpt(.0))]
     IgnoredColumn(String),
+    #[error("{} gives no floor; it is among the {}", Excerpt(.0), .1)]
+    NoFloor(String, Unusable),
     #[error("skipped {} above the header row", Excerpt(.0))]
     Title(String),
     #[error("skipped the comment {}, which looks like an entry", Excerpt(.0))]

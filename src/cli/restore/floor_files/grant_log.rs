@@ -1,0 +1,139 @@
+//! Finds the highest id of each sequence in grant logs. Memory grows only with the number of names.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead as _, BufReader, Read};
+
+use highwater_common::sequence::SequenceName;
+use serde::Deserialize;
+
+use crate::cli::error::CliError;
+use crate::cli::input::Input;
+use crate::cli::output::Output;
+
+/// The start of every record. It cannot occur in a JSON string, where quotes are escaped.
+const RECORD_START: &str = "{\"at\":";
+/// Maximum number of bytes that are read as one line.
+const LINE_BYTES_MAX: u64 = 64 * 1024;
+
+#[derive(Deserialize)]
+struct Record {
+    sequence: Option<SequenceName>,
+    last: Option<u64>,
+    missing: Option<u64>,
+}
+
+#[derive(Default)]
+struct Summary {
+    highest: BTreeMap<SequenceName, u64>,
+    /// The number of requests that the nodes did not log.
+    missing: u64,
+    torn_lines: u64,
+}
+
+/// Returns whether `head` is the start of a grant log, whose first line may be torn.
+pub(super) fn is_log(head: &str) -> bool {
+    let mut lines = head.lines().map(|line| line.trim_start_matches('\0'));
+    lines.any(|line| {
+        line.starts_with(RECORD_START) || parse(line).is_some_and(|record| record.last.is_some())
+    })
+}
+
+/// Returns the highest id of each sequence, and warns about the gaps in the log.
+pub(super) fn read(input: Input, output: &Output) -> Result<BTreeMap<SequenceName, u64>, CliError> {
+    let name = input.name.clone();
+    let summary = match Summary::read(input.stream()) {
+        Ok(summary) => summary,
+        Err(source) => return Err(CliError::Read { name, source }),
+    };
+    for (count, what) in [
+        (summary.torn_lines, "torn or invalid lines"),
+        (summary.missing, "requests that were not logged"),
+    ] {
+        if 0 < count {
+            output.note(format_args!(
+                "{name}: warning: {what}: {count}; their ids may be above the floors"
+            ));
+        }
+    }
+    if summary.highest.is_empty() {
+        output.note(format_args!("{name}: warning: the log has no grants"));
+    }
+    Ok(summary.highest)
+}
+
+impl Summary {
+    fn read(input: impl Read) -> io::Result<Self> {
+        let (mut input, mut line) = (BufReader::new(input), Vec::new());
+        let mut summary = Self::default();
+        while 0 < input
+            .by_ref()
+            .take(LINE_BYTES_MAX)
+            .read_until(b'\n', &mut line)?
+        {
+            summary.add_line(String::from_utf8_lossy(&line).trim());
+            line.clear();
+        }
+        Ok(summary)
+    }
+
+    fn add_line(&mut self, line: &str) {
+        if let Some(record) = parse(line) {
+            self.add(record);
+        } else if !line.is_empty() {
+            self.torn_lines += 1;
+            // A torn record has no line end, so the next record continues its line.
+            for record in line.split(RECORD_START).filter_map(parse_fragment) {
+                self.add(record);
+            }
+        }
+    }
+
+    fn add(&mut self, record: Record) {
+        self.missing = self.missing.saturating_add(record.missing.unwrap_or(0));
+        if let Some((name, last)) = record.sequence.zip(record.last) {
+            let highest = self.highest.entry(name).or_default();
+            *highest = last.max(*highest);
+        }
+    }
+}
+
+fn parse(text: &str) -> Option<Record> {
+    serde_json::from_str(text).ok()
+}
+
+/// Parses the text after [`RECORD_START`], without its last field if that is cut off.
+fn parse_fragment(text: &str) -> Option<Record> {
+    parse(&format!("{RECORD_START}{text}")).or_else(|| {
+        let (fields, _) = text.rsplit_once(',')?;
+        parse(&format!("{RECORD_START}{fields}}}"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn record_torn_at_any_byte_hides_no_other_record() {
+        let torn = r#"{"at":"t","sequence":"a","first":1,"last":18446744073709551615,"new":true}"#;
+        let rest = r#"{"at":"t","sequence":"b","last":9}
+            {"at":"t","sequence":"b","last":3}
+            {"at":"t","missing":4}
+            {"at":"t","cluster":"c"}"#;
+
+        for length in 1..=torn.len() {
+            let torn = &torn[..length];
+            let summary = Summary::read(format!("{torn}{rest}").as_bytes()).unwrap();
+
+            let highest = |name: &str| {
+                summary
+                    .highest
+                    .get(&name.parse::<SequenceName>().unwrap())
+                    .copied()
+            };
+            assert_eq!(highest("a"), torn.contains("615,").then_some(u64::MAX));
+            assert_eq!(highest("b"), Some(9));
+            assert_eq!((summary.torn_lines, summary.missing), (1, 4));
+        }
+    }
+}

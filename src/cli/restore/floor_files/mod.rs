@@ -1,0 +1,100 @@
+//! Detects the kind of a `--floors` source from its content, and reads it.
+
+mod grant_log;
+mod prometheus;
+
+use std::path::Path;
+
+use highwater_server::offline::{Backup, salvage};
+
+use super::floors::{Floors, Kind, marks};
+use super::source::{Part, read_parts, recency};
+use crate::cli::error::CliError;
+use crate::cli::input::{Input, display_name};
+use crate::cli::output::Output;
+use crate::cli::sequence::marks::{is_dump, read_floors};
+
+/// Adds the floors in a file or a data directory, and prints any warnings.
+pub(super) fn read(path: &Path, floors: &mut Floors<'_>, output: &Output) -> Result<(), CliError> {
+    if path != Path::new("-") && path.is_dir() {
+        let (source, backup) = (display_name(path), salvage(path)?);
+        add_backup(Kind::Directory, &Part { source, backup }, floors, output);
+        return Ok(());
+    }
+    let result = Input::open(path).and_then(|input| read_file(input, floors, output));
+    result.map_err(|error| match error {
+        // `restore` reports every unreadable floors file with the code `cannot_open`.
+        CliError::Read { name, source } => CliError::Open { name, source },
+        other => other,
+    })
+}
+
+fn read_file(input: Input, floors: &mut Floors<'_>, output: &Output) -> Result<(), CliError> {
+    let (name, kind) = (input.name.clone(), detect(&input.head()));
+    match kind {
+        Kind::Backup => {
+            for part in read_parts(input.stream(), &name)? {
+                add_backup(kind, &part, floors, output);
+            }
+        }
+        Kind::GrantLog => floors.add(kind, &name, grant_log::read(input, output)?),
+        Kind::Prometheus => floors.add(kind, &name, prometheus::read(input, output)?),
+        _ => floors.add(
+            kind,
+            &name,
+            read_floors(input, &floors.base().table, output)?,
+        ),
+    }
+    Ok(())
+}
+
+/// Returns the kind of a file that starts with `head`.
+fn detect(head: &str) -> Kind {
+    // A JSON list can have any other keys, and any punctuation and letter case in `at_least`.
+    let mut keys = head.to_ascii_lowercase();
+    keys.retain(|letter| letter.is_ascii_alphanumeric() || matches!(letter, '"' | ':'));
+    let is_json_list = keys.contains("\"atleast\":");
+    if Backup::has_signature(head.as_bytes()) {
+        Kind::Backup
+    } else if is_dump(head) {
+        Kind::Dump
+    } else if !is_json_list && prometheus::is_result(head) {
+        Kind::Prometheus
+    } else if !is_json_list && grant_log::is_log(head) {
+        Kind::GrantLog
+    } else {
+        Kind::Exact
+    }
+}
+
+fn add_backup(kind: Kind, part: &Part, floors: &mut Floors<'_>, output: &Output) {
+    let Part { source, backup } = part;
+    if backup.cluster != floors.base().cluster {
+        output.note(format_args!(
+            "{source}: warning: these marks are from another cluster, {}",
+            backup.cluster
+        ));
+    } else if recency(floors.base()) < recency(backup) {
+        output.note(format_args!(
+            "{source}: warning: this is more recent than the backup, but only its marks are used; \
+             restore from it to keep its sequences, settings and tokens"
+        ));
+    }
+    floors.add(kind, source, marks(&backup.table));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn list_with_the_keys_of_another_format_is_still_a_list() {
+        for text in [
+            r#"{"at":"today","sequence":"p","last":1,"At Least":5}"#,
+            r#"[{"metric":{},"status":"ok","sequence":"p","at_least":5}]"#,
+            "HWbkup,5",
+        ] {
+            assert_eq!(detect(text), Kind::Exact, "{text}");
+        }
+    }
+}
