@@ -1,14 +1,17 @@
 //! `highwater inspect`: shows the contents of a stopped node's data directory, and whether the node
-//! would start from it.
+//! would start from it. It also verifies and describes a backup file.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::Number;
-use highwater_server::offline::{EntryView, Inspection, Verdict, VoteView, inspect};
+use highwater_server::offline::{
+    Backup, EntryView, Inspection, MarkView, Verdict, VoteView, inspect,
+};
 use serde::Serialize;
 
 use super::error::{CliError, Exit};
+use super::input::Input;
 use super::output::{Output, Table, or_dash};
 
 /// Maximum number of sequences in text output. JSON output lists all of them.
@@ -18,29 +21,42 @@ const EXAMPLES: &str = "\
 Examples:
   highwater inspect ./highwater-data
   highwater inspect /var/lib/highwater --json
+  highwater inspect photos.backup
 
 The node must be stopped. DIR is not modified: the database is copied to TMPDIR
-and opened there. High-water marks come from the last snapshot and exclude later
-grants in the log. Write permissions on DIR are not checked.
+and opened there. High-water marks include the whole log, even entries that are
+not committed. In JSON they are latest_sequences; sequences has those of the
+last snapshot. Write permissions on DIR are not checked.
 
-Exit codes: 0 a node would start, 1 a node would refuse to start (the first line
-gives the reason), 2 DIR is not a data directory";
+A backup file is verified, and shown as in the preview of `highwater restore`.
+
+Exit codes: 0 a node would start or the backup is intact, 1 a node would refuse
+to start (the first line gives the reason) or the backup is unusable, 2 DIR is
+not a data directory or a backup";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
-    /// Data directory of a stopped node
+    /// Data directory of a stopped node, or a backup file
     #[arg(value_name = "DIR")]
     directory: PathBuf,
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
+    if is_backup(&args.directory) {
+        return super::restore::describe(&args.directory, output);
+    }
     let inspection = inspect(&args.directory)?;
     output.data(text(&inspection), &InspectionJson::from(&inspection))?;
     Ok(match inspection.verdict {
         Verdict::Starts => Exit::Ok,
         Verdict::Refused => Exit::Internal,
     })
+}
+
+fn is_backup(path: &Path) -> bool {
+    path.is_file()
+        && Input::open(path).is_ok_and(|input| Backup::has_signature(input.head().as_bytes()))
 }
 
 /// The JSON form of an inspection. Values are numbers or strings according to their sequence's id
@@ -50,6 +66,7 @@ struct InspectionJson<'a> {
     #[serde(flatten)]
     inspection: &'a Inspection,
     sequences: Vec<MarkJson<'a>>,
+    latest_sequences: Option<Vec<MarkJson<'a>>>,
 }
 
 #[derive(Serialize)]
@@ -62,23 +79,32 @@ struct MarkJson<'a> {
 
 impl<'a> From<&'a Inspection> for InspectionJson<'a> {
     fn from(inspection: &'a Inspection) -> Self {
-        let sequences = inspection.sequences.iter().map(|mark| MarkJson {
+        let json = |mark: &'a MarkView| MarkJson {
             name: &mark.name,
             high: mark.high.map(|high| Number::new(high, mark.form)),
             next: mark.next.map(|next| Number::new(next, mark.form)),
             retired: mark.retired,
-        });
+        };
+        let latest = inspection.latest_sequences.as_ref();
         Self {
             inspection,
-            sequences: sequences.collect(),
+            sequences: inspection.sequences.iter().map(json).collect(),
+            latest_sequences: latest.map(|marks| marks.iter().map(json).collect()),
         }
     }
 }
 
 fn text(inspection: &Inspection) -> String {
     let mut text = format!("{}\n\n{}", verdict(inspection), parts(inspection));
-    if !inspection.sequences.is_empty() {
-        text.push_str(&format!("\n{}", marks(inspection)));
+    let (all, caveat) = match &inspection.latest_sequences {
+        Some(latest) => (latest, ""),
+        None => (
+            &inspection.sequences,
+            "These marks are from the snapshot, and exclude later grants.\n",
+        ),
+    };
+    if !all.is_empty() {
+        text.push_str(&format!("\n{caveat}{}", marks(all)));
     }
     text
 }
@@ -107,7 +133,7 @@ fn parts(inspection: &Inspection) -> Table {
         rows.push(("incarnation", identity.incarnation.clone()));
         for member in &identity.members {
             let (id, api, peer) = (member.id, &member.api, &member.peer);
-            rows.push(("member", format!("{id}, API {api}, peer {peer}")));
+            rows.push(("initial member", format!("{id}, API {api}, peer {peer}")));
         }
     }
     rows.push(("vote", or_dash(inspection.vote.map(vote))));
@@ -123,7 +149,10 @@ fn parts(inspection: &Inspection) -> Table {
     }
     if let Some(table) = &inspection.table {
         let (sequences, epoch) = (table.sequences, table.epoch);
-        rows.push(("table", format!("{sequences} sequences, epoch {epoch}")));
+        rows.push((
+            "snapshot table",
+            format!("{sequences} sequences, epoch {epoch}"),
+        ));
         if 0 < table.purged_ranges {
             rows.push(("purged ranges", table.purged_ranges.to_string()));
         }
@@ -149,8 +178,7 @@ fn parts(inspection: &Inspection) -> Table {
     })
 }
 
-fn marks(inspection: &Inspection) -> String {
-    let all = &inspection.sequences;
+fn marks(all: &[MarkView]) -> String {
     let shown = all.iter().take(MARKS_SHOWN_MAX);
     let heading = Table::new().row(["SEQUENCE", "HIGH", "NEXT", "RETIRED"]);
     let table = shown.fold(heading, |table, mark| {

@@ -4,6 +4,6 @@
 pub use crate::frontend::http::OPENAPI;
 pub use crate::store::{
     Backup, BackupError, EntryView, Evidence, InitError, InspectError, Inspection, MarkGrowth,
-    RaisePolicy, RestoreError, RestoreSummary, Verdict, VoteView, init, inspect, reset, restore,
-    salvage, was_reset,
+    MarkView, RaisePolicy, RestoreError, RestoreSummary, Verdict, VoteView, init, inspect, reset,
+    restore, salvage, was_reset,
 };

@@ -24,8 +24,11 @@ pub(super) struct Advice {
     /// Index of the last log entry in the backup.
     index: Option<u64>,
     taken_ms: u64,
-    /// `None` if the local clock is behind the backup's timestamp.
+    /// `None` if the backup has no timestamp, or the local clock is behind it.
     age_seconds: Option<u64>,
+    /// Whether the data may be older. A backup without rates may come from a data directory, whose
+    /// files show only when they were last written or copied.
+    age_is_lower_bound: bool,
     /// The period over which rates were measured, or `None` if the backup has no rates.
     window_seconds: Option<u64>,
     /// The backup that the rates come from, unless it is this one.
@@ -69,7 +72,10 @@ impl Advice {
             epoch: backup.table.header().epoch,
             index: backup.last.map(|last| last.index()),
             taken_ms: backup.taken_ms,
-            age_seconds: age.map(|age| age.as_secs()),
+            age_seconds: age
+                .filter(|_| backup.taken_ms != 0)
+                .map(|age| age.as_secs()),
+            age_is_lower_bound: backup.growth.window_ms == 0,
             window_seconds: (0 < window_ms).then_some(window_ms / 1_000),
             rates_from: None,
             suggested_advance: common_advance(backup, rates, rates_age),
@@ -100,7 +106,11 @@ impl Advice {
         } = self;
         let index = or_dash(*index);
         let taken = match age_seconds {
+            Some(age) if self.age_is_lower_bound => {
+                format!("with data that is at least {} old", format_age(*age))
+            }
             Some(age) => format!("taken {} ago", format_age(*age)),
+            None if self.taken_ms == 0 => "with data of unknown age".to_owned(),
             None => "with a timestamp ahead of this machine's clock".to_owned(),
         };
         let rates_age = match &self.rates_from {
@@ -117,7 +127,7 @@ impl Advice {
         format!(
             "backup of cluster {cluster}, epoch {epoch}, up to log entry {index}, {taken}\n\n\
              {table}{more}\n\
-             Ids granted since then are not in the backup. --advance-suggested applies the last column.\n\
+             Ids granted after that entry are not in the backup. --advance-suggested applies the last column.\n\
              It is an estimate: {percent}% of each sequence's remaining ids, {rates}.",
             percent = Skip::PERCENT,
             more = more(self.sequences.len()),
@@ -215,7 +225,7 @@ mod tests {
         }
         Backup {
             cluster: ClusterId::default(),
-            taken_ms: 0,
+            taken_ms: 1,
             growth: MarkGrowth {
                 window_ms: 100_000,
                 by_name: BTreeMap::from([(name("busy"), 500)]),
@@ -264,7 +274,7 @@ mod tests {
              SEQUENCE  LAST IN BACKUP  NEXT  RETIRED  SUGGESTED ADVANCE\n\
              busy      1000            1001  no       195000\n\
              idle      1000            1001  no       99900\n\n\
-             Ids granted since then are not in the backup. --advance-suggested applies the last column.\n\
+             Ids granted after that entry are not in the backup. --advance-suggested applies the last column.\n\
              It is an estimate: 10% of each sequence's remaining ids, or, if larger,\n\
              10 times the backup's age multiplied by the grant rate in the 1 min 40 s before it."
         );

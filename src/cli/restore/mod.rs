@@ -184,6 +184,14 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
     Ok(Exit::Ok)
 }
 
+/// Verifies the backups in a file, and prints the one that would be restored.
+pub(super) fn describe(file: &Path, output: &Output) -> Result<Exit, CliError> {
+    let backups = Backups::read(file)?;
+    let advice = Advice::of(&backups);
+    output.data(backups.text() + &advice.text(), &advice)?;
+    Ok(Exit::Ok)
+}
+
 /// Returns the warnings that this restore would cause, or `None` if it would fail.
 fn predict(backup: &Backup, raise: &RaisePolicy) -> Option<Warnings> {
     let raised = raise.apply(&backup.table).ok()?;

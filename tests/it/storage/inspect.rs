@@ -70,6 +70,7 @@ async fn reports_every_part_of_intact_directory() {
         assert_eq!(reported[nothing], Value::Null);
     }
     assert_eq!(reported["sequences"], json!([]));
+    assert_eq!(reported["latest_sequences"][0]["high"], 3);
 
     let cluster = reported["identity"]["cluster"].as_str().unwrap();
     let incarnation = reported["identity"]["incarnation"].as_str().unwrap();
@@ -87,7 +88,7 @@ async fn reports_every_part_of_intact_directory() {
              cluster              {cluster}\n\
              node                 1\n\
              incarnation          {incarnation}\n\
-             member               1, API {api}, peer {peer}\n\
+             initial member       1, API {api}, peer {peer}\n\
              vote                 term 1 for node 1, granted by a quorum\n\
              log                  0 (term 0, node 1) to 4 (term 1, node 1), 5 records\n\
              log purged to        -\n\
@@ -96,7 +97,10 @@ async fn reports_every_part_of_intact_directory() {
              superblock vote      term 1 for node 1, granted by a quorum\n\
              superblock log       4 (term 1, node 1)\n\
              superblock purge     -\n\
-             superblock snapshot  -\n"
+             superblock snapshot  -\n\
+             \n\
+             SEQUENCE  HIGH  NEXT  RETIRED\n\
+             photos    3     4     no\n"
         )
     );
 }

@@ -201,3 +201,23 @@ async fn name_that_is_only_in_the_evidence_gets_the_margin_when_it_is_created() 
         assert!(node.terminate().await.success());
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn age_of_a_copied_directory_is_a_lower_bound() {
+    let guard = lost_cluster().await;
+    let script = r#"cp -r data copy; "$hw" backup copied --from-dir copy"#;
+    shell(guard.path(), script, 0);
+
+    for (script, exit) in [("restore copied", 2), (r#""$hw" inspect copied"#, 0)] {
+        let (text, _) = shell(guard.path(), script, exit);
+        assert!(text.contains("with data that is at least "), "{text}");
+    }
+    let report = report(guard.path(), r#""$hw" inspect copied"#);
+    assert_eq!(report["age_is_lower_bound"], true);
+    assert_eq!(report["sequences"][1]["high"], 500);
+    shell(
+        guard.path(),
+        r#"truncate -s -1 copied; "$hw" inspect copied"#,
+        1,
+    );
+}

@@ -60,7 +60,7 @@ pub(crate) use error::{CONFLICT_ADVICE, RECOVERY_ADVICE, StoreError};
 pub(crate) use failure::{FailureReceiver, StoreFailure};
 pub(crate) use health::{Disk, DiskState, DiskWatch, IoTimer};
 pub use init::{InitError, init};
-pub use inspect::report::{EntryView, Inspection, Verdict, VoteView};
+pub use inspect::report::{EntryView, Inspection, MarkView, Verdict, VoteView};
 pub use inspect::{InspectError, inspect};
 #[cfg(test)]
 pub(crate) use io_hook::IoHook;

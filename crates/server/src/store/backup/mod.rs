@@ -45,7 +45,8 @@ pub struct MarkGrowth {
 pub struct Backup {
     /// The source cluster.
     pub cluster: ClusterId,
-    /// The wall-clock time of the backup, in milliseconds since the Unix epoch.
+    /// The wall-clock time of the backup, in milliseconds since the Unix epoch. For a backup of a
+    /// data directory, which has no growth, the data may be much older.
     pub taken_ms: u64,
     /// Recent growth, used to estimate how many values were granted after the backup.
     pub growth: MarkGrowth,

@@ -21,7 +21,7 @@ use crate::store::disk::{directory, identity};
 use crate::store::error::StoreError;
 use crate::store::inspect::{InspectError, with_private_database};
 use crate::store::io_hook::IoHook;
-use crate::store::recovery::{self, Paths, StorePresence};
+use crate::store::recovery::{self, Paths, StorePresence, VerifiedStore};
 use crate::store::snapshot::format::State;
 use crate::store::state_machine::apply::DecodedEntry;
 use crate::table::FeatureLevel;
@@ -52,25 +52,28 @@ pub fn salvage(path: &Path) -> Result<Backup, InspectError> {
         closed,
         |_| {},
     );
-    let checked = checked.map_err(to_original)?;
+    let state = checked.and_then(apply_log).map_err(to_original)?;
+    // A node that started in the meantime may have changed the files while they were read.
+    directory::check_unused(path)?;
+    Ok(to_backup(owner.cluster, taken_ms, state))
+}
+
+/// Returns the snapshot's state with every later log entry applied.
+pub(in crate::store) fn apply_log(checked: VerifiedStore) -> Result<State, StoreError> {
     let mut state = checked.state;
     let first = state
         .meta
         .last_log_id
         .map_or(0, |last| last.index().saturating_add(1));
     for found in checked.database.records(first..) {
-        let (_, record) = found.map_err(to_original)?;
+        let (_, record) = found?;
         let index = record.entry.index();
         DecodedEntry::try_from(record.entry)
             .and_then(|entry| state.apply(entry))
             .map_err(|error| apply_error(index, &error))?;
-        FeatureLevel::LATEST
-            .check(state.table.header().level)
-            .map_err(StoreError::from)?;
+        FeatureLevel::LATEST.check(state.table.header().level)?;
     }
-    // A node that started in the meantime may have changed the files while they were read.
-    directory::check_unused(path)?;
-    Ok(to_backup(owner.cluster, taken_ms, state))
+    Ok(state)
 }
 
 fn to_backup(cluster: ClusterId, taken_ms: u64, state: State) -> Backup {
@@ -100,8 +103,8 @@ fn apply_error(index: u64, error: &io::Error) -> StoreError {
     }
 }
 
-/// Returns the time of the node's last write. Values that other nodes granted after it are not in
-/// this directory.
+/// Returns the time at which the files were last modified, or 0 if it is unknown. The data may be
+/// much older, because a restart, a vote and a copy also modify them.
 fn last_write_ms(paths: &Paths) -> u64 {
     let files = [paths.superblock.clone(), paths.database.join("db")];
     let written = files.iter().filter_map(|file| {

@@ -18,10 +18,11 @@ use tempfile::TempDir;
 use tokio::sync::oneshot;
 
 use self::report::{
-    Inspection, LogView, SnapshotView, UnreadablePart, Verdict, entry, file_name, identity_view,
-    marks, superblock_view, table_view, vote_view,
+    Inspection, LogView, MarkView, SnapshotView, UnreadablePart, Verdict, entry, file_name,
+    identity_view, marks, superblock_view, table_view, vote_view,
 };
 use super::DATABASE_NAME;
+use super::backup::salvage::apply_log;
 use super::db::{Database, MetaKey};
 use super::disk::{directory, identity};
 use super::error::{StoreError, error_chain};
@@ -160,7 +161,7 @@ fn run_startup_check(
     };
     let (closed, _) = oneshot::channel();
     let seen = Arc::clone(parts);
-    recovery::check(
+    let checked = recovery::check(
         paths,
         owner,
         FeatureLevel::LATEST,
@@ -171,6 +172,10 @@ fn run_startup_check(
         },
     )
     .map_err(to_original)?;
+    match apply_log(checked) {
+        Ok(state) => parts.lock().ignore_poison().latest_sequences = Some(marks(&state)),
+        Err(error) => parts.lock().ignore_poison().unreadable("log", error),
+    }
     super::disk::conflict::check_none(path)
 }
 
@@ -244,6 +249,7 @@ struct Parts {
     database_opened: bool,
     vote: Option<Vote>,
     log: Option<LogView>,
+    latest_sequences: Option<Vec<MarkView>>,
     unreadable: Vec<(&'static str, StoreError)>,
 }
 
@@ -297,6 +303,7 @@ impl Parts {
             superblock: slot.map(|slot| superblock_view(&slot, &paths.snapshots)),
             table: state.as_ref().map(table_view),
             sequences: state.as_ref().map(marks).unwrap_or_default(),
+            latest_sequences: self.latest_sequences,
             unreadable: self.unreadable.into_iter().map(unreadable).collect(),
         }
     }

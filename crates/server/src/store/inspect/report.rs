@@ -34,6 +34,9 @@ pub struct Inspection {
     /// The high-water marks in the snapshot, sorted by name. Later grants are only in the log.
     #[serde(skip)]
     pub sequences: Vec<MarkView>,
+    /// The high-water marks with the whole log applied, or `None` if it cannot be applied.
+    #[serde(skip)]
+    pub latest_sequences: Option<Vec<MarkView>>,
     /// The parts that could not be read.
     pub unreadable: Vec<UnreadablePart>,
 }
