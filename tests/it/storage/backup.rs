@@ -335,7 +335,10 @@ async fn restore_rejects_corrupt_or_newer_backup() {
     for (content, line) in [
         (flipped, damaged),
         (bytes[..bytes.len() - 1].to_vec(), damaged),
-        (Vec::new(), damaged),
+        (
+            Vec::new(),
+            "the input is empty; check that the command that wrote it succeeded and had data",
+        ),
         (
             later,
             "the backup was written by a newer version of highwater; use that version",
