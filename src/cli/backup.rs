@@ -199,11 +199,11 @@ async fn download(
 
 /// The bytes of a backup that passes through a pipe, up to [`PIPED_BYTES_MAX`].
 #[derive(Default)]
-pub(super) struct PipedBackup(Vec<u8>);
+struct PipedBackup(Vec<u8>);
 
 impl PipedBackup {
     /// Verifies and decodes the backup. An error names `source`.
-    pub(super) fn decode(&self, source: &Path) -> Result<Backup, BackupError> {
+    fn decode(&self, source: &Path) -> Result<Backup, BackupError> {
         Backup::from_bytes(&self.0, source)
     }
 }
@@ -233,7 +233,8 @@ struct BackupSummary {
     epoch: u64,
     /// Index of the last log entry in the backup.
     index: Option<u64>,
-    /// When the backup was taken, in milliseconds since the Unix epoch.
+    /// When the backup was taken, in milliseconds since the Unix epoch. For a directory, it is the
+    /// time of the last write, and the data may be older.
     taken_ms: u64,
     sequences: usize,
 }

@@ -9,17 +9,15 @@ mod estimates;
 mod floor_files;
 mod floor_option;
 mod floors;
+mod report;
 mod source;
 mod warnings;
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-use highwater_common::sequence::SequenceName;
-use highwater_common::wire::Number;
 use highwater_server::config::{API_LISTEN_DEFAULT, ConfigError, PEER_LISTEN_DEFAULT};
 use highwater_server::offline::{Backup, RaisePolicy, RestoreSummary, restore};
-use highwater_server::table::Sequence;
 use highwater_server::telemetry::audit::{AuditFile, Event};
 use highwater_server::types::Address;
 use rustix::process::getuid;
@@ -28,11 +26,12 @@ use serde::Serialize;
 use self::advice::Advice;
 use self::floor_option::Floor;
 use self::floors::{FloorRow, Floors, Kind};
+use self::report::{HEADING, Report, Row, more};
 use self::source::{Backups, PartSummary};
 use self::warnings::Warnings;
 use super::diagnostic::Diagnostic;
 use super::error::{CliError, Exit};
-use super::output::{Output, Table, or_dash, quote};
+use super::output::Output;
 use super::sequence::confirmation;
 use super::serve::address;
 
@@ -85,7 +84,7 @@ pub(super) struct Args {
     /// Backup file to restore, or - for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Data directory to create; must be empty or not exist
+    /// Data directory to create; must be missing, empty or prepared by highwater reset
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// API address of the restored node [default: 127.0.0.1:7101]
@@ -295,113 +294,4 @@ struct Preview {
     sources: Sources,
     #[serde(flatten)]
     warnings: Option<Warnings>,
-}
-
-/// The result of a restore.
-#[derive(Debug, Serialize)]
-struct Report {
-    cluster: String,
-    epoch: u64,
-    data_dir: String,
-    sequences: Vec<Row>,
-    /// Whether new sequences are advanced until the operator finishes the restore.
-    pending: bool,
-    #[serde(flatten)]
-    sources: Sources,
-    #[serde(flatten)]
-    warnings: Warnings,
-}
-
-/// One sequence in the preview or the report.
-#[derive(Debug, Serialize)]
-struct Row {
-    sequence: SequenceName,
-    /// The high-water mark in the backup.
-    high: Option<Number>,
-    /// The next value that the restored cluster grants.
-    next: Option<Number>,
-    retired: bool,
-}
-
-/// The column headings for [`Row::cells`].
-const HEADING: [&str; 4] = ["SEQUENCE", "LAST IN BACKUP", "NEXT", "RETIRED"];
-
-impl Row {
-    /// Builds the row for a sequence whose high-water mark in the backup is `high`.
-    fn of(name: &SequenceName, sequence: &Sequence, high: Option<u64>) -> Self {
-        let settings = &sequence.settings;
-        let number = |value| Number::new(value, settings.id_form());
-        Self {
-            sequence: name.clone(),
-            high: high.map(number),
-            next: settings.next_above(sequence.high).map(number),
-            retired: sequence.retired,
-        }
-    }
-
-    fn cells(&self) -> [String; 4] {
-        let retired = if self.retired { "yes" } else { "no" };
-        [
-            self.sequence.to_string(),
-            or_dash(self.high),
-            or_dash(self.next),
-            retired.to_owned(),
-        ]
-    }
-}
-
-impl Report {
-    fn new(
-        args: &Args,
-        backup: &Backup,
-        restored: &RestoreSummary,
-        raise: &RaisePolicy,
-        sources: Sources,
-    ) -> Self {
-        let row = |(name, sequence)| {
-            let before = backup.table.get(name).and_then(|before| before.high);
-            Row::of(name, &sequence, before)
-        };
-        Self {
-            cluster: restored.cluster.to_string(),
-            epoch: restored.table.header().epoch,
-            data_dir: args.data_dir.display().to_string(),
-            sequences: restored.table.iter().map(row).collect(),
-            pending: !restored.table.restore_steps().pending().is_empty(),
-            sources,
-            warnings: Warnings::new(&backup.table, &restored.table, raise),
-        }
-    }
-
-    fn text(&self, args: &Args) -> String {
-        let shown = self.sequences.iter().take(SHOWN_MAX);
-        let table = shown.fold(Table::new().row(HEADING), |table, row| {
-            table.row(row.cells())
-        });
-        let Self { cluster, epoch, .. } = self;
-        let mut serve = format!("highwater serve --data-dir {}", quote(&self.data_dir));
-        for (flag, address) in [("listen", &args.listen), ("peer-listen", &args.peer_listen)] {
-            if let Some(address) = address {
-                serve = format!("{serve} --{flag} {}", quote(&address.to_string()));
-            }
-        }
-        let mut more = more(self.sequences.len()) + &floors::text(&self.sources.floors);
-        more.push_str("\ntake a new backup before workers connect: restoring this one again would repeat their ids");
-        if self.pending {
-            more.push_str(
-                "\nnew sequences are advanced too, until you run highwater cluster finish-restore",
-            );
-        }
-        format!(
-            "{table}{more}\nrestored as cluster {cluster}, epoch {epoch}: {serve} --cluster-id {cluster}"
-        )
-    }
-}
-
-/// Returns the note about sequences omitted from text output.
-fn more(sequences: usize) -> String {
-    match sequences.saturating_sub(SHOWN_MAX) {
-        0 => String::new(),
-        more => format!("and {more} more; use --json to list all\n"),
-    }
 }

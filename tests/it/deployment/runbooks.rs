@@ -33,7 +33,10 @@ async fn assert_serves(site: &Site, load: &RecordedLoad, worker: &str) {
     load.add(worker.to_owned(), 1, &urls);
     load.wait_until_granted(50).await;
     let logs = site.on(&ALL, LOG_SINCE_RESET);
-    assert!(logs.contains("Started ") && !logs.contains("Failed with result"), "{logs}");
+    assert!(
+        logs.contains("Started ") && !logs.contains("Failed with result"),
+        "{logs}"
+    );
 }
 
 /// Follows the restore procedure. The workers are replaced, because idempotency keys are not restored.
