@@ -12,8 +12,8 @@
 //! A node that finds a conflict with a member halts: it grants nothing and closes its connections.
 //! The other members then compare again, and halt too.
 //!
-//! Invariant: a node halts only on the word of a process that it has dialed at a member's address.
-//! A copy elsewhere dials the original, so it halts only itself.
+//! Invariant: a node halts only on its own grant log, or on the word of a process that it has
+//! dialed at a member's address. A copy elsewhere dials the original, so it halts only itself.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -40,7 +40,7 @@ use super::read::Reads;
 use crate::host;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
-use crate::store::{CONFLICT_ADVICE, LogDigests};
+use crate::store::LogDigests;
 use crate::types::{Address, LogId, NodeId, TypeConfig, Vote};
 
 /// How long a comparison waits for the leader's read index. It then does without, because the two
@@ -79,7 +79,7 @@ impl HistoryCheck {
     pub(super) async fn wait_for_conflict(&self) -> HistoryConflict {
         let mut changes = self.conflict.subscribe();
         loop {
-            if let Some(conflict) = *changes.borrow_and_update() {
+            if let Some(conflict) = changes.borrow_and_update().clone() {
                 return conflict;
             }
             // `self` holds the sender, so the channel never closes.
@@ -90,7 +90,7 @@ impl HistoryCheck {
     /// Replies to the comparison that a process requests as node `from`.
     pub(super) async fn serve_comparison(&self, from: NodeId, other: CommitPoint) -> Comparison {
         let verdict = self.assess(from, other).await;
-        match verdict {
+        match &verdict {
             // This node cannot dial a node that joined after the copy was made, so it has to
             // trust the caller. It dials every node that it knows.
             Verdict::Outgrown if self.handle.membership().get_node(&from).is_none() => {
@@ -168,7 +168,7 @@ impl HistoryCheck {
             return true;
         }
         if self.handle.peers().reachability().contains(&(leader, true)) {
-            self.halt(self.conflict_with(leader, last));
+            self.halt(&self.conflict_with(leader, last));
         }
         false
     }
@@ -207,7 +207,7 @@ impl HistoryCheck {
             }
             (_, Verdict::Outgrown) => Err(HandshakeError::Outgrown),
             (_, Verdict::Conflict(conflict)) | (Verdict::Conflict(conflict), _) => {
-                self.halt(conflict);
+                self.halt(&conflict);
                 Err(conflict.into())
             }
             (Verdict::Consistent, Verdict::Consistent) => {
@@ -237,11 +237,12 @@ impl HistoryCheck {
         if Bug::HistoryNotCompared.is_injected() {
             return Verdict::Consistent;
         }
-        if let Some(conflict) = self.conflict() {
-            return Verdict::Conflict(conflict);
-        }
+        // An outgrown copy that its grant log has halted must not halt the intact members.
         if self.is_outgrown(other).await {
             return Verdict::Outgrown;
+        }
+        if let Some(conflict) = self.conflict() {
+            return Verdict::Conflict(conflict);
         }
         if self.conflicts_with(other).await {
             return Verdict::Conflict(self.conflict_with(node, other.last.map(LogId::from)));
@@ -325,18 +326,19 @@ impl HistoryCheck {
             (self.handle.node(), self.handle.tables().applied()),
             (node, last),
         ];
-        HistoryConflict(sides.map(|(node, last)| NodeHistory {
+        HistoryConflict::Members(sides.map(|(node, last)| NodeHistory {
             node,
             last: last.map(Into::into),
         }))
     }
 
-    fn halt(&self, conflict: HistoryConflict) {
+    /// Stops this node from granting, and through it the other members.
+    pub(super) fn halt(&self, conflict: &HistoryConflict) {
         self.conflict.send_if_modified(|known| {
             let is_first = known.is_none();
             if is_first {
-                *known = Some(conflict);
-                let error = format!("{conflict}; {CONFLICT_ADVICE}");
+                *known = Some(conflict.clone());
+                let error = format!("{conflict}; {}", conflict.advice());
                 tracing::error!(error, "this node grants no more ids");
             }
             is_first
@@ -357,7 +359,7 @@ impl HistoryCheck {
 
 impl Comparer for HistoryCheck {
     fn conflict(&self) -> Option<HistoryConflict> {
-        *self.conflict.borrow()
+        self.conflict.borrow().clone()
     }
 
     fn compare_with<'a>(

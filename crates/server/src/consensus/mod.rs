@@ -42,6 +42,7 @@ mod cached;
 mod election;
 mod feature_level;
 mod forward;
+mod grant_check;
 mod handle;
 mod history;
 mod inbound;

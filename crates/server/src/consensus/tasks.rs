@@ -60,7 +60,8 @@ impl Consensus {
     /// Waits for a history conflict and records it in the data directory. The node keeps running,
     /// because its peers and clients learn of the conflict from it.
     pub(crate) async fn record_history_conflict(self, dir: DataDir) {
-        let conflict = self.history.wait_for_conflict().await.to_string();
+        let conflict = self.history.wait_for_conflict().await;
+        let conflict = format!("{conflict}; {}", conflict.advice());
         if let Ok(Err(error)) = host::blocking(move || dir.record_conflict(&conflict)).await {
             tracing::error!(%error, "cannot record the history conflict; do not restart this node");
         }

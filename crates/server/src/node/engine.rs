@@ -189,8 +189,10 @@ impl Engine {
     ) -> watch::Receiver<bool> {
         let (recovered, receiver) = watch::channel(false);
         let plan = self.plan.clone();
+        let (grant_log, cluster) = (self.grant_log.clone(), self.record.cluster);
         let dialed_by = Instant::now() + self.redial_time;
         self.tasks.spawn(async move {
+            let grants = grant_log.highest_grants(cluster).await;
             // This fails only if Raft has stopped, and then the process exits.
             if consensus
                 .reads
@@ -205,6 +207,9 @@ impl Engine {
             let is_alone = consensus.raft().voter_ids().eq([consensus.node()]);
             let rejection = timeout_at(dialed_by, consensus.membership.wait_for_rejection());
             if is_alone && started_with.is_some() && rejection.await.is_ok() {
+                return;
+            }
+            if !consensus.check_grants(&grants).await {
                 return;
             }
             tracing::info!("recovered");

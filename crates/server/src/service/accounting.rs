@@ -36,6 +36,8 @@ impl Service {
         if self.grant_log.is_enabled() {
             let grants = granted.iter().map(|granted| granted_range(granted, entry));
             self.grant_log.record(GrantRecord {
+                cluster: self.cluster,
+                term: entry.term,
                 grants: grants.collect(),
                 requester: Requester {
                     from: context.peer,

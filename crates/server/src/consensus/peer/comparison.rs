@@ -6,6 +6,7 @@
 use std::fmt;
 
 use futures::future::BoxFuture;
+use highwater_common::sequence::SequenceName;
 use serde::{Deserialize, Serialize};
 
 use super::handshake::{self, HandshakeError, Hello, HelloReply, PeerHello};
@@ -13,6 +14,7 @@ use super::rollback_guard::BootInfo;
 use crate::formats::LogIdFormat;
 use crate::host::Socket;
 use crate::security::PeerAuth;
+use crate::store::CONFLICT_ADVICE;
 use crate::types::{Address, LogId, NodeId};
 
 /// The end of a node's committed history.
@@ -28,7 +30,7 @@ pub(crate) struct CommitPoint {
 }
 
 /// A node's assessment of another node's [`CommitPoint`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Verdict {
     /// Nothing shows that the histories differ.
     Consistent,
@@ -39,7 +41,7 @@ pub(crate) enum Verdict {
 }
 
 /// The reply to [`Hello::Compare`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Comparison {
     /// The replying process.
     pub(crate) boot_info: BootInfo,
@@ -49,14 +51,43 @@ pub(crate) struct Comparison {
     pub(crate) verdict: Verdict,
 }
 
-/// Two committed histories that no single Raft log can contain.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error(
-    "history conflict: {} and {} have committed different entries, because data directories were \
-     rolled back or copied; ids may have been granted twice",
-    self.0[0], self.0[1]
-)]
-pub(crate) struct HistoryConflict(pub(crate) [NodeHistory; 2]);
+/// Evidence of two committed histories that no single Raft log can contain.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub(crate) enum HistoryConflict {
+    /// The logs of two members differ.
+    #[error(
+        "history conflict: {} and {} have committed different entries, because data directories \
+         were rolled back or copied; ids may have been granted twice",
+        .0[0], .0[1]
+    )]
+    Members([NodeHistory; 2]),
+    /// A member's grant log has a grant that the cluster lacks.
+    #[error(
+        "history conflict: the grant log of node {node} shows that {sequence} granted ids up to \
+         {last}, but the cluster has lost that grant and its mark is {}, because data directories \
+         were rolled back; ids may have been granted twice",
+        .mark.map_or_else(|| "unset".to_owned(), |mark| mark.to_string())
+    )]
+    LostGrant {
+        node: NodeId,
+        sequence: SequenceName,
+        last: u64,
+        mark: Option<u64>,
+    },
+}
+
+impl HistoryConflict {
+    /// Returns the recovery steps.
+    pub(crate) const fn advice(&self) -> &'static str {
+        match self {
+            Self::Members(_) => CONFLICT_ADVICE,
+            Self::LostGrant { .. } => {
+                "stop all nodes, and run highwater restore with --floors GRANT_LOG for the grant \
+                 log of each node"
+            }
+        }
+    }
+}
 
 /// One side of a [`HistoryConflict`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -122,14 +122,14 @@ fn comparison_encoding_is_stable() {
     let comparison = Comparison {
         boot_info: BootInfo::default(),
         commit_point,
-        verdict: Verdict::Conflict(HistoryConflict(sides)),
+        verdict: Verdict::Conflict(HistoryConflict::Members(sides)),
     };
     assert_encoding(
         &HelloReply::Compared(comparison),
         "\
         03000000 0000000000000000 0000 01 0200000000000000 0100000000000000 5a00000000000000 \
         01 0707070707070707 0707070707070707 0707070707070707 0707070707070707 01 0400000000000000 \
-        02000000 0100000000000000 01 0200000000000000 0100000000000000 5a00000000000000 \
+        02000000 00000000 0100000000000000 01 0200000000000000 0100000000000000 5a00000000000000 \
         0200000000000000 00",
     );
     assert_encoding(&Verdict::Outgrown, "01000000");

@@ -13,7 +13,6 @@ use super::purge::UnsafePurge;
 use super::quota::QuotaError;
 use crate::batcher::SubmitError;
 use crate::consensus::{HistoryConflict, LeaderTransferError, LevelError, MemberError, ReadError};
-use crate::store::CONFLICT_ADVICE;
 use crate::table::{Refusal, UNAUTHENTICATED, UnsupportedLevel};
 use crate::types::Incarnation;
 
@@ -159,7 +158,7 @@ impl ServiceError {
             Self::Starting | Self::NoCluster | Self::Initializing(_) => {
                 kind(ProblemCode::Starting, hint::WAIT_UNTIL_READY)
             }
-            Self::HistoryConflict(_) => kind(ProblemCode::NoLeader, CONFLICT_ADVICE),
+            Self::HistoryConflict(conflict) => kind(ProblemCode::NoLeader, conflict.advice()),
             Self::Submit(error) => submit_kind(*error),
             Self::Read(error) => read_kind(error),
             Self::LeaderTransfer(error) => cluster::leader_transfer_kind(error),

@@ -85,10 +85,13 @@ impl RotatingFile {
     }
 
     fn rotated_path(&self, number: u32) -> PathBuf {
-        let mut path = self.path.clone().into_os_string();
-        path.push(format!(".{number}"));
-        path.into()
+        rotated_path(&self.path, number)
     }
+}
+
+/// Returns the path of a rotated file. Number 1 is the newest.
+pub(super) fn rotated_path(path: &Path, number: u32) -> PathBuf {
+    path.with_added_extension(number.to_string())
 }
 
 /// Terminates a partial last line, which a killed process or a full disk may have left. Returns the

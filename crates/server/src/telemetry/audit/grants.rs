@@ -1,10 +1,10 @@
 //! The grant log (`--grant-log FILE`): each range that this node returned and the client that
 //! received it, as one JSON object per line. It lets an operator find out which client received a
-//! given id.
+//! given id. At startup it also shows whether the cluster was rolled back.
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -13,20 +13,33 @@ use serde::Serialize;
 
 use super::event::json_line;
 use super::file::RotatingFile;
+use super::grant_tail::{self, LoggedGrant};
 use super::queue::{LogRecord, Queue};
+use crate::host;
+use crate::types::ClusterId;
 
 /// Maximum records queued for the writer: a few seconds of traffic on a busy node.
 const RECORDS_MAX: usize = 65_536;
-/// Maximum size of one file: about 2 million grants. Eight rotated files are kept as well.
+/// Maximum size of one file: over 1 million grants. Eight rotated files are kept as well.
 const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// A handle to the grant log. Clones share the log. The default handle discards records.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct GrantLog(Option<Arc<Queue<GrantRecord>>>);
+pub(crate) struct GrantLog(Option<Arc<OpenLog>>);
+
+#[derive(Debug)]
+struct OpenLog {
+    path: PathBuf,
+    queue: Queue<GrantRecord>,
+}
 
 /// The grants of one request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct GrantRecord {
+    /// The cluster that granted them.
+    pub(crate) cluster: ClusterId,
+    /// The term of the Raft entry that granted them or reserved their window.
+    pub(crate) term: u64,
     /// The ranges, in request order.
     pub(crate) grants: Vec<GrantedRange>,
     /// The client that received them.
@@ -71,7 +84,18 @@ impl GrantLog {
         let file = RotatingFile::open_with_limit(path, FILE_BYTES_MAX)?;
         let (queue, writer) = Queue::new(RECORDS_MAX, file);
         writer.start()?;
-        Ok(Self(Some(Arc::new(queue))))
+        let path = path.to_owned();
+        Ok(Self(Some(Arc::new(OpenLog { path, queue }))))
+    }
+
+    /// Returns the highest recent grant of each sequence of `cluster`.
+    pub(crate) async fn highest_grants(&self, cluster: ClusterId) -> Vec<LoggedGrant> {
+        let Some(log) = self.0.clone() else {
+            return Vec::new();
+        };
+        let read = host::blocking(move || grant_tail::highest_grants(&log.path, cluster));
+        // After a panic the process exits.
+        read.await.unwrap_or_default()
     }
 
     /// Returns true if a grant log is configured.
@@ -81,22 +105,22 @@ impl GrantLog {
 
     /// Queues a record without blocking.
     pub(crate) fn record(&self, record: GrantRecord) {
-        if let Some(queue) = &self.0 {
-            queue.push(record);
+        if let Some(log) = &self.0 {
+            log.queue.push(record);
         }
     }
 
     /// Makes the writer reopen the file, which another program may have renamed.
     pub(crate) fn reopen(&self) {
-        if let Some(queue) = &self.0 {
-            queue.reopen();
+        if let Some(log) = &self.0 {
+            log.queue.reopen();
         }
     }
 
     /// Waits until all queued records are written, but gives up if the disk hangs.
     pub(crate) async fn flush(&self) {
-        if let Some(queue) = &self.0 {
-            queue.flush().await;
+        if let Some(log) = &self.0 {
+            log.queue.flush().await;
         }
     }
 }
@@ -119,12 +143,25 @@ impl LogRecord for GrantRecord {
             given: &'a GrantedRange,
             #[serde(flatten)]
             asked: &'a Requester,
+            cluster: &'a str,
+            term: u64,
         }
 
         let asked = &self.requester;
+        let (cluster, term) = (&self.cluster.to_string(), self.term);
         let lines = self.grants.iter();
         lines
-            .map(|given| json_line(at, &Line { given, asked }))
+            .map(|given| {
+                json_line(
+                    at,
+                    &Line {
+                        given,
+                        asked,
+                        cluster,
+                        term,
+                    },
+                )
+            })
             .collect()
     }
 
@@ -148,6 +185,8 @@ mod tests {
             index: 7,
         };
         GrantRecord {
+            cluster: ClusterId::generate(),
+            term: 1,
             grants: vec![given("a", first), given("b", 1)],
             requester: Requester {
                 request_id: Some("r".to_owned()),
@@ -187,7 +226,10 @@ mod tests {
         let path = directory.path().join("grants");
         let file = RotatingFile::open_with_limit(&path, u64::MAX).unwrap();
         let (queue, writer) = Queue::new(RECORDS_MAX, file);
-        let log = GrantLog(Some(Arc::new(queue)));
+        let log = GrantLog(Some(Arc::new(OpenLog {
+            path: path.clone(),
+            queue,
+        })));
         for first in 0..RECORDS_MAX as u64 + 3 {
             log.record(record(first));
         }

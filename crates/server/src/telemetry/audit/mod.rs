@@ -8,6 +8,7 @@
 
 mod event;
 mod file;
+mod grant_tail;
 mod grants;
 mod queue;
 
@@ -22,6 +23,7 @@ pub use self::event::Event;
 pub(crate) use self::event::RequestRecord;
 use self::event::json_line;
 use self::file::RotatingFile;
+pub(crate) use self::grant_tail::LoggedGrant;
 pub(crate) use self::grants::{GrantLog, GrantRecord, GrantedRange, Requester};
 use self::queue::{LogRecord, Queue};
 
