@@ -1,11 +1,11 @@
 //! `highwater cluster status --can-stop N`: decides whether the cluster keeps a healthy quorum
-//! without node N.
+//! without node N, and whether the node could rejoin.
 
-use highwater_common::wire::{ClusterBody, MemberBody, MemberDisk};
+use highwater_common::wire::{ClusterBody, ClusterStatusBody, MemberBody, MemberDisk};
 use serde::Serialize;
 
 use super::error::Exit;
-use super::health::{Failure, Health, voters};
+use super::health::{Failure, Health, tls_problems, voters};
 
 /// A voter that lags by more entries than this is still catching up. Grants would wait for it if
 /// another voter stopped. The entries in flight to a distant voter count as lag.
@@ -29,6 +29,19 @@ impl CanStop {
             can_stop,
             reason,
         })
+    }
+
+    /// Rejects the stop if any peer certificate is unusable. The node needs a new connection to
+    /// whichever member is the leader when it returns.
+    pub(super) fn with_tls(mut self, status: &ClusterStatusBody) -> Self {
+        let problems = tls_problems(status).join("; ");
+        if self.can_stop && !problems.is_empty() {
+            self.can_stop = false;
+            self.reason = format!(
+                "it may be unable to rejoin; {problems}; renew the peer certificates first"
+            );
+        }
+        self
     }
 
     pub(super) fn text(&self) -> String {

@@ -102,6 +102,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
             let status = block_on(connect.client()?.cluster_status())??;
             if *check {
                 let health = Health::of(&status.cluster).with_restore(status.restore.as_ref());
+                let health = health.with_tls(&status);
                 output.data(health.text(), &health)?;
                 return Ok(health.exit());
             }
@@ -112,6 +113,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
                 return Ok(Exit::Ok);
             };
             let decision = CanStop::of(node, &status.cluster).ok_or(CliError::NoMember { node })?;
+            let decision = decision.with_tls(&status);
             output.data(decision.text(), &decision)?;
             return Ok(decision.exit());
         }

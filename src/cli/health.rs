@@ -1,6 +1,8 @@
 //! Judges a cluster's health from its status, for `cluster status`, `wait` and `top`.
 
-use highwater_common::wire::{ClusterBody, MemberBody, MemberDisk, MemberRole, RestoreBody};
+use highwater_common::wire::{
+    ClusterBody, ClusterStatusBody, MemberBody, MemberDisk, MemberRole, RestoreBody,
+};
 use serde::Serialize;
 
 use super::error::Exit;
@@ -47,6 +49,16 @@ pub(super) fn failed_voters(cluster: &ClusterBody, failure: Failure) -> Vec<u64>
     failed.map(|member| member.id).collect()
 }
 
+/// Describes the members that stay connected only as long as their open connections last.
+pub(super) fn tls_problems(status: &ClusterStatusBody) -> Vec<String> {
+    let own = status.cluster.node;
+    let problems = status.peer_tls_failures.iter().map(|failure| {
+        let (node, reason) = (failure.node, &failure.reason);
+        format!("node {own} cannot reconnect to node {node}: {reason}")
+    });
+    problems.collect()
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum State {
@@ -82,6 +94,15 @@ impl Health {
     pub(super) fn with_restore(mut self, restore: Option<&RestoreBody>) -> Self {
         if restore.is_some_and(|restore| restore.pending) {
             self.problems.push("a restore is pending".to_owned());
+            self.health = self.health.max(State::Degraded);
+        }
+        self
+    }
+
+    /// Adds the peer certificates that would keep a node from reconnecting.
+    pub(super) fn with_tls(mut self, status: &ClusterStatusBody) -> Self {
+        for problem in tls_problems(status) {
+            self.problems.push(problem);
             self.health = self.health.max(State::Degraded);
         }
         self

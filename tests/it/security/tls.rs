@@ -503,3 +503,60 @@ async fn insecure_node_warns_in_log_and_status() {
     let line = "node 1 runs with --insecure: any client that can reach it has full access\n";
     assert!(shown.out.contains(line), "{}", shown.out);
 }
+
+#[tokio::test]
+async fn no_node_can_stop_while_peer_certificates_are_expired() {
+    let peers = tempfile::tempdir().unwrap();
+    let peers = Certificates {
+        directory: peers.path().to_owned(),
+    };
+    // Highwater does not check the dates of a trusted CA, so only the metric shows this expiry.
+    let mut ca = rcgen::CertificateParams::default();
+    ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    ca.not_after = rcgen::date_time_ymd(2020, 1, 1);
+    let [ca_key, key] = [(); 2].map(|()| rcgen::KeyPair::generate().unwrap());
+    fs::write(peers.path("ca.crt"), ca.self_signed(&ca_key).unwrap().pem()).unwrap();
+    write_secret(peers.path("node.key").as_ref(), &[]);
+    fs::write(peers.path("node.key"), key.serialize_pem()).unwrap();
+    let ca = rcgen::Issuer::new(ca, ca_key);
+    let issue_until = |year: i32| {
+        let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        fs::write(
+            peers.path("node.crt"),
+            params.signed_by(&key, &ca).unwrap().pem(),
+        )
+        .unwrap();
+    };
+    issue_until(3000);
+    let mut fixture = SecuredCluster::new(|_| peers.peer_flags()).await;
+    let (url, api_ca) = (
+        fixture.cluster.url(1).unwrap(),
+        fixture.certificates.path("ca.crt"),
+    );
+    let wait_for_status = async |flag: &str, exit: i32, text: &str| {
+        wait_until(text, async || {
+            let ran = highwater(&[
+                "cluster",
+                "status",
+                flag,
+                "--url",
+                &url,
+                "--ca-cert",
+                &api_ca,
+            ]);
+            ran.exit == exit && ran.out.contains(text)
+        })
+        .await;
+    };
+    wait_for_status("--can-stop=2", 0, "can be stopped").await;
+
+    issue_until(2020);
+
+    let problem = "node 1 cannot reconnect to node 2: its certificate has expired";
+    wait_for_status("--can-stop=2", 8, problem).await;
+    wait_for_status("--check", 10, problem).await;
+    issue_until(3000);
+    wait_for_status("--can-stop=2", 0, "can be stopped").await;
+    fixture.rolling_restart().await;
+}

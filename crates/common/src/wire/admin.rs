@@ -20,6 +20,19 @@ pub struct ClusterStatusBody {
     /// Present if a restore affects sequences that are created from now on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreBody>,
+    /// The reachable members to which the responding node cannot open a new peer connection.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub peer_tls_failures: Vec<PeerTlsFailureBody>,
+}
+
+/// A failed TLS handshake between the responding node and another member.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-util", derive(schemars::JsonSchema))]
+pub struct PeerTlsFailureBody {
+    /// The other member's id.
+    pub node: u64,
+    /// The cause, such as an expired certificate.
+    pub reason: String,
 }
 
 /// The effect of a restore on sequences that were not in the backup.

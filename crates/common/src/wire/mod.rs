@@ -19,7 +19,8 @@ mod schema;
 mod token;
 
 pub use admin::{
-    ClusterStatusBody, FinishedRestoreBody, RestoreBody, SequenceLimitBody, SetSequenceLimitBody,
+    ClusterStatusBody, FinishedRestoreBody, PeerTlsFailureBody, RestoreBody, SequenceLimitBody,
+    SetSequenceLimitBody,
 };
 pub use agent::{DiscardedBody, NextBody, ReadyBody, RemainingBody};
 pub use cluster::{

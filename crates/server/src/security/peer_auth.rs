@@ -83,6 +83,11 @@ impl PeerAuth {
         Some(Arc::clone(&latest.borrow()))
     }
 
+    /// Returns whether peers authenticate each other with certificates.
+    pub(crate) fn uses_certificates(&self) -> bool {
+        self.latest().is_some_and(|tls| tls.secrets.is_none())
+    }
+
     /// Authenticates an incoming connection and returns the encrypted socket. On failure, the
     /// caller receives no information.
     pub(crate) async fn accept(&self, socket: Socket) -> Result<Socket, PeerAuthError> {

@@ -1,9 +1,11 @@
 //! Operations on the cluster as a whole: status, readiness, membership, leadership, backup and
 //! restore.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::Duration;
 
+use futures::future::join;
 use tokio::time::Instant;
 
 use super::error::unexpected_outcome;
@@ -28,6 +30,8 @@ pub(crate) struct ClusterStatus {
     pub(crate) node: NodeId,
     pub(crate) level: FeatureLevel,
     pub(crate) view: ClusterView,
+    /// The reachable members with which a new TLS handshake fails, and the reasons.
+    pub(crate) tls_failures: BTreeMap<NodeId, String>,
 }
 
 /// The reason why a node should not receive requests.
@@ -87,13 +91,22 @@ impl ServiceHandle {
         let service = self.running()?;
         service.check_history()?;
         let latest = context.deadline.min(Instant::now() + STATUS_TIMEOUT);
-        let view = service.consensus.monitor.cluster(latest).await?;
+        let monitor = &service.consensus.monitor;
+        let (view, mut tls_failures) =
+            join(monitor.cluster(latest), monitor.tls_failures(latest)).await;
+        let view = view?;
+        tls_failures.retain(|id, _| {
+            view.members
+                .get(id)
+                .is_some_and(|member| member.status.is_some())
+        });
         Ok(ClusterStatus {
             cluster: service.cluster,
             epoch: service.epoch(),
             node: service.consensus.node(),
             level: service.consensus.tables().level(),
             view,
+            tls_failures,
         })
     }
 

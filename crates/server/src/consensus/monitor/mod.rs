@@ -14,11 +14,13 @@ mod peer_events;
 mod poll;
 pub(super) mod progress;
 mod sentinels;
+mod tls_check;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use self::sentinels::Sentinels;
+use self::tls_check::TlsCheck;
 use super::handle::RaftHandle;
 use super::read::limiter::ReadLimiter;
 use crate::store::{Disk, LogSize};
@@ -40,6 +42,7 @@ pub(crate) struct Monitor {
     stalled: Mutex<BTreeSet<NodeId>>,
     pub(crate) history: LoadHistory,
     sentinels: Sentinels,
+    tls_check: tokio::sync::Mutex<TlsCheck>,
 }
 
 impl Monitor {
@@ -61,6 +64,7 @@ impl Monitor {
             stalled: Mutex::default(),
             history: LoadHistory::default(),
             sentinels: Sentinels::default(),
+            tls_check: tokio::sync::Mutex::default(),
         }
     }
 

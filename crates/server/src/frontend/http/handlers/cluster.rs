@@ -7,8 +7,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use highwater_common::wire::{
-    ClusterBody, ClusterStatusBody, MemberBody, MemberDisk, MemberRole, TransferBody,
-    TransferredBody,
+    ClusterBody, ClusterStatusBody, MemberBody, MemberDisk, MemberRole, PeerTlsFailureBody,
+    TransferBody, TransferredBody,
 };
 use serde::Deserialize;
 
@@ -40,9 +40,22 @@ pub(crate) async fn show(
     Options(options): Options<StatusOptions>,
 ) -> Result<Json<ClusterStatusBody>, ApiError> {
     let context = api.context(options.timeout)?;
-    let cluster = describe(api.handle().members(context).await?);
+    let status = api.handle().members(context).await?;
+    let failures = status
+        .tls_failures
+        .iter()
+        .map(|(node, reason)| PeerTlsFailureBody {
+            node: node.get(),
+            reason: reason.clone(),
+        });
+    let peer_tls_failures = failures.collect();
+    let cluster = describe(status);
     let restore = api.handle().with_restore_steps(restore::describe).flatten();
-    Ok(Json(ClusterStatusBody { cluster, restore }))
+    Ok(Json(ClusterStatusBody {
+        cluster,
+        restore,
+        peer_tls_failures,
+    }))
 }
 
 /// Transfers leadership to the named voter, or to any healthy voter if none is named.
