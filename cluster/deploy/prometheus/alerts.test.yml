@@ -158,6 +158,15 @@ tests:
           {labels: '{alertname="HighwaterVersionSkew"}', value: 1},
           {labels: '{alertname="HighwaterCertificateEnds"}', value: 1}]}
 
+  - name: a CA expires before the certificate that it issued
+    interval: 1m
+    input_series:
+      - {series: 'highwater_certificate_expiry_timestamp_seconds{job="ids", instance="a", port="peer"}', values: '10000000x20'}
+      - {series: 'highwater_certificate_authority_expiry_timestamp_seconds{job="ids", instance="a", port="peer"}', values: '2000000x20'}
+      - {series: 'highwater_certificate_authority_expiry_timestamp_seconds{job="ids", instance="a", port="api"}', values: '3000000x20'}
+    promql_expr_test:
+      - {expr: 'count by (port) (ALERTS{alertname="HighwaterCertificateEnds", alertstate="firing"})', eval_time: 15m, exp_samples: [{labels: '{port="peer"}', value: 1}]}
+
   - name: a restore is pending for more than an hour
     interval: 1m
     input_series:

@@ -151,11 +151,13 @@ groups:
           summary: "{{ $labels.job }} has been running {{ $value }} different versions for over an hour"
           runbook_url: docs/alerts.md#highwaterversionskew
       - alert: HighwaterCertificateEnds
-        expr: highwater_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: >-
+          highwater_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+          or highwater_certificate_authority_expiry_timestamp_seconds - time() < 30 * 86400
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "A certificate on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          summary: "A certificate on {{ $labels.instance }} or its CA expires in {{ $value | humanizeDuration }}"
           runbook_url: docs/alerts.md#highwatercertificateends
       - alert: HighwaterBackupOverdue
         # Fires 26 hours after the last backup: 2 hours here and 1 day in `for`, which also gives a

@@ -66,6 +66,10 @@ impl SecurityFiles {
                 ));
             }
         };
-        Ok(SecurityConfig { api, peers })
+        Ok(SecurityConfig {
+            api,
+            api_ca_file: self.ca_cert,
+            peers,
+        })
     }
 }

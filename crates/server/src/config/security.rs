@@ -61,6 +61,8 @@ pub enum Exposure {
 pub struct SecurityConfig {
     /// The TLS certificate that the node presents to clients.
     pub api: Option<CertificateFiles>,
+    /// The CA certificates for the API, whose expiry the node reports.
+    pub api_ca_file: Option<PathBuf>,
     /// How peers authenticate each other.
     pub peers: PeerAuthConfig,
 }

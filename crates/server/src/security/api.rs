@@ -1,5 +1,6 @@
 //! TLS for the API listeners.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use highwater_common::trust;
@@ -8,7 +9,9 @@ use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
 use super::SecurityError;
+use super::files::read;
 use super::reloadable::{Material, Source};
+use super::validity::ca_expiry;
 use crate::config::{CertificateFiles, Protocol};
 
 /// The TLS configuration for client connections. It always reflects the latest certificate.
@@ -46,19 +49,27 @@ impl ApiTls {
 
 /// The certificate and key files of the API.
 #[derive(Debug)]
-pub(super) struct ApiFiles(pub(super) CertificateFiles);
+pub(super) struct ApiFiles {
+    pub(super) own: CertificateFiles,
+    pub(super) ca_file: Option<PathBuf>,
+}
 
 impl Source for ApiFiles {
-    type Contents = [Vec<u8>; 2];
+    type Contents = ([Vec<u8>; 2], Vec<u8>);
     type Material = ServerConfig;
     const PORT: &'static str = "api";
 
     fn read(&self) -> Result<Self::Contents, SecurityError> {
-        self.0.read()
+        // The CA file only feeds a metric, so it must not prevent a start or a renewal.
+        let trusted = self.ca_file.as_deref().and_then(|file| read(file).ok());
+        Ok((self.own.read()?, trusted.unwrap_or_default()))
     }
 
-    fn build(&self, contents: &Self::Contents) -> Result<Material<ServerConfig>, SecurityError> {
-        let own = self.0.parse(contents)?;
+    fn build(
+        &self,
+        (own @ [chain, _], trusted): &Self::Contents,
+    ) -> Result<Material<ServerConfig>, SecurityError> {
+        let own = self.own.parse(own)?;
         #[expect(
             clippy::expect_used,
             reason = "the default TLS versions are compatible with the built-in cipher suites"
@@ -73,6 +84,7 @@ impl Source for ApiFiles {
         Ok(Material {
             value: config,
             expires: Some(own.expires),
+            ca_expires: ca_expiry(chain, trusted),
         })
     }
 }

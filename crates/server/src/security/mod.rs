@@ -47,7 +47,10 @@ impl NodeCredentials {
     pub(crate) fn load(files: &SecurityConfig, metrics: Metrics) -> Result<Self, SecurityError> {
         let mut reloader = Reloader::new(metrics);
         let api = match &files.api {
-            Some(own) => Some(ApiTls::new(reloader.watch(ApiFiles(own.clone()))?)),
+            Some(own) => Some(ApiTls::new(reloader.watch(ApiFiles {
+                own: own.clone(),
+                ca_file: files.api_ca_file.clone(),
+            })?)),
             None => None,
         };
         let peer_auth = match &files.peers {

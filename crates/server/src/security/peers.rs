@@ -22,6 +22,7 @@ use super::SecurityError;
 use super::files::{read, read_secret};
 use super::reloadable::{Material, Source};
 use super::secret::Secrets;
+use super::validity::ca_expiry;
 use crate::config::CertificateFiles;
 
 /// The ALPN name of the peer protocol. It keeps a certificate that also serves the API from opening
@@ -108,7 +109,7 @@ impl Source for PeerCertificates {
 
     fn build(
         &self,
-        (own, authorities): &Self::Contents,
+        (own @ [chain, _], authorities): &Self::Contents,
     ) -> Result<Material<PeerTls>, SecurityError> {
         let own = self.own.parse(own)?;
         let no_ca = || SecurityError::NoCertificate {
@@ -122,6 +123,7 @@ impl Source for PeerCertificates {
         Ok(Material {
             value: PeerTls::new(&own.resolver, client_verifier, server_verifier, None),
             expires: Some(own.expires),
+            ca_expires: ca_expiry(chain, authorities),
         })
     }
 }
@@ -147,6 +149,7 @@ impl Source for SecretFile {
         Ok(Material {
             value: PeerTls::with_secrets(secrets),
             expires: None,
+            ca_expires: None,
         })
     }
 }

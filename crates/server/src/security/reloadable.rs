@@ -21,11 +21,12 @@ pub(super) trait Source: Send + 'static {
     fn build(&self, contents: &Self::Contents) -> Result<Material<Self::Material>, SecurityError>;
 }
 
-/// A configuration and the expiry time of its own certificate, in Unix seconds.
+/// A configuration and the expiry times of its own certificate and of its CA, in Unix seconds.
 #[derive(Debug)]
 pub(super) struct Material<T> {
     pub(super) value: T,
     pub(super) expires: Option<i64>,
+    pub(super) ca_expires: Option<i64>,
 }
 
 /// The latest valid configuration built from a [`Source`].
@@ -35,6 +36,7 @@ pub(super) struct Reloadable<S: Source> {
     contents: S::Contents,
     latest: watch::Sender<Arc<S::Material>>,
     expires: Option<i64>,
+    ca_expires: Option<i64>,
 }
 
 /// The result of checking the files for changes.
@@ -52,12 +54,17 @@ impl<S: Source> Reloadable<S> {
     /// Reads the files and builds the first configuration.
     pub(super) fn load(source: S) -> Result<Self, SecurityError> {
         let contents = source.read()?;
-        let Material { value, expires } = source.build(&contents)?;
+        let Material {
+            value,
+            expires,
+            ca_expires,
+        } = source.build(&contents)?;
         Ok(Self {
             source,
             contents,
             latest: watch::Sender::new(Arc::new(value)),
             expires,
+            ca_expires,
         })
     }
 
@@ -71,6 +78,8 @@ pub(super) trait Reload: Send {
     fn port(&self) -> &'static str;
     /// Returns the expiry time of the node's own certificate, in Unix seconds.
     fn expires(&self) -> Option<i64>;
+    /// Returns the expiry time of that certificate's CA, if the node has the CA's certificate.
+    fn ca_expires(&self) -> Option<i64>;
     /// Reads the files again, and rebuilds the configuration if they have changed.
     fn reload(&mut self) -> ReloadOutcome;
 }
@@ -84,6 +93,10 @@ impl<S: Source> Reload for Reloadable<S> {
         self.expires
     }
 
+    fn ca_expires(&self) -> Option<i64> {
+        self.ca_expires
+    }
+
     fn reload(&mut self) -> ReloadOutcome {
         let contents = match self.source.read() {
             Ok(contents) if contents == self.contents => return ReloadOutcome::Unchanged,
@@ -91,9 +104,14 @@ impl<S: Source> Reload for Reloadable<S> {
             Err(error) => return ReloadOutcome::Failed(error),
         };
         match self.source.build(&contents) {
-            Ok(Material { value, expires }) => {
+            Ok(Material {
+                value,
+                expires,
+                ca_expires,
+            }) => {
                 self.contents = contents;
                 self.expires = expires;
+                self.ca_expires = ca_expires;
                 self.latest.send_replace(Arc::new(value));
                 ReloadOutcome::Reloaded
             }

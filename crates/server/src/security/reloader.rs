@@ -96,6 +96,7 @@ impl Reloader {
             if let Some(expires) = watched.files.expires() {
                 let port = watched.files.port();
                 self.metrics.set_certificate_expiry(port, expires);
+                self.metrics.set_ca_expiry(port, watched.files.ca_expires());
                 watched.warn_of_expiry(expires, now);
             }
         }
@@ -162,7 +163,7 @@ fn now() -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{CertificateFiles, SecurityConfig};
+    use crate::config::{CertificateFiles, PeerAuthConfig, SecurityConfig};
     use crate::security::NodeCredentials;
     use crate::security::testing::TestCa;
 
@@ -194,6 +195,42 @@ mod tests {
             format!("highwater_certificate_expiry_timestamp_seconds{{port=\"api\"}} {ends}\n");
         let text = metrics.text(&crate::telemetry::metrics::GaugeSet::new());
         assert!(text.contains(&line), "{text}");
+    }
+
+    #[test]
+    fn expiry_of_the_issuing_ca_is_exported_while_the_node_has_its_certificate() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, authority) = (directory.path(), TestCa::new("one"));
+        let (own, ca_file) = (authority.node(path, "node"), authority.file(path, "ca.crt"));
+        let files = SecurityConfig {
+            api: Some(own.clone()),
+            api_ca_file: Some(path.join("api-ca.crt")),
+            peers: PeerAuthConfig::Certificates {
+                own: own.clone(),
+                ca_file: ca_file.clone(),
+            },
+        };
+        let metrics = Metrics::default();
+        let mut reloader = NodeCredentials::load(&files, metrics.clone())
+            .unwrap()
+            .reloader;
+        let mut is_exported = |port: &str| {
+            reloader.poll(0);
+            // A test CA expires at the start of the year 4096.
+            let line = format!("authority_expiry_timestamp_seconds{{port=\"{port}\"}} 67090118400");
+            metrics
+                .text(&crate::telemetry::metrics::GaugeSet::new())
+                .contains(&line)
+        };
+
+        assert!(is_exported("peer") && !is_exported("api"));
+        authority.file(path, "api-ca.crt");
+        assert!(is_exported("api"));
+        TestCa::new("unrelated").file(path, "api-ca.crt");
+        assert!(!is_exported("api"));
+        let chain = [&own.certificate, &ca_file].map(|file| std::fs::read(file).unwrap());
+        std::fs::write(&own.certificate, chain.concat()).unwrap();
+        assert!(is_exported("api"));
     }
 
     #[test]

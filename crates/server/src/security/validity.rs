@@ -1,5 +1,7 @@
 //! Reads the expiry time from a DER certificate. rustls checks that time but does not expose it.
 
+use highwater_common::trust;
+
 /// The tag of the optional version field, which precedes a certificate's other fields.
 const VERSION: u8 = 0xa0;
 const UTC_TIME: u8 = 0x17;
@@ -8,6 +10,34 @@ const GENERALIZED_TIME: u8 = 0x18;
 /// Returns the certificate's `notAfter` time in Unix seconds, or `None` if the bytes are not a
 /// certificate (RFC 5280 §4.1).
 pub(super) fn expiry(certificate: &[u8]) -> Option<i64> {
+    parse(certificate).map(|fields| fields.expires)
+}
+
+/// Returns the earliest expiry time of the CAs that the PEM `chain` names as issuers. It searches the
+/// chain and `trusted`, which may also contain unrelated CAs.
+pub(super) fn ca_expiry(chain: &[u8], trusted: &[u8]) -> Option<i64> {
+    let (chain, trusted) = (trust::certificates(chain), trust::certificates(trusted));
+    let issuers = chain.iter().filter_map(|der| Some(parse(der)?.issuer));
+    let issuers: Vec<&[u8]> = issuers.collect();
+    let known = chain
+        .iter()
+        .skip(1)
+        .chain(&trusted)
+        .filter_map(|der| parse(der));
+    known
+        .filter(|ca| issuers.contains(&ca.subject))
+        .map(|ca| ca.expires)
+        .min()
+}
+
+/// The names and the expiry time of a certificate.
+struct Fields<'a> {
+    issuer: &'a [u8],
+    subject: &'a [u8],
+    expires: i64,
+}
+
+fn parse(certificate: &[u8]) -> Option<Fields<'_>> {
     let (_, certificate) = Der(certificate).next()?;
     let (_, fields) = Der(certificate).next()?;
     let mut fields = Der(fields);
@@ -15,12 +45,17 @@ pub(super) fn expiry(certificate: &[u8]) -> Option<i64> {
     if first == VERSION {
         let _serial = fields.next()?;
     }
-    let (_signature, _issuer) = (fields.next()?, fields.next()?);
+    let (_signature, (_, issuer)) = (fields.next()?, fields.next()?);
     let (_, validity) = fields.next()?;
     let mut validity = Der(validity);
     let _not_before = validity.next()?;
     let (tag, not_after) = validity.next()?;
-    seconds(tag, not_after)
+    let (_, subject) = fields.next()?;
+    Some(Fields {
+        issuer,
+        subject,
+        expires: seconds(tag, not_after)?,
+    })
 }
 
 /// A reader of consecutive tag-length-value items (X.690, DER).

@@ -56,6 +56,7 @@ pub(crate) struct Metrics {
     /// Values reserved and lost in cache windows.
     pub(crate) windows: WindowMetrics,
     certificates: Family<[(&'static str, &'static str); 1], Gauge>,
+    authorities: Family<[(&'static str, &'static str); 1], Gauge>,
     last_backup: Gauge,
 }
 
@@ -63,6 +64,16 @@ impl Metrics {
     /// Sets the expiry time of the certificate at `port`, in seconds since the Unix epoch.
     pub(crate) fn set_certificate_expiry(&self, port: &'static str, at: i64) {
         self.certificates.get_or_create(&[("port", port)]).set(at);
+    }
+
+    /// Sets or removes the expiry time of the CA that issued the certificate at `port`.
+    pub(crate) fn set_ca_expiry(&self, port: &'static str, at: Option<i64>) {
+        let labels = [("port", port)];
+        if let Some(at) = at {
+            self.authorities.get_or_create(&labels).set(at);
+        } else {
+            self.authorities.remove(&labels);
+        }
     }
 
     /// Sets the time at which this node last finished sending a backup, in seconds since the Unix
@@ -123,6 +134,12 @@ impl Default for Metrics {
             "Expiry of the certificate that this node presents on a port, in Unix seconds",
             certificates.clone(),
         );
+        let authorities = Family::default();
+        registry.register(
+            "certificate_authority_expiry_timestamp_seconds",
+            "Expiry of the CA that issued the certificate on a port, in Unix seconds",
+            authorities.clone(),
+        );
         let last_backup = Gauge::default();
         registry.register(
             "last_backup_timestamp_seconds",
@@ -138,6 +155,7 @@ impl Default for Metrics {
             disk_syncs,
             windows,
             certificates,
+            authorities,
             last_backup,
         }
     }
