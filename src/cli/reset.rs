@@ -42,7 +42,9 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     let old_data = copy.as_ref().map(|copy| copy.display().to_string());
     let text = match &old_data {
         Some(copy) => format!("{data_dir} is reset; its old data is in {copy}"),
-        None => format!("{data_dir} is reset; it has no old data to back up"),
+        None => format!(
+            "{data_dir} is reset; it had no data: if it should have, check the path and the mount"
+        ),
     };
     let result = json!({ "data_dir": data_dir, "old_data": old_data });
     match (args.backup, output.format()) {

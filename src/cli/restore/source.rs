@@ -95,8 +95,16 @@ impl Backups {
             epoch,
             index,
         } = self.base.summary();
+        let mut others = self.others.iter().map(Part::summary);
+        let warning = others.find(|other| other.cluster != cluster).map(|other| {
+            format!(
+                "warning: {} is of cluster {}; check that {cluster} is its successor, not a clone\n",
+                other.source, other.cluster
+            )
+        });
+        let warning = warning.unwrap_or_default();
         format!(
-            "using the most recent backup, {source}: cluster {cluster}, epoch {epoch}, up to log entry {}\n\n",
+            "using the most recent backup, {source}: cluster {cluster}, epoch {epoch}, up to log entry {}\n{warning}\n",
             or_dash(index)
         )
     }

@@ -232,12 +232,34 @@ async fn nodes_that_missed_the_reset_exit_instead_of_reviving_the_old_cluster() 
     site.restore_in_place(&[1]).await;
     site.start(&[1]).await;
 
-    for mut node in [2, 3].map(|id| site.spawn(id, &[])) {
+    for node in [2, 3].map(|id| site.spawn(id, &[])) {
         let log = node.wait_until_failed().await;
         assert!(log.contains("belong to the restored cluster"), "{log}");
     }
 
     assert_eq!(site.lease(1, 1).await.first(), last + 1);
+}
+
+#[tokio::test]
+async fn backup_is_not_restored_again_after_the_restored_node_has_run() {
+    let (mut site, ..) = Site::with_older_copy().await;
+    site.restore_in_place(&[1]).await;
+    let file = site.path("all.backup");
+    let again = [
+        "restore",
+        file.to_str().unwrap(),
+        "--no-advance",
+        "--old-cluster-is-stopped",
+    ];
+    site.run(&["reset"], 1).await;
+    assert!(site.run(&again, 1).await.status.success());
+    site.start(&[1]).await;
+    site.stop(&[1]).await;
+    site.run(&["reset"], 1).await;
+
+    let error = String::from_utf8(site.run(&again, 1).await.stderr).unwrap();
+
+    assert!(error.contains("may have granted ids"), "{error}");
 }
 
 #[tokio::test]

@@ -92,8 +92,7 @@ pub enum JoinError {
     /// A `--join` or `--cluster` node belongs to a cluster that was restored after this directory's.
     #[error(
         "this data directory belongs to cluster {own}, but other nodes belong to the restored \
-         cluster {other}; to join them, run highwater reset; start with --cluster-id {own} only \
-         if the clusters are unrelated"
+         cluster {other}; both would grant the same ids, so run highwater reset to join them"
     )]
     Superseded {
         /// The directory's cluster.

@@ -16,10 +16,11 @@ use tokio::sync::oneshot;
 
 use super::Backup;
 use super::raise::{RaiseError, RaisePolicy};
+use super::salvage::salvage;
 use crate::formats::{LogIdFormat, VoteFormat};
 use crate::store::db::{Database, MetaKey, WriteBatch};
 use crate::store::disk::identity::{self, DataDir, FormationRecord, Identity, StoreState};
-use crate::store::disk::reset::was_reset;
+use crate::store::disk::reset::{latest_started_copy, was_reset};
 use crate::store::disk::{directory, durable_file, removal};
 use crate::store::error::StoreError;
 use crate::store::io_hook::IoHook;
@@ -50,6 +51,16 @@ pub enum RestoreError {
     )]
     NotEmpty {
         /// The data directory.
+        path: PathBuf,
+    },
+    /// A cluster that was restored after the backup has run in this directory.
+    #[error(
+        "{} holds a cluster that was restored after this backup and may have granted ids; include \
+         its backup, which highwater backup --from-dir writes",
+        path.display()
+    )]
+    Outdated {
+        /// The data that was set aside.
         path: PathBuf,
     },
     /// The marks cannot be raised as instructed.
@@ -83,6 +94,13 @@ pub fn restore(
     let mut table = raise.apply(&backup.table.restored(epoch))?;
     let _lock = directory::create_and_lock(path)?;
     clear_if_empty(path)?;
+    // Restoring one backup twice would grant the same ids twice (uniqueness, I1).
+    if let Some(path) = latest_started_copy(path)
+        && let Ok(found) = salvage(&path)
+        && backup.table.header().epoch < found.table.header().epoch
+    {
+        return Err(RestoreError::Outdated { path });
+    }
 
     let incarnation = Incarnation::generate();
     let node = NodeId::from(if was_reset(path) { NODE_AFTER_RESET } else { 1 });

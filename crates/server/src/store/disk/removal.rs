@@ -18,10 +18,12 @@ use crate::store::{DATABASE_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME};
 pub(crate) const COPY_NAME: &str = "removed";
 /// The name of that subdirectory until it is complete.
 pub(super) const PENDING_NAME: &str = "removed.new";
+/// The file that a node writes before it serves.
+pub(super) const READY_NAME: &str = "ready.json";
 
 /// The identity comes last: until it has moved, the directory cannot be taken for an empty one.
 const MOVED: [&str; 6] = [
-    "ready.json",
+    READY_NAME,
     bootstrap_state::FILE_NAME,
     SUPERBLOCK_NAME,
     DATABASE_NAME,

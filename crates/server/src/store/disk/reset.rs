@@ -61,9 +61,19 @@ fn set_aside(path: &Path) -> io::Result<Option<PathBuf>> {
         durable_file::publish(&pending, &copies.join(last.saturating_add(1).to_string()))?;
     }
     durable_file::create_directory(&copies)?;
+    latest_copy(path, identity::has_store)
+}
+
+/// Returns the latest copy on which a node has run.
+pub(crate) fn latest_started_copy(path: &Path) -> Option<PathBuf> {
+    latest_copy(path, |copy| copy.join(removal::READY_NAME).exists()).ok()?
+}
+
+fn latest_copy(path: &Path, is_wanted: fn(&Path) -> bool) -> io::Result<Option<PathBuf>> {
+    let copies = path.join(COPIES_NAME);
     let numbers = copy_numbers(&copies)?.into_iter();
     let mut paths = numbers.map(|number| copies.join(number.to_string()));
-    Ok(paths.rfind(|copy| identity::has_store(copy) && copy.join(IDENTITY_NAME).exists()))
+    Ok(paths.rfind(|copy| is_wanted(copy)))
 }
 
 /// Returns the numbers of the complete copies, in ascending order.
