@@ -453,6 +453,9 @@ async fn grant_log_halts_a_rolled_back_single_node_until_it_is_restored() {
     fs::remove_dir_all(site.path(1)).unwrap();
     let mut restore = highwater_command(["restore", "--advance-by", "1000", "--data-dir"]);
     restore.arg(site.path(1)).arg(site.path("1.backup"));
+    let [api, peer] = site.addresses(1);
+    restore.args(["--listen", &api, "--peer-listen", &peer]);
+    restore.arg("--old-cluster-is-stopped");
     assert!(run_to_exit(restore).await.status.success());
     site.start(&[1]).await;
     assert_eq!(site.lease(1, 1).await.first(), 1_101);
@@ -502,7 +505,6 @@ async fn grant_log_does_not_halt_an_intact_or_a_new_cluster() {
     site.logging = ALL.to_vec();
     site.start(&ALL).await;
     site.lease(3, 1).await;
-    site.stop(&[3]).await;
     for command in [
         "sequence create cached --cache 1000",
         "lease cached",
@@ -512,6 +514,8 @@ async fn grant_log_does_not_halt_an_intact_or_a_new_cluster() {
         "sequence create again",
         "sequence create day:20200101",
         "lease day:20200101",
+        "sequence create day:20200102",
+        "lease day:20200102",
         "sequence purge --prefix day: --before day:20200102 --yes",
     ] {
         let mut command = highwater_command(command.split(' '));
@@ -519,6 +523,8 @@ async fn grant_log_does_not_halt_an_intact_or_a_new_cluster() {
         let output = run_to_exit(command).await;
         assert!(output.status.success(), "{output:?}");
     }
+    site.stop(&[3]).await;
+    site.lease(1, 1).await;
     site.stop(&[1, 2]).await;
     // Like a replaced node, node 3 starts with a grant log that is ahead of its data.
     fs::copy(site.path("1.grants"), site.path("3.grants")).unwrap();
