@@ -55,8 +55,7 @@ pub(crate) struct LogStore {
     reader: LogReader,
     queue: mpsc::Sender<WriterCommand>,
     queue_bytes: Arc<Semaphore>,
-    /// Commands that found the queue full and must not block. They are sent before the next
-    /// command.
+    /// The commit index, and a purge that found the queue full. They are sent with the next command.
     deferred: Deferred,
 }
 
@@ -171,6 +170,13 @@ impl LogStore {
     }
 }
 
+impl Drop for LogStore {
+    fn drop(&mut self) {
+        // A graceful shutdown stores the commit index. A stopped writer cannot.
+        self.send_deferred().ok();
+    }
+}
+
 /// Returns the error for a stopped writer. The writer stops only after its last sender is dropped,
 /// or by a panic, which exits the process.
 fn writer_stopped() -> io::Error {
@@ -209,8 +215,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         self.reader.shared.cache().committed = committed;
+        // Waking the writer now would cost a thread handoff per entry, and it would only keep the index
+        // for its next group.
         self.deferred.committed = committed.or(self.deferred.committed);
-        self.send_deferred()
+        Ok(())
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
@@ -227,8 +235,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let records = self.encode_and_cache(entries)?;
         let permit = self.reserve_queue_bytes(&records).await?;
+        let committed = self.deferred.committed.take();
         self.send(WriterCommand::Append {
             records,
+            committed,
             flushed: callback,
             permit,
         })

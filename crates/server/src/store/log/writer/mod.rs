@@ -49,6 +49,8 @@ pub(super) type Done = oneshot::Sender<io::Result<()>>;
 pub(crate) enum WriterCommand {
     Append {
         records: Vec<EncodedRecord>,
+        /// A new commit index, as in `SaveCommitted`.
+        committed: Option<LogId>,
         flushed: IOFlushed<TypeConfig>,
         /// The append's share of the queue's byte limit, released when the records are written.
         permit: OwnedSemaphorePermit,
@@ -225,9 +227,11 @@ impl Writer {
         match command {
             WriterCommand::Append {
                 records,
+                committed,
                 flushed,
                 permit,
             } => {
+                self.committed = committed.or(self.committed);
                 self.current_waiter = Some(Waiter::Append(flushed, permit));
                 self.append(records)
             }
