@@ -40,9 +40,9 @@ pub(crate) use parts::{
 };
 pub(crate) use refusal::{FixedSetting, Refusal, UNAUTHENTICATED};
 pub(crate) use state::{
-    Credential, KEY_GRANTS_MAX, KEY_RETENTION_MIN_MS, KnownNode, NameRange, NameShare, NodeInfo,
-    Position, RESULTS_MAX, RedoError, Reservable, RestoreStep, RestoreSteps, Session, StoredReply,
-    StoredResult, TableHeader, Token, TokenChange, TokenId, Tokens,
+    Credential, KEY_GRANTS_MAX, KEY_RETENTION_MIN_MS, KnownNode, NameMap, NameRange, NameShare,
+    NodeInfo, Position, RESULTS_MAX, RedoError, Reservable, RestoreStep, RestoreSteps, Session,
+    StoredReply, StoredResult, TableHeader, Token, TokenChange, TokenId, Tokens,
 };
 pub use state::{Sequence, Skip, Table, TokenHash};
 pub(crate) use state_hash::StateHash;

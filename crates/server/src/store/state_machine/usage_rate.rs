@@ -5,22 +5,23 @@
 //! includes the measured growth, so that the operator who restores it can estimate how many values
 //! were granted afterwards.
 //!
-//! A sample holds only names and marks. Keeping a clone of the table instead would force the state
+//! A sample holds only marks, and shares the names with the table.
+//! Keeping a clone of the table instead would force the state
 //! machine to copy every part that it changes, and both copies would stay in memory.
 
+use std::ops::Bound;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use highwater_common::sequence::SequenceName;
 use highwater_common::sync::IgnorePoison as _;
-use imbl::OrdMap;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::TableReader;
 use crate::host;
 use crate::store::backup::MarkGrowth;
-use crate::table::{NameRange, Sequence, Table};
+use crate::table::{NameMap, NameRange, Sequence, Table};
 
 /// The sampling interval. Rates are measured against the second-newest sample, so they cover the
 /// last 5 to 10 minutes: long enough to smooth bursts and short enough to be current.
@@ -61,14 +62,13 @@ struct Sample {
     at: Instant,
     /// The time since the first sample.
     age: Duration,
-    marks: Marks,
+    marks: NameMap<Option<Mark>>,
     spikes: Arc<[UsageSpike]>,
 }
 
-/// The marks of all sequences that have one, sorted by name.
-type Marks = Arc<Vec<(SequenceName, Mark)>>;
-
+/// A sampled mark. It is packed, because there are 2 per sequence.
 #[derive(Debug, Clone, Copy)]
+#[repr(C, packed)]
 struct Mark {
     /// The mark's growth since the sequence's start value, excluding skipped values.
     net_growth: u64,
@@ -80,24 +80,26 @@ struct Mark {
 /// The distance by which advances and imports have raised each mark since the node started. These
 /// values were never granted. Clones share structure.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct SkippedValues(OrdMap<SequenceName, u64>);
+pub(crate) struct SkippedValues(NameMap<u64>);
 
 impl SkippedValues {
     /// Records an entry that raised the mark from `before` without granting values.
     pub(super) fn add(&mut self, name: SequenceName, sequence: &Sequence, before: Option<u64>) {
         let distance = rise(sequence, before);
         if 0 < distance {
-            let skipped = self.0.entry(name).or_default();
-            *skipped = skipped.saturating_add(distance);
+            match self.0.get_mut(&name) {
+                Some(skipped) => *skipped = skipped.saturating_add(distance),
+                None => self.0.push(name, distance),
+            }
         }
     }
 
     /// Removes the names at the beginning of the range that `table` has purged.
     pub(super) fn forget_purged(&mut self, names: &NameRange, table: &Table) {
-        while let Some((name, _)) = self.0.get_next(&names.from)
-            && table.is_purged(name)
-        {
-            let name = name.clone();
+        let rest = self.0.iter_from(Bound::Included(&names.from));
+        let rest = rest.map(|(name, _)| name.clone());
+        let purged: Vec<_> = rest.take_while(|name| table.is_purged(name)).collect();
+        for name in purged {
             self.0.remove(&name);
         }
     }
@@ -206,18 +208,17 @@ impl Samples {
 
 impl Sample {
     fn mark(&self, name: &SequenceName) -> Option<Mark> {
-        let place = self.marks.binary_search_by(|(then, _)| then.cmp(name));
-        self.marks.get(place.ok()?).map(|(_, mark)| *mark)
+        *self.marks.get(name)?
     }
 
     /// Returns a lookup function that scans forward instead of searching. The caller must pass
     /// names in ascending order.
     fn marks_in_order(&self) -> impl FnMut(&SequenceName) -> Option<Mark> {
-        let mut rest = self.marks.iter().peekable();
+        let mut rest = self.marks.iter_from(Bound::Unbounded).peekable();
         move |name| {
-            while rest.next_if(|(then, _)| then < name).is_some() {}
-            rest.next_if(|(then, _)| then == name)
-                .map(|(_, mark)| *mark)
+            while rest.next_if(|(then, _)| *then < name).is_some() {}
+            rest.next_if(|(then, _)| *then == name)
+                .and_then(|(_, mark)| *mark)
         }
     }
 }
@@ -263,16 +264,13 @@ fn sample(at: Instant, table: &Table, skipped: &SkippedValues, last: Option<Samp
     let weight = elapsed.as_secs_f64() / age.clamp(Duration::from_secs(1), MEAN_TIME).as_secs_f64();
     let mut before = last.as_ref().map(Sample::marks_in_order);
     let mut spikes = Vec::new();
-    let marked = table.iter().filter_map(|(name, sequence)| {
+    let marks = table.map(|name, sequence| {
         let net_growth = skipped.net_growth(name, &sequence)?;
         let Some(then) = before.as_mut().and_then(|mark| mark(name)) else {
-            return Some((
-                name.clone(),
-                Mark {
-                    net_growth,
-                    mean: 0.0,
-                },
-            ));
+            return Some(Mark {
+                net_growth,
+                mean: 0.0,
+            });
         };
         let granted = net_growth.saturating_sub(then.net_growth) / sequence.settings.increment();
         let (now, mean) = (float(granted) / elapsed.as_secs_f64(), f64::from(then.mean));
@@ -293,15 +291,12 @@ fn sample(at: Instant, table: &Table, skipped: &SkippedValues, last: Option<Samp
             reason = "the mean is only compared by order of magnitude"
         )]
         let mean = (mean + (now - mean) * weight) as f32;
-        Some((name.clone(), Mark { net_growth, mean }))
+        Some(Mark { net_growth, mean })
     });
-    // Preallocate: the list can reach tens of megabytes, and growing it would copy it.
-    let mut marks = Vec::with_capacity(table.len());
-    marks.extend(marked);
     Sample {
         at,
         age,
-        marks: Arc::new(marks),
+        marks,
         spikes: spikes.into(),
     }
 }

@@ -5,11 +5,10 @@
 //! entry. Memory use is limited by the total number of ranges in the stored replies. At that limit
 //! the oldest key is evicted, but never one so recent that its client may still be retrying.
 
-use std::sync::Arc;
-
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use super::key_queue::{KeyQueue, KeyRow};
 #[cfg(test)]
 use crate::injected_bugs::Bug;
 use crate::table::state_hash::{Part, PartsSum};
@@ -28,9 +27,7 @@ const EXPIRED_PER_ENTRY_MAX: usize = 1_000;
 /// The stored idempotency keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Keys {
-    by_id: OrdMap<u128, Arc<StoredReply>>,
-    /// The key ids, oldest first.
-    by_order: OrdMap<u64, u128>,
+    queue: KeyQueue,
     /// The number of ranges in all stored replies.
     grants: usize,
     /// The number of ranges by the second of state time in which their keys were stored. This index
@@ -70,20 +67,18 @@ impl StoredReply {
 
 impl Keys {
     /// Iterates over the stored replies, oldest first.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &StoredReply> {
-        let ids = self.by_order.values();
-        ids.filter_map(|id| self.by_id.get(id).map(|stored| &**stored))
+    pub(crate) fn iter(&self) -> impl Iterator<Item = StoredReply> {
+        self.queue.iter().map(KeyRow::to_stored)
     }
 
-    /// Returns the number of keys. Keys with the same `order` count once, which lets the snapshot
-    /// reader detect such duplicates.
+    /// Returns the number of keys.
     pub(crate) fn len(&self) -> usize {
-        self.by_order.len()
+        self.queue.len()
     }
 
     /// Returns whether a key with this id is stored.
     pub(crate) fn contains(&self, key: RequestKey) -> bool {
-        self.by_id.contains_key(&key.id)
+        self.queue.get(key.id).is_some()
     }
 
     /// Counts the ranges of the keys that are too recent to evict at this state time. The count
@@ -96,8 +91,8 @@ impl Keys {
 
     /// Returns the stored reply to this request, or `None` if the key is new. Fails with
     /// [`Refusal::KeyReused`] if a different request used the key.
-    pub(super) fn find(&self, key: RequestKey) -> Result<Option<&StoredReply>, Refusal> {
-        match self.by_id.get(&key.id) {
+    pub(super) fn find(&self, key: RequestKey) -> Result<Option<StoredReply>, Refusal> {
+        match self.queue.get(key.id).map(KeyRow::to_stored) {
             Some(stored) if stored.key.request == key.request => Ok(Some(stored)),
             Some(_) => Err(Refusal::KeyReused),
             None => Ok(None),
@@ -124,10 +119,10 @@ impl Keys {
     /// with [`Refusal::TooManyKeys`] if those keys are too recent to evict.
     pub(super) fn check_capacity(&self, grants: usize, now_ms: u64) -> Result<(), Refusal> {
         let mut left = self.grants + grants;
-        for stored in self.iter() {
-            if left <= GRANTS_MAX {
-                break;
-            }
+        let mut oldest = self.iter();
+        while GRANTS_MAX < left
+            && let Some(stored) = oldest.next()
+        {
             if stored.age_ms(now_ms) < RETENTION_MIN_MS {
                 return Err(Refusal::TooManyKeys {
                     limit: GRANTS_MAX as u64,
@@ -149,7 +144,7 @@ impl Keys {
         reply: KeyedReply,
         sum: &mut PartsSum,
     ) {
-        let newest = self.by_order.get_max().map_or(0, |(order, _)| *order);
+        let newest = self.newest_order().unwrap_or(0);
         let stored = StoredReply {
             key,
             order: newest + 1,
@@ -157,32 +152,33 @@ impl Keys {
             entry,
             reply,
         };
-        self.restore(stored, sum);
+        self.push(stored, sum);
         while GRANTS_MAX < self.grants && self.remove_oldest(RETENTION_MIN_MS, at_ms, sum) {}
     }
 
-    /// Inserts a stored reply, such as one from a snapshot.
+    /// Appends a stored reply from a snapshot. Skips one that is out of order or repeats an id, which the
+    /// snapshot reader detects by the count.
     pub(super) fn restore(&mut self, stored: StoredReply, sum: &mut PartsSum) {
-        self.remove(stored.key.id, sum);
+        if self.newest_order() < Some(stored.order) && !self.contains(stored.key) {
+            self.push(stored, sum);
+        }
+    }
+
+    fn newest_order(&self) -> Option<u64> {
+        self.queue.iter().next_back().map(|row| row.order)
+    }
+
+    fn push(&mut self, stored: StoredReply, sum: &mut PartsSum) {
         sum.add(Part::Key(&stored));
         self.grants += stored.grants();
         *self.grants_by_second.entry(stored.second()).or_default() += stored.grants();
-        self.by_order.insert(stored.order, stored.key.id);
-        self.by_id.insert(stored.key.id, Arc::new(stored));
+        self.queue.push(stored);
     }
 
     /// Removes the oldest key if it is at least `age_ms` old. Returns whether it did.
     fn remove_oldest(&mut self, age_ms: u64, now_ms: u64, sum: &mut PartsSum) -> bool {
-        let oldest = self.by_order.get_min().map(|(_, id)| *id);
-        let oldest = oldest.filter(|id| {
-            let stored = self.by_id.get(id);
-            stored.is_some_and(|stored| age_ms <= stored.age_ms(now_ms))
-        });
-        oldest.is_some_and(|id| self.remove(id, sum))
-    }
-
-    fn remove(&mut self, id: u128, sum: &mut PartsSum) -> bool {
-        let Some(stored) = self.by_id.remove(&id) else {
+        let is_old = |row: &KeyRow| age_ms <= now_ms.saturating_sub(row.at_ms);
+        let Some(stored) = self.queue.pop_if(is_old) else {
             return false;
         };
         sum.remove(Part::Key(&stored));
@@ -191,7 +187,6 @@ impl Keys {
             Some(grants) if stored.grants() < *grants => *grants -= stored.grants(),
             _ => _ = self.grants_by_second.remove(&stored.second()),
         }
-        self.by_order.remove(&stored.order);
         true
     }
 }

@@ -16,7 +16,10 @@
 //! - A rejected command changes nothing (I5).
 
 mod apply;
+mod column;
+mod key_queue;
 mod keys;
+mod name_map;
 mod name_shares;
 mod nodes;
 mod preview;
@@ -47,6 +50,7 @@ use crate::injected_bugs::Bug;
 pub(crate) use keys::{
     GRANTS_MAX as KEY_GRANTS_MAX, Keys, RETENTION_MIN_MS as KEY_RETENTION_MIN_MS, StoredReply,
 };
+pub(crate) use name_map::NameMap;
 pub(crate) use name_shares::NameShare;
 pub(crate) use nodes::{KnownNode, NodeInfo};
 pub(crate) use preview::Reservable;
@@ -178,6 +182,14 @@ impl Table {
     /// Iterates over all sequences in name order.
     pub fn iter(&self) -> impl Iterator<Item = (&SequenceName, Sequence)> {
         self.sequences.iter()
+    }
+
+    /// Computes a value for each sequence, in name order. The result shares the memory of the names.
+    pub(crate) fn map<T: Clone + Default>(
+        &self,
+        convert: impl FnMut(&SequenceName, Sequence) -> T,
+    ) -> NameMap<T> {
+        self.sequences.map(convert)
     }
 
     /// Returns the number of sequences, including retired ones.

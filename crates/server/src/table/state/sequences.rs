@@ -1,14 +1,12 @@
 //! An ordered map from names to sequences, in which a lookup among a million is about as fast as in
 //! a table of one.
 //!
-//! Lookup time is dominated by CPU cache misses, and a large tree has many on every path. Sequences
-//! are therefore stored in rows, in insertion order. The last row takes the place of a
-//! removed one. A tree maps each name to its row and provides name order. A hash index finds the row
-//! faster, but only as a hint that is verified. No outcome depends on a hash (determinism, I8), and
-//! names crafted to collide cost only a tree lookup.
+//! Lookup time is dominated by CPU cache misses, and a search in name order has many. A hash index finds
+//! the row faster, but only as a hint that is verified. No outcome depends on a hash (determinism, I8),
+//! and names crafted to collide cost only a search.
 //!
-//! Each row is split into two separately stored columns. While a snapshot holds a clone, grants
-//! copy only the marks, which are a third of the data.
+//! A row holds the two numbers that grants change, and a pointer to everything else, which most
+//! sequences share. While a snapshot holds a clone, grants copy only the rows, not the names.
 
 use std::fmt;
 use std::hint::black_box;
@@ -18,45 +16,73 @@ use std::sync::Arc;
 
 use hashbrown::HashTable;
 use highwater_common::sequence::{SequenceName, Settings};
-use imbl::OrdMap;
 use twox_hash::XxHash3_128;
 
-use super::{SEQUENCES_MAX, Sequence};
+use super::{NameMap, SEQUENCES_MAX, Sequence};
 use crate::table::Command;
 
-/// Rows per copy-on-write page: 32 KiB of marks. A full table has about 1,024 pages, whose pointers
-/// stay in the CPU cache. Copying would scatter smaller pages across memory and slow down the next
-/// snapshot.
-const PAGE_ROWS: usize = 1024;
+/// The number of recently used definitions that a new or changed row can share. Any other costs 64 bytes.
+const SHARED_DEFINITIONS: usize = 128;
 /// Up to this many sequences stay in the CPU cache without prefetching.
 const FEW_ROWS: usize = 256;
 /// The number of index shards. Each is resized and copied separately, because doing so for the
 /// whole index would stall an entry for milliseconds.
 const SHARDS: usize = 256;
-/// The maximum number of hints per shard, twice its expected share. Further names are found through
-/// the tree.
+/// The maximum number of hints per shard, twice its expected share. Further names are found by a
+/// search.
 const SHARD_HINTS_MAX: usize = 2 * SEQUENCES_MAX / SHARDS;
 
-/// The fields of a sequence that grants do not change.
-#[derive(Clone)]
+/// The fields of a sequence that rarely change.
+#[derive(PartialEq, Eq)]
 struct Definition {
-    name: SequenceName,
     settings: Settings,
     retired: bool,
+    has_mark: bool,
+    has_grant: bool,
 }
 
-/// The fields of a sequence that every grant changes.
-#[derive(Clone, Copy)]
-struct Mark {
-    high: Option<u64>,
-    last_grant_index: Option<u64>,
-}
-
-impl Mark {
+impl Definition {
     fn of(sequence: &Sequence) -> Self {
         Self {
-            high: sequence.high,
-            last_grant_index: sequence.last_grant_index,
+            settings: sequence.settings,
+            retired: sequence.retired,
+            has_mark: sequence.high.is_some(),
+            has_grant: sequence.last_grant_index.is_some(),
+        }
+    }
+}
+
+/// The recently used definitions, newest first.
+#[derive(Clone, Default)]
+struct Definitions(Arc<Vec<Arc<Definition>>>);
+
+impl Definitions {
+    fn share(&mut self, definition: Definition) -> Arc<Definition> {
+        let recent = Arc::make_mut(&mut self.0);
+        let found = recent.iter().position(|known| **known == definition);
+        let shared = found.map_or_else(|| Arc::new(definition), |at| recent.remove(at));
+        recent.truncate(SHARED_DEFINITIONS - 1);
+        recent.insert(0, Arc::clone(&shared));
+        shared
+    }
+}
+
+/// A [`Sequence`] in 24 bytes.
+#[derive(Clone)]
+struct Row {
+    high: u64,
+    last_grant_index: u64,
+    definition: Arc<Definition>,
+}
+
+impl Row {
+    fn sequence(&self) -> Sequence {
+        let definition = &self.definition;
+        Sequence {
+            settings: definition.settings,
+            high: definition.has_mark.then_some(self.high),
+            last_grant_index: definition.has_grant.then_some(self.last_grant_index),
+            retired: definition.retired,
         }
     }
 }
@@ -65,19 +91,18 @@ impl Mark {
 /// original.
 #[derive(Clone, Default)]
 pub(super) struct Sequences {
-    definitions: Column<Definition>,
-    marks: Column<Mark>,
-    order: OrdMap<SequenceName, usize>,
+    rows: NameMap<Row>,
+    definitions: Definitions,
     index: Index,
 }
 
 impl Sequences {
     pub(super) fn len(&self) -> usize {
-        self.order.len()
+        self.rows.len()
     }
 
     pub(super) fn get(&self, name: &SequenceName) -> Option<Sequence> {
-        self.row(self.find(name)?)
+        self.rows.values.get(self.find(name)?).map(Row::sequence)
     }
 
     /// Runs `work` on the sequence and stores the result. Returns `None` if the sequence does not
@@ -88,13 +113,14 @@ impl Sequences {
         work: impl FnOnce(&mut Sequence) -> T,
     ) -> Option<T> {
         let number = self.find(name)?;
-        let mut sequence = self.row(number)?;
-        let defined = (sequence.settings, sequence.retired);
+        let row = self.rows.values.get_mut(number)?;
+        let mut sequence = row.sequence();
         let done = work(&mut sequence);
-        *self.marks.get_mut(number)? = Mark::of(&sequence);
-        if defined != (sequence.settings, sequence.retired) {
-            let definition = self.definitions.get_mut(number)?;
-            (definition.settings, definition.retired) = (sequence.settings, sequence.retired);
+        row.high = sequence.high.unwrap_or(0);
+        row.last_grant_index = sequence.last_grant_index.unwrap_or(0);
+        let definition = Definition::of(&sequence);
+        if *row.definition != definition {
+            row.definition = self.definitions.share(definition);
         }
         Some(done)
     }
@@ -106,34 +132,32 @@ impl Sequences {
         }
         let number = self.len();
         self.index.add(Digest::of(&name), number);
-        self.order.insert(name.clone(), number);
-        self.marks.push(Mark::of(&sequence));
-        let Sequence {
-            settings, retired, ..
-        } = sequence;
-        self.definitions.push(Definition {
-            name,
-            settings,
-            retired,
-        });
+        let row = Row {
+            high: sequence.high.unwrap_or(0),
+            last_grant_index: sequence.last_grant_index.unwrap_or(0),
+            definition: self.definitions.share(Definition::of(&sequence)),
+        };
+        self.rows.push(name, row);
         None
     }
 
     /// Removes a sequence and returns it.
     pub(super) fn remove(&mut self, name: &SequenceName) -> Option<Sequence> {
-        let number = self.order.remove(name)?;
-        let sequence = self.row(number);
+        let (number, row) = self.rows.remove(name)?;
         self.index.remove(Digest::of(name), number);
-        let (last, mark) = (self.definitions.pop()?, self.marks.pop()?);
-        if number < self.len() {
-            let digest = Digest::of(&last.name);
-            self.index.remove(digest, self.len());
-            self.index.add(digest, number);
-            self.order.insert(last.name.clone(), number);
-            *self.definitions.get_mut(number)? = last;
-            *self.marks.get_mut(number)? = mark;
+        if let Some(moved) = self.rows.names.get(number).map(Digest::of) {
+            self.index.remove(moved, self.len());
+            self.index.add(moved, number);
         }
-        sequence
+        Some(row.sequence())
+    }
+
+    /// Computes a value for each sequence, as [`NameMap::map`] does.
+    pub(super) fn map<T: Clone + Default>(
+        &self,
+        mut convert: impl FnMut(&SequenceName, Sequence) -> T,
+    ) -> NameMap<T> {
+        self.rows.map(|name, row| convert(name, row.sequence()))
     }
 
     /// Iterates over all sequences in name order.
@@ -146,10 +170,9 @@ impl Sequences {
         &'a self,
         from: Bound<&SequenceName>,
     ) -> impl Iterator<Item = (&'a SequenceName, Sequence)> + use<'a> {
-        let names = self
-            .order
-            .range::<_, SequenceName>((from, Bound::Unbounded));
-        names.filter_map(|(name, number)| Some((name, self.row(*number)?)))
+        self.rows
+            .iter_from(from)
+            .map(|(name, row)| (name, row.sequence()))
     }
 
     /// Loads the rows that these commands will use into the CPU cache.
@@ -170,44 +193,28 @@ impl Sequences {
             .filter_map(|digest| self.index.probable_slot(digest))
             .collect();
         let numbers: Vec<usize> = hints.into_iter().filter_map(Hint::number).collect();
-        let row = |number| self.definitions.get(number).zip(self.marks.get(number));
+        let row = |number| self.rows.row(number);
         let rows: Vec<_> = numbers.into_iter().filter_map(row).collect();
         // Do minimal work per row, so that the CPU can run far ahead.
-        for (definition, mark) in rows {
-            black_box(
-                definition.retired ^ definition.name.as_str().is_empty() ^ mark.high.is_some(),
-            );
+        for (name, row) in rows {
+            black_box(name.as_str().is_empty() ^ (row.high == 0));
         }
     }
 
     #[cfg(test)]
     pub(super) fn address_of_marks(&self) -> usize {
-        self.marks.0[0].as_ptr().addr()
+        std::ptr::from_ref(self.rows.values.get(0).unwrap()).addr()
     }
 
     fn find(&self, name: &SequenceName) -> Option<usize> {
         let digest = Digest::of(name);
-        let holds_name = |number| {
-            self.definitions
-                .get(number)
-                .is_some_and(|definition| definition.name == *name)
-        };
+        let holds_name = |number| self.rows.names.get(number) == Some(name);
         match self.index.hint(digest) {
             Some(number) if holds_name(number) => Some(number),
             // An existing name would have a hint. Startup takes this path for every name it loads.
             None if self.index.is_complete(digest) => None,
-            Some(_) | None => self.order.get(name).copied(),
+            Some(_) | None => self.rows.find(name),
         }
-    }
-
-    fn row(&self, number: usize) -> Option<Sequence> {
-        let (definition, mark) = (self.definitions.get(number)?, self.marks.get(number)?);
-        Some(Sequence {
-            settings: definition.settings,
-            high: mark.high,
-            last_grant_index: mark.last_grant_index,
-            retired: definition.retired,
-        })
     }
 }
 
@@ -224,43 +231,6 @@ impl Eq for Sequences {}
 impl fmt::Debug for Sequences {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_map().entries(self.iter()).finish()
-    }
-}
-
-/// One column of the rows, in copy-on-write pages. imbl's `Vector` needs twice as many steps to
-/// reach a row.
-#[derive(Clone)]
-struct Column<T>(Arc<Vec<Arc<Vec<T>>>>);
-
-impl<T> Default for Column<T> {
-    fn default() -> Self {
-        Self(Arc::default())
-    }
-}
-
-impl<T: Clone> Column<T> {
-    fn get(&self, number: usize) -> Option<&T> {
-        self.0.get(number / PAGE_ROWS)?.get(number % PAGE_ROWS)
-    }
-
-    fn get_mut(&mut self, number: usize) -> Option<&mut T> {
-        let page = Arc::make_mut(&mut self.0).get_mut(number / PAGE_ROWS)?;
-        Arc::make_mut(page).get_mut(number % PAGE_ROWS)
-    }
-
-    fn push(&mut self, part: T) {
-        let pages = Arc::make_mut(&mut self.0);
-        match pages.last_mut().filter(|last| last.len() < PAGE_ROWS) {
-            Some(last) => Arc::make_mut(last).push(part),
-            None => pages.push(Arc::new(vec![part])),
-        }
-    }
-
-    fn pop(&mut self) -> Option<T> {
-        let pages = Arc::make_mut(&mut self.0);
-        let part = Arc::make_mut(pages.last_mut()?).pop();
-        pages.pop_if(|last| last.is_empty());
-        part
     }
 }
 
@@ -450,12 +420,13 @@ mod tests {
     }
 
     #[test]
-    fn grant_does_not_copy_shared_definitions_but_retire_does() {
-        let mut sequences = of([1]);
+    fn sequences_share_a_definition_until_one_of_them_changes_it() {
+        let mut sequences = of([1, 2]);
         let clone = sequences.clone();
 
         sequences.change(&name(1), |found| found.high = Some(2));
-        assert!(Arc::ptr_eq(&sequences.definitions.0, &clone.definitions.0));
+        let definition = |number| &sequences.rows.values.get(number).unwrap().definition;
+        assert!(Arc::ptr_eq(definition(0), definition(1)));
         sequences.change(&name(1), |found| found.retired = true);
 
         assert_eq!(
@@ -466,6 +437,7 @@ mod tests {
             })
         );
         assert_eq!(clone.get(&name(1)), Some(at(1)));
+        assert_eq!(sequences.get(&name(2)), Some(at(2)));
     }
 
     #[test]

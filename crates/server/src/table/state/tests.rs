@@ -1185,7 +1185,7 @@ fn rebuilt(table: &Table) -> Table {
         copy.restore_session(*id, session.clone());
     }
     for kept in table.keys().iter() {
-        copy.restore_key(kept.clone());
+        copy.restore_key(kept);
     }
     let nodes = table.nodes().iter().map(|(id, node)| (*id, node.clone()));
     copy.restore_nodes(table.nodes().next(), nodes);

@@ -287,7 +287,7 @@ impl<'table> EntryApplier<'table> {
             Ok(Some(stored)) => {
                 return Outcome::Replayed {
                     entry: stored.entry,
-                    reply: stored.reply.clone(),
+                    reply: stored.reply,
                 };
             }
             Err(refusal) => return Outcome::Refused(refusal),
