@@ -1,0 +1,141 @@
+//! Tests the detection of a rollback through a grant log.
+
+use super::*;
+
+/// Returns a stopped cluster whose disks are all rolled back from mark 1100 to mark 100. Only node 1
+/// has a grant log.
+async fn rolled_back_with_grant_log(ids: &[u64]) -> Site {
+    let (mut site, copy) = (Site::new(), Site::new());
+    site.ports = cluster_file(&site.path("cluster.toml"), ids);
+    site.logging = vec![1];
+    site.start(ids).await;
+    site.lease(1, 100).await;
+    site.stop(ids).await;
+    copy.copy_from(&site, ids);
+    site.start(ids).await;
+    for _ in 0..20 {
+        site.lease(1, 50).await;
+    }
+    site.stop(ids).await;
+    site.copy_from(&copy, ids);
+    site
+}
+
+async fn assert_reports_lost_grant(site: &Site, ids: &[u64], mark: u64) {
+    site.wait_until_halted(ids).await;
+    for id in ids {
+        let url = format!("{}/v1/sequences/photos/leases", site.url(*id));
+        let response = send("POST", &url, r#"{"count":1}"#, &[]).await;
+        let detail = response.field("detail");
+        assert!(
+            detail.contains("photos granted ids up to 1100,"),
+            "{detail}"
+        );
+        assert!(detail.contains(&format!("its mark is {mark},")), "{detail}");
+        assert!(response.field("hint").contains("--floors GRANT_LOG"));
+    }
+}
+
+#[tokio::test]
+async fn grant_log_halts_a_rolled_back_single_node_until_it_is_restored() {
+    let mut site = rolled_back_with_grant_log(&[1]).await;
+    fs::rename(site.path("1.grants"), site.path("1.grants.1")).unwrap();
+
+    site.start(&[1]).await;
+
+    assert_reports_lost_grant(&site, &[1], 100).await;
+    site.stop(&[1]).await;
+    let log = site.spawn(1, &[]).wait_until_failed().await;
+    assert!(log.contains("records a history conflict"), "{log}");
+    assert_eq!(site.stored_mark(1).await, 100);
+    fs::remove_dir_all(site.path(1)).unwrap();
+    let mut restore = highwater_command(["restore", "--advance-by", "5", "--floors"]);
+    restore.arg(site.path("1.grants.1")).arg("--data-dir");
+    restore.arg(site.path(1)).arg(site.path("1.backup"));
+    let [api, peer] = site.addresses(1);
+    restore.args(["--listen", &api, "--peer-listen", &peer]);
+    restore.arg("--old-cluster-is-stopped");
+    assert!(run_to_exit(restore).await.status.success());
+    site.start(&[1]).await;
+    assert_eq!(site.lease(1, 1).await.first(), 1_106);
+}
+
+#[tokio::test]
+async fn one_grant_log_halts_all_rolled_back_nodes() {
+    let mut site = rolled_back_with_grant_log(&ALL).await;
+
+    site.start(&ALL).await;
+
+    assert_reports_lost_grant(&site, &ALL, 100).await;
+}
+
+#[tokio::test]
+async fn grant_log_halts_nodes_that_have_granted_past_the_lost_mark() {
+    let mut site = rolled_back_with_grant_log(&ALL).await;
+    site.start(&[2, 3]).await;
+    let mark = site.lease(2, 5_000).await.last();
+
+    site.start(&[1]).await;
+
+    assert_reports_lost_grant(&site, &ALL, mark).await;
+}
+
+#[tokio::test]
+async fn grant_log_halts_a_longer_history_of_a_later_term() {
+    let mut site = rolled_back_with_grant_log(&[1]).await;
+    site.logging.clear();
+    for leases in [1, 25] {
+        site.start(&[1]).await;
+        for _ in 0..leases {
+            site.lease(1, 100).await;
+        }
+        site.stop(&[1]).await;
+    }
+    site.logging.push(1);
+
+    site.start(&[1]).await;
+
+    assert_reports_lost_grant(&site, &[1], 2_700).await;
+}
+
+#[tokio::test]
+async fn grant_log_does_not_halt_an_intact_or_a_new_cluster() {
+    let mut site = Site::new();
+    site.logging = ALL.to_vec();
+    site.start(&ALL).await;
+    site.lease(3, 1).await;
+    for command in [
+        "sequence create cached --cache 1000",
+        "lease cached",
+        "sequence create again",
+        "lease again",
+        "sequence retire again",
+        "sequence create again",
+        "sequence create day:20200101",
+        "lease day:20200101",
+        "sequence create day:20200102",
+        "lease day:20200102",
+        "sequence purge --prefix day: --before day:20200102 --yes",
+    ] {
+        let mut command = highwater_command(command.split(' '));
+        command.args(["--url", &site.url(1)]);
+        let output = run_to_exit(command).await;
+        assert!(output.status.success(), "{output:?}");
+    }
+    site.stop(&[3]).await;
+    site.lease(1, 1).await;
+    site.stop(&[1, 2]).await;
+    // Like a replaced node, node 3 starts with a grant log that is ahead of its data.
+    fs::copy(site.path("1.grants"), site.path("3.grants")).unwrap();
+
+    site.start(&[3]).await;
+    site.start(&[1, 2]).await;
+    site.assert_serves_above(1).await;
+
+    site.stop(&ALL).await;
+    for id in ALL {
+        fs::remove_dir_all(site.path(id)).unwrap();
+    }
+    site.start(&ALL).await;
+    site.assert_serves_above(0).await;
+}
