@@ -31,7 +31,7 @@ pub(crate) async fn protocols(bench: &mut Bench<'_>) -> Result<(), BenchError> {
         Subject::PostgresUpdate => false,
         subject => !uses_postgres_protocol(subject) || offer.build == Build::Dist,
     };
-    run(bench, systems, rounds, &[WORKERS], is_measured).await
+    run(bench, systems, rounds, &[1, WORKERS], is_measured).await
 }
 
 /// Measures latency with a delay between the nodes.
@@ -41,6 +41,12 @@ pub(crate) async fn round_trip(bench: &mut Bench<'_>) -> Result<(), BenchError> 
     // The delay dominates, so the rounds differ little.
     let rounds = bench.plan.rounds.div_ceil(2);
     run(bench, systems, rounds, &ROUND_TRIP_WORKERS, |_| true).await
+}
+
+/// Returns whether `offer` is measured with this number of workers. A single worker uses neither
+/// pipelines nor the PostgreSQL protocol.
+fn applies(offer: &Offer, workers: usize) -> bool {
+    1 < workers || (offer.leases == 1 && !uses_postgres_protocol(offer.subject))
 }
 
 fn uses_postgres_protocol(subject: Subject) -> bool {
@@ -85,8 +91,8 @@ async fn run(
         if round.is_multiple_of(2) {
             loads.reverse();
         }
-        for (offer, servers) in &loads {
-            for workers in concurrencies {
+        for workers in concurrencies {
+            for (offer, servers) in loads.iter().filter(|(offer, _)| applies(offer, *workers)) {
                 let spec = LoadSpec::new(offer, *workers, servers);
                 bench.load(spec, round).await?;
             }

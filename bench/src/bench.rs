@@ -92,6 +92,11 @@ impl<'p> Bench<'p> {
         Ok(grants)
     }
 
+    /// Forgets the values received so far, because a new cluster starts its sequences again.
+    pub(crate) fn reset_marks(&mut self) {
+        self.marks.clear();
+    }
+
     /// Runs a load without recording a sample. Checks its grants and returns their number.
     pub(crate) async fn count_grants(
         &mut self,
@@ -227,6 +232,14 @@ impl ActiveLoad {
         self.window.memory = read(&self.meter, Meter::memory).await?;
         Ok((self.window, self.workers.stop().await))
     }
+}
+
+/// Creates a runtime whose tasks all run on the calling thread.
+pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, BenchError> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    runtime.map_err(BenchError::file("the async runtime", "start"))
 }
 
 /// Reads the meter on a blocking thread so that the workers keep running.

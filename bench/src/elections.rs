@@ -16,7 +16,7 @@ const BUSY_PROCESSES: usize = 2;
 /// The grants are checked at this interval, which limits the checker's memory.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Metrics that all builds export.
-const TERM: &str = "highwater_term";
+pub(crate) const TERM: &str = "highwater_term";
 const LEADER_CHANGES: &str = "highwater_leaderships_total";
 
 /// A running cluster and its counts.

@@ -57,6 +57,10 @@ pub(crate) enum BenchError {
     NoLeader { within: Duration },
     #[error("a node built no snapshot during the snapshot benchmark; increase --secs")]
     NoSnapshot,
+    #[error("the nodes stored only {keys} idempotency keys within the time limit; reduce --keys")]
+    TooFewKeys { keys: u64 },
+    #[error("an idle connection did not stay open: {fault}; reduce --keys or --connections")]
+    IdleConnection { fault: Fault },
     #[error("{path} is not a valid benchmark data file")]
     Data {
         path: PathBuf,
@@ -84,6 +88,11 @@ impl BenchError {
         let causes = std::iter::successors(Some(first), |error| (*error).source());
         let messages: Vec<String> = causes.map(ToString::to_string).collect();
         messages.join(": ")
+    }
+
+    /// Returns a function that attaches `subject` to a failed request.
+    pub(crate) fn worker(subject: Subject) -> impl FnOnce(Fault) -> Self {
+        move |fault| Self::Worker { subject, fault }
     }
 
     /// Returns a function that attaches `path` to a JSON error.

@@ -11,8 +11,8 @@ use crate::load::Fault;
 
 /// More headers than any benchmarked server sends.
 const HEADERS_MAX: usize = 32;
-/// Far more than a node's metrics or a response with 100 grants.
-const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// More than the largest response, a TinyId batch.
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// A connection to a server.
 #[derive(Debug)]
@@ -23,9 +23,14 @@ pub(crate) struct HttpConnection {
 
 /// Encodes a request.
 pub(crate) fn request(method: &str, path: &str, body: &str) -> Vec<u8> {
+    request_with_headers(method, path, "", body)
+}
+
+/// Encodes a request with extra header lines, each of which ends with CRLF.
+pub(crate) fn request_with_headers(method: &str, path: &str, headers: &str, body: &str) -> Vec<u8> {
     let length = body.len();
     format!(
-        "{method} {path} HTTP/1.1\r\nhost: highwater\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n\r\n{body}"
+        "{method} {path} HTTP/1.1\r\nhost: highwater\r\n{headers}content-type: application/json\r\ncontent-length: {length}\r\n\r\n{body}"
     )
     .into_bytes()
 }

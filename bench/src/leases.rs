@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use rand::Rng as _;
 use serde::Deserialize;
 
-use crate::http::{HttpConnection, request};
-use crate::load::{Connection, Fault, Grant, LoadFuture, Source};
+use crate::http::{HttpConnection, request, request_with_headers};
+use crate::load::{Connection, Fault, Grant, LoadFuture, Source, push_id};
 
 /// An HTTP endpoint set. Workers are assigned to the addresses round-robin, starting with the
 /// first.
@@ -23,10 +23,19 @@ pub(crate) enum RequestKind {
     /// The given number of leases from the named sequence.
     Several(&'static str, u32),
     /// One lease from a sequence chosen at random among the given number.
-    Spread(u32),
+    Spread(Naming, u32),
+    /// One lease from a random sequence, with a new idempotency key like the client library's.
+    Keyed(Naming, u32),
+    /// One id from the named sequence, at the Leaf listener.
+    Leaf(&'static str),
+    /// The given number of ids from the named sequence, at the TinyId listener.
+    TinyId(&'static str, u32),
     /// The baseline handler's next number.
     Count,
 }
+
+/// A function that returns the name of a numbered sequence.
+pub(crate) type Naming = fn(u32) -> String;
 
 /// Returns the name of a sequence used by [`RequestKind::Spread`]. Names have the same length in
 /// small and large tables.
@@ -49,9 +58,20 @@ impl RequestKind {
                     request("POST", "/v1/leases", &format!("[{}]", all.join(","))),
                 )
             }
-            Self::Spread(sequences) => {
+            Self::Spread(name, sequences) => {
                 let sequence = rand::rng().random_range(0..sequences);
-                (sequence, lease(&spread_name(sequence)))
+                (sequence, lease(&name(sequence)))
+            }
+            Self::Keyed(name, sequences) => {
+                let sequence = rand::rng().random_range(0..sequences);
+                let path = format!("/v1/sequences/{}/leases", name(sequence));
+                let key = format!("idempotency-key: {:032x}\r\n", rand::random::<u128>());
+                (sequence, request_with_headers("POST", &path, &key, ONE))
+            }
+            Self::Leaf(name) => (0, request("GET", &format!("/api/segment/get/{name}"), "")),
+            Self::TinyId(name, ids) => {
+                let path = format!("/tinyid/id/nextId?bizType={name}&batchSize={ids}");
+                (0, request("GET", &path, ""))
             }
             Self::Count => (0, request("POST", "/", ONE)),
         }
@@ -100,10 +120,15 @@ struct Ranges {
     grants: Vec<Range>,
 }
 
+#[derive(Deserialize)]
+struct TinyIds {
+    data: Vec<u64>,
+}
+
 impl Connection for LeaseConnection {
     fn send_request<'a>(&'a mut self, granted: &'a mut Vec<Grant>) -> LoadFuture<'a, ()> {
         Box::pin(async {
-            if let RequestKind::Spread(_) = self.form {
+            if let RequestKind::Spread(..) | RequestKind::Keyed(..) = self.form {
                 self.request = self.form.request();
             }
             let (sequence, request) = &self.request;
@@ -112,19 +137,21 @@ impl Connection for LeaseConnection {
                 // Drop the connection and move to the next node, as a real client would.
                 return Err(Fault::lost(format!("status {status}")));
             }
-            let ranges = match self.form {
-                RequestKind::Several(..) => {
-                    serde_json::from_slice::<Ranges>(body).map(|body| body.grants)
-                }
-                _ => serde_json::from_slice(body).map(|range| vec![range]),
+            let sequence = *sequence;
+            let grant = |Range { first, last }| Grant {
+                sequence,
+                first,
+                last,
             };
-            let ranges = ranges.map_err(|error| Fault::lost(error.to_string()))?;
-            granted.extend(ranges.into_iter().map(|range: Range| Grant {
-                sequence: *sequence,
-                first: range.first,
-                last: range.last,
-            }));
-            Ok(())
+            let parsed = match self.form {
+                RequestKind::Several(..) => serde_json::from_slice(body)
+                    .map(|Ranges { grants }| granted.extend(grants.into_iter().map(grant))),
+                RequestKind::TinyId(..) => serde_json::from_slice(body)
+                    .map(|TinyIds { data }| data.into_iter().for_each(|id| push_id(granted, id))),
+                RequestKind::Leaf(_) => serde_json::from_slice(body).map(|id| push_id(granted, id)),
+                _ => serde_json::from_slice(body).map(|range| granted.push(grant(range))),
+            };
+            parsed.map_err(|error| Fault::lost(error.to_string()))
         })
     }
 }

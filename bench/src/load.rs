@@ -4,21 +4,22 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::checker::Received;
+use crate::process::WAIT_TIMEOUT;
 
 /// The future returned by a [`Source`] or [`Connection`].
 pub(crate) type LoadFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, Fault>> + Send + 'a>>;
 
 /// The number of connections opened concurrently. It is limited because a database may start a
 /// process for each.
-const CONCURRENT_CONNECTS: usize = 16;
+pub(crate) const CONCURRENT_CONNECTS: usize = 16;
 /// The pause after a failed request, so that a worker does not spin on a server that rejects
 /// immediately.
 const FAULT_PAUSE: Duration = Duration::from_millis(2);
@@ -63,6 +64,17 @@ pub(crate) struct Grant {
 }
 
 impl Grant {
+    /// Adds the times of the request and its response, for the checker.
+    pub(crate) const fn timed(self, sent_ns: u64, received_ns: u64) -> Received {
+        Received {
+            sequence: self.sequence,
+            first: self.first,
+            last: self.last,
+            sent_ns,
+            received_ns,
+        }
+    }
+
     /// Returns a grant of a single value of sequence 0.
     pub(crate) const fn one(value: u64) -> Self {
         Self {
@@ -70,6 +82,14 @@ impl Grant {
             first: value,
             last: value,
         }
+    }
+}
+
+/// Appends one id of a batch. Consecutive ids form one grant, which saves the checker's memory.
+pub(crate) fn push_id(granted: &mut Vec<Grant>, id: u64) {
+    match granted.last_mut() {
+        Some(grant) if grant.last.checked_add(1) == Some(id) => grant.last = id,
+        _ => granted.push(Grant::one(id)),
     }
 }
 
@@ -126,6 +146,8 @@ pub(crate) struct Observations {
     pub(crate) received: Vec<Received>,
     /// The number of occurrences of each fault.
     pub(crate) faults: BTreeMap<String, u64>,
+    /// The duration of each request that failed.
+    pub(crate) failed_ns: Vec<u64>,
     /// The send times of the requests that were in flight when the workers stopped.
     pub(crate) in_flight_ns: Vec<u64>,
 }
@@ -135,6 +157,7 @@ pub(crate) struct Workers {
     source: Arc<dyn Source>,
     begun: Instant,
     latest_sent_ns: Arc<AtomicU64>,
+    draining: Arc<AtomicBool>,
     stop: watch::Sender<bool>,
     tasks: JoinSet<Observations>,
 }
@@ -161,6 +184,7 @@ impl Workers {
             source,
             begun: Instant::now(),
             latest_sent_ns: Arc::default(),
+            draining: Arc::default(),
             stop: watch::Sender::new(false),
             tasks: JoinSet::new(),
         };
@@ -181,6 +205,7 @@ impl Workers {
             source: Arc::clone(&self.source),
             begun: self.begun,
             latest_sent_ns: Arc::clone(&self.latest_sent_ns),
+            draining: Arc::clone(&self.draining),
             seen: Observations::default(),
         };
         self.tasks
@@ -202,6 +227,14 @@ impl Workers {
         sleep_until(Instant::now() + time).await;
     }
 
+    /// Stops the workers once their in-flight requests have finished, or after [`WAIT_TIMEOUT`].
+    pub(crate) async fn drain(self) -> Observations {
+        self.draining.store(true, Ordering::Relaxed);
+        // Each worker drops its receiver when it exits.
+        let _timed_out = timeout(WAIT_TIMEOUT, self.stop.closed()).await;
+        self.stop().await
+    }
+
     /// Stops the workers without waiting for in-flight requests.
     pub(crate) async fn stop(self) -> Observations {
         // Sending fails only if all workers have already exited.
@@ -209,6 +242,7 @@ impl Workers {
         let mut all = Observations::default();
         for mut seen in self.tasks.join_all().await {
             all.received.append(&mut seen.received);
+            all.failed_ns.append(&mut seen.failed_ns);
             all.in_flight_ns.append(&mut seen.in_flight_ns);
             for (message, times) in seen.faults {
                 *all.faults.entry(message).or_default() += times;
@@ -218,7 +252,7 @@ impl Workers {
     }
 }
 
-fn nanoseconds_since(begun: Instant) -> u64 {
+pub(crate) fn nanoseconds_since(begun: Instant) -> u64 {
     u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX)
 }
 
@@ -227,6 +261,7 @@ struct Worker {
     source: Arc<dyn Source>,
     begun: Instant,
     latest_sent_ns: Arc<AtomicU64>,
+    draining: Arc<AtomicBool>,
     seen: Observations,
 }
 
@@ -238,7 +273,7 @@ impl Worker {
     ) -> Observations {
         {
             let stop = pin!(stopped.wait_for(|stop| *stop));
-            let requests = pin!(self.request_forever(first));
+            let requests = pin!(self.request_until_drained(first));
             tokio::select! {
                 // The sender outlives all workers. If it is dropped anyway, stop as well.
                 _stop = stop => {}
@@ -248,13 +283,16 @@ impl Worker {
         self.seen
     }
 
-    async fn request_forever(&mut self, first: Option<Box<dyn Connection>>) {
+    async fn request_until_drained(&mut self, first: Option<Box<dyn Connection>>) {
         let mut granted = Vec::new();
         if let Some(mut connection) = first {
             self.request_until_disconnected(&mut *connection, &mut granted)
                 .await;
         }
         for attempt in 1.. {
+            if self.draining.load(Ordering::Relaxed) {
+                return;
+            }
             match self.source.connect(self.number, attempt).await {
                 Ok(mut connection) => {
                     self.request_until_disconnected(&mut *connection, &mut granted)
@@ -270,7 +308,7 @@ impl Worker {
         connection: &mut dyn Connection,
         granted: &mut Vec<Grant>,
     ) {
-        loop {
+        while !self.draining.load(Ordering::Relaxed) {
             granted.clear();
             let think_time = self.source.think_time();
             if !think_time.is_zero() {
@@ -280,21 +318,19 @@ impl Worker {
             self.seen.in_flight_ns.push(sent_ns);
             let response = connection.send_request(granted).await;
             self.seen.in_flight_ns.clear();
+            let received_ns = nanoseconds_since(self.begun);
+            // A pipeline that fails in part still has grants.
+            self.seen.received.extend(
+                granted
+                    .iter()
+                    .map(|grant| grant.timed(sent_ns, received_ns)),
+            );
             match response {
                 Ok(()) => {
-                    let received_ns = nanoseconds_since(self.begun);
                     self.latest_sent_ns.fetch_max(sent_ns, Ordering::Relaxed);
-                    self.seen
-                        .received
-                        .extend(granted.iter().map(|grant| Received {
-                            sequence: grant.sequence,
-                            first: grant.first,
-                            last: grant.last,
-                            sent_ns,
-                            received_ns,
-                        }));
                 }
                 Err(fault) => {
+                    self.seen.failed_ns.push(received_ns - sent_ns);
                     let after = fault.connection;
                     self.record_fault(fault).await;
                     if after == ConnectionState::Lost {
@@ -308,5 +344,24 @@ impl Worker {
     async fn record_fault(&mut self, fault: Fault) {
         *self.seen.faults.entry(fault.message).or_default() += 1;
         sleep(FAULT_PAUSE).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merging_ids_keeps_duplicates_and_gaps() {
+        let mut granted = Vec::new();
+        for id in [1, 2, 2, 3, 5] {
+            push_id(&mut granted, id);
+        }
+
+        let ranges: Vec<_> = granted
+            .iter()
+            .map(|grant| grant.first..=grant.last)
+            .collect();
+        assert_eq!(ranges, [1..=2, 2..=3, 5..=5]);
     }
 }

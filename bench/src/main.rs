@@ -15,6 +15,7 @@ mod docs;
 mod elections;
 mod error;
 mod failover;
+mod fairness;
 mod http;
 mod leases;
 mod limits;
@@ -24,10 +25,12 @@ mod measurement;
 mod memory;
 mod peers;
 mod plan;
+mod pool;
 mod process;
 mod report;
 mod rounds;
 mod sequences;
+mod sizing;
 mod usage;
 
 use std::io::Write as _;
@@ -59,10 +62,7 @@ fn main() -> ExitCode {
 ///
 /// All workers share one thread, which leaves most of a small machine to the servers.
 fn run(plan: &Plan) -> Result<(), BenchError> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let runtime = runtime.map_err(BenchError::file("the async runtime", "start"))?;
+    let runtime = bench::runtime()?;
     if let Some(docs) = &plan.docs {
         // Report an invalid data file or page before the measurements, not after them.
         docs::update(docs, &Run::default())?;
@@ -110,6 +110,8 @@ async fn measure(part: Part, bench: &mut Bench<'_>) -> Result<(), BenchError> {
         Part::RoundTrip => back_to_back::round_trip(bench).await,
         Part::Failover => failover::run(bench).await,
         Part::Memory => memory::run(bench).await,
+        Part::Sizing => sizing::run(bench).await,
+        Part::Fairness => fairness::run(bench).await,
         Part::Clients => clients::run(bench).await,
         Part::Sequences => sequences::run(bench).await,
         Part::Elections => elections::run(bench).await,

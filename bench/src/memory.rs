@@ -82,7 +82,8 @@ async fn measure(
     Ok(time)
 }
 
-fn largest_mib(servers: &[Server], bytes: fn(u32) -> u64) -> f64 {
+/// Returns the highest memory figure among the nodes.
+pub(crate) fn largest_mib(servers: &[Server], bytes: fn(u32) -> u64) -> f64 {
     let sizes = servers.iter().map(|server| bytes(server.pid()));
     mebibytes(sizes.max().unwrap_or_default())
 }

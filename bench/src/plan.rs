@@ -72,6 +72,14 @@ pub(crate) struct Plan {
     /// Number of sequences in the largest cluster
     #[arg(long, value_name = "N", default_value_t = 1_000_000)]
     pub(crate) sequences: u32,
+    /// Number of idempotency keys in the `sizing` part
+    #[arg(long, value_name = "N", default_value_t = 400_000)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=900_000))]
+    pub(crate) keys: u64,
+    /// Number of idle connections in the `sizing` part
+    #[arg(long, value_name = "N", default_value_t = 3_000)]
+    #[arg(value_parser = clap::value_parser!(u16).range(6..=7_500))]
+    pub(crate) connections: u16,
     /// Path of the tsoracle binary
     #[arg(long, value_name = "FILE", default_value = "tsoracle")]
     pub(crate) tsoracle: PathBuf,

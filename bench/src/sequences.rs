@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use crate::bench::{Bench, LoadSpec, log_progress};
 use crate::error::BenchError;
 use crate::http::{HttpConnection, request};
-use crate::leases::{HttpSource, RequestKind, spread_name};
+use crate::leases::{HttpSource, Naming, RequestKind, spread_name};
 use crate::load::Fault;
 use crate::measurement::{mebibytes, rounded};
 use crate::peers::{self, Highwater, Offer, Setup};
@@ -82,7 +82,7 @@ impl Table {
         let cluster = peers::highwater(bench, Build::Dist, Setup::Http)?;
         let servers = start_cluster(&cluster).await?;
         let begun = Instant::now();
-        create_sequences(&cluster.addresses_from(0), existing).await?;
+        create_sequences(&cluster.addresses_from(0), spread_name, existing).await?;
         let seconds = begun.elapsed().as_secs_f64();
         log_progress(&format!("{existing} sequences created in {seconds:.1} s"));
         peers::stop(&cluster, servers).await?;
@@ -111,7 +111,7 @@ impl Table {
 
         tokio::time::sleep(SETTLE_TIME).await;
         let addresses = cluster.addresses_from(peers::leader(cluster).await?);
-        let source = HttpSource::new(addresses, RequestKind::Spread(existing));
+        let source = HttpSource::new(addresses, RequestKind::Spread(spread_name, existing));
         let offer = Offer::new(Subject::Highwater, self.counter, source);
         let work = Work {
             sequences: existing,
@@ -169,10 +169,14 @@ async fn start_cluster(cluster: &Highwater) -> Result<Vec<Server>, BenchError> {
 }
 
 /// Creates all sequences through the import endpoint.
-async fn create_sequences(addresses: &[SocketAddr], existing: u32) -> Result<(), BenchError> {
+pub(crate) async fn create_sequences(
+    addresses: &[SocketAddr],
+    name: Naming,
+    existing: u32,
+) -> Result<(), BenchError> {
     let mut importers = JoinSet::new();
     for (importer, address) in (0..IMPORTERS).zip(addresses.iter().cycle().copied()) {
-        importers.spawn(import_part(address, importer, existing));
+        importers.spawn(import_part(address, importer, name, existing));
     }
     for imported in importers.join_all().await {
         imported.map_err(|fault| BenchError::Worker {
@@ -183,14 +187,19 @@ async fn create_sequences(addresses: &[SocketAddr], existing: u32) -> Result<(),
     Ok(())
 }
 
-async fn import_part(address: SocketAddr, importer: u32, existing: u32) -> Result<(), Fault> {
+async fn import_part(
+    address: SocketAddr,
+    importer: u32,
+    name: Naming,
+    existing: u32,
+) -> Result<(), Fault> {
     let mut http = HttpConnection::open(address).await?;
     let all: Vec<u32> = (0..existing)
         .filter(|number| number % IMPORTERS == importer)
         .collect();
     let batch = usize::try_from(IMPORT_BATCH).unwrap_or(1);
     for numbers in all.chunks(batch) {
-        let sequence = |number: &u32| json!({"sequence": spread_name(*number), "at_least": 0});
+        let sequence = |number: &u32| json!({"sequence": name(*number), "at_least": 0});
         let body: Vec<_> = numbers.iter().map(sequence).collect();
         let body = json!(body).to_string();
         let (status, response) = http

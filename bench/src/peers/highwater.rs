@@ -24,7 +24,7 @@ const NODES: usize = 3;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The sequence that all workers lease from.
 pub(crate) const SEQUENCE: &str = "photos";
-const CACHED_SEQUENCE: &str = "cached";
+pub(crate) const CACHED_SEQUENCE: &str = "cached";
 const CACHED_SETTINGS: &str = r#"{"cache":10000}"#;
 
 /// The way a cluster is deployed, which determines the operations that are measured.
@@ -32,7 +32,7 @@ const CACHED_SETTINGS: &str = r#"{"cache":10000}"#;
 pub(crate) enum Setup {
     /// The default configuration.
     Http,
-    /// With Redis and PostgreSQL listeners.
+    /// With the listeners of all protocols.
     Protocols,
     /// With this round trip between the nodes.
     Delayed(Duration),
@@ -52,11 +52,14 @@ pub(crate) struct Highwater {
 
 /// The listen addresses of a node.
 #[derive(Clone, Copy)]
-struct Node {
-    api: SocketAddr,
+pub(super) struct Node {
     peer: SocketAddr,
-    redis: SocketAddr,
-    postgres: SocketAddr,
+    pub(super) api: SocketAddr,
+    pub(super) redis: SocketAddr,
+    pub(super) postgres: SocketAddr,
+    pub(super) mysql: SocketAddr,
+    pub(super) leaf: SocketAddr,
+    pub(super) tinyid: SocketAddr,
 }
 
 impl Node {
@@ -66,6 +69,9 @@ impl Node {
             peer: process::free_address()?,
             redis: process::free_address()?,
             postgres: process::free_address()?,
+            mysql: process::free_address()?,
+            leaf: process::free_address()?,
+            tinyid: process::free_address()?,
         })
     }
 }
@@ -110,7 +116,7 @@ impl Highwater {
     }
 
     /// Returns the node with this index, modulo the number of nodes.
-    fn node(&self, index: usize) -> Node {
+    pub(super) fn node(&self, index: usize) -> Node {
         let mut nodes = self.nodes;
         nodes.rotate_left(index % NODES);
         let [node, ..] = nodes;
@@ -192,7 +198,7 @@ impl Highwater {
     }
 
     /// Creates a sequence unless it exists.
-    async fn create(&self, name: &str, settings: &str) -> Result<(), BenchError> {
+    pub(crate) async fn create(&self, name: &str, settings: &str) -> Result<(), BenchError> {
         let path = format!("/v1/sequences/{name}");
         let response = request_once(self.node(0).api, "PUT", &path, settings).await;
         match response.map_err(request_error)? {
@@ -307,6 +313,9 @@ impl Peer for Highwater {
         if let Setup::Protocols = self.setup {
             command.args(["--redis-listen", &own.redis.to_string()]);
             command.args(["--postgres-listen", &own.postgres.to_string()]);
+            command.args(["--mysql-listen", &own.mysql.to_string()]);
+            command.args(["--leaf-listen", &own.leaf.to_string()]);
+            command.args(["--tinyid-listen", &own.tinyid.to_string()]);
         }
         Server::start(&format!("node-{id}"), &self.directory, command)
     }

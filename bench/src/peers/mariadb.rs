@@ -73,7 +73,7 @@ impl Mariadb {
     }
 }
 
-async fn connect(address: SocketAddr, database: Option<&str>) -> Result<Conn, Fault> {
+pub(super) async fn connect(address: SocketAddr, database: Option<&str>) -> Result<Conn, Fault> {
     let options = OptsBuilder::default()
         .ip_or_hostname(address.ip().to_string())
         .tcp_port(address.port())
@@ -84,7 +84,7 @@ async fn connect(address: SocketAddr, database: Option<&str>) -> Result<Conn, Fa
     Conn::new(options).await.map_err(fault)
 }
 
-fn fault(error: mysql_async::Error) -> Fault {
+pub(super) fn fault(error: mysql_async::Error) -> Fault {
     match error {
         mysql_async::Error::Server(error) => Fault::kept(format!("error {}", error.code)),
         error => Fault::lost(error.to_string()),

@@ -3,6 +3,7 @@
 mod etcd;
 mod handler;
 mod highwater;
+mod listeners;
 mod mariadb;
 mod postgres;
 mod redis;
@@ -27,7 +28,7 @@ use crate::process::{self, POLL_INTERVAL, Server, WAIT_TIMEOUT};
 use crate::report::data::{Build, Subject};
 use crate::usage::Meter;
 
-pub(crate) use highwater::{Highwater, SEQUENCE, Setup};
+pub(crate) use highwater::{CACHED_SEQUENCE, Highwater, SEQUENCE, Setup};
 pub(crate) use redis::{Durability, Redis};
 
 /// The pause after stopping servers, per MiB of their memory. A virtual machine returns freed

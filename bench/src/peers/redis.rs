@@ -8,11 +8,14 @@ use tokio::net::TcpStream;
 
 use super::{Offer, Peer, PeerFuture};
 use crate::error::BenchError;
+use crate::leases::Naming;
 use crate::load::{Connection, Fault, Grant, LoadFuture, Source};
 use crate::process::{self, Server, User};
 use crate::report::data::{PIPELINE, Subject};
 
 const KEY: &str = "counter";
+/// Keys created per pipeline.
+const CREATE_BATCH: usize = 1000;
 
 /// The way Redis stores an increment.
 #[derive(Debug, Clone, Copy)]
@@ -37,6 +40,24 @@ impl Redis {
             durability,
             address,
         })
+    }
+
+    /// Creates `keys` keys with one `INCR` each. Fails unless each returns 1.
+    pub(crate) async fn create_keys(&self, name: Naming, keys: u32) -> Result<(), Fault> {
+        for numbers in Vec::from_iter(0..keys).chunks(CREATE_BATCH) {
+            let commands = numbers.iter().map(|key| format!("INCR {}\r\n", name(*key)));
+            let source = RedisSource {
+                address: self.address,
+                request: commands.collect(),
+                commands: numbers.len(),
+            };
+            let (mut connection, mut granted) = (source.connect(0, 0).await?, Vec::new());
+            connection.send_request(&mut granted).await?;
+            if granted.iter().any(|grant| *grant != Grant::one(1)) {
+                return Err(Fault::lost("a new key did not start at 1"));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -155,11 +176,14 @@ impl Connection for Counter {
                     return Err(Fault::lost("connection closed"));
                 }
             }
+            let mut result = Ok(());
             for reply in String::from_utf8_lossy(&self.replies).lines() {
-                let value = reply.strip_prefix(':').and_then(|text| text.parse().ok());
-                granted.push(Grant::one(value.ok_or_else(|| Fault::lost(reply))?));
+                match reply.strip_prefix(':').and_then(|text| text.parse().ok()) {
+                    Some(value) => granted.push(Grant::one(value)),
+                    None => result = Err(Fault::lost(reply)),
+                }
             }
-            Ok(())
+            result
         })
     }
 }

@@ -4,6 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::fairness::Fairness;
+use super::sizing::Sizing;
+
 /// The number of workers in loads that have only one concurrency.
 pub(crate) const WORKERS: usize = 64;
 /// The leases in a multi-lease request.
@@ -32,19 +35,23 @@ pub(crate) enum Part {
     RoundTrip,
     Failover,
     Memory,
+    Sizing,
+    Fairness,
     Clients,
     Sequences,
     Elections,
 }
 
 impl Part {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 11] = [
         Self::Load,
         Self::Builds,
         Self::Protocols,
         Self::RoundTrip,
         Self::Failover,
         Self::Memory,
+        Self::Sizing,
+        Self::Fairness,
         Self::Clients,
         Self::Sequences,
         Self::Elections,
@@ -59,6 +66,8 @@ impl Part {
             Self::RoundTrip => "round-trip",
             Self::Failover => "failover",
             Self::Memory => "memory",
+            Self::Sizing => "sizing",
+            Self::Fairness => "fairness",
             Self::Clients => "clients",
             Self::Sequences => "sequences",
             Self::Elections => "elections",
@@ -248,6 +257,8 @@ pub(crate) enum Sample {
     Failover(Failover),
     IdRate(IdRate),
     Memory(Memory),
+    Sizing(Sizing),
+    Fairness(Fairness),
     Elections(Elections),
     /// The time for nodes restarted with existing data to become ready.
     Start {

@@ -6,6 +6,7 @@
 mod availability;
 mod clients;
 pub(crate) mod data;
+pub(crate) mod fairness;
 mod figures;
 mod headlines;
 mod markdown;
@@ -13,6 +14,7 @@ mod plot;
 mod ratios;
 mod resources;
 mod scale;
+pub(crate) mod sizing;
 mod tables;
 mod throughput;
 

@@ -78,22 +78,29 @@ pub(super) fn protocols(results: &Results) -> String {
     let redis = [Redis, RedisListener, RedisListenerCached];
     let postgres = [PostgresNextval, PostgresListener, PostgresListenerCached];
     let mut rows = vec![row([
-        "System, c=64",
+        "System",
+        "c",
         "Commands per pipeline",
         "Grants/s",
         "Ratio",
     ])];
-    for (subjects @ [original, ..], leases) in [(redis, 1), (redis, PIPELINE), (postgres, 1)] {
+    for (subjects @ [original, ..], workers, leases) in [
+        (redis, 1, 1),
+        (redis, WORKERS, 1),
+        (redis, WORKERS, PIPELINE),
+        (postgres, WORKERS, 1),
+    ] {
         let work = |(subject, build)| Work {
             build,
             leases,
-            ..Work::plain(subject, WORKERS)
+            ..Work::plain(subject, workers)
         };
         let systems = subjects.map(|subject| Build::ALL.map(|build| (subject, build)));
         for system in systems.into_iter().flatten().map(work) {
             if let rates @ Some(_) = results.spread(system, rate) {
                 rows.push(vec![
                     system.build.title(system.subject),
+                    workers.to_string(),
                     leases.to_string(),
                     cell(rates),
                     cell(results.ratio(system, work((original, Build::Dist)), rate)),

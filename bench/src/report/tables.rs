@@ -6,12 +6,12 @@ use std::fmt::Write as _;
 use super::data::{About, Part, Results, Run, Sample};
 use super::figures::{Spread, count};
 use super::markdown::{cell, row, table};
-use super::{availability, clients, ratios, resources, throughput};
+use super::{availability, clients, fairness, ratios, resources, sizing, throughput};
 
 /// A heading, the part that it reports on, and the function that generates its content.
 type Section = (&'static str, Part, fn(&Results) -> String);
 
-const SECTIONS: [Section; 14] = [
+const SECTIONS: [Section; 16] = [
     ("Comparison", Part::Load, ratios::comparison),
     ("Throughput", Part::Load, throughput::rates),
     ("Latency", Part::Load, throughput::latencies),
@@ -31,7 +31,9 @@ const SECTIONS: [Section; 14] = [
         Part::Elections,
         availability::elections,
     ),
+    ("Fairness", Part::Fairness, fairness::fairness),
     ("Memory", Part::Memory, resources::memory),
+    ("Sizing", Part::Sizing, sizing::sizing),
     ("Cost per grant", Part::Load, resources::costs),
     (
         "Multiple leases per request",
@@ -118,6 +120,7 @@ fn parts(run: &Run) -> String {
         let rounds = results.samples.iter().filter_map(|sample| match sample {
             Sample::Load(load) => Some(load.round),
             Sample::IdRate(rate) => Some(rate.round),
+            Sample::Fairness(sample) => Some(sample.round),
             _ => None,
         });
         let rounds = rounds.max();
