@@ -13,7 +13,7 @@ const LEASE: &str = "POST /v1/sequences/p/leases?timeout=60s";
 /// A request that is rejected before its body is read.
 const UNKNOWN_PATH: &str = "POST /unknown HTTP/1.1\r\nHost: localhost";
 /// The first digits of every id. No other part of a response has them.
-const ID_PREFIX: &str = "70000000";
+pub(super) const ID_PREFIX: &str = "70000000";
 
 /// Starts a node with the sequence `p`, and an agent. Returns them with the addresses of the API,
 /// the admin listener and the agent.
@@ -31,10 +31,12 @@ fn mysql_packet(number: u8, payload: &[u8]) -> Vec<u8> {
     [&[payload.len().try_into().unwrap(), 0, 0, number], payload].concat()
 }
 
-#[tokio::test]
-async fn half_closed_connection_gets_its_id_at_every_listener() {
-    let (server, _agent, addresses) = start().await;
-    let http = |line: &str| format!("{line} HTTP/1.1\r\nHost: localhost\r\n\r\n").into_bytes();
+fn http(line: &str) -> Vec<u8> {
+    format!("{line} HTTP/1.1\r\nHost: localhost\r\n\r\n").into_bytes()
+}
+
+/// Returns each optional listener with the bytes that log in and lease one id of `p`.
+pub(super) fn lease_in_each_protocol() -> [(&'static str, Vec<u8>); 5] {
     let mysql_login = [
         &[0, 0x82, 0x08],
         &[0; 29][..],
@@ -46,14 +48,20 @@ async fn half_closed_connection_gets_its_id_at_every_listener() {
         mysql_packet(0, b"\x03SELECT NEXTVAL(p)"),
     ];
     let postgres = b"\0\0\0\x12\0\x03\0\0user\0app\0\0Q\0\0\0\x18SELECT nextval('p')\0";
-    let others = [
+    [
         ("leaf", http("GET /api/segment/get/p")),
         ("tinyid", http("GET /tinyid/id/nextId?bizType=p")),
         ("redis", b"INCR p\r\n".to_vec()),
         ("mysql", mysql.concat()),
         ("postgres", postgres.to_vec()),
-    ];
-    let others = others.map(|(listener, request)| (server.address(listener), request));
+    ]
+}
+
+#[tokio::test]
+async fn half_closed_connection_gets_its_id_at_every_listener() {
+    let (server, _agent, addresses) = start().await;
+    let others =
+        lease_in_each_protocol().map(|(listener, request)| (server.address(listener), request));
     let leases = addresses.map(|address| (address, http(LEASE)));
 
     for (address, request) in others.into_iter().chain(leases) {

@@ -2,6 +2,7 @@
 
 mod closing;
 mod failover;
+mod fairness;
 mod frameworks;
 mod mysql;
 mod postgres;

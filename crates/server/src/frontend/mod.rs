@@ -9,6 +9,7 @@
 //! - Count its connections against the node's shared `net::connections::Connections`.
 //! - Call `ServiceHandle::authenticate` for every request, with the connection's `ConnectionSlot`.
 //! - Call `ServiceHandle::record_refusal` once for every error that it sends.
+//! - Call `service::bulk::turn` before work whose size the client chooses.
 //! - Keep "not applied" distinct from "unknown outcome" in its errors (I5).
 
 pub(crate) mod http;

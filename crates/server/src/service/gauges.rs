@@ -4,11 +4,14 @@
 use std::sync::Arc;
 
 use super::headroom::{self, Headroom, Overview};
-use super::{Caller, Permission, Service, ServiceError, ServiceHandle};
+use super::{Caller, Permission, Service, ServiceError, ServiceHandle, bulk};
 use crate::consensus::{Consensus, Progress};
 use crate::store::DiskState;
 use crate::table::Table;
 use crate::telemetry::metrics::{GaugeSet, Label, TextFormat};
+
+/// The approximate number of lines in the metrics.
+const LINES: usize = 512;
 
 impl ServiceHandle {
     /// Returns all metrics. Requires the `read` scope.
@@ -20,6 +23,11 @@ impl ServiceHandle {
         caller.check(Permission::Read)?;
         let service = self.running().ok();
         let service = service.as_deref();
+        let overview = match service {
+            Some(service) => service.headroom_monitor.overview().await,
+            None => Arc::default(),
+        };
+        bulk::turn(LINES).await;
         if let Some(service) = service {
             service.consensus.cached.close_stale_windows();
         }
@@ -28,10 +36,6 @@ impl ServiceHandle {
         add_raft_gauges(&mut gauges, consensus);
         add_store_gauges(&mut gauges, consensus);
         add_table_gauges(&mut gauges, service);
-        let overview = match service {
-            Some(service) => service.headroom_monitor.overview().await,
-            None => Arc::default(),
-        };
         add_sequence_gauges(&mut gauges, &overview);
         Ok(self.metrics.encode(&gauges, format))
     }

@@ -6,11 +6,11 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use highwater_common::sequence::SequenceName;
-use highwater_common::sync::IgnorePoison as _;
+use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::consensus::Consensus;
@@ -175,8 +175,10 @@ impl HeadroomMonitor {
 
     /// Returns the cached scan if it is still valid, and otherwise scans all sequences.
     pub(crate) async fn overview(&self) -> Arc<Overview> {
-        let last = self.last.lock().ignore_poison().clone();
-        if let Some(last) = last.filter(|last| Instant::now() < last.until) {
+        let requested = Instant::now();
+        // Concurrent callers wait here, and share one scan.
+        let mut last = self.last.lock().await;
+        if let Some(last) = last.clone().filter(|last| requested < last.until) {
             return last.overview;
         }
         let (table, rates) = (self.consensus.tables().table(), self.rates());
@@ -188,7 +190,7 @@ impl HeadroomMonitor {
             overview: Arc::clone(&overview),
             until: Instant::now() + started.elapsed() * SCAN_CACHE_FACTOR,
         };
-        *self.last.lock().ignore_poison() = Some(cached);
+        *last = Some(cached);
         overview
     }
 

@@ -15,7 +15,7 @@
 
 use std::{iter, slice};
 
-use highwater_common::sequence::{NUMBER_SAFE_MAX, Range, SequenceName};
+use highwater_common::sequence::{NUMBER_SAFE_MAX, Range, RangeCount, SequenceName};
 use highwater_common::wire::IdempotencyKey;
 use tokio::time::Instant;
 
@@ -45,6 +45,26 @@ pub(crate) struct GrantedLease {
     pub(crate) cached: bool,
 }
 
+/// A lease that has passed the scope check and is charged to the quotas.
+#[derive(Debug)]
+pub(crate) struct ChargedLease(GrantPart);
+
+impl ChargedLease {
+    /// Returns one lease to submit in place of several, if they have one sequence and fit a range.
+    pub(crate) fn merge(leases: &[Self]) -> Option<Self> {
+        let [Self(GrantPart { sequence, .. }), _, ..] = leases else {
+            return None;
+        };
+        let count =
+            |Self(part): &Self| (part.sequence == *sequence).then_some(u64::from(part.count.get()));
+        let total = leases.iter().map(count).sum::<Option<u64>>()?;
+        Some(Self(GrantPart {
+            sequence: sequence.clone(),
+            count: RangeCount::try_from(total).ok()?,
+        }))
+    }
+}
+
 impl<G> Leased<G> {
     fn with<T>(&self, granted: T) -> Leased<T> {
         Leased {
@@ -63,10 +83,30 @@ impl Service {
         part: GrantPart,
         key: Option<&IdempotencyKey>,
     ) -> Result<Leased<GrantedLease>, ServiceError> {
-        let started = Instant::now();
-        let caller = context.caller;
+        let charged = self.charge_lease(context.caller, part)?;
+        self.lease_charged(context, charged, key).await
+    }
+
+    /// Checks the caller's scopes, and charges one lease request to the quotas.
+    pub(crate) fn charge_lease(
+        &self,
+        caller: &Caller,
+        part: GrantPart,
+    ) -> Result<ChargedLease, ServiceError> {
         caller.check_sequence(Permission::Lease, &part.sequence)?;
         self.charge_quotas(caller, iter::once(&part))?;
+        Ok(ChargedLease(part))
+    }
+
+    /// Completes [`Self::lease`] after [`Self::charge_lease`].
+    pub(crate) async fn lease_charged(
+        &self,
+        context: RequestContext<'_>,
+        ChargedLease(part): ChargedLease,
+        key: Option<&IdempotencyKey>,
+    ) -> Result<Leased<GrantedLease>, ServiceError> {
+        let started = Instant::now();
+        let caller = context.caller;
         let cached = self.consensus.tables().is_cached(&part.sequence);
         let committed = match key {
             Some(key) => {
@@ -105,6 +145,9 @@ impl Service {
         }
         let key = key.map(|key| KeyText::new(key, caller).of_leases(&parts));
         self.charge_quotas(caller, parts.iter())?;
+        let _admitted = self
+            .admit_leases(parts.iter().len(), context.deadline)
+            .await?;
         let committed = self.grant_all(key, parts.clone(), context).await;
         let leased = committed.and_then(grants).map_err(|error| {
             let mut positions = (0..).zip(parts.iter());

@@ -32,6 +32,7 @@
 mod accounting;
 mod auth;
 mod auto_create;
+pub(crate) mod bulk;
 mod cached_leases;
 mod cluster;
 pub(crate) mod error;
@@ -62,7 +63,7 @@ pub(crate) use self::cluster::{ClusterStatus, NotReady};
 pub(crate) use self::error::ServiceError;
 pub(crate) use self::handle::ServiceHandle;
 pub(crate) use self::idempotency::Execution;
-pub(crate) use self::lease::{GrantedLease, Leased};
+pub(crate) use self::lease::{ChargedLease, GrantedLease, Leased};
 pub(crate) use self::reads::{Consistency, ListQuery, Page, SequenceStatus};
 pub(crate) use self::sequences::{Advance, Advanced, Created, DryRun};
 pub(crate) use self::spellings::Spellings;
@@ -141,6 +142,8 @@ pub(crate) struct Service {
     metrics: Metrics,
     /// This node's per-prefix quotas, shared by all clients.
     quotas: Quotas,
+    /// Keeps large requests from delaying small ones.
+    bulk: bulk::Queues,
     /// Limits each token's share of the idempotency keys.
     key_shares: KeyShares,
     /// Records which client received which range.
@@ -168,6 +171,7 @@ impl Service {
             rate_tracker: components.rate_tracker,
             metrics: components.metrics,
             quotas: components.quotas,
+            bulk: bulk::Queues::default(),
             key_shares: KeyShares::new(),
             grant_log: components.grant_log,
             auto_create: components.auto_create,

@@ -5,10 +5,9 @@ use serde::Deserialize;
 use tokio::time::Instant;
 
 use super::headroom::Headroom;
-use super::{Permission, RequestContext, Service, ServiceError};
+use super::{Permission, RequestContext, Service, ServiceError, bulk};
 use crate::batcher::SubmitError;
 use crate::consensus::ReadError;
-use crate::host;
 use crate::store::Rates;
 use crate::table::{Sequence, Table};
 use crate::types::NodeId;
@@ -108,11 +107,14 @@ impl Service {
         let table = self.read(context, consistency).await?;
         let rates = self.headroom_monitor.rates();
         if !query.near_end {
+            bulk::turn(query.limit.min(table.len())).await;
             return Ok(page(&table, &query, rates.as_ref()));
         }
-        // The filter may scan a million sequences without a match, so run it on a blocking thread.
-        let page = host::blocking(move || page(&table, &query, rates.as_ref())).await;
-        page.map_err(|_shutdown| ServiceError::Starting)
+        // The filter may scan a million sequences without a match.
+        self.scan(context.deadline, move || {
+            page(&table, &query, rates.as_ref())
+        })
+        .await
     }
 
     /// Returns the settings of up to `limit` active sequences that the caller may read.
@@ -122,7 +124,7 @@ impl Service {
         limit: usize,
     ) -> Result<Vec<(SequenceName, Settings)>, ServiceError> {
         let (table, caller) = (self.read_latest(context).await?, context.caller.clone());
-        let scan = host::blocking(move || {
+        let scan = self.scan(context.deadline, move || {
             let readable = table.iter().filter(|(name, found)| {
                 !found.retired
                     && caller
@@ -132,7 +134,7 @@ impl Service {
             let readable = readable.map(|(name, found)| (name.clone(), found.settings));
             readable.take(limit).collect()
         });
-        scan.await.map_err(|_shutdown| ServiceError::Starting)
+        scan.await
     }
 
     /// Returns the table at the requested consistency, unless the caller's token is revoked in it.

@@ -13,7 +13,6 @@ use futures::FutureExt as _;
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::Problem;
 use hyper::body::Incoming;
-use hyper::server::conn::http1::Builder;
 use tokio_util::sync::CancellationToken;
 use tower_service::Service as _;
 
@@ -38,8 +37,7 @@ pub async fn serve(mut listener: impl Listener, router: Router, closing: Cancell
             let respond = |request: Request<WatchedBody<Incoming>>| {
                 router.clone().call(request).map(|Ok(response)| response)
             };
-            let mut builder = Builder::new();
-            if let Err(error) = serve_connection(&mut builder, stream, respond, &closing).await {
+            if let Err(error) = serve_connection(None, stream, respond, &closing).await {
                 tracing::debug!(%error, "client connection closed");
             }
         });

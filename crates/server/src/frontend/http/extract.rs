@@ -32,7 +32,7 @@ use super::middleware::ClientAddress;
 use super::middleware::audit::AuditedBody;
 use super::{Api, json};
 use crate::frontend::net::http1::BODY_TIMEOUT;
-use crate::service::{Caller, Permission, RequestContext, Service};
+use crate::service::{Caller, Permission, RequestContext, Service, bulk};
 
 /// Maximum size of a request body.
 pub(super) const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -273,7 +273,10 @@ pub(super) async fn read(headers: &HeaderMap, body: Body) -> Result<Bytes, ApiEr
         });
     }
     match collect_body(body).await {
-        Ok(Ok(bytes)) => Ok(bytes),
+        Ok(Ok(bytes)) => {
+            bulk::turn(bytes.len() / bulk::ITEM_BYTES).await;
+            Ok(bytes)
+        }
         Ok(Err(error)) => {
             let reason = root_cause(&error);
             if reason == "length limit exceeded" {

@@ -4,27 +4,22 @@
 //! closes connections that stall (bounded resources, I9). Each HTTP/1.1 request goes next to the
 //! `Middleware`.
 
-use std::future::pending;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::response::IntoResponse;
 use highwater_common::wire::ProblemCode;
-use hyper::server::conn::http1::Builder;
-use hyper_util::rt::TokioTimer;
 use tokio::net::TcpListener;
-use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::error::ApiError;
 use super::middleware::Middleware;
-use super::pipelining::{Throttle, TrackedService};
+use super::pipelining::TrackedService;
 use crate::frontend::net::accept::{Served, Shutdown};
 use crate::frontend::net::connections::Connections;
 use crate::frontend::net::error_log::ErrorLog;
-use crate::frontend::net::http1::serve_connection;
+use crate::frontend::net::http1::{HeadLimits, serve_connection};
 use crate::frontend::net::stream::TrackedStream;
 use crate::frontend::net::tls::{Stream, TlsAcceptor};
 use crate::security::ApiTls;
@@ -45,13 +40,12 @@ pub(crate) async fn serve(
     connections: Connections,
     tls: Option<ApiTls>,
 ) {
-    let (throttle, tls) = (Throttle::default(), tls.map(TlsAcceptor::new));
+    let tls = tls.map(TlsAcceptor::new);
     let open = |stream, peer, closing| -> io::Result<Served> {
         let stream = TrackedStream::new(stream, &connections)?;
         let service = TrackedService {
             middleware: middleware.clone().for_peer(peer),
             permit: Arc::clone(stream.permit()),
-            throttle: throttle.clone(),
         };
         Ok(Box::pin(serve_client(
             stream,
@@ -83,27 +77,13 @@ async fn serve_client(
             stream?
         }
     };
-    let has_request = AtomicBool::new(false);
-    let respond = |request| {
-        has_request.store(true, Ordering::Relaxed);
-        service.respond(request)
+    let limits = HeadLimits {
+        bytes: HEAD_BYTES_MAX,
+        first: FIRST_HEAD_TIMEOUT,
+        next: HEAD_TIMEOUT,
     };
-    let silence = async {
-        sleep(FIRST_HEAD_TIMEOUT).await;
-        if has_request.load(Ordering::Relaxed) {
-            pending::<()>().await;
-        }
-    };
-    let mut builder = Builder::new();
-    builder
-        .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIMEOUT)
-        .max_buf_size(HEAD_BYTES_MAX);
-    tokio::select! {
-        biased;
-        () = silence => Ok(()),
-        result = serve_connection(&mut builder, stream, respond, &closing) => result,
-    }
+    let respond = |request| service.respond(request);
+    serve_connection(Some(limits), stream, respond, &closing).await
 }
 
 /// Returns the response to a plaintext request on a TLS listener. It directs the client to
@@ -146,7 +126,7 @@ mod tests {
 
     use super::*;
     use crate::config::SecurityConfig;
-    use crate::frontend::http::pipelining::PIPELINED_MAX;
+    use crate::frontend::net::connections::PIPELINED_MAX;
     use crate::frontend::net::http1::BODY_TIMEOUT;
     use crate::frontend::net::stream::WRITE_TIMEOUT;
     use crate::frontend::net::tls::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX};
@@ -330,7 +310,6 @@ mod tests {
         let service = TrackedService {
             middleware: Middleware::new(crate::frontend::http::Api::starting(), routes),
             permit: Arc::clone(stream.permit()),
-            throttle: Throttle::default(),
         };
         let request = || Request::get("/").header("host", "h").body(String::new());
         let send = || Box::pin(service.respond(request().unwrap()));

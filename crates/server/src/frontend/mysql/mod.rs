@@ -113,7 +113,8 @@ impl Client {
                     self.login(&credentials.ok_or_else(Error::malformed)?)
                         .await?;
                 }
-                (&command, body) => match self.command(command, body).await {
+                // The state of a command is large, and an idle connection does not need it.
+                (&command, body) => match Box::pin(self.command(command, body)).await {
                     Err(Stop::Rejected(error)) if !self.session.closes_after(&error.failure) => {
                         self.send_error(&error);
                     }
@@ -125,7 +126,12 @@ impl Client {
     }
 
     async fn login(&mut self, credentials: &Credentials<'_>) -> Result<(), Stop> {
-        login::authenticate(&mut self.channel, &mut self.session, credentials).await?;
+        Box::pin(login::authenticate(
+            &mut self.channel,
+            &mut self.session,
+            credentials,
+        ))
+        .await?;
         self.reset();
         self.state.use_database(credentials.database);
         self.send_ok();

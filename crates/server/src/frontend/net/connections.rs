@@ -9,15 +9,22 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures::task::AtomicWaker;
 use highwater_common::sync::IgnorePoison as _;
+use tokio::time::sleep;
 
 use crate::service::quota::ConnectionSlot;
 
 /// Maximum open connections, if the file descriptor limit allows as many. A further connection
 /// evicts the one that has been idle longest.
 pub(crate) const CONNECTIONS_MAX: usize = 8_192;
+/// Pipelined HTTP requests per socket read that are served without throttling.
+pub(crate) const PIPELINED_MAX: u64 = 8;
+/// Interval between throttled requests, across all connections. It limits them to a few percent of
+/// one thread.
+const PIPELINED_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A limited set of open connections. Clones share the limit.
 ///
@@ -35,6 +42,8 @@ struct Shared {
     open: Mutex<BTreeMap<u64, Arc<ConnectionState>>>,
     /// A logical clock that provides connection ids and idle timestamps.
     last: AtomicU64,
+    /// The queue of throttled requests, with at most one per connection.
+    throttle: tokio::sync::Mutex<()>,
 }
 
 /// The part of a connection's state that eviction reads and changes.
@@ -63,6 +72,7 @@ impl Connections {
                 max,
                 open: Mutex::default(),
                 last: AtomicU64::new(0),
+                throttle: tokio::sync::Mutex::default(),
             }),
         }
     }
@@ -158,9 +168,13 @@ impl ConnectionPermit {
         self.pipelined.store(0, Ordering::Relaxed);
     }
 
-    /// Counts a request, and returns the number of requests since the last read from the socket.
-    pub(crate) fn count_request(&self) -> u64 {
-        self.pipelined.fetch_add(1, Ordering::Relaxed) + 1
+    /// Counts an HTTP request, and delays it if the client pipelines many (RFC 9112 §9.3.2). The
+    /// rate is too low for a protocol in which pipelining is normal, such as Redis.
+    pub(crate) async fn throttle_pipelined(&self) {
+        if PIPELINED_MAX <= self.pipelined.fetch_add(1, Ordering::Relaxed) {
+            let _head = self.shared.throttle.lock().await;
+            sleep(PIPELINED_INTERVAL).await;
+        }
     }
 
     /// Returns the connection's place in its token's connection limit.

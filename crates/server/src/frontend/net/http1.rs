@@ -1,4 +1,4 @@
-//! The rules for closing an HTTP/1.1 connection, shared by the API, Leaf, TinyId and the agent.
+//! Serves and closes an HTTP/1.1 connection for the API, Leaf, TinyId and the agent.
 //!
 //! A client whose connection closes without notice cannot tell whether its request was applied.
 //! hyper would close one in two cases, which this module prevents:
@@ -8,8 +8,10 @@
 //! - The response is ready before the request body has been read. See `watch_body`.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -25,10 +27,11 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::LINGER;
+use super::idle::{Activity, ResumableStream};
 use crate::tasks::Tasks;
 
 /// How long a client may take to send a request body.
@@ -36,30 +39,96 @@ pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The largest unread body that is discarded to keep its connection open.
 const DISCARD_BYTES_MAX: u64 = 64 * 1024;
 
+/// The limits on the request heads of one connection.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct HeadLimits {
+    pub(crate) bytes: usize,
+    /// The time from connecting to the end of the first head.
+    pub(crate) first: Duration,
+    /// The time from a response to the end of the next head.
+    pub(crate) next: Duration,
+}
+
 /// Serves the requests of one connection. Once `closing` is cancelled, it finishes the request in
-/// flight.
+/// flight. hyper and its buffers exist only while a request is in flight.
 pub(crate) async fn serve_connection<F: Future<Output = Response>>(
-    builder: &mut Builder,
+    limits: Option<HeadLimits>,
     stream: impl AsyncRead + AsyncWrite + Unpin,
     respond: impl Fn(Request<WatchedBody<Incoming>>) -> F,
     closing: &CancellationToken,
 ) -> io::Result<()> {
-    let tasks = Tasks::default();
-    let service = service_fn(|request| {
+    let (tasks, activity) = (Tasks::default(), Activity::default());
+    let has_new_request = AtomicBool::new(false);
+    let mut service = service_fn(|request: Request<Incoming>| {
+        has_new_request.store(true, Ordering::Relaxed);
         let (request, unread) = watch_body(request, &tasks);
         let response = Box::pin(respond(request));
         response.map(|response| Ok::<_, Infallible>(unread.discard(response)))
     });
-    let builder = builder.half_close(true);
-    let mut served = pin!(builder.serve_connection(TokioIo::new(stream), service));
-    let result = if let Some(result) = closing.run_until_cancelled(served.as_mut()).await {
-        result
-    } else {
-        served.as_mut().graceful_shutdown();
-        served.await
+    let builder = builder(limits, &activity);
+    let mut stream = ResumableStream::new(stream, &activity);
+    let mut head_timer = pin!(sleep(limits.map_or(Duration::MAX, |limits| limits.first)));
+    let mut closed = pin!(closing.cancelled().fuse());
+    let (mut has_served, mut is_closing) = (false, false);
+    let result = loop {
+        let has_partial_head = !stream.partial_head.is_empty();
+        let mut served = Box::new(builder.serve_connection(TokioIo::new(stream), service));
+        // A stray line break after a request must not delay the shutdown.
+        if has_served && has_partial_head && closing.is_cancelled() {
+            Pin::new(&mut *served).graceful_shutdown();
+        }
+        let ended = poll_fn(|context| {
+            let mut polled = served.poll_unpin(context);
+            if polled.is_pending() && closed.as_mut().poll(context).is_ready() {
+                is_closing = true;
+                Pin::new(&mut *served).graceful_shutdown();
+                polled = served.poll_unpin(context);
+            }
+            if polled.is_ready() || !activity.take_awaits_head() {
+                return polled.map(|result| Some(result.map_err(io::Error::other)));
+            }
+            if has_new_request.swap(false, Ordering::Relaxed) {
+                has_served = true;
+                if let Some(limits) = limits {
+                    head_timer.as_mut().reset(Instant::now() + limits.next);
+                }
+            }
+            if head_timer.as_mut().poll(context).is_ready() {
+                Poll::Ready(Some(Err(io::ErrorKind::TimedOut.into())))
+            } else if is_closing || activity.is_writing() {
+                Poll::Pending
+            } else {
+                Poll::Ready(None)
+            }
+        });
+        if let Some(result) = ended.await {
+            break result;
+        }
+        // The block frees both allocations before the wait.
+        {
+            let served = served;
+            let parts = served.into_parts();
+            (stream, service) = (parts.io.into_inner(), parts.service);
+            stream.partial_head = parts.read_buf.to_vec();
+        }
+        // The stream, the timer and `closing` were just polled, so each of them wakes this task.
+        futures::pending!();
     };
     tasks.stop().await;
-    result.map_err(io::Error::other)
+    result
+}
+
+fn builder(limits: Option<HeadLimits>, activity: &Activity) -> Builder {
+    let mut builder = Builder::new();
+    // Any timeout makes hyper use the timer, which ignores its value.
+    builder
+        .half_close(true)
+        .timer(activity.clone())
+        .header_read_timeout(Duration::ZERO);
+    if let Some(HeadLimits { bytes, .. }) = limits {
+        builder.max_header_size(bytes).max_buf_size(bytes);
+    }
+    builder
 }
 
 /// Prepares a request for a handler that may respond without reading the whole body. Pass the

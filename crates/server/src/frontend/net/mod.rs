@@ -5,6 +5,7 @@ pub(crate) mod accept;
 pub(crate) mod connections;
 pub(crate) mod error_log;
 pub(super) mod http1;
+mod idle;
 pub(super) mod stream;
 pub(crate) mod tls;
 

@@ -55,9 +55,9 @@ pub(crate) async fn serve(connection: Connection, mut session: ClientSession) ->
         portals: BTreeMap::new(),
         current_values: CurrentValues::default(),
     };
-    match Box::pin(backend.serve_messages()).await {
+    match backend.serve_messages().await {
         Ok(()) => backend.connection.close().await,
-        Err(stop) => close_with(backend.connection, &backend.session, stop).await,
+        Err(stop) => Box::pin(close_with(backend.connection, &backend.session, stop)).await,
     }
 }
 
@@ -77,7 +77,8 @@ impl Backend {
                 _ if is_skipping => continue,
                 _ => {}
             }
-            match self.handle(message).await {
+            // The state of a statement is large, and an idle connection does not need it.
+            match Box::pin(self.handle(message)).await {
                 Ok(()) => {}
                 // Closing the connection removes it from the client's pool.
                 Err(Stop::Error(error))

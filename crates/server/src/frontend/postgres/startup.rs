@@ -38,11 +38,17 @@ pub(super) async fn accept(
             }
             Ok(Next::Close) => return connection.close().await.map(|()| None),
             Ok(Next::Queries) => return Ok(Some(connection)),
-            Err(stop) => return close_with(connection, session, stop).await.map(|()| None),
+            Err(stop) => {
+                return Box::pin(close_with(connection, session, stop))
+                    .await
+                    .map(|()| None);
+            }
         }
     }
     let stop = Error::protocol("too many requests for encryption").into();
-    close_with(connection, session, stop).await.map(|()| None)
+    Box::pin(close_with(connection, session, stop))
+        .await
+        .map(|()| None)
 }
 
 /// Handles one opening message.
@@ -70,7 +76,7 @@ async fn open(connection: &mut Connection, session: &mut ClientSession) -> Resul
                 reply::negotiate_version(&mut connection.output, &options);
             }
             // asyncpg tries its next host only if it has received no authentication message.
-            session.wait_until_healthy().await?;
+            Box::pin(session.wait_until_healthy()).await?;
             log_in(connection, session).await?;
             for (name, value) in parameters {
                 settings::check_startup(name, value)?;

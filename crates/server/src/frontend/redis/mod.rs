@@ -112,7 +112,7 @@ impl Exchange {
                 }
                 Ok(parsed) => {
                     if self.client.sentinel.is_some()
-                        && !sentinel::admit(&self.client.session).await
+                        && !Box::pin(sentinel::admit(&self.client.session)).await
                     {
                         return Ok(());
                     }
@@ -164,8 +164,10 @@ impl Exchange {
         if self.leases.is_empty() {
             return Ok(());
         }
-        let results = self.client.session.lease_each(&self.leases).await;
-        self.leases.clear();
+        let leases = std::mem::take(&mut self.leases);
+        self.connection.pace(leases.len()).await;
+        // The state of a command is large, and an idle connection does not need it.
+        let results = Box::pin(self.client.session.lease_each(&leases)).await;
         for result in results {
             self.write(result.map(Reply::last_id).map_err(Error::from))?;
         }

@@ -68,7 +68,12 @@ impl<'a> Request<'a> {
     }
 
     fn read_array(&mut self, input: &'a [u8]) -> Result<(), NoRequest> {
-        for _ in 0..self.read_length(input, b'*')? {
+        let count = self.read_length(input, b'*')?;
+        let count = usize::try_from(count.max(0)).unwrap_or(usize::MAX);
+        if (COMMAND_BYTES_MAX - self.bytes) / b"$0\r\n\r\n".len() < count {
+            return Err(NoRequest::TooLarge);
+        }
+        for _ in 0..count {
             let length = usize::try_from(self.read_length(input, b'$')?);
             let length = length.or(Err(NoRequest::Malformed("invalid bulk length")))?;
             let end = self.bytes.saturating_add(length).saturating_add(2);

@@ -21,15 +21,13 @@ use highwater_common::wire::ProblemCode;
 use http::request::Parts;
 use http::{Method, Request};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
-use hyper::body::Incoming;
-use hyper::server::conn::http1::Builder;
-use hyper_util::rt::TokioTimer;
+use hyper::body::{Body as _, Incoming};
 use tokio::time::timeout;
 
 use self::request::{Query, Route};
 use super::net::connections::ConnectionPermit;
-use super::net::http1::{BODY_TIMEOUT, WatchedBody, serve_connection};
-use super::session::{COMMAND_BYTES_MAX, ClientSession, Connection, Failure};
+use super::net::http1::{BODY_TIMEOUT, HeadLimits, WatchedBody, serve_connection};
+use super::session::{COMMAND_BYTES_MAX, ClientSession, Connection, Failure, bulk};
 use crate::config::Protocol;
 use crate::cross_site::{BrowserPolicy, CROSS_SITE_HINT};
 
@@ -63,20 +61,21 @@ pub(crate) async fn serve(
         session.report(&failure);
         response::closing_rejection(&failure)
     };
-    let (stream, permit, closing) = connection.start_tls(reject_plaintext).await?.into_parts();
+    let (stream, permit, closing) = Box::pin(connection.start_tls(reject_plaintext))
+        .await?
+        .into_parts();
     let handler = Handler {
         session,
         settings,
         permit,
     };
-    let mut builder = Builder::new();
-    builder
-        .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIMEOUT)
-        .max_header_size(COMMAND_BYTES_MAX)
-        .max_buf_size(COMMAND_BYTES_MAX);
+    let limits = HeadLimits {
+        bytes: COMMAND_BYTES_MAX,
+        first: HEAD_TIMEOUT,
+        next: HEAD_TIMEOUT,
+    };
     let respond = |request| handler.respond(request);
-    serve_connection(&mut builder, stream, respond, &closing).await
+    serve_connection(Some(limits), stream, respond, &closing).await
 }
 
 /// The state that the requests of one connection share.
@@ -93,6 +92,7 @@ impl Handler {
         let body = read_body(body).await;
         // A client that stalls in its body gets no protection from eviction.
         let _busy = Arc::clone(&self.permit).mark_busy();
+        self.permit.throttle_pipelined().await;
         let (route, query) = match body.and_then(|body| self.parse(&head, &body)) {
             Ok(parsed) => parsed,
             Err(failure) => {
@@ -128,14 +128,24 @@ impl Handler {
 }
 
 async fn read_body(body: WatchedBody<Incoming>) -> Result<Bytes, Failure> {
-    let read = Limited::new(body, COMMAND_BYTES_MAX).collect();
-    match timeout(BODY_TIMEOUT, read).await {
-        Ok(Ok(body)) => Ok(body.to_bytes()),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(Failure::new(
+    let too_large = || {
+        Failure::new(
             ProblemCode::BodyTooLarge,
             format!("the request body exceeds {COMMAND_BYTES_MAX} bytes"),
             "send only the route's parameters",
-        )),
+        )
+    };
+    if COMMAND_BYTES_MAX < usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX) {
+        return Err(too_large());
+    }
+    let read = Limited::new(body, COMMAND_BYTES_MAX).collect();
+    match timeout(BODY_TIMEOUT, read).await {
+        Ok(Ok(body)) => {
+            let body = body.to_bytes();
+            bulk::turn(body.len() / bulk::ITEM_BYTES).await;
+            Ok(body)
+        }
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
         Ok(Err(_)) | Err(_) => Err(Failure::new(
             ProblemCode::InvalidBody,
             "the request body is incomplete",

@@ -3,13 +3,13 @@
 //! Those forms cannot say whether a failed lease was applied (I5), so every error also has the
 //! headers `Highwater-Error` and `Highwater-Outcome`.
 
-use std::convert::Infallible;
+use std::fmt::{self, Write as _};
 use std::iter;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::body::Body;
 use axum::response::Response;
-use futures::stream;
+use futures::{StreamExt as _, stream};
 use highwater_common::sequence::Range;
 use highwater_common::wire::{ProblemCode, ProblemOutcome};
 use http::header::{ALLOW, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
@@ -18,14 +18,14 @@ use serde_json::json;
 
 use super::request::{Format, Route};
 use crate::frontend::net::error_log::redacted_text;
-use crate::frontend::session::Failure;
+use crate::frontend::session::{Failure, bulk};
 
 const TEXT: &str = "text/plain;charset=UTF-8";
 const JSON: &str = "application/json;charset=UTF-8";
 const ERROR_HEADER: &str = "highwater-error";
 const OUTCOME_HEADER: &str = "highwater-outcome";
-/// The number of ids that are formatted at a time.
-const IDS_PER_CHUNK: usize = 512;
+/// The number of ids that are formatted in one turn.
+const IDS_PER_CHUNK: u64 = 512;
 
 /// A range as TinyId's client reads it.
 #[derive(Debug)]
@@ -86,16 +86,35 @@ pub(super) fn grant(route: Route, range: Range) -> Response {
 
 /// Lists the ids, separated by commas. The list can take 2 MB, so it is formatted only as fast as
 /// the client reads it.
-fn id_list(content_type: &'static str, before: &str, range: Range, after: &str) -> Response {
-    let digits = |id: u64| u64::from(id.checked_ilog10().unwrap_or(0)) + 1;
+fn id_list(
+    content_type: &'static str,
+    before: &'static str,
+    range: Range,
+    after: &'static str,
+) -> Response {
+    let (count, increment) = (range.count(), range.increment());
+    // An id has one digit, and another for each power of ten that it reaches.
+    let powers = iter::successors(Some(10_u64), |power| power.checked_mul(10));
+    let reaching = |power| Some((range.last().checked_sub(power)? / increment + 1).min(count));
+    let digits = count + powers.map_while(reaching).sum::<u64>();
     let around = u64::try_from(before.len() + after.len()).unwrap_or_default();
-    let length = around + range.values().map(digits).sum::<u64>() + (range.count() - 1);
-    let mut rest = range.values().skip(1).map(|id| format!(",{id}"));
-    let chunks = iter::repeat_with(move || rest.by_ref().take(IDS_PER_CHUNK).collect::<String>());
-    let chunks = iter::once(format!("{before}{}", range.first()))
-        .chain(chunks.take_while(|chunk| !chunk.is_empty()))
-        .chain([after.to_owned()]);
-    let body = Body::from_stream(stream::iter(chunks.map(Ok::<_, Infallible>)));
+    let length = around + digits + (count - 1);
+    let chunks = stream::iter(0..count.div_ceil(IDS_PER_CHUNK)).then(move |chunk| async move {
+        if IDS_PER_CHUNK < count {
+            bulk::turn(bulk::SLICE_ITEMS_MAX).await;
+        }
+        let end = count.min((chunk + 1) * IDS_PER_CHUNK);
+        let mut text = String::new();
+        for position in chunk * IDS_PER_CHUNK..end {
+            text.push_str(if position == 0 { before } else { "," });
+            write!(text, "{}", range.first() + position * increment.get())?;
+        }
+        if end == count {
+            text.push_str(after);
+        }
+        Ok::<_, fmt::Error>(text)
+    });
+    let body = Body::from_stream(chunks);
     let mut response = response(content_type, body);
     response.headers_mut().insert(CONTENT_LENGTH, length.into());
     response

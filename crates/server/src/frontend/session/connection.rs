@@ -1,13 +1,16 @@
 //! Buffered input and output of one connection, with its size and time limits (bounded resources,
 //! I9).
 
+use std::future::poll_fn;
 use std::io;
+use std::mem::{self, MaybeUninit};
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy, sink};
-use tokio::task::yield_now;
+use tokio::io::{AsyncRead as _, AsyncWriteExt as _, ReadBuf, copy, sink};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -15,6 +18,7 @@ use crate::frontend::net::LINGER;
 use crate::frontend::net::connections::{BusyGuard, ConnectionPermit};
 use crate::frontend::net::stream::TrackedStream;
 use crate::frontend::net::tls::{Stream, TlsAcceptor};
+use crate::service::bulk::{self, ITEM_BYTES, SLICE_ITEMS_MAX};
 
 /// Maximum size of one command, packet or message, including its header.
 pub(crate) const COMMAND_BYTES_MAX: usize = 16 * 1024;
@@ -24,9 +28,8 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The value of `LINGER` while the node shuts down.
 const LINGER_AT_SHUTDOWN: Duration = Duration::from_millis(100);
-/// The replies, rows or full reads after which a connection yields. Pipelined commands may never
-/// wait for anything, and Raft runs on the same threads.
-const STEPS_PER_TURN: u32 = 16;
+/// The largest output buffer that an idle connection keeps. It fits the reply to one lease.
+const IDLE_OUTPUT_BYTES: usize = 256;
 /// The number of bytes that one read asks for.
 const READ_BYTES: usize = 4 * 1024;
 /// The amount of output at which [`Connection::flush_if_full`] sends it.
@@ -44,7 +47,12 @@ pub(crate) struct Connection {
     permit: Arc<ConnectionPermit>,
     busy: Option<BusyGuard>,
     is_authenticated: bool,
-    steps: u32,
+    /// The items of work since the last turn, or since the client had nothing more to send.
+    items: usize,
+    /// The length of the output that `items` has counted.
+    counted_output: usize,
+    /// Whether the last read emptied the socket.
+    is_drained: bool,
     login_deadline: Option<Instant>,
     command_deadline: Option<Instant>,
     closing: CancellationToken,
@@ -64,7 +72,9 @@ impl Connection {
             output: Vec::new(),
             busy: None,
             is_authenticated: false,
-            steps: 0,
+            items: 0,
+            counted_output: 0,
+            is_drained: true,
             login_deadline: Some(Instant::now() + LOGIN_TIMEOUT),
             command_deadline: None,
             closing,
@@ -125,11 +135,13 @@ impl Connection {
     /// Removes up to `length` bytes from the front of the input. Call it once per whole command,
     /// because it restarts the command timeout.
     pub(crate) fn take(&mut self, length: usize) -> Bytes {
-        self.command_deadline = None;
-        self.input.split_to(length.min(self.input.len())).freeze()
+        // A slice of the buffer would keep all of it allocated.
+        let command = Bytes::copy_from_slice(self.input.get(..length).unwrap_or(&self.input));
+        self.skip(length);
+        command
     }
 
-    /// Removes a command like [`Self::take`], but without the cost of sharing the buffer.
+    /// Removes a command like [`Self::take`], but without copying it.
     pub(crate) fn skip(&mut self, length: usize) {
         self.command_deadline = None;
         self.input.advance(length.min(self.input.len()));
@@ -149,18 +161,29 @@ impl Connection {
         }
         self.flush().await?;
         self.busy = None;
+        if IDLE_OUTPUT_BYTES < self.output.capacity() {
+            self.output = Vec::new();
+        }
+        if self.input.is_empty() {
+            self.input = BytesMut::new();
+            if self.is_drained {
+                self.items = 0;
+            }
+        }
         while self.input.len() < needed {
             let room = match self.pending_tls {
                 Some(_) => READ_BYTES.min(needed - self.input.len()),
                 None => READ_BYTES,
             };
-            match self.read(room).await? {
-                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                READ_BYTES => self.step().await,
-                _ => {}
+            let length = self.read(room).await?;
+            if length == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
             }
+            self.is_drained = length < room;
+            self.items += length / ITEM_BYTES;
         }
         self.mark_busy();
+        self.pace(0).await;
         Ok(())
     }
 
@@ -169,9 +192,14 @@ impl Connection {
             self.command_deadline = Some(Instant::now() + COMMAND_TIMEOUT);
         }
         let deadlines = self.login_deadline.into_iter().chain(self.command_deadline);
-        self.input.reserve(room);
-        let mut limited = (&mut self.stream).take(u64::try_from(room).unwrap_or(u64::MAX));
-        let read = limited.read_buf(&mut self.input);
+        // The buffer is on the stack, so that a waiting connection has none.
+        let read = poll_fn(|context| {
+            let mut buffer = [MaybeUninit::uninit(); READ_BYTES];
+            let mut buffer = ReadBuf::uninit(buffer.get_mut(..room).unwrap_or_default());
+            ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer))?;
+            self.input.extend_from_slice(buffer.filled());
+            Poll::Ready(io::Result::Ok(buffer.filled().len()))
+        });
         let read = self.closing.run_until_cancelled(read);
         let read = match deadlines.min() {
             Some(deadline) => timeout_at(deadline, read).await?,
@@ -197,23 +225,25 @@ impl Connection {
             }
             self.stream.flush().await?;
             self.output.clear();
-            self.output.shrink_to(FLUSH_BYTES);
+            self.counted_output = 0;
         }
         Ok(())
     }
 
-    async fn step(&mut self) {
-        self.steps += 1;
-        if self.steps == STEPS_PER_TURN {
-            self.steps = 0;
-            yield_now().await;
+    /// Counts items of work, and waits for a turn once they fill a slice.
+    pub(crate) async fn pace(&mut self, items: usize) {
+        self.items += items;
+        if SLICE_ITEMS_MAX <= self.items {
+            bulk::turn(mem::take(&mut self.items)).await;
         }
     }
 
     /// Sends the output if it has grown large, and regularly lets other tasks run. Call it after each
     /// reply or row.
     pub(crate) async fn flush_if_full(&mut self) -> io::Result<()> {
-        self.step().await;
+        let counted = mem::replace(&mut self.counted_output, self.output.len());
+        let added = self.output.len().saturating_sub(counted);
+        self.pace(1 + added / ITEM_BYTES).await;
         if self.output.len() < FLUSH_BYTES {
             return Ok(());
         }
@@ -299,7 +329,7 @@ mod tests {
     async fn connection_that_never_waits_still_yields() {
         let (mut connection, _client) = connect().await;
 
-        let turns = (0..STEPS_PER_TURN).map(|_| connection.flush_if_full().now_or_never());
+        let turns = (0..SLICE_ITEMS_MAX).map(|_| connection.flush_if_full().now_or_never());
 
         assert_eq!(turns.filter(Option::is_none).count(), 1);
     }

@@ -10,7 +10,7 @@ use highwater_common::sequence::{Range, RangeCount};
 use highwater_common::wire::ProblemCode;
 
 use super::{ClientSession, Failure, Request};
-use crate::service::Spellings;
+use crate::service::{ChargedLease, Spellings};
 use crate::table::{GrantPart, GrantParts};
 
 /// The highest id that the clients of these protocols can represent.
@@ -110,7 +110,9 @@ impl ClientSession {
     pub(crate) async fn lease(&self, lease: &Lease) -> Result<Range, Failure> {
         let request = self.request()?;
         request.precheck(lease)?;
-        lease.check_granted(request.grant(&lease.sequence, lease.count).await?)
+        let part = request.part(&lease.sequence, lease.count).await?;
+        let charged = request.service.charge_lease(&request.caller, part)?;
+        lease.check_granted(request.grant(charged).await?)
     }
 
     /// Leases up to 256 ranges atomically: all are granted, or none.
@@ -163,7 +165,19 @@ impl ClientSession {
                 Err(failure) => *result = Some(Err(failure)),
             }
         }
-        join_all(groups.into_values().map(Group::grant)).await;
+        let admitted = match groups.values().next() {
+            Some(Group { request, .. }) => {
+                request
+                    .service
+                    .admit_leases(groups.len(), request.deadline)
+                    .await
+            }
+            None => Ok(None),
+        };
+        match admitted.map_err(Failure::from) {
+            Ok(_admitted) => drop(join_all(groups.into_values().map(Group::grant)).await),
+            Err(failure) => groups.into_values().for_each(|group| group.fail(&failure)),
+        }
         results.into_iter().flatten()
     }
 }
@@ -188,9 +202,11 @@ impl Request<'_> {
         Ok(GrantPart { sequence, count })
     }
 
-    async fn grant(&self, sequence: &Spellings, count: RangeCount) -> Result<Range, Failure> {
-        let part = self.part(sequence, count).await?;
-        let leased = self.service.lease(self.context(), part, None).await?;
+    async fn grant(&self, lease: ChargedLease) -> Result<Range, Failure> {
+        let leased = self
+            .service
+            .lease_charged(self.context(), lease, None)
+            .await?;
         Ok(leased.granted.grant.range)
     }
 }
@@ -200,24 +216,50 @@ impl Group<'_> {
         self.members.last().is_some_and(|(last, _)| *last == lease)
     }
 
-    /// Grants the leases as one range, and splits it. If their sum is too large, grants them one
-    /// after the other. Sets the result of every lease.
+    fn fail(self, failure: &Failure) {
+        for (_, result) in self.members {
+            *result = Some(Err(failure.clone()));
+        }
+    }
+
+    /// Charges each lease as a request of its own. Grants those within the quotas as one range and
+    /// splits it, or one after the other if their sum is too large. Sets the result of every lease.
     async fn grant(self) {
-        let Self { request, members } = self;
-        let counts = members.iter().map(|(lease, _)| lease.count.get());
-        let total = RangeCount::try_from(counts.map(u64::from).sum::<u64>());
-        let whole = match (members.as_slice(), total) {
-            ([(lease, _), _, ..], Ok(count)) => Some(request.grant(&lease.sequence, count).await),
-            _ => None,
+        let Some(&(first, _)) = self.members.first() else {
+            return;
+        };
+        let sequence = match self.request.part(&first.sequence, first.count).await {
+            Ok(part) => part.sequence,
+            Err(failure) => return self.fail(&failure),
+        };
+        let Self {
+            request,
+            mut members,
+        } = self;
+        let mut charged = Vec::with_capacity(members.len());
+        members.retain_mut(|(lease, result)| {
+            let part = GrantPart {
+                sequence: sequence.clone(),
+                count: lease.count,
+            };
+            match request.service.charge_lease(&request.caller, part) {
+                Ok(lease) => charged.push(lease),
+                Err(error) => **result = Some(Err(error.into())),
+            }
+            result.is_none()
+        });
+        let whole = match ChargedLease::merge(&charged) {
+            Some(merged) => Some(request.grant(merged).await),
+            None => None,
         };
         let whole = whole.filter(|whole| !whole.as_ref().is_err_and(depends_on_count));
         let mut offset = 0;
-        for (lease, result) in members {
+        for ((lease, result), charged) in members.into_iter().zip(charged) {
             let count = lease.count;
             let range = match &whole {
                 Some(Ok(whole)) => part_of(*whole, offset, count),
                 Some(Err(failure)) => Err(failure.clone()),
-                None => Box::pin(request.grant(&lease.sequence, count)).await,
+                None => request.grant(charged).await,
             };
             offset += u64::from(count.get());
             *result = Some(range.and_then(|range| lease.check_granted(range)));
@@ -227,8 +269,8 @@ impl Group<'_> {
 
 /// Returns whether a smaller lease could succeed where this one failed.
 fn depends_on_count(failure: &Failure) -> bool {
-    use ProblemCode::{Exhausted, InvalidCount, Quota};
-    matches!(failure.code, InvalidCount | Exhausted | Quota)
+    use ProblemCode::{Exhausted, InvalidCount};
+    matches!(failure.code, InvalidCount | Exhausted)
 }
 
 /// Returns `count` values of `whole`, after the first `offset`.

@@ -27,7 +27,7 @@ pub(crate) use self::connection::{COMMAND_BYTES_MAX, Connection};
 pub(crate) use self::failure::{Failure, quoted};
 pub(crate) use self::leases::{Lease, Reported};
 pub(crate) use self::listener::Listener;
-pub(crate) use crate::service::Spellings;
+pub(crate) use crate::service::{Spellings, bulk};
 
 use super::net::connections::ConnectionPermit;
 use crate::service::{Caller, Consistency, Permission, RequestContext, Service, ServiceError};

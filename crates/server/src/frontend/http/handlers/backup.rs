@@ -19,6 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use crate::frontend::http::Api;
 use crate::frontend::http::error::ApiError;
 use crate::frontend::http::extract::{Options, Timeout};
+use crate::service::bulk;
 
 /// Maximum concurrent backups per node. Each occupies a thread and reads the whole table.
 pub(crate) const BACKUPS_MAX: usize = 2;
@@ -65,6 +66,7 @@ pub(crate) async fn download(
     let state = (sent, encoder, api.handle().backup_recorder());
     let body = futures::stream::unfold(state, |(mut sent, encoder, record)| async move {
         if let Some(chunk) = sent.recv().await {
+            bulk::turn(bulk::SLICE_ITEMS_MAX).await;
             return Some((io::Result::Ok(chunk), (sent, encoder, record)));
         }
         // The connection has taken the last chunk. An abandoned download never gets here.

@@ -14,7 +14,7 @@ use crate::frontend::http::Api;
 use crate::frontend::http::error::ApiError;
 use crate::frontend::http::extract::{NoBody, Options, WriteRequest};
 use crate::frontend::http::json::Object;
-use crate::service::{ServiceError, TokenUses, now_ms};
+use crate::service::{ServiceError, TokenUses, bulk, now_ms};
 use crate::table::{NameShare, Refusal, Token, TokenChange, TokenHash, Tokens};
 
 /// The token name in the path.
@@ -37,6 +37,7 @@ pub(crate) async fn list(
 ) -> Result<Json<TokensBody>, ApiError> {
     let context = api.context(options.timeout)?;
     let tokens = api.service()?.tokens(context).await?;
+    bulk::turn(tokens.iter().count()).await;
     let uses = api.handle().token_uses();
     let tokens = tokens
         .iter()
