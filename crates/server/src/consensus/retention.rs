@@ -14,9 +14,10 @@ use crate::config::SnapshotInterval;
 use crate::store::{LogSize, LogSpan};
 
 /// A snapshot is taken once the applied log is twice as large as the last snapshot, even if the
-/// entry count has not been reached. These are the bounds of that size.
+/// entry count has not been reached. These are the bounds of that size. The upper one is about
+/// the size of 10,000 entries under a full load of single leases.
 const LOG_BYTES_MIN: u64 = 4 * 1024 * 1024;
-const LOG_BYTES_MAX: u64 = 64 * 1024 * 1024;
+const LOG_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Maximum number of entries kept below a snapshot for slightly lagging followers. The number kept
 /// is also limited to 10% of the snapshot interval, and their size to half of the log that
 /// triggers a snapshot.
@@ -27,7 +28,7 @@ const KEPT_ENTRIES_MAX: u64 = 1_000;
 const LAG_INTERVALS_MAX: u64 = 2;
 /// The lag, in bytes, at which a follower that blocks a purge is sent the snapshot regardless of
 /// the snapshot's size. It also limits the log's growth above a snapshot that is being sent.
-const LAG_BYTES_MAX: u64 = 4 * LOG_BYTES_MAX;
+const LAG_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// The limits for snapshots and log retention.
 #[derive(Debug, Clone, Copy)]
@@ -143,6 +144,6 @@ mod tests {
     fn log_may_grow_to_twice_the_snapshot_within_its_bounds() {
         let mebibytes = |snapshot: u64| Retention::default().log_bytes(snapshot << 20) >> 20;
 
-        assert_eq!([0, 2, 3, 32, 500].map(mebibytes), [4, 4, 6, 64, 64]);
+        assert_eq!([0, 2, 3, 8, 500].map(mebibytes), [4, 4, 6, 16, 16]);
     }
 }
