@@ -18,8 +18,10 @@ use super::{Service, ServiceError};
 use crate::batcher::SubmitError;
 use crate::consensus::ReadError;
 use crate::host;
+use crate::table::Table;
 
-/// The items that all large requests together process between two polls of the sockets.
+/// The items that all large requests together process between two polls of the sockets. hyper polls a
+/// response body again without yielding, so bodies can get several slices.
 pub(crate) const SLICE_ITEMS_MAX: usize = 64;
 /// The number of parsed or encoded bytes that count as one item.
 pub(crate) const ITEM_BYTES: usize = 64;
@@ -81,14 +83,16 @@ impl Service {
     pub(super) async fn scan<T: Send + 'static>(
         &self,
         deadline: Instant,
-        work: impl FnOnce() -> T + Send + 'static,
+        work: impl FnOnce(&Table) -> T + Send + 'static,
     ) -> Result<T, ServiceError> {
         let permit = acquire(&self.bulk.scans, 1, deadline).await;
         let permit = permit.ok_or(ReadError::Overloaded)?;
+        // A clone keeps the old copies of changed pages, so queued requests must not hold one.
+        let table = self.consensus.tables().table();
         let scan = host::blocking(move || {
             // The thread outlives a cancelled request.
             let _permit = permit;
-            work()
+            work(&table)
         });
         scan.await.map_err(|_shutdown| ServiceError::Starting)
     }

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::error::unexpected_outcome;
 use super::{DryRun, RequestContext, Service, ServiceError};
+use crate::host;
 use crate::table::{Command, NameRange, Outcome, Table};
 
 /// How far the last time zone, UTC−12, is behind UTC.
@@ -73,8 +74,10 @@ impl Service {
         let until = now + context.deadline.saturating_duration_since(now) / 2;
         self.authorize_change(context).await?;
         let table = self.read_latest(context).await?;
-        let preview = move || preview(&table, &request, OffsetDateTime::now_utc());
-        let (command, mut body) = self.scan(context.deadline, preview).await??;
+        // The range may hold a million sequences, so scan it on a blocking thread.
+        let preview =
+            host::blocking(move || preview(&table, &request, OffsetDateTime::now_utc())).await;
+        let (command, mut body) = preview.map_err(|_shutdown| ServiceError::Starting)??;
         if dry_run == DryRun::Yes {
             return Ok(body);
         }

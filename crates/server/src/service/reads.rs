@@ -2,7 +2,7 @@
 
 use highwater_common::sequence::{SequenceName, Settings};
 use serde::Deserialize;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::headroom::Headroom;
 use super::{Permission, RequestContext, Service, ServiceError, bulk};
@@ -104,15 +104,21 @@ impl Service {
         consistency: Consistency,
     ) -> Result<Page, ServiceError> {
         context.caller.check(Permission::Read)?;
-        let table = self.read(context, consistency).await?;
-        let rates = self.headroom_monitor.rates();
+        let items = self
+            .read(context, consistency)
+            .await?
+            .len()
+            .min(query.limit);
+        let monitor = self.headroom_monitor.clone();
         if !query.near_end {
-            bulk::turn(query.limit.min(table.len())).await;
-            return Ok(page(&table, &query, rates.as_ref()));
+            let turn = timeout_at(context.deadline, bulk::turn(items)).await;
+            turn.map_err(|_elapsed| ReadError::Overloaded)?;
+            let table = self.consensus.tables().table();
+            return Ok(page(&table, &query, monitor.rates().as_ref()));
         }
         // The filter may scan a million sequences without a match.
-        self.scan(context.deadline, move || {
-            page(&table, &query, rates.as_ref())
+        self.scan(context.deadline, move |table| {
+            page(table, &query, monitor.rates().as_ref())
         })
         .await
     }
@@ -123,8 +129,9 @@ impl Service {
         context: RequestContext<'_>,
         limit: usize,
     ) -> Result<Vec<(SequenceName, Settings)>, ServiceError> {
-        let (table, caller) = (self.read_latest(context).await?, context.caller.clone());
-        let scan = self.scan(context.deadline, move || {
+        self.read_latest(context).await?;
+        let caller = context.caller.clone();
+        let scan = self.scan(context.deadline, move |table| {
             let readable = table.iter().filter(|(name, found)| {
                 !found.retired
                     && caller
