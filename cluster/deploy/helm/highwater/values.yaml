@@ -52,11 +52,12 @@ service:
 # "required" puts each pod on its own machine. "preferred" lets pods share one if necessary.
 antiAffinity: required
 
-# Memory use grows with sequences and idempotency keys. See "Sizing" in docs/deployment.md.
+# The request covers 100,000 sequences and the limit of idempotency keys.
+# See "Sizing" in docs/deployment.md.
 resources:
   requests:
     cpu: 250m
-    memory: 128Mi
+    memory: 320Mi
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
