@@ -224,7 +224,15 @@ async fn assert_halts_after_a_second_history(leases: u64) {
     site.restore_in_place(&[2, 1, 3]).await;
     site.start(&ALL).await;
     for id in ALL {
-        wait_for_readyz(&site.url(id), 200, "ok\n").await;
+        // A waiting node closes its connections when it finds a cluster to join.
+        wait_until("the node is a voter", async || {
+            let response = http_client()
+                .get(format!("{}/readyz", site.url(id)))
+                .send()
+                .await;
+            response.is_ok_and(|response| response.status().is_success())
+        })
+        .await;
         assert_eq!(site.lease(id, 1).await.first(), last + id);
     }
 }
