@@ -16,6 +16,8 @@ from nodes import DIES_WITH_TEST, PATIENCE
 
 ROOT = Path(__file__).resolve().parents[2]
 DRIVERS, PYTHON_PACKAGE = ROOT / "tests/conformance/drivers", ROOT / "clients/python/highwater"
+# A short-lived JVM gains nothing from the optimizing compiler.
+QUICK_JVM = "-XX:TieredStopAtLevel=1"
 
 
 class Client(NamedTuple):
@@ -38,6 +40,18 @@ def node(directory):
     return ["node", shutil.copy(DRIVERS / "node.mjs", directory)]
 
 
+def go(directory):
+    environment = {**os.environ, "GOCACHE": str(ROOT / "target/tools/go-cache"), "GOFLAGS": "-buildvcs=false"}
+    subprocess.run(["go", "build", "-o", directory / "driver"], cwd=DRIVERS / "go", env=environment, check=True)
+    return [directory / "driver"]
+
+
+def java(directory):
+    sources = [file for file in (ROOT / "clients/java/src/main/java").rglob("*.java") if file.stem != "module-info"]
+    subprocess.run(["javac", f"-J{QUICK_JVM}", "-d", directory, DRIVERS / "Driver.java", *sources], check=True)
+    return ["java", QUICK_JVM, "-classpath", directory, "Driver"]
+
+
 def rust(_directory):
     built = [file for file in ROOT.glob("target/debug/deps/it-*") if not file.suffix]
     binary = os.environ.get("HIGHWATER_TEST_RUST_DRIVER") or max(built, key=os.path.getmtime, default=None)
@@ -53,6 +67,8 @@ CLIENTS = {
     "python_blocking": Client(python("python_blocking.py"), {"fork", "atomic_batches"}),
     "python_asyncio": Client(python("python_asyncio.py"), {"fork", "atomic_batches"}),
     "node": Client(node, {"atomic_batches"}),
+    "go": Client(go, {"atomic_batches"}),
+    "java": Client(java, {"atomic_batches"}),
 }
 
 

@@ -46,6 +46,8 @@ class Network:
         self.fault = None
         self.leases = 0  # requests, whether or not they were forwarded
         self.delivered = []  # the ranges in the responses that were passed on
+        self.accepted = 0  # connections
+        self.last_lease_connection = None  # the number of the connection that delivered the latest range
         self.problems = Counter()  # the nodes' error codes
         self.proxies = [Proxy(case, self, address) for address in addresses]
         self.urls = [f"http://127.0.0.1:{proxy.port}{PREFIX}" for proxy in self.proxies]
@@ -86,13 +88,14 @@ class Network:
             fault.fired += 1
             return fault
 
-    def record(self, route, response, body):
+    def record(self, route, response, body, connection):
         with self.lock:
             if response.headers.get_content_type() == "application/problem+json":
                 self.problems[json.loads(body)["code"]] += 1
             elif route == "leases" and response.status < 300:
                 grant = json.loads(body)
                 self.delivered.append(range(int(grant["first"]), int(grant["last"]) + 1, int(grant["increment"])))
+                self.last_lease_connection = connection
 
 
 class Proxy:
@@ -135,6 +138,13 @@ class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
 
+    def setup(self):
+        super().setup()
+        network = self.server.network
+        with network.lock:
+            network.accepted += 1
+            self.number = network.accepted
+
     def forward(self):
         proxy, network = self.server, self.server.network
         assert "Transfer-Encoding" not in self.headers, "the proxy needs a Content-Length"
@@ -154,7 +164,7 @@ class Handler(BaseHTTPRequestHandler):
             if fault.kind != "hold_reply":
                 raise ConnectionAbortedError
             fault.healed.wait()
-        network.record(route, response, body)
+        network.record(route, response, body, self.number)
         self.send_response_only(response.status)
         for name, value in response.getheaders():
             if name.lower() not in ("content-length", "transfer-encoding"):

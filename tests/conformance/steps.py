@@ -132,7 +132,11 @@ class Run:
         self.expect(lambda: self.driver.call("retire"))
 
     def do_discard(self):
+        self.accepted_at_discard = self.network.accepted
         self.expect(lambda: self.driver.call("discard"))
+
+    def do_reconnected(self):
+        assert self.accepted_at_discard < self.network.last_lease_connection, "the connection predates the discard"
 
     def do_cli(self, command):
         self.cli(*(word.format(name=self.name, token_file=self.token_file) for word in command.split()))

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use highwater_common::secrets::{SecretError, TokenSecret};
@@ -180,6 +181,7 @@ impl ClientBuilder {
             check,
             retries: RetryLimiter::default(),
             handles: Registry::default(),
+            pool_generation: AtomicU64::default(),
         };
         Ok(Client {
             state: Arc::new(PerProcess::new(State::new(Arc::new(shared), deadline)?)),

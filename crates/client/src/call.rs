@@ -269,7 +269,7 @@ impl Client {
         deadline: Instant,
         facts: &mut ProblemFacts,
     ) -> AttemptOutcome {
-        let connections = match &self.state().connections {
+        let connections = match self.state().connections(self.deadline) {
             Ok(connections) => connections,
             Err(error) => {
                 let cause = error.to_string();
@@ -300,7 +300,7 @@ impl Client {
                 .body(body.clone());
         }
         let exchange = async {
-            let response = self.transport.send(builder, connections).await;
+            let response = self.transport.send(builder, &connections).await;
             classify_response(response, node, request.effect, request.response_mode, facts).await
         };
         timeout_at(until, exchange)

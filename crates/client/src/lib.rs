@@ -129,6 +129,7 @@ impl Client {
     /// Calls [`Sequence::discard`] on each of this client's handles to the sequence, and returns
     /// the dropped ids.
     pub fn discard(&self, sequence: &SequenceName) -> Vec<Range> {
+        self.shared().abandon_connections();
         self.shared().handles.discard(sequence)
     }
 

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -28,14 +29,23 @@ pub(crate) struct Shared {
     pub(crate) check: ClusterCheck,
     pub(crate) retries: RetryLimiter,
     pub(crate) handles: Registry,
+    /// Connections that were opened under an earlier value are not used again.
+    pub(crate) pool_generation: AtomicU64,
+}
+
+impl Shared {
+    /// Makes later requests open new connections, which no copy of this process shares.
+    pub(crate) fn abandon_connections(&self) {
+        self.pool_generation.fetch_add(1, Ordering::Relaxed);
+    }
 }
 
 /// The state of a client and its clones. The background thread has its own.
 #[derive(Debug)]
 pub(crate) struct State {
     pub(crate) shared: Arc<Shared>,
-    /// An error only in a forked child that could not set up its HTTP client.
-    pub(crate) connections: Result<Connections, BuildError>,
+    /// The pools and their [generation](Shared::pool_generation).
+    pools: Mutex<Option<(u64, Connections)>>,
     /// Not shared, so that the background thread never waits for a task of the caller's runtime.
     pub(crate) check_lock: CheckLock,
     /// Started with the first handle.
@@ -44,21 +54,33 @@ pub(crate) struct State {
 
 impl State {
     pub(crate) fn new(shared: Arc<Shared>, deadline: Duration) -> Result<Self, BuildError> {
-        let connections = Connections::new(deadline, &shared.security)?;
-        Ok(Self::with_connections(shared, Ok(connections)))
+        let state = Self::without_pools(shared);
+        state.connections(deadline)?;
+        Ok(state)
     }
 
-    fn with_connections(shared: Arc<Shared>, connections: Result<Connections, BuildError>) -> Self {
+    /// Returns the pools of the current generation, and creates them if necessary.
+    pub(crate) fn connections(&self, deadline: Duration) -> Result<Connections, BuildError> {
+        let mut pools = self.pools.lock().ignore_poison();
+        let current = self.shared.pool_generation.load(Ordering::Relaxed);
+        let (_, connections) = match &*pools {
+            Some(pools) if pools.0 == current => pools,
+            _ => pools.insert((current, Connections::new(deadline, &self.shared.security)?)),
+        };
+        Ok(connections.clone())
+    }
+
+    fn without_pools(shared: Arc<Shared>) -> Self {
         Self {
             shared,
-            connections,
+            pools: Mutex::default(),
             check_lock: CheckLock::default(),
             background: Mutex::default(),
         }
     }
 
     /// Creates a child's state without blocking on any lock of the parent.
-    fn after_fork(&self, deadline: Duration) -> Self {
+    fn after_fork(&self) -> Self {
         let parent = &self.shared;
         let shared = Shared {
             security: parent.security.after_fork(parent.ca_certificate.as_deref()),
@@ -69,16 +91,16 @@ impl State {
             check: parent.check.after_fork(),
             retries: RetryLimiter::default(),
             handles: Registry::default(),
+            pool_generation: AtomicU64::default(),
         };
-        let connections = Connections::new(deadline, &shared.security);
-        Self::with_connections(Arc::new(shared), connections)
+        Self::without_pools(Arc::new(shared))
     }
 }
 
 impl Client {
     /// Returns the state of the calling process.
     pub(crate) fn state(&self) -> &State {
-        let replace = |parent: &State| Ok::<_, Infallible>(parent.after_fork(self.deadline));
+        let replace = |parent: &State| Ok::<_, Infallible>(parent.after_fork());
         let Ok(state) = self.state.get_or_replace(replace);
         state
     }

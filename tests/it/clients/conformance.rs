@@ -42,4 +42,4 @@ macro_rules! clients {
     )*};
 }
 
-clients!(rust, agent, python_blocking, python_asyncio, node);
+clients!(rust, agent, python_blocking, python_asyncio, node, go, java);

@@ -178,8 +178,10 @@ impl Sequence {
     /// Drops the buffered ids and returns them. The range of a refill in flight is dropped when it
     /// arrives, so every later call gets ids that were leased after this one.
     ///
-    /// Call it after another client has advanced or retired the sequence.
+    /// Call it after another client has advanced or retired the sequence, and in each process that
+    /// was restored from a memory snapshot. Later requests use new connections.
     pub fn discard(&self) -> Vec<Range> {
+        self.client.shared().abandon_connections();
         let handle = self.handle.get();
         handle.map_or_else(Vec::new, |handle| handle.supply.discard())
     }
