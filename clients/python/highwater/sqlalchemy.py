@@ -6,11 +6,14 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Callable, Union
+import re
+from typing import Any, Callable, Union
+from weakref import WeakKeyDictionary, WeakSet
 
+import sqlalchemy as sa
 from sqlalchemy.engine.default import DefaultExecutionContext
 from sqlalchemy.exc import InvalidRequestError
-from sqlalchemy.sql.expression import Insert
+from sqlalchemy.sql import operators, visitors
 from sqlalchemy.util import await_only
 
 from . import Sequence, aio
@@ -18,6 +21,10 @@ from . import Sequence, aio
 __all__ = ["id_default"]
 
 _Sequence = Union[Sequence, aio.Sequence]
+# The functions that `id_default` has returned.
+_defaults: WeakSet[Callable[..., int]] = WeakSet()
+# The results of `_row_queries`, by compiled statement and column.
+_row_query_cache: WeakKeyDictionary[object, dict[object, list[Any]]] = WeakKeyDictionary()
 
 
 def id_default(sequence: _Sequence | Callable[[], _Sequence]) -> Callable[[DefaultExecutionContext], int]:
@@ -32,10 +39,10 @@ def id_default(sequence: _Sequence | Callable[[], _Sequence]) -> Callable[[Defau
 
     def next_id(context: DefaultExecutionContext) -> int:
         handle = _checked(sequence()) if callable(sequence) else sequence
-        if _inserts_from_select(context):
+        if _would_share_id(context):
             raise InvalidRequestError(
-                f"INSERT ... FROM SELECT would give every row the same id of {handle.name}: "
-                "select the ids too, or insert the rows as a list"
+                f"the statement would give every row the same id of {handle.name}: "
+                "supply the ids, or pass the rows as a list of parameters"
             )
         if not context.dialect.is_async:
             if isinstance(handle, aio.Sequence):
@@ -50,7 +57,15 @@ def id_default(sequence: _Sequence | Callable[[], _Sequence]) -> Callable[[Defau
         # An async engine runs this function in a greenlet, which `await_only` suspends while the event loop runs.
         return await_only(handle.next_id() if isinstance(handle, aio.Sequence) else asyncio.to_thread(handle.next_id))
 
+    _defaults.add(next_id)
     return next_id
+
+
+@sa.event.listens_for(sa.Column, "after_parent_attach")
+def _disable_autoincrement(column: sa.Column[Any], _table: object) -> None:
+    """Alembic omits Python defaults from a migration, where an "auto" key would then get a counter in the database."""
+    if column.autoincrement == "auto" and any(getattr(column.default, "arg", None) is one for one in _defaults):
+        column.autoincrement = False
 
 
 def _checked(sequence: object) -> _Sequence:
@@ -60,11 +75,76 @@ def _checked(sequence: object) -> _Sequence:
     return sequence
 
 
-def _inserts_from_select(context: DefaultExecutionContext) -> bool:
-    """Whether the rows come from a SELECT. SQLAlchemy then calls a default once for all of them."""
-    compiled, table = context.compiled, getattr(getattr(context, "current_column", None), "table", None)
-    ctes = getattr(compiled, "ctes", None) or ()
-    # Unlike `compiled.statement`, this is the INSERT itself even inside `from_statement` or `lambda_stmt`.
-    main = getattr(getattr(compiled, "dml_compile_state", None), "statement", None)
-    statements = [main, *(cte.element for cte in ctes)]
-    return any(isinstance(one, Insert) and one.select is not None and one.table == table for one in statements)
+def _would_share_id(context: Any) -> bool:
+    """Whether the current parameters would write several rows. SQLAlchemy calls a default only once for all of them."""
+    compiled, column = context.compiled, getattr(context, "current_column", None)
+    if compiled is None or column is None:
+        return False
+    column = getattr(column, "original", column)  # later rows of a multi-row VALUES have a placeholder column
+    cache = _row_query_cache.setdefault(compiled, {})
+    if column not in cache:
+        cache[column] = _row_queries(context, column)
+    for query in cache[column]:
+        if query is None:
+            return True
+        # The query comes from a cached statement, so its own values may be those of an earlier execution.
+        current = context.current_parameters
+        values = {bind.key: current[name] for bind, name in compiled.bind_names.items() if name in current}
+        if len(context.root_connection.execute(query, values, execution_options={"compiled_cache": None}).all()) > 1:
+            return True
+    return False
+
+
+def _row_queries(context: Any, column: Any) -> list[Any]:
+    """Returns queries that yield several rows if the statement writes several. None stands for INSERT ... SELECT."""
+    compiled = context.compiled
+    # Unlike `compiled.statement`, this is the INSERT or UPDATE itself even inside `from_statement` or `lambda_stmt`.
+    main = getattr(compiled.dml_compile_state, "statement", None)
+    queries = []
+    for statement in (main, *(cte.element for cte in compiled.ctes or ())):
+        if isinstance(statement, sa.Insert) and statement.table == column.table and compiled.insert_prefetch:
+            if statement.select is not None:
+                return [None]
+            queries += _inserted_rows(statement, context.root_connection)
+        elif isinstance(statement, sa.Update) and compiled.update_prefetch:
+            queries += _updated_rows(statement, column, compiled.dialect.name)
+    # A query that contains a data-modifying CTE would apply its changes a second time.
+    return [one for one in queries if not any(getattr(part, "is_dml", False) for part in visitors.iterate(one))]
+
+
+def _inserted_rows(insert: Any, connection: sa.Connection) -> list[Any]:
+    """Selects each value that calls a set-returning function. PostgreSQL expands those in a single-row VALUES."""
+    rows = [insert._values] if insert._values else [row for rows in insert._multi_values for row in rows]
+    if connection.dialect.name != "postgresql" or len(rows) != 1:
+        return []
+    returns_set = sa.text("SELECT 1 FROM pg_catalog.pg_proc WHERE proretset AND lower(proname) = ANY(:names) LIMIT 1")
+    queries = []
+    for value in rows[0].values() if hasattr(rows[0], "values") else rows[0]:
+        if isinstance(value, (sa.ColumnElement, sa.TextClause)):
+            names = re.findall(r'(\w+)"?\s*\(', str(value.compile(connection)).lower())
+            if names and connection.scalar(returns_set, {"names": names}):
+                queries.append(sa.select(value).limit(2))
+    return queries
+
+
+def _updated_rows(update: Any, column: Any, dialect: str) -> list[Any]:
+    """Selects the rows that match, unless a unique key already keeps 2 of them from getting the same id."""
+    table, where = column.table, update.whereclause
+    fixed, terms = {column}, [where]
+    for term in terms:
+        if getattr(term, "operator", None) is operators.and_:
+            terms.extend(term.clauses)
+        elif getattr(term, "operator", None) is operators.eq and isinstance(term.right, sa.BindParameter):
+            fixed.add(term.left)
+    unique = (one.columns for one in table.constraints if isinstance(one, sa.UniqueConstraint))
+    keys = [table.primary_key, *unique, *([one] for one in table.columns if one.unique)]
+    if any(len(key) and fixed.issuperset(key) for key in keys):
+        return []
+    query: Any = sa.select(sa.literal_column("1")).select_from(update.table)
+    # MySQL's UPDATE has a LIMIT, which SQLAlchemy accepts as an option or, since 2.1, as an extension.
+    limit = getattr(getattr(update, "_post_criteria_clause", None), "_limit_clause", 2)
+    query = query.where(sa.true() if where is None else where).limit(update.kwargs.get(f"{dialect}_limit") or limit)
+    sources = query.get_final_froms()
+    if not any(one.is_derived_from(table) for one in sources):
+        return []
+    return [query if sources == [table] else query.group_by(*table.primary_key)]  # a join can repeat a row

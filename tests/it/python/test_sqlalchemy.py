@@ -6,6 +6,8 @@ import itertools
 import highwater
 import highwater.aio
 import sqlalchemy as sa
+from alembic import command
+from alembic.config import Config
 from cluster import Cluster
 from highwater.sqlalchemy import id_default
 from highwater.testing import FakeCluster
@@ -17,6 +19,12 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, MappedAsDataclass, Session, mapped_column, relationship
 
 FIRST = 2**53 + 1
+ALEMBIC_ENV = """
+from alembic import context
+
+context.configure(**context.config.attributes)
+context.run_migrations()
+"""
 
 
 def define(sequence):
@@ -40,6 +48,23 @@ def define(sequence):
     return Photo, Comment
 
 
+def define_change(sequence, **options):
+    """Returns a new model whose `number` is not a key, and takes an id on each insert and update."""
+    default = id_default(sequence)
+
+    class Base(DeclarativeBase):
+        pass
+
+    class Change(Base):
+        __tablename__ = "change"
+        key = mapped_column(sa.Integer, primary_key=True)
+        number = mapped_column(sa.BigInteger, insert_default=default, onupdate=default, **options)
+        kind = mapped_column(sa.String(20))
+        title = mapped_column(sa.String(20))
+
+    return Change
+
+
 class Defaults(Case):
     names = (f"photos-{number}" for number in itertools.count())
 
@@ -48,6 +73,7 @@ class Defaults(Case):
         scope = class_scope(cls)
         cls.cluster, cls.postgres = Cluster(scope, size=1), Postgres(scope)
         cls.server = f"//postgres@/postgres?host={cls.postgres.host}&port=5432"
+        cls.urls = ("sqlite://", f"postgresql+psycopg:{cls.server}")
 
     def new_sequence(self):
         name = next(self.names)
@@ -61,6 +87,36 @@ class Defaults(Case):
         self.addCleanup(session.close)  # rolls back, so PostgreSQL drops the tables
         model.metadata.create_all(session.connection())
         return session
+
+    def fake_sequence(self):
+        client = FakeCluster().client(deadline=PATIENCE)
+        self.addCleanup(client.close)
+        client.create_sequence("changes")
+        return client.sequence("changes")
+
+    def on_each_engine(self, check, databases=("sqlite", "postgresql")):
+        """Calls `check` with a session and a new model from `define_change`, and rolls back."""
+
+        def run(session):
+            change = define_change(self.fake_sequence())
+            change.metadata.create_all(session.connection())
+            check(session, change)
+
+        async def run_async(url):
+            engine = create_async_engine(url, poolclass=sa.NullPool)
+            async with AsyncSession(engine) as session:
+                await session.run_sync(run)
+
+        for url in self.urls:
+            if url.startswith(databases):
+                with self.subTest(url), Session(sa.create_engine(url, poolclass=sa.NullPool)) as session:
+                    run(session)
+        with self.subTest("asyncpg"):
+            asyncio.run(run_async(f"postgresql+asyncpg:{self.server}"))
+
+    def assert_rejected(self, session, *statement):
+        with self.assertRaisesRegex(sa.exc.StatementError, "would give every row the same id"):
+            session.execute(*statement)
 
     def assert_each_insert_takes_one_id_per_row(self, session, photo, comment):
         table, rows = photo.__table__, [{"title": "bulk"}] * 40
@@ -87,7 +143,7 @@ class Defaults(Case):
         self.assertEqual(stored, [0, FIRST, *range(FIRST + 2, last + 1)])
 
     def test_sync_engines(self):
-        for url in ("sqlite://", f"postgresql+psycopg:{self.server}"):
+        for url in self.urls:
             with self.subTest(url):
                 models = define(self.client(self.cluster.urls).sequence(self.new_sequence()))
                 self.assert_each_insert_takes_one_id_per_row(self.session(url, models[0]), *models)
@@ -126,8 +182,121 @@ class Defaults(Case):
         wrapped = [sa.select(photo).from_statement(copy.returning(photo)), sa.lambda_stmt(lambda: copy)]
 
         for statement in (*copies, *in_ctes, *wrapped):
-            with self.assertRaisesRegex(sa.exc.StatementError, "would give every row the same id"):
-                session.execute(statement)
+            self.assert_rejected(session, statement)
+
+    def test_alembic_migration_adds_no_counter(self):
+        for url in self.urls:
+            with self.subTest(url), sa.create_engine(url, poolclass=sa.NullPool).connect() as connection:
+                connection.begin()  # never committed
+                photo, _ = define(self.fake_sequence())
+                photo.metadata.remove(photo.metadata.tables["comment"])
+                other = sa.Table("other", photo.metadata, sa.Column("id", sa.Integer, primary_key=True))
+                scripts = self.directory() / "scripts"
+                attributes = {"connection": connection, "target_metadata": photo.metadata}
+                config = Config(scripts.with_name("alembic.ini"), attributes=attributes)
+                command.init(config, str(scripts))
+                (scripts / "env.py").write_text(ALEMBIC_ENV)
+
+                command.revision(config, autogenerate=True)
+                command.upgrade(config, "head")
+                command.check(config)
+
+                for table in (photo.__table__, other):
+                    self.assertEqual(connection.execute(table.insert()).inserted_primary_key, (1,))
+                with self.assertRaisesRegex(sa.exc.IntegrityError, "(?i)not.null"):
+                    connection.exec_driver_sql("INSERT INTO photo (title) VALUES ('without the model')")
+
+    def test_update_of_several_rows_is_rejected(self):
+        def check(session, change):
+            table, kind = change.__table__, sa.bindparam("wanted")
+            session.execute(table.insert(), [{"kind": "one"}, {"kind": "two"}, {"kind": "two"}])
+            update, alias = table.update().values(title="new"), table.alias()
+
+            self.assert_rejected(session, update)
+            self.assert_rejected(session, update.where(table.c.key.in_([1, 2])).returning(table.c.key))
+            self.assert_rejected(session, update.where((table.c.key == 1) | (table.c.key == 2)))
+            self.assert_rejected(session, update.where(table.c.key == alias.c.key, alias.c.kind == "two"))
+            self.assert_rejected(session, update.where(table.c.kind == kind), [{"wanted": "no"}, {"wanted": "two"}])
+            for target in (table, change):
+                # The second execution uses the cached statement of the first.
+                session.execute(sa.update(target).where(change.kind == "no").values(title="new"))
+                self.assert_rejected(session, sa.update(target).where(change.kind == "two").values(title="new"))
+            if session.bind.name == "postgresql":
+                self.assert_rejected(session, sa.select(update.returning(table.c.key).cte()))
+            self.assertEqual(session.scalars(sa.select(change.number).order_by(change.key)).all(), [1, 2, 3])
+
+        self.on_each_engine(check)
+
+    def test_update_of_one_row_takes_an_id(self):
+        def check(session, change):
+            table, alias = change.__table__, change.__table__.alias()
+            session.execute(table.insert(), [{"kind": "one"}, {"kind": "two"}, {"kind": "two"}])
+            update, first = table.update().values(title="new"), sa.select(sa.func.min(alias.c.key)).scalar_subquery()
+            statements = [
+                (update.where(table.c.kind == "one"),),
+                (update.where(sa.text("kind = :wanted")), {"wanted": "one"}),
+                (update.where(table.c.key.in_([1, 9])),),
+                (update.where(table.c.key == first),),
+                (update.where(table.c.key < alias.c.key, table.c.kind == "one"),),
+                (sa.update(change).where(change.kind == "one").values(title="new"),),
+                (sa.update(change), [{"key": 1, "title": "new"}]),
+            ]
+
+            for number, statement in enumerate(statements, 4):
+                session.execute(*statement)
+                self.assertEqual(session.scalars(sa.select(change.number).order_by(change.key)).all(), [number, 2, 3])
+
+        self.on_each_engine(check)
+
+    def test_update_needs_no_query_if_a_unique_key_protects_it(self):
+        for options in ({}, {"unique": True}):
+            change, executed = define_change(self.fake_sequence(), **options), []
+            session, rows = self.session("sqlite://", change), [change(kind="one"), change(kind="two")]
+            session.add_all(rows)
+            session.flush()
+            record = lambda _connection, _cursor, sql, *_, into=executed: into.append(sql.split()[0])  # noqa: E731
+            sa.event.listen(session.connection(), "before_cursor_execute", record)
+
+            if options:
+                self.assertRaises(sa.exc.IntegrityError, session.execute, sa.update(change).values(title="new"))
+            else:
+                rows[0].title = rows[1].title = "new"
+                session.flush()
+
+            self.assertEqual(executed, ["UPDATE"])
+
+    def test_insert_is_rejected_only_if_a_function_returns_several_rows(self):
+        def check(session, change):
+            def unnest(*titles):
+                return sa.func.unnest(sa.literal(list(titles), sa.ARRAY(sa.Text)))
+
+            session.execute(sa.text("CREATE SEQUENCE calls"))
+            for target in (change, change.__table__):
+                insert = sa.insert(target)
+                session.execute(insert.values(title=unnest("one")))
+                session.execute(insert.values(title=sa.func.nextval("calls"), kind=sa.text("DEFAULT")))
+                self.assert_rejected(session, insert.values(title=unnest("a", "b")))
+                self.assert_rejected(session, insert.values([{"title": sa.func.upper(unnest("a", "b"))}]))
+                self.assert_rejected(session, insert.values(title=sa.text("generate_series(1, 2)")))
+
+            rows = session.execute(sa.select(change.number, change.title).order_by(change.key)).all()
+            self.assertEqual(rows, [(1, "one"), (2, "1"), (3, "one"), (4, "2")])
+
+        self.on_each_engine(check, "postgresql")
+
+    def test_data_modifying_cte_runs_once(self):
+        def check(session, change):
+            table = change.__table__
+            session.execute(table.insert(), [{"kind": "old"}, {"kind": "kept"}])
+            deleted = table.delete().where(table.c.kind == "old").returning(table.c.key).cte()
+            update = table.update().where(table.c.key == deleted.c.key + 1).values(title="new")
+            updated = update.returning(table.c.key).cte()
+
+            session.execute(sa.select(deleted.join(updated, sa.true())))
+
+            self.assertEqual(session.execute(sa.select(change.number, change.title)).all(), [(3, "new")])
+
+        self.on_each_engine(check, "postgresql")
 
     def test_client_error_is_the_cause_of_a_statement_error(self):
         photo, _ = define(self.client(self.cluster.urls).sequence("missing"))
