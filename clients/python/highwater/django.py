@@ -9,7 +9,8 @@ therefore need no cluster.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import nullcontext
 from os import PathLike
 from typing import TYPE_CHECKING, Any
 
@@ -17,10 +18,11 @@ from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
-from django.db import IntegrityError, models
-from django.db.models.signals import pre_save
+from django.db import DatabaseError, IntegrityError, models, transaction
+from django.db.models.signals import class_prepared, pre_save
 from django.dispatch import receiver
 from django.utils.asyncio import async_unsafe
+from django.utils.hashable import make_hashable
 
 from . import NAME, Client
 
@@ -109,11 +111,13 @@ def _no_id() -> None:
 class IdField(_BigIntegerField):
     """A `bigint` column that gets the next id of `sequence` when its row is inserted without a value.
 
-    The field must be the primary key or unique. Like an `AutoField`, it is None until the instance is saved.
+    The field must be unique or part of a unique key. Like an `AutoField`, it is None until the instance is saved.
     """
 
     description = "Id from a Highwater sequence"
     non_db_attrs = (*models.BigIntegerField.non_db_attrs, "sequence")
+    # Whether this field was copied from another table's model, as django-simple-history does for its history models.
+    _is_copy = False
 
     def __init__(self, sequence: str, **options: Any) -> None:
         if not isinstance(sequence, str) or not NAME.fullmatch(sequence):
@@ -136,45 +140,120 @@ class IdField(_BigIntegerField):
             options["editable"] = True
         return name, path, [], {"sequence": self.sequence, **options}
 
+    def contribute_to_class(self, cls: type[models.Model], name: str, private_only: bool = False) -> None:
+        if hasattr(self, "model") and not self.model._meta.abstract:
+            self._is_copy = True
+        super().contribute_to_class(cls, name, private_only)
+        pre_save.connect(_prepare_save, cls)
+
     def check(self, **kwargs: Any) -> list[checks.CheckMessage]:
         messages = super().check(**kwargs)
-        if not self.unique:
+        meta = self.model._meta
+        constraints = (one.fields for one in meta.constraints if isinstance(one, models.UniqueConstraint))
+        keys = [getattr(meta.pk, "field_names", ()), *meta.unique_together, *constraints]
+        if not (self.unique or self._is_copy or any(self.name in key for key in keys)):
             # Without the constraint, MySQL would also fill a new NOT NULL column with 0 in every row.
-            text = "IdField must set primary_key=True or unique=True."
+            text = "IdField must set primary_key=True or unique=True, or be part of a composite key or constraint."
             messages.append(checks.Error(text, obj=self, id="highwater.E002"))
         return messages
 
     def get_pk_value_on_save(self, instance: models.Model) -> int:
         # A loaded instance whose key was set to None is a new row too, so it must not be saved with an UPDATE.
         instance._state.adding = True
-        return self._next_id()
+        return self._next_id(instance)
 
     def pre_save(self, model_instance: models.Model, add: bool) -> Any:
-        if add and getattr(model_instance, self.attname) is None:
-            setattr(model_instance, self.attname, self._next_id())
+        records_null = self._is_copy and self.null and not self.unique
+        if add and getattr(model_instance, self.attname) is None and not records_null:
+            setattr(model_instance, self.attname, self._next_id(model_instance))
         return super().pre_save(model_instance, add)
 
+    def get_placeholder(self, value: Any, compiler: Any, connection: Any) -> str:
+        """Schedules `_correct_ids` after an INSERT that tolerates conflicts. No other field method sees the query."""
+        query = getattr(compiler, "query", None)
+        if query is not None and getattr(query, "on_conflict", None) and value == getattr(query.objs[0], self.attname):
+
+            def run_once(execute: Callable[..., Any], *arguments: Any) -> Any:
+                connection.execute_wrappers.remove(run_once)
+                result = execute(*arguments)
+                self._correct_ids(query, connection)
+                return result
+
+            connection.execute_wrappers.insert(0, run_once)  # an enclosing `execute_wrapper` pops the last one
+        return "%s"
+
+    def get_placeholder_sql(self, value: Any, compiler: Any, connection: Any) -> Any:
+        """Replaces `get_placeholder` since Django 6.1."""
+        placeholder = self.get_placeholder(value, compiler, connection)
+        return compiler.compile(value) if hasattr(value, "as_sql") else (placeholder, [value])
+
+    def _correct_ids(self, query: Any, connection: Any) -> None:
+        """Replaces each generated id that `query` did not store with the id of the row that it updated, or None."""
+        ids = ((getattr(one, self.attname), one) for one in query.objs)
+        unstored = {id: one for id, one in ids if id is not None and id == vars(one._state).get(self._marker)}
+        rows: models.QuerySet[Any] = models.QuerySet(self.model, using=connection.alias).order_by()
+        key = [field.attname for field in query.unique_fields]
+        updated = {}
+        try:
+            # A failed query aborts the transaction in PostgreSQL. SQLite allows no savepoint during the INSERT.
+            with transaction.atomic(connection.alias) if connection.vendor == "postgresql" else nullcontext():
+                for id in rows.filter(**{f"{self.name}__in": list(unstored)}).values_list(self.name, flat=True):
+                    del unstored[id]
+                if key and unstored:
+                    matches = {f"{name}__in": [getattr(one, name) for one in unstored.values()] for name in key}
+                    found = rows.filter(**matches).values_list(self.name, *key)
+                    updated = {make_hashable(values): id for id, *values in found}
+        except DatabaseError as error:
+            if not _denies_access(error):
+                raise
+            return  # the role may insert but not read
+        for one in unstored.values():
+            setattr(one, self.attname, updated.get(make_hashable([getattr(one, name) for name in key])))
+
+    @property
+    def _marker(self) -> str:
+        """The attribute of an instance's `_state` that distinguishes a generated id from an assigned one."""
+        return f"highwater_{self.attname}"
+
     @async_unsafe("You cannot save a model from an async context: use asave(), acreate() or sync_to_async.")
-    def _next_id(self) -> int:
-        return get_client().sequence(self.sequence).next_id()
+    def _next_id(self, instance: models.Model) -> int:
+        value = get_client().sequence(self.sequence).next_id()
+        setattr(instance._state, self._marker, value)
+        return value
 
 
-@receiver(pre_save)
-def _keep_update(instance: models.Model, update_fields: frozenset[str] | None, **_: Any) -> None:
+def _denies_access(error: DatabaseError) -> bool:
+    """Recognizes a missing privilege in the errors of psycopg, psycopg2 and the MySQL drivers."""
+    state = getattr(error.__cause__, "sqlstate", None) or getattr(error.__cause__, "pgcode", None)
+    return state == "42501" or error.args[:1] in ((1142,), (1143,))
+
+
+@receiver(class_prepared)
+def _connect_subclass(sender: type[models.Model], **_: Any) -> None:
+    """Covers proxies and child models, which inherit a field without its `contribute_to_class`."""
+    if any(isinstance(field, IdField) for field in sender._meta.fields):
+        pre_save.connect(_prepare_save, sender)
+
+
+def _prepare_save(instance: models.Model, raw: bool, using: str, update_fields: object, **_: Any) -> None:
+    if update_fields:
+        _keep_update(instance)
+    if raw:
+        _fill_fixture(instance, using)
+
+
+def _keep_update(instance: models.Model) -> None:
     """Makes a save with `update_fields` an UPDATE. Django would insert a new instance whose key has a default."""
     meta = instance._meta
-    if update_fields and any(isinstance(field, IdField) and field.primary_key for field in meta.concrete_fields):
+    if any(isinstance(field, IdField) and field.primary_key for field in meta.concrete_fields):
         if instance.pk is None:
             raise ValueError(f"cannot save {meta.label} with update_fields, because the object has no primary key")
         instance._state.adding = False
 
 
-@receiver(pre_save)
-def _fill_fixture(instance: models.Model, raw: bool, using: str, **_: Any) -> None:
+def _fill_fixture(instance: models.Model, using: str) -> None:
     """Assigns the ids that a fixture omits. Django loads it with raw saves, which skip `Field.pre_save` and always
     try an UPDATE first."""
-    if not raw:
-        return
     model = instance._meta.concrete_model or type(instance)
     for field in model._meta.local_concrete_fields:
         if isinstance(field, IdField) and not field.null and getattr(instance, field.attname) is None:

@@ -2,9 +2,11 @@
 
 import json
 import os
+import re
 import socket
 import subprocess
 import sys
+from pathlib import Path
 
 from cluster import Cluster
 from nodes import DIES_WITH_TEST, PATIENCE, Case
@@ -46,6 +48,23 @@ def manage(*commands):
         ManagementUtility(["manage.py", *command.split()]).execute()
 """
 MIGRATE = "manage('check', 'makemigrations shop --noinput', 'migrate', 'makemigrations --check')"
+MANUAL = Path(__file__).parents[3] / "docs/django-and-sqlalchemy.md"
+DATA_MIGRATION = """
+from django.db import migrations
+
+class Migration(migrations.Migration):
+    dependencies = [("shop", "0001_initial")]
+    operations = [migrations.RunPython(lambda apps, _: apps.get_model("shop", "Order").objects.create())]
+"""
+TESTS = """
+from django.test import TestCase
+from shop.models import Order
+
+class Orders(TestCase):
+    def test_create(self):
+        Order.objects.create()
+        self.assertEqual(Order.objects.count(), 2)
+"""
 
 
 class Migrations:
@@ -120,6 +139,18 @@ class Migrations:
 
         backfill = "Order.objects.update(number=django.db.models.F('id') + 10)"
         self.assertEqual(self.execute(f"{backfill}; {MIGRATE}", numbers), [11, 12])
+
+    def test_documented_test_settings_work_with_a_kept_database(self):
+        fake = re.search(r"### Test without a cluster.*?```python\n(.*?)```", MANUAL.read_text(), re.DOTALL)[1]
+        with (self.project / "settings.py").open("a") as settings:
+            settings.write(f"DATABASES['default']['TEST'] = {{'NAME': 'kept'}}\n{fake}")
+        self.define("id = IdField('photos', primary_key=True)")
+        self.execute("manage('makemigrations shop')")
+        (self.project / "shop/migrations/0002_rows.py").write_text(DATA_MIGRATION)
+        (self.project / "shop/tests.py").write_text(TESTS)
+
+        for _ in range(2):
+            self.assertRegex(self.attempt("manage('test --keepdb')").stderr, r"Ran 1 test.*\s+OK")
 
 
 class Sqlite(Migrations, Case):
