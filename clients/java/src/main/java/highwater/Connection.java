@@ -1,0 +1,189 @@
+package highwater;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+
+import java.io.BufferedInputStream;
+import java.io.ByteArrayOutputStream;
+import java.io.EOFException;
+import java.io.IOException;
+import java.io.InputStream;
+import java.io.InterruptedIOException;
+import java.io.OutputStream;
+import java.net.InetAddress;
+import java.net.InetSocketAddress;
+import java.net.Socket;
+import java.net.SocketTimeoutException;
+import java.net.UnknownHostException;
+import java.nio.ByteBuffer;
+import java.nio.channels.SocketChannel;
+import java.util.HashMap;
+import java.util.Locale;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.TimeoutException;
+import java.util.regex.Pattern;
+
+/** One HTTP/1.1 connection, which one thread uses at a time. A timer or an interrupt ends any I/O by closing it. */
+final class Connection {
+    private static final int RESPONSE_BYTES_MAX = 1 << 20;
+    private static final Pattern STATUS_LINE = Pattern.compile("HTTP/1\\.[01] \\d{3}( .*)?");
+
+    final Node node;
+    private final SocketChannel channel;
+    private CompletableFuture<Void> timer = new CompletableFuture<>();
+    private InputStream input;
+    private OutputStream output;
+    private int bytesLeft;
+
+    private Connection(Node node) throws IOException {
+        this.node = node;
+        this.channel = SocketChannel.open();
+    }
+
+    /** Connects to the first address of the host that accepts, and completes the TLS handshake. */
+    static Connection open(Node node, Trust trust, long connectTimeout, long until) throws IOException {
+        IOException failure = null;
+        for (InetAddress address : resolve(node.host(), until)) {
+            var connection = new Connection(node);
+            try {
+                connection.closeAfter(until - Background.now());
+                Socket socket = connection.channel.socket();
+                socket.setTcpNoDelay(true);
+                socket.connect(new InetSocketAddress(address, node.port()), (int) connectTimeout);
+                socket = node.usesTls() ? trust.handshake(socket, node) : socket;
+                connection.input = new BufferedInputStream(socket.getInputStream());
+                connection.output = socket.getOutputStream();
+                return connection;
+            } catch (IOException error) {
+                connection.close();
+                failure = failure == null ? error : failure;
+            }
+        }
+        throw failure;
+    }
+
+    /** Resolves a name on another thread, because a lookup has no timeout and ignores interrupts. */
+    private static InetAddress[] resolve(String host, long until) throws IOException {
+        try {
+            return Background.THREADS.submit(() -> InetAddress.getAllByName(host))
+                    .get(until - Background.now(), MILLISECONDS);
+        } catch (ExecutionException error) {
+            throw new UnknownHostException(error.getCause().getMessage());
+        } catch (TimeoutException error) {
+            throw new SocketTimeoutException();
+        } catch (InterruptedException interrupt) {
+            Thread.currentThread().interrupt();
+            throw new InterruptedIOException();
+        }
+    }
+
+    /** Replaces the timer that closes the connection. */
+    void closeAfter(long delay) {
+        timer.complete(null);
+        timer = new CompletableFuture<Void>().orTimeout(delay, MILLISECONDS);
+        timer.exceptionally(timeout -> {
+            closeChannel();
+            return null;
+        });
+    }
+
+    /** Stops the timer, and returns whether the connection can carry another request. Does not block. */
+    boolean resume() {
+        try {
+            boolean isIdle = timer.complete(null) && channel.isOpen() && input.available() == 0;
+            channel.configureBlocking(false);
+            isIdle = isIdle && channel.read(ByteBuffer.allocate(1)) == 0;
+            channel.configureBlocking(true);
+            return isIdle;
+        } catch (IOException closed) {
+            return false;
+        }
+    }
+
+    void close() {
+        timer.complete(null);
+        closeChannel();
+    }
+
+    private void closeChannel() {
+        try {
+            channel.close();
+        } catch (IOException ignored) {
+            // The channel is unusable either way.
+        }
+    }
+
+    /** Sends a request, which must be ASCII, and reads its response. */
+    Transport.Response exchange(String method, String target, Map<String, String> headers, String body)
+            throws IOException {
+        var request = new StringBuilder(method + " " + node.prefix() + target + " HTTP/1.1\r\n");
+        request.append("host: " + node.host() + ":" + node.port() + "\r\n");
+        headers.forEach((name, value) -> request.append(name + ": " + value + "\r\n"));
+        request.append(body.isEmpty() ? "\r\n" : "content-length: " + body.length() + "\r\n\r\n" + body);
+        output.write(request.toString().getBytes(UTF_8));
+        bytesLeft = RESPONSE_BYTES_MAX;
+        while (true) {
+            String line = readLine();
+            if (!STATUS_LINE.matcher(line).matches()) {
+                throw new IOException("the response is not HTTP");
+            }
+            int status = Integer.parseInt(line, 9, 12, 10);
+            Map<String, String> fields = readFields();
+            if (status >= 200) {
+                String text = status == 204 || status == 304 ? "" : new String(readBody(fields), UTF_8);
+                if (line.startsWith("HTTP/1.0") || "close".equalsIgnoreCase(fields.get("connection"))) {
+                    close();
+                }
+                return new Transport.Response(status, fields, text);
+            }
+        }
+    }
+
+    private Map<String, String> readFields() throws IOException {
+        var fields = new HashMap<String, String>();
+        for (String line = readLine(); !line.isEmpty(); line = readLine()) {
+            String[] parts = line.split(":", 2);
+            fields.put(parts[0].toLowerCase(Locale.ROOT), parts[parts.length - 1].strip());
+        }
+        return fields;
+    }
+
+    private byte[] readBody(Map<String, String> fields) throws IOException {
+        if (!fields.containsKey("transfer-encoding")) {
+            String length = fields.get("content-length");
+            return length == null ? input.readNBytes(bytesLeft) : read(Integer.parseInt(length));
+        }
+        var body = new ByteArrayOutputStream();
+        while (true) {
+            int length = Integer.parseInt(readLine().split(";", 2)[0].strip(), 16);
+            if (length == 0) {
+                readFields();
+                return body.toByteArray();
+            }
+            body.write(read(length));
+            readLine();
+        }
+    }
+
+    private String readLine() throws IOException {
+        var line = new StringBuilder();
+        for (byte next = read(1)[0]; next != '\n'; next = read(1)[0]) {
+            line.append((char) (next & 0xff));
+        }
+        return line.toString().strip();
+    }
+
+    private byte[] read(int length) throws IOException {
+        if (length > bytesLeft) {
+            throw new IOException("the response exceeds 1 MiB");
+        }
+        bytesLeft -= length;
+        byte[] bytes = input.readNBytes(length);
+        if (bytes.length < length) {
+            throw new EOFException("the connection was closed");
+        }
+        return bytes;
+    }
+}

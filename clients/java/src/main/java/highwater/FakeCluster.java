@@ -1,0 +1,141 @@
+package highwater;
+
+import highwater.Transport.NoResponse;
+import highwater.Transport.Response;
+import java.util.HashMap;
+import java.util.Map;
+import java.util.Objects;
+
+/** An in-memory cluster for tests. It replaces only the network, so buffers, retries and keys work as in production. */
+public final class FakeCluster {
+    /** The id of every fake cluster. */
+    public static final String CLUSTER_ID = "ffffffffffffffffffffffffffffffff";
+    private static final String ORIGIN = "\"cluster\":\"" + CLUSTER_ID + "\",\"epoch\":1";
+
+    /** A failure of the network. */
+    public enum Fault {
+        /** Requests succeed. */
+        NONE,
+        /** Connections fail, so requests are not applied. */
+        UNREACHABLE,
+        /** Requests are applied, but their responses are lost. */
+        RESPONSES_LOST,
+        /** Requests hang and are never applied. */
+        HANG
+    }
+
+    private record Settings(long start, long increment, long maxValue, long cache, long maxLease) {}
+
+    private record Stored(String request, String response) {}
+
+    private final Map<String, Settings> sequences = new HashMap<>();
+    private final Map<String, Long> grantedIds = new HashMap<>();
+    private final Map<String, Stored> keys = new HashMap<>();
+    private volatile Fault fault = Fault.NONE;
+    private long leases;
+
+    /** Creates a cluster without sequences. */
+    public FakeCluster() {}
+
+    /** Returns a new client of this cluster with the default settings. */
+    public HighwaterClient client() {
+        return clientBuilder().build();
+    }
+
+    /** Returns a builder for a client of this cluster. It ignores the {@code HIGHWATER_} environment variables. */
+    public HighwaterClient.Builder clientBuilder() {
+        return new HighwaterClient.Builder(Map.of(), this::send).nodes("http://fake-cluster.invalid");
+    }
+
+    /** Applies a fault to all later requests. */
+    public void setFault(Fault fault) {
+        this.fault = Objects.requireNonNull(fault, "fault");
+    }
+
+    /** Returns the number of granted leases, excluding replays of an idempotency key. */
+    public synchronized long leases() {
+        return leases;
+    }
+
+    Response send(Node node, String method, String target, Map<String, String> headers, String body, long timeout)
+            throws NoResponse {
+        String path = target.split("\\?")[0];
+        // The check of the nodes is exempt, so that a fault has the same effect on a client's first call as on others.
+        if (path.equals(Sender.Request.CLUSTER.path())) {
+            return new Response(200, Map.of(), "{" + ORIGIN + "}");
+        }
+        Fault current = fault;
+        if (current == Fault.HANG) {
+            Background.sleep(timeout);
+        } else if (current != Fault.UNREACHABLE) {
+            Response response = apply(method, path.split("/")[3], Json.parse(body), headers.get("idempotency-key"));
+            if (current == Fault.NONE) {
+                return response;
+            }
+        }
+        throw new NoResponse(current != Fault.UNREACHABLE, "injected fault " + current, "call setFault(Fault.NONE)");
+    }
+
+    private synchronized Response apply(String method, String name, Json body, String key) {
+        Settings settings = sequences.get(name);
+        if (method.equals("PUT")) {
+            return create(name, body);
+        }
+        if (settings == null) {
+            return reject(404, "unknown_sequence", "sequence " + name + " does not exist");
+        }
+        long granted = grantedIds.getOrDefault(name, 0L);
+        // The count of ids from 0 to Long.MAX_VALUE would overflow.
+        long remaining = Math.min((settings.maxValue - settings.start) / settings.increment - granted,
+                Long.MAX_VALUE - 1) + 1;
+        if (method.equals("GET")) {
+            return new Response(200, Map.of(), "{\"max_lease\":" + settings.maxLease + ",\"cache\":" + settings.cache
+                    + ",\"remaining\":" + remaining + "}");
+        }
+        long count = body.saturated("count");
+        String request = name + " " + count;
+        Stored stored = keys.get(key);
+        if (stored != null) {
+            return stored.request.equals(request)
+                    ? new Response(201, Map.of("idempotency-replayed", "true"), stored.response)
+                    : reject(422, "key_reused", "the idempotency key was already used for a different request");
+        }
+        if (count > settings.maxLease) {
+            return reject(400, "invalid_count", count + " ids exceed the max_lease of " + settings.maxLease);
+        }
+        if (count > remaining) {
+            return reject(409, "exhausted", count + " ids were requested, and " + remaining + " remain");
+        }
+        grantedIds.put(name, granted + count);
+        long first = settings.start + granted * settings.increment;
+        String grant = "{\"sequence\":\"" + name + "\",\"first\":" + first + ",\"count\":" + count + ",\"last\":"
+                + (first + (count - 1) * settings.increment) + ",\"increment\":" + settings.increment + "," + ORIGIN
+                + ",\"term\":1,\"index\":" + ++leases + ",\"cached\":" + (settings.cache > 0) + "}";
+        if (key != null) {
+            keys.put(key, new Stored(request, grant));
+        }
+        return new Response(201, Map.of(), grant);
+    }
+
+    private Response create(String name, Json body) {
+        var settings = new Settings(setting(body, "start", 1), setting(body, "increment", 1),
+                setting(body, "max_value", (1L << 53) - 1), setting(body, "cache", 0),
+                setting(body, "max_lease", 1_000_000));
+        if (settings.maxValue < settings.start) {
+            return reject(400, "invalid_body", "max_value " + settings.maxValue + " is below start " + settings.start);
+        }
+        Settings existing = sequences.putIfAbsent(name, settings);
+        return existing == null || existing.equals(settings)
+                ? new Response(existing == null ? 201 : 200, Map.of(), "{}")
+                : reject(409, "sequence_exists", "the sequence already exists with different settings");
+    }
+
+    private static long setting(Json body, String field, long fallback) {
+        return body.hasInteger(field) ? body.saturated(field) : fallback;
+    }
+
+    private static Response reject(int status, String code, String detail) {
+        return new Response(status, Map.of(),
+                "{\"code\":\"" + code + "\",\"detail\":\"" + detail + "\",\"outcome\":\"not_applied\"}");
+    }
+}

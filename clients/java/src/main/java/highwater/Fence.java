@@ -1,0 +1,108 @@
+package highwater;
+
+import highwater.HighwaterException.Fenced;
+import java.util.LinkedHashMap;
+import java.util.Map;
+
+/**
+ * Rejects grants that contradict earlier ones. They come from a cluster that was restored with too small an advance,
+ * or from an old cluster that still runs alongside its successor.
+ */
+final class Fence {
+    /** Lower than every id. */
+    static final long NO_ID = -1;
+    /** The most sequences that the fence remembers. It forgets the least recently used one first. */
+    private static final int SEQUENCES_MAX = 100_000;
+
+    /** Even a replayed or concurrent grant must exceed {@code floor}. A restore or a duplicate grant raises it. */
+    record History(String cluster, long highest, long floor, boolean cached) {
+        static final History NONE = new History("", NO_ID, NO_ID, false);
+    }
+
+    /** The only cluster to use, or null. */
+    final String pinned;
+    private final Map<String, History> sequences = new LinkedHashMap<>(16, 0.75f, true);
+    private String currentCluster;
+    private long currentEpoch;
+
+    Fence(String pinned) {
+        this.pinned = pinned;
+    }
+
+    synchronized History history(String sequence) {
+        return sequences.getOrDefault(sequence, History.NONE);
+    }
+
+    synchronized boolean usesOtherThan(String cluster) {
+        return currentCluster != null && !currentCluster.equals(cluster);
+    }
+
+    synchronized boolean hasGrantsFrom(String cluster) {
+        return !sequences.isEmpty() && cluster.equals(currentCluster);
+    }
+
+    /** Makes the next lease carry an idempotency key, because the sequence may no longer be cached. */
+    synchronized void forgetCache(String sequence) {
+        sequences.computeIfPresent(sequence, (name, old) -> new History(old.cluster, old.highest, old.floor, false));
+    }
+
+    /** Returns why the client must not use this cluster, or null if it may. */
+    synchronized String conflict(String cluster, long epoch) {
+        if (pinned != null && !pinned.equals(cluster)) {
+            return "this client is pinned to cluster " + pinned + ", not " + cluster + "; check its URLs and clusterId";
+        }
+        if (epoch < currentEpoch) {
+            return "this client has seen epoch " + currentEpoch + ", so an old cluster is still running; stop it";
+        }
+        if (epoch == currentEpoch && usesOtherThan(cluster)) {
+            return "this client already uses cluster " + currentCluster + "; list the nodes of only one cluster";
+        }
+        return null;
+    }
+
+    /** Binds the client to the cluster that a node reported. Until the first grant, the latest report takes effect. */
+    synchronized void bind(Node node, String cluster, long epoch) {
+        if (sequences.isEmpty()) {
+            currentCluster = null;
+            currentEpoch = 0;
+        }
+        String conflict = conflict(cluster, epoch);
+        if (conflict != null) {
+            throw new Fenced(node + " must not be used: " + conflict, false);
+        }
+        currentCluster = cluster;
+        currentEpoch = epoch;
+    }
+
+    /**
+     * Records the grant, or throws. {@code highestWhenSent} is the highest id known when the lease was sent, because
+     * responses to concurrent leases may arrive in any order.
+     */
+    synchronized void accept(Grant grant, long highestWhenSent) {
+        String name = grant.sequence();
+        String conflict = conflict(grant.cluster(), grant.epoch());
+        if (conflict != null) {
+            throw fenced(grant, conflict, false);
+        }
+        History old = history(name);
+        // A restore drops all idempotency keys, so even a replay must be above every id of the old cluster.
+        long floor = old.cluster.equals(grant.cluster()) ? old.floor : old.highest;
+        long required = Math.max(floor, highestWhenSent);
+        if (grant.first() <= required) {
+            sequences.replace(name, new History(old.cluster, old.highest, required, old.cached));
+            throw fenced(grant, required + " was already granted, so a restore advanced the sequence too little; "
+                    + "advance it past all ids", true);
+        }
+        currentCluster = grant.cluster();
+        currentEpoch = grant.epoch();
+        sequences.put(name, new History(grant.cluster(), Math.max(old.highest, grant.last()), floor, grant.cached()));
+        if (sequences.size() > SEQUENCES_MAX) {
+            sequences.remove(sequences.keySet().iterator().next());
+        }
+    }
+
+    private static Fenced fenced(Grant grant, String reason, boolean repeatsIds) {
+        String ids = grant.first() + " to " + grant.last() + " of " + grant.sequence();
+        return new Fenced(ids + " must not be used: " + reason, repeatsIds);
+    }
+}

@@ -1,0 +1,240 @@
+package highwater;
+
+import highwater.Sizer.Bounds;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.List;
+import java.util.Locale;
+import java.util.Map;
+import java.util.Objects;
+import java.util.concurrent.ConcurrentHashMap;
+
+/**
+ * A client of one cluster. It is safe for concurrent use, so one is enough for a process. It connects on its first
+ * call. A call that fails throws a {@link HighwaterException}.
+ */
+public final class HighwaterClient implements AutoCloseable {
+    private final long deadline;
+    private final Bounds bounds;
+    private final Nodes nodes;
+    private final Sender sender;
+    private final Fence fence;
+    private final Caller caller;
+    private final Leases leases;
+    private final Map<String, Sequence> handles = new ConcurrentHashMap<>();
+
+    private HighwaterClient(Builder builder) {
+        deadline = builder.deadline;
+        bounds = builder.bounds;
+        String url = builder.environment.getOrDefault("HIGHWATER_URL", "http://127.0.0.1:7101");
+        nodes = new Nodes(builder.urls == null ? List.of(url) : builder.urls);
+        boolean hasToken = builder.token != null || builder.tokenFile != null;
+        var token = new Token(builder.token, hasToken ? builder.tokenFile : builder.path("HIGHWATER_TOKEN_FILE"));
+        Path caFile = builder.caFile == null ? builder.path("HIGHWATER_CA_CERT") : builder.caFile;
+        var trust = new Trust(nodes.configured.stream().anyMatch(Node::usesTls) ? caFile : null);
+        sender = new Sender(builder.transport == null ? new HttpTransport(trust, deadline) : builder.transport, token);
+        fence = new Fence(builder.clusterId);
+        var topology = new Topology(nodes, sender, fence, deadline, this::discardAll);
+        caller = new Caller(nodes, sender, topology);
+        leases = new Leases(caller, fence, topology);
+    }
+
+    /** Returns a builder whose defaults come from the {@code HIGHWATER_} environment variables. */
+    public static Builder builder() {
+        return new Builder(System.getenv(), null);
+    }
+
+    /** Returns the handle for a sequence. Every call returns the same handle until it is closed. */
+    public Sequence sequence(String name) {
+        Sequence open = handles.get(Objects.requireNonNull(name, "sequence name"));
+        return open != null ? open : open(name, bounds);
+    }
+
+    /**
+     * Returns the handle for a sequence, with its own bounds on the size of buffered ranges.
+     *
+     * @throws IllegalStateException if the handle is already open with other bounds
+     */
+    public Sequence sequence(String name, int rangeMin, int rangeMax) {
+        var wanted = new Bounds(rangeMin, rangeMax);
+        Sequence handle = open(name, wanted);
+        if (!handle.supply.bounds.equals(wanted)) {
+            throw new IllegalStateException(name + " is already open with other range sizes: close it first");
+        }
+        return handle;
+    }
+
+    /** Leases exactly {@code count} ids from the cluster, bypassing the buffer. */
+    public Grant lease(String name, int count) {
+        return checkedLease(name, count, null);
+    }
+
+    /** Leases with an idempotency key. The same lease with the same key returns the same range for 10 minutes. */
+    public Grant lease(String name, int count, String key) {
+        return checkedLease(name, count, Arguments.key(key));
+    }
+
+    /** Creates a sequence with the default settings, unless it already exists with them. */
+    public void createSequence(String name) {
+        createSequence(name, SequenceSettings.defaults());
+    }
+
+    /** Creates a sequence, unless it already exists with the same settings. */
+    public void createSequence(String name, SequenceSettings settings) {
+        var request = new Sender.Request("PUT", Leases.path(Arguments.name(name)), settings.toJson(), null);
+        checkOpen();
+        var call = new Caller.Call(request, Background.now() + deadline);
+        boolean isCreated = false;
+        try {
+            isCreated = caller.call(call, reply -> reply.status() == 201);
+        } finally {
+            // The buffer may hold ids of a retired sequence with this name.
+            if (isCreated || call.unknown != null) {
+                dropBuffer(name);
+            }
+        }
+    }
+
+    /**
+     * Drops the buffered ids of a sequence and any refill in flight. Later requests use new connections. Call it after
+     * another client has advanced or retired the sequence.
+     */
+    public void discard(String name) {
+        Arguments.name(name);
+        sender.disconnect();
+        dropBuffer(name);
+    }
+
+    /** Discards the ids of every sequence. Call it in each copy of a memory snapshot before it takes an id. */
+    public void discardAll() {
+        sender.disconnect();
+        handles.keySet().forEach(this::dropBuffer);
+    }
+
+    /** Closes all handles and connections. Buffered ids become a gap. A request in flight is not retried. */
+    @Override
+    public synchronized void close() {
+        handles.values().forEach(Sequence::close);
+        sender.close();
+    }
+
+    @Override
+    public String toString() {
+        return "HighwaterClient" + nodes.configured;
+    }
+
+    void forget(Sequence handle) {
+        handles.remove(handle.name(), handle);
+    }
+
+    private synchronized Sequence open(String name, Bounds sizes) {
+        checkOpen();
+        return handles.computeIfAbsent(Arguments.name(name),
+                absent -> new Sequence(this, new Supply(name, sizes, leases, deadline)));
+    }
+
+    private Grant checkedLease(String name, int count, String key) {
+        Arguments.inRange("count", count, 1, Integer.MAX_VALUE);
+        checkOpen();
+        return leases.lease(Arguments.name(name), count, key, Background.now() + deadline);
+    }
+
+    private void dropBuffer(String name) {
+        fence.forgetCache(name);
+        Sequence handle = handles.get(name);
+        if (handle != null) {
+            handle.supply.discard();
+        }
+    }
+
+    private void checkOpen() {
+        if (sender.isClosed()) {
+            throw new HighwaterException.Closed("the client");
+        }
+    }
+
+    /** Configures a client. An invalid setting throws {@link IllegalArgumentException}, at the latest in build. */
+    public static final class Builder {
+        private final Map<String, String> environment;
+        private final Transport transport;
+        private List<String> urls;
+        private long deadline = 5_000;
+        private Bounds bounds = Bounds.DEFAULT;
+        private String token;
+        private Path tokenFile;
+        private Path caFile;
+        private String clusterId;
+
+        /** A null {@code transport} selects the network. */
+        Builder(Map<String, String> environment, Transport transport) {
+            this.environment = environment;
+            this.transport = transport;
+        }
+
+        /**
+         * Sets the node URLs. Each argument may be a comma-separated list. The default is {@code HIGHWATER_URL}, and
+         * then {@code http://127.0.0.1:7101}.
+         */
+        public Builder nodes(String... urls) {
+            return nodes(List.of(urls));
+        }
+
+        /** Sets the node URLs. */
+        public Builder nodes(List<String> urls) {
+            this.urls = List.copyOf(urls);
+            return this;
+        }
+
+        /** Sets how long a call may take, including retries, from 50 ms to 60 s. The default is 5 s. */
+        public Builder deadline(Duration deadline) {
+            if (deadline.compareTo(Duration.ofMillis(50)) < 0 || deadline.compareTo(Duration.ofSeconds(60)) > 0) {
+                throw new IllegalArgumentException("deadline " + deadline + " is out of range: use 50 ms to 60 s");
+            }
+            this.deadline = deadline.toMillis();
+            return this;
+        }
+
+        /** Bounds the size of buffered ranges. The default is 10 to 1,000,000. The cluster's limits take precedence. */
+        public Builder rangeSize(int min, int max) {
+            this.bounds = new Bounds(min, max);
+            return this;
+        }
+
+        /** Sets the secret of a token. */
+        public Builder token(String secret) {
+            this.token = Objects.requireNonNull(secret, "secret");
+            return this;
+        }
+
+        /** Sets a token file, which is reread when a node rejects it. The default is {@code HIGHWATER_TOKEN_FILE}. */
+        public Builder tokenFile(Path file) {
+            this.tokenFile = Objects.requireNonNull(file, "file");
+            return this;
+        }
+
+        /**
+         * Sets a PEM file with the trusted CA certificates, which is reread when it changes. The default is
+         * {@code HIGHWATER_CA_CERT}, and then the JVM's trust store.
+         */
+        public Builder caFile(Path file) {
+            this.caFile = Objects.requireNonNull(file, "file");
+            return this;
+        }
+
+        /** Pins the client to the cluster with this id, as {@code highwater cluster status} prints it. */
+        public Builder clusterId(String id) {
+            this.clusterId = Arguments.clusterId(id).toLowerCase(Locale.ROOT);
+            return this;
+        }
+
+        /** Reads the token and CA files and returns a new client. It sends no request. */
+        public HighwaterClient build() {
+            return new HighwaterClient(this);
+        }
+
+        private Path path(String variable) {
+            String value = environment.getOrDefault(variable, "");
+            return value.isEmpty() ? null : Path.of(value);
+        }
+    }
+}

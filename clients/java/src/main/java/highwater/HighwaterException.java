@@ -1,0 +1,109 @@
+package highwater;
+
+import java.util.Optional;
+
+/** A failed call. Invalid arguments throw {@link IllegalArgumentException} instead. */
+public abstract sealed class HighwaterException extends RuntimeException implements Cloneable {
+    private static final long serialVersionUID = 1;
+
+    /** Whether a failed request may have changed the cluster's state. */
+    public enum Outcome {
+        /** Nothing changed. */
+        NOT_APPLIED,
+        /** The request may have been applied. Ids that it leased become a gap. */
+        UNKNOWN
+    }
+
+    private final Outcome outcome;
+    private final String code;
+    /** The node's error response, or null. */
+    final transient Json problem;
+
+    private HighwaterException(String message, Outcome outcome, Json problem) {
+        super(message);
+        this.outcome = outcome;
+        this.code = problem == null ? null : problem.text("code");
+        this.problem = problem;
+    }
+
+    /** Returns whether the request may have been applied. */
+    public Outcome outcome() {
+        return outcome;
+    }
+
+    /** Returns the stable error code, such as {@code exhausted}, if a node returned the error. */
+    public Optional<String> code() {
+        return Optional.ofNullable(code);
+    }
+
+    boolean isRefusal(String expected) {
+        return this instanceof Refused && expected.equals(code);
+    }
+
+    /** Returns a copy with the current stack trace, because one background failure may reach many callers. */
+    HighwaterException forCaller() {
+        try {
+            return (HighwaterException) ((Throwable) clone()).fillInStackTrace();
+        } catch (CloneNotSupportedException impossible) {
+            throw new AssertionError(impossible);
+        }
+    }
+
+    /** The cluster rejected the request. Nothing changed. */
+    public static final class Refused extends HighwaterException {
+        private static final long serialVersionUID = 1;
+
+        Refused(String message, Json problem) {
+            super(message, Outcome.NOT_APPLIED, problem);
+        }
+    }
+
+    /** No node served the request before the deadline or an interrupt. Nothing changed. */
+    public static final class Unavailable extends HighwaterException {
+        private static final long serialVersionUID = 1;
+
+        Unavailable(String message, Json problem) {
+            super(message, Outcome.NOT_APPLIED, problem);
+        }
+    }
+
+    /** The request was sent, but its result is unknown. It is safe to retry. */
+    public static final class UnknownOutcome extends HighwaterException {
+        private static final long serialVersionUID = 1;
+
+        UnknownOutcome(String message, Json problem) {
+            super(message, Outcome.UNKNOWN, problem);
+        }
+    }
+
+    /** A node belongs to another cluster, or to one restored with too small an advance. Stop taking ids. */
+    public static final class Fenced extends HighwaterException {
+        private static final long serialVersionUID = 1;
+
+        /** Whether a grant was not above the client's earlier grants. */
+        final boolean repeatsIds;
+
+        Fenced(String message, boolean repeatsIds) {
+            super(message, Outcome.UNKNOWN, null);
+            this.repeatsIds = repeatsIds;
+        }
+    }
+
+    /** The cluster granted ids above {@link Long#MAX_VALUE}. They become a gap. */
+    public static final class Overflow extends HighwaterException {
+        private static final long serialVersionUID = 1;
+
+        Overflow(String sequence) {
+            super("the ids of " + sequence + " exceed 2^63 - 1 and do not fit a long", Outcome.UNKNOWN, null);
+        }
+    }
+
+    /** The handle or the client is closed. */
+    public static final class Closed extends HighwaterException {
+        private static final long serialVersionUID = 1;
+
+        Closed(String subject) {
+            super(subject + " is closed", Outcome.NOT_APPLIED, null);
+        }
+    }
+}

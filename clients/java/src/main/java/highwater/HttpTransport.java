@@ -1,0 +1,110 @@
+package highwater;
+
+import java.io.IOException;
+import java.net.ConnectException;
+import java.net.SocketTimeoutException;
+import java.net.UnknownHostException;
+import java.security.cert.CertificateException;
+import java.util.ArrayDeque;
+import java.util.Deque;
+import java.util.Map;
+import javax.net.ssl.SSLException;
+
+/**
+ * The transport for real nodes, with a pool of connections.
+ *
+ * <p>The JDK's HTTP clients do not fit. Both can resend a POST and report only the second failure, which would make a
+ * sent request look unsent. In Java 17 neither can close its pooled connections, which {@code discard} requires.
+ */
+final class HttpTransport implements Transport {
+    private static final int IDLE_CONNECTIONS_MAX = 64;
+    /** Shorter than a node's idle timeout, because a request on a closing connection has an unknown outcome. */
+    private static final long IDLE_TIME_MAX = 5_000;
+
+    private final Trust trust;
+    private final long connectTimeout;
+    /** The idle connections, the newest first. {@link #disconnect} replaces it. Guarded by {@code this}. */
+    private Deque<Connection> pool = new ArrayDeque<>();
+
+    HttpTransport(Trust trust, long deadline) {
+        this.trust = trust;
+        this.connectTimeout = Math.min(1_000, deadline / 4);
+    }
+
+    @Override
+    public Response send(Node node, String method, String target, Map<String, String> headers, String body,
+            long timeout) throws NoResponse {
+        long until = Background.now() + timeout;
+        Deque<Connection> origin = currentPool();
+        Connection connection = null;
+        try {
+            connection = reuse(origin, node);
+            if (connection == null) {
+                connection = Connection.open(node, trust, connectTimeout, until);
+            }
+            connection.closeAfter(until - Background.now());
+            Response response = connection.exchange(method, target, headers, body);
+            release(origin, connection);
+            return response;
+        } catch (IOException | IllegalArgumentException error) {
+            boolean sent = connection != null;
+            if (sent) {
+                connection.close();
+            }
+            if (error instanceof SocketTimeoutException || Background.now() >= until) {
+                throw new NoResponse(sent, "timed out", TIMEOUT_HINT);
+            }
+            throw new NoResponse(sent, error.toString(), hint(error));
+        }
+    }
+
+    @Override
+    public synchronized void disconnect() {
+        pool.forEach(Connection::close);
+        pool = new ArrayDeque<>();
+    }
+
+    private synchronized Deque<Connection> currentPool() {
+        return pool;
+    }
+
+    private synchronized Connection reuse(Deque<Connection> origin, Node node) {
+        for (var idle = origin.iterator(); idle.hasNext();) {
+            Connection connection = idle.next();
+            if (connection.node.equals(node)) {
+                idle.remove();
+                if (connection.resume()) {
+                    return connection;
+                }
+                connection.close();
+            }
+        }
+        return null;
+    }
+
+    private synchronized void release(Deque<Connection> origin, Connection connection) {
+        if (origin != pool || !connection.resume()) {
+            connection.close();
+            return;
+        }
+        connection.closeAfter(IDLE_TIME_MAX);
+        pool.addFirst(connection);
+        if (pool.size() > IDLE_CONNECTIONS_MAX) {
+            pool.removeLast().close();
+        }
+    }
+
+    private static String hint(Exception error) {
+        if (error instanceof ConnectException) {
+            return "start the node, or correct the host and port";
+        }
+        if (error instanceof UnknownHostException) {
+            return "check the spelling of the host name, and DNS";
+        }
+        if (error instanceof SSLException && error.getCause() instanceof CertificateException) {
+            return "set caFile or HIGHWATER_CA_CERT to the cluster's CA certificate, and check that the node's "
+                    + "certificate is current and lists this host";
+        }
+        return "check that the node is running and that the URL has its API port and the right scheme";
+    }
+}

@@ -1,0 +1,172 @@
+package highwater;
+
+import highwater.Caller.Call;
+import highwater.HighwaterException.Overflow;
+import highwater.HighwaterException.Refused;
+import highwater.Sender.Request;
+import java.io.FileInputStream;
+import java.io.IOException;
+import java.math.BigInteger;
+import java.security.SecureRandom;
+import java.util.HexFormat;
+import java.util.function.BiPredicate;
+import java.util.function.BooleanSupplier;
+import java.util.function.IntConsumer;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
+
+/** Leases ranges through the fence, and shrinks a refill until it fits the limits of the sequence and the quotas. */
+final class Leases {
+    /** The divisor for a lease that competes with other workers for a rate quota. */
+    private static final int CONTENDED_DIVISOR = 4;
+    private static final int KEY_BYTES = 16;
+    // Releases 0.1.0 and 0.2.0 report a quota's limit only in the error's text.
+    private static final Pattern RATE = Pattern.compile("(\\d{1,18}) (?:values|ids) (?:a|per) second");
+    private static final Pattern LEASE_MAX = Pattern.compile("at most (\\d{1,18})");
+
+    private final Caller caller;
+    private final Fence fence;
+    private final Topology topology;
+
+    Leases(Caller caller, Fence fence, Topology topology) {
+        this.caller = caller;
+        this.fence = fence;
+        this.topology = topology;
+    }
+
+    static String path(String name) {
+        return "/v1/sequences/" + name;
+    }
+
+    /** Leases exactly {@code count} ids. The caller's {@code key} may be null. */
+    Grant lease(String name, int count, String key, long until) {
+        Grant grant = lease(name, count, key, until, () -> false, (problem, earlierFailures) -> false);
+        if (grant.count() < count) {
+            throw new Overflow(name);
+        }
+        return grant;
+    }
+
+    /** Leases at most {@code wanted} ids. {@code onLimit} receives the largest lease that the cluster allows. */
+    Grant refill(String name, int wanted, long until, BooleanSupplier isAbandoned, IntConsumer onLimit) {
+        // Each pass lowers the count, so the loop ends.
+        for (int next = wanted;;) {
+            int count = next;
+            try {
+                // A smaller lease is better than a wait if this one exceeds a second's quota, or others used it first.
+                return lease(name, count, null, until, isAbandoned, (problem, earlierFailures) ->
+                        count > 1 && rate(problem) > 0 && (rate(problem) < count || earlierFailures > 0));
+            } catch (Refused error) {
+                next = count == 1 ? 0 : switch (error.problem.text("code")) {
+                    case "quota" -> fitQuota(error.problem, count, onLimit);
+                    case "invalid_count", "exhausted" -> fitSequence(name, count, until, onLimit);
+                    default -> 0;
+                };
+                if (next == 0) {
+                    throw error;
+                }
+            }
+        }
+    }
+
+    private Grant lease(String name, int count, String key, long until, BooleanSupplier isAbandoned,
+            BiPredicate<Json, Integer> yieldsTo) {
+        Fence.History history = fence.history(name);
+        // A key would force a cached sequence to commit every lease.
+        String sentKey = key != null || history.cached() ? key : randomKey();
+        var call = new Call(new Request("POST", path(name) + "/leases", "{\"count\":" + count + "}", sentKey), until);
+        call.isAbandoned = isAbandoned;
+        call.yieldsTo = yieldsTo;
+        try {
+            return caller.call(call, reply -> {
+                Grant grant = parse(reply.body(), name, count);
+                // A grant from a restored or foreign cluster means that some nodes must be excluded.
+                if (fence.usesOtherThan(grant.cluster())) {
+                    topology.repeatCheck();
+                }
+                // The caller's own key may replay a range that is older than this client's other grants.
+                boolean isOwnReplay = key != null && reply.headers().containsKey("idempotency-replayed");
+                fence.accept(grant, isOwnReplay ? Fence.NO_ID : history.highest());
+                return grant;
+            });
+        } catch (Refused error) {
+            // A cluster never forgets a sequence, so this error comes from another cluster.
+            if (history != Fence.History.NONE && error.isRefusal("unknown_sequence")) {
+                topology.repeatCheck();
+            }
+            throw error;
+        }
+    }
+
+    /** Returns the part of the granted range that fits a long, and throws if that part is empty. */
+    private static Grant parse(Json body, String name, int count) {
+        BigInteger first = body.integer("first");
+        BigInteger increment = body.integer("increment");
+        if (!body.text("sequence").equals(name) || body.saturated("count") != count || increment.signum() == 0
+                || !first.add(increment.multiply(BigInteger.valueOf(count - 1))).equals(body.integer("last"))
+                || body.text("cluster").isEmpty() || body.saturated("epoch") == 0) {
+            throw new IllegalArgumentException("the grant does not match the request");
+        }
+        BigInteger headroom = BigInteger.valueOf(Long.MAX_VALUE).subtract(first);
+        if (headroom.signum() < 0) {
+            throw new Overflow(name);
+        }
+        int fitting = (int) Math.min(count - 1, headroom.divide(increment).longValue()) + 1;
+        return new Grant(name, first.longValue(), fitting, body.saturated("increment"), body.text("cluster"),
+                body.saturated("epoch"), body.saturated("term"), body.saturated("index"), body.isTrue("cached"));
+    }
+
+    /**
+     * Reads a key from the kernel. {@code SecureRandom.nextBytes} and {@code UUID.randomUUID} serve bytes from process
+     * memory, so copies of a snapshot could send the same key and receive the same range.
+     */
+    private static String randomKey() {
+        var key = new byte[KEY_BYTES];
+        try (var kernel = new FileInputStream("/dev/urandom")) {
+            kernel.readNBytes(key, 0, KEY_BYTES);
+        } catch (IOException noDevice) {
+            // On Windows, a seed comes directly from the operating system.
+            key = new SecureRandom().generateSeed(KEY_BYTES);
+        }
+        return HexFormat.of().formatHex(key);
+    }
+
+    /** Returns the count to request after the sequence rejected {@code count}, or 0 if it is exhausted. */
+    private int fitSequence(String name, int count, long until, IntConsumer onLimit) {
+        return caller.call(new Call(new Request("GET", path(name), "", null), until), reply -> {
+            long maxLease = reply.body().saturated("max_lease");
+            long remaining = reply.body().saturated("remaining");
+            if (maxLease > 0 && maxLease < count) {
+                onLimit.accept((int) maxLease);
+            }
+            // The last ids of a cached sequence are reserved, and do not count as remaining.
+            boolean mayHaveReserve = remaining == 0 && reply.body().saturated("cache") > 0;
+            long allowed = Math.min(maxLease, mayHaveReserve ? count / 2 : remaining);
+            // If the count fits now, the sequence has changed since the rejection.
+            return allowed < count ? (int) allowed : count / 2;
+        });
+    }
+
+    /** Returns the count to request after a quota rejected {@code count}. */
+    private static int fitQuota(Json problem, int count, IntConsumer onLimit) {
+        long rate = rate(problem);
+        if (count <= rate) {
+            return (count - 1) / CONTENDED_DIVISOR + 1;
+        }
+        long reported = rate > 0 ? rate : limit(problem, "lease_max", LEASE_MAX);
+        int limit = reported > 0 && reported < count ? (int) reported : count / 2;
+        onLimit.accept(limit);
+        return limit;
+    }
+
+    /** Returns the ids per second of a rate quota, or 0 for any other error. */
+    private static long rate(Json problem) {
+        boolean isRate = problem.text("code").equals("quota") && problem.isTrue("retryable");
+        return isRate ? limit(problem, "ids_per_second", RATE) : 0;
+    }
+
+    private static long limit(Json problem, String field, Pattern inText) {
+        Matcher text = inText.matcher(problem.text("detail"));
+        return problem.hasInteger(field) ? problem.saturated(field) : text.find() ? Long.parseLong(text.group(1)) : 0;
+    }
+}

@@ -1,0 +1,73 @@
+package highwater;
+
+import highwater.HighwaterException.Refused;
+import highwater.HighwaterException.Unavailable;
+import java.util.Map;
+
+/**
+ * The result of one attempt. The body is that of a success or of a node's error, and otherwise null. The status is 0
+ * if there was no response.
+ */
+record Reply(Kind kind, int status, Map<String, String> headers, Json body, String message, String hint) {
+    /** {@code REJECTED} is final. The last two may be retried. */
+    enum Kind { SUCCESS, REJECTED, NOT_APPLIED, UNKNOWN }
+
+    static Reply of(Node node, Transport.Response response) {
+        int status = response.status();
+        Json body = Json.parse(response.body());
+        if (body != null && status < 300) {
+            return new Reply(Kind.SUCCESS, status, response.headers(), body, "", "");
+        }
+        if (body == null || body.text("code").isEmpty() || body.text("outcome").isEmpty()) {
+            // A proxy may have forwarded the request, unless it redirected or rejected it.
+            return new Reply(status >= 300 && status < 500 ? Kind.NOT_APPLIED : Kind.UNKNOWN, status,
+                    response.headers(), null, node + " returned HTTP " + status + " without a Highwater response body",
+                    "check that the URL points to a node's API port, and check any proxy in between");
+        }
+        Kind notApplied = body.isTrue("retryable") || status >= 500 ? Kind.NOT_APPLIED : Kind.REJECTED;
+        String code = body.text("code");
+        return new Reply(body.text("outcome").equals("not_applied") ? notApplied : Kind.UNKNOWN, status,
+                response.headers(), body, node + " returned " + code + ": " + body.text("detail"),
+                body.text("hint").isEmpty() ? "run `highwater errors " + code + "` for the fix" : body.text("hint"));
+    }
+
+    static Reply of(Node node, Transport.NoResponse failure) {
+        String summary = failure.sent ? node + " sent no complete response" : "cannot connect to " + node;
+        return new Reply(failure.sent ? Kind.UNKNOWN : Kind.NOT_APPLIED, 0, Map.of(), null,
+                summary + " (" + failure.getMessage() + ")", failure.hint);
+    }
+
+    /** Returns the error of a call that no node served. {@code last} is null if no attempt has ended. */
+    static Unavailable unavailable(Reply last) {
+        if (Thread.currentThread().isInterrupted()) {
+            return new Unavailable("nothing was changed: the thread was interrupted", null);
+        }
+        return last == null
+                ? new Unavailable("nothing was changed: timed out; " + Transport.TIMEOUT_HINT, null)
+                : new Unavailable("nothing was changed: " + last.message + "; " + last.hint, last.body);
+    }
+
+    Refused refused() {
+        return new Refused(message + "; " + hint, body);
+    }
+
+    boolean isUnauthenticated() {
+        return kind != Kind.SUCCESS && body != null && body.text("code").equals("unauthenticated");
+    }
+
+    /** Returns how long to leave the node alone after this failure. */
+    long backoff(int earlierFailures) {
+        String seconds = headers.getOrDefault("retry-after", "");
+        long requested = seconds.matches("\\d{1,9}") ? Math.min(Long.parseLong(seconds), 60) * 1_000 : 0;
+        return Background.withJitter(Math.max(requested, Math.min(20L << Math.min(earlierFailures, 5), 500)));
+    }
+
+    /** Returns the failure to report. A node's own error explains most, and a timeout explains least. */
+    Reply orMoreInformative(Reply earlier) {
+        return earlier != null && earlier.rank() > rank() ? earlier : this;
+    }
+
+    private int rank() {
+        return body != null ? 2 : hint.equals(Transport.TIMEOUT_HINT) ? 0 : 1;
+    }
+}

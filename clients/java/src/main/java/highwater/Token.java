@@ -1,0 +1,67 @@
+package highwater;
+
+import static java.nio.charset.StandardCharsets.ISO_8859_1;
+
+import java.io.IOException;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.Map;
+import java.util.Objects;
+
+/** The secret that authenticates requests. Its file may be replaced while the client runs. */
+final class Token {
+    private static final int FILE_BYTES_MAX = 1 << 16;
+
+    private final Path file;
+    private volatile String secret;
+
+    /** Either or both arguments may be null. */
+    Token(String secret, Path file) {
+        if (secret != null && file != null) {
+            throw new IllegalArgumentException("set either token or tokenFile, not both");
+        }
+        this.file = file;
+        this.secret = file != null ? read(file) : secret != null ? check(secret, "the token setting") : null;
+    }
+
+    String secret() {
+        return secret;
+    }
+
+    /** Rereads the file. Returns whether the secret now differs from the one that a node rejected. */
+    boolean reload(String rejected) {
+        try {
+            if (file != null) {
+                secret = read(file);
+            }
+        } catch (IllegalArgumentException ignored) {
+            // The file may be in the middle of a rotation. The next rejection reads it again.
+        }
+        return !Objects.equals(secret, rejected);
+    }
+
+    private static String read(Path file) {
+        try (var input = Files.newInputStream(file)) {
+            if (file.getFileSystem().supportedFileAttributeViews().contains("unix")) {
+                Map<String, Object> status = Files.readAttributes(file, "unix:uid,mode");
+                // Kubernetes and systemd provide secrets in files that root owns and a group may read.
+                if (((int) status.get("mode") & ((int) status.get("uid") == 0 ? 037 : 077)) != 0) {
+                    throw new IllegalArgumentException(
+                            file + " is accessible to other users: run chmod 600 on it and rotate the token");
+                }
+            }
+            return check(new String(input.readNBytes(FILE_BYTES_MAX), ISO_8859_1), file.toString());
+        } catch (IOException error) {
+            throw new IllegalArgumentException("cannot read the token file " + file + ": " + error, error);
+        }
+    }
+
+    /** The error omits the value, which may be a secret. */
+    private static String check(String value, String source) {
+        if (!value.strip().matches("[!-~]+")) {
+            throw new IllegalArgumentException(
+                    source + " does not contain a token: expected one line of visible ASCII characters");
+        }
+        return value.strip();
+    }
+}

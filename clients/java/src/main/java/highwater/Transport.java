@@ -1,0 +1,33 @@
+package highwater;
+
+import java.util.Map;
+
+/** The interface between the client and the network, which the fake cluster replaces. */
+interface Transport {
+    String TIMEOUT_HINT = "check the node's load and the network path to it, or raise the deadline";
+
+    /** Sends the request at most once, and returns within {@code timeout} or after an interrupt. */
+    Response send(Node node, String method, String target, Map<String, String> headers, String body, long timeout)
+            throws NoResponse;
+
+    /** Closes the idle connections, and closes each other one when its request ends. */
+    default void disconnect() {}
+
+    /** A complete response. Header names are in lowercase. */
+    record Response(int status, Map<String, String> headers, String body) {}
+
+    /** The reason that a request got no complete response. */
+    final class NoResponse extends Exception {
+        private static final long serialVersionUID = 1;
+
+        /** Whether the node may have received the request. */
+        final boolean sent;
+        final String hint;
+
+        NoResponse(boolean sent, String reason, String hint) {
+            super(reason);
+            this.sent = sent;
+            this.hint = hint;
+        }
+    }
+}

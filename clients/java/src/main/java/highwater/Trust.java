@@ -1,0 +1,77 @@
+package highwater;
+
+import java.io.ByteArrayInputStream;
+import java.io.IOException;
+import java.net.Socket;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.security.GeneralSecurityException;
+import java.security.KeyStore;
+import java.security.cert.CertificateFactory;
+import java.util.Arrays;
+import javax.net.ssl.SSLContext;
+import javax.net.ssl.SSLParameters;
+import javax.net.ssl.SSLSocket;
+import javax.net.ssl.SSLSocketFactory;
+import javax.net.ssl.TrustManagerFactory;
+
+/** Verifies nodes against a CA file, which may be replaced while the client runs, or the JVM's trust store. */
+final class Trust {
+    private static final int FILE_BYTES_MAX = 1 << 20;
+
+    private record Loaded(byte[] pem, SSLSocketFactory sockets) {}
+
+    private final Path file;
+    private volatile Loaded loaded;
+
+    /** A null {@code file} selects the JVM's trust store. */
+    Trust(Path file) {
+        this.file = file;
+        try {
+            reload();
+        } catch (IOException | GeneralSecurityException error) {
+            throw new IllegalArgumentException("cannot read PEM certificates from " + file + ": " + error, error);
+        }
+    }
+
+    Socket handshake(Socket plain, Node node) throws IOException {
+        try {
+            reload();
+        } catch (IOException | GeneralSecurityException ignored) {
+            // The file may be in the middle of a renewal. The next connection reads it again.
+        }
+        var sockets = file == null ? (SSLSocketFactory) SSLSocketFactory.getDefault() : loaded.sockets();
+        var socket = (SSLSocket) sockets.createSocket(plain, node.host().replaceAll("[\\[\\]]", ""), node.port(), true);
+        SSLParameters parameters = socket.getSSLParameters();
+        parameters.setEndpointIdentificationAlgorithm("HTTPS");
+        socket.setSSLParameters(parameters);
+        socket.startHandshake();
+        return socket;
+    }
+
+    private void reload() throws IOException, GeneralSecurityException {
+        if (file == null) {
+            return;
+        }
+        byte[] pem;
+        try (var input = Files.newInputStream(file)) {
+            pem = input.readNBytes(FILE_BYTES_MAX);
+        }
+        if (loaded != null && Arrays.equals(pem, loaded.pem())) {
+            return;
+        }
+        KeyStore store = KeyStore.getInstance(KeyStore.getDefaultType());
+        store.load(null, null);
+        for (var ca : CertificateFactory.getInstance("X.509").generateCertificates(new ByteArrayInputStream(pem))) {
+            store.setCertificateEntry("ca-" + store.size(), ca);
+        }
+        if (store.size() == 0) {
+            throw new IOException("the file is empty");
+        }
+        var managers = TrustManagerFactory.getInstance(TrustManagerFactory.getDefaultAlgorithm());
+        managers.init(store);
+        SSLContext context = SSLContext.getInstance("TLS");
+        context.init(null, managers.getTrustManagers(), null);
+        loaded = new Loaded(pem, context.getSocketFactory());
+    }
+}
