@@ -1,0 +1,157 @@
+package highwater
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+)
+
+const (
+	// nodeTimeoutMin is the shortest timeout that a node accepts.
+	nodeTimeoutMin = 10 * time.Millisecond
+	// responseMarginMax is the most time for a response to arrive after the node's own timeout.
+	responseMarginMax = 250 * time.Millisecond
+	backoffFirst      = 20 * time.Millisecond
+	backoffMax        = 500 * time.Millisecond
+	retryAfterMax     = time.Minute
+)
+
+// number is an integer that a node sends as a JSON number or as a string of digits.
+type number uint64
+
+func (n *number) UnmarshalJSON(text []byte) error {
+	if string(text) == "null" {
+		return nil
+	}
+	value, err := strconv.ParseUint(strings.Trim(string(text), `"`), 10, 64)
+	*n = number(value)
+	return err
+}
+
+// problem is a node's error response.
+type problem struct {
+	Code         string  `json:"code"`
+	Outcome      Outcome `json:"outcome"`
+	Retryable    bool    `json:"retryable"`
+	Detail       string  `json:"detail"`
+	Hint         string  `json:"hint"`
+	IDsPerSecond number  `json:"ids_per_second"`
+	LeaseMax     number  `json:"lease_max"`
+}
+
+type failureKind int
+
+// Only a rejection is final. The other failures may be retried.
+const (
+	rejected failureKind = iota
+	notApplied
+	maybeApplied
+)
+
+// failure is the result of an attempt that did not succeed.
+type failure struct {
+	kind       failureKind
+	message    string
+	hint       string
+	status     int
+	problem    *problem
+	retryAfter time.Duration
+}
+
+func (f *failure) code() string {
+	if f.problem == nil {
+		return ""
+	}
+	return f.problem.Code
+}
+
+func (f *failure) toError(kind error) *Error {
+	return &Error{Code: f.code(), kind: kind, message: f.message + "; " + f.hint, problem: f.problem}
+}
+
+// backoff returns how long to leave the node alone.
+func (f *failure) backoff(earlierFailures int) time.Duration {
+	return withJitter(greater(f.retryAfter, lesser(backoffFirst<<lesser(earlierFailures, 8), backoffMax)))
+}
+
+// moreInformative returns the failure to report. A node's own error explains most, and a timeout
+// explains least.
+func moreInformative(earlier, later *failure) *failure {
+	if earlier != nil && later.problem == nil && (earlier.problem != nil || later.hint == timeoutHint) {
+		return earlier
+	}
+	return later
+}
+
+// nodeTimeout is shorter than the attempt's budget, so that the node's own error arrives in time.
+func nodeTimeout(r request, budget time.Duration) time.Duration {
+	timeout := budget - lesser(responseMarginMax, budget/5)
+	if r.nodeTimeout != 0 {
+		timeout = lesser(timeout, r.nodeTimeout)
+	}
+	return greater(timeout, nodeTimeoutMin)
+}
+
+// sender sends one request to one node, and classifies the result.
+type sender struct {
+	transport transport
+	token     *reloadable[string]
+}
+
+func (s sender) attempt(ctx context.Context, node string, r request, budget time.Duration) (response, *failure) {
+	ctx, cancel := context.WithTimeout(ctx, budget)
+	defer cancel()
+	secret := s.token.current()
+	received, failed := s.transport.send(ctx, node, r, secret)
+	if failed == nil {
+		failed = classify(node, received)
+	}
+	if failed != nil && failed.code() == "unauthenticated" {
+		failed.hint = "check that the token belongs to this cluster and has not expired or been revoked"
+		if secret == "" {
+			failed.hint = "this client has no token: set Token, TokenFile or HIGHWATER_TOKEN_FILE"
+		}
+		if s.token.reload() != secret && failed.kind == rejected {
+			failed.kind = notApplied
+		}
+	}
+	return received, failed
+}
+
+// classify returns nil if the response is a success.
+func classify(node string, received response) *failure {
+	var fields map[string]json.RawMessage
+	status := received.status
+	if status/100 == 2 && json.Unmarshal(received.body, &fields) == nil && fields != nil {
+		return nil
+	}
+	failed := &failure{kind: maybeApplied, status: status}
+	if seconds, err := strconv.ParseUint(received.header.Get("Retry-After"), 10, 32); err == nil {
+		failed.retryAfter = lesser(time.Duration(seconds)*time.Second, retryAfterMax)
+	}
+	var body problem
+	if json.Unmarshal(received.body, &body) != nil || body.Code == "" || body.Outcome == "" {
+		// A proxy may have forwarded the request, unless it redirected or rejected it.
+		if status/100 == 3 || status/100 == 4 {
+			failed.kind = notApplied
+		}
+		failed.message = fmt.Sprintf("%s returned HTTP %d without a Highwater response body", node, status)
+		failed.hint = "check that the URL points to a node's API port, and check any proxy in between"
+		return failed
+	}
+	if body.Outcome == OutcomeNotApplied {
+		failed.kind = notApplied
+		if !body.Retryable && status < http.StatusInternalServerError {
+			failed.kind = rejected
+		}
+	}
+	failed.problem, failed.message = &body, fmt.Sprintf("%s returned %s: %s", node, body.Code, body.Detail)
+	if failed.hint = body.Hint; failed.hint == "" {
+		failed.hint = fmt.Sprintf("run `highwater errors %s` for the fix", body.Code)
+	}
+	return failed
+}

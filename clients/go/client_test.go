@@ -1,0 +1,152 @@
+package highwater
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/http"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+func TestInvalidConfigurationIsRejectedWithoutShowingSecrets(t *testing.T) {
+	configs := []Config{
+		{Timeout: 5}, {Timeout: time.Hour}, {ClusterID: "a"}, {RangeMin: -1}, {RangeMin: 5, RangeMax: 4},
+		{Token: "hunter2\nmore"}, {Token: "hunter2", TokenFile: "b"}, {TokenFile: writeFile(t, "hunter2", 0o644)},
+		{TokenFile: writeFile(t, "\n", 0o600)}, {URLs: []string{"https://node"}, CAFile: writeFile(t, "text", 0o600)},
+	}
+	for _, url := range []string{
+		"", "7101", "ftp://node", "http://", "http://a:hunter2@node", "node:0", "node:65536", "node/path",
+		"http://node/v1", "http://node?a", "http://a,http://b", "http:/node",
+	} {
+		configs = append(configs, Config{URLs: []string{url}})
+	}
+	for _, config := range configs {
+		equal(t, strings.Contains(fails(t, errorOf(New(config)), ErrInvalid).Error(), "hunter2"), false)
+	}
+	fails(t, errorOf(New(Config{TokenFile: filepath.Join(t.TempDir(), "missing")})), ErrInvalid, fs.ErrNotExist)
+}
+
+func TestURLsFromTheEnvironmentAreNormalized(t *testing.T) {
+	t.Setenv("HIGHWATER_URL", "node:1, HTTP://Node:1/,https://[::1]:2/Proxy/,")
+	equal(t, open(t, New, Config{}).caller.topology.nodes.known(), []string{"http://node:1", "https://[::1]:2/Proxy"})
+}
+
+func TestInvalidArgumentsLeaseNothing(t *testing.T) {
+	fake, client, photos := fakePhotos(t, Config{})
+	for _, err := range []error{
+		errorOf(client.Sequence("a/b")), errorOf(client.SequenceSized("photos", 5, 5)),
+		errorOf(client.Lease(background, "../photos", 1)), errorOf(client.Lease(background, "photos", 0)),
+		errorOf(client.LeaseWithKey(background, "photos", 1, "")), client.CreateSequence(background, ""),
+		errorOf(photos.NextBatch(background, -1)), errorOf(photos.NextBatch(background, batchMax+1)),
+	} {
+		fails(t, err, ErrInvalid)
+	}
+	equal(t, fake.Leases(), 0)
+}
+
+func TestFaultsOfTheFakeGiveTheirOutcome(t *testing.T) {
+	for fault, kind := range map[Fault]error{
+		FaultUnreachable: ErrUnavailable, FaultResponsesLost: ErrUnknownOutcome, FaultHang: ErrUnknownOutcome,
+	} {
+		fake, client, _ := fakePhotos(t, Config{})
+		fake.SetFault(fault)
+		// On a busy machine, a call may time out before its first attempt.
+		waitUntil(t, func() bool {
+			ctx, cancel := context.WithTimeout(background, 100*time.Millisecond)
+			defer cancel()
+			err := fails(t, errorOf(client.LeaseWithKey(ctx, "photos", 5, "key")), context.DeadlineExceeded)
+			return strings.Contains(err.Error(), "injected") && fails(t, err, kind) != nil
+		})
+		equal(t, fake.Leases() == 1, fault == FaultResponsesLost)
+		fake.SetFault(FaultNone)
+		equal(t, must(client.LeaseWithKey(background, "photos", 5, "key")).First, 1)
+		equal(t, fake.Leases(), 1)
+	}
+}
+
+// net/http would resend this request by itself, because it fails on a reused connection.
+func TestRejectionAfterALostResponseHasAnUnknownOutcome(t *testing.T) {
+	client, _, leases := heldPhotos(t, Config{})
+	lease := start(func() (Grant, error) { return client.Lease(background, "photos", 1) })
+	lost := <-leases
+	lost.respond <- func(http.ResponseWriter) { panic(http.ErrAbortHandler) }
+	retry := <-leases
+	retry.reject("retired")
+
+	equal(t, fails(t, errorOf(lease()), ErrUnknownOutcome).Code, "retired")
+	equal(t, retry.key, lost.key)
+}
+
+func TestRedirectIsNotFollowed(t *testing.T) {
+	var attempts atomic.Int32
+	node := scriptedNode(t, func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/elsewhere" {
+			writeGrant(w, 1, 1)
+		} else if attempts.Add(1) == 1 {
+			http.Redirect(w, r, "/elsewhere", http.StatusSeeOther)
+		} else {
+			writeRejection(w, "denied", "")
+		}
+	})
+	fails(t, errorOf(open(t, New, Config{URLs: []string{node}}).Lease(background, "photos", 1)), ErrRefused)
+}
+
+func TestInconsistentGrantHasAnUnknownOutcome(t *testing.T) {
+	for _, fields := range []string{
+		`"sequence":"albums","first":1,"last":3,"count":3,"increment":1`,
+		`"sequence":"photos","first":1,"last":2,"count":2,"increment":1`,
+		`"sequence":"photos","first":1,"last":4,"count":3,"increment":1`,
+		`"sequence":"photos","first":1,"last":1,"count":3,"increment":0`,
+		`"sequence":"photos","first":1,"last":1,"count":3,"increment":"9223372036854775808"`,
+		`"sequence":"photos","first":"18446744073709551615","last":1,"count":3,"increment":1`,
+		`"sequence":"photos","first":-1,"last":1,"count":3,"increment":1`,
+		`"sequence":"photos","last":2,"count":3,"increment":1`,
+	} {
+		body := fmt.Sprintf(`{"cluster":"a","epoch":1,%s}`, fields)
+		node := scriptedNode(t, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, body) })
+		fails(t, errorOf(open(t, New, Config{URLs: []string{node}}).Lease(background, "photos", 3)), ErrUnknownOutcome)
+	}
+}
+
+func TestLeaseLimitOfAnOldReleaseIsReadFromItsText(t *testing.T) {
+	node := scriptedNode(t, func(w http.ResponseWriter, r *http.Request) {
+		if string(must(io.ReadAll(r.Body))) == `{"count":7}` {
+			writeGrant(w, 1, 7)
+		} else {
+			writeRejection(w, "quota", "a lease may have at most 7 ids")
+		}
+	})
+	photos := must(open(t, New, Config{URLs: []string{node}}).Sequence("photos"))
+	equal(t, must(photos.Next(background)), 1)
+}
+
+func TestOnlyANewSequenceDropsTheBuffer(t *testing.T) {
+	client, photos, requests := heldPhotos(t, Config{})
+	create := func(status int) {
+		created := start(func() (any, error) { return nil, client.CreateSequence(background, "photos") })
+		(<-requests).respond <- func(w http.ResponseWriter) {
+			w.WriteHeader(status)
+			fmt.Fprint(w, "{}")
+		}
+		must(created())
+	}
+	first := startBatch(background, photos, 1)
+	(<-requests).grant(1, 10)
+	must(first())
+
+	create(http.StatusOK)
+	equal(t, must(photos.Next(background)), 2)
+	create(http.StatusCreated)
+	equal(t, errorOf(photos.NextBatch(canceled(), 1)) != nil, true)
+}
+
+func canceled() context.Context {
+	ctx, cancel := context.WithCancel(background)
+	cancel()
+	return ctx
+}

@@ -1,0 +1,126 @@
+package highwater
+
+import (
+	"math"
+	"os"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+)
+
+const (
+	defaultURL     = "http://127.0.0.1:7101"
+	defaultTimeout = 5 * time.Second
+	timeoutMin     = 50 * time.Millisecond
+	timeoutMax     = time.Minute
+	leaseCountMax  = math.MaxUint32
+	batchMax       = 1_000_000
+)
+
+var (
+	namePattern      = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._:-]{0,127}$`)
+	keyPattern       = regexp.MustCompile(`^[!-~]([ -~]{0,253}[!-~])?$`)
+	clusterIDPattern = regexp.MustCompile(`^[0-9a-fA-F]{32}$`)
+)
+
+// Config configures a [Client]. Every field is optional.
+type Config struct {
+	// URLs lists some or all nodes of one cluster. The default is the comma-separated list in
+	// HIGHWATER_URL, or else http://127.0.0.1:7101.
+	URLs []string
+	// Timeout limits each call, including its retries, to between 50 ms and 60 s. A context can
+	// only shorten a call. The default is 5 s.
+	Timeout time.Duration
+	// Token is the secret of a token.
+	Token string
+	// TokenFile names a file with the secret, which is reread when a node rejects the token. The
+	// default is HIGHWATER_TOKEN_FILE, unless Token is set.
+	TokenFile string
+	// CAFile names a PEM file with the trusted CA certificates, which is reread for each
+	// connection. The default is HIGHWATER_CA_CERT, or else the system's trust store.
+	CAFile string
+	// ClusterID pins the client to the cluster with the id that `highwater cluster status` prints.
+	ClusterID string
+	// RangeMin and RangeMax bound the size of buffered ranges. The defaults are 10 and 1,000,000.
+	// A limit set by the cluster takes precedence.
+	RangeMin, RangeMax int
+	// OnRefillError receives the error of each refill that fails while no caller waits for it. It
+	// may run in several goroutines concurrently. The default writes to the standard logger.
+	OnRefillError func(sequence string, err error)
+}
+
+// withEnvironment fills the unset fields from the environment variables.
+func (c Config) withEnvironment() Config {
+	if len(c.URLs) == 0 {
+		list, isSet := os.LookupEnv("HIGHWATER_URL")
+		if !isSet {
+			list = defaultURL
+		}
+		c.URLs = filter(strings.Split(list, ","), func(url string) bool { return strings.TrimSpace(url) != "" })
+	}
+	if c.Token == "" && c.TokenFile == "" {
+		c.TokenFile = os.Getenv("HIGHWATER_TOKEN_FILE")
+	}
+	if c.CAFile == "" {
+		c.CAFile = os.Getenv("HIGHWATER_CA_CERT")
+	}
+	return c
+}
+
+// checked validates the fields that name no node and no file, and applies their defaults.
+func (c Config) checked() (Config, *Error) {
+	if c.Timeout == 0 {
+		c.Timeout = defaultTimeout
+	}
+	if c.Timeout < timeoutMin || c.Timeout > timeoutMax {
+		return c, newError(ErrInvalid, "Timeout %v is out of range; use %v to %v", c.Timeout, timeoutMin, timeoutMax)
+	}
+	if c.ClusterID != "" && !clusterIDPattern.MatchString(c.ClusterID) {
+		const hint = "use the 32 hex digits from `highwater cluster status`"
+		return c, newError(ErrInvalid, "%q is not a valid cluster id; %s", c.ClusterID, hint)
+	}
+	c.ClusterID = strings.ToLower(c.ClusterID)
+	return c, nil
+}
+
+func checkName(name string) *Error {
+	if !namePattern.MatchString(name) {
+		const hint = "use 1 to 128 letters, digits or ._:- and start with a letter or digit"
+		return newError(ErrInvalid, "%q is not a valid sequence name; %s", name, hint)
+	}
+	return nil
+}
+
+func checkCount(name string, count int, limit uint64) *Error {
+	if count < 1 || uint64(count) > limit {
+		return newError(ErrInvalid, "%s %d is out of range; use 1 to %d", name, count, limit)
+	}
+	return nil
+}
+
+// A Setting is an option of [Client.CreateSequence]. The cluster validates its value.
+type Setting struct {
+	field string
+	value any
+}
+
+// integerSetting sends the value as a string, which no JSON parser rounds.
+func integerSetting(field string, value uint64) Setting {
+	return Setting{field, strconv.FormatUint(value, 10)}
+}
+
+// Start sets the first id. The default is 1.
+func Start(id uint64) Setting { return integerSetting("start", id) }
+
+// Increment sets the step between ids. The default is 1.
+func Increment(step uint64) Setting { return integerSetting("increment", step) }
+
+// MaxValue sets the highest id. The default is 2^53 - 1.
+func MaxValue(id uint64) Setting { return integerSetting("max_value", id) }
+
+// Cache sets the number of ids that the leader reserves per commit. The default is 0.
+func Cache(count uint32) Setting { return integerSetting("cache", uint64(count)) }
+
+// MaxLease sets the most ids in one lease. The default is 1,000,000.
+func MaxLease(count uint32) Setting { return integerSetting("max_lease", uint64(count)) }

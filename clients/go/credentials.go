@@ -1,0 +1,102 @@
+package highwater
+
+import (
+	"crypto/x509"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"regexp"
+	"strings"
+	"sync/atomic"
+)
+
+const readBytesMax = 1 << 20
+
+var secretPattern = regexp.MustCompile(`^[!-~]+$`)
+
+// reloadable is a value from a file that may be replaced while the client runs.
+type reloadable[T any] struct {
+	read  func() (T, *Error)
+	value atomic.Pointer[T]
+}
+
+func load[T any](read func() (T, *Error)) (*reloadable[T], *Error) {
+	value, err := read()
+	loaded := &reloadable[T]{read: read}
+	loaded.value.Store(&value)
+	return loaded, err
+}
+
+func (r *reloadable[T]) current() T { return *r.value.Load() }
+
+// reload returns the last valid value, because the file may be in the middle of a replacement.
+func (r *reloadable[T]) reload() T {
+	if value, err := r.read(); err == nil {
+		r.value.Store(&value)
+	}
+	return r.current()
+}
+
+// readToken returns the configured secret, or "" if there is none.
+func readToken(secret, path string) (string, *Error) {
+	source := "Token"
+	switch {
+	case secret == "" && path == "":
+		return "", nil
+	case secret != "" && path != "":
+		return "", newError(ErrInvalid, "set either Token or TokenFile, not both")
+	case path != "":
+		content, info, err := readSmallFile(path)
+		if err != nil {
+			return "", newError(ErrInvalid, "cannot read the token file %s: %v", path, err).causedBy(err)
+		}
+		if !isPrivate(info) {
+			return "", newError(ErrInvalid, "%s is accessible to other users; run chmod 600 on it and rotate the token", path)
+		}
+		secret, source = string(content), path
+	}
+	if secret = strings.TrimSpace(secret); !secretPattern.MatchString(secret) {
+		// The error omits the value, which may be a secret.
+		return "", newError(ErrInvalid, "%s does not contain a token; expected one line of visible ASCII characters", source)
+	}
+	return secret, nil
+}
+
+// readRoots returns the CA certificates in a file. Without a file, nil selects the system's.
+func readRoots(path string) (*x509.CertPool, *Error) {
+	if path == "" {
+		return nil, nil
+	}
+	content, _, err := readSmallFile(path)
+	if err != nil {
+		return nil, newError(ErrInvalid, "cannot read the CA file %s: %v", path, err).causedBy(err)
+	}
+	roots := x509.NewCertPool()
+	if !roots.AppendCertsFromPEM(content) {
+		return nil, newError(ErrInvalid, "%s contains no PEM certificate; use the cluster's ca.crt", path)
+	}
+	return roots, nil
+}
+
+func readSmallFile(path string) ([]byte, fs.FileInfo, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer file.Close()
+	info, err := file.Stat()
+	if err != nil {
+		return nil, nil, err
+	}
+	content, err := readLimited(file)
+	return content, info, err
+}
+
+func readLimited(source io.Reader) ([]byte, error) {
+	content, err := io.ReadAll(io.LimitReader(source, readBytesMax+1))
+	if len(content) > readBytesMax {
+		return nil, errors.New("it exceeds 1 MiB")
+	}
+	return content, err
+}

@@ -1,0 +1,64 @@
+package highwater
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"strings"
+	"time"
+)
+
+const livenessTimeout = 2 * time.Second
+
+// learnMembers adds the members' advertised addresses to the node list, unless the client is
+// behind a reverse proxy. That is the case if a configured URL has a path prefix, or if the
+// responding node is unreachable at its advertised address.
+func (t *topology) learnMembers(view clusterView) {
+	hasPrefix := func(node string) bool { return strings.Count(node, "/") > 2 }
+	if view.Members == nil || some(t.nodes.configured, hasPrefix) {
+		return
+	}
+	var members []string
+	for _, member := range view.Members {
+		node, ok := memberURL(t.nodes.configured, member.API)
+		if !ok {
+			continue
+		}
+		if member.ID == view.Node && !contains(t.nodes.known(), node) && !t.isNodeAt(node, member.ID) {
+			return
+		}
+		members = append(members, node)
+	}
+	t.nodes.learn(members)
+}
+
+// isNodeAt sends no token, because the address may belong to another server.
+func (t *topology) isNodeAt(node string, id number) bool {
+	ctx, cancel := context.WithTimeout(t.lifetime, livenessTimeout)
+	defer cancel()
+	received, failed := t.sender.transport.send(ctx, node, request{method: http.MethodGet, path: "/livez"}, "")
+	return failed == nil && received.header.Get("Highwater-Node") == fmt.Sprint(id)
+}
+
+// memberURL returns a member's URL, unless its address would not lead to it from this machine.
+func memberURL(configured []string, address string) (string, bool) {
+	scheme, _, _ := strings.Cut(configured[0], "://")
+	node, ok := parseNodeURL(scheme + "://" + address)
+	return node, ok && !hostIP(node).IsUnspecified() && (!isLoopback(node) || some(configured, isLoopback))
+}
+
+func isLoopback(node string) bool { return hostIP(node).IsLoopback() }
+
+// hostIP returns the address in a node's URL, or nil if it has a host name other than localhost.
+func hostIP(node string) net.IP {
+	parsed, err := url.Parse(node)
+	if err != nil {
+		return nil
+	}
+	if parsed.Hostname() == "localhost" {
+		return net.IPv6loopback
+	}
+	return net.ParseIP(parsed.Hostname())
+}

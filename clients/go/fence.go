@@ -1,0 +1,144 @@
+package highwater
+
+import (
+	"container/list"
+	"fmt"
+	"sync"
+)
+
+// fencedSequencesMax limits the fence's memory. It forgets the least recently leased sequence.
+const fencedSequencesMax = 100_000
+
+type identity struct {
+	Cluster string `json:"cluster"`
+	Epoch   number `json:"epoch"`
+}
+
+func (i identity) isValid() bool { return i.Cluster != "" && i.Epoch != 0 }
+
+// mark is an id that a grant must exceed. Every grant exceeds the zero value.
+type mark struct {
+	id    uint64
+	isSet bool
+}
+
+func (m mark) raisedTo(other mark) mark { return mark{greater(m.id, other.id), m.isSet || other.isSet} }
+
+// history summarizes the grants of one sequence.
+type history struct {
+	sequence string
+	// cluster and cached describe the latest grant.
+	cluster string
+	cached  bool
+	highest mark
+	// floor applies even to a replayed or concurrent grant. A restore or a duplicate raises it.
+	floor mark
+}
+
+// fence rejects grants that contradict earlier ones. They come from a cluster that was restored
+// with too small an advance, or from an old cluster that still runs alongside its successor.
+type fence struct {
+	pinned string
+
+	mu        sync.Mutex
+	current   identity
+	sequences map[string]*list.Element
+	// byAge has a *history per sequence, the least recently leased one first.
+	byAge list.List
+}
+
+// snapshot returns the current cluster and a sequence's history. Either may be the zero value.
+func (f *fence) snapshot(sequence string) (string, history) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if entry := f.sequences[sequence]; entry != nil {
+		return f.current.Cluster, *entry.Value.(*history)
+	}
+	return f.current.Cluster, history{}
+}
+
+// forgetCache makes the next lease carry a key, because the sequence may no longer be cached.
+func (f *fence) forgetCache(sequence string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if entry := f.sequences[sequence]; entry != nil {
+		entry.Value.(*history).cached = false
+	}
+}
+
+func (f *fence) hasGrantsFrom(cluster string) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return len(f.sequences) > 0 && f.current.Cluster == cluster
+}
+
+func (f *fence) allows(other identity) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.conflict(other) == ""
+}
+
+// conflict returns why the client must not use a cluster, or "" if it may. It requires the lock.
+func (f *fence) conflict(other identity) string {
+	switch {
+	case f.pinned != "" && other.Cluster != f.pinned:
+		return fmt.Sprintf("this client is pinned to cluster %s, not %s; check URLs and ClusterID", f.pinned, other.Cluster)
+	case other.Epoch < f.current.Epoch:
+		return fmt.Sprintf("this client has seen epoch %d, so an old cluster is still running; stop it", f.current.Epoch)
+	case other.Epoch == f.current.Epoch && other.Cluster != f.current.Cluster:
+		return fmt.Sprintf("this client already uses cluster %s; list the nodes of only one cluster", f.current.Cluster)
+	}
+	return ""
+}
+
+// bind selects the cluster that a node reported. Until the first grant, the latest report wins.
+func (f *fence) bind(node string, reported identity) *Error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if len(f.sequences) == 0 {
+		f.current = identity{}
+	}
+	if conflict := f.conflict(reported); conflict != "" {
+		return newError(ErrFenced, "%s must not be used: %s", node, conflict)
+	}
+	f.current = reported
+	return nil
+}
+
+// accept records a grant, or rejects it. It compares the grant with the highest id at the time of
+// the request, because responses to concurrent leases may arrive in any order.
+func (f *fence) accept(grant Grant, highestWhenSent mark) *Error {
+	reject := func(reason string) *Error {
+		return newError(ErrFenced, "%d to %d of %s must not be used: %s", grant.First, grant.Last, grant.Sequence, reason)
+	}
+	origin := identity{grant.Cluster, number(grant.Epoch)}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if conflict := f.conflict(origin); conflict != "" {
+		return reject(conflict)
+	}
+	entry := f.sequences[grant.Sequence]
+	if entry == nil {
+		entry = f.byAge.PushBack(&history{sequence: grant.Sequence})
+		f.sequences[grant.Sequence] = entry
+	}
+	past := entry.Value.(*history)
+	if past.cluster != grant.Cluster {
+		// A restore drops all idempotency keys, so even a replay must be above the old cluster's ids.
+		past.floor = past.highest
+	}
+	if required := past.floor.raisedTo(highestWhenSent); required.isSet && grant.First <= required.id {
+		past.floor = required
+		const cause = "a restore advanced the sequence too little; advance it past all ids"
+		err := reject(fmt.Sprintf("%d was already granted, so %s", required.id, cause))
+		err.repeatsIDs = true
+		return err
+	}
+	f.current = origin
+	past.cluster, past.cached, past.highest = grant.Cluster, grant.cached, past.highest.raisedTo(mark{grant.Last, true})
+	f.byAge.MoveToBack(entry)
+	if f.byAge.Len() > fencedSequencesMax {
+		delete(f.sequences, f.byAge.Remove(f.byAge.Front()).(*history).sequence)
+	}
+	return nil
+}

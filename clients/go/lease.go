@@ -1,0 +1,196 @@
+package highwater
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"math/bits"
+	"net/http"
+	"regexp"
+	"strconv"
+)
+
+// contendedDivisor shrinks a lease that competes with other workers for a rate quota.
+const contendedDivisor = 4
+
+// Releases 0.1.0 and 0.2.0 report a quota's limits only in the error's text.
+var (
+	ratePattern     = regexp.MustCompile(`(\d+) (?:values|ids) (?:a|per) second`)
+	leaseMaxPattern = regexp.MustCompile(`at most (\d+)`)
+)
+
+// Grant is a leased range: Count ids from First to Last inclusive, in steps of Increment. The
+// cluster never grants these ids again.
+type Grant struct {
+	Sequence  string `json:"sequence"`
+	First     uint64 `json:"first"`
+	Last      uint64 `json:"last"`
+	Count     uint64 `json:"count"`
+	Increment uint64 `json:"increment"`
+	// Cluster is the id of the cluster that granted the range.
+	Cluster string `json:"cluster"`
+	// Epoch is the cluster's epoch, which a restore raises.
+	Epoch uint64 `json:"epoch"`
+
+	cached bool
+}
+
+func sequencePath(name string) string { return "/v1/sequences/" + name }
+
+// newKey reads the kernel's generator each time, so copies of a process get different keys.
+func newKey() (string, *Error) {
+	var random [16]byte
+	if _, err := rand.Read(random[:]); err != nil {
+		return "", newError(ErrUnavailable, "cannot generate an idempotency key: %v", err).causedBy(err)
+	}
+	return hex.EncodeToString(random[:]), nil
+}
+
+// lease leases exactly count ids through the fence. The rules may have the user's key.
+func (c *Client) lease(ctx context.Context, name string, count uint64, rules call) (Grant, *Error) {
+	_, past := c.fence.snapshot(name)
+	hasOwnKey := rules.key != ""
+	// A key would force a cached sequence to commit every lease.
+	if !hasOwnKey && !past.cached {
+		var err *Error
+		if rules.key, err = newKey(); err != nil {
+			return Grant{}, err
+		}
+	}
+	rules.method, rules.path = http.MethodPost, sequencePath(name)+"/leases"
+	rules.body = fmt.Appendf(nil, `{"count":%d}`, count)
+	received, err := c.caller.call(ctx, rules)
+	if err != nil {
+		// A cluster never forgets a sequence, so this error comes from another cluster.
+		if past.highest.isSet && err.Code == "unknown_sequence" {
+			c.caller.topology.repeatCheck()
+		}
+		return Grant{}, err
+	}
+	grant, ok := parseGrant(received.body)
+	if !ok || grant.Sequence != name || grant.Count != count {
+		return Grant{}, newError(ErrUnknownOutcome, "a node returned an invalid grant; check any proxy in between")
+	}
+	// A grant from a restored or foreign cluster means that some nodes must be excluded.
+	if cluster, _ := c.fence.snapshot(name); cluster != "" && cluster != grant.Cluster {
+		c.caller.topology.repeatCheck()
+	}
+	// The user's key may replay a range that is older than this client's other grants.
+	if hasOwnKey && received.header.Get("Idempotency-Replayed") != "" {
+		past.highest = mark{}
+	}
+	if err := c.fence.accept(grant, past.highest); err != nil {
+		return Grant{}, err
+	}
+	return grant, nil
+}
+
+func parseGrant(text []byte) (Grant, bool) {
+	var body struct {
+		identity
+		Sequence         string
+		First, Last      *number
+		Count, Increment number
+		Cached           bool
+	}
+	if json.Unmarshal(text, &body) != nil || body.First == nil || body.Last == nil || !body.isValid() {
+		return Grant{}, false
+	}
+	grant := Grant{
+		Sequence: body.Sequence, Cluster: body.Cluster, Epoch: uint64(body.Epoch), cached: body.Cached,
+		First: uint64(*body.First), Last: uint64(*body.Last), Count: uint64(body.Count), Increment: uint64(body.Increment),
+	}
+	overflow, width := bits.Mul64(grant.Count-1, grant.Increment)
+	return grant, grant.Increment != 0 && overflow == 0 && grant.First <= grant.Last && grant.Last-grant.First == width
+}
+
+// leaseUpTo leases count ids, or fewer if a limit, a quota or the end of the sequence requires it.
+// It also returns the largest lease that the cluster allows, or 0 if it met no such limit.
+func (c *Client) leaseUpTo(ctx context.Context, name string, count uint64, isAbandoned func() bool) (Grant, uint64, *Error) {
+	// A smaller lease is better than a wait if this one exceeds a second's quota, or if other
+	// workers used the quota first.
+	yieldsTo := func(p *problem, earlierFailures int) bool {
+		rate := quotaRate(p)
+		return rate != 0 && count > 1 && (rate < count || earlierFailures > 0)
+	}
+	var limit uint64
+	for {
+		grant, err := c.lease(ctx, name, count, call{yieldsTo: yieldsTo, isAbandoned: isAbandoned})
+		if err == nil || err.kind != ErrRefused || count == 1 {
+			return grant, limit, err
+		}
+		// Each case lowers the count, so the loop ends.
+		rate := quotaRate(err.problem)
+		switch {
+		case rate >= count:
+			count = (count + contendedDivisor - 1) / contendedDivisor
+		case err.Code == "quota":
+			if rate == 0 {
+				rate = reportedLimit(err.problem.LeaseMax, leaseMaxPattern, err.problem)
+			}
+			count = below(count, rate)
+			limit = count
+		case err.Code == "invalid_count" || err.Code == "exhausted":
+			maxLease, remaining, showErr := c.headroom(ctx, name, count)
+			if showErr != nil {
+				return Grant{}, limit, showErr
+			} else if remaining == 0 {
+				return Grant{}, limit, err
+			} else if maxLease < count {
+				limit = maxLease
+			}
+			count = below(count, lesser(maxLease, remaining))
+		default:
+			return Grant{}, limit, err
+		}
+	}
+}
+
+// below returns the reported limit if it explains why count was rejected, and otherwise half.
+func below(count, reported uint64) uint64 {
+	if reported > 0 && reported < count {
+		return reported
+	}
+	return count / 2
+}
+
+// headroom returns a sequence's max_lease and its remaining ids, after it rejected count ids.
+func (c *Client) headroom(ctx context.Context, name string, count uint64) (uint64, uint64, *Error) {
+	received, err := c.caller.call(ctx, call{request: request{method: http.MethodGet, path: sequencePath(name)}})
+	if err != nil {
+		return 0, 0, err
+	}
+	var state struct {
+		MaxLease number `json:"max_lease"`
+		Cache    number
+		// A sequence from 0 to 2^64 - 1 has more ids than a uint64 can count.
+		Remaining json.Number
+	}
+	if json.Unmarshal(received.body, &state) != nil || state.MaxLease == 0 {
+		return 0, 0, newError(ErrUnavailable, "a node returned an invalid sequence; check any proxy in between")
+	}
+	remaining, _ := strconv.ParseUint(state.Remaining.String(), 10, 64) // An overflow gives the maximum.
+	// The last ids of a cached sequence are reserved, and do not count as remaining.
+	if remaining == 0 && state.Cache > 0 {
+		remaining = count / 2
+	}
+	return uint64(state.MaxLease), remaining, nil
+}
+
+// quotaRate returns the ids per second of the rate quota that caused a problem, or 0.
+func quotaRate(p *problem) uint64 {
+	if p == nil || p.Code != "quota" || p.IDsPerSecond == 0 && !p.Retryable {
+		return 0
+	}
+	return reportedLimit(p.IDsPerSecond, ratePattern, p)
+}
+
+func reportedLimit(field number, pattern *regexp.Regexp, p *problem) uint64 {
+	if match := pattern.FindStringSubmatch(p.Detail); field == 0 && match != nil {
+		limit, _ := strconv.ParseUint(match[1], 10, 64) // An overflow gives the maximum.
+		return limit
+	}
+	return uint64(field)
+}

@@ -1,0 +1,122 @@
+package highwater
+
+import (
+	"net/url"
+	"regexp"
+	"strconv"
+	"strings"
+	"sync"
+)
+
+const nodesMax = 64
+
+var (
+	// urlPattern matches the scheme, the host, the port and the path prefix of a node's URL.
+	urlPattern      = regexp.MustCompile(`(?i)^(https?)://([\w.-]+|\[[0-9a-f:.]+\])(?::(\d+))?((?:/[^/\s?#@\\,]+)*)/*$`)
+	userInfoPattern = regexp.MustCompile(`^(\w+://)?.*@`)
+)
+
+// parseNodeURL normalizes a node's URL. "host:port" means HTTP, and the URL of a reverse proxy may
+// have a path prefix.
+func parseNodeURL(text string) (string, bool) {
+	text = strings.TrimSpace(text)
+	hasScheme := strings.Contains(text, "://")
+	if !hasScheme {
+		text = "http://" + text
+	}
+	parts := urlPattern.FindStringSubmatch(text)
+	if _, err := url.Parse(text); err != nil || parts == nil {
+		return "", false
+	}
+	scheme, host, port, prefix := parts[1], parts[2], parts[3], parts[4]
+	// A host of digits is a bare port. These paths are a file name, a mistyped scheme or an API path.
+	if strings.Trim(host, "0123456789") == "" || prefix != "" && !hasScheme || strings.HasPrefix(prefix+"/", "/v1/") {
+		return "", false
+	}
+	if port != "" {
+		if value, err := strconv.ParseUint(port, 10, 16); err != nil || value == 0 {
+			return "", false
+		}
+		host += ":" + port
+	}
+	return strings.ToLower(scheme+"://"+host) + prefix, true
+}
+
+func usesTLS(node string) bool { return strings.HasPrefix(node, "https:") }
+
+// nodeList holds the configured and the discovered nodes, and the order in which to try them.
+type nodeList struct {
+	configured []string
+
+	mu sync.Mutex
+	// order has all nodes, the preferred one first. It is replaced, never modified.
+	order []string
+	// excluded has the nodes of other clusters.
+	excluded []string
+}
+
+func newNodeList(urls []string) (*nodeList, *Error) {
+	if len(urls) < 1 || len(urls) > nodesMax {
+		return nil, newError(ErrInvalid, "got %d node URLs; use 1 to %d, such as %s", len(urls), nodesMax, defaultURL)
+	}
+	var configured []string
+	for _, text := range urls {
+		node, ok := parseNodeURL(text)
+		if !ok {
+			shown := userInfoPattern.ReplaceAllString(text, "$1***@")
+			return nil, newError(ErrInvalid, "%q is not a valid node URL; use http://host:port or https://host:port", shown)
+		}
+		configured = union(configured, []string{node})
+	}
+	return &nodeList{configured: configured, order: configured}, nil
+}
+
+// union returns a new list with the nodes of both lists, in order and without duplicates.
+func union(first, second []string) []string {
+	all := append([]string(nil), first...)
+	for _, node := range second {
+		if !contains(all, node) {
+			all = append(all, node)
+		}
+	}
+	return all
+}
+
+func (l *nodeList) known() []string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.order
+}
+
+func (l *nodeList) usable() []string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if usable := filter(l.order, func(node string) bool { return !contains(l.excluded, node) }); len(usable) > 0 {
+		return usable
+	}
+	return l.order
+}
+
+// demote moves a node that failed to the end of the order.
+func (l *nodeList) demote(node string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if contains(l.order, node) {
+		l.order = append(filter(l.order, func(other string) bool { return other != node }), node)
+	}
+}
+
+func (l *nodeList) exclude(nodes []string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.excluded = nodes
+}
+
+// learn replaces the discovered nodes. Nodes that remain keep their order.
+func (l *nodeList) learn(members []string) {
+	current := union(l.configured, members)
+	current = current[:lesser(len(current), nodesMax)]
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.order = union(filter(l.order, func(node string) bool { return contains(current, node) }), current)
+}

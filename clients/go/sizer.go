@@ -1,0 +1,80 @@
+package highwater
+
+import "time"
+
+const (
+	rangeDuration  = 10 * time.Second
+	firstRangeSize = 100
+	// A refill starts when this much time or this fraction of a range is left.
+	refillLead     = 2 * time.Second
+	refillFraction = 0.2
+	// limitAgeMax is how long a limit applies. A larger lease then detects whether it was raised.
+	limitAgeMax = 30 * time.Second
+)
+
+type bounds struct{ min, max uint64 }
+
+var defaultBounds = bounds{10, 1_000_000}
+
+// with replaces the bounds that are not 0. An omitted bound gives way to an explicit one.
+func (b bounds) with(low, high int) (bounds, *Error) {
+	if low < 0 || high < 0 || uint64(greater(low, high)) > leaseCountMax || high != 0 && low > high {
+		return b, newError(ErrInvalid, "%d to %d are not valid range sizes; use 1 to 2^32 - 1, the minimum first", low, high)
+	}
+	if low != 0 {
+		b = bounds{uint64(low), greater(b.max, uint64(low))}
+	}
+	if high != 0 {
+		b = bounds{lesser(b.min, uint64(high)), uint64(high)}
+	}
+	return b, nil
+}
+
+// sizer chooses the size of each range from the recent usage rate, and when to lease the next one.
+type sizer struct {
+	bounds       bounds
+	size         uint64
+	idsPerSecond float64
+	// since is the start of the current measurement, or zero. usedBefore is the usage by then.
+	since        time.Time
+	usedBefore   uint64
+	limit        uint64
+	limitExpires time.Time
+}
+
+func newSizer(b bounds) sizer { return sizer{bounds: b, size: firstRangeSize} }
+
+// next adapts the size to the rate since its last call, and returns the number of ids to lease.
+// used is the total usage so far, and missing is the number of ids that waiting callers lack.
+func (s *sizer) next(now time.Time, used, missing uint64) uint64 {
+	if !s.since.IsZero() {
+		elapsed := greater(now.Sub(s.since), time.Microsecond)
+		s.idsPerSecond = float64(used-lesser(used, s.usedBefore)) / elapsed.Seconds()
+		// The size at most doubles, so that a burst is not mistaken for a sustained rate.
+		s.size = uint64(clamp(s.idsPerSecond*rangeDuration.Seconds(), float64(s.size/2), float64(s.size*2)))
+	}
+	s.since, s.usedBefore = now, used
+	s.size = s.fit(now, s.size)
+	return s.fit(now, greater(s.size, missing))
+}
+
+func (s *sizer) fit(now time.Time, count uint64) uint64 {
+	count = clamp(count, s.bounds.min, s.bounds.max)
+	if now.Before(s.limitExpires) {
+		return lesser(count, s.limit)
+	}
+	return count
+}
+
+// skipMeasurement drops the measurement, because usage during an outage does not reflect demand.
+func (s *sizer) skipMeasurement() { s.since = time.Time{} }
+
+// setLimit records that the cluster allows at most count ids in one lease.
+func (s *sizer) setLimit(now time.Time, count uint64) {
+	s.limit, s.limitExpires, s.size = count, now.Add(limitAgeMax), lesser(s.size, count)
+}
+
+// lowWater returns the number of buffered ids at which to refill after a range of count ids.
+func (s *sizer) lowWater(count uint64) uint64 {
+	return uint64(greater(float64(count)*refillFraction, s.idsPerSecond*refillLead.Seconds()))
+}

@@ -1,0 +1,150 @@
+package highwater
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptrace"
+	"sync/atomic"
+	"syscall"
+	"time"
+)
+
+const (
+	connectTimeoutMax = time.Second
+	// idleTimeout is shorter than a node's, because a request on a closing connection has an
+	// unknown outcome.
+	idleTimeout = 5 * time.Second
+	timeoutHint = "check the node's load and the network path to it, or raise the timeout"
+)
+
+type request struct {
+	method string
+	path   string
+	body   []byte
+	key    string
+	// nodeTimeout limits the node's timeout, unless it is 0.
+	nodeTimeout time.Duration
+}
+
+type response struct {
+	status int
+	header http.Header
+	body   []byte
+	// followsUnknown is whether an earlier attempt of the same call may have been applied.
+	followsUnknown bool
+}
+
+// transport is the client's interface to the network, which the fake cluster replaces.
+type transport interface {
+	// send sends a request at most once. The context has a deadline, and the secret may be empty.
+	send(ctx context.Context, node string, r request, secret string) (response, *failure)
+	// disconnect makes later requests use new connections.
+	disconnect()
+}
+
+// httpTransport speaks HTTP/1.1. It calls RoundTrip on its own http.Transport, so it follows no
+// redirect and ignores the proxy variables.
+type httpTransport struct {
+	dialer net.Dialer
+	roots  *reloadable[*x509.CertPool]
+	pool   atomic.Pointer[http.Transport]
+}
+
+func newHTTPTransport(config Config) (transport, *Error) {
+	path := config.CAFile
+	if !some(config.URLs, usesTLS) {
+		path = ""
+	}
+	roots, err := load(func() (*x509.CertPool, *Error) { return readRoots(path) })
+	t := &httpTransport{dialer: net.Dialer{Timeout: lesser(connectTimeoutMax, config.Timeout/4)}, roots: roots}
+	t.pool.Store(t.newPool())
+	return t, err
+}
+
+func (t *httpTransport) newPool() *http.Transport {
+	return &http.Transport{
+		DialContext: t.dialer.DialContext,
+		DialTLSContext: func(ctx context.Context, network, address string) (net.Conn, error) {
+			config := &tls.Config{RootCAs: t.roots.reload(), MinVersion: tls.VersionTLS12}
+			return (&tls.Dialer{NetDialer: &t.dialer, Config: config}).DialContext(ctx, network, address)
+		},
+		DisableCompression:  true,
+		IdleConnTimeout:     idleTimeout,
+		MaxIdleConnsPerHost: firstAttemptsMax,
+	}
+}
+
+// disconnect replaces the pool, because a connection that is in use would return to the old one.
+func (t *httpTransport) disconnect() { t.pool.Swap(t.newPool()).CloseIdleConnections() }
+
+func (t *httpTransport) send(ctx context.Context, node string, r request, secret string) (response, *failure) {
+	var connected atomic.Bool
+	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }}
+	received, err := t.exchange(httptrace.WithClientTrace(ctx, trace), node, r, secret)
+	if err == nil {
+		return received, nil
+	}
+	if !connected.Load() {
+		message := fmt.Sprintf("cannot connect to %s (%v)", node, err)
+		return response{}, &failure{kind: notApplied, message: message, hint: hintFor(err)}
+	}
+	message := fmt.Sprintf("%s sent no complete response (%v)", node, err)
+	return response{}, &failure{kind: maybeApplied, message: message, hint: hintFor(err)}
+}
+
+func (t *httpTransport) exchange(ctx context.Context, node string, r request, secret string) (response, error) {
+	url := fmt.Sprintf("%s%s?timeout=%dms", node, r.path, nodeTimeout(r, timeLeft(ctx)).Milliseconds())
+	outgoing, err := http.NewRequestWithContext(ctx, r.method, url, nil)
+	if err != nil {
+		return response{}, err
+	}
+	if r.body != nil {
+		// Without GetBody, net/http cannot silently resend a request that has an idempotency key.
+		// A rejection of the second copy would hide that the first may have been applied.
+		outgoing.Body, outgoing.ContentLength = io.NopCloser(bytes.NewReader(r.body)), int64(len(r.body))
+		outgoing.Header.Set("Content-Type", "application/json")
+	}
+	if r.key != "" {
+		outgoing.Header.Set("Idempotency-Key", r.key)
+	}
+	if secret != "" {
+		outgoing.Header.Set("Authorization", "Bearer "+secret)
+	}
+	incoming, err := t.pool.Load().RoundTrip(outgoing)
+	if err != nil {
+		return response{}, err
+	}
+	defer incoming.Body.Close()
+	body, err := readLimited(incoming.Body)
+	return response{status: incoming.StatusCode, header: incoming.Header, body: body}, err
+}
+
+func hintFor(err error) string {
+	var network net.Error
+	switch {
+	case errors.Is(err, context.Canceled):
+		return "the call was canceled"
+	case errors.Is(err, syscall.ECONNREFUSED):
+		return "nothing is listening there: start the node, or correct the host and port"
+	case errors.As(err, new(*net.DNSError)):
+		return "check the spelling of the host name, and DNS"
+	case errors.As(err, new(x509.UnknownAuthorityError)):
+		return "set CAFile or HIGHWATER_CA_CERT to the cluster's CA certificate"
+	case errors.As(err, new(x509.HostnameError)):
+		return "use a host that the node's certificate lists, or reissue the certificate for this host"
+	case errors.As(err, new(x509.CertificateInvalidError)):
+		return "renew the node's certificate, or correct this machine's clock"
+	case errors.As(err, new(tls.RecordHeaderError)):
+		return "use http:// if the node runs without TLS"
+	case errors.As(err, &network) && network.Timeout():
+		return timeoutHint
+	}
+	return "check that the node is running and that the URL has its API port and the right scheme"
+}

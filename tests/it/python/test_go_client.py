@@ -1,0 +1,113 @@
+"""Runs the tests of the Go client, and modules that use it. HIGHWATER_TEST_PYTHON_KILLS sets the number of kills."""
+
+import json
+import os
+import re
+import subprocess
+from collections import defaultdict
+from pathlib import Path
+
+from cluster import Cluster
+from nodes import DIES_WITH_TEST, PATIENCE, Case, wait_until
+from tools import ROOT, TOOLS, run
+
+SOURCE = ROOT / "clients/go"
+APP = Path(__file__).resolve().parent / "apps/go_app.go"
+ENVIRONMENT = {**os.environ, "GOCACHE": str(TOOLS / "go-cache"), "GOFLAGS": "-buildvcs=false", "GOPROXY": "off"}
+KILLS = int(os.environ.get("HIGHWATER_TEST_PYTHON_KILLS", "2"))
+WORKERS, GOROUTINES = 3, 4
+# A float64 would round every other id from here on.
+FIRST = 2**53 + 1
+
+
+def readme_block(language):
+    (block,) = re.findall(rf"```{language}\n(.*?)```", (SOURCE / "README.md").read_text(), re.DOTALL)
+    return block
+
+
+def build(directory, source):
+    """Builds a module that installs the client as the README describes, and returns its binary."""
+    (directory / "main.go").write_text(source)
+    install = readme_block("sh").replace("/path/to/highwater", '"$CLONE"')
+    script = f"go mod init app\n{install}go build -o app"
+    run("sh", "-ec", script, cwd=directory, env={**ENVIRONMENT, "CLONE": str(ROOT)})
+    return directory / "app"
+
+
+class Package(Case):
+    def test_suite_passes_under_the_race_detector(self):
+        program = os.path.abspath(os.environ["HIGHWATER_TEST_PROGRAM"])
+        environment = {**ENVIRONMENT, "HIGHWATER_TEST_PROGRAM": program}
+        run("go", "test", "-race", "-tags=nodes", "-count=1", "-timeout=3m", cwd=SOURCE, env=environment)
+
+    def test_readme_example_prints_its_comments(self):
+        (url,) = Cluster(self, size=1).urls
+        example = readme_block("go").replace("http://127.0.0.1:7101", url)
+
+        output = run(build(self.directory(), example))
+
+        self.assertEqual(output.splitlines(), re.findall(r" // (.*)", example))
+
+    def test_version_and_licenses_equal_those_of_the_repository(self):
+        version = run(os.environ["HIGHWATER_TEST_PROGRAM"], "--version").split()[1]
+        self.assertIn(f'const Version = "{version}"', (SOURCE / "client.go").read_text())
+        for name in ("LICENSE-APACHE", "LICENSE-MIT"):
+            self.assertEqual((SOURCE / name).read_text(), (ROOT / name).read_text())
+
+
+class Worker:
+    """A process of the application, which the case's cleanup kills."""
+
+    def __init__(self, case, binary, urls):
+        directory = case.directory()
+        self.output, self.log = directory / "output", directory / "log"
+        environment = {**os.environ, "HIGHWATER_URL": ",".join(urls)}
+        with self.output.open("w") as output, self.log.open("w") as log:
+            pipes = {"stdin": subprocess.PIPE, "stdout": output, "stderr": log}
+            self.process = subprocess.Popen([*DIES_WITH_TEST, binary], env=environment, **pipes)
+        case.addCleanup(self.process.stdin.close)
+        case.addCleanup(self.process.wait)
+        case.addCleanup(self.process.kill)
+
+    def ids(self):
+        """Returns the ids so far, as one list per goroutine."""
+        ids = defaultdict(list)
+        for goroutine, value in re.findall(r"(\d+) (\d+)\n", self.output.read_text()):
+            ids[goroutine].append(int(value))
+        return list(ids.values())
+
+    def wait_until_every_goroutine_passes(self, mark):
+        def passed():
+            assert self.process.poll() is None, self.log.read_text()
+            return sum(ids[-1] > mark for ids in self.ids()) == GOROUTINES
+
+        wait_until(passed)
+
+    def stop(self):
+        self.process.communicate(timeout=PATIENCE)
+        assert self.process.returncode == 0, self.log.read_text()
+
+
+class Application(Case):
+    def test_leader_kills_cause_no_error_and_no_repeat(self):
+        binary = build(self.directory(), APP.read_text())
+        cluster = Cluster(self)
+        cluster.cli("sequence", "create", "photos", "--start", FIRST, "--column", "bigint")
+        workers = [Worker(self, binary, cluster.urls) for _ in range(WORKERS)]
+
+        for worker in workers:
+            worker.wait_until_every_goroutine_passes(0)
+        for _ in range(KILLS):
+            cluster.kill_leader()
+            mark = int(json.loads(cluster.cli("sequence", "show", "photos", "--json"))["high"])
+            for worker in workers:
+                worker.wait_until_every_goroutine_passes(mark)
+        for worker in workers:
+            worker.stop()
+
+        by_goroutine = [ids for worker in workers for ids in worker.ids()]
+        everything = [value for ids in by_goroutine for value in ids]
+        self.assertEqual(len(set(everything)), len(everything), "an id was repeated")
+        self.assertEqual(min(everything), FIRST)
+        for ids in by_goroutine:
+            self.assertEqual(ids, sorted(ids))
