@@ -3,6 +3,7 @@
 import type { Token } from "./credentials.js";
 import { Closed, type Problem, Refused, Unavailable } from "./errors.js";
 import { type JsonObject, parseObject } from "./json.js";
+import type { Signal } from "./options.js";
 import { type HttpResponse, type NoResponse, TIMEOUT_HINT, type Transport } from "./transport.js";
 
 /** The shortest timeout that a node accepts. */
@@ -21,6 +22,7 @@ export interface ApiRequest {
   readonly path: string;
   readonly body?: JsonObject;
   readonly key?: string | undefined;
+  readonly signal?: Signal | undefined;
   /** The timeout to send to the node, if it is shorter than the attempt's budget. */
   readonly nodeTimeoutMs?: number;
 }
@@ -106,7 +108,12 @@ export class Sender {
       body: request.body && JSON.stringify(request.body),
       timeoutMs: budgetMs,
       connectTimeoutMs: this.#connectTimeoutMs,
+      signal: request.signal,
     });
+  }
+
+  reconnect(): void {
+    this.#transport.reconnect?.();
   }
 
   /** Closes all connections. Background work stops at its next request. */

@@ -12,7 +12,8 @@ import {
   type Success,
   unavailable,
 } from "./attempt.js";
-import { now, sleep, withJitter } from "./clock.js";
+import { interruptible, onAbort } from "./cancel.js";
+import { now, setTimer, sleep, uptime, withJitter } from "./clock.js";
 import { type Problem, Unavailable, UnknownOutcome } from "./errors.js";
 import type { Nodes } from "./nodes.js";
 import { Slots } from "./slots.js";
@@ -24,6 +25,8 @@ const FIRST_ATTEMPTS_IN_FLIGHT_MAX = 64;
 const RETRIES_PER_SECOND_MAX = 50;
 /** A pending connection keeps the process alive. This pause lets an idle process exit before the next one. */
 const RETRY_PAUSE_MIN_MS = 5;
+/** How long a queued call waits beyond its deadline, so that a check that ends then can still report its cause. */
+const ADMISSION_GRACE_MS = 20;
 
 export interface Call<T> extends ApiRequest {
   /** Converts the response, and throws if it is malformed. */
@@ -53,6 +56,7 @@ export class Caller {
   readonly #topology: Topology;
   readonly #firstAttempts = new Slots(FIRST_ATTEMPTS_IN_FLIGHT_MAX);
   #retrySlot = -Infinity;
+  #latestDeadline = 0;
 
   constructor(nodes: Nodes, sender: Sender, topology: Topology, deadlineMs: number) {
     this.deadlineMs = deadlineMs;
@@ -61,15 +65,34 @@ export class Caller {
     this.#topology = topology;
   }
 
-  async call<T>(call: Call<T>, until = now() + this.deadlineMs): Promise<T> {
-    await this.#topology.ensureChecked(until);
-    // This wait needs no timeout, because the calls ahead began earlier and end by their own deadlines.
-    const release = await this.#firstAttempts.acquire();
+  call<T>(call: Call<T>, until = now() + this.deadlineMs): Promise<T> {
+    const { signal } = call;
+    if (signal?.aborted) return Promise.reject(signal.reason);
+    const work = this.#run(call, until);
+    return signal ? interruptible(work, (reject) => onAbort(signal, () => reject(signal.reason))) : work;
+  }
+
+  async #run<T>(call: Call<T>, until: number): Promise<T> {
+    const release = await this.#admit(until);
     try {
       return await this.#tryNodes(call, until, release);
     } finally {
       release();
     }
+  }
+
+  /** Waits for the check of the node list and for a slot. Returns a function that releases the slot. */
+  #admit(until: number): Promise<() => void> {
+    const slot = this.#topology.ensureChecked(until).then(() => this.#firstAttempts.acquire());
+    this.#latestDeadline = Math.max(this.#latestDeadline, until);
+    // The calls ahead end by their own deadlines, so this wait needs a timer only if one of those is later.
+    if (until === this.#latestDeadline) return slot;
+    return interruptible(slot, (reject) =>
+      setTimer(until + ADMISSION_GRACE_MS - now(), () => {
+        reject(unavailable(undefined));
+        slot.then((release) => release(), reject);
+      }),
+    );
   }
 
   async #tryNodes<T>(call: Call<T>, until: number, onFailure: () => void): Promise<T> {
@@ -80,10 +103,13 @@ export class Caller {
     for (let attempts = 0; !call.isAbandoned?.(); attempts++) {
       const candidate = candidates.reduce((best, other) => (other.notBefore < best.notBefore ? other : best));
       if (attempts > 0 && !(await this.#waitToRetry(candidate, latest))) break;
+      if (call.signal?.aborted) throw call.signal.reason;
       if (now() >= latest || call.isAbandoned?.()) break;
       const budgetMs = attemptBudget(candidates.length, attempts, until - now());
       call.onSend?.();
       const result = await this.#sender.attempt(candidate.node, call, budgetMs);
+      // An aborted attempt is not a failure of the node.
+      if (call.signal?.aborted) throw call.signal.reason;
       if (result.kind === "success") {
         this.#topology.noteSuccess(candidate.node, this.deadlineMs);
         return parse(call, candidate.node, result);
@@ -108,8 +134,8 @@ export class Caller {
   async #waitToRetry({ failures, notBefore }: Candidate, latest: number): Promise<boolean> {
     if (failures === 0) return sleep(RETRY_PAUSE_MIN_MS).then(() => true);
     // The unused budget of the last second is available immediately.
-    const slot = Math.max(this.#retrySlot, performance.now() - 1_000) + 1_000 / RETRIES_PER_SECOND_MAX;
-    const delayMs = Math.max(slot - performance.now(), notBefore - now(), RETRY_PAUSE_MIN_MS);
+    const slot = Math.max(this.#retrySlot, uptime() - 1_000) + 1_000 / RETRIES_PER_SECOND_MAX;
+    const delayMs = Math.max(slot - uptime(), notBefore - now(), RETRY_PAUSE_MIN_MS);
     if (now() + delayMs >= latest) return false;
     this.#retrySlot = slot;
     await sleep(delayMs);

@@ -2,17 +2,21 @@
 
 import { type ApiRequest, Sender, type Success } from "./attempt.js";
 import { Caller } from "./caller.js";
-import { keepAlive } from "./clock.js";
+import { keepAlive, now } from "./clock.js";
 import { CaFile, Token } from "./credentials.js";
 import { Closed } from "./errors.js";
 import { Fence } from "./fence.js";
 import { HttpTransport } from "./http.js";
 import type { JsonObject } from "./json.js";
-import { Leases, sequencePath } from "./leases.js";
+import { Leases, type Limits, sequencePath } from "./leases.js";
 import { Nodes } from "./nodes.js";
 import {
+  CALL_OPTIONS,
+  type CallOptions,
+  checkCallOptions,
   checkClusterId,
   checkCount,
+  checkDeadline,
   checkInteger,
   checkKey,
   checkName,
@@ -25,6 +29,7 @@ import {
   type RangeOptions,
   type SequenceSettings,
   settingsBody,
+  trailingOptions,
 } from "./options.js";
 import { type Advanced, type Grant, type IdRange, type SequenceState, toAdvanced, toSequenceState } from "./results.js";
 import { Sequence } from "./sequence.js";
@@ -35,7 +40,7 @@ import { TRANSPORT, type Transport } from "./transport.js";
 
 const DEFAULT_URL = "http://127.0.0.1:7101";
 const RANGE_OPTIONS = ["rangeMin", "rangeMax"];
-const CLIENT_OPTIONS = ["deadlineMs", "token", "tokenFile", "caFile", "clusterId", ...RANGE_OPTIONS];
+const CLIENT_OPTIONS = ["deadlineMs", "token", "tokenFile", "caFile", "clusterId", "onRefillError", ...RANGE_OPTIONS];
 
 function createSender(nodes: Nodes, options: ClientOptions & { [TRANSPORT]?: Transport }, deadlineMs: number): Sender {
   const fake = options[TRANSPORT];
@@ -52,6 +57,7 @@ function createSender(nodes: Nodes, options: ClientOptions & { [TRANSPORT]?: Tra
 /** A client of one cluster. One is enough for a process. It connects on its first call. */
 export class Client {
   readonly #bounds: Bounds;
+  readonly #onRefillError: ClientOptions["onRefillError"];
   readonly #sender: Sender;
   readonly #fence: Fence;
   readonly #caller: Caller;
@@ -64,13 +70,17 @@ export class Client {
   constructor(urls?: string | readonly string[], options: ClientOptions = {}) {
     const nodes = new Nodes(urls === undefined ? (process.env.HIGHWATER_URL ?? DEFAULT_URL) : urls);
     checkOptions(options, CLIENT_OPTIONS);
-    const { deadlineMs: deadline = 5_000, clusterId } = options;
-    const deadlineMs = Number(checkInteger("deadlineMs", deadline, 50, 60_000));
+    const { deadlineMs: deadline = 5_000, clusterId, onRefillError } = options;
+    const deadlineMs = checkDeadline(deadline);
+    if (onRefillError !== undefined && typeof onRefillError !== "function") {
+      throw new TypeError("onRefillError must be a function");
+    }
+    this.#onRefillError = onRefillError;
     this.#bounds = toBounds(options, DEFAULT_BOUNDS);
     this.#fence = new Fence(clusterId === undefined ? undefined : checkClusterId(clusterId));
     this.#sender = createSender(nodes, options, deadlineMs);
     const topology = new Topology(nodes, this.#sender, this.#fence, () => {
-      for (const name of this.#handles.keys()) this.discard(name);
+      for (const name of this.#handles.keys()) this.#dropBuffer(name);
     });
     this.#caller = new Caller(nodes, this.#sender, topology, deadlineMs);
     this.#leases = new Leases(this.#caller, this.#fence, topology);
@@ -88,7 +98,7 @@ export class Client {
       if (min === bounds.min && max === bounds.max) return open.sequence;
       throw new RangeError(`sequence ${name} is already open with ranges of ${min} to ${max} ids: close it first`);
     }
-    const supply = new Supply(checkName(name), bounds, this.#leases, this.#caller.deadlineMs);
+    const supply = new Supply(checkName(name), bounds, this.#leases, this.#caller.deadlineMs, this.#onRefillError);
     const sequence = new Sequence(this, supply, () => this.#handles.delete(name));
     this.#handles.set(name, { sequence, supply });
     return sequence;
@@ -96,38 +106,55 @@ export class Client {
 
   /** Leases exactly `count` ids from the cluster, bypassing the buffer. */
   async lease(name: string, count = 1, options: LeaseOptions = {}): Promise<Grant> {
-    checkOptions(options, ["key"]);
+    checkOptions(options, ["key", ...CALL_OPTIONS]);
     const key = options.key === undefined ? undefined : checkKey(options.key);
-    return this.#run(() => this.#leases.lease(checkName(name), checkCount("count", count), { key }));
+    const lease = (limits: Limits) => this.#leases.lease(checkName(name), checkCount("count", count), key, limits);
+    return this.#run(checkCallOptions(options), lease);
   }
 
   /** Creates a sequence. Succeeds if it already exists with the same settings. */
-  async createSequence(name: string, settings: SequenceSettings = {}): Promise<SequenceState> {
+  createSequence(
+    name: string,
+    settings: SequenceSettings | undefined,
+    options: CallOptions | undefined,
+  ): Promise<SequenceState>;
+  createSequence(name: string, settings?: SequenceSettings): Promise<SequenceState>;
+  async createSequence(name: string, settings: SequenceSettings = {}, ...extra: unknown[]): Promise<SequenceState> {
     const path = sequencePath(checkName(name));
-    return this.#change(name, { method: "PUT", path, body: settingsBody(settings) }, toSequenceState);
+    return this.#change(name, { method: "PUT", path, body: settingsBody(settings) }, toSequenceState, extra);
   }
 
   /** Returns a sequence's settings and state. */
-  async show(name: string): Promise<SequenceState> {
-    return this.#run(() => this.#leases.show(checkName(name)));
+  show(name: string, options: CallOptions | undefined): Promise<SequenceState>;
+  show(name: string): Promise<SequenceState>;
+  async show(name: string, ...extra: unknown[]): Promise<SequenceState> {
+    return this.#run(trailingOptions(extra), (limits) => this.#leases.show(checkName(name), limits));
   }
 
   /** Raises the high-water mark to at least `to`, and discards this client's buffered ids of the sequence. */
-  async advance(name: string, to: Integer): Promise<Advanced> {
+  advance(name: string, to: Integer, options: CallOptions | undefined): Promise<Advanced>;
+  advance(name: string, to: Integer): Promise<Advanced>;
+  async advance(name: string, to: Integer, ...extra: unknown[]): Promise<Advanced> {
     const path = `${sequencePath(checkName(name))}/advance`;
     const body = { to: String(checkInteger("to", to, 0, ID_MAX)) };
-    return this.#change(name, { method: "POST", path, body }, toAdvanced);
+    return this.#change(name, { method: "POST", path, body }, toAdvanced, extra);
   }
 
   /** Retires a sequence, and discards this client's buffered ids of it. */
-  async retire(name: string): Promise<SequenceState> {
-    return this.#change(name, { method: "DELETE", path: sequencePath(checkName(name)) }, toSequenceState);
+  retire(name: string, options: CallOptions | undefined): Promise<SequenceState>;
+  retire(name: string): Promise<SequenceState>;
+  async retire(name: string, ...extra: unknown[]): Promise<SequenceState> {
+    return this.#change(name, { method: "DELETE", path: sequencePath(checkName(name)) }, toSequenceState, extra);
   }
 
-  /** Drops this client's buffered ids of a sequence and returns them. A refill in flight is dropped too. */
+  /**
+   * Drops this client's buffered ids of a sequence and returns them. A refill in flight is dropped too. Later leases
+   * share no idempotency key and no connection with a copy of this process.
+   */
   discard(name: string): IdRange[] {
-    this.#fence.forgetCache(checkName(name));
-    return this.#handles.get(name)?.supply.discard() ?? [];
+    this.#leases.discard(checkName(name));
+    this.#sender.reconnect();
+    return this.#dropBuffer(name);
   }
 
   /** Closes all handles, waits for calls in flight and disconnects. Returns the unused ids by sequence name. */
@@ -142,14 +169,19 @@ export class Client {
     return Object.fromEntries(await unused);
   }
 
+  #dropBuffer(name: string): IdRange[] {
+    this.#fence.forgetCache(name);
+    return this.#handles.get(name)?.supply.discard() ?? [];
+  }
+
   #checkOpen(): void {
     if (this.#closed) throw new Closed("the client is closed: create a new one");
   }
 
   /** Runs a call, and keeps the process and the client's connections alive until it completes. */
-  async #run<T>(start: () => Promise<T>): Promise<T> {
+  async #run<T>({ signal, deadlineMs }: CallOptions, start: (limits: Limits) => Promise<T>): Promise<T> {
     this.#checkOpen();
-    const call = start();
+    const call = start({ signal, until: now() + (deadlineMs ?? this.#caller.deadlineMs) });
     const release = keepAlive();
     this.#calls.add(call);
     try {
@@ -161,8 +193,12 @@ export class Client {
   }
 
   /** Sends a change, then discards the buffered ids unless the sequence is certainly unchanged. */
-  async #change<T>(name: string, request: ApiRequest, convert: (body: JsonObject) => T): Promise<T> {
+  async #change<T>(name: string, request: ApiRequest, convert: (body: JsonObject) => T, extra: unknown[]): Promise<T> {
+    const options = trailingOptions(extra);
+    const { signal } = options;
     let mayHaveChanged = false;
+    let wasSent = false;
+    const onSend = () => (wasSent = true);
     const onUnknown = () => (mayHaveChanged = true);
     const parse = ({ status, body }: Success): T => {
       mayHaveChanged ||= request.method !== "PUT" || status === 201;
@@ -170,10 +206,11 @@ export class Client {
       this.#handles.get(name)?.supply.forgetFailure();
       return convert(body);
     };
+    const call = { ...request, signal, parse, onSend, onUnknown };
     try {
-      return await this.#run(() => this.#caller.call({ ...request, parse, onUnknown }));
+      return await this.#run(options, ({ until }) => this.#caller.call(call, until));
     } finally {
-      if (mayHaveChanged) this.discard(name);
+      if (mayHaveChanged || (wasSent && signal?.aborted)) this.#dropBuffer(name);
     }
   }
 }

@@ -2,9 +2,11 @@
 
 import { Agent, type ClientRequest, type IncomingMessage, request as httpRequest } from "node:http";
 import { Agent as TlsAgent, request as tlsRequest } from "node:https";
-import type { Socket } from "node:net";
+import { Socket } from "node:net";
+import { TLSSocket } from "node:tls";
 
-import { setTimer } from "./clock.js";
+import { onAbort } from "./cancel.js";
+import { onNetwork, setTimer } from "./clock.js";
 import type { CaFile } from "./credentials.js";
 import { type HttpRequest, type HttpResponse, type NoResponse, TIMEOUT_HINT, type Transport } from "./transport.js";
 
@@ -30,36 +32,51 @@ const CONNECT_HINTS: readonly (readonly [RegExp, string])[] = [
 ];
 
 export class HttpTransport implements Transport {
-  readonly #plain = new Agent(POOL);
-  readonly #tls: TlsAgent;
   readonly #caFile: CaFile | undefined;
+  readonly #inFlight = new Set<ClientRequest>();
+  #pools: { readonly plain: Agent; readonly tls: TlsAgent } | undefined;
 
   constructor(caFile: CaFile | undefined) {
     this.#caFile = caFile;
-    // NODE_TLS_REJECT_UNAUTHORIZED=0 would otherwise disable verification against the CA file.
-    this.#tls = new TlsAgent(caFile ? { ...POOL, rejectUnauthorized: true } : POOL);
   }
 
   send(request: HttpRequest): Promise<HttpResponse | NoResponse> {
     const { method, headers, url } = request;
+    const { plain, tls } = (this.#pools ??= {
+      plain: new Agent(POOL),
+      // NODE_TLS_REJECT_UNAUTHORIZED=0 would otherwise disable verification against the CA file.
+      tls: new TlsAgent(this.#caFile ? { ...POOL, rejectUnauthorized: true } : POOL),
+    });
     const outgoing = url.startsWith("https:")
-      ? tlsRequest(url, { method, headers, agent: this.#tls, ca: this.#caFile?.certificates() })
-      : httpRequest(url, { method, headers, agent: this.#plain });
-    return exchange(outgoing, request);
+      ? tlsRequest(url, { method, headers, agent: tls, ca: this.#caFile?.certificates() })
+      : httpRequest(url, { method, headers, agent: plain });
+    this.#inFlight.add(outgoing);
+    return onNetwork(exchange(outgoing, request)).finally(() => this.#inFlight.delete(outgoing));
+  }
+
+  reconnect(): void {
+    for (const pool of Object.values(this.#pools ?? {})) {
+      // The pool then closes each busy connection when its request ends.
+      pool.maxFreeSockets = 0;
+      for (const socket of Object.values(pool.freeSockets).flat()) socket?.destroy();
+    }
+    this.#pools = undefined;
   }
 
   close(): void {
-    this.#plain.destroy();
-    this.#tls.destroy();
+    this.reconnect();
+    for (const outgoing of this.#inFlight) outgoing.destroy();
   }
 }
 
 function exchange(outgoing: ClientRequest, request: HttpRequest): Promise<HttpResponse | NoResponse> {
   return new Promise((resolve) => {
     let sent = false;
+    let isIntercepted = false;
     let cancelConnectTimer: (() => void) | undefined;
     const finish = (result: HttpResponse | NoResponse): void => {
       cancelTimer();
+      unsubscribe?.();
       cancelConnectTimer?.();
       resolve(result);
     };
@@ -72,8 +89,12 @@ function exchange(outgoing: ClientRequest, request: HttpRequest): Promise<HttpRe
       const hint = sent ? RESPONSE_HINT : (connectHint ?? "check the URL and the network path to the node");
       fail(error.message.trim() || String(error.code), hint);
     };
-    const timeOut = (): void => fail("timed out", TIMEOUT_HINT);
+    const timeOut = (): void => {
+      sent ||= isIntercepted;
+      fail("timed out", TIMEOUT_HINT);
+    };
     const cancelTimer = setTimer(request.timeoutMs, timeOut);
+    const unsubscribe = request.signal && onAbort(request.signal, () => fail("aborted", "retry the call"));
 
     outgoing.on("socket", (socket: Socket) => {
       const connected = (): void => {
@@ -81,9 +102,11 @@ function exchange(outgoing: ClientRequest, request: HttpRequest): Promise<HttpRe
         cancelConnectTimer?.();
         socket.unref();
       };
+      // Interceptors such as msw and nock take the request at once, and report a connection only with the response.
+      isIntercepted = ![Socket.prototype, TLSSocket.prototype].includes(Object.getPrototypeOf(socket));
       if (socket.connecting) {
         socket.unref().once(outgoing.protocol === "https:" ? "secureConnect" : "connect", connected);
-        cancelConnectTimer = setTimer(request.connectTimeoutMs, timeOut);
+        if (!isIntercepted) cancelConnectTimer = setTimer(request.connectTimeoutMs, timeOut);
       } else if (!socket.destroyed) {
         connected();
       }

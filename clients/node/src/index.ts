@@ -3,6 +3,7 @@
 export { Client } from "./client.js";
 export { Closed, Fenced, HighwaterError, Refused, Unavailable, UnknownOutcome } from "./errors.js";
 export type { Outcome, Problem } from "./errors.js";
-export type { ClientOptions, Integer, LeaseOptions, RangeOptions, SequenceSettings } from "./options.js";
+export type { CallOptions, ClientOptions, FailedRefill, LeaseOptions, RangeOptions } from "./options.js";
+export type { Integer, SequenceSettings } from "./options.js";
 export type { Advanced, Grant, IdRange, SequenceState } from "./results.js";
 export type { Sequence } from "./sequence.js";

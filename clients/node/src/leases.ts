@@ -1,11 +1,11 @@
 // Leases ranges through the fence, and shrinks a refill until it fits the limits of the sequence and the quotas.
 
-import { randomUUID } from "node:crypto";
-
 import type { Success } from "./attempt.js";
 import type { Call, Caller } from "./caller.js";
-import { type Problem, Refused } from "./errors.js";
+import { now } from "./clock.js";
+import { isTransient, type Problem, Refused } from "./errors.js";
 import type { Fence } from "./fence.js";
+import { Keys } from "./keys.js";
 import { Grant, type SequenceState, toSequenceState } from "./results.js";
 import type { Topology } from "./topology.js";
 
@@ -22,7 +22,10 @@ export interface Refill {
   readonly onLimit: (count: number) => void;
 }
 
-type LeaseControls = Pick<Call<unknown>, "key" | "yieldsTo" | "isAbandoned" | "onSend"> & { readonly until?: number };
+/** The deadline and the signal of a call. */
+export type Limits = Pick<Call<unknown>, "signal"> & { readonly until: number };
+
+type LeaseControls = Limits & Pick<Call<unknown>, "key" | "yieldsTo" | "isAbandoned" | "onSend">;
 
 export function sequencePath(name: string): string {
   return `/v1/sequences/${name}`;
@@ -32,6 +35,9 @@ export class Leases {
   readonly #caller: Caller;
   readonly #fence: Fence;
   readonly #topology: Topology;
+  /** The explicit leases in flight whose key the client chose. */
+  readonly #pending = new Set<{ readonly name: string; isDiscarded: boolean }>();
+  #keys = new Keys(false);
 
   constructor(caller: Caller, fence: Fence, topology: Topology) {
     this.#caller = caller;
@@ -39,20 +45,43 @@ export class Leases {
     this.#topology = topology;
   }
 
-  show(name: string, until?: number): Promise<SequenceState> {
+  show(name: string, { until, signal }: Limits): Promise<SequenceState> {
     const parse = ({ body }: Success) => toSequenceState(body);
-    return this.#caller.call({ method: "GET", path: sequencePath(name), parse }, until);
+    return this.#caller.call({ method: "GET", path: sequencePath(name), parse, signal }, until);
   }
 
-  async lease(name: string, count: number, { key, until, ...controls }: LeaseControls): Promise<Grant> {
+  /** Separates later leases from those of any copy of this process. */
+  discard(name: string): void {
+    this.#keys = new Keys(true);
+    for (const lease of this.#pending) lease.isDiscarded ||= lease.name === name;
+  }
+
+  /** Leases exactly `count` ids. After a discard it starts over once, because a copy may receive the same response. */
+  async lease(name: string, count: number, key: string | undefined, limits: Limits): Promise<Grant> {
+    if (key !== undefined) return this.#lease(name, count, { ...limits, key });
+    const pending = { name, isDiscarded: false };
+    this.#pending.add(pending);
+    try {
+      const grant = await this.#lease(name, count, { ...limits, isAbandoned: () => pending.isDiscarded });
+      if (!pending.isDiscarded) return grant;
+    } catch (error) {
+      if (!pending.isDiscarded || !isTransient(error) || now() >= limits.until) throw error;
+    } finally {
+      this.#pending.delete(pending);
+    }
+    return this.#lease(name, count, limits);
+  }
+
+  async #lease(name: string, count: number, { key, until, ...controls }: LeaseControls): Promise<Grant> {
     const history = this.#fence.history(name);
+    const keys = this.#keys;
     const call = {
       ...controls,
       method: "POST" as const,
       path: `${sequencePath(name)}/leases`,
       body: { count },
       // A key would force a cached sequence to commit every lease.
-      key: key ?? (history?.cached ? undefined : randomUUID()),
+      key: key ?? (history?.cached ? undefined : keys.next()),
       advice: key === undefined ? "retry the lease, which returns new ids and at worst leaves a gap" : undefined,
       parse: (response: Success) => parseLease(response, name, count),
     };
@@ -65,6 +94,7 @@ export class Leases {
     if (grant.cluster !== (this.#fence.cluster ?? grant.cluster)) this.#topology.repeatCheck();
     // The caller's own key may replay a range that is older than this client's other grants.
     this.#fence.accept(grant, key !== undefined && isReplay ? undefined : history?.highest);
+    if (call.key === undefined) keys.noteUnique(grant);
     return grant;
   }
 
@@ -79,7 +109,7 @@ export class Leases {
     };
     for (;;) {
       try {
-        return await this.lease(name, count, { until, isAbandoned, onSend, yieldsTo });
+        return await this.#lease(name, count, { until, isAbandoned, onSend, yieldsTo });
       } catch (error) {
         const problem = error instanceof Refused && count > 1 ? error.problem : undefined;
         if (!problem || !["quota", "invalid_count", "exhausted"].includes(problem.code)) throw error;
@@ -92,7 +122,7 @@ export class Leases {
 
   /** Returns the count to request after the sequence rejected `count`, or 0 if it is exhausted. */
   async #fit(name: string, count: number, refill: Refill): Promise<number> {
-    const { maxLease, remaining, cache } = await this.show(name, refill.until);
+    const { maxLease, remaining, cache } = await this.show(name, refill);
     if (maxLease < count) refill.onLimit(maxLease);
     const half = Math.floor(count / 2);
     // The last ids of a cached sequence are reserved, and do not count as remaining.

@@ -24,9 +24,32 @@ export interface ClientOptions extends RangeOptions {
   caFile?: string | undefined;
   /** The only cluster to use, as `highwater cluster status` prints it. */
   clusterId?: string | undefined;
+  /** Receives the error of each failed refill that no waiting call receives. */
+  onRefillError?: ((error: Error, refill: FailedRefill) => unknown) | undefined;
 }
 
-export interface LeaseOptions {
+export interface FailedRefill {
+  readonly sequence: string;
+  /** The number of ids that are still buffered. */
+  readonly buffered: number;
+}
+
+/** The part of `AbortSignal` that the client uses. It needs the types of neither Node.js nor the DOM. */
+export interface Signal {
+  readonly aborted: boolean;
+  readonly reason?: unknown;
+  addEventListener(type: "abort", listener: () => void): void;
+  removeEventListener(type: "abort", listener: () => void): void;
+}
+
+export interface CallOptions {
+  /** An `AbortSignal`. An aborted call rejects with its reason. */
+  signal?: Signal | undefined;
+  /** Replaces the client's deadline for this call. */
+  deadlineMs?: number | undefined;
+}
+
+export interface LeaseOptions extends CallOptions {
   /** An idempotency key. The same lease with the same key returns the same range for 10 minutes. */
   key?: string | undefined;
 }
@@ -44,6 +67,7 @@ export interface SequenceSettings {
   maxLease?: Integer | undefined;
 }
 
+export const CALL_OPTIONS = ["signal", "deadlineMs"];
 export const ID_MAX = 2n ** 64n - 1n;
 export const COUNT_MAX = 2 ** 32 - 1;
 
@@ -76,6 +100,31 @@ export function checkInteger(name: string, value: unknown, min: number, max: num
   const integer = BigInt(value);
   if (integer < min || integer > max) throw new RangeError(`${name} ${integer} is out of range: use ${min} to ${max}`);
   return integer;
+}
+
+export function checkDeadline(value: unknown): number {
+  return Number(checkInteger("deadlineMs", value, 50, 60_000));
+}
+
+/** Validates the values of a call's options, and throws the signal's reason if it is already aborted. */
+export function checkCallOptions({ signal, deadlineMs }: CallOptions): CallOptions {
+  if (signal !== undefined && !(typeof signal?.aborted === "boolean" && typeof signal.addEventListener === "function")) {
+    throw new TypeError(`signal must be an AbortSignal, not ${inspect(signal, { depth: 0 })}`);
+  }
+  const checked = { signal, deadlineMs: deadlineMs === undefined ? undefined : checkDeadline(deadlineMs) };
+  if (signal?.aborted) throw signal.reason;
+  return checked;
+}
+
+/**
+ * Returns the options among a call's extra arguments. A method that is used as a callback, as in `rows.map(nextId)`,
+ * receives arguments that are not meant for it. Only a single object with no other properties therefore counts.
+ */
+export function trailingOptions(extra: readonly unknown[]): CallOptions {
+  const [options] = extra;
+  if (extra.length !== 1 || typeof options !== "object" || options === null) return {};
+  const names = Object.keys(options);
+  return names.length > 0 && names.every((name) => CALL_OPTIONS.includes(name)) ? checkCallOptions(options) : {};
 }
 
 export function checkCount(name: string, value: unknown, max = COUNT_MAX): number {

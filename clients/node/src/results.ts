@@ -19,6 +19,15 @@ export class IdRange implements Iterable<bigint> {
   *[Symbol.iterator](): Iterator<bigint> {
     for (let id = this.first; id <= this.last; id += this.increment) yield id;
   }
+
+  /**
+   * Returns the fields for `JSON.stringify`, with bigints as decimal strings unless the program has defined their
+   * JSON form. The method is optional only in the type, so that a test double need not have it.
+   */
+  toJSON?(): Record<string, unknown> {
+    const convert = (value: unknown) => (typeof value === "bigint" && !("toJSON" in Object(value)) ? `${value}` : value);
+    return Object.fromEntries(Object.entries(this).map(([name, value]) => [name, convert(value)]));
+  }
 }
 
 /** A leased range. The cluster never grants its ids again. */

@@ -3,7 +3,7 @@
 import type { IdBuffer } from "./buffer.js";
 import type { Client } from "./client.js";
 import { Closed } from "./errors.js";
-import { checkCount, type LeaseOptions } from "./options.js";
+import { type CallOptions, checkCount, type LeaseOptions, trailingOptions } from "./options.js";
 import type { Grant, IdRange } from "./results.js";
 import type { Supply } from "./supply.js";
 
@@ -36,20 +36,29 @@ export class Sequence implements AsyncIterable<bigint> {
     this.#onClose = onClose;
   }
 
+  // The overload without options comes last, because that one determines the type of a bound method.
+
+  /** Returns the next id. Waits only if none is buffered, and at most until the deadline. */
+  nextId(options: CallOptions | undefined): Promise<bigint>;
   /** Returns the next id. Waits only if none is buffered, and at most until the client's deadline. */
-  nextId(): Promise<bigint> {
-    return this.#next(1, takeId);
+  nextId(): Promise<bigint>;
+  nextId(...extra: unknown[]): Promise<bigint> {
+    return this.#next(1, takeId, extra.length > 0 ? extra : undefined);
   }
 
   /** Returns the next id as a number. If it is above 2^53 - 1, rejects with a `RangeError` and does not consume it. */
-  nextNumber(): Promise<number> {
-    return this.#next(1, takeNumber);
+  nextNumber(options: CallOptions | undefined): Promise<number>;
+  nextNumber(): Promise<number>;
+  nextNumber(...extra: unknown[]): Promise<number> {
+    return this.#next(1, takeNumber, extra.length > 0 ? extra : undefined);
   }
 
   /** Returns the next `count` ids, all or none. They ascend, but may not be consecutive. */
-  async nextIds(count: number): Promise<bigint[]> {
+  nextIds(count: number, options: CallOptions | undefined): Promise<bigint[]>;
+  nextIds(count: number): Promise<bigint[]>;
+  async nextIds(count: number, ...extra: unknown[]): Promise<bigint[]> {
     const length = checkCount("count", count, BATCH_MAX);
-    return this.#next(length, (buffer) => Array.from({ length }, () => buffer.take()));
+    return this.#next(length, (buffer) => Array.from({ length }, () => buffer.take()), extra);
   }
 
   /**
@@ -73,7 +82,10 @@ export class Sequence implements AsyncIterable<bigint> {
     return this.#client.lease(this.name, count, options);
   }
 
-  /** Drops the buffered ids and returns them. Call it after another client has advanced or retired the sequence. */
+  /**
+   * Drops the buffered ids and returns them. Call it after another client has advanced or retired the sequence, and
+   * after the process was restored from a memory snapshot.
+   */
   discard(): IdRange[] {
     return this.#supply.closed ? [] : this.#client.discard(this.name);
   }
@@ -94,10 +106,11 @@ export class Sequence implements AsyncIterable<bigint> {
     }
   }
 
-  #next<T>(count: number, take: (buffer: IdBuffer) => T): Promise<T> {
+  #next<T>(count: number, take: (buffer: IdBuffer) => T, extra: unknown[] | undefined): Promise<T> {
     const supply = this.#supply;
-    if (!supply.has(count)) return supply.wait(count, take);
     try {
+      const options = extra && trailingOptions(extra);
+      if (!supply.has(count)) return supply.wait(count, take, options ?? {});
       const result = take(supply.buffer);
       supply.refillIfLow();
       return Promise.resolve(result);

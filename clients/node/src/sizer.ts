@@ -1,5 +1,6 @@
 // Chooses the size of each range from the recent usage rate, and the point at which to lease the next one.
 
+import { uptime } from "./clock.js";
 import { checkCount, type RangeOptions } from "./options.js";
 
 const RANGE_DURATION_MS = 10_000;
@@ -45,7 +46,7 @@ export class Sizer {
 
   /** Adapts the size to the rate since the last measurement. `used` is the total number of ids used so far. */
   measure(used: number): void {
-    const time = performance.now();
+    const time = uptime();
     if (this.#mark) {
       this.#idsPerMs = (used - this.#mark.used) / Math.max(time - this.#mark.time, 0.001);
       // The size at most doubles, so that a burst is not mistaken for a sustained rate.
@@ -62,13 +63,13 @@ export class Sizer {
 
   /** Returns the number of ids to lease if waiting callers lack `missing` ids. */
   count(missing: number): number {
-    const limit = performance.now() < this.#limit.expires ? this.#limit.count : Infinity;
+    const limit = uptime() < this.#limit.expires ? this.#limit.count : Infinity;
     return Math.min(clamp(Math.max(this.#size, missing), this.#bounds.min, this.#bounds.max), limit);
   }
 
   /** Records that the cluster allows at most `count` ids in one lease. */
   limit(count: number): void {
-    this.#limit = { count, expires: performance.now() + LIMIT_AGE_MAX_MS };
+    this.#limit = { count, expires: uptime() + LIMIT_AGE_MAX_MS };
     this.#size = Math.min(this.#size, count);
   }
 

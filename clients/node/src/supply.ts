@@ -3,10 +3,13 @@
 // At most one refill is current. A discard replaces it, and the range of a replaced refill never enters the buffer.
 // While any caller waits, a refill is in flight.
 
+import { inspect } from "node:util";
+
 import { IdBuffer } from "./buffer.js";
-import { keepAlive, now, withJitter } from "./clock.js";
+import { keepAlive, now, uptime, withJitter } from "./clock.js";
 import { Closed, Fenced, isTransient, Refused, RepeatedIds, Unavailable } from "./errors.js";
 import type { Leases } from "./leases.js";
+import type { CallOptions, ClientOptions } from "./options.js";
 import type { IdRange } from "./results.js";
 import { type Bounds, Sizer } from "./sizer.js";
 import { TIMEOUT_HINT } from "./transport.js";
@@ -23,7 +26,8 @@ export class Supply {
   readonly buffer = new IdBuffer();
   readonly #leases: Leases;
   readonly #deadlineMs: number;
-  readonly #waiters = new Waiters(() => this.#expire());
+  readonly #onError: ClientOptions["onRefillError"];
+  readonly #waiters: Waiters;
   #sizer: Sizer;
   #lowWater = 0;
   /** The number of refills that have begun. It identifies the current one. */
@@ -41,11 +45,16 @@ export class Supply {
   #unreported: RepeatedIds | undefined;
   #closed = false;
 
-  constructor(name: string, bounds: Bounds, leases: Leases, deadlineMs: number) {
+  constructor(name: string, bounds: Bounds, leases: Leases, deadlineMs: number, onError: ClientOptions["onRefillError"]) {
     this.name = name;
     this.bounds = bounds;
     this.#leases = leases;
     this.#deadlineMs = deadlineMs;
+    this.#onError = onError;
+    this.#waiters = new Waiters(deadlineMs, {
+      timeoutError: () => this.#timeoutError(),
+      onLeave: () => this.#settle(() => undefined),
+    });
     this.#sizer = new Sizer(bounds);
   }
 
@@ -61,15 +70,15 @@ export class Supply {
   /** Begins a refill if the buffer is low, unless one is in flight or has just failed. */
   refillIfLow(): void {
     if (this.buffer.size > this.#lowWater || this.#refill || this.buffer.hasSpare) return;
-    if (performance.now() >= this.#refillAfter) this.#beginRefill();
+    if (uptime() >= this.#refillAfter) this.#beginRefill();
   }
 
   /** Runs `take` when it is this caller's turn and the buffer has `count` ids. */
-  wait<T>(count: number, take: (buffer: IdBuffer) => T): Promise<T> {
+  wait<T>(count: number, take: (buffer: IdBuffer) => T, { signal, deadlineMs }: CallOptions): Promise<T> {
     return new Promise((resolve, reject) => {
       this.checkOpen();
       const serve = () => resolve(take(this.buffer));
-      this.#waiters.push({ count, until: now() + this.#deadlineMs, refillsBefore: this.#refills, serve, reject });
+      this.#waiters.push({ count, signal, refillsBefore: this.#refills, serve, reject }, deadlineMs);
       if (!this.#refill) this.#beginRefill();
     });
   }
@@ -140,7 +149,7 @@ export class Supply {
     sizer.measure(this.buffer.used + (this.#waiters.first ? this.buffer.size : 0));
     const lease = this.#leases.refill(this.name, {
       count: sizer.count(this.#waiters.demand - this.buffer.size),
-      until: now() + this.#deadlineMs * REFILL_DEADLINE_FRACTION,
+      until: now() + Math.max(this.#deadlineMs, this.#waiters.latestDeadline - now()) * REFILL_DEADLINE_FRACTION,
       isAbandoned: () => this.#closed || !isCurrent(),
       onSend: () => (this.#sentRefill = number),
       onLimit: (count) => sizer.limit(count),
@@ -149,9 +158,13 @@ export class Supply {
       (grant) => (isCurrent() ? this.#receive(grant) : undefined),
       (error: unknown) => {
         if (error instanceof RepeatedIds) this.#unreported = error;
-        if (isCurrent()) this.#fail(error);
-        // A later refill may have passed the fence only because this one raised the mark.
-        else if (error instanceof RepeatedIds) this.buffer.drain();
+        if (isCurrent()) {
+          this.#fail(error);
+        } else if (error instanceof RepeatedIds) {
+          // A later refill may have passed the fence only because this one raised the mark.
+          this.buffer.drain();
+          this.#notify(error);
+        }
       },
     );
   }
@@ -172,26 +185,42 @@ export class Supply {
   #fail(error: unknown): void {
     this.#refill = undefined;
     this.#failure = error;
-    this.#refillAfter = performance.now() + withJitter(REFILL_PAUSE_MS);
+    this.#refillAfter = uptime() + withJitter(REFILL_PAUSE_MS);
     this.#sizer.skipMeasurement();
     if (error instanceof Refused && error.code === "retired") this.buffer.drain();
-    if (this.#unreported) return this.#report(this.#unreported);
     // A caller that arrived during this refill gets another one, because the error may predate its call.
-    this.#settle((waiter) => (waiter.refillsBefore < this.#refills || error instanceof Fenced ? error : undefined));
+    const receivesError = (waiter: Waiter) => waiter.refillsBefore < this.#refills || error instanceof Fenced;
+    const { first } = this.#waiters;
+    if (!first || !receivesError(first)) this.#notify(error);
+    if (this.#unreported) return this.#report(this.#unreported);
+    this.#settle((waiter) => (receivesError(waiter) ? error : undefined));
     if (this.#waiters.first) this.#beginRefill();
   }
 
-  #expire(): void {
-    const time = now();
-    const error = isTransient(this.#failure)
-      ? this.#failure
-      : new Unavailable(`timed out waiting for ids of ${this.name}; ${TIMEOUT_HINT}`);
-    this.#settle((waiter) => (waiter.until <= time ? error : undefined));
+  /** Runs the application's callback after the current step, so that it can neither interrupt nor fail a refill. */
+  #notify(error: unknown): void {
+    const onError = this.#onError;
+    if (!onError || this.#closed) return;
+    const refill = { sequence: this.name, buffered: this.buffer.size };
+    Promise.resolve()
+      .then(() => onError(error as Error, refill))
+      .catch((thrown: unknown) => process.emitWarning(`onRefillError failed: ${inspect(thrown)}`, "HighwaterWarning"));
+  }
+
+  #timeoutError(): unknown {
+    if (isTransient(this.#failure)) return this.#failure;
+    return new Unavailable(`timed out waiting for ids of ${this.name}; ${TIMEOUT_HINT}`);
   }
 
   /** Serves callers in order. One that lacks ids is rejected with its error, or stops the pass if it has none. */
   #settle(errorFor: (waiter: Waiter) => unknown): void {
     for (let waiter = this.#waiters.first; waiter; waiter = this.#waiters.first) {
+      // A signal that several callers share removes them one by one.
+      if (waiter.signal?.aborted) {
+        this.#waiters.shift();
+        waiter.reject(waiter.signal.reason);
+        continue;
+      }
       const canServe = waiter.count <= this.buffer.size && !this.#closed;
       const error = canServe ? undefined : errorFor(waiter);
       if (!canServe && !error) return;

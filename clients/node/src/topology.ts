@@ -4,7 +4,7 @@
 // that lost its disk and bootstrapped a new cluster.
 
 import { NODE_TIMEOUT_MIN_MS, refused, type Sender, unavailable } from "./attempt.js";
-import { now } from "./clock.js";
+import { now, uptime } from "./clock.js";
 import { learnMembers } from "./discovery.js";
 import { Fenced, Unavailable } from "./errors.js";
 import type { Fence } from "./fence.js";
@@ -64,14 +64,14 @@ export class Topology {
 
   /** Records that `node` served a call, and refreshes the node list in the background if that is due. */
   noteSuccess(node: string, deadlineMs: number): void {
-    if (performance.now() < this.#refreshAfter || this.#status === "due") return;
+    if (uptime() < this.#refreshAfter || this.#status === "due") return;
     this.#scheduleRefresh();
     if (this.#status === "confirmed") this.#discover(node, deadlineMs).catch(ignore);
     else this.#sharedCheck(now() + deadlineMs).catch(ignore);
   }
 
   #scheduleRefresh(): void {
-    this.#refreshAfter = performance.now() + (this.#status === "confirmed" ? DISCOVERY_INTERVAL_MS : CHECK_INTERVAL_MS);
+    this.#refreshAfter = uptime() + (this.#status === "confirmed" ? DISCOVERY_INTERVAL_MS : CHECK_INTERVAL_MS);
   }
 
   async #discover(node: string, deadlineMs: number): Promise<void> {

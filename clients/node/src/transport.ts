@@ -1,5 +1,7 @@
 // The interface between the client and the network, which the fake cluster replaces.
 
+import type { Signal } from "./options.js";
+
 export interface HttpRequest {
   readonly method: string;
   readonly url: string;
@@ -7,6 +9,7 @@ export interface HttpRequest {
   readonly body: string | undefined;
   readonly timeoutMs: number;
   readonly connectTimeoutMs: number;
+  readonly signal: Signal | undefined;
 }
 
 export interface HttpResponse {
@@ -27,6 +30,8 @@ export interface NoResponse {
 export interface Transport {
   /** Sends one request, and resolves within its timeout. */
   send(request: HttpRequest): Promise<HttpResponse | NoResponse>;
+  /** Makes later requests use new connections. Requests in flight continue. */
+  reconnect?(): void;
   close(): void;
 }
 

@@ -64,3 +64,11 @@ for (const ErrorClass of [HighwaterError, Refused, Unavailable, UnknownOutcome, 
   [new ErrorClass(""), new ErrorClass("", problem)] satisfies HighwaterError[];
 }
 any<HighwaterError>() satisfies Error & { outcome: Outcome; code: string | undefined; problem: Problem | undefined };
+
+// Methods that it uses as callbacks, and results that it builds as test doubles.
+
+any<string[]>().map(sequence.nextId.bind(sequence)) satisfies Promise<bigint>[];
+any<{ signal: number }[]>().map(sequence.nextNumber.bind(sequence)) satisfies Promise<number>[];
+[1].map(sequence.nextIds.bind(sequence)) satisfies Promise<bigint[]>[];
+[[""].map(client.show.bind(client)), [""].map(client.retire.bind(client))] satisfies Promise<SequenceState>[][];
+any<Iterable<bigint> & { first: bigint; last: bigint; count: number; increment: bigint }>() satisfies IdRange;

@@ -10,6 +10,9 @@ export async function use(): Promise<bigint[] | Outcome> {
   const rounded: number = await photos.nextId();
   // @ts-expect-error: the option is deadlineMs
   void new Client("127.0.0.1:7101", { deadline: rounded });
+  // @ts-expect-error: the option is deadlineMs
+  await photos.nextId({ timeout: 100 });
+  await photos.nextIds(2, { deadlineMs: 100 });
   try {
     const grant: Grant = await photos.lease(2, { key: "order-17" });
     for await (const id of photos) return [id, ...grant];

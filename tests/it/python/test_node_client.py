@@ -7,10 +7,10 @@ from pathlib import Path
 
 import node_package
 from node_package import SOURCE
-from tools import ROOT, TSC, run
+from tools import MODULES, ROOT, TSC, run
 
 # The files that start no node. Each class runs a part of the suite, so that it stays short.
-WITHOUT_NODES = {"buffer.test.mjs", "clock.test.mjs", "input.test.mjs", "responses.test.mjs"}
+WITHOUT_NODES = {"buffer.test.mjs", "calls.test.mjs", "clock.test.mjs", "input.test.mjs", "responses.test.mjs"}
 
 
 class BuiltPackage(unittest.TestCase):
@@ -32,6 +32,15 @@ class BuiltPackage(unittest.TestCase):
 class WithNodes(BuiltPackage):
     def test_suite_passes(self):
         self.run_suite({file.name for file in SOURCE.glob("test/*.test.mjs")} - WITHOUT_NODES)
+
+
+class WithTools(BuiltPackage):
+    def test_suite_passes(self):
+        shutil.copy(Path(__file__).with_name("node_tools.test.mjs"), self.directory / "test")
+        for name in ("@sinonjs", "nock"):
+            (self.directory / "node_modules" / name).symlink_to(MODULES / name)
+
+        self.run_suite(["node_tools.test.mjs"])
 
 
 class WithoutNodes(BuiltPackage):
