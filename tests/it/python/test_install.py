@@ -171,3 +171,18 @@ class Npm(Installation):
         url = Cluster(self, size=1).urls[0]
         self.assertEqual(self.command("node", "app.mjs", HIGHWATER_URL=url), "1,2,3 true true\n")
         self.assertEqual(self.command("node", "app.cjs", HIGHWATER_URL=url), "101,102,103 true true\n")
+
+
+class NpmFolder(Installation):
+    def test_folder_is_built_if_it_has_the_compiler_and_otherwise_names_the_fix(self):
+        source = self.copy_client("node")
+        (self.app / "package.json").write_text("{}")
+        install = ["npm", "--offline", "--no-audit", "--no-update-notifier", "install", source]
+        with self.assertRaisesRegex(AssertionError, "is not built: run `npm install --include=dev` in .*/clients/node"):
+            self.command(*install)
+        (source / "node_modules").symlink_to(MODULES)
+
+        self.command(*install)
+
+        program = 'new (require("highwater-client/testing").FakeCluster)().client().createSequence("photos")'
+        self.assertEqual(self.command("node", "-e", f"{program}.then((made) => console.log(made.next))"), "1n\n")
