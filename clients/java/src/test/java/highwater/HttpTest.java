@@ -1,0 +1,158 @@
+package highwater;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertInstanceOf;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import highwater.HighwaterException.UnknownOutcome;
+import highwater.Transport.NoResponse;
+import java.io.BufferedReader;
+import java.io.IOException;
+import java.io.InputStreamReader;
+import java.net.InetAddress;
+import java.net.ServerSocket;
+import java.net.Socket;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.ExecutionException;
+import org.junit.jupiter.api.BeforeEach;
+import org.junit.jupiter.api.Test;
+
+/** Responses that a proxy or a failing node may send. Each test plays the server. */
+class HttpTest extends Support {
+    private static final String OK = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}";
+    private static final String GRANT = """
+            {"sequence":"photos","first":1,"last":1,"count":1,"increment":1,"cluster":"c","epoch":1,"term":1,
+             "index":1,"future":{"field":[true]}}""";
+
+    private final HttpTransport transport = new HttpTransport(new Trust(null), PATIENCE.toMillis());
+    private ServerSocket listener;
+    private Node node;
+
+    @BeforeEach
+    void listen() throws IOException {
+        listener = new ServerSocket(0, 50, InetAddress.getByName("127.0.0.1"));
+        listener.setSoTimeout((int) PATIENCE.toMillis());
+        node = new Node(false, "127.0.0.1", listener.getLocalPort(), "");
+        afterTest(listener);
+        afterTest(transport::disconnect);
+    }
+
+    private Task<String> send(long timeout) {
+        return Task.start(() -> transport.send(node, "POST", "/", Map.of(), "", timeout).body());
+    }
+
+    private Task<String> send() {
+        return send(PATIENCE.toMillis());
+    }
+
+    private Socket accept() throws IOException {
+        Socket socket = listener.accept();
+        afterTest(socket);
+        return socket;
+    }
+
+    private static Socket respond(Socket socket, String response) throws IOException {
+        var request = new BufferedReader(new InputStreamReader(socket.getInputStream(), UTF_8));
+        request.lines().takeWhile(line -> !line.isEmpty()).forEach(line -> {});
+        socket.getOutputStream().write(response.getBytes(UTF_8));
+        return socket;
+    }
+
+    private static NoResponse failure(Task<String> call) {
+        Throwable cause = assertThrows(ExecutionException.class, call.result()::get).getCause();
+        return assertInstanceOf(NoResponse.class, cause);
+    }
+
+    private Socket idleConnection() throws Exception {
+        Task<String> call = send();
+        Socket socket = respond(accept(), OK);
+        assertEquals("{}", call.result().get());
+        return socket;
+    }
+
+    @Test
+    void everyBodyFramingIsRead() throws Exception {
+        for (String response : List.of("HTTP/1.0 200 OK\r\n\r\n{}",
+                "HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 200\r\nConnection: close\r\nContent-Length: 2\r\n\r\n{}",
+                "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1;a=b\r\n{\r\n1\r\n}\r\n0\r\nA: b\r\n\r\n")) {
+            Task<String> call = send();
+            respond(accept(), response).close();
+
+            assertEquals("{}", call.result().get());
+        }
+    }
+
+    @Test
+    void brokenResponseCountsAsSent() throws Exception {
+        for (String response : List.of("", "-ERR\r\n", OK.replace("2\r", "3\r"), OK.replace("2\r", "-2\r"),
+                OK.replace("2\r", "2000000000\r"))) {
+            Task<String> call = send();
+            respond(accept(), response).close();
+
+            assertTrue(failure(call).sent, response);
+        }
+    }
+
+    @Test
+    void timeoutCoversTheBody() throws Exception {
+        Task.start(() -> respond(listener.accept(), OK.replace("2\r", "3\r")).getInputStream().read());
+
+        assertMentions("timed out", failure(send(SHORT.toMillis())));
+    }
+
+    @Test
+    void interruptEndsRequestAsSent() throws Exception {
+        Task<String> call = send();
+        respond(accept(), "");
+
+        call.thread().interrupt();
+
+        assertTrue(failure(call).sent);
+    }
+
+    @Test
+    void idleConnectionThatTheNodeClosedIsNotUsed() throws Exception {
+        Socket socket = idleConnection();
+        // With a linger time, close returns only after the client's kernel has acknowledged it.
+        socket.setSoLinger(true, (int) PATIENCE.toSeconds());
+        socket.close();
+        listener.close();
+
+        assertFalse(failure(send()).sent);
+    }
+
+    @Test
+    void connectionInUseDuringDisconnectIsNotReused() throws Exception {
+        Task<String> call = send();
+        Socket socket = accept();
+
+        transport.disconnect();
+        respond(socket, OK);
+        assertEquals("{}", call.result().get());
+        send();
+
+        assertEquals(-1, socket.getInputStream().read());
+    }
+
+    private HighwaterClient clientThatReceives(String grant) {
+        Transport fixed = (to, method, target, headers, body, timeout) -> new Transport.Response(200, Map.of(), grant);
+        return open(new HighwaterClient.Builder(Map.of(), fixed).deadline(PATIENCE));
+    }
+
+    @Test
+    void unknownFieldsAreIgnored() {
+        assertEquals(1, clientThatReceives(GRANT).lease("photos", 1).first());
+    }
+
+    @Test
+    void inconsistentGrantHasUnknownOutcome() {
+        for (String grant : List.of(GRANT.replace("photos", "videos"), GRANT.replace("\"last\":1", "\"last\":2"),
+                GRANT.replace("\"first\":1", "\"first\":-1"), GRANT.replace("\"increment\":1", "\"increment\":0"))) {
+            assertThrows(UnknownOutcome.class, () -> clientThatReceives(grant).lease("photos", 1), grant);
+        }
+    }
+}

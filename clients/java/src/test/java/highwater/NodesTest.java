@@ -1,0 +1,163 @@
+package highwater;
+
+import static org.junit.jupiter.api.Assertions.assertArrayEquals;
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import highwater.HighwaterException.Fenced;
+import highwater.HighwaterException.Overflow;
+import highwater.HighwaterException.Refused;
+import highwater.HighwaterException.Unavailable;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import java.util.Optional;
+import java.util.concurrent.atomic.AtomicBoolean;
+import org.junit.jupiter.api.Test;
+
+/** Tests with real nodes. */
+class NodesTest extends Support {
+    private Server serveWithPhotos() throws Exception {
+        Server server = serve();
+        open(builder(server.url())).createSequence("photos");
+        return server;
+    }
+
+    /** Returns a builder whose client cannot reach {@code server} while {@code isDown} is set. */
+    private static HighwaterClient.Builder partitioned(Server server, AtomicBoolean isDown) {
+        var network = new HttpTransport(new Trust(null), PATIENCE.toMillis());
+        return new HighwaterClient.Builder(Map.of(), (node, method, target, headers, body, timeout) -> {
+            if (isDown.get() && node.toString().equals(server.url())) {
+                throw new Transport.NoResponse(false, "partitioned", "");
+            }
+            return network.send(node, method, target, headers, body, timeout);
+        }).deadline(PATIENCE);
+    }
+
+    private static List<Object> transcript(HighwaterClient client) {
+        var settings = SequenceSettings.defaults().withStart(5).withIncrement(3).withMaxValue(50).withMaxLease(4);
+        var results = new ArrayList<Object>();
+        Sequence small = client.sequence("small");
+        for (Runnable call : List.<Runnable>of(small::nextId, () -> client.createSequence("small", settings),
+                () -> client.createSequence("small", settings), () -> client.createSequence("small"),
+                () -> client.createSequence("empty", settings.withStart(51)), () -> client.lease("small", 5),
+                () -> results.add(client.lease("small", 2, "a").last()), () -> client.lease("small", 3, "a"),
+                () -> results.add(client.lease("small", 2, "a").last()), () -> small.nextIds(15),
+                () -> results.add(small.nextIds(14)[13]), small::nextId)) {
+            results.add(Optional.ofNullable(errorOf(call)).map(error -> error.code().orElseThrow()).orElse("ok"));
+        }
+        return results;
+    }
+
+    @Test
+    void fakeClusterMatchesRealNode() throws Exception {
+        assertEquals(transcript(open(builder(serve().url()))),
+                transcript(open(new FakeCluster().clientBuilder().deadline(PATIENCE))));
+    }
+
+    @Test
+    void idsAboveLongMaxValueAreErrors() throws Exception {
+        Server server = serve();
+        for (String name : List.of("buffered", "leased")) {
+            cli("sequence", "create", name, "--start", Long.MAX_VALUE - 1, "--max-value", "18446744073709551615",
+                    "--url", server.url(), "--timeout", "40s");
+        }
+        HighwaterClient client = open(builder(server.url()));
+        Sequence buffered = client.sequence("buffered");
+
+        assertThrows(Overflow.class, () -> buffered.nextIds(3));
+        assertArrayEquals(new long[] {Long.MAX_VALUE - 1, Long.MAX_VALUE}, buffered.nextIds(2));
+        assertThrows(Overflow.class, buffered::getAsLong);
+        assertThrows(Overflow.class, () -> client.lease("leased", 3));
+    }
+
+    @Test
+    void recreatingSequenceDropsItsBuffer() throws Exception {
+        Server server = serveWithPhotos();
+        HighwaterClient client = open(builder(server.url()));
+        client.sequence("photos").nextId();
+        cli("sequence", "retire", "photos", "--url", server.url(), "--timeout", "40s");
+
+        client.createSequence("photos", SequenceSettings.defaults().withStart(5_000).withCache(1_000));
+
+        assertEquals(5_000, client.sequence("photos").nextId());
+        assertTrue(client.lease("photos", 1).cached());
+    }
+
+    @Test
+    void tlsAndTokensAreVerified() throws Exception {
+        Path other = directory.resolve("other/ca.crt");
+        Path ca = directory.resolve("ca.crt");
+        Path token = directory.resolve("admin.token");
+        cli("cert", "ca", "--dir", directory);
+        cli("cert", "ca", "--dir", other.getParent());
+        cli("cert", "node", "127.0.0.1", "--dir", directory, "--name", "node");
+        String url = "https://" + serve("--admin-token-file", token, "--tls-cert", directory.resolve("node.crt"),
+                "--tls-key", directory.resolve("node.key")).address();
+        var environment = Map.of("HIGHWATER_URL", url, "HIGHWATER_TOKEN_FILE", token.toString(),
+                "HIGHWATER_CA_CERT", ca.toString());
+
+        open(new HighwaterClient.Builder(environment, null).deadline(PATIENCE)).createSequence("photos");
+        assertEquals(1, open(builder(url).caFile(ca).token(Files.readString(token))).lease("photos", 1).first());
+        assertMentions("has no token", errorOf(() -> open(builder(url).caFile(ca)).lease("photos", 1)));
+        Refused wrong = assertThrows(Refused.class, () -> open(builder(url).caFile(ca).token("x")).lease("photos", 1));
+        assertEquals(Optional.of("unauthenticated"), wrong.code());
+
+        Duration deadline = Duration.ofSeconds(1);
+        HighwaterClient wrongCa = open(builder(url).caFile(other).tokenFile(token).deadline(deadline));
+        HighwaterClient wrongHost =
+                open(builder(url.replace("127.0.0.1", "localhost")).caFile(ca).tokenFile(token).deadline(deadline));
+        for (HighwaterClient client : List.of(wrongCa, wrongHost)) {
+            // On a busy machine, a call may time out before the handshake fails.
+            waitUntil(() -> assertThrows(Unavailable.class, () -> client.lease("photos", 1)).getMessage()
+                    .contains("set caFile"));
+        }
+        Files.writeString(other, Files.readString(ca));
+        waitUntil(() -> errorOf(() -> wrongCa.lease("photos", 1)) == null);
+    }
+
+    @Test
+    void clientFailsOverToDiscoveredMember() throws Exception {
+        Server seed = serveWithPhotos();
+        cli("wait", "--ready", "--url", serve("--join", seed.url()).url(), "--timeout", "40s");
+        var isDown = new AtomicBoolean();
+        HighwaterClient client = open(partitioned(seed, isDown).nodes(seed.url()).deadline(Duration.ofSeconds(2)));
+        waitUntil(() -> errorOf(() -> client.lease("photos", 1)) == null);
+
+        isDown.set(true);
+
+        waitUntil(() -> errorOf(() -> client.lease("photos", 1)) == null);
+    }
+
+    @Test
+    void listWithTwoClustersIsFencedUnlessPinned() throws Exception {
+        Server own = serveWithPhotos();
+        Server other = serveWithPhotos();
+        String id = open(builder(own.url())).lease("photos", 10).cluster();
+
+        assertMentions("different clusters",
+                assertThrows(Fenced.class, open(builder(other.url(), own.url())).sequence("photos")::nextId));
+        assertEquals(11, open(builder(other.url(), own.url()).clusterId(id)).sequence("photos").nextId());
+        assertMentions("pinned",
+                assertThrows(Fenced.class, open(builder(other.url()).clusterId(id)).sequence("photos")::nextId));
+        assertEquals(1, open(builder(other.url())).lease("photos", 1).first());
+    }
+
+    @Test
+    void laterCheckThatFindsTwoClustersDropsBufferedIds() throws Exception {
+        Server first = serveWithPhotos();
+        Server second = serveWithPhotos();
+        var isDown = new AtomicBoolean(true);
+        HighwaterClient client = open(partitioned(second, isDown).nodes(first.url(), second.url()));
+        assertEquals(1, client.sequence("photos").nextId());
+
+        isDown.set(false);
+        waitUntil(() -> errorOf(() -> client.lease("photos", 1)) instanceof Fenced);
+
+        assertThrows(Fenced.class, client.sequence("photos")::nextId);
+    }
+}
