@@ -106,7 +106,26 @@ install_test_packages() {
     compgen -G '/usr/lib/php/*/redis.so' >/dev/null || wanted+=(php-redis)
     [[ -d /usr/share/gocode/src/github.com/jackc/pgx/v4 ]] || wanted+=(golang-github-jackc-pgx-v4-dev)
     [[ -d /usr/share/gocode/src/gopkg.in/redis.v5 ]] || wanted+=(golang-gopkg-redis.v5-dev)
+    # The tests of the Java client build it offline, and run it in Spring.
+    command -v mvn >/dev/null || wanted+=(maven)
+    [[ -d /usr/share/maven-repo/org/junit/jupiter ]] || wanted+=(junit5)
+    local plugin
+    for plugin in compiler resources jar install; do
+        [[ -d /usr/share/maven-repo/org/apache/maven/plugins/maven-$plugin-plugin ]] || wanted+=("libmaven-$plugin-plugin-java")
+    done
+    [[ -d /usr/share/maven-repo/org/apache/maven/plugins/maven-surefire-plugin ]] || wanted+=(libsurefire-java)
+    [[ -e /usr/share/java/spring3-context.jar ]] || wanted+=(libspring-context-java)
+    # scripts/check vets the benchmark's Go caller.
+    [[ -d /usr/share/gocode/src/github.com/gomodule/redigo ]] || wanted+=(golang-github-gomodule-redigo-dev)
+    command -v pypy3 >/dev/null || wanted+=(pypy3)
     install_debian "${wanted[@]}"
+}
+
+# with_gopath COMMAND…: runs a Go command that imports both Debian's libraries and the Go client.
+with_gopath() {
+    mkdir -p "$TOOLS/gopath/src/highwater.invalid"
+    ln -sfn "$PWD/clients/go" "$TOOLS/gopath/src/highwater.invalid/highwater"
+    GO111MODULE=off GOPATH=$TOOLS/gopath:/usr/share/gocode GOCACHE=$TOOLS/go-cache "$@"
 }
 
 # install_bench_packages SYSTEM,…: installs the build tools of the benchmark and the systems that it

@@ -60,14 +60,14 @@ def rust(_directory):
     return ["env", "HIGHWATER_TEST_IS_DRIVER=1", binary, "--exact", test, "--nocapture", "--quiet"]
 
 
-CAPABILITIES = {"fork", "atomic_batches"}
+CAPABILITIES = {"fork", "atomic_batches", "unsigned_ids"}
 CLIENTS = {
-    "rust": Client(rust, {"fork"}),
-    "agent": Client(python("agent.py"), set()),
-    "python_blocking": Client(python("python_blocking.py"), {"fork", "atomic_batches"}),
-    "python_asyncio": Client(python("python_asyncio.py"), {"fork", "atomic_batches"}),
-    "node": Client(node, {"atomic_batches"}),
-    "go": Client(go, {"atomic_batches"}),
+    "rust": Client(rust, {"fork", "unsigned_ids"}),
+    "agent": Client(python("agent.py"), {"unsigned_ids"}),
+    "python_blocking": Client(python("python_blocking.py"), CAPABILITIES),
+    "python_asyncio": Client(python("python_asyncio.py"), CAPABILITIES),
+    "node": Client(node, {"atomic_batches", "unsigned_ids"}),
+    "go": Client(go, {"atomic_batches", "unsigned_ids"}),
     "java": Client(java, {"atomic_batches"}),
 }
 

@@ -1,5 +1,5 @@
 //! Measures how fast one caller takes ids one at a time: from each client library, from the agent,
-//! and from Redis in the same language. The Python and Node callers are in `bench/clients`.
+//! and from Redis in the same language. The callers in other languages are in `bench/clients`.
 
 mod rust;
 
@@ -17,7 +17,7 @@ use crate::process::{self, User};
 use crate::report::data::{AGENT_BATCH, Build, Caller, IdRate, IdSource, Sample, Subject};
 
 /// The measurements of a round. Each is close to the Redis measurement that it is compared with.
-const MEASUREMENTS: [(Caller, IdSource); 11] = [
+const MEASUREMENTS: [(Caller, IdSource); 15] = [
     (Caller::Rust, IdSource::TwoBuffers),
     (Caller::Rust, IdSource::Buffer),
     (Caller::Rust, IdSource::Redis),
@@ -29,13 +29,21 @@ const MEASUREMENTS: [(Caller, IdSource); 11] = [
     (Caller::Asyncio, IdSource::Redis),
     (Caller::Node, IdSource::Buffer),
     (Caller::Node, IdSource::Redis),
+    (Caller::Go, IdSource::Buffer),
+    (Caller::Go, IdSource::Redis),
+    (Caller::Java, IdSource::Buffer),
+    (Caller::Java, IdSource::Redis),
 ];
+
+/// The directory into which `scripts/bench` compiles the Go and Java callers.
+const CALLERS: &str = "target/bench-callers";
 
 /// Ranges double from 100 ids, so they reach their limit of 1,000,000 within this many ids.
 const WARM_IDS: u64 = 2_000_000;
 /// The ranges of a slower caller stop growing when they last this long.
 const WARM_TIME: Duration = Duration::from_secs(10);
-/// Redis has no ranges, but the caller must connect, and Node must compile its hot code.
+/// Redis has no ranges, but the caller must connect, and Node and Java must compile their hot
+/// code.
 const REDIS_WARM_TIME: Duration = Duration::from_secs(1);
 
 /// The durations of one measurement.
@@ -105,6 +113,8 @@ async fn measure(
         Caller::Python => python("blocking"),
         Caller::Asyncio => python("asyncio"),
         Caller::Node => node(),
+        Caller::Go => process::command(format!("{CALLERS}/take_ids"), User::Own),
+        Caller::Java => java(),
         Caller::Rust => {
             let rate = match source {
                 IdSource::Redis => rust::from_server(&redis.main_offer(0), timing).await,
@@ -155,5 +165,12 @@ fn node() -> Command {
     let mut command = process::command("node", User::Own);
     command.arg("bench/clients/take_ids.cjs");
     command.env("NODE_PATH", "target/tools/node/node_modules");
+    command
+}
+
+/// Returns the command of the Java caller.
+fn java() -> Command {
+    let mut command = process::command("java", User::Own);
+    command.args(["-classpath", CALLERS, "TakeIds"]);
     command
 }

@@ -43,6 +43,8 @@ fn libraries(results: &Results) -> String {
         (Caller::Python, "redis-py"),
         (Caller::Asyncio, "`redis.asyncio`"),
         (Caller::Node, "ioredis"),
+        (Caller::Go, "Redigo"),
+        (Caller::Java, "The benchmark's own"),
     ] {
         if let rates @ Some(_) = rate(results, caller, IdSource::Buffer) {
             rows.push(vec![

@@ -365,6 +365,8 @@ pub(crate) enum Caller {
     Python,
     Asyncio,
     Node,
+    Go,
+    Java,
 }
 
 impl Caller {
@@ -374,6 +376,8 @@ impl Caller {
             Self::Python => "Python",
             Self::Asyncio => "Python asyncio",
             Self::Node => "Node",
+            Self::Go => "Go",
+            Self::Java => "Java",
         }
     }
 }

@@ -28,6 +28,11 @@ pub(crate) fn headlines(run: &Run) -> String {
             buffer(run, Caller::Node),
         ),
         (
+            "Ids from the Java client's buffer",
+            buffer(run, Caller::Java),
+        ),
+        ("Ids from the Go client's buffer", buffer(run, Caller::Go)),
+        (
             "Time to the next grant after the leader is killed",
             failover(run),
         ),

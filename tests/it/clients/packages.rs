@@ -1,4 +1,4 @@
-//! Runs the tests in `tests/it/python` that use the Python and Node.js packages as applications do.
+//! Runs the tests in `tests/it/python` that use the client packages as applications do.
 
 use super::python::assert_passes;
 
@@ -15,12 +15,19 @@ macro_rules! python_tests {
 python_tests! {
     python_package_installs_from_wheel_and_git: "test_install.Python",
     node_package_installs_from_tarball: "test_install.Npm",
+    node_package_installs_from_folder: "test_install.NpmFolder",
 
     python_clients_and_fakes_return_the_same_results: "test_parity",
     node_client_tests_pass_with_nodes: "test_node_client.WithNodes",
     node_client_tests_pass_without_nodes: "test_node_client.WithoutNodes",
+    node_client_works_with_test_tools: "test_node_client.WithTools",
+    prisma_recipe_stores_distinct_ids: "test_node_orms.Prisma",
+    drizzle_recipe_stores_distinct_ids: "test_node_orms.Drizzle",
+    typeorm_recipe_stores_distinct_ids: "test_node_orms.TypeOrm",
+    node_page_quotes_the_recipes: "test_node_orms.Page",
 
     django_field_assigns_ids: "test_django",
+    django_models_keep_the_ids_of_their_rows: "test_django_models",
     django_migrations_work_on_sqlite: "test_django_migrations.Sqlite",
     django_migrations_work_on_postgresql: "test_django_migrations.PostgreSql",
     sqlalchemy_default_assigns_ids: "test_sqlalchemy",
@@ -32,6 +39,12 @@ python_tests! {
     fastapi_survives_leader_kills: "test_applications.Applications.test_fastapi_under_uvicorn",
     node_in_cluster_mode_survives_leader_kills:
         "test_applications.Applications.test_node_in_cluster_mode",
+
+    go_client_tests_pass: "test_go_client.Package",
+    go_application_survives_leader_kills: "test_go_client.Application",
+    java_client_tests_pass: "test_java_client.Package",
+    java_application_survives_leader_kills: "test_java_client.Application",
+    java_examples_store_distinct_ids: "test_java_client.Frameworks",
 
     generated_python_clients_work: "test_openapi_python",
     generated_typescript_clients_work: "test_openapi_typescript",

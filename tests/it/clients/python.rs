@@ -103,7 +103,8 @@ pub(super) async fn assert_passes(tests: &str) {
     let mut command = python(Path::new(TESTS), "", &["-m", "unittest", "-v", tests]);
     command.env("HIGHWATER_TEST_PROGRAM", program().path);
 
-    let output = run_to_exit(command).await;
+    // Some of these compile a client first, so only nextest limits their time.
+    let output = command.output().await.unwrap();
 
     let report = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{report}");

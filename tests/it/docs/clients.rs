@@ -80,7 +80,7 @@ impl Reader {
             std::fs::write(path.join(name), here(program)).unwrap();
         }
         let environment = format!(
-            "export PATH='{TOOLS}':$PATH PYTHONPATH='{CLIENT}' PYTHONDONTWRITEBYTECODE=1 GOCACHE=$PWD/go"
+            "export PATH='{TOOLS}':$PATH PYTHONPATH='{CLIENT}' PYTHONDONTWRITEBYTECODE=1"
         );
         let commands = console_examples(page);
         for (command, output) in &commands {
@@ -136,8 +136,8 @@ async fn agent_page_prints_documented_output() {
 }
 
 #[tokio::test]
-async fn go_java_and_php_examples_print_documented_output() {
+async fn other_languages_page_prints_documented_output() {
     let page = include_str!("../../../docs/other-languages.md");
 
-    assert_eq!(Reader::with_agents().await.follow(page), 7);
+    assert_eq!(Reader::with_agents().await.follow(page), 5);
 }
