@@ -68,7 +68,7 @@ class ForkWithoutHooks(Case):
                 self.assertEqual(in_child(call), expected)
 
     def test_child_ignores_locks_held_in_the_parent(self):
-        with self.photos._lock, self.parent._lock, self.parent._fence.lock:
+        with self.photos._supply.buffer.lock, self.parent._lock, self.parent._fence.lock:
             leased = in_child(lambda: self.parent.lease("photos").first)
             buffered = in_child(lambda: self.parent.sequence("photos").next_id())
 

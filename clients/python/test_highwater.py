@@ -443,7 +443,7 @@ class Leases(Case):
         node = self.node()
         client = self.client(self.unused_address(), node.address)
         client._discovery.is_checked = True  # the node list check would reorder the nodes before the first lease
-        with mock.patch.object(highwater._green, "time", wraps=time) as clock:
+        with mock.patch.object(highwater._threads, "time", wraps=time) as clock:
             client.lease("photos")
             client.lease("photos")
 
@@ -760,7 +760,7 @@ class Buffers(Case):
         node.faults.extend([say(problem(503, "no_leader", headers={"Retry-After": "60"}))] * 1000)
 
         taken = photos.next_ids(80)  # and the refill fails
-        refill = photos._refill
+        refill = photos._supply._refill
         if refill is not None:  # it may have failed by now
             failed = threading.Event()
             refill.add_done_callback(lambda _: failed.set())
@@ -984,7 +984,7 @@ def open_when_closed(photos: highwater.Sequence, gate: threading.Event) -> None:
 
 def wait_for_refill(photos: highwater.Sequence) -> None:
     """Waits for the one in flight."""
-    refill = photos._refill
+    refill = photos._supply._refill
     if refill is not None:
         refill.exception(PATIENCE)
 
@@ -1048,7 +1048,7 @@ class Forks(Case):
         client = self.client(self.node().address)
         photos = client.sequence("photos")
         photos.next_id()
-        with photos._lock, client._lock, client._fence.lock:
+        with photos._supply.buffer.lock, client._lock, client._fence.lock:
             child = child_takes(photos, 3)
 
         self.assertEqual(child, [101, 102, 103])

@@ -13,7 +13,7 @@ from highwater._runtime import Task, run_blocking
 from highwater.testing import FakeCluster
 from test_highwater import PATIENCE
 
-MODULES = ("_buffer", "_base_sequence", "_blocking", "_locking", "_sizing")
+MODULES = ("_buffer", "_base_sequence", "_blocking", "_sizing", "_supply")
 TRACED = {os.path.join(os.path.dirname(highwater.__file__), f"{name}.py") for name in MODULES}
 START, INCREMENT, RANGE = 1000, 3, 10
 
@@ -90,7 +90,7 @@ class Interrupts(unittest.TestCase):
         self.other_thread = ThreadPoolExecutor(1)
         self.addCleanup(self.other_thread.shutdown)
 
-    async def lease_range(self, _name, count, _deadline):
+    async def lease_range(self, _name, count, _deadline, _refill):
         first = START + len(self.granted) * INCREMENT
         last = first + (count - 1) * INCREMENT
         grant = highwater.Grant("photos", first, last, count, INCREMENT, 1, "c", 1, 1, cached=False, node=1)
@@ -99,7 +99,7 @@ class Interrupts(unittest.TestCase):
 
     def is_unlocked(self, photos):
         def probe():
-            return photos._lock.acquire(blocking=False) and not photos._lock.release()
+            return photos._supply.buffer.lock.acquire(blocking=False) and not photos._supply.buffer.lock.release()
 
         return self.other_thread.submit(probe).result(PATIENCE)
 

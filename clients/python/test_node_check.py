@@ -1,11 +1,10 @@
 """The check that all listed nodes belong to one cluster, with slow, busy and unreachable nodes."""
 
 import threading
-import time
 from unittest import mock
 
 import highwater
-from highwater._runtime import run_blocking
+from highwater._runtime import now, run_blocking
 from test_highwater import PATIENCE, Case, Handler, Marks, Reply, problem, say, wait_for_client_threads
 
 STATUS = "/v1/cluster"
@@ -90,7 +89,7 @@ class NodeCheck(Case):
         healthy.other_faults.clear()
 
         # This is the check of a concurrent first call, which ends after the other one has passed.
-        self.assertRaises(highwater.Fenced, run_blocking, client._discovery.check(time.monotonic() + PATIENCE))
+        self.assertRaises(highwater.Fenced, run_blocking, client._discovery.check(now() + PATIENCE))
 
         self.assertRaises(highwater.Fenced, photos.next_id)
 

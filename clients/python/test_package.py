@@ -12,7 +12,6 @@ import pickle
 import subprocess
 import sys
 import threading
-import time
 import typing
 import unittest
 from pathlib import Path
@@ -22,7 +21,7 @@ import highwater
 import highwater.aio
 import highwater.testing
 from highwater._protocol import Request
-from highwater._runtime import Attempt
+from highwater._runtime import Attempt, now
 from test_fork import in_child
 from test_highwater import PATIENCE, Case, lose, problem, say, wait_for_client_threads
 
@@ -165,9 +164,9 @@ class Logging(ServerCase):
         photos = client.sequence("photos")
 
         def take_each_lock(record):
-            if photos._lock._is_owned():
+            if photos._supply.buffer.lock._is_owned():
                 blocked.append(record)
-            for lock in (client._lock, client._fence.lock, client._transport._lock):
+            for lock in (client._lock, client._fence.lock):
                 if lock.acquire(timeout=PATIENCE / 10):
                     lock.release()
                 else:
@@ -233,7 +232,7 @@ class Logging(ServerCase):
 
                 self.assertEqual(levels, expected)
 
-    @mock.patch.object(highwater._base_sequence, "_WARNING_INTERVAL", 3600, create=True)
+    @mock.patch.object(highwater._supply, "_WARNING_INTERVAL", 3600)
     def test_repeated_failures_log_one_warning_per_interval(self):
         photos, warnings = self.connect().sequence("photos"), []
         self.handle_with(warnings.append, logging.WARNING)
@@ -241,7 +240,7 @@ class Logging(ServerCase):
 
         for count in (1, 1, 1, 2):
             if count == 2:
-                photos._warn_after -= 3600
+                photos._supply._warn_after -= 3600
             self.assertRaises(highwater.Refused, photos.next_id)
             wait_for_client_threads()
 
@@ -260,8 +259,7 @@ class Logging(ServerCase):
 class Deadlines(ServerCase):
     def expire_on_grant(self):
         """Moves the handle's clock past the deadline when the node receives a lease."""
-        clock = mock.Mock(monotonic=lambda: time.monotonic() + 2 * PATIENCE * bool(self.server.leases))
-        return mock.patch.object(highwater._base_sequence, "time", clock)
+        return mock.patch.object(highwater._supply, "now", lambda: now() + 2 * PATIENCE * bool(self.server.leases))
 
     def test_deadline_ends_a_call_whose_refills_succeed(self):
         photos = self.connect(range_max=1).sequence("photos")

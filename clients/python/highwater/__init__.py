@@ -7,16 +7,86 @@
 """
 
 import sys as _sys
+from collections.abc import Mapping
+from dataclasses import dataclass
 from types import ModuleType as _ModuleType
+from typing import Any, Optional
 
 from . import _constants
-from ._blocking import Client, Sequence
 from ._constants import *  # noqa: F403
-from ._errors import MAY_PASS as MAY_PASS
-from ._errors import Closed, Fenced, HighwaterError, Refused, Unavailable, UnknownOutcome
-from ._results import AdvanceResult, Grant, SequenceInfo
 
 __version__ = "0.3.0"
+
+# A pickle names the module of its class. The errors and `Grant` are defined here, where release 0.1.0 looks for them.
+
+
+class HighwaterError(Exception):
+    """A call failed. `outcome` is `not_applied` if nothing changed, and `unknown` if it may have been applied."""
+
+    outcome = "not_applied"
+
+    def __init__(self, text: str, problem: Optional[Mapping[str, Any]] = None) -> None:
+        super().__init__(text)
+        #: The node's error response. It is empty if no node returned one.
+        self.problem: Mapping[str, Any] = problem or {}
+        #: The node's error code, such as `unknown_sequence`.
+        self.code: Optional[str] = self.problem.get("code")
+
+
+class Refused(HighwaterError):
+    """The cluster rejected the request. Nothing changed."""
+
+
+class Unavailable(HighwaterError):
+    """No node served the request before the deadline. Nothing changed."""
+
+
+class Closed(HighwaterError):
+    """The sequence handle is closed."""
+
+
+class UnknownOutcome(HighwaterError):
+    """The request may have been applied. Ids that were granted but not received become a gap."""
+
+    outcome = "unknown"
+
+
+class Fenced(HighwaterError):
+    """The response came from another cluster, or from one that has lost earlier grants. Its ids may be duplicates."""
+
+    outcome = "unknown"
+    _repeats_ids = False  # whether the grant was not above the client's earlier grants
+
+
+# The errors after which a retry may succeed.
+MAY_PASS = (Unavailable, UnknownOutcome)
+
+
+@dataclass(frozen=True)
+class Grant:
+    """A leased range. No other caller ever receives one of its ids."""
+
+    sequence: str
+    first: int
+    last: int
+    count: int
+    increment: int
+    epoch: int  # increases when the cluster is restored from a backup
+    cluster: str
+    term: int  # the Raft term of the leader that granted the range
+    index: int  # the position in the Raft log
+    cached: bool  # whether the sequence has a cache
+    node: Optional[int]  # the id of the node that responded
+
+    @property
+    def ids(self) -> range:
+        """The ids in ascending order."""
+        return range(self.first, self.last + 1, self.increment)
+
+
+# These modules import the classes above.
+from ._blocking import Client, Sequence  # noqa: E402
+from ._results import AdvanceResult, SequenceInfo  # noqa: E402
 
 __all__ = [
     "AdvanceResult",

@@ -2,38 +2,42 @@
 
 from __future__ import annotations
 
+import math
+import operator
 import os
+import secrets
 import threading
-import time
-import uuid
 import weakref
+from collections import Counter
 from collections.abc import Iterable, Mapping
-from typing import Any, Generic, Optional, TypeVar, cast
+from typing import Any, Generic, NoReturn, Optional, TypeVar, cast
 
-from . import _constants
+from . import Grant, HighwaterError, UnknownOutcome, _constants
 from ._addresses import parse_nodes
-from ._base_sequence import BaseSequence
+from ._base_sequence import BaseSequence, public_name
 from ._credentials import Token, TrustStore
 from ._discovery import Discovery
-from ._errors import HighwaterError, UnknownOutcome
 from ._fence import Fence
 from ._fork import ForkDetector
+from ._http import HttpTransport
 from ._log import flush_deferred
 from ._protocol import Failure, Request, Response, parse_grant, sequence_path
-from ._results import AdvanceResult, Grant, SequenceInfo
+from ._results import AdvanceResult, SequenceInfo
 from ._router import Router
-from ._runtime import Scheduler, Transport
-from ._shared import Shared
+from ._runtime import Scheduler, Task, Transport, now
 from ._sizing import Bounds
+from ._supply import Supply
 
 Handle = TypeVar("Handle", bound=BaseSequence)
 _Client = TypeVar("_Client", bound="BaseClient[Any]")
 
 
-class BaseClient(Shared, Generic[Handle]):
-    """A subclass supplies the handle type, the scheduler and the transport, and wraps the private coroutines."""
+class BaseClient(Generic[Handle]):
+    """A subclass supplies the types of the handle and the scheduler, and wraps the private coroutines."""
 
     _handle_type: type[Handle]
+    _scheduler_type: type[Scheduler]
+    _is_copy = False
 
     def __init__(
         self,
@@ -71,25 +75,35 @@ class BaseClient(Shared, Generic[Handle]):
         self._router = Router(self, listed, Token(token, token_file))
         self._discovery = Discovery(self, listed)
         self._sequences: dict[str, Handle] = {}
-        self._handles: weakref.WeakSet[BaseSequence] = weakref.WeakSet()  # includes those that were replaced
+        self._shared_supplies: dict[str, Supply] = {}  # of the handles that `sequence` returns, also on a copy
+        # These include the supplies of handles that were constructed directly.
+        self._supplies: weakref.WeakValueDictionary[int, Supply] = weakref.WeakValueDictionary()
+        self._discards: Counter[str | None] = Counter()  # by sequence, and None for all
         trust = TrustStore(ca_file)
         if any(node.startswith("https:") for node in listed):
             trust.context()  # reports an unusable file now
-        self._scheduler, self._transport = self._create_runtime(trust)
+        self._scheduler = self._scheduler_type()
+        self._transport: Transport = HttpTransport(self._scheduler, trust)
         self._fork = ForkDetector(self._after_fork)
 
-    def __copy__(self: _Client) -> _Client:
-        """Returns a client that has its own `deadline` and shares everything else, including the handles."""
+    def __repr__(self) -> str:
+        pinned = f" cluster_id={self._fence.pinned!r}" if self._fence.pinned else ""
+        return f"<{public_name(self)} nodes={self._discovery.listed} deadline={self.deadline}{pinned}>"
+
+    def __copy__(self: _Client, _memo: object = None) -> _Client:
+        """Returns a client with its own `deadline` and handles. Both take ids from one buffer, so none repeats."""
         copy = object.__new__(type(self))
-        vars(copy).update(vars(self))
+        vars(copy).update(vars(self), _sequences={}, _scheduler=self._scheduler_type(), _is_copy=True)
         return copy
+
+    __deepcopy__ = __copy__
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("cannot pickle a Highwater Client: create a client in each process")
 
     @property
     def _lock(self) -> threading.Lock:
         return self._fork.lock
-
-    def _create_runtime(self, trust: TrustStore) -> tuple[Scheduler, Transport]:
-        raise NotImplementedError
 
     def sequence(self, name: str, *, range_min: Optional[int] = None, range_max: Optional[int] = None) -> Handle:
         """Returns the handle that buffers the sequence's ids. It is the same one for each call until it is closed.
@@ -103,7 +117,7 @@ class BaseClient(Shared, Generic[Handle]):
             handle = self._open(name, range_min, range_max)
         if range_min is not None or range_max is not None:
             Bounds(range_min, range_max).validated()
-            smallest, largest = handle._bounds.resolve()
+            smallest, largest = handle._supply.bounds.resolve()
             if range_min not in (None, smallest) or range_max not in (None, largest):
                 found = f"sequence {name} is already open with range_min={smallest} and range_max={largest}"
                 raise ValueError(f"{found}: pass the same bounds or none, or close the handle first")
@@ -114,35 +128,70 @@ class BaseClient(Shared, Generic[Handle]):
         with self._lock:
             handle = self._sequences.get(name)
             if handle is None or handle._closed:
-                handle = self._sequences[name] = self._handle_type(self, name, range_min=range_min, range_max=range_max)
+                handle = self._handle_type(self, name, range_min=range_min, range_max=range_max)
+                handle._supply = self._shared_supplies.setdefault(name, handle._supply)
+                handle._supply.handles.add(handle)
+                self._sequences[name] = handle
             return handle
+
+    def _release(self, handle: BaseSequence) -> bool:
+        """Detaches a closed handle, and returns whether to empty its buffer. A copy leaves the ids to other handles."""
+        self._fork.check()
+        supply = handle._supply
+        was_open = handle in supply.handles
+        supply.handles.discard(handle)
+        if supply.handles:
+            return was_open and not self._is_copy
+        if self._shared_supplies.get(handle.name) is supply:
+            self._shared_supplies.pop(handle.name, None)
+        return True
 
     def discard(self, name: str) -> list[range]:
         """Drops this client's buffered ids of the sequence and returns them. See `Sequence.discard`."""
         sequence_path(name)  # validates the name
+        return self._discard(name).get(name, [])
+
+    def discard_all(self) -> dict[str, list[range]]:
+        """Discards every sequence, and returns the dropped ids of each. Call this after restoring a memory snapshot."""
+        return self._discard(None)
+
+    def _discard(self, name: str | None) -> dict[str, list[range]]:
+        """Abandons all that another copy of this process's memory could also use for this sequence, or for any."""
         self._fork.check()
+        self._discards[name] += 1
+        self._transport.close_idle()
+        return self._drop_buffers(name)
+
+    def _drop_buffers(self, name: str | None) -> dict[str, list[range]]:
+        """Drops the ids and the refills of this sequence, or of all."""
+        unused: dict[str, list[range]] = {}
         self._fence.forget_cache(name)
-        handle = self._sequences.get(name)
-        return [] if handle is None else handle._discard()
+        for supply in self._live_supplies():
+            if name in (None, supply.name):
+                unused.setdefault(supply.name, []).extend(supply.discard())
+        return unused
 
-    async def _lease(self, sequence: str, count: int, key: str | None, deadline: float | None) -> Grant:
-        if key is not None and not _constants.KEY.fullmatch(key):
-            rule = "use 1 to 255 printable ASCII characters, no outer spaces"
-            raise ValueError(f"{key!r} is not a valid idempotency key: {rule}")
-        return await self._send_lease(sequence, _lease_request(sequence, count, key), deadline)
+    def _live_supplies(self) -> list[Supply]:
+        """Unlike an iteration, `valuerefs` is safe while another thread adds a supply."""
+        return [supply for reference in self._supplies.valuerefs() if (supply := reference()) is not None]
 
-    async def _lease_range(self, sequence: str, count: int, deadline: float) -> Grant:
+    async def _lease_range(self, sequence: str, count: int, deadline: float, refill: Task[None]) -> Grant:
         """Leases ids for a buffer. It raises `Refused` instead of waiting if a smaller lease would pass a quota."""
-        return await self._send_lease(sequence, _lease_request(sequence, count, None)._replace(shrinks=True), deadline)
+        return await self._lease(sequence, count, None, deadline, refill)
 
-    async def _send_lease(self, sequence: str, request: Request, deadline: float | None) -> Grant:
-        pid, floor, has_callers_key = os.getpid(), self._fence.highest(sequence), request.key is not None
-        if not has_callers_key:
-            # The grants of a cached sequence are not in the log, so a key could not replay them.
-            key = None if self._fence.is_cached(sequence) else str(uuid.uuid4())
-            hint = "retry the lease, which returns new ids and at worst leaves a gap"
-            request = request._replace(key=key, retry_hint=hint)
-        response = await self._call(request, deadline)
+    async def _lease(
+        self, sequence: str, count: int, key: str | None, deadline: float | None, refill: Task[None] | None = None
+    ) -> Grant:
+        request, until = _lease_request(sequence, count, key), self._until(deadline)
+        if refill is not None:
+            request = request._replace(is_abandoned=lambda: refill.is_over)
+        pid, floor = os.getpid(), self._fence.highest(sequence)
+        discards = self._discards[sequence] + self._discards[None]
+        response = await self._call(self._with_key(sequence, request), until)
+        if key is None and refill is None and discards != self._discards[sequence] + self._discards[None]:
+            # A snapshot may have copied this lease, and each copy then receives the same grant.
+            dropped = Failure("a discard dropped the first grant of this lease")
+            response = await self._call(self._with_key(sequence, request), until, [dropped])
         if pid != os.getpid():
             # A green thread survives a fork, and both copies receive the same grant.
             text = "the process forked during this lease, so the parent owns the range"
@@ -152,12 +201,23 @@ class BaseClient(Shared, Generic[Handle]):
             text = f"the response does not match the lease request: {response.body}"
             raise UnknownOutcome(f"{text}; {request.retry_hint}")
         # The caller's key may replay a range that is older than the client's latest grant.
-        is_replay = has_callers_key and "Idempotency-Replayed" in response.headers
+        is_replay = key is not None and "Idempotency-Replayed" in response.headers
         self._fence.admit(grant, None if is_replay else floor)
         return grant
 
+    def _with_key(self, sequence: str, request: Request) -> Request:
+        # The grants of a cached sequence are not in the log, so a key could not replay them.
+        if request.key is not None or self._fence.is_cached(sequence):
+            return request
+        return request._replace(key=secrets.token_hex(16))  # tests often mock `uuid.uuid4` or seed `random`
+
     async def _show(self, sequence: str, deadline: float | None) -> SequenceInfo:
-        return cast(SequenceInfo, (await self._call(Request("GET", sequence_path(sequence)), deadline)).body)
+        response = await self._call(Request("GET", sequence_path(sequence)), self._until(deadline))
+        return cast(SequenceInfo, response.body)
+
+    async def _show_limits(self, sequence: str, deadline: float) -> SequenceInfo:
+        """Looks up the sequence for a refill that was too large."""
+        return await self._show(sequence, deadline)
 
     async def _create_sequence(self, sequence: str, settings: Mapping[str, int | str]) -> SequenceInfo:
         return cast(SequenceInfo, await self._change(sequence, Request("PUT", sequence_path(sequence), settings)))
@@ -172,7 +232,7 @@ class BaseClient(Shared, Generic[Handle]):
     async def _close(self) -> dict[str, list[range]]:
         self._fork.check()
         unused = {handle.name: await handle._close() for handle in list(self._sequences.values())}
-        await self._transport.close_idle()
+        self._transport.close_idle()
         return unused
 
     async def _change(self, name: str, request: Request) -> dict[str, Any]:
@@ -187,16 +247,23 @@ class BaseClient(Shared, Generic[Handle]):
             raise
         finally:
             if changed or unknown_attempts:
-                self.discard(name)
-        handle = self._sequences.get(name)
-        if handle is not None:
-            handle._forget_failure()  # another client may have just created the sequence
+                self._drop_buffers(name)
+        supply = self._shared_supplies.get(name)
+        if supply is not None:
+            supply.forget_failure()  # another client may have just created the sequence
         return response.body
 
+    def _until(self, deadline: float | None) -> float:
+        """Returns the time at which a call that begins now must end."""
+        if deadline is not None and math.isnan(deadline):
+            raise ValueError("the deadline is NaN: use a number of seconds")
+        return now() + (self.deadline if deadline is None else deadline)
+
     async def _call(
-        self, request: Request, deadline: float | None = None, unknown_attempts: list[Failure] | None = None
+        self, request: Request, until: float | None = None, unknown_attempts: list[Failure] | None = None
     ) -> Response:
-        until = time.monotonic() + (self.deadline if deadline is None else deadline)
+        until = self._until(None) if until is None else until
+        request = request._replace(connect_timeout_max=self.deadline / 4)
         flush_deferred()
         self._fork.check()
         if not self._discovery.is_checked:
@@ -208,11 +275,22 @@ class BaseClient(Shared, Generic[Handle]):
     def _after_fork(self) -> None:
         """Abandons the parent's ids and connections, and every lock that one of its threads may have held."""
         self._fence.lock = threading.Lock()
-        for handle in self._handles:
-            handle._after_fork()
+        for supply in self._live_supplies():
+            supply.after_fork()
         self._transport.after_fork()
         self._discovery.after_fork()
 
 
 def _lease_request(sequence: str, count: int, key: str | None) -> Request:
-    return Request("POST", sequence_path(sequence) + "/leases", {"count": count}, key)
+    """Validates the arguments. A node would accept a count such as "5", and its grant would become a gap."""
+    if isinstance(count, bool) or not hasattr(count, "__index__"):
+        raise TypeError(f"count must be an integer, not {count!r}")
+    request = Request("POST", sequence_path(sequence) + "/leases", {"count": operator.index(count)}, key)
+    if key is None:
+        return request._replace(retry_hint="retry the lease, which returns new ids and at worst leaves a gap")
+    if not isinstance(key, str):
+        raise TypeError(f"an idempotency key must be a string, not {key!r}")
+    if not _constants.KEY.fullmatch(key):
+        rule = "use 1 to 255 printable ASCII characters, no outer spaces"
+        raise ValueError(f"{key!r} is not a valid idempotency key: {rule}")
+    return request

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
+from contextvars import ContextVar
 from typing import Optional, Union
 
+from . import Closed, Grant
 from ._base_client import BaseClient
 from ._base_sequence import BaseSequence
-from ._credentials import TrustStore
-from ._errors import Closed
-from ._results import AdvanceResult, Grant, SequenceInfo
-from ._runtime import Scheduler, Transport, run_blocking
-from ._sockets import SocketTransport
+from ._results import AdvanceResult, SequenceInfo
+from ._runtime import Task, run_blocking
 from ._threads import ThreadScheduler
+
+# The refill for which this thread calls `Client.lease`. An override of `lease` cannot pass on an extra argument.
+_refill: ContextVar[Task[None] | None] = ContextVar("highwater_refill", default=None)
 
 
 class Sequence(BaseSequence):
@@ -23,7 +25,7 @@ class Sequence(BaseSequence):
 
     def next_id(self) -> int:
         """Returns the next id. It waits only if the buffer is empty, and at most until the client's deadline."""
-        value = self._take_fast()
+        value = self._supply.buffer.take_fast() if self._fork_marker[0] and not self._closed else None
         return run_blocking(self._next_ids(1))[0] if value is None else value
 
     def next_ids(self, count: int) -> list[int]:
@@ -49,9 +51,7 @@ class Client(BaseClient[Sequence]):
     """A client of one cluster. All threads of a process can share it, and a forked child leases its own ranges."""
 
     _handle_type = Sequence
-
-    def _create_runtime(self, trust: TrustStore) -> tuple[Scheduler, Transport]:
-        return ThreadScheduler(), SocketTransport(trust)
+    _scheduler_type = ThreadScheduler
 
     def lease(
         self, sequence: str, count: int = 1, key: Optional[str] = None, deadline: Optional[float] = None
@@ -59,9 +59,19 @@ class Client(BaseClient[Sequence]):
         """Leases `count` ids directly from the cluster.
 
         The same `key` returns the same range for 10 minutes, even in another process. `deadline` is in seconds and
-        overrides the client's.
+        overrides the client's. Refills also call this method, so an override or a mock supplies the buffered ids.
         """
-        return run_blocking(self._lease(sequence, count, key, deadline))
+        return run_blocking(self._lease(sequence, count, key, deadline, _refill.get()))
+
+    async def _lease_range(self, sequence: str, count: int, deadline: float, refill: Task[None]) -> Grant:
+        previous = _refill.set(refill)
+        try:
+            grant = self.lease(sequence, count, deadline=deadline)
+        finally:
+            _refill.reset(previous)
+        if isinstance(getattr(grant, "ids", None), range):
+            return grant
+        return await super()._lease_range(sequence, count, deadline, refill)  # the mock has no ids to supply
 
     def create_sequence(self, sequence: str, **settings: Union[int, str]) -> SequenceInfo:
         """Creates a sequence, unless it exists with the same start, increment, max_value, cache and max_lease."""
@@ -78,6 +88,9 @@ class Client(BaseClient[Sequence]):
     def show(self, sequence: str, deadline: Optional[float] = None) -> SequenceInfo:
         """Returns the sequence's settings and state, which reflect every request that completed earlier."""
         return run_blocking(self._show(sequence, deadline))
+
+    async def _show_limits(self, sequence: str, deadline: float) -> SequenceInfo:
+        return self.show(sequence, deadline)  # a stub that replaces `lease` also states its limits
 
     def close(self) -> dict[str, list[range]]:
         """Closes all handles and idle connections, and returns the unused ids of each sequence."""

@@ -2,13 +2,39 @@
 
 from __future__ import annotations
 
+import functools
+import threading
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import chain, islice
+from typing import Any, TypeVar, cast
 
-from ._locking import create_lock, release_if_owned
-
+_Method = TypeVar("_Method", bound=Callable[..., Any])
 _CLOSED_CURSOR = (0, 0, 0)
+
+
+def locked(method: _Method) -> _Method:
+    """Runs the method with `self.buffer.lock` held. It rejects a reentrant call, which could repeat an id."""
+
+    @functools.wraps(method)
+    def run(self: Any, *arguments: object) -> object:
+        lock = self.buffer.lock
+        if lock._is_owned():
+            raise RuntimeError("a signal handler or finalizer cannot use a sequence handle whose call it interrupted")
+        try:
+            with lock:
+                return method(self, *arguments)
+        except BaseException:
+            _release_if_owned(lock)
+            raise
+
+    return cast(_Method, run)
+
+
+def _release_if_owned(lock: Any) -> None:
+    """A `with` statement leaves its lock held if a signal handler raises just before its exit, as it can in Python 3.9."""
+    if lock._is_owned():
+        lock.release()
 
 
 class Buffer:
@@ -24,7 +50,7 @@ class Buffer:
 
     def __init__(self) -> None:
         self.position = 0
-        self.lock = create_lock()
+        self.lock: Any = threading.RLock()  # `threading.Condition` also relies on its `_is_owned`
         self._ranges: deque[tuple[int, range]] = deque()  # each with the position of its first id
         self._cursor = _CLOSED_CURSOR  # (stop, base, step): the id at a position below stop is base + position * step
 
@@ -55,7 +81,7 @@ class Buffer:
                     return None
                 self.position = position + 1
         except BaseException:
-            release_if_owned(lock)
+            _release_if_owned(lock)
             raise
         return base + position * step
 
@@ -87,13 +113,9 @@ class Buffer:
         return unused
 
     def _unused(self) -> Iterator[range]:
-        return filter(None, map(self._unused_part, self._ranges))
-
-    def _unused_part(self, entry: tuple[int, range]) -> range:
-        start, ids = entry
-        return ids[max(self.position - start, 0) :]
+        return filter(None, (ids[max(self.position - start, 0) :] for start, ids in self._ranges))
 
     def _advance(self, count: int) -> None:
         self.position += count
-        while self._ranges and not self._unused_part(self._ranges[0]):
+        while self._ranges and self._ranges[0][0] + len(self._ranges[0][1]) <= self.position:
             self._ranges.popleft()

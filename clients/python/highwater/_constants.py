@@ -28,11 +28,11 @@ ANSWER_BYTES_MAX = 1024 * 1024  # the size of a response body
 MEMBERS_INTERVAL = 30.0  # between refreshes of the member list
 NODES_MAX = 64
 
-# The node list check: how long a node may poll its peers, how long the client waits for starting or busy nodes, and
-# how often it repeats the check while no majority of the listed nodes has responded.
-CHECK_SURVEY_MAX = 0.05
-CHECK_WAIT_MAX = 3.0
-CHECK_INTERVAL = 1.0
+# The node list check.
+CHECK_SURVEY_MAX = 0.05  # how long a node may poll its peers
+CHECK_WAIT_MAX = 3.0  # how long the client waits for starting or busy nodes
+CHECK_GRACE = 0.25  # how long it waits for the other nodes once a majority has named its cluster
+CHECK_INTERVAL = 1.0  # how often it repeats the check while no majority has responded
 
 RANGE_SECONDS = 10.0  # how long a range should last
 RANGE_FIRST = 100

@@ -32,7 +32,7 @@ def _read_token(path: str) -> str:
 
 
 def _validate(token: str) -> str:
-    """Rejects a token that is not a valid header value. The error from http.client would include the token."""
+    """Rejects a token that is not a valid header value. The error must not include the token."""
     if not (token.isascii() and token.isprintable()):
         raise ValueError("the token contains a line break or another invalid character: use only printable ASCII")
     return token
@@ -46,8 +46,7 @@ class TrustStore:
         self._loaded: tuple[tuple[int, int], ssl.SSLContext] | None = None
 
     def context(self) -> ssl.SSLContext:
-        # A context that predates a gevent or eventlet patch would create blocking sockets.
-        loaded = self._loaded if self._loaded and isinstance(self._loaded[1], ssl.SSLContext) else None
+        loaded = self._loaded
         try:
             status = os.stat(self._file) if self._file else None
             version = (status.st_mtime_ns, status.st_ino) if status else (0, 0)

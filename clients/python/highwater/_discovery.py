@@ -4,24 +4,22 @@ from __future__ import annotations
 
 import itertools
 import logging
-import time
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from . import _constants
+from . import Fenced, _constants
 from ._addresses import Endpoint, parse_node, scope
-from ._errors import Fenced
 from ._log import log
 from ._protocol import Failure, Request, Response, Result, timed_out
 from ._router import attempt_timeout, backoff, is_too_late, jitter
-from ._runtime import Task
+from ._runtime import Task, now
 
 if TYPE_CHECKING:
     from ._base_client import BaseClient
 
 _STATUS_PATH = "/v1/cluster"
-_MALFORMED_STATUS = (ValueError, LookupError, TypeError)
+_POLL_SECONDS = 0.05
 
 
 class _Survey:
@@ -34,21 +32,20 @@ class _Survey:
         self.foreign: dict[str, dict[str, Any]] = {}  # nodes outside the pinned cluster
         self.failed: dict[str, Failure] = {}  # in the latest round
 
-    def add_round(self, results: Mapping[str, Result]) -> None:
-        self.failed = {}
-        for node, result in results.items():
-            if isinstance(result, Response):
-                is_foreign = _names_cluster(result.body) and self._pinned not in (None, result.body["cluster"])
-                (self.foreign if is_foreign else self.accepted)[node] = result.body
-            elif _lacks_status_route(result):
-                self.accepted[node] = {}
-            else:
-                self.failed[node] = result
+    def add(self, node: str, result: Result) -> None:
+        if isinstance(result, Response):
+            is_foreign = _names_cluster(result.body) and self._pinned not in (None, result.body["cluster"])
+            (self.foreign if is_foreign else self.accepted)[node] = result.body
+        elif _lacks_status_route(result):
+            self.accepted[node] = {}
+        else:
+            self.failed[node] = result
 
     @property
     def clusters(self) -> dict[str, tuple[int, str]]:
         """The epoch and cluster id of each accepted node that reported them."""
-        return {node: (body["epoch"], body["cluster"]) for node, body in self.accepted.items() if _names_cluster(body)}
+        bodies = {node: self.accepted.get(node, {}) for node in self.listed}
+        return {node: (body["epoch"], body["cluster"]) for node, body in bodies.items() if _names_cluster(body)}
 
     @property
     def busy(self) -> dict[str, Failure]:
@@ -75,23 +72,30 @@ class Discovery:
     def after_fork(self) -> None:
         self._probes = {}
 
-    async def check(self, until: float) -> None:
+    async def check(self, until: float, in_background: bool = False) -> None:
         """Raises `Fenced` unless all listed nodes that respond belong to one acceptable cluster."""
-        survey, status = await self._survey_and_bind(until)
-        needs_refresh = status is None
-        with suppress(*_MALFORMED_STATUS):
-            if status is not None and self._unverified_address(status):
-                needs_refresh = True  # the verification would delay the caller
-            elif status is not None:
-                await self._add_members(status)
+        client = self._client
+        try:
+            survey = await self._survey(until)
+            source = next(iter(survey.clusters), None)
+            if source:
+                client._fence.bind(source, *survey.clusters[source])
+        except Fenced:
+            # This revokes an earlier or concurrent check. All buffered ids of a pinned client are from its cluster.
+            if self.is_checked and not client._fence.pinned:
+                self.is_checked = False  # every call now repeats the check and raises its error
+                client._drop_buffers(None)
+            raise
+        has_members = source is not None and await self._add_members(survey.accepted[source], in_background)
         self._accept(survey)
-        if survey.is_conclusive and not needs_refresh:
-            self.refresh_after = time.monotonic() + _constants.MEMBERS_INTERVAL
+        if not survey.is_conclusive:
+            self.refresh_after = now() + _constants.CHECK_INTERVAL
+        elif has_members:
+            self.refresh_after = now() + _constants.MEMBERS_INTERVAL
 
     def refresh_if_due(self) -> None:
-        now = time.monotonic()
-        if self.refresh_after < now:
-            self.refresh_after = now + _constants.MEMBERS_INTERVAL
+        if self.refresh_after < now():
+            self.refresh_after = now() + _constants.MEMBERS_INTERVAL
             with suppress(RuntimeError):  # no thread can be started
                 task = self._client._scheduler.create_task(self.refresh)
                 task.start("highwater-members")
@@ -101,72 +105,48 @@ class Discovery:
         """Updates the member list, or repeats an inconclusive check. A failure leaves the node list unchanged."""
         try:
             if self.is_checked and not self._is_confirmed:
-                await self._check_again()
+                await self.check(now() + self._client.deadline, in_background=True)
                 return
             status = (await self._client._call(Request("GET", _STATUS_PATH))).body
             fence = self._client._fence
             if not (_names_cluster(status) and fence.rejection_reason(status["epoch"], status["cluster"])):
-                await self._add_members(status)
+                await self._add_members(status, may_verify=True)
+        except Fenced as error:
+            log(logging.ERROR, "the node list check failed: %s", str(error))
         except Exception as error:
             log(logging.DEBUG, "cannot refresh the member list: %s", str(error))
         except BaseException:
             self.refresh_after = 0.0  # it was cancelled, so the next call starts another
             raise
 
-    async def _check_again(self) -> None:
-        """Stops the client if a node that was unreachable during the first check belongs to another cluster."""
-        try:
-            survey, status = await self._survey_and_bind(time.monotonic() + self._client.deadline)
-        except Fenced as error:
-            log(logging.ERROR, "the node list check failed: %s", str(error))
-            return
-        if status is not None:
-            with suppress(*_MALFORMED_STATUS):
-                await self._add_members(status)
-        self._accept(survey)
-
-    async def _survey_and_bind(self, until: float) -> tuple[_Survey, dict[str, Any] | None]:
-        """Revokes an earlier or concurrent check that passed, and drops the buffered ids, if this one is fenced."""
-        try:
-            survey = await self._survey(until)
-            return survey, self._bind(survey)
-        except Fenced:
-            # All buffered ids of a pinned client are from the right cluster.
-            if self.is_checked and not self._client._fence.pinned:
-                self.is_checked = False  # every call now repeats the check and raises its error
-                for name in list(self._client._sequences):
-                    self._client.discard(name)
-            raise
-
     async def _survey(self, until: float) -> _Survey:
         """Probes the listed nodes until the result is conclusive or further waiting is unlikely to help."""
-        router, start = self._client._router, time.monotonic()
+        router, start = self._client._router, now()
         wait_until = start + min((until - start) / 2, _constants.CHECK_WAIT_MAX)
         survey = _Survey(self.listed, self._client._fence.pinned)
         pending = survey.listed
         for rounds in itertools.count():
-            now = time.monotonic()
-            if is_too_late(now, until):
+            if is_too_late(now(), until):
                 text = "the deadline expired before the nodes were checked"
                 raise Failure(text, hint="raise the deadline").to_error()
-            survey.add_round(await self._probe_all(pending, attempt_timeout(until - now, rounds, len(survey.listed))))
+            await self._probe_all(survey, pending, attempt_timeout(until - now(), rounds, len(survey.listed)))
             self._require_one_cluster(survey)
             busy = survey.busy
             if survey.accepted and (survey.is_conclusive or not busy):
                 break
             retried = busy if survey.accepted else survey.failed
             # A wiped node rejects every token, so a rejection is final only once slow nodes have had time to respond.
-            is_slow = any(failure.unknown for failure in survey.failed.values()) and time.monotonic() < wait_until
+            is_slow = any(failure.unknown for failure in survey.failed.values()) and now() < wait_until
             for failure in retried.values():
                 if failure.final and not busy and not is_slow:
                     raise router.rejection(failure.problem)
             pause = jitter(min(failure.retry_after or backoff(rounds) for failure in retried.values()))
-            resume = max(time.monotonic() + pause, router.reserve_retry())
+            resume = max(now() + pause, router.reserve_retry())
             if survey.accepted and resume >= wait_until:
                 break
             if is_too_late(resume, until):
                 raise list((busy or survey.failed).values())[-1].to_error()
-            await self._client._scheduler.sleep(max(resume - time.monotonic(), 0.0))
+            await self._client._scheduler.sleep(max(resume - now(), 0.0))
             pending = list(retried)
         return survey
 
@@ -184,13 +164,6 @@ class Discovery:
             node = survey.listed[0]
             self._client._fence.bind(node, survey.foreign[node]["epoch"], survey.foreign[node]["cluster"])  # raises
 
-    def _bind(self, survey: _Survey) -> dict[str, Any] | None:
-        """Binds the fence to the surveyed cluster and returns its status, if a node has reported one."""
-        for node, (epoch, cluster) in survey.clusters.items():
-            self._client._fence.bind(node, epoch, cluster)
-            return survey.accepted[node]
-        return None
-
     def _accept(self, survey: _Survey) -> None:
         router = self._client._router
         with self._client._lock:
@@ -198,35 +171,36 @@ class Discovery:
             self._mismatch = {}
             router.nodes = sorted(router.nodes, key=lambda node: node in survey.listed and node not in survey.accepted)
             router.skipped = set(survey.foreign)
-            if not survey.is_conclusive:
-                self.refresh_after = time.monotonic() + _constants.CHECK_INTERVAL
             # The check also repeats while nodes are skipped, so that the client uses them again after their repair.
             self._is_confirmed = survey.is_conclusive and not survey.foreign
             self.is_checked = True
         for node in newly_skipped:
             log(logging.WARNING, "skipping %s, which is not in the pinned cluster", node)
 
-    async def _probe_all(self, nodes: list[str], timeout: float) -> dict[str, Result]:
-        """Requests the cluster status from these nodes in parallel."""
-        until = time.monotonic() + timeout
+    async def _probe_all(self, survey: _Survey, nodes: list[str], timeout: float) -> None:
+        """Adds the status of these nodes to the survey. It requests them in parallel."""
+        until, survey.failed = now() + timeout, {}
         probes = {node: await self.start_probe(node, timeout) for node in nodes}
-        for node in nodes:
-            while True:
-                await probes[node].wait(max(until - time.monotonic(), 0.0))
-                probes[node].join_before_fork()
-                is_lost = probes[node].was_interrupted() or not (probes[node].done() or probes[node].can_be_awaited())
-                if not is_lost or is_too_late(time.monotonic(), until):
-                    break
-                probes[node] = await self.start_probe(node, until - time.monotonic())
-        return {
-            node: probe.result() if probe.done() and not probe.was_interrupted() else timed_out(node)
-            for node, probe in probes.items()
-        }
+        while probes:
+            # The wait is short, because the response of any node can end the round early.
+            await next(iter(probes.values())).wait(_POLL_SECONDS)
+            for node, probe in list(probes.items()):
+                probe.join_before_fork()
+                if probe.done() and not probe.was_interrupted():
+                    survey.add(node, probes.pop(node).result())
+                elif (probe.was_interrupted() or not probe.can_be_awaited()) and not is_too_late(now(), until):
+                    probes[node] = await self.start_probe(node, until - now())
+                elif now() >= until:
+                    del probes[node]
+                    survey.add(node, timed_out(node))
+            if survey.is_conclusive:
+                until = min(until, now() + _constants.CHECK_GRACE)
 
     async def start_probe(self, node: str, timeout: float) -> Task[Result]:
         """Returns a task that requests the node's cluster status. Concurrent callers share it."""
         client, router = self._client, self._client._router
         request = Request("GET", _STATUS_PATH, node_timeout_max=_constants.CHECK_SURVEY_MAX)
+        request = request._replace(connect_timeout_max=timeout / 2)  # leaves time for a second address of the node
 
         async def send() -> Result:
             token = router.token.value
@@ -247,6 +221,28 @@ class Discovery:
             await probe.run()
         return probe
 
+    async def _add_members(self, status: Mapping[str, Any], may_verify: bool) -> bool:
+        """Adds the members, unless the responding node is unreachable at its own address, as it is behind a proxy.
+
+        Returns False if only a request could verify that address, and `may_verify` does not allow the delay.
+        """
+        router = self._client._router
+        try:
+            members = self._usable_members(status)
+        except (ValueError, LookupError, TypeError):  # the status is malformed
+            return True
+        for member, node in members:
+            if "node" in status and member == status["node"] and node not in router.nodes:
+                # The request carries no token, because the address may belong to another server.
+                request, timeout = Request("GET", "/livez"), min(2 * _constants.FIRST_SHARE, self._client.deadline)
+                if not may_verify or (await router.attempt(node, request, timeout, None)).status != 200:
+                    return may_verify
+        known = self.listed + [node for _, node in members]
+        with self._client._lock:
+            kept = [node for node in router.nodes if node in known]
+            router.nodes = list(dict.fromkeys(kept + known))[: _constants.NODES_MAX]
+        return True
+
     def _usable_members(self, status: Mapping[str, Any]) -> list[tuple[object, str]]:
         """Returns the id and URL of each member whose address is meaningful on this machine."""
         if any(Endpoint.of(node).prefix for node in self.listed):
@@ -256,27 +252,6 @@ class Discovery:
         scheme = self.listed[0].partition("://")[0]
         members = [(member, parse_node(f"{scheme}://{member['api']}")) for member in status["members"]]
         return [(member.get("id"), node) for member, node in members if scope(node) in scopes]
-
-    def _unverified_address(self, status: Mapping[str, Any]) -> str | None:
-        """Returns the advertised URL of the node that sent `status`, if the client does not use that URL yet."""
-        for member, node in self._usable_members(status):
-            if "node" in status and member == status["node"] and node not in self._client._router.nodes:
-                return node
-        return None
-
-    async def _add_members(self, status: Mapping[str, Any]) -> None:
-        """Adds the members, unless the responding node is unreachable at its own address, as it is behind a proxy."""
-        router = self._client._router
-        address = self._unverified_address(status)
-        if address:
-            timeout = min(2 * _constants.FIRST_SHARE, self._client.deadline)
-            # The request carries no token, because the address may belong to another server.
-            if (await router.attempt(address, Request("GET", "/livez"), timeout, None)).status != 200:
-                return
-        known = self.listed + [node for _, node in self._usable_members(status)]
-        with self._client._lock:
-            kept = [node for node in router.nodes if node in known]
-            router.nodes = list(dict.fromkeys(kept + known))[: _constants.NODES_MAX]
 
 
 def _names_cluster(body: Mapping[str, Any]) -> bool:

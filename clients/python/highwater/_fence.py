@@ -5,8 +5,7 @@ from __future__ import annotations
 import re
 import threading
 
-from ._errors import Fenced
-from ._results import Grant
+from . import Fenced, Grant
 
 
 class Fence:
@@ -34,9 +33,12 @@ class Fence:
     def is_cached(self, sequence: str) -> bool:
         return self._cached.get(sequence, False)
 
-    def forget_cache(self, sequence: str) -> None:
-        """Makes the next lease carry an idempotency key. The highest id stays, because no change lowers a sequence."""
-        self._cached.pop(sequence, None)
+    def forget_cache(self, sequence: str | None) -> None:
+        """Makes the next lease of this sequence, or of any, carry an idempotency key."""
+        if sequence is None:
+            self._cached.clear()
+        else:
+            self._cached.pop(sequence, None)
 
     def rejection_reason(self, epoch: int, cluster: str) -> str | None:
         """Returns why this client must not use the cluster, or None if it may."""

@@ -54,7 +54,7 @@ class _PidMarker:
 
 def _wipe_on_fork_page() -> mmap.mmap | None:
     """Returns memory that the kernel zeroes in a child. It also detects a descendant that reuses a process id."""
-    if sys.platform == "linux":
+    if sys.platform == "linux" and sys.implementation.name == "cpython":  # PyPy cannot report a failed madvise
         with suppress(OSError, AttributeError):
             page = mmap.mmap(-1, 1, flags=mmap.MAP_PRIVATE)
             page.madvise(_MADV_WIPEONFORK)

@@ -10,67 +10,39 @@ from __future__ import annotations
 import logging
 import os
 from collections import deque
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 
-from ._fork import is_uwsgi_master
-from ._green import must_bypass_patch
-
-_Message = tuple[int, int, str, tuple[object, ...]]  # the process id, level, format and arguments
+from ._runtime import must_bypass_patch
 
 _logger = logging.getLogger("highwater")
 _logger.addHandler(logging.NullHandler())
 
-# Messages from background threads that must never run a handler. In a native thread of a patched process, a handler
-# could start an event loop. In the uWSGI master, the caller joins the thread and may hold the handler's lock.
-_deferred: deque[_Message] = deque(maxlen=100)
-# The messages of the current background thread, which it logs once nothing waits for its result.
-_held: ContextVar[list[_Message] | None] = ContextVar("highwater_held", default=None)
+# The process id, level, format and arguments of each message that no handler has received yet.
+_pending: deque[tuple[int, int, str, tuple[object, ...]]] = deque(maxlen=1000)
+#: True in a background thread while a caller may wait for it. That caller may hold a handler's lock.
+is_awaited: ContextVar[bool] = ContextVar("highwater_is_awaited", default=False)
 #: True while a handler processes a message of this package, and in the background work that the handler starts.
 in_handler: ContextVar[bool] = ContextVar("highwater_in_handler", default=False)
 
 
 def log(level: int, message: str, *arguments: object) -> None:
-    if level < _logger.getEffectiveLevel():  # unlike isEnabledFor, this takes no lock
-        return
-    if level < logging.WARNING and in_handler.get():
-        return  # each message would cause the next one
-    entry, held = (os.getpid(), level, message, arguments), _held.get()
-    if must_bypass_patch() or (held is not None and is_uwsgi_master()):
-        _deferred.append(entry)
-    elif held is not None:
-        held.append(entry)
-    else:
-        _emit(entry)
-
-
-@contextmanager
-def hold_messages() -> Iterator[None]:
-    """Delays the messages of a background thread until the end of the block."""
-    held: list[_Message] = []
-    _held.set(held)
-    try:
-        yield
-    finally:
-        _held.set(None)
-        for entry in held:
-            _emit(entry)
+    # Unlike isEnabledFor, getEffectiveLevel takes no lock. In a handler, each minor message would cause the next one.
+    if level >= max(_logger.getEffectiveLevel(), logging.WARNING if in_handler.get() else 0):
+        _pending.append((os.getpid(), level, message, arguments))
+        flush_deferred()
 
 
 def flush_deferred() -> None:
-    """Logs the messages that background threads of this process could not log themselves."""
-    while _deferred and _held.get() is None and not must_bypass_patch():
-        with suppress(IndexError):  # another thread took the last message
-            _emit(_deferred.popleft())
-
-
-def _emit(entry: _Message) -> None:
-    pid, level, message, arguments = entry
-    if pid == os.getpid():
+    """Logs the pending messages of this process, unless the calling thread must not run a handler."""
+    while _pending and not is_awaited.get() and not must_bypass_patch():
+        try:
+            pid, level, message, arguments = _pending.popleft()
+        except IndexError:  # another thread took the last message
+            return
         previous = in_handler.get()
         try:
             in_handler.set(True)
-            _logger.log(level, message, *arguments)
+            if pid == os.getpid():
+                _logger.log(level, message, *arguments)
         finally:
             in_handler.set(previous)

@@ -1,16 +1,18 @@
-"""Runs the asyncio client's background work as tasks of the running event loop."""
+"""Runs the asyncio client's work as tasks of the running event loop."""
 
 from __future__ import annotations
 
 import asyncio
+import io
+import ipaddress
 import os
-import time
-from collections.abc import Callable, Iterable
+import socket
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from ._runtime import Interrupted, T, Task, Work
+from ._runtime import Interrupted, T, Task, Work, now, seconds_until
 
 # A caller stops waiting for a task of another event loop if that loop runs no callback for this many seconds.
 _STALL_SECONDS = 0.25
@@ -26,33 +28,24 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
 class LoopTask(Task[T]):
     """Work that runs in the event loop that created it. Callers in any event loop can wait for it."""
 
+    task: asyncio.Task[None] | None = None
+
     def __init__(self, work: Work[T]) -> None:
+        self._coroutine = self.run()
         super().__init__(work)
         self.loop = asyncio.get_running_loop()
         self._pid = os.getpid()
-        self.task: asyncio.Task[None] | None = None
         self._is_stalled = False
 
+    def __del__(self) -> None:
+        self._coroutine.close()  # prevents a "never awaited" warning if the event loop ended first
+
     def start(self, name: str) -> None:
-        main = self._main()
-        # Once a coroutine has started, it sees every cancellation and causes no "never awaited" warning.
-        main.send(None)
-        self.task = self.loop.create_task(main, name=name)
+        self.task = self.loop.create_task(self._coroutine, name=name)
+        self.task.add_done_callback(lambda _: self.fail(Interrupted()))  # has no effect if `run` has set a result
         # The application may close the loop at any time. That loses at most a range, so it needs no error message.
         with suppress(AttributeError):
             self.task._log_destroy_pending = False  # type: ignore[attr-defined]
-
-    async def _main(self) -> None:
-        try:
-            await asyncio.sleep(0)
-            await self.run()
-        finally:
-            self.fail(Interrupted())  # has no effect if `run` has set a result
-
-    def interrupt(self) -> None:
-        """Cancels the work. Any thread may call this."""
-        if self.task is not None and not self.task.done():
-            self._call_in(self.loop, self.task.cancel)
 
     def has_ended(self) -> bool:
         """Whether the work will never run again. A task whose result was set early may still be running."""
@@ -65,32 +58,25 @@ class LoopTask(Task[T]):
         if self.loop is asyncio.get_running_loop():
             await self._wait(timeout)
             return
-        until = time.monotonic() + timeout
-        while not self.done() and self.can_be_awaited() and time.monotonic() < until:
+        until = now() + timeout
+        while not self.done() and self.can_be_awaited() and now() < until:
             heartbeats: list[None] = []
-            self._call_in(self.loop, partial(heartbeats.append, None))
-            await self._wait(min(until - time.monotonic(), _STALL_SECONDS))
-            if not heartbeats and time.monotonic() < until:
-                self._is_stalled = True
+            self.call_in(self.loop, partial(heartbeats.append, None))
+            await self._wait(_STALL_SECONDS)
+            self._is_stalled = self._is_stalled or not heartbeats
 
     async def _wait(self, timeout: float) -> None:
         if self.done():
             return
-        loop = asyncio.get_running_loop()
-        waiter: asyncio.Future[None] = loop.create_future()
-
-        def wake() -> None:
-            if not waiter.done():
-                waiter.set_result(None)
-
-        timer = loop.call_later(timeout, wake)
-        self.add_done_callback(lambda _: self._call_in(loop, wake))
+        loop, woken = asyncio.get_running_loop(), asyncio.Event()
+        timer = loop.call_later(timeout, woken.set)
+        self.add_done_callback(lambda _: self.call_in(loop, woken.set))
         try:
-            await waiter
+            await woken.wait()
         finally:
             timer.cancel()
 
-    def _call_in(self, loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:
+    def call_in(self, loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:
         """Runs the callback in `loop`, unless the loop is closed or belongs to the parent process."""
         if loop is running_loop():
             callback()
@@ -99,16 +85,31 @@ class LoopTask(Task[T]):
                 loop.call_soon_threadsafe(callback)
 
 
-async def stop_all(tasks: Iterable[LoopTask[Any]]) -> None:
+async def _stop(tasks: Collection[LoopTask[Any]]) -> None:
     """Cancels the tasks, and waits for those of the running event loop."""
     local = []
     for task in tasks:
-        task.interrupt()
-        if task.task is not None and task.loop is running_loop():
-            local.append(task.task)
+        if task.task is not None and not task.has_ended():
+            task.call_in(task.loop, task.task.cancel)
+            if task.loop is running_loop():
+                local.append(task.task)
     if local:
         await asyncio.wait(local)
-    await asyncio.sleep(0)  # asyncio closes their sockets in its next iteration
+
+
+async def _within(timeout: float, work: Work[T]) -> T:
+    """Like `asyncio.wait_for`, which can swallow the caller's cancellation before Python 3.12."""
+    task = LoopTask(work)
+    task.start("highwater-socket")
+    try:
+        await task.wait(timeout)
+    except asyncio.CancelledError:
+        await _stop([task])  # the event loop must stop watching the socket before the caller closes it
+        raise
+    await _stop([task])
+    if not task.done() or task.was_interrupted():
+        raise TimeoutError("timed out")
+    return task.result()
 
 
 class LoopScheduler:
@@ -121,11 +122,52 @@ class LoopScheduler:
         self._tasks.add(task)
         return task
 
+    async def stop_tasks(self) -> None:
+        await _stop(self._tasks.copy())
+
     def is_available(self) -> bool:
         return running_loop() is not None
+
+    def socket_owner(self) -> object:
+        return asyncio.get_running_loop()
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
-    async def stop_tasks(self) -> None:
-        await stop_all(self._tasks.copy())
+    async def connect(self, host: str, port: int, timeout: float, until: float) -> socket.socket:
+        failure = OSError(f"{host} does not resolve to an address")
+        for family, kind, protocol, _, address in await _resolve(host, port, until):
+            try:
+                sock = socket.socket(family, kind, protocol)
+                return await _connect(sock, address, min(timeout, seconds_until(until)))
+            except OSError as error:
+                failure = error
+        raise failure
+
+    async def send(self, sock: socket.socket, data: bytes, until: float) -> None:
+        await _within(seconds_until(until), lambda: asyncio.get_running_loop().sock_sendall(sock, data))
+
+    async def receive(self, sock: socket.socket, until: float) -> bytes:
+        loop = asyncio.get_running_loop()
+        return await _within(seconds_until(until), lambda: loop.sock_recv(sock, io.DEFAULT_BUFFER_SIZE))
+
+
+async def _resolve(host: str, port: int, until: float) -> Sequence[tuple[int, int, int, str, Any]]:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        loop = asyncio.get_running_loop()
+        return await _within(seconds_until(until), lambda: loop.getaddrinfo(host, port, type=socket.SOCK_STREAM))
+    # An IP address needs no lookup, and so no thread.
+    return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
+
+
+async def _connect(sock: socket.socket, address: Any, timeout: float) -> socket.socket:
+    """Returns the connected socket, or closes it."""
+    try:
+        sock.setblocking(False)
+        await _within(timeout, lambda: asyncio.get_running_loop().sock_connect(sock, address))
+    except BaseException:
+        sock.close()
+        raise
+    return sock

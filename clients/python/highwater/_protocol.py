@@ -6,14 +6,12 @@ import json
 import re
 import socket
 import ssl
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from email.message import Message
 from typing import Any, NamedTuple, Union
 
-from . import _constants
-from ._errors import Unavailable
-from ._results import Grant
+from . import Grant, Unavailable, _constants
 
 TIMEOUT_HINT = "check the node's load and the network path to it, or raise the deadline"
 # Releases 0.1.0 and 0.2.0 report the limit of a `quota` error only in its text.
@@ -29,19 +27,15 @@ class Request(NamedTuple):
     body: Mapping[str, Any] | None = None
     key: str | None = None
     retry_hint: str = "it is safe to retry"
-    shrinks: bool = False  # whether the caller retries with a smaller count if a quota rejects this lease
+    # Set for the lease of a refill. It returns True once the refill is discarded, which ends the retries.
+    is_abandoned: Callable[[], bool] | None = None
     node_timeout_max: float = float("inf")
+    connect_timeout_max: float = float("inf")
 
     def target(self, timeout: float) -> str:
         """Returns the path and query. The node gets less than `timeout`, so that its error response arrives in time."""
         node_timeout = min(timeout - min(_constants.MARGIN_MAX, timeout / 5), self.node_timeout_max)
         return f"{self.path}?timeout={int(max(node_timeout, _constants.NODE_TIMEOUT_MIN) * 1000)}ms"
-
-    def headers(self, token: str | None) -> dict[str, str]:
-        headers = {} if self.key is None else {"Idempotency-Key": self.key}
-        if token:
-            headers["Authorization"] = f"Bearer {token}"
-        return headers
 
     def content(self) -> bytes | None:
         return None if self.body is None else json.dumps(self.body).encode()
@@ -85,6 +79,8 @@ Result = Union[Response, Failure]
 
 def sequence_path(name: str) -> str:
     """Returns the path of a sequence, or raises `ValueError` if the name is invalid."""
+    if not isinstance(name, str):
+        raise TypeError(f"a sequence name must be a string, not {name!r}")
     if not _constants.NAME.fullmatch(name):
         rule = "use 1 to 128 letters, digits or ._:- and start with a letter or digit"
         raise ValueError(f"{name!r} is not a valid sequence name: {rule}")
@@ -160,10 +156,6 @@ def connect_failed(node: str, error: OSError) -> Failure:
     """Describes a failure to connect or to complete the TLS handshake."""
     reason = str(error) or type(error).__name__
     return Failure(f"cannot connect to {node} ({reason})", unknown=False, hint=_connect_hint(error))
-
-
-def forked_while_connecting(node: str) -> Failure:
-    return Failure(f"the process forked while it connected to {node}", unknown=False, hint="retry the call")
 
 
 def _connect_hint(error: OSError) -> str:

@@ -1,29 +1,8 @@
 """The results of calls."""
 
-from dataclasses import dataclass
 from typing import Optional, TypedDict
 
-
-@dataclass(frozen=True)
-class Grant:
-    """A leased range. No other caller ever receives one of its ids."""
-
-    sequence: str
-    first: int
-    last: int
-    count: int
-    increment: int
-    epoch: int  # increases when the cluster is restored from a backup
-    cluster: str
-    term: int  # the Raft term of the leader that granted the range
-    index: int  # the position in the Raft log
-    cached: bool  # whether the sequence has a cache
-    node: Optional[int]  # the id of the node that responded
-
-    @property
-    def ids(self) -> range:
-        """The ids in ascending order."""
-        return range(self.first, self.last + 1, self.increment)
+from . import Grant as Grant  # pickles of release 0.2.0 name this module
 
 
 class _Usage(TypedDict, total=False):

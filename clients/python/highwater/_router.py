@@ -5,17 +5,15 @@ from __future__ import annotations
 import itertools
 import logging
 import random
-import time
 from collections import Counter
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from . import _constants
+from . import Refused, UnknownOutcome, _constants
 from ._credentials import Token
-from ._errors import Refused, UnknownOutcome
 from ._log import log
 from ._protocol import Failure, Request, Response, Result, quota_limit
-from ._runtime import Attempt
+from ._runtime import Attempt, now
 
 if TYPE_CHECKING:
     from ._base_client import BaseClient
@@ -35,7 +33,8 @@ def backoff(failures: int) -> float:
 
 def attempt_timeout(time_left: float, attempts: int, nodes: int) -> float:
     """Returns the timeout of the next attempt. It leaves time for the other nodes, if there are any."""
-    return time_left if nodes == 1 else min(_constants.FIRST_SHARE * 2.0 ** min(attempts, 10), time_left / 2)
+    share = time_left if nodes == 1 else min(_constants.FIRST_SHARE * 2.0 ** min(attempts, 10), time_left / 2)
+    return min(share, _constants.DEADLINE_MAX)
 
 
 def is_too_late(start: float, until: float) -> bool:
@@ -58,15 +57,16 @@ class Router:
         not_before = dict.fromkeys([node for node in self.nodes if node not in self.skipped] or self.nodes, 0.0)
         failures: Counter[str] = Counter()
         last = Failure("the deadline expired before a request was sent", hint="raise the deadline")
-        unknown: Failure | None = None
+        unknown = unknown_attempts[-1] if unknown_attempts else None
         for attempts in itertools.count():
             node = min(not_before, key=not_before.__getitem__)
-            now = time.monotonic()
             # The first attempt on each node is not a retry.
-            start = max(now, not_before[node], self.reserve_retry() if failures[node] else now)
+            start = max(now(), not_before[node], self.reserve_retry() if failures[node] else 0.0)
             if is_too_late(start, until):
                 break
-            await self._client._scheduler.sleep(start - now)
+            await self._client._scheduler.sleep(max(start - now(), 0.0))
+            if request.is_abandoned and request.is_abandoned():
+                break
             token = self.token.value
             result = await self.attempt(node, request, attempt_timeout(until - start, attempts, len(not_before)), token)
             if isinstance(result, Response):
@@ -88,7 +88,7 @@ class Router:
                 break
             pause = backoff(failures[node]) if result.retry_after is None else result.retry_after
             failures[node] += 1
-            not_before[node] = time.monotonic() + jitter(pause)
+            not_before[node] = now() + jitter(pause)
             with self._client._lock:
                 self.nodes = [other for other in self.nodes if other != node] + [node]
         if unknown is not None and request.method != "GET":
@@ -97,13 +97,13 @@ class Router:
         raise last.to_error()
 
     async def attempt(self, node: str, request: Request, timeout: float, token: str | None) -> Result:
-        connect_timeout = min(timeout, _constants.CONNECT_TIMEOUT_MAX, self._client.deadline / 4)
+        connect_timeout = min(timeout, _constants.CONNECT_TIMEOUT_MAX, request.connect_timeout_max)
         return await self._client._transport.send(Attempt(node, request, token, timeout, connect_timeout))
 
     def reserve_retry(self) -> float:
         """Returns the time at which the next retry may be sent. The budget allows a burst of one second's worth."""
         with self._client._lock:
-            self._retry_slot = max(self._retry_slot, time.monotonic() - 1.0) + 1 / _constants.RETRIES_PER_SECOND_MAX
+            self._retry_slot = max(self._retry_slot, now() - 1.0) + 1 / _constants.RETRIES_PER_SECOND_MAX
             return self._retry_slot
 
     def rejection(self, problem: Mapping[str, Any], path: str = "") -> Refused:
@@ -119,5 +119,5 @@ class Router:
 
 
 def _should_shrink(request: Request, failure: Failure) -> bool:
-    """Whether a smaller lease would pass a quota sooner than a retry of this one."""
-    return bool(request.shrinks and request.body and quota_limit(failure.problem, request.body["count"]))
+    """Whether this is a refill, and a smaller lease would pass a quota sooner than a retry."""
+    return bool(request.is_abandoned and request.body and quota_limit(failure.problem, request.body["count"]))

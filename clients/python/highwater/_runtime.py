@@ -1,11 +1,22 @@
 """The interfaces through which the shared logic waits and does I/O.
 
-Retries, the node check and refills are written once, as coroutines that await only these interfaces. The asyncio
-implementations suspend. The blocking implementations block instead, so `run_blocking` needs no event loop.
+Requests, retries, the node check and refills are written once, as coroutines that await only these interfaces. The
+asyncio implementations suspend. The blocking implementations block instead, so `run_blocking` needs no event loop.
+
+gevent and eventlet may patch the standard library at any time. Three rules keep the package correct under them:
+
+1. Never subclass a socket or TLS class.
+2. Never do I/O, log, wait or start a thread while holding a lock. The lock may predate the patch, and a switch to
+   another green thread would then deadlock the process.
+3. Never enter an event loop from a native background thread. The process can crash if it exits while such a thread
+   runs greenlets.
 """
 
 from __future__ import annotations
 
+import socket
+import threading
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, InvalidStateError
@@ -16,6 +27,29 @@ from ._protocol import Request, Result
 
 T = TypeVar("T")
 Work = Callable[[], Coroutine[Any, Any, T]]
+
+#: In a native background thread of this package, `timer` is an unpatched lock that is never released.
+background = threading.local()
+
+
+def now() -> float:
+    """The clock of all deadlines. freezegun stops `time.monotonic`, but not `time.clock_gettime`."""
+    return time.clock_gettime(time.CLOCK_MONOTONIC) if hasattr(time, "clock_gettime") else time.monotonic()
+
+
+def seconds_until(until: float) -> float:
+    """Returns a timeout for one socket operation. It is never 0, which would make the socket non-blocking."""
+    return max(until - now(), 0.001)
+
+
+def is_green(item: object) -> bool:
+    """Whether gevent or eventlet defines this class or function."""
+    return str(getattr(item, "__module__", "")).startswith(("gevent.", "eventlet."))
+
+
+def must_bypass_patch() -> bool:
+    """Whether this is a native background thread in which a patched function would start an event loop."""
+    return hasattr(background, "timer") and any(map(is_green, (socket.socket, socket.getaddrinfo, time.sleep)))
 
 
 class Interrupted(Exception):
@@ -30,6 +64,7 @@ class Task(Future[T], ABC):
         self._work = work
         #: Like `done()`, but takes no lock, so it is safe to read while holding one.
         self.is_over = False
+        self._has_returned = False
 
     @abstractmethod
     def start(self, name: str) -> None:
@@ -49,7 +84,9 @@ class Task(Future[T], ABC):
     async def run(self) -> None:
         """Does the work in the caller's thread or asyncio task."""
         try:
-            self.finish(await self._work())
+            result = await self._work()
+            self._has_returned = True
+            self.finish(result)
         except Exception as error:
             self.fail(error)
         except BaseException:
@@ -71,7 +108,7 @@ class Task(Future[T], ABC):
 
 
 class Scheduler(Protocol):
-    """Runs background work in threads or in asyncio tasks."""
+    """Runs background work and socket operations, in threads or in asyncio tasks."""
 
     def create_task(self, work: Work[T]) -> Task[T]:
         """Returns a task that has not started. The caller may hold a lock."""
@@ -79,7 +116,17 @@ class Scheduler(Protocol):
     def is_available(self) -> bool:
         """Whether the calling thread can create tasks."""
 
+    def socket_owner(self) -> object:
+        """Callers with equal results can use each other's sockets. None means that the caller must not share any."""
+
     async def sleep(self, seconds: float) -> None: ...
+
+    async def connect(self, host: str, port: int, timeout: float, until: float) -> socket.socket:
+        """Like `socket.create_connection`: `timeout` applies to each address, and not to the name lookup."""
+
+    async def send(self, sock: socket.socket, data: bytes, until: float) -> None: ...
+
+    async def receive(self, sock: socket.socket, until: float) -> bytes: ...
 
 
 class Attempt(NamedTuple):
@@ -102,7 +149,8 @@ class Transport(Protocol):
     async def send(self, attempt: Attempt) -> Result:
         """Returns within the attempt's timeout. A network error is returned as a `Failure`."""
 
-    async def close_idle(self) -> None: ...
+    def close_idle(self) -> None:
+        """Also keeps the connections that are in use from being reused."""
 
     def after_fork(self) -> None:
         """Abandons the parent's connections and locks without disturbing the parent."""

@@ -6,6 +6,7 @@ import time
 from typing import NamedTuple
 
 from . import _constants
+from ._runtime import now
 
 _LEASE_COUNT_MAX = 2**32 - 1
 
@@ -61,15 +62,16 @@ class Sizer:
 
     def plan(self, used: int, needed: int) -> Plan:
         """`used` is the total number of ids taken so far. `needed` is the number that waiting callers lack."""
-        now, size, rate = time.monotonic(), self._size, 0.0
+        # The rate follows the application's clock, which its tests may patch.
+        moment, size, rate = time.monotonic(), self._size, 0.0
         if self._previous is not None:
-            rate = (used - self._previous.used) / max(now - self._previous.time, 1e-6)
+            rate = (used - self._previous.used) / max(moment - self._previous.time, 1e-6)
             size = min(max(int(rate * _constants.RANGE_SECONDS), size // 2), size * 2)
         smallest, largest = self._bounds.resolve()
         size = min(max(size, smallest), largest)
         count = min(max(size, needed), largest)
         limit, expires = self._limit
-        return Plan(min(count, limit) if now < expires else count, size, rate, now, used)
+        return Plan(min(count, limit) if now() < expires else count, size, rate, moment, used)
 
     def record(self, plan: Plan, granted: int) -> None:
         self._size, self._previous = min(plan.size, granted), plan
@@ -77,4 +79,4 @@ class Sizer:
 
     def limit(self, count: int) -> None:
         """Records the largest lease that the cluster allows. It takes precedence over the bounds."""
-        self._limit = (count, time.monotonic() + _constants.LIMIT_SECONDS)
+        self._limit = (count, now() + _constants.LIMIT_SECONDS)

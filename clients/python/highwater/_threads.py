@@ -1,40 +1,43 @@
-"""Runs the blocking client's background work in threads, which may be green."""
+"""Runs the blocking client's work in threads, which may be green."""
 
 from __future__ import annotations
 
+import _socket
 import concurrent.futures
+import io
+import socket
 import threading
+import time
 from contextlib import suppress
+from typing import cast
 
-from . import _constants, _green
+from . import _constants
 from ._fork import is_uwsgi_master
-from ._log import hold_messages, in_handler
-from ._runtime import T, Task, Work, run_blocking
+from ._log import flush_deferred, in_handler, is_awaited
+from ._runtime import T, Task, Work, background, is_green, must_bypass_patch, run_blocking, seconds_until
 
 
 class ThreadTask(Task[T]):
     """Work that runs in its own daemon thread."""
 
     def __init__(self, work: Work[T]) -> None:
-        async def work_then_exit() -> T:
-            result = await work()
-            self._is_exiting = True
-            return result
-
-        super().__init__(work_then_exit)
+        super().__init__(work)
         self._lock_type = threading.Lock
         self._thread: threading.Thread | None = None
-        self._is_exiting = False
 
     def start(self, name: str) -> None:
         timer, is_in_handler = threading.Lock(), in_handler.get()
 
         def main() -> None:
-            _green.register_background_thread(timer)
+            if not is_green(type(timer)):
+                timer.acquire()
+                background.timer = timer
             in_handler.set(is_in_handler)
-            # `run` records an exception that kills a green thread.
-            with suppress(BaseException), hold_messages():
+            is_awaited.set(True)
+            with suppress(BaseException):  # `run` records an exception that kills a green thread
                 run_blocking(self.run())
+                is_awaited.set(is_uwsgi_master())  # its callers join the thread
+                flush_deferred()
 
         thread = threading.Thread(target=main, name=name, daemon=True)
         thread.start()
@@ -43,7 +46,7 @@ class ThreadTask(Task[T]):
     async def wait(self, timeout: float) -> None:
         with suppress(concurrent.futures.TimeoutError):
             self.exception(timeout)
-        if self._is_exiting and self._thread is not None:
+        if self._has_returned and self._thread is not None:
             # A fork from C may follow, and the child would deadlock if the thread still held the interpreter lock.
             self._thread.join(_constants.MARGIN_MAX)
 
@@ -65,4 +68,39 @@ class ThreadScheduler:
         return True
 
     async def sleep(self, seconds: float) -> None:
-        _green.sleep(seconds)
+        if must_bypass_patch():
+            background.timer.acquire(timeout=seconds)
+        else:
+            time.sleep(seconds)
+
+    def socket_owner(self) -> object:
+        if must_bypass_patch():
+            return None  # even closing an idle green socket may create an event loop
+        # A green socket works only in the OS thread that created it.
+        return socket.socket, threading.get_native_id() if is_green(socket.socket) else 0
+
+    async def connect(self, host: str, port: int, timeout: float, until: float) -> socket.socket:
+        if not must_bypass_patch():
+            return socket.create_connection((host, port), timeout)
+        # gevent and eventlet do not patch the C module.
+        failure = OSError(f"{host} does not resolve to an address")
+        for family, kind, protocol, _, address in _socket.getaddrinfo(host, port, 0, socket.SOCK_STREAM):
+            sock = None
+            try:
+                sock = _socket.socket(family, kind, protocol)
+                sock.settimeout(timeout)
+                sock.connect(address)
+                return cast(socket.socket, sock)
+            except OSError as error:
+                failure = error
+                if sock is not None:
+                    sock.close()
+        raise failure
+
+    async def send(self, sock: socket.socket, data: bytes, until: float) -> None:
+        sock.settimeout(seconds_until(until))
+        sock.sendall(data)
+
+    async def receive(self, sock: socket.socket, until: float) -> bytes:
+        sock.settimeout(seconds_until(until))
+        return sock.recv(io.DEFAULT_BUFFER_SIZE)

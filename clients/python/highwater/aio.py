@@ -10,14 +10,11 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import Optional, Union
 
+from . import Closed, Fenced, Grant, HighwaterError, Refused, Unavailable, UnknownOutcome
 from ._base_client import BaseClient
 from ._base_sequence import BaseSequence
-from ._credentials import TrustStore
-from ._errors import Closed, Fenced, HighwaterError, Refused, Unavailable, UnknownOutcome
 from ._loop import LoopScheduler
-from ._results import AdvanceResult, Grant, SequenceInfo
-from ._runtime import Scheduler, Transport
-from ._streams import StreamTransport
+from ._results import AdvanceResult, SequenceInfo
 
 __all__ = [
     "AdvanceResult",
@@ -82,10 +79,8 @@ class Client(BaseClient[Sequence]):
     """A client of one cluster. It belongs to no event loop, so it can be created at import time and used in several."""
 
     _handle_type = Sequence
+    _scheduler_type = LoopScheduler
     _scheduler: LoopScheduler
-
-    def _create_runtime(self, trust: TrustStore) -> tuple[Scheduler, Transport]:
-        return LoopScheduler(), StreamTransport(trust)
 
     async def lease(
         self, sequence: str, count: int = 1, key: Optional[str] = None, deadline: Optional[float] = None

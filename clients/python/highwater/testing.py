@@ -100,7 +100,7 @@ class _FakeTransport:
             headers["Idempotency-Replayed"] = "true"
         return parse_response(attempt.node, reply.status, headers, json.dumps(reply.body).encode())
 
-    async def close_idle(self) -> None:
+    def close_idle(self) -> None:
         pass
 
     def after_fork(self) -> None:

@@ -185,18 +185,19 @@ def forked_while_connecting():
     photos.lease()
     photos._client._transport._idle.pop().close()
 
-    class Connection(highwater._sockets.Connection):
+    class Connection(highwater._http.Connection):
         def __init__(self, *arguments):
             super().__init__(*arguments)
-            if os.getpid() == parent and os.fork():
+            self.pid = os.getpid()
+            if self.pid == parent and os.fork():
                 assert os.wait()[1] == 0, "the child used the parent's connection"
 
         def exchange(self, *arguments):
             if os.getpid() != parent:
-                os._exit(self.owner.pid == parent)
+                os._exit(self.pid == parent)
             return super().exchange(*arguments)
 
-    highwater._sockets.Connection = Connection
+    highwater._http.Connection = Connection
     photos.lease()
 
 

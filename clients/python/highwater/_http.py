@@ -1,0 +1,229 @@
+"""HTTP/1.1 and TLS over the scheduler's sockets, for both clients.
+
+This module avoids `http.client.HTTPConnection`, which libraries such as VCR.py patch. A replayed grant repeats ids.
+"""
+
+from __future__ import annotations
+
+import http.client
+import io
+import os
+import re
+import socket
+import ssl
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from email.message import Message
+
+from . import _constants
+from ._addresses import Endpoint
+from ._credentials import TrustStore
+from ._protocol import Failure, Result, connect_failed, parse_response, response_lost
+from ._runtime import Attempt, Scheduler, T, now
+
+_STATUS_LINE = re.compile(rb"HTTP/1\.([01]) ([1-9]\d\d)\b")
+
+
+class HttpTransport:
+    """Pools connections. Each change to the pool is atomic, so it needs no lock."""
+
+    def __init__(self, scheduler: Scheduler, trust: TrustStore) -> None:
+        self._scheduler, self._trust = scheduler, trust
+        self._idle: list[Connection] = []
+        self._in_use: set[Connection] = set()
+
+    async def send(self, attempt: Attempt) -> Result:
+        node, until, pid = attempt.node, now() + attempt.timeout, os.getpid()
+        pool, owner = self._idle, self._scheduler.socket_owner()
+        connection = None if owner is None else _take_idle(pool, node, owner)
+        was_sent = is_reusable = False
+        try:
+            if connection is None:
+                host, port, uses_tls, _ = Endpoint.of(node)
+                sock = await self._scheduler.connect(host, port, attempt.connect_timeout, until)
+                connection = Connection(self._scheduler, sock, node, owner)
+                await connection.prepare(self._trust.context() if uses_tls else None, attempt.connect_timeout)
+            if pid != os.getpid():  # a green thread survives a fork
+                return Failure(f"the process forked while it connected to {node}", False, hint="retry the call")
+            self._in_use.add(connection)
+            was_sent = True
+            result, is_reusable = await connection.exchange(attempt, until)
+            return result
+        except (OSError, EOFError, ValueError, http.client.HTTPException) as error:
+            if was_sent:
+                return response_lost(node, error)
+            if isinstance(error, OSError):
+                return connect_failed(node, error)
+            raise
+        finally:
+            if connection is not None:
+                self._in_use.discard(connection)
+                if is_reusable and owner is not None and pool is self._idle:
+                    pool.append(connection)
+                    _trim(pool, _constants.IDLE_CONNECTIONS_MAX)
+                else:
+                    connection.close()
+
+    def close_idle(self) -> None:
+        idle, self._idle = self._idle, []
+        _trim(idle, 0)
+
+    def after_fork(self) -> None:
+        self.close_idle()
+        while self._in_use:
+            self._in_use.pop().close()  # a green thread survives a fork and would read the parent's response
+
+
+def _take_idle(pool: list[Connection], node: str, owner: object) -> Connection | None:
+    """Returns an idle connection to the node. Calls stay with one node, so the owner's others are closed."""
+    for connection in pool[::-1]:
+        if connection.owner == owner or connection.expires <= now():
+            with suppress(ValueError):  # another thread has taken it
+                pool.remove(connection)
+                if connection.node == node and connection.is_usable():
+                    return connection
+                connection.close()
+    return None
+
+
+def _trim(pool: list[Connection], size: int) -> None:
+    """Closes the oldest connections."""
+    with suppress(IndexError):  # another thread has taken the last one
+        while len(pool) > size:
+            pool.pop(0).close()
+
+
+class Connection:
+    """A socket to one node. TLS works on memory buffers, so it is the same for native, green and asyncio sockets."""
+
+    def __init__(self, scheduler: Scheduler, sock: socket.socket, node: str, owner: object) -> None:
+        self.node, self.owner = node, owner
+        self.expires = 0.0  # while it is idle
+        self._scheduler, self._sock, self._endpoint = scheduler, sock, Endpoint.of(node)
+        self._tls: ssl.SSLObject | None = None
+        self._until = 0.0  # the deadline of the handshake or the request
+        self._unread, self._received = b"", 0  # of the current response
+        weakref.finalize(self, sock.close)  # closing a client is optional
+
+    def close(self) -> None:
+        self._sock.close()
+
+    def is_usable(self) -> bool:
+        """Whether the idle connection is recent, and the node has neither closed it nor sent anything."""
+        if now() >= self.expires:
+            return False
+        try:
+            self._sock.settimeout(0)
+            self._sock.recv(1)
+        except OSError as error:
+            return isinstance(error, BlockingIOError)
+        return False
+
+    async def prepare(self, context: ssl.SSLContext | None, timeout: float) -> None:
+        self._sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if context is not None:
+            self._incoming, self._outgoing, self._until = ssl.MemoryBIO(), ssl.MemoryBIO(), now() + timeout
+            self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=self._endpoint.host)
+            await self._run_tls(self._tls.do_handshake)
+
+    async def exchange(self, attempt: Attempt, until: float) -> tuple[Result, bool]:
+        """Returns the result, and whether the connection can be reused."""
+        self._until, self._received, tls = until, 0, self._tls
+        if tls is None:
+            await self._scheduler.send(self._sock, _encode(self._endpoint, attempt), until)
+        else:
+            await self._run_tls(lambda: tls.write(_encode(self._endpoint, attempt)))
+        while True:
+            status_line = _STATUS_LINE.match(await self._read_line())
+            if status_line is None:
+                raise ValueError("the response is not HTTP/1.1")
+            status, headers = int(status_line[2]), await self._read_headers()
+            if status >= 200:  # skips informational responses
+                break
+        keeps_alive = status_line[1] == b"1" and "close" not in headers.get("Connection", "").lower()
+        content = b""
+        if status in (204, 304):
+            pass
+        elif headers.get("Transfer-Encoding", "").lower() == "chunked":
+            while size := int((await self._read_line()).partition(b";")[0], 16):
+                content += await self._read(size)
+                await self._read_line()
+            await self._read_headers()  # the trailer
+        elif "Content-Length" in headers:
+            content = await self._read(int(headers.get("Content-Length", "")))
+        else:
+            with suppress(EOFError):
+                while True:
+                    await self._fill()
+            content, keeps_alive = self._unread, False
+        self.expires = now() + _constants.IDLE_SECONDS_MAX
+        return parse_response(self.node, status, headers, content), keeps_alive and not self._unread
+
+    async def _read_headers(self) -> Message:
+        lines = b""
+        while (line := await self._read_line()).strip():
+            lines += line
+        return http.client.parse_headers(io.BytesIO(lines))
+
+    async def _read_line(self) -> bytes:
+        while b"\n" not in self._unread:
+            await self._fill()
+        return await self._read(self._unread.index(b"\n") + 1)
+
+    async def _read(self, size: int) -> bytes:
+        _require_within_limit(size)
+        while len(self._unread) < size:
+            await self._fill()
+        data, self._unread = self._unread[:size], self._unread[size:]
+        return data
+
+    async def _fill(self) -> None:
+        data, tls = b"", self._tls
+        if tls is None:
+            data = await self._scheduler.receive(self._sock, self._until)
+        else:
+            with suppress(ssl.SSLEOFError):  # the caller detects a truncated response
+                data = await self._run_tls(lambda: tls.read(io.DEFAULT_BUFFER_SIZE))
+        if not data:
+            raise EOFError("the connection was closed")
+        self._unread += data
+        self._received += len(data)
+        _require_within_limit(self._received)
+
+    async def _run_tls(self, operation: Callable[[], T]) -> T:
+        """Retries a TLS operation until it has all its input, and sends its output."""
+        while True:
+            with suppress(ssl.SSLWantReadError):
+                result = operation()
+                await self._flush_tls()
+                return result
+            await self._flush_tls()
+            if data := await self._scheduler.receive(self._sock, self._until):
+                self._incoming.write(data)
+            else:
+                self._incoming.write_eof()
+
+    async def _flush_tls(self) -> None:
+        if self._outgoing.pending:
+            await self._scheduler.send(self._sock, self._outgoing.read(), self._until)
+
+
+def _encode(endpoint: Endpoint, attempt: Attempt) -> bytes:
+    request, content = attempt.request, attempt.request.content()
+    host = f"[{endpoint.host}]" if ":" in endpoint.host else endpoint.host.encode("idna").decode()
+    headers = {
+        "Host": host if endpoint.port == 80 else f"{host}:{endpoint.port}",
+        "Accept-Encoding": "identity",
+        "Content-Length": content and str(len(content)),
+        "Idempotency-Key": request.key,
+        "Authorization": attempt.token and f"Bearer {attempt.token}",
+    }
+    lines = [f"{request.method} {endpoint.prefix}{request.target(attempt.timeout)} HTTP/1.1"]
+    lines += [f"{name}: {value!s}" for name, value in headers.items() if value]
+    return "\r\n".join([*lines, "", ""]).encode() + (content or b"")
+
+
+def _require_within_limit(size: int) -> None:
+    if not 0 <= size <= _constants.ANSWER_BYTES_MAX:
+        raise ValueError(f"the response exceeds {_constants.ANSWER_BYTES_MAX} bytes")

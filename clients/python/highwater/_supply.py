@@ -1,0 +1,282 @@
+"""Keeps the buffer of one sequence filled."""
+
+from __future__ import annotations
+
+import logging
+import os
+import weakref
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from . import MAY_PASS, Closed, Fenced, Grant, HighwaterError, Refused, Unavailable, _constants
+from ._buffer import Buffer, locked
+from ._log import flush_deferred, in_handler, log
+from ._protocol import TIMEOUT_HINT, quota_limit
+from ._router import jitter
+from ._runtime import Interrupted, Task, now
+from ._sizing import Bounds, Plan, Sizer
+
+if TYPE_CHECKING:
+    from ._base_client import BaseClient
+    from ._base_sequence import BaseSequence
+
+# After this many ids, a call takes the slow path, which checks on the refill and yields to the event loop.
+_FAST_PATH_IDS_MAX = 512
+# A refill that begins within this many seconds of a warning fails silently. A log handler may have started it.
+_WARNING_INTERVAL = 10.0
+
+
+class _Step(NamedTuple):
+    """The result of one attempt to take ids."""
+
+    taken: list[int]
+    created: Task[None] | None = None  # a refill that the caller must start
+    joined: Task[None] | None = None  # another caller's refill
+    failure: Exception | None = None
+
+
+class Supply:
+    """Serves ids from a buffer, which one background task at a time refills.
+
+    Ids leave the buffer only under the lock, and a coroutine never suspends between taking ids and returning them.
+    A cancelled caller therefore loses no ids.
+    """
+
+    def __init__(self, name: str, bounds: Bounds) -> None:
+        self.name, self.bounds = name, bounds
+        #: The open handles of a client and its copies.
+        self.handles: weakref.WeakSet[BaseSequence] = weakref.WeakSet()
+        self._warn_after = 0.0
+        self.after_fork()
+
+    def after_fork(self) -> None:
+        self.buffer = Buffer()
+        # The error of a refill that repeated ids, until a caller receives it. It stops refills: each rejected grant
+        # raises the cluster's mark, so a silent retry would soon pass the fence with ids that other workers hold.
+        self._unreported: Fenced | None = None
+        self._reset_refills()
+
+    def _reset_refills(self) -> None:
+        self._sizer = Sizer(self.bounds)
+        self._refill: Task[None] | None = None
+        self._refill_expires = self._refill_after = 0.0
+        self._demand = 0  # the ids that callers of the current refill wait for
+        self._backlog = 0  # the part of the demand that the last refill did not cover
+        self._failure: Exception | None = None  # of the last refill
+        self._failure_raised = False
+
+    def poll(self, handle: BaseSequence) -> int | None:
+        """Returns a buffered id, or raises an error of the last refill that a retry would not fix."""
+        flush_deferred()
+        step = self._run_step(handle, 1, waits=False)
+        if step.failure:
+            raise self._note_raised(step.failure).with_traceback(None)
+        return step.taken[0] if step.taken else None
+
+    async def take(self, handle: BaseSequence, count: int) -> list[int]:
+        flush_deferred()
+        until, error = now() + handle._client.deadline, None
+        while error is None:
+            waits = now() < until  # the last step takes ids that arrived as the deadline expired
+            step = self._run_step(handle, count, waits)
+            if step.taken:
+                return step.taken
+            if waits:
+                error = step.failure or await _wait_for_refill(step, until)
+            else:
+                text = f"timed out waiting for ids of {self.name}; {TIMEOUT_HINT}"
+                error = step.failure or self._failure or Unavailable(text)
+        flush_deferred()
+        raise self._note_raised(error)
+
+    async def drain(self, client: BaseClient[Any]) -> list[range]:
+        """Empties the buffer and returns its ids, including those of a refill in flight."""
+        refill = self._live_refill()
+        if refill is not None:
+            await refill.wait(client.deadline)
+        flush_deferred()
+        client._fork.check()
+        return self.discard()
+
+    def discard(self) -> list[range]:
+        unused, refill = self._reset()
+        if refill is not None:
+            refill.finish(None)  # it stops retrying, and its waiters start a new refill
+        return unused
+
+    @locked
+    def _reset(self) -> tuple[list[range], Task[None] | None]:
+        """Returns the dropped ids and the dropped refill."""
+        unused, refill = self.buffer.clear(), self._refill
+        self._reset_refills()  # the size starts small again, or frequent discards would double it each time
+        return unused, refill
+
+    @locked
+    def forget_failure(self) -> None:
+        self._failure, self._refill_after = None, 0.0
+
+    def _note_raised(self, error: BaseException) -> BaseException:
+        self._failure_raised = True
+        # An error that a log handler receives never reaches the application.
+        if error is self._unreported and not in_handler.get():
+            self._unreported = None
+        return error
+
+    def _run_step(self, handle: BaseSequence, count: int, waits: bool) -> _Step:
+        """Tries to take ids, and starts the refill that this creates."""
+        handle._client._fork.check()
+        earlier = self._refill
+        try:
+            step = self._step(handle, count, waits)
+            return step if step.created is None or self._start(handle._client, step.created) else _Step([])
+        except BaseException:
+            refill = self._refill
+            if refill is not None and refill is not earlier:
+                refill.fail(Interrupted())  # it may never start, so no caller must wait for it
+            raise
+
+    @locked
+    def _step(self, handle: BaseSequence, count: int, waits: bool) -> _Step:
+        if handle._closed:
+            raise Closed(f"sequence {self.name} is closed: call Client.sequence() for a new handle")
+        taken = self.buffer.take(count)
+        if taken or not waits:
+            created, failure = self._refill_ahead(handle._client), self._unreported or self._failure
+            return _Step(taken, created, failure=None if taken or isinstance(failure, MAY_PASS) else failure)
+        if self._unreported:
+            return _Step([], failure=self._unreported)
+        joined = self._live_refill()
+        created = None if joined else self._create_refill(handle._client, count - self.buffer.left)
+        self._demand += count
+        return _Step([], created, joined)
+
+    def _live_refill(self) -> Task[None] | None:
+        """Returns the refill in flight, if the caller can wait for it."""
+        refill = self._refill
+        # An overdue refill may never finish: a green thread runs only while the event loop of its OS thread does.
+        if refill is None or refill.is_over or now() >= self._refill_expires:
+            return None
+        return refill if refill.can_be_awaited() else None
+
+    def _refill_ahead(self, client: BaseClient[Any]) -> Task[None] | None:
+        """Creates a refill if one is due, and opens the fast path until the next one may be. Requires the lock."""
+        surplus = self.buffer.left - self._sizer.threshold
+        if surplus > 0:
+            self.buffer.open_cursor(min(surplus - 1, _FAST_PATH_IDS_MAX))
+        elif self.buffer.has_spare_range or self._unreported or self._live_refill():
+            self.buffer.open_cursor(_FAST_PATH_IDS_MAX)
+        elif now() >= self._refill_after and client._scheduler.is_available():
+            return self._create_refill(client, 0)
+        return None
+
+    def _create_refill(self, client: BaseClient[Any], needed: int) -> Task[None]:
+        """Requires the lock. The caller passes the result to `_start` after it has released the lock."""
+        sizer, began = self._sizer, now()
+        plan = sizer.plan(self.buffer.position, max(needed, self._backlog))
+        until = began + client.deadline * 0.9  # the refill gives up before its waiters do, so they receive its error
+
+        async def run() -> None:
+            try:
+                ids = (await self._lease_within_limits(client, refill, plan.lease_count, until, sizer)).ids
+            except Exception as error:
+                self._fail(client, refill, error, began)
+                return
+            client._fork.check()
+            if self._record_grant(refill, plan, ids):
+                log(logging.DEBUG, "leased %d ids of %s: %d to %d", len(ids), self.name, ids[0], ids[-1])
+
+        refill: Task[None] = client._scheduler.create_task(run)
+        self._refill, self._refill_expires = refill, began + client.deadline
+        self._demand = self._backlog = 0
+        if self._failure_raised:
+            self._failure = None  # its cause may be gone, and this refill finds out
+        return refill
+
+    def _start(self, client: BaseClient[Any], refill: Task[None]) -> bool:
+        """Returns False in a child that another green thread forked meanwhile. The parent then owns the taken ids."""
+        pid = os.getpid()
+        try:
+            refill.start(f"highwater-{self.name}")
+        except RuntimeError as error:  # the interpreter is shutting down, or the process has too many threads
+            text = f"cannot start the refill thread ({error}); use lease(), which needs no thread"
+            self._fail(client, refill, Unavailable(text), now())
+        refill.join_before_fork()
+        return pid == os.getpid()
+
+    @locked
+    def _record_grant(self, refill: Task[None], plan: Plan, ids: range) -> bool:
+        """Returns False if the refill was discarded, replaced, or inherited from the parent process."""
+        if self._refill is not refill:
+            return False
+        if self._unreported:  # a discarded refill has repeated ids while this one was in flight
+            self._refill = None
+            return False
+        self.buffer.add(ids)
+        self._sizer.record(plan, len(ids))
+        self._backlog = self._demand - self.buffer.left
+        self._refill = self._failure = None
+        return True
+
+    def _fail(self, client: BaseClient[Any], refill: Task[None], error: Exception, began: float) -> None:
+        client._fork.check()
+        left = self._record_failure(refill, error)
+        if left is None:
+            return
+        if began >= self._warn_after:
+            self._warn_after = now() + _WARNING_INTERVAL
+            # A background thread holds this message back until the waiters have woken.
+            log(logging.WARNING, "cannot refill %s, %d buffered ids left: %s", self.name, left, str(error))
+        refill.fail(error)
+
+    @locked
+    def _record_failure(self, refill: Task[None], error: Exception) -> int | None:
+        """Returns the number of buffered ids, or None if the refill is no longer the current one."""
+        if isinstance(error, Fenced) and error._repeats_ids:
+            self._unreported = error
+            if self._refill is not refill:
+                self.buffer.clear()  # a later refill may have passed the fence only because this one raised the mark
+        if self._refill is not refill:
+            return None
+        self._refill_after = now() + jitter(_constants.REFILL_PAUSE)
+        self._failure, self._failure_raised, self._refill = error, False, None
+        self.buffer.close_cursor()
+        if isinstance(error, HighwaterError) and error.code == "retired":
+            self.buffer.clear()
+        return self.buffer.left
+
+    async def _lease_within_limits(
+        self, client: BaseClient[Any], refill: Task[None], count: int, until: float, sizer: Sizer
+    ) -> Grant:
+        """Leases `count` ids, or as many as the quotas, `max_lease` and the rest of the sequence allow."""
+        while True:
+            try:
+                return await client._lease_range(self.name, count, until - now(), refill)
+            except Refused as refused:
+                if refused.code in ("invalid_count", "exhausted"):
+                    info = await client._show_limits(self.name, until - now())
+                    if info["max_lease"] < count:
+                        sizer.limit(info["max_lease"])
+                    # The last ids of a cached sequence are reserved, so `remaining` does not include them.
+                    left = info["remaining"] or (count // 2 if info["cache"] else 0)
+                    allowed = min(info["max_lease"], left)
+                    # If the count fits now, the sequence changed after the rejection. Halving ends the loop.
+                    count = allowed if allowed < count else count // 2
+                else:
+                    count = quota_limit(refused.problem, count)
+                    if count:
+                        sizer.limit(count)
+                if not count:
+                    raise
+                log(logging.INFO, "reducing the range of %s to %d ids (%s)", self.name, count, refused.code)
+
+
+async def _wait_for_refill(step: _Step, until: float) -> BaseException | None:
+    """Returns the error that ends the call, or None if the caller should try the buffer again."""
+    refill = step.created or step.joined
+    if refill is None:
+        return None
+    await refill.wait(until - now())
+    if not refill.done() or refill.was_interrupted():
+        return None
+    error = refill.exception()
+    # A refill that another caller started may have had less time than this caller has left.
+    return None if step.joined and isinstance(error, MAY_PASS) else error
