@@ -39,14 +39,16 @@ class HttpTransport:
         connection = None if owner is None else _take_idle(pool, node, owner)
         was_sent = is_reusable = False
         try:
+            host, port, uses_tls, _ = Endpoint.of(node)
+            is_new = connection is None
             if connection is None:
-                host, port, uses_tls, _ = Endpoint.of(node)
                 sock = await self._scheduler.connect(host, port, attempt.connect_timeout, until)
                 connection = Connection(self._scheduler, sock, node, owner)
-                await connection.prepare(self._trust.context() if uses_tls else None, attempt.connect_timeout)
             if pid != os.getpid():  # a green thread survives a fork
                 return Failure(f"the process forked while it connected to {node}", False, hint="retry the call")
             self._in_use.add(connection)
+            if is_new:
+                await connection.prepare(self._trust.context() if uses_tls else None, attempt.connect_timeout)
             was_sent = True
             result, is_reusable = await connection.exchange(attempt, until)
             return result
