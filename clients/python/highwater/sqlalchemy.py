@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import re
+from contextlib import nullcontext
 from typing import Any, Callable, Union
 from weakref import WeakKeyDictionary, WeakSet
 
 import sqlalchemy as sa
 from sqlalchemy.engine.default import DefaultExecutionContext
-from sqlalchemy.exc import InvalidRequestError
+from sqlalchemy.exc import DBAPIError, InvalidRequestError, StatementError
 from sqlalchemy.sql import operators, visitors
 from sqlalchemy.util import await_only
 
@@ -39,11 +40,8 @@ def id_default(sequence: _Sequence | Callable[[], _Sequence]) -> Callable[[Defau
 
     def next_id(context: DefaultExecutionContext) -> int:
         handle = _checked(sequence()) if callable(sequence) else sequence
-        if _would_share_id(context):
-            raise InvalidRequestError(
-                f"the statement would give every row the same id of {handle.name}: "
-                "supply the ids, or pass the rows as a list of parameters"
-            )
+        if _would_share_id(context, handle.name):
+            raise _shared_id_error(handle.name)
         if not context.dialect.is_async:
             if isinstance(handle, aio.Sequence):
                 raise InvalidRequestError(
@@ -75,7 +73,12 @@ def _checked(sequence: object) -> _Sequence:
     return sequence
 
 
-def _would_share_id(context: Any) -> bool:
+def _shared_id_error(name: str) -> InvalidRequestError:
+    fix = "supply the ids, or pass the rows as a list of parameters"
+    return InvalidRequestError(f"the statement would give every row the same id of {name}: {fix}")
+
+
+def _would_share_id(context: Any, name: str) -> bool:
     """Whether the current parameters would write several rows. SQLAlchemy calls a default only once for all of them."""
     compiled, column = context.compiled, getattr(context, "current_column", None)
     if compiled is None or column is None:
@@ -87,12 +90,52 @@ def _would_share_id(context: Any) -> bool:
     for query in cache[column]:
         if query is None:
             return True
+        connection = context.root_connection
+        can_undo = _check_row_count(context, name) and not _autocommits(connection.connection.dbapi_connection)
         # The query comes from a cached statement, so its own values may be those of an earlier execution.
         current = context.current_parameters
-        values = {bind.key: current[name] for bind, name in compiled.bind_names.items() if name in current}
-        if len(context.root_connection.execute(query, values, execution_options={"compiled_cache": None}).all()) > 1:
-            return True
+        values = {bind.key: current[key] for bind, key in compiled.bind_names.items() if key in current}
+        options = {"compiled_cache": None, "schema_translate_map": context.execution_options.get("schema_translate_map")}
+        try:
+            # A failed query aborts the transaction in PostgreSQL.
+            with connection.begin_nested() if can_undo and context.dialect.name == "postgresql" else nullcontext():
+                if len(connection.execute(query, values, execution_options=options).all()) > 1:
+                    return True
+        except DBAPIError as error:
+            if not (can_undo and _denies_access(error.orig)):
+                raise
     return False
+
+
+def _check_row_count(context: Any, name: str) -> bool:
+    """Makes an UPDATE fail and roll back if it reports several rows per id. Returns False if no count is reliable."""
+    compiled = context.compiled
+    # Other databases may count the rows of triggers, and MySQL counts those of every table.
+    is_exact = context.dialect.name in ("postgresql", "mysql", "mariadb")
+    if not (is_exact and compiled.isupdate) or compiled.ctes or compiled.dml_compile_state.is_multitable:
+        return False
+
+    def post_exec() -> None:
+        type(context).post_exec(context)
+        if context.rowcount > len(context.compiled_parameters):
+            context.cursor.close()
+            context.root_connection.invalidate()  # the application must not commit after it catches the error
+            error = _shared_id_error(name)
+            raise StatementError(str(error), context.statement, None, error)
+
+    context.post_exec = post_exec
+    return True
+
+
+def _autocommits(driver: Any) -> bool:
+    """Whether a driver's connection commits each statement. An unknown driver is assumed to."""
+    return bool(driver.get_autocommit() if hasattr(driver, "get_autocommit") else getattr(driver, "autocommit", True))
+
+
+def _denies_access(error: Any) -> bool:
+    """Recognizes a missing privilege in the errors of psycopg, psycopg2, asyncpg and the MySQL drivers."""
+    state = getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
+    return state == "42501" or error.args[:1] in ((1142,), (1143,))
 
 
 def _row_queries(context: Any, column: Any) -> list[Any]:

@@ -265,6 +265,71 @@ class Defaults(Case):
 
             self.assertEqual(executed, ["UPDATE"])
 
+    def test_role_that_cannot_read_updates_one_row_but_not_several(self):
+        def check(session, change):
+            table = change.__table__
+            session.execute(table.insert())
+            for sql in ("CREATE ROLE writer", "GRANT INSERT, UPDATE ON change TO writer", "SET ROLE writer"):
+                session.execute(sa.text(sql))
+
+            self.assertEqual(session.execute(table.update().values(title="new")).rowcount, 1)
+
+            session.execute(table.insert().inline().values(key=2))
+            self.assert_rejected(session, table.update().values(title="new"))
+            self.assertRaises(sa.exc.PendingRollbackError, session.commit)
+
+        self.on_each_engine(check, "postgresql")
+
+    def committed_change(self, **options):
+        """Returns a PostgreSQL engine, and a committed table from `define_change` that has 1 row."""
+        engine = sa.create_engine(self.urls[1], poolclass=sa.NullPool, **options)
+        table = define_change(self.fake_sequence()).__table__
+        table.create(engine)
+        self.addCleanup(table.drop, engine)
+        with engine.begin() as connection:
+            connection.execute(table.insert())
+        return engine, table
+
+    def test_update_that_meets_a_concurrent_insert_is_rolled_back(self):
+        engine, table = self.committed_change()
+
+        def insert_before_update(_connection, _cursor, sql, *_):
+            if sql.startswith("UPDATE"):
+                with engine.begin() as other:
+                    other.execute(table.insert())
+
+        with engine.connect() as connection:
+            sa.event.listen(connection, "before_cursor_execute", insert_before_update)
+            self.assert_rejected(connection, table.update().values(title="new"))
+            self.assertRaises(sa.exc.PendingRollbackError, connection.commit)
+        with engine.connect() as connection:
+            self.assertEqual(connection.scalars(sa.select(table.c.number).order_by(table.c.key)).all(), [1, 3])
+
+    def test_autocommit_update_runs_only_after_its_rows_were_counted(self):
+        engine, table = self.committed_change(connect_args={"autocommit": True})
+        with engine.connect() as connection:
+            connection.execute(table.update().values(title="new"))
+            connection.execute(table.insert())
+            connection.exec_driver_sql("SET ROLE pg_write_all_data")
+
+            with self.assertRaisesRegex(sa.exc.StatementError, "permission denied"):
+                connection.execute(table.update().values(title="new"))
+
+            connection.exec_driver_sql("RESET ROLE")
+            self.assertEqual(connection.scalars(sa.select(table.c.number).order_by(table.c.key)).all(), [2, 3])
+
+    def test_update_counts_the_rows_of_the_translated_schema(self):
+        def check(session, change):
+            table, tenant = change.__table__, {"schema_translate_map": {None: "tenant"}}
+            session.execute(table.insert(), [{"kind": "one"}, {"kind": "two"}])
+            session.execute(sa.schema.CreateSchema("tenant"))
+            session.execute(sa.schema.CreateTable(table), execution_options=tenant)
+            session.execute(table.insert(), execution_options=tenant)
+
+            self.assertEqual(session.execute(table.update().values(title="new"), execution_options=tenant).rowcount, 1)
+
+        self.on_each_engine(check, "postgresql")
+
     def test_insert_is_rejected_only_if_a_function_returns_several_rows(self):
         def check(session, change):
             def unnest(*titles):
