@@ -198,7 +198,7 @@ class IdField(_BigIntegerField):
             # A failed query aborts the transaction in PostgreSQL. SQLite allows no savepoint during the INSERT.
             with transaction.atomic(connection.alias) if connection.vendor == "postgresql" else nullcontext():
                 for id in rows.filter(**{f"{self.name}__in": list(unstored)}).values_list(self.name, flat=True):
-                    del unstored[id]
+                    unstored.pop(id, None)
                 if key and unstored:
                     matches = {f"{name}__in": [getattr(one, name) for one in unstored.values()] for name in key}
                     found = rows.filter(**matches).values_list(self.name, *key)

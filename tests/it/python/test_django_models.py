@@ -127,6 +127,15 @@ class Rows:
                 stored = getattr(rows.get(slug="new"), field)
                 self.assertEqual([getattr(one, field) for one in objects], [None, stored, None])
 
+    def test_conflict_check_accepts_an_id_that_a_composite_key_repeats(self):
+        rows = Event.objects.using(self.alias)
+        event = rows.create(slug="first")
+        stored, event.month, event.slug = event.id, 2, "second"
+
+        rows.bulk_create([event], ignore_conflicts=True)
+
+        self.assertEqual(event.id, stored)
+
     def test_conflict_keeps_an_assigned_id(self):
         rows = Page.objects.using(self.alias)
         rows.create(slug="old")
