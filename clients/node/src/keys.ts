@@ -1,8 +1,8 @@
 // Generates idempotency keys that no copy of this process generates too. Equal keys would replay one range to both.
 //
 // A memory snapshot copies the state of `node:crypto`, so each key comes from the kernel. Node.js offers no direct
-// access to the kernel's generator on Windows, and the permission model may deny it. In that case the first lease after
-// a discard has no key, and its range, which no other copy receives, becomes a part of all later keys.
+// access to the kernel's generator on Windows, and the permission model may deny it. In that case a client's first
+// lease, and its first after each discard, has no key. No other copy receives that range, so later keys include it.
 
 import { randomUUID } from "node:crypto";
 import { closeSync, openSync, readSync } from "node:fs";
@@ -31,10 +31,6 @@ function kernelKey(): string | undefined {
 /** The keys of a client from one discard to the next. */
 export class Keys {
   #suffix: string | undefined;
-
-  constructor(mayBeCopy: boolean) {
-    this.#suffix = mayBeCopy ? undefined : "";
-  }
 
   /** Returns a new key, or `undefined` if a copy might generate the same one. A retry without a key leaves a gap. */
   next(): string | undefined {

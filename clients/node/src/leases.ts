@@ -37,7 +37,7 @@ export class Leases {
   readonly #topology: Topology;
   /** The explicit leases in flight whose key the client chose. */
   readonly #pending = new Set<{ readonly name: string; isDiscarded: boolean }>();
-  #keys = new Keys(false);
+  #keys = new Keys();
 
   constructor(caller: Caller, fence: Fence, topology: Topology) {
     this.#caller = caller;
@@ -52,7 +52,7 @@ export class Leases {
 
   /** Separates later leases from those of any copy of this process. */
   discard(name: string): void {
-    this.#keys = new Keys(true);
+    this.#keys = new Keys();
     for (const lease of this.#pending) lease.isDiscarded ||= lease.name === name;
   }
 

@@ -1,5 +1,5 @@
-// What a process shares with its copies after a discard. Two processes with a constant `node:crypto` stand in for the
-// copies of a memory snapshot.
+// What a process shares with its copies. Two processes with a constant `node:crypto` stand in for the copies of a
+// memory snapshot.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -11,7 +11,7 @@ const COPY = `
   let generated = 0;
   crypto.randomUUID = () => String(generated++).padStart(36, "0");
   const photos = new Client(undefined, { deadlineMs: 40_000 }).sequence("photos");
-  photos.discard();
+  if (process.env.DISCARD) photos.discard();
   console.log(await photos.nextId(), (await photos.lease()).first, (await photos.lease()).first);
 `;
 const PERMISSION = process.allowedNodeEnvironmentFlags.has("--permission") ? "--permission" : "--experimental-permission";
@@ -27,15 +27,17 @@ test("copies of a process", async (t) => {
     ["on Windows", `Object.defineProperty(process, "platform", { value: "win32" });`, {}, [false, true, true]],
     ["under the permission model", "", restricted, [false, true, true]],
   ]) {
-    await t.test(`get different ids ${name}`, async (subtest) => {
-      const proxy = await startProxy(subtest, node.url);
-      const run = () => runScript(prelude + COPY, { ...env, HIGHWATER_URL: proxy.url });
+    for (const [when, DISCARD] of [["after a discard", "1"], ["before the first lease", ""]]) {
+      await t.test(`get different ids ${name}, ${when}`, async (subtest) => {
+        const proxy = await startProxy(subtest, node.url);
+        const run = () => runScript(prelude + COPY, { ...env, DISCARD, HIGHWATER_URL: proxy.url });
 
-      const printed = `${await run()} ${await run()}`;
+        const printed = `${await run()} ${await run()}`;
 
-      assert.equal(new Set(printed.split(" ")).size, 6);
-      assert.deepEqual(proxy.leases.map(({ key }) => key !== undefined), [...hasKeys, ...hasKeys]);
-    });
+        assert.equal(new Set(printed.split(" ")).size, 6);
+        assert.deepEqual(proxy.leases.map(({ key }) => key !== undefined), [...hasKeys, ...hasKeys]);
+      });
+    }
   }
 
   await t.test("do not return the range of a lease that was in flight", async (subtest) => {
