@@ -269,7 +269,7 @@ impl Client {
         deadline: Instant,
         facts: &mut ProblemFacts,
     ) -> AttemptOutcome {
-        let connections = match self.state().connections(self.deadline) {
+        let connections = match self.state().connections() {
             Ok(connections) => connections,
             Err(error) => {
                 let cause = error.to_string();

@@ -46,6 +46,8 @@ pub(crate) struct State {
     pub(crate) shared: Arc<Shared>,
     /// The pools and their [generation](Shared::pool_generation).
     pools: Mutex<Option<(u64, Connections)>>,
+    /// The deadline that sets the pools' connect timeout. A clone of the client may have another.
+    deadline: Duration,
     /// Not shared, so that the background thread never waits for a task of the caller's runtime.
     pub(crate) check_lock: CheckLock,
     /// Started with the first handle.
@@ -54,25 +56,29 @@ pub(crate) struct State {
 
 impl State {
     pub(crate) fn new(shared: Arc<Shared>, deadline: Duration) -> Result<Self, BuildError> {
-        let state = Self::without_pools(shared);
-        state.connections(deadline)?;
+        let state = Self::without_pools(shared, deadline);
+        state.connections()?;
         Ok(state)
     }
 
     /// Returns the pools of the current generation, and creates them if necessary.
-    pub(crate) fn connections(&self, deadline: Duration) -> Result<Connections, BuildError> {
+    pub(crate) fn connections(&self) -> Result<Connections, BuildError> {
         let mut pools = self.pools.lock().ignore_poison();
         let current = self.shared.pool_generation.load(Ordering::Relaxed);
         let (_, connections) = match &*pools {
             Some(pools) if pools.0 == current => pools,
-            _ => pools.insert((current, Connections::new(deadline, &self.shared.security)?)),
+            _ => pools.insert((
+                current,
+                Connections::new(self.deadline, &self.shared.security)?,
+            )),
         };
         Ok(connections.clone())
     }
 
-    fn without_pools(shared: Arc<Shared>) -> Self {
+    fn without_pools(shared: Arc<Shared>, deadline: Duration) -> Self {
         Self {
             shared,
+            deadline,
             pools: Mutex::default(),
             check_lock: CheckLock::default(),
             background: Mutex::default(),
@@ -93,7 +99,7 @@ impl State {
             handles: Registry::default(),
             pool_generation: AtomicU64::default(),
         };
-        Self::without_pools(Arc::new(shared))
+        Self::without_pools(Arc::new(shared), self.deadline)
     }
 }
 
