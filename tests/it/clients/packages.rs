@@ -18,6 +18,7 @@ python_tests! {
     node_package_installs_from_folder: "test_install.NpmFolder",
 
     python_clients_and_fakes_return_the_same_results: "test_parity",
+    python_clients_work_alongside_application_tools: "test_neighbors",
     node_client_tests_pass_with_nodes: "test_node_client.WithNodes",
     node_client_tests_pass_without_nodes: "test_node_client.WithoutNodes",
     node_client_works_with_test_tools: "test_node_client.WithTools",

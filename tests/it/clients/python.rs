@@ -28,13 +28,13 @@ pub(crate) fn python(directory: &Path, urls: &str, arguments: &[&str]) -> Comman
     command
 }
 
-/// Runs the package's own test files that match `pattern`.
-async fn assert_unit_tests_pass(pattern: &str) {
+/// Runs the test files in `folder` that match `pattern`.
+async fn assert_unit_tests_pass(folder: &str, pattern: &str) {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
 
     let arguments = ["-m", "unittest", "discover", "--pattern", pattern];
-    let mut tests = python(Path::new(CLIENT), "", &arguments);
+    let mut tests = python(Path::new(folder), "", &arguments);
     tests.env("HIGHWATER_TEST_URL", cluster.urls().join(","));
     let output = run_to_exit(tests).await;
 
@@ -47,17 +47,23 @@ async fn assert_unit_tests_pass(pattern: &str) {
 // The three patterns cover every file, and keep each test well within its time limit.
 #[tokio::test]
 async fn unit_test_files_before_h_pass() {
-    assert_unit_tests_pass("test_[a-g]*.py").await;
+    assert_unit_tests_pass(CLIENT, "test_[a-g]*.py").await;
 }
 
 #[tokio::test]
 async fn unit_test_files_of_h_pass() {
-    assert_unit_tests_pass("test_h*.py").await;
+    assert_unit_tests_pass(CLIENT, "test_h*.py").await;
 }
 
 #[tokio::test]
 async fn unit_test_files_after_h_pass() {
-    assert_unit_tests_pass("test_[!a-h]*.py").await;
+    assert_unit_tests_pass(CLIENT, "test_[!a-h]*.py").await;
+}
+
+#[tokio::test]
+async fn tests_of_release_0_1_0_pass() {
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/0.1.0");
+    assert_unit_tests_pass(folder, "test_*.py").await;
 }
 
 #[tokio::test]

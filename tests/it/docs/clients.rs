@@ -79,9 +79,8 @@ impl Reader {
         for (name, program) in programs(page) {
             std::fs::write(path.join(name), here(program)).unwrap();
         }
-        let environment = format!(
-            "export PATH='{TOOLS}':$PATH PYTHONPATH='{CLIENT}' PYTHONDONTWRITEBYTECODE=1"
-        );
+        let environment =
+            format!("export PATH='{TOOLS}':$PATH PYTHONPATH='{CLIENT}' PYTHONDONTWRITEBYTECODE=1");
         let commands = console_examples(page);
         for (command, output) in &commands {
             let script = format!("{environment}; {}", here(command));
