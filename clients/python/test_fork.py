@@ -12,6 +12,8 @@ import unittest
 from unittest import mock
 
 import highwater
+from highwater._protocol import Request
+from highwater._runtime import run_blocking
 from test_highwater import PATIENCE, Case, Handler, in_threads, wait_for_client_threads
 
 
@@ -51,6 +53,15 @@ class ForkWithoutHooks(Case):
         self.assertEqual(self.parent.lease("photos").first, 301)
         self.assertEqual(len(self.server.peers), 3, "the parent keeps its connection")
         self.assertEqual(len(set(self.server.keys())), 4)
+
+    def test_request_that_survives_the_fork_uses_a_new_connection(self):
+        # A green thread that pauses between two attempts resumes here.
+        request = Request("POST", "/v1/sequences/photos/leases", {"count": 1})
+        node = f"http://{self.server.address}"
+
+        status = in_child(lambda: run_blocking(self.parent._router.attempt(node, request, PATIENCE, None)).status)
+
+        self.assertEqual((status, len(self.server.peers)), (201, 2))
 
     @unittest.skipUnless(sys.platform == "linux", "only Linux wipes memory at a fork")
     def test_descendant_that_reuses_the_process_id_gets_its_own_range(self):

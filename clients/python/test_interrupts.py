@@ -106,6 +106,7 @@ class Interrupts(unittest.TestCase):
     def check(self, handler, taken_first, operation, index):
         """Returns False if `index` is past the end of the operation."""
         self.granted = []
+        self.client._supplies.clear()  # or `discard` would also visit the uncollected buffers of earlier checks
         photos = self.client._sequences["photos"] = highwater.Sequence(self.client, "photos")
         seen = [photos.next_id() for _ in range(taken_first)]
 

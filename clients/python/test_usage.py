@@ -22,6 +22,36 @@ class Applications(ServerCase):
             with mock.patch.object(highwater.Client, "lease", return_value=result):
                 self.assertEqual(self.connect().sequence("photos").next_id(), expected)
 
+    def test_key_from_an_override_of_lease_repeats_no_buffered_id(self):
+        class Keyed(highwater.Client):
+            def lease(self, sequence, count=1, key=None, deadline=None):
+                return super().lease(sequence, count, key or "job", deadline)
+
+        with Keyed(self.server.address, deadline=PATIENCE, range_max=10) as client:
+            self.assertEqual(client.sequence("photos").next_ids(30), list(range(1, 31)))
+
+    def test_refill_skips_overrides_that_take_no_deadline(self):
+        class Narrow(highwater.Client):
+            def lease(self, sequence, count=1):
+                return super().lease(sequence, count)
+
+            def show(self, sequence):
+                return super().show(sequence)
+
+        self.marks.max_lease = 10
+        with Narrow(self.server.address, deadline=PATIENCE) as client:
+            self.assertEqual(client.sequence("photos").next_id(), 1)
+
+    def test_key_of_a_string_subclass_is_sent_as_its_value(self):
+        class Masked(str):
+            def __str__(self):
+                return "***"
+
+        client = self.connect()
+
+        self.assertEqual([client.lease("photos", key=Masked(key)).first for key in "ab"], [1, 2])
+        self.assertEqual(self.server.keys(), ["a", "b"])
+
     def test_mocked_uuid_repeats_no_id(self):
         client = self.connect()
         with mock.patch.object(uuid, "uuid4", return_value=uuid.UUID(int=1)):
@@ -106,3 +136,11 @@ class Snapshots(ServerCase):
             release.set()
 
             self.assertEqual((lease.result().first, len(set(self.server.keys())), len(self.server.peers)), (2, 2, 2))
+
+    def test_dropped_grant_of_a_lease_in_flight_is_fenced(self):
+        client = self.connect()
+        client.lease("photos")
+        self.marks.high = 0  # as after a restore with too small an advance
+        self.server.faults.append(lambda handler, asked: (client.discard_all(), handler.grant(asked)))
+
+        self.assertRaises(highwater.Fenced, client.lease, "photos")

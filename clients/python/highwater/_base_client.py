@@ -182,16 +182,23 @@ class BaseClient(Generic[Handle]):
     async def _lease(
         self, sequence: str, count: int, key: str | None, deadline: float | None, refill: Task[None] | None = None
     ) -> Grant:
-        request, until = _lease_request(sequence, count, key), self._until(deadline)
+        until = self._until(deadline)
         if refill is not None:
-            request = request._replace(is_abandoned=lambda: refill.is_over)
-        pid, floor = os.getpid(), self._fence.highest(sequence)
+            # It ignores a key that an override of `lease` adds, because a replay would repeat buffered ids.
+            request = _lease_request(sequence, count, None)._replace(is_abandoned=lambda: refill.is_over)
+            return await self._send_lease(sequence, request, until, [])
+        request = _lease_request(sequence, count, key)
         discards = self._discards[sequence] + self._discards[None]
-        response = await self._call(self._with_key(sequence, request), until)
-        if key is None and refill is None and discards != self._discards[sequence] + self._discards[None]:
+        grant = await self._send_lease(sequence, request, until, [])
+        if key is None and discards != self._discards[sequence] + self._discards[None]:
             # A snapshot may have copied this lease, and each copy then receives the same grant.
             dropped = Failure("a discard dropped the first grant of this lease")
-            response = await self._call(self._with_key(sequence, request), until, [dropped])
+            return await self._send_lease(sequence, request, until, [dropped])
+        return grant
+
+    async def _send_lease(self, sequence: str, request: Request, until: float, unknown: list[Failure]) -> Grant:
+        pid, floor = os.getpid(), self._fence.highest(sequence)
+        response = await self._call(self._with_key(sequence, request), until, unknown)
         if pid != os.getpid():
             # A green thread survives a fork, and both copies receive the same grant.
             text = "the process forked during this lease, so the parent owns the range"
@@ -201,7 +208,7 @@ class BaseClient(Generic[Handle]):
             text = f"the response does not match the lease request: {response.body}"
             raise UnknownOutcome(f"{text}; {request.retry_hint}")
         # The caller's key may replay a range that is older than the client's latest grant.
-        is_replay = key is not None and "Idempotency-Replayed" in response.headers
+        is_replay = request.key is not None and "Idempotency-Replayed" in response.headers
         self._fence.admit(grant, None if is_replay else floor)
         return grant
 

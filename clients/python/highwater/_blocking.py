@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import inspect
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from contextvars import ContextVar
 from typing import Optional, Union
@@ -66,12 +67,13 @@ class Client(BaseClient[Sequence]):
     async def _lease_range(self, sequence: str, count: int, deadline: float, refill: Task[None]) -> Grant:
         previous = _refill.set(refill)
         try:
-            grant = self.lease(sequence, count, deadline=deadline)
+            is_usable = _accepts(self.lease, sequence, count, deadline=deadline)
+            grant = self.lease(sequence, count, deadline=deadline) if is_usable else None
         finally:
             _refill.reset(previous)
-        if isinstance(getattr(grant, "ids", None), range):
+        if grant is not None and isinstance(getattr(grant, "ids", None), range):
             return grant
-        return await super()._lease_range(sequence, count, deadline, refill)  # the mock has no ids to supply
+        return await super()._lease_range(sequence, count, deadline, refill)  # the replacement has supplied no ids
 
     def create_sequence(self, sequence: str, **settings: Union[int, str]) -> SequenceInfo:
         """Creates a sequence, unless it exists with the same start, increment, max_value, cache and max_lease."""
@@ -90,7 +92,9 @@ class Client(BaseClient[Sequence]):
         return run_blocking(self._show(sequence, deadline))
 
     async def _show_limits(self, sequence: str, deadline: float) -> SequenceInfo:
-        return self.show(sequence, deadline)  # a stub that replaces `lease` also states its limits
+        if _accepts(self.show, sequence, deadline):
+            return self.show(sequence, deadline)  # a stub that replaces `lease` also states its limits
+        return await super()._show_limits(sequence, deadline)
 
     def close(self) -> dict[str, list[range]]:
         """Closes all handles and idle connections, and returns the unused ids of each sequence."""
@@ -101,3 +105,12 @@ class Client(BaseClient[Sequence]):
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+def _accepts(method: Callable[..., object], *arguments: object, **keywords: object) -> bool:
+    """Whether a refill can call the method. An override that was written for release 0.2.0 may take no deadline."""
+    try:
+        inspect.signature(method).bind(*arguments, **keywords)
+    except (TypeError, ValueError) as error:
+        return isinstance(error, ValueError)  # the signature is unknown
+    return True

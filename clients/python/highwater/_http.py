@@ -217,12 +217,13 @@ def _encode(endpoint: Endpoint, attempt: Attempt) -> bytes:
     headers = {
         "Host": host if endpoint.port == 80 else f"{host}:{endpoint.port}",
         "Accept-Encoding": "identity",
-        "Content-Length": content and str(len(content)),
+        "Content-Length": str(len(content)) if content else None,
         "Idempotency-Key": request.key,
         "Authorization": attempt.token and f"Bearer {attempt.token}",
     }
     lines = [f"{request.method} {endpoint.prefix}{request.target(attempt.timeout)} HTTP/1.1"]
-    lines += [f"{name}: {value!s}" for name, value in headers.items() if value]
+    # Formatting would call `__str__`, which a subclass of `str`, such as an enum, may override.
+    lines += [": ".join((name, value)) for name, value in headers.items() if value]
     return "\r\n".join([*lines, "", ""]).encode() + (content or b"")
 
 

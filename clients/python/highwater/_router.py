@@ -98,6 +98,7 @@ class Router:
 
     async def attempt(self, node: str, request: Request, timeout: float, token: str | None) -> Result:
         connect_timeout = min(timeout, _constants.CONNECT_TIMEOUT_MAX, request.connect_timeout_max)
+        self._client._fork.check()  # a green thread survives a fork, and must not take the parent's connection
         return await self._client._transport.send(Attempt(node, request, token, timeout, connect_timeout))
 
     def reserve_retry(self) -> float:
