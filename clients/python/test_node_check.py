@@ -12,6 +12,7 @@ STATUS = "/v1/cluster"
 
 def hang(handler, _asked):
     handler.server.node.ended.wait(PATIENCE)
+    handler.close_connection = True  # otherwise the cleanup waits for the client's timeout
 
 
 def disconnect(handler, _asked):
