@@ -128,8 +128,8 @@ SPECIAL_METHODS = [f"__{name}__" for name in ("init", "enter", "exit", "aenter",
 # The adapters import these modules. Their own names and signatures can be listed without the frameworks.
 FRAMEWORK_MODULES = """
 django; django.conf; django.core; django.core.exceptions; django.core.signals; django.db; django.db.models.signals
-django.dispatch; django.utils.asyncio; sqlalchemy; sqlalchemy.engine.default; sqlalchemy.exc; sqlalchemy.sql.expression
-sqlalchemy.util
+django.dispatch; django.utils.asyncio; django.utils.hashable; sqlalchemy; sqlalchemy.engine.default; sqlalchemy.exc
+sqlalchemy.sql; sqlalchemy.sql.expression; sqlalchemy.util
 """
 
 
