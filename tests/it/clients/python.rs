@@ -9,6 +9,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::support::cluster::{WAIT_TIMEOUT, create_sequence, program, rounds, three_nodes};
+use crate::support::node::run_to_exit;
 
 pub(crate) const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/python");
 /// The tests that are written in Python, and their helpers.
@@ -35,7 +36,7 @@ async fn assert_unit_tests_pass(folder: &str, pattern: &str) {
     let arguments = ["-m", "unittest", "discover", "--pattern", pattern];
     let mut tests = python(Path::new(folder), "", &arguments);
     tests.env("HIGHWATER_TEST_URL", cluster.urls().join(","));
-    let output = tests.output().await.unwrap();
+    let output = run_to_exit(tests).await;
 
     let report = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{report}");
