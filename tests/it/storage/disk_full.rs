@@ -185,14 +185,16 @@ async fn full_cluster_serves_only_reads_until_space_is_freed() {
 }
 
 /// Retries a lease until it fails with `disk_full`, and returns that response. Earlier attempts may
-/// time out waiting for another leader.
+/// time out: the node resends a lease while it waits for another leader, and reports an unknown
+/// outcome if the deadline passes during an attempt.
 async fn wait_for_disk_full_error(url: &str) -> cluster::HttpResponse {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let leases = format!("{url}/v1/sequences/p/leases?timeout=2s");
     loop {
         let answer = send("POST", &leases, "", &[]).await;
-        assert_eq!(answer.status, 503, "{}", answer.text);
+        assert!(matches!(answer.status, 503 | 504), "{}", answer.text);
         if answer.field("code") == "disk_full" {
+            assert_eq!(answer.status, 503);
             return answer;
         }
         assert!(Instant::now() < deadline, "{}", answer.text);
