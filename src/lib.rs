@@ -28,5 +28,5 @@ pub use highwater_common::secrets::{SecretError, TokenSecret, TokenSecretError};
 pub use highwater_common::sequence::{
     AnyScope, IMPORT_PARTS_MAX, IdForm, NAME_LENGTH_MAX, NUMBER_SAFE_MAX, NameError, Range,
     RangeCount, RangeError, Scope, ScopeError, Scopes, ScopesError, SequenceName, Settings,
-    SettingsError, TokenLimits, TokenName, TokenNameError,
+    SettingsError, TimeLayout, TimeLayoutError, TokenLimits, TokenName, TokenNameError,
 };

@@ -11,6 +11,6 @@ pub use highwater_common::wire::{
     IdempotencyKeyError, ImportBody, ImportResult, ImportedBody, ImportsBody, LeaseBody,
     LeasePartBody, MemberBody, MemberChangedBody, MemberDisk, MemberRole, MembersBody, NextBody,
     Number, Problem, ProblemOutcome, PurgeBody, PurgedBody, PutTokenBody, ReplaceBody,
-    RevokedTokenBody, SequenceBody, SequencesBody, TokenBody, TokensBody, TransferBody,
-    TransferredBody,
+    RevokedTokenBody, SequenceBody, SequenceStatusBody, SequenceStatusesBody, SequencesBody,
+    TokenBody, TokensBody, TransferBody, TransferredBody,
 };

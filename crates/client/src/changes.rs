@@ -1,9 +1,12 @@
 //! Operations that create or modify sequences, and their dry runs. Leases are in `leases`.
 
-use highwater_common::sequence::SequenceName;
+use std::convert::identity;
+
+use highwater_common::sequence::{SequenceName, TimeLayout};
 use highwater_common::wire::{
-    AdvanceBody, AdvancedBody, AlterBody, CreateBody, ImportBody, ImportResult, ImportedBody,
-    ImportsBody, Number, ProblemOutcome, PurgeBody, PurgedBody, SequenceBody,
+    AdvanceBody, AdvancedBody, AlterBody, CreateBody, Extended, ImportBody, ImportResult,
+    ImportedBody, ImportsBody, Number, ProblemOutcome, PurgeBody, PurgedBody, SequenceBody,
+    SequenceStatusBody,
 };
 use reqwest::{Method, StatusCode};
 
@@ -30,11 +33,26 @@ pub enum Run {
 pub struct Changes<'a> {
     client: &'a Client,
     run: Run,
+    time: Option<TimeLayout>,
 }
 
 impl<'a> Changes<'a> {
     pub(crate) fn new(client: &'a Client, run: Run) -> Self {
-        Self { client, run }
+        Self {
+            client,
+            run,
+            time: None,
+        }
+    }
+
+    /// Makes the sequence that this value creates, alters or widens time-based: its ids then skip
+    /// ahead to the clock. Every node must support feature level 5.
+    #[must_use]
+    pub fn with_time(self, layout: impl Into<Option<TimeLayout>>) -> Self {
+        Self {
+            time: layout.into(),
+            ..self
+        }
     }
 
     /// Creates a sequence. Also succeeds if the sequence already exists with the same settings.
@@ -47,15 +65,31 @@ impl<'a> Changes<'a> {
         sequence: &SequenceName,
         settings: &CreateBody,
     ) -> Result<Created, ClientError> {
+        let (fresh, status) = self.create(sequence, settings).await?;
+        Ok(Created {
+            fresh,
+            sequence: status.body,
+        })
+    }
+
+    /// Creates a sequence. Returns whether it is new, and the whole response.
+    #[doc(hidden)]
+    pub async fn create(
+        self,
+        sequence: &SequenceName,
+        settings: &CreateBody,
+    ) -> Result<(bool, SequenceStatusBody), ClientError> {
         let request = self.request(Method::PUT, format!("/v1/sequences/{sequence}"));
         // If this call creates the sequence, any buffered ids are from before the name was retired.
         let mut invalidation = self.invalidation(InvalidationScope::Ids, [sequence.clone()]);
-        let response = invalidation.call(request.with_body(settings)).await?;
+        let response = invalidation
+            .call(request.with_body(&self.extended(settings)))
+            .await?;
         let fresh = response.status() == StatusCode::CREATED;
         if !fresh {
             invalidation.sequences.clear();
         }
-        response.parse_body(|sequence| Some(Created { fresh, sequence }))
+        response.parse_body(|sequence| Some((fresh, sequence)))
     }
 
     /// Changes a sequence's settings. Settings that `changes` omits keep their values. To raise
@@ -69,8 +103,7 @@ impl<'a> Changes<'a> {
         sequence: &SequenceName,
         changes: &AlterBody,
     ) -> Result<SequenceBody, ClientError> {
-        let request = self.request(Method::PATCH, format!("/v1/sequences/{sequence}"));
-        self.alter(sequence, request.with_body(changes)).await
+        Ok(self.alter(sequence, changes).await?.body)
     }
 
     /// Like [`Changes::alter_sequence`], but may raise `max_value` past 2^53 − 1. Calling it
@@ -85,16 +118,38 @@ impl<'a> Changes<'a> {
         sequence: &SequenceName,
         changes: &AlterBody,
     ) -> Result<SequenceBody, ClientError> {
-        let request = self.request(Method::PATCH, format!("/v1/sequences/{sequence}"));
-        let request = request.with_query("allow_string_ids", "true");
-        self.alter(sequence, request.with_body(changes)).await
+        Ok(self.widen(sequence, changes).await?.body)
     }
 
-    async fn alter(
+    /// Alters a sequence, and returns the whole response.
+    #[doc(hidden)]
+    pub async fn alter(
         self,
         sequence: &SequenceName,
-        request: Request,
-    ) -> Result<SequenceBody, ClientError> {
+        changes: &AlterBody,
+    ) -> Result<SequenceStatusBody, ClientError> {
+        self.patch(sequence, changes, identity).await
+    }
+
+    /// Widens a sequence, and returns the whole response.
+    #[doc(hidden)]
+    pub async fn widen(
+        self,
+        sequence: &SequenceName,
+        changes: &AlterBody,
+    ) -> Result<SequenceStatusBody, ClientError> {
+        let allow = |request: Request| request.with_query("allow_string_ids", "true");
+        self.patch(sequence, changes, allow).await
+    }
+
+    async fn patch(
+        self,
+        sequence: &SequenceName,
+        changes: &AlterBody,
+        with_options: fn(Request) -> Request,
+    ) -> Result<SequenceStatusBody, ClientError> {
+        let request = self.request(Method::PATCH, format!("/v1/sequences/{sequence}"));
+        let request = with_options(request).with_body(&self.extended(changes));
         let mut invalidation = self.invalidation(InvalidationScope::Settings, [sequence.clone()]);
         invalidation.call(request).await?.parse_body(Some)
     }
@@ -109,6 +164,12 @@ impl<'a> Changes<'a> {
         self,
         sequence: &SequenceName,
     ) -> Result<SequenceBody, ClientError> {
+        Ok(self.retire(sequence).await?.body)
+    }
+
+    /// Retires a sequence, and returns the whole response.
+    #[doc(hidden)]
+    pub async fn retire(self, sequence: &SequenceName) -> Result<SequenceStatusBody, ClientError> {
         let request = self.request(Method::DELETE, format!("/v1/sequences/{sequence}"));
         let mut invalidation = self.invalidation(InvalidationScope::Ids, [sequence.clone()]);
         invalidation.call(request).await?.parse_body(Some)
@@ -176,6 +237,14 @@ impl<'a> Changes<'a> {
             parts.any(|part| part.result != ImportResult::Refused)
         });
         Ok(imported)
+    }
+
+    fn extended<B>(self, body: B) -> Extended<B> {
+        Extended {
+            body,
+            column: None,
+            time: self.time,
+        }
     }
 
     fn invalidation(

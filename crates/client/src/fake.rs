@@ -6,12 +6,14 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::{Arc, Mutex};
+use std::time::UNIX_EPOCH;
 
-use highwater_common::sequence::{IdForm, Range, RangeCount, SequenceName, Settings};
+use highwater_common::sequence::{IdForm, Range, RangeCount, SequenceName, Settings, TimeLayout};
 use highwater_common::sync::IgnorePoison as _;
 use highwater_common::wire::{
-    AdvanceBody, AdvancedBody, CreateBody, GrantBody, GrantsBody, KEY_HEADER, LeaseBody,
+    AdvanceBody, AdvancedBody, CreateBody, Extended, GrantBody, GrantsBody, KEY_HEADER, LeaseBody,
     LeasePartBody, Number, Problem, ProblemOutcome, REPLAYED_HEADER, SequenceBody,
+    SequenceStatusBody,
 };
 use reqwest::{Method, Request, Response, StatusCode};
 use serde::Serialize;
@@ -75,7 +77,21 @@ struct State {
 #[derive(Debug)]
 struct FakeSequence {
     settings: Settings,
+    time: Option<TimeLayout>,
     high: Option<u64>,
+}
+
+impl FakeSequence {
+    /// Returns the value that the next grant exceeds.
+    fn position(&self) -> Option<u64> {
+        self.high
+            .max(self.time.map(|layout| layout.floor(unix_ms())))
+    }
+}
+
+fn unix_ms() -> u64 {
+    let since_1970 = UNIX_EPOCH.elapsed().unwrap_or_default();
+    since_1970.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
 impl FakeCluster {
@@ -175,17 +191,24 @@ impl State {
     }
 
     fn create(&mut self, name: SequenceName, request: &Request) -> Result<Response, Rejection> {
-        let settings = settings(&body(request)?)?;
+        let Extended { body, time, .. } = body(request)?;
+        let settings = settings(&body, time)?;
         let status = match self.sequences.get(&name) {
-            Some(entry) if entry.settings == settings => 200,
+            Some(entry) if (entry.settings, entry.time) == (settings, time) => 200,
             Some(_) => {
                 let detail = format!("sequence {name} already exists with different settings");
                 return Err((409, "sequence_exists", detail));
             }
             None => {
                 let high = None;
-                self.sequences
-                    .insert(name.clone(), FakeSequence { settings, high });
+                self.sequences.insert(
+                    name.clone(),
+                    FakeSequence {
+                        settings,
+                        time,
+                        high,
+                    },
+                );
                 201
             }
         };
@@ -240,11 +263,11 @@ impl State {
             let detail = format!("count {count} exceeds the max_lease of {name}, which is {most}");
             return Err((400, "invalid_count", detail));
         }
-        let next = settings.next_above(entry.high);
+        let next = settings.next_above(entry.position());
         let range = next.and_then(|next| Range::starting_at(next, count, settings.increment()));
         let range = range.filter(|range| range.last() <= settings.max_value());
         let Some(range) = range else {
-            let left = settings.remaining_above(entry.high);
+            let left = settings.remaining_above(entry.position());
             let detail =
                 format!("sequence {name} is exhausted: {count} requested, {left} remaining");
             return Err((409, "exhausted", detail));
@@ -280,7 +303,7 @@ impl State {
     }
 }
 
-fn settings(body: &CreateBody) -> Result<Settings, Rejection> {
+fn settings(body: &CreateBody, time: Option<TimeLayout>) -> Result<Settings, Rejection> {
     let unsupported = |detail: String| (400, "unsupported_setting", detail);
     let default = Settings::default();
     let number = |number: Option<Number>, default: u64| match number {
@@ -293,22 +316,29 @@ fn settings(body: &CreateBody) -> Result<Settings, Rejection> {
     let settings = Settings::new(
         number(body.start, default.start())?,
         number(body.increment, default.increment().get())?,
-        number(body.max_value, default.max_value())?,
+        number(
+            body.max_value,
+            time.map_or(default.max_value(), TimeLayout::default_max_value),
+        )?,
         RangeCount::try_from(max_lease).map_err(|error| unsupported(error.to_string()))?,
     );
     let settings = settings.map_err(|error| unsupported(error.to_string()))?;
     Ok(settings.with_cache(number(body.cache, default.cache())?))
 }
 
-fn describe(name: &SequenceName, entry: &FakeSequence) -> SequenceBody {
-    let FakeSequence { settings, high } = entry;
+fn describe(name: &SequenceName, entry: &FakeSequence) -> SequenceStatusBody {
+    let FakeSequence {
+        settings,
+        time,
+        high,
+    } = entry;
     let to_number = |value: u64| Number::new(value, settings.id_form());
     let (all, left) = (
         settings.remaining_above(None),
-        settings.remaining_above(*high),
+        settings.remaining_above(entry.position()),
     );
     let used = u32::try_from((all - left) * 1_000_000 / all.max(1)).unwrap_or(u32::MAX);
-    SequenceBody {
+    let body = SequenceBody {
         sequence: name.clone(),
         start: to_number(settings.start()),
         increment: settings.increment().get().into(),
@@ -316,13 +346,19 @@ fn describe(name: &SequenceName, entry: &FakeSequence) -> SequenceBody {
         cache: settings.cache(),
         max_lease: settings.max_lease().get(),
         high: high.map(to_number),
-        next: settings.next_above(*high).map(to_number),
+        next: settings.next_above(entry.position()).map(to_number),
         remaining: Number::new(left, IdForm::Number),
         used_ratio: f64::from(used) / 1e6,
         ids_per_second: None,
         exhausted_in_seconds: None,
         retired: false,
         index: None,
+    };
+    let ahead_ms = time.map(|layout| layout.lead_ms(*high, unix_ms()));
+    SequenceStatusBody {
+        body,
+        time: *time,
+        ahead_ms,
     }
 }
 

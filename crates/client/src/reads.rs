@@ -3,7 +3,9 @@
 use std::num::NonZeroU32;
 
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{SequenceBody, SequencesBody};
+use highwater_common::wire::{
+    SequenceBody, SequenceStatusBody, SequenceStatusesBody, SequencesBody,
+};
 use reqwest::Method;
 
 use crate::call::{Effect, Request};
@@ -55,6 +57,14 @@ impl<'a> Reads<'a> {
     /// [`ClientError::Refused`] if the sequence does not exist. [`ClientError::Unavailable`] if no
     /// node serves the read.
     pub async fn sequence(self, sequence: &SequenceName) -> Result<SequenceBody, ClientError> {
+        Ok(self.status(sequence).await?.body)
+    }
+
+    /// Like [`Reads::sequence`], but also returns the layout of a time-based sequence.
+    ///
+    /// # Errors
+    /// As for [`Reads::sequence`].
+    pub async fn status(self, sequence: &SequenceName) -> Result<SequenceStatusBody, ClientError> {
         let request = self.request(format!("/v1/sequences/{sequence}"));
         self.client.call(request).await?.parse_body(Some)
     }
@@ -65,6 +75,19 @@ impl<'a> Reads<'a> {
     /// # Errors
     /// [`ClientError::Unavailable`] if no node serves the read.
     pub async fn list_sequences(self, query: &ListQuery) -> Result<SequencesBody, ClientError> {
+        let SequenceStatusesBody { sequences, next } = self.list_statuses(query).await?;
+        let sequences = sequences.into_iter().map(|status| status.body).collect();
+        Ok(SequencesBody { sequences, next })
+    }
+
+    /// Like [`Reads::list_sequences`], but also returns the layouts of time-based sequences.
+    ///
+    /// # Errors
+    /// As for [`Reads::list_sequences`].
+    pub async fn list_statuses(
+        self,
+        query: &ListQuery,
+    ) -> Result<SequenceStatusesBody, ClientError> {
         let mut request = self.request("/v1/sequences".to_owned());
         let ListQuery {
             prefix,

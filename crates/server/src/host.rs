@@ -40,6 +40,12 @@ pub(crate) fn is_simulated() -> bool {
     false
 }
 
+/// Returns the wall clock's Unix time in milliseconds, or 0 before 1970.
+pub(crate) fn unix_ms() -> u64 {
+    let since_1970 = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
+}
+
 /// Runs work that may block on the disk on a blocking thread. Fails only if the work panics, in
 /// which case the process is exiting.
 pub(crate) async fn blocking<T: Send + 'static>(

@@ -37,6 +37,8 @@ pub(super) struct Advice {
     /// suggestion for a large one.
     suggested_advance: u64,
     sequences: Vec<AdviceRow>,
+    #[serde(skip)]
+    has_time_based: bool,
 }
 
 /// A sequence as it would be restored without an advance, and its suggested advance.
@@ -80,6 +82,7 @@ impl Advice {
             rates_from: None,
             suggested_advance: common_advance(backup, rates, rates_age),
             sequences,
+            has_time_based: (backup.table.iter()).any(|(_, sequence)| sequence.time.is_some()),
         }
     }
 
@@ -124,11 +127,16 @@ impl Advice {
             ),
             None => "because the backup has no rates".to_owned(),
         };
+        let time_based = if self.has_time_based {
+            "\nA time-based sequence needs no advance unless it is ahead of the clock."
+        } else {
+            ""
+        };
         format!(
             "backup of cluster {cluster}, epoch {epoch}, up to log entry {index}, {taken}\n\n\
              {table}{more}\n\
              Ids granted after that entry are not in the backup. --advance-suggested applies the last column.\n\
-             It is an estimate: {percent}% of each sequence's remaining ids, {rates}.",
+             It is an estimate: {percent}% of each sequence's remaining ids, {rates}.{time_based}",
             percent = Skip::PERCENT,
             more = more(self.sequences.len()),
         )
@@ -141,13 +149,24 @@ pub(super) fn age(backup: &Backup) -> Option<Duration> {
     taken.elapsed().ok()
 }
 
-/// Returns the larger of the rate estimate and a percentage of the remaining ids.
+/// Returns whether the sequence is time-based and not ahead of this machine's clock. The clock then
+/// passes every id that the old cluster granted, so the sequence needs no advance.
+pub(super) fn follows_clock(sequence: &Sequence) -> bool {
+    let since_1970 = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    sequence.follows_clock(since_1970.as_millis().try_into().unwrap_or(u64::MAX))
+}
+
+/// Returns the larger of the rate estimate and a percentage of the remaining ids, or 0 if the sequence
+/// follows the clock.
 pub(super) fn suggested(
     backup: &Backup,
     name: &SequenceName,
     sequence: &Sequence,
     age: Duration,
 ) -> u64 {
+    if follows_clock(sequence) {
+        return 0;
+    }
     let percent = Skip::Percent.distance(&sequence.settings, sequence.high);
     rate_estimate(backup, name, age).max(percent)
 }
@@ -220,6 +239,7 @@ mod tests {
                 high: Some(1_000),
                 last_grant_index: None,
                 retired: false,
+                time: None,
             };
             table.restore(name(text), sequence);
         }

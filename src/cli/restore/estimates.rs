@@ -11,6 +11,8 @@ use highwater_server::offline::RaisePolicy;
 use highwater_server::table::{Sequence, Skip, Table};
 use serde::Serialize;
 
+use super::advice::follows_clock;
+
 /// The highest demand that is assumed: 3 years at 1,000,000 ids per second. A mark beyond that
 /// comes from an import or an earlier restore.
 const DEMAND_IDS_MAX: u64 = 100_000_000_000_000;
@@ -47,15 +49,21 @@ impl LowEstimates {
                 sequence.high.max(evidence(name)).max(new_mark),
             )
         };
+        let estimated = || {
+            backup.iter().filter(|(name, sequence)| {
+                let high = sequence.high.max(evidence(name));
+                !follows_clock(&Sequence { high, ..*sequence })
+            })
+        };
         let mut demands = BTreeMap::new();
-        for (name, sequence) in backup.iter() {
+        for (name, sequence) in estimated() {
             if let Some(key) = sibling_key(name, &sequence.settings) {
                 let highest: &mut u64 = demands.entry(key).or_default();
                 *highest = demand_of(name, &sequence).max(*highest);
             }
         }
         let mut low = Self::default();
-        for (name, sequence) in backup.iter() {
+        for (name, sequence) in estimated() {
             let key = sibling_key(name, &sequence.settings);
             let shared = key.and_then(|key| demands.get(&key).copied());
             let is_low =
@@ -132,6 +140,7 @@ mod tests {
                 high: Some(high),
                 last_grant_index: None,
                 retired: false,
+                time: None,
             };
             let name: SequenceName = name.parse().unwrap();
             estimates.insert(name.clone(), Skip::Percent.distance(&settings, Some(high)));

@@ -6,6 +6,7 @@ use highwater_server::offline::RaisePolicy;
 use highwater_server::table::{Sequence, Table};
 use serde::Serialize;
 
+use super::advice::follows_clock;
 use super::estimates::LowEstimates;
 use crate::cli::output::{Format, Output};
 
@@ -13,6 +14,9 @@ use crate::cli::output::{Format, Output};
 pub(super) struct Warnings {
     /// Sequences that had ids left in the backup and have none after the restore.
     exhausted: Vec<SequenceName>,
+    /// Time-based sequences that are ahead of the clock after the restore.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    ahead: Vec<SequenceName>,
     /// Names that have a floor but are not in the backup.
     unknown_floors: Vec<SequenceName>,
     #[serde(flatten)]
@@ -30,7 +34,10 @@ impl Warnings {
             before.is_unused(name)
                 && source::alias(name).is_none_or(|alias| before.get(&alias).is_none())
         });
+        let ahead = (after.iter())
+            .filter(|(_, sequence)| sequence.time.is_some() && !follows_clock(sequence));
         Self {
+            ahead: ahead.map(|(name, _)| name.clone()).collect(),
             exhausted: exhausted.map(|(name, _)| name.clone()).collect(),
             unknown_floors: unknown.collect(),
             low_estimates: LowEstimates::new(before, raise),
@@ -58,6 +65,11 @@ impl Warnings {
                 list(&self.exhausted),
                 "this restore exhausts",
                 "restore into another directory with a smaller advance, or raise max_value above the new mark if the id type allows it",
+            ),
+            (
+                list(&self.ahead),
+                "these time-based sequences are ahead of the clock",
+                "they grant as counters until the clock catches up; --advance-suggested advances only those that were already ahead",
             ),
             (
                 list(&self.unknown_floors),

@@ -2,7 +2,8 @@
 //! strings, so it needs a flag or a confirmation on a terminal.
 
 use highwater_client::ClientError;
-use highwater_common::wire::{AlterBody, ColumnType, Number, SequenceBody, hint};
+use highwater_common::sequence::TimeLayout;
+use highwater_common::wire::{AlterBody, ColumnType, Number, SequenceStatusBody, hint};
 
 use super::{Change, column, confirmation};
 use crate::cli::args::block_on;
@@ -38,6 +39,10 @@ struct Alterations {
     /// Maximum number of ids in one lease
     #[arg(long, value_name = "N")]
     max_lease: Option<u64>,
+    /// Make the ids follow the clock from now on: js, snowflake, tso or SINCE_MS:SHIFT. The skipped ids
+    /// can never be granted
+    #[arg(long, value_name = "LAYOUT")]
+    time: Option<TimeLayout>,
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<(), CliError> {
@@ -50,22 +55,28 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<(), CliError> {
         ..AlterBody::default()
     };
     let altered = if args.allow_string_ids {
-        widen(&args.change, &body)?
+        widen(args, &body)?
     } else {
-        alter(&args.change, &body, output)?
+        alter(args, &body, output)?
     };
     let sequence = &args.change.sequence;
     let (max_value, cache, max_lease) = (altered.max_value, altered.cache, altered.max_lease);
-    let text =
-        format!("{sequence} altered: max_value {max_value}, cache {cache}, max_lease {max_lease}");
+    let time = altered
+        .time
+        .map(|layout| format!(", time {layout}"))
+        .unwrap_or_default();
+    let text = format!(
+        "{sequence} altered: max_value {max_value}, cache {cache}, max_lease {max_lease}{time}"
+    );
     args.change.print_result(output, text, &altered)
 }
 
 /// Alters the sequence. If that would widen it, asks the user at the terminal.
-fn alter(change: &Change, body: &AlterBody, output: &Output) -> Result<SequenceBody, CliError> {
-    let name = &change.sequence;
+fn alter(args: &Args, body: &AlterBody, output: &Output) -> Result<SequenceStatusBody, CliError> {
+    let (change, name) = (&args.change, &args.change.sequence);
     let client = change.connect.client()?;
-    match block_on(client.changes(change.run()).alter_sequence(name, body))? {
+    let changes = client.changes(change.run()).with_time(args.settings.time);
+    match block_on(changes.alter(name, body))? {
         Err(error) if offers_widening(&error) && confirmation::is_possible(change) => {
             confirmation::ask(
                 format_args!("widening {name} turns its ids into JSON strings for all clients"),
@@ -73,7 +84,7 @@ fn alter(change: &Change, body: &AlterBody, output: &Output) -> Result<SequenceB
                     .hint("reply y, or pass --allow-string-ids to skip the confirmation"),
                 output,
             )?;
-            widen(change, body)
+            widen(args, body)
         }
         altered => change.with_context(altered),
     }
@@ -86,9 +97,10 @@ fn offers_widening(error: &ClientError) -> bool {
     matches!(hint, Some(hint::WIDEN | hint::WIDEN_EXHAUSTED))
 }
 
-fn widen(change: &Change, body: &AlterBody) -> Result<SequenceBody, CliError> {
+fn widen(args: &Args, body: &AlterBody) -> Result<SequenceStatusBody, CliError> {
+    let change = &args.change;
     // The connections of a client do not outlive the runtime of one `block_on`.
     let client = change.connect.client()?;
-    let changes = client.changes(change.run());
-    change.with_context(block_on(changes.widen_sequence(&change.sequence, body))?)
+    let changes = client.changes(change.run()).with_time(args.settings.time);
+    change.with_context(block_on(changes.widen(&change.sequence, body))?)
 }

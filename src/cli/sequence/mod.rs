@@ -1,4 +1,4 @@
-//! `highwater sequence`: create, show, list, alter, advance, retire, purge, import, check.
+//! `highwater sequence`: create, show, list, alter, advance, retire, purge, import, check, time.
 
 mod advance;
 mod alter;
@@ -10,13 +10,16 @@ pub(super) mod marks;
 mod purge;
 mod tables;
 mod targets;
+pub(super) mod time;
 
 use std::num::NonZeroU32;
 
 use clap::Subcommand;
 use highwater_client::{Client, ClientError, Consistency, ListQuery, Reads, Run};
-use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{ColumnType, CreateBody, Number, SequenceBody, SequencesBody};
+use highwater_common::sequence::{SequenceName, TimeLayout};
+use highwater_common::wire::{
+    ColumnType, CreateBody, Number, SequenceStatusBody, SequenceStatusesBody,
+};
 
 use super::args::{Connect, block_on};
 use super::error::{CliError, Exit};
@@ -33,6 +36,7 @@ Examples:
   highwater sequence create photos
   highwater sequence create even --start 2 --increment 2
   highwater sequence create orders --column integer
+  highwater sequence create events --time js
   highwater sequence create wide --max-value 18446744073709551615
   highwater sequence create photos --dry-run
 
@@ -55,10 +59,11 @@ Examples:
   highwater sequence alter photos --max-lease 100000
   highwater sequence alter photos --max-value 1000000 --dry-run
   highwater sequence alter photos --column int8 --allow-string-ids
+  highwater sequence alter photos --time js
 
-The other settings and the next id do not change. The command fails with exit
-code 4 if the new maximum is below an id that was already granted, or if it
-lowers the maximum past 2^53 - 1.
+The other settings do not change, except that --time may lower the lease limit.
+The command fails with exit code 4 if the new maximum is below an id that was
+already granted, or if it lowers the maximum past 2^53 - 1.
 
 Raising the maximum past 2^53 - 1 permanently turns the ids into JSON strings,
 and requires feature level 4. Without --allow-string-ids, the command asks for
@@ -110,7 +115,7 @@ enum SequenceCommand {
     /// List sequences by name, including retired ones
     #[command(visible_alias = "ls", after_help = LIST_EXAMPLES)]
     List(List),
-    /// Change a sequence's maximum, cache or lease limit
+    /// Change a sequence's maximum, cache or lease limit, or make it time-based
     #[command(
         after_help = ALTER_EXAMPLES,
         override_usage = "highwater sequence alter [OPTIONS] <NAME>"
@@ -128,6 +133,8 @@ enum SequenceCommand {
     Import(import::Args),
     /// Check that no id in a list is above its sequence's high-water mark
     Check(check::Args),
+    /// Print the time at which an id of a time-based sequence was leased
+    Time(time::Args),
 }
 
 #[derive(Debug, clap::Args)]
@@ -202,6 +209,10 @@ struct Create {
     /// Maximum number of ids in one lease [default: 1000000]
     #[arg(long)]
     max_lease: Option<u64>,
+    /// Make the ids follow the clock: js, snowflake, tso or SINCE_MS:SHIFT. Except with js, the
+    /// maximum then defaults to 2^63 - 1
+    #[arg(long, value_name = "LAYOUT")]
+    time: Option<TimeLayout>,
 }
 
 pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
@@ -215,6 +226,7 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
         SequenceCommand::Purge(args) => purge::run(&args, output)?,
         SequenceCommand::Import(args) => return import::run(&args, output),
         SequenceCommand::Check(args) => return check::run(&args, output),
+        SequenceCommand::Time(args) => time::run(&args, output)?,
     }
     Ok(Exit::Ok)
 }
@@ -231,21 +243,21 @@ fn create(args: &Create, output: &Output) -> Result<(), CliError> {
     };
     let Change { sequence, .. } = &args.change;
     let client = args.change.connect.client()?;
-    let changes = client.changes(args.change.run());
-    let created = args
+    let changes = client.changes(args.change.run()).with_time(args.time);
+    let (fresh, created) = args
         .change
-        .with_context(block_on(changes.create_sequence(sequence, &settings))?)?;
-    let text = if created.fresh {
+        .with_context(block_on(changes.create(sequence, &settings))?)?;
+    let text = if fresh {
         format!("{sequence} created")
     } else {
         format!("{sequence} already exists with these settings")
     };
-    args.change.print_result(output, text, &created.sequence)
+    args.change.print_result(output, text, &created)
 }
 
 fn show(args: &Show, output: &Output) -> Result<(), CliError> {
     let client = args.read.connect.client()?;
-    let read = args.read.of(&client).sequence(&args.sequence);
+    let read = args.read.of(&client).status(&args.sequence);
     let sequence = block_on(read)?.map_err(CliError::for_sequence(&args.sequence))?;
     output.data(table(&sequence), &sequence)
 }
@@ -271,7 +283,7 @@ fn list(args: &List, output: &Output) -> Result<(), CliError> {
 fn retire(args: &Change, output: &Output) -> Result<(), CliError> {
     let client = args.connect.client()?;
     let changes = client.changes(args.run());
-    let retired = args.with_context(block_on(changes.retire_sequence(&args.sequence))?)?;
+    let retired = args.with_context(block_on(changes.retire(&args.sequence))?)?;
     let name = &retired.sequence;
     let text = match retired.high {
         Some(high) => {
@@ -297,7 +309,7 @@ impl Change {
         &self,
         output: &Output,
         message: String,
-        sequence: &SequenceBody,
+        sequence: &SequenceStatusBody,
     ) -> Result<(), CliError> {
         match self.run() {
             Run::Real => output.data(message, sequence),
@@ -328,8 +340,8 @@ impl Read {
 impl List {
     /// Fetches pages until the limit or the end of the list. Memory use is bounded by the cluster's
     /// limit on sequences.
-    async fn collect(&self, reads: Reads<'_>) -> Result<SequencesBody, ClientError> {
-        let mut listed = SequencesBody {
+    async fn collect(&self, reads: Reads<'_>) -> Result<SequenceStatusesBody, ClientError> {
+        let mut listed = SequenceStatusesBody {
             sequences: Vec::new(),
             next: self.after.clone(),
         };
@@ -345,7 +357,7 @@ impl List {
                 limit: Some(left.min(PAGE_MAX)),
                 near_end: self.near_end,
             };
-            let page = reads.list_sequences(&query).await?;
+            let page = reads.list_statuses(&query).await?;
             listed.sequences.extend(page.sequences);
             listed.next = page.next;
             if listed.next.is_none() {

@@ -1,12 +1,15 @@
 //! Text output for the `sequence` subcommands.
 
 use highwater_client::Run;
-use highwater_common::wire::{AdvancedBody, SequenceBody, SequencesBody};
+use highwater_common::wire::{
+    AdvancedBody, SequenceBody, SequenceStatusBody, SequenceStatusesBody,
+};
 
 use super::super::output::{Table, format_duration, or_dash};
+use super::time::layout_and_end;
 
 /// Formats a list of sequences, one per row.
-pub(super) fn list_table(listed: &SequencesBody) -> Table {
+pub(super) fn list_table(listed: &SequenceStatusesBody) -> Table {
     let heading = Table::new().row(["NAME", "HIGH", "NEXT", "REMAINING", "USED", "RETIRED"]);
     listed.sequences.iter().fold(heading, |table, sequence| {
         table.row([
@@ -21,7 +24,7 @@ pub(super) fn list_table(listed: &SequencesBody) -> Table {
 }
 
 /// Formats sequences that are near exhaustion, with their rate and remaining time.
-pub(super) fn exhaustion_table(listed: &SequencesBody) -> Table {
+pub(super) fn exhaustion_table(listed: &SequenceStatusesBody) -> Table {
     let heading = Table::new().row(["NAME", "USED", "REMAINING", "IDS/S", "EXHAUSTED IN"]);
     listed.sequences.iter().fold(heading, |table, sequence| {
         let speed = sequence.ids_per_second;
@@ -44,8 +47,8 @@ fn yes_or_no(sequence: &SequenceBody) -> &'static str {
 }
 
 /// Formats one sequence, with one field per row.
-pub(super) fn table(sequence: &SequenceBody) -> Table {
-    Table::new()
+pub(super) fn table(sequence: &SequenceStatusBody) -> Table {
+    let table = Table::new()
         .row(["sequence", sequence.sequence.as_str()])
         .row(["high".to_owned(), or_dash(sequence.high)])
         .row(["next".to_owned(), or_dash(sequence.next)])
@@ -57,7 +60,14 @@ pub(super) fn table(sequence: &SequenceBody) -> Table {
         .row(["cache".to_owned(), sequence.cache.to_string()])
         .row(["max_lease".to_owned(), sequence.max_lease.to_string()])
         .row(["retired", yes_or_no(sequence)])
-        .row(["index".to_owned(), or_dash(sequence.index)])
+        .row(["index".to_owned(), or_dash(sequence.index)]);
+    match layout_and_end(sequence) {
+        Some((layout, end)) => table
+            .row(["time".to_owned(), layout.to_string()])
+            .row(["ends".to_owned(), end])
+            .row(["ahead_ms".to_owned(), or_dash(sequence.ahead_ms)]),
+        None => table,
+    }
 }
 
 /// Describes the result of an advance.

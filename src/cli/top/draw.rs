@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use highwater_common::wire::{ClusterBody, MemberBody, MemberDisk, MemberRole, SequenceBody};
+use highwater_common::wire::{ClusterBody, MemberBody, MemberDisk, MemberRole, SequenceStatusBody};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};
@@ -14,6 +14,7 @@ use super::{Dashboard, Load};
 use crate::cli::output::or_dash;
 use crate::cli::screen::Colours;
 use crate::cli::screen::fit::{self, Column, Content};
+use crate::cli::sequence::time::layout_and_end;
 
 /// Height of a table's border and heading.
 const TABLE_HEADER_LINES: usize = 2;
@@ -151,16 +152,22 @@ fn disk(member: &MemberBody) -> &'static str {
     }
 }
 
-fn draw_sequences(frame: &mut Frame<'_>, area: Rect, sequences: &[SequenceBody], colours: Colours) {
-    let row = |sequence: &SequenceBody| {
+fn draw_sequences(
+    frame: &mut Frame<'_>,
+    area: Rect,
+    sequences: &[SequenceStatusBody],
+    colours: Colours,
+) {
+    let row = |sequence: &SequenceStatusBody| {
         let style = match sequence.used_ratio {
             ..0.8 => Style::new(),
             0.8..0.95 => colours.style(Color::Yellow),
             _ => colours.style(Color::Red),
         };
-        let exhausted_in = match sequence.next {
-            None => "exhausted".to_owned(),
-            Some(_) => or_dash(sequence.exhausted_in_seconds.map(format_duration)),
+        let exhausted_in = match (sequence.next, layout_and_end(sequence)) {
+            (None, _) => "exhausted".to_owned(),
+            (Some(_), Some((layout, end))) => format!("{end} ({layout})"),
+            (Some(_), None) => or_dash(sequence.exhausted_in_seconds.map(format_duration)),
         };
         let cells = [
             format!(" {}", sequence.sequence),

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use highwater_client::{Client, ClientError, Consistency, ListQuery};
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{ClusterBody, SequenceBody};
+use highwater_common::wire::{ClusterBody, SequenceStatusBody};
 use highwater_harness::interrupted;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use serde::Serialize;
@@ -76,7 +76,7 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 struct Sample {
     cluster: ClusterBody,
     /// Sorted by time to exhaustion, soonest first.
-    sequences: Vec<SequenceBody>,
+    sequences: Vec<SequenceStatusBody>,
 }
 
 /// Polls the cluster for samples.
@@ -85,7 +85,7 @@ struct Poller {
     prefix: Option<SequenceName>,
     /// The sequences near exhaustion and when they were fetched. Used only if the sequences do not
     /// fit in one page.
-    near_end: (Vec<SequenceBody>, Option<Instant>),
+    near_end: (Vec<SequenceStatusBody>, Option<Instant>),
 }
 
 impl Poller {
@@ -106,14 +106,14 @@ impl Poller {
             ..ListQuery::default()
         };
         let (cluster, listed) =
-            tokio::try_join!(self.client.cluster(), reads.list_sequences(&page))?;
+            tokio::try_join!(self.client.cluster(), reads.list_statuses(&page))?;
         let (near_end, since) = &mut self.near_end;
         if listed.next.is_some() && since.is_none_or(|since| NEAR_END_INTERVAL <= since.elapsed()) {
             let query = ListQuery {
                 near_end: true,
                 ..page
             };
-            *near_end = reads.list_sequences(&query).await?.sequences;
+            *near_end = reads.list_statuses(&query).await?.sequences;
             *since = Some(Instant::now());
         }
         let known = near_end.iter().cloned().chain(listed.sequences);
@@ -126,10 +126,10 @@ impl Poller {
 
 /// Sorts the active sequences by time to exhaustion, then by usage, and keeps the first
 /// `SHOWN_MAX`. If a name appears twice, the later entry wins.
-fn sort_by_exhaustion(known: impl Iterator<Item = SequenceBody>) -> Vec<SequenceBody> {
+fn sort_by_exhaustion(known: impl Iterator<Item = SequenceStatusBody>) -> Vec<SequenceStatusBody> {
     let known = known.map(|sequence| (sequence.sequence.clone(), sequence));
-    let known: BTreeMap<SequenceName, SequenceBody> = known.collect();
-    let mut sequences: Vec<SequenceBody> = known.into_values().collect();
+    let known: BTreeMap<SequenceName, SequenceStatusBody> = known.collect();
+    let mut sequences: Vec<SequenceStatusBody> = known.into_values().collect();
     sequences.retain(|sequence| !sequence.retired);
     sequences.sort_by(|one, other| {
         let fullest = other.used_ratio.total_cmp(&one.used_ratio);
@@ -140,7 +140,7 @@ fn sort_by_exhaustion(known: impl Iterator<Item = SequenceBody>) -> Vec<Sequence
 }
 
 /// Returns the estimated time to exhaustion, or `u64::MAX` for an idle sequence.
-fn seconds_left(sequence: &SequenceBody) -> u64 {
+fn seconds_left(sequence: &SequenceStatusBody) -> u64 {
     match sequence.next {
         None => 0,
         Some(_) => sequence.exhausted_in_seconds.unwrap_or(u64::MAX),
@@ -226,7 +226,8 @@ impl Dashboard {
     fn add(&mut self, mut sample: Sample) {
         // Order the sequences that are far from exhaustion by usage, so that a nearly full idle
         // sequence is not hidden behind active ones that will last for centuries.
-        let is_near = |sequence: &SequenceBody| seconds_left(sequence) < summary::HORIZON_SECONDS;
+        let is_near =
+            |sequence: &SequenceStatusBody| seconds_left(sequence) < summary::HORIZON_SECONDS;
         let near = sample.sequences.partition_point(is_near);
         let (_, far) = sample.sequences.split_at_mut(near);
         far.sort_by(|one, other| other.used_ratio.total_cmp(&one.used_ratio));

@@ -1,6 +1,6 @@
 //! The summary at the top of `highwater top`: leader, quorum, next exhaustion and disk health.
 
-use highwater_common::wire::{ClusterBody, MemberDisk, SequenceBody};
+use highwater_common::wire::{ClusterBody, MemberDisk, SequenceStatusBody};
 use ratatui::style::{Color, Modifier};
 use ratatui::text::{Line, Span};
 
@@ -91,7 +91,7 @@ fn quorum_lines(cluster: &ClusterBody, colours: Colours) -> [Line<'static>; 2] {
 }
 
 /// Returns the line that shows which sequence will be exhausted first, and when.
-fn exhaustion_line(sequences: &[SequenceBody], colours: Colours) -> Line<'static> {
+fn exhaustion_line(sequences: &[SequenceStatusBody], colours: Colours) -> Line<'static> {
     let Some(first) = sequences.first() else {
         return Line::raw(" No sequences to show. Create one: highwater sequence create NAME");
     };
@@ -144,7 +144,7 @@ fn disk_health_line(cluster: &ClusterBody, colours: Colours) -> Line<'static> {
 }
 
 /// Formats a sequence's usage. Only an exhausted sequence shows 100%.
-pub(super) fn percent(sequence: &SequenceBody) -> String {
+pub(super) fn percent(sequence: &SequenceStatusBody) -> String {
     let most = if sequence.next.is_some() {
         99.99
     } else {

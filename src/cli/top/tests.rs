@@ -1,4 +1,4 @@
-use highwater_common::wire::{MemberBody, MemberDisk, MemberRole, Number};
+use highwater_common::wire::{MemberBody, MemberDisk, MemberRole, Number, SequenceBody};
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 
@@ -56,8 +56,9 @@ fn sample() -> Sample {
             SequenceBody {
                 exhausted_in_seconds: Some(500_000),
                 ..sequence("orders", 0.9)
-            },
-            sequence("photos", 0.0123),
+            }
+            .into(),
+            sequence("photos", 0.0123).into(),
         ],
     }
 }
@@ -190,7 +191,8 @@ fn numbers_are_never_cut_at_any_width() {
         ids_per_second: Some(76_543_210_987.5),
         exhausted_in_seconds: Some(u64::MAX),
         ..sequence(&"n".repeat(128), 0.5)
-    };
+    }
+    .into();
     dashboard.add(sample);
     dashboard
         .events
@@ -211,8 +213,8 @@ fn numbers_are_never_cut_at_any_width() {
 #[test]
 fn full_idle_sequence_comes_before_one_that_lasts_centuries() {
     let (mut dashboard, mut sample) = (Dashboard::default(), sample());
-    sample.sequences[0].exhausted_in_seconds = Some(u64::MAX);
-    sample.sequences[1].used_ratio = 0.99;
+    sample.sequences[0].body.exhausted_in_seconds = Some(u64::MAX);
+    sample.sequences[1].body.used_ratio = 0.99;
     dashboard.add(sample);
 
     let lines: Vec<String> = shown(&dashboard).lines().map(collapse_spaces).collect();
@@ -286,7 +288,7 @@ fn sorts_by_time_to_exhaustion_then_usage() {
         within("sooner", 0.1, Some(8)),
     ];
 
-    let names = sort_by_exhaustion(known.into_iter());
+    let names = sort_by_exhaustion(known.into_iter().map(Into::into));
 
     let names: Vec<&str> = names.iter().map(|one| one.sequence.as_str()).collect();
     assert_eq!(names, ["ended", "soon", "sooner", "fuller", "still"]);

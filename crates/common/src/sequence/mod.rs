@@ -4,6 +4,7 @@ mod name;
 mod range;
 mod settings;
 pub mod source;
+mod time;
 mod token;
 
 #[cfg(feature = "test-util")]
@@ -11,6 +12,7 @@ pub use name::comparisons;
 pub use name::{NAME_LENGTH_MAX, NameError, SequenceName};
 pub use range::{Range, RangeCount, RangeError};
 pub use settings::{IdForm, NUMBER_SAFE_MAX, Settings, SettingsError};
+pub use time::{TimeLayout, TimeLayoutError};
 pub use token::{
     AnyScope, Scope, ScopeError, Scopes, ScopesError, TokenLimits, TokenName, TokenNameError,
 };

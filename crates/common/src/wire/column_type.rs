@@ -3,13 +3,9 @@
 //! The public [`Column`] enum is exhaustive and has only three types. Every other type is resolved
 //! to a `max_value` where the input is parsed, so it never reaches the log or an older node.
 
-use std::fmt;
-use std::marker::PhantomData;
 use std::str::FromStr;
 
 use serde::Deserialize;
-use serde::de::value::{MapAccessDeserializer, StringDeserializer};
-use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, Visitor};
 
 use super::Column;
 
@@ -111,67 +107,5 @@ fn without_display_width(text: &str) -> Result<String, UnknownColumnType> {
             Ok(format!("{name} {attributes}"))
         }
         _ => Err(UnknownColumnType),
-    }
-}
-
-/// An object whose `column` field is parsed as a [`ColumnType`]. All other fields go to `body`.
-#[derive(Debug, Default)]
-pub struct WithColumn<T> {
-    /// The object without its `column` field.
-    pub body: T,
-    /// The `column` field, if present.
-    pub column: Option<ColumnType>,
-}
-
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for WithColumn<T> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Fields<T>(PhantomData<T>);
-
-        impl<'de, T: Deserialize<'de>> Visitor<'de> for Fields<T> {
-            type Value = WithColumn<T>;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("an object")
-            }
-
-            fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Self::Value, A::Error> {
-                let mut fields = ColumnFilter { map, column: None };
-                let body = T::deserialize(MapAccessDeserializer::new(&mut fields))?;
-                let column = fields.column;
-                Ok(WithColumn { body, column })
-            }
-        }
-
-        deserializer.deserialize_struct("WithColumn", &[], Fields(PhantomData))
-    }
-}
-
-/// Takes the `column` field out of a map and passes the other fields through.
-struct ColumnFilter<A> {
-    map: A,
-    column: Option<ColumnType>,
-}
-
-impl<'de, A: MapAccess<'de>> MapAccess<'de> for ColumnFilter<A> {
-    type Error = A::Error;
-
-    fn next_key_seed<K: DeserializeSeed<'de>>(
-        &mut self,
-        seed: K,
-    ) -> Result<Option<K::Value>, A::Error> {
-        while let Some(key) = self.map.next_key::<String>()? {
-            if key != "column" {
-                return seed.deserialize(StringDeserializer::new(key)).map(Some);
-            }
-            if self.column.is_some() {
-                return Err(A::Error::duplicate_field("column"));
-            }
-            self.column = Some(self.map.next_value()?);
-        }
-        Ok(None)
-    }
-
-    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, A::Error> {
-        self.map.next_value_seed(seed)
     }
 }

@@ -8,6 +8,7 @@ mod cluster;
 mod code;
 mod column;
 mod column_type;
+mod extended;
 pub mod facts;
 pub mod hint;
 mod import;
@@ -16,6 +17,7 @@ mod number;
 mod purge;
 #[cfg(feature = "test-util")]
 mod schema;
+mod status;
 mod token;
 
 pub use admin::{
@@ -29,7 +31,8 @@ pub use cluster::{
 };
 pub use code::ProblemCode;
 pub use column::Column;
-pub use column_type::{ColumnOverflow, ColumnType, WithColumn};
+pub use column_type::{ColumnOverflow, ColumnType};
+pub use extended::Extended;
 pub use facts::{ProblemBody, ProblemFacts};
 pub use import::{ImportBody, ImportResult, ImportedBody, ImportsBody};
 pub use key::{
@@ -37,6 +40,7 @@ pub use key::{
 };
 pub use number::Number;
 pub use purge::{PurgeBody, PurgedBody};
+pub use status::{SequenceStatusBody, SequenceStatusesBody};
 pub use token::{PutTokenBody, RevokedTokenBody, TokenBody, TokensBody};
 
 use serde::{Deserialize, Deserializer, Serialize};
@@ -54,6 +58,7 @@ fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
 /// The request body of `PUT /v1/sequences/{name}`. Omitted settings take their defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "test-util", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "test-util", schemars(transform = schema::add_time))]
 #[serde(deny_unknown_fields, expecting = "an object")]
 pub struct CreateBody {
     /// The first id. Default: 1.
@@ -107,6 +112,7 @@ pub struct CreateBody {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "test-util", derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "test-util", schemars(extend("minProperties" = 1)))]
+#[cfg_attr(feature = "test-util", schemars(transform = schema::add_time))]
 #[serde(deny_unknown_fields, expecting = "an object")]
 pub struct AlterBody {
     /// The first id. It is immutable, so any value other than the current one is rejected.

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 
 use super::{Column, Number};
-use crate::sequence::{Scopes, SequenceName, TokenName};
+use crate::sequence::{Scopes, SequenceName, TimeLayout, TokenName};
 
 /// Implements `JsonSchema` for a type with the given schema.
 macro_rules! schema {
@@ -42,6 +42,33 @@ schema!(Column, {
     "type": "string",
     "examples": ["int4", "js", "int8", "integer", "int(10) unsigned"],
 });
+
+schema!(TimeLayout, {
+    "description": "The layout of time-based ids: (id >> shift) + since_ms is the Unix time of an id's lease, in milliseconds.",
+    "type": "object",
+    "required": ["since_ms", "shift"],
+    "properties": {
+        "since_ms": {"description": "The Unix time of id 0, in milliseconds.", "type": "integer", "minimum": 0},
+        "shift": {"description": "The number of bits below the time.", "type": "integer", "minimum": 12, "maximum": 22},
+    },
+    "additionalProperties": false,
+});
+
+/// Adds the `time` field of [`Extended`](super::Extended) to the schema of a request.
+pub(super) fn add_time(schema: &mut Schema) {
+    let time = json_schema!({
+        "description": "Makes the sequence time-based: js, snowflake, tso, SINCE_MS:SHIFT or an object. A new \
+                        sequence's max_value then defaults to 2^63 - 1, except with js.",
+        "oneOf": [
+            {"type": "string", "pattern": "^(js|snowflake|tso|[0-9]{1,19}:(1[2-9]|2[0-2]))$"},
+            {"$ref": "#/components/schemas/TimeLayout"},
+        ],
+    });
+    let properties = schema.get_mut("properties");
+    if let Some(properties) = properties.and_then(|properties| properties.as_object_mut()) {
+        properties.insert("time".to_owned(), time.into());
+    }
+}
 
 schema!(SequenceName, {
     "description": "A sequence's name.",

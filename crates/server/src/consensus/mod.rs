@@ -15,6 +15,7 @@
 //! | `forward`, `retention` | Admin calls that only the leader serves; the limits of the log |
 //! | `bootstrap/`, `raft_config` | The first start of a cluster; openraft's configuration |
 //! | `read/` | `Reads`: leadership confirmation and linearizable reads |
+//! | `clock` | `ClusterClock`: the time of a majority of the voters |
 //! | `history` | `HistoryCheck`: conflicts between the committed histories of nodes |
 //! | `election` | The election timer, and the rejection of needless candidates |
 //! | `cached/` | `WindowCache`: windows of cached sequences, granted from memory |
@@ -39,6 +40,7 @@
 
 mod bootstrap;
 mod cached;
+mod clock;
 mod election;
 mod feature_level;
 mod forward;
@@ -98,6 +100,7 @@ pub(crate) use read::apply_barrier::APPLY_BARRIER_TIMEOUT;
 pub(crate) use retention::Retention;
 
 use self::cached::WindowCache;
+use self::clock::ClusterClock;
 use self::feature_level::LevelCheck;
 use self::handle::RaftHandle;
 use self::history::HistoryCheck;
@@ -120,6 +123,7 @@ use crate::types::TypeConfig;
 pub(crate) struct Consensus {
     handle: Arc<RaftHandle>,
     pub(crate) reads: Arc<Reads>,
+    pub(crate) clock: Arc<ClusterClock>,
     pub(crate) history: Arc<HistoryCheck>,
     pub(crate) cached: Arc<WindowCache>,
     pub(crate) transfer: Arc<LeaderTransfer>,
@@ -183,6 +187,7 @@ impl Consensus {
             Arc::clone(&monitor),
         );
         Ok(Self {
+            clock: Arc::new(ClusterClock::new(shared())),
             cached: Arc::new(WindowCache::new(shared(), Arc::clone(&reads))),
             levels: Arc::new(LevelCheck::new(shared(), Arc::clone(&reads), level_max)),
             snapshot_trigger: Arc::new(SnapshotTrigger::new(shared(), log_size, retention)),

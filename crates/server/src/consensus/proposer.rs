@@ -9,6 +9,8 @@
 //! one, so a lone request does not wait for others, and concurrent requests share one round of
 //! fsyncs. On a slow link entries overlap (see `pipeline`).
 //!
+//! While a time-based sequence exists, each entry starts with a batch that carries the cluster time.
+//!
 //! Invariants:
 //!
 //! - This task alone collects batches, pauses windows and writes entries, one entry after the
@@ -30,6 +32,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
 use super::cached::WindowCache;
+use super::clock::ClusterClock;
 use super::handle::{Leader, RaftHandle};
 use super::leadership::LeaderTransfer;
 use super::peer::handler::ForwardedBatch;
@@ -38,7 +41,7 @@ use super::pipeline::{Pipeline, Step};
 use crate::codec;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
-use crate::table::{Batch, BatchOutcome, EntryOutcome};
+use crate::table::{Batch, BatchOutcome, Command, EntryOutcome, Table};
 use crate::tasks::yield_for_batch;
 use crate::types::{
     BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, Leadership, PROPOSAL_BYTES_MAX, Proposal, TypeConfig,
@@ -56,6 +59,7 @@ pub(crate) struct Proposer {
     handle: Arc<RaftHandle>,
     cached: Arc<WindowCache>,
     transfer: Arc<LeaderTransfer>,
+    cluster_clock: Arc<ClusterClock>,
     queue: mpsc::Receiver<ForwardedBatch>,
     /// A batch that did not fit into the previous entry.
     deferred: Option<ForwardedBatch>,
@@ -105,12 +109,14 @@ impl Proposer {
         handle: Arc<RaftHandle>,
         cached: Arc<WindowCache>,
         transfer: Arc<LeaderTransfer>,
+        cluster_clock: Arc<ClusterClock>,
         queue: mpsc::Receiver<ForwardedBatch>,
     ) -> Self {
         Self {
             handle,
             cached,
             transfer,
+            cluster_clock,
             queue,
             deferred: None,
             last_batch_size: 0,
@@ -141,9 +147,13 @@ impl Proposer {
                 answer_all(group, &ForwardReply::NotLeader { leader: None });
                 continue;
             };
-            let Some(staged) = self.stage(group) else {
+            let Some(mut staged) = self.stage(group) else {
                 continue;
             };
+            if staged.needs_clock(handle) {
+                let deadline = Instant::now() + handle.timing().election_max();
+                staged.unix_ms = self.cluster_clock.now_or_poll(deadline).await;
+            }
             #[cfg(test)]
             let staged = staged.answer_early(handle);
             if !entries.is_empty() {
@@ -216,6 +226,7 @@ impl Proposer {
         }
         Some(StagedEntry {
             elapsed_ms: self.clock.elapsed_ms(leadership, Instant::now()),
+            unix_ms: None,
             leadership,
             deadline,
             group,
@@ -227,6 +238,8 @@ impl Proposer {
 struct StagedEntry {
     leadership: Leadership,
     elapsed_ms: u32,
+    /// The cluster time, if the entry carries it.
+    unix_ms: Option<u64>,
     /// The latest deadline of the batches. The proposer stops waiting for the entry shortly after
     /// it.
     deadline: Instant,
@@ -244,6 +257,13 @@ struct WrittenEntry {
 }
 
 impl StagedEntry {
+    /// Returns whether the entry may involve a time-based sequence. A new leader's table can lag, in
+    /// which case the table rejects such leases and their nodes retry them.
+    fn needs_clock(&self, handle: &RaftHandle) -> bool {
+        let mut commands = self.batches().flat_map(|batch| &batch.commands);
+        handle.tables().with_table(Table::needs_clock) || commands.any(Command::sets_layout)
+    }
+
     /// Pauses the windows that the entry could close, and submits it to Raft. Raft appends entries
     /// in the order of these calls.
     async fn write(self, handle: &RaftHandle, cached: &WindowCache) -> WrittenEntry {
@@ -253,9 +273,10 @@ impl StagedEntry {
             .group
             .iter()
             .map(|queued| queued.forwarded.batch.clone());
+        let clock = (self.unix_ms).map(|unix_ms| codec::encode(&Batch::clock(unix_ms)).into());
         let proposal = Proposal {
             elapsed_ms: self.elapsed_ms,
-            batches: batches.collect(),
+            batches: clock.into_iter().chain(batches).collect(),
         };
         let (responder, result) = ProgressResponder::complete_only();
         let write = handle.raft().write(proposal);
@@ -354,7 +375,12 @@ impl WrittenEntry {
             return Err(ForwardReply::Unknown);
         };
         match written {
-            Ok(response) => Ok(response.data),
+            Ok(response) => {
+                // No sender waits for the outcome of the clock's batch.
+                let clock = usize::from(self.entry.unix_ms.is_some());
+                let batches = response.data.batches.into_iter().skip(clock).collect();
+                Ok(EntryOutcome { batches })
+            }
             // Nothing was appended: another node leads, or no quorum responded for an election
             // timeout. In the second case the same leadership may soon accept writes again, so the
             // senders retry their batches.

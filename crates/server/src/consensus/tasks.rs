@@ -75,6 +75,7 @@ impl Proposer {
             consensus.handle,
             consensus.cached,
             consensus.transfer,
+            consensus.clock,
             queue,
         )
     }

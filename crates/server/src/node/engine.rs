@@ -166,6 +166,7 @@ impl Engine {
         let headroom_monitor = HeadroomMonitor::new(consensus.clone(), rate_tracker.clone());
         self.tasks
             .spawn(headroom_monitor.clone().run_warnings(self.events.clone()));
+        self.tasks.spawn(Arc::clone(&consensus.clock).run());
         Service::new(Components {
             batcher: handle,
             cached,

@@ -58,7 +58,9 @@ impl Service {
         let caller = context.caller;
         let is_admin = caller.check(Permission::Admin).is_ok();
         let Some(token) = caller.token().filter(|_| !is_admin) else {
-            return self.create(context, sequence, settings, DryRun::No).await;
+            return self
+                .create(context, sequence, settings, None, DryRun::No)
+                .await;
         };
         caller.check_sequence(Permission::Lease, &sequence)?;
         // The values that a higher start skips count against the token's limits like a lease.

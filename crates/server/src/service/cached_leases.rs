@@ -128,7 +128,7 @@ impl Service {
             0 => Ok(()),
             names => table.check_unreserved(names),
         };
-        let outcome = room.map_or_else(Outcome::Refused, |()| table.dry_run(best_case));
+        let outcome = room.map_or_else(Outcome::Refused, |()| self.dry_run(table, best_case));
         // Only entries advance state time, so an idle table can look full after its keys have
         // become evictable.
         let is_outdated = matches!(outcome, Outcome::Refused(Refusal::TooManyKeys { .. }))

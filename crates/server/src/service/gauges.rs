@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::headroom::{self, Headroom, Overview};
 use super::{Caller, Permission, Service, ServiceError, ServiceHandle, bulk};
 use crate::consensus::{Consensus, Progress};
+use crate::host;
 use crate::store::DiskState;
 use crate::table::Table;
 use crate::telemetry::metrics::{GaugeSet, Label, TextFormat};
@@ -35,6 +36,7 @@ impl ServiceHandle {
         let consensus = service.map(|service| &service.consensus);
         add_raft_gauges(&mut gauges, consensus);
         add_store_gauges(&mut gauges, consensus);
+        add_clock_gauge(&mut gauges, consensus);
         add_table_gauges(&mut gauges, service);
         add_sequence_gauges(&mut gauges, &overview);
         Ok(self.metrics.encode(&gauges, format))
@@ -143,6 +145,16 @@ fn add_store_gauges(gauges: &mut GaugeSet, consensus: Option<&Consensus>) {
     );
 }
 
+fn add_clock_gauge(gauges: &mut GaugeSet, consensus: Option<&Consensus>) {
+    let polling = consensus.filter(|consensus| consensus.tables().with_table(Table::needs_clock));
+    let cluster_ms = polling.and_then(|consensus| consensus.clock.now());
+    gauges.add(
+        "clock_offset_seconds",
+        "This node's wall clock minus the cluster time, measured while a time-based sequence exists",
+        cluster_ms.map(|cluster_ms| (float(host::unix_ms()) - float(cluster_ms)) / 1e3),
+    );
+}
+
 fn add_table_gauges(gauges: &mut GaugeSet, service: Option<&Service>) {
     let table = service.map(|service| service.consensus.tables().table());
     let count = |read: fn(&Table) -> usize| {
@@ -209,6 +221,11 @@ fn add_sequence_gauges(gauges: &mut GaugeSet, overview: &Overview) {
         "sequence_exhausted_in_seconds",
         "Estimated time until the sequence is exhausted at the current rate, absent if it is idle",
         each(|headroom| headroom.exhausted_in_seconds.map(float)),
+    );
+    gauges.add_labeled(
+        "sequence_ahead_seconds",
+        "Time by which the high-water mark of a time-based sequence leads the cluster time",
+        each(|headroom| headroom.ahead_ms.map(|ms| float(ms) / 1e3)),
     );
     let others = u64::try_from(overview.others).ok();
     gauges.add(

@@ -19,7 +19,7 @@ use crate::store::{RateTracker, Rates};
 use crate::table::{Sequence, Table};
 use crate::telemetry::events::{Event, Events};
 
-/// How many of the fullest sequences, and how many of the busiest, get their own metrics. The rest
+/// How many of the fullest, the busiest and the time-based sequences get their own metrics. The rest
 /// are aggregated.
 const REPORTED_MAX: usize = 25;
 /// A scan is cached for this multiple of its duration, so scans use at most 2% of one CPU.
@@ -38,34 +38,60 @@ const NEAR_END_SECONDS: u64 = 30 * 24 * 60 * 60;
 pub(crate) struct Headroom {
     /// The high-water mark.
     pub(crate) high: Option<u64>,
+    /// The lowest value that a grant could have now.
+    pub(crate) next: Option<u64>,
+    /// The milliseconds by which the mark of a time-based sequence leads the clock.
+    pub(crate) ahead_ms: Option<u64>,
     /// The number of values left.
     pub(crate) remaining: u128,
     /// The fraction of all values that is used, from 0 to 1.
     pub(crate) used_ratio: f64,
-    /// The usage rate over the last few minutes. `None` during the node's first second.
+    /// The usage rate over the last few minutes. `None` during the node's first second, and for a
+    /// time-based sequence.
     pub(crate) ids_per_second: Option<f64>,
     /// Time until exhaustion at the current rate. `None` if the rate is zero or unknown.
     pub(crate) exhausted_in_seconds: Option<u64>,
 }
 
 impl Headroom {
-    pub(crate) fn of(name: &SequenceName, sequence: &Sequence, rates: Option<&Rates>) -> Self {
-        Self::with_rate(sequence, rates.map(|rates| rates.rate(name, sequence)))
+    pub(crate) fn of(
+        name: &SequenceName,
+        sequence: &Sequence,
+        rates: Option<&Rates>,
+        now_ms: u64,
+    ) -> Self {
+        Self::with_rate(
+            sequence,
+            rates.map(|rates| rates.rate(name, sequence)),
+            now_ms,
+        )
     }
 
-    /// Computes the headroom of a sequence whose high-water mark rises by `rate` per second.
-    pub(crate) fn with_rate(sequence: &Sequence, rate: Option<f64>) -> Self {
-        let settings = &sequence.settings;
-        let remaining = settings.remaining_above(sequence.high);
+    /// Computes the headroom at the time `now_ms` of a sequence whose high-water mark rises by `rate`
+    /// per second. The clock determines the rate of a time-based sequence.
+    pub(crate) fn with_rate(sequence: &Sequence, rate: Option<f64>, now_ms: u64) -> Self {
+        let Sequence {
+            settings,
+            high,
+            time,
+            ..
+        } = sequence;
+        let position = sequence.position(now_ms);
+        let remaining = settings.remaining_above(position);
         let increment = float(settings.increment().get().into());
-        let ids_per_second = rate.map(|rate| rate / increment);
+        let ids_per_second = rate.filter(|_| time.is_none()).map(|rate| rate / increment);
         let moving = ids_per_second.filter(|rate| 0.0 < *rate);
         Self {
-            high: sequence.high,
+            high: *high,
+            next: settings.next_above(position),
+            ahead_ms: time.map(|layout| layout.lead_ms(*high, now_ms)),
             remaining,
             used_ratio: used_ratio(remaining, settings.remaining_above(None)),
             ids_per_second,
-            exhausted_in_seconds: moving.map(|rate| whole(float(remaining) / rate)),
+            exhausted_in_seconds: match time {
+                Some(layout) => Some(layout.lead_ms(Some(settings.max_value()), now_ms) / 1_000),
+                None => moving.map(|rate| whole(float(remaining) / rate)),
+            },
         }
     }
 
@@ -85,7 +111,7 @@ impl Headroom {
 /// The result of one scan of all sequences that are not retired.
 #[derive(Debug, Default)]
 pub(crate) struct Overview {
-    /// The fullest and the busiest sequences.
+    /// The fullest sequences, the busiest ones, and the time-based ones that lead the clock most.
     pub(crate) reported: BTreeMap<SequenceName, Headroom>,
     /// The number of other sequences.
     pub(crate) others: usize,
@@ -94,22 +120,27 @@ pub(crate) struct Overview {
 }
 
 impl Overview {
-    fn of(table: &Table, rates: Option<&Rates>) -> Self {
-        let (mut fullest, mut busiest) = (Top::default(), Top::default());
+    fn of(table: &Table, rates: Option<&Rates>, now_ms: u64) -> Self {
+        let [mut fullest, mut busiest, mut furthest_ahead] = <[Top; 3]>::default();
         let (mut count, mut ids_per_second) = (0, 0.0);
         let mut in_order = rates.map(Rates::in_order);
         for (name, sequence) in table.iter().filter(|(_, sequence)| !sequence.retired) {
             let rise = in_order.as_mut().map(|rate| rate(name, &sequence));
-            let headroom = Headroom::with_rate(&sequence, rise);
+            let headroom = Headroom::with_rate(&sequence, rise, now_ms);
             let rate = headroom.ids_per_second.unwrap_or(0.0);
             count += 1;
             ids_per_second += rate;
             fullest.add(whole(headroom.used_ratio * 1e15), name);
             busiest.add(whole(rate * 1e3), name);
+            if let Some(ahead_ms) = headroom.ahead_ms {
+                furthest_ahead.add(ahead_ms, name);
+            }
         }
-        let names = fullest.names().chain(busiest.names());
+        let names = [fullest, busiest, furthest_ahead]
+            .into_iter()
+            .flat_map(Top::names);
         let reported = names.filter_map(|name| {
-            let headroom = Headroom::of(&name, &table.get(&name)?, rates);
+            let headroom = Headroom::of(&name, &table.get(&name)?, rates, now_ms);
             Some((name, headroom))
         });
         let reported: BTreeMap<_, _> = reported.collect();
@@ -182,8 +213,8 @@ impl HeadroomMonitor {
             return last.overview;
         }
         let (table, rates) = (self.consensus.tables().table(), self.rates());
-        let started = Instant::now();
-        let overview = host::blocking(move || Overview::of(&table, rates.as_ref())).await;
+        let (started, now_ms) = (Instant::now(), self.consensus.clock.estimate());
+        let overview = host::blocking(move || Overview::of(&table, rates.as_ref(), now_ms)).await;
         // The scan fails only during shutdown.
         let overview = Arc::new(overview.unwrap_or_default());
         let cached = CachedOverview {
@@ -297,6 +328,7 @@ mod tests {
             high: Some(high),
             last_grant_index: None,
             retired: false,
+            time: None,
         }
     }
 
@@ -312,7 +344,7 @@ mod tests {
         };
         table.restore("retired".parse().unwrap(), retired);
 
-        let overview = Overview::of(&table, None);
+        let overview = Overview::of(&table, None, 0);
 
         let reported = overview
             .reported
@@ -329,7 +361,7 @@ mod tests {
     fn highest_reached_warning_threshold_is_remembered() {
         let name: SequenceName = "s".parse().unwrap();
         let overview = |high| Overview {
-            reported: [(name.clone(), Headroom::of(&name, &used(high), None))].into(),
+            reported: [(name.clone(), Headroom::of(&name, &used(high), None, 0))].into(),
             ..Overview::default()
         };
 

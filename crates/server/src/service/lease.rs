@@ -11,13 +11,16 @@
 //!   `Service::lease_from_windows` in `cached_leases`, which takes values from windows and then
 //!   commits a command.
 //!
+//! A lease of a time-based sequence that must wait for the clock is retried until its deadline.
+//!
 //! Both then record the grants in the metrics and the grant log.
 
+use std::time::Duration;
 use std::{iter, slice};
 
 use highwater_common::sequence::{NUMBER_SAFE_MAX, Range, RangeCount, SequenceName};
 use highwater_common::wire::IdempotencyKey;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::error::unexpected_outcome;
 use super::idempotency::KeyText;
@@ -25,7 +28,11 @@ use super::{Caller, Execution, Permission, RequestContext, Service, ServiceError
 use crate::batcher::Committed;
 use crate::table::{
     Command, EntryId, Grant, GrantPart, GrantParts, KeyedReply, Outcome, Refusal, RequestKey,
+    TimeRefusal,
 };
+
+/// The pause before a lease that must wait for the clock is proposed again.
+const CLOCK_PAUSE: Duration = Duration::from_millis(50);
 
 /// The result of a successful lease request.
 #[derive(Debug)]
@@ -108,14 +115,20 @@ impl Service {
         let started = Instant::now();
         let caller = context.caller;
         let cached = self.consensus.tables().is_cached(&part.sequence);
-        let committed = match key {
-            Some(key) => {
-                let parts = GrantParts::from(part.clone());
-                let key = KeyText::new(key, caller).of_lease(&parts);
-                Box::pin(self.grant_all(Some(key), parts, context)).await
+        let committed = loop {
+            let committed = match key {
+                Some(key) => {
+                    let parts = GrantParts::from(part.clone());
+                    let key = KeyText::new(key, caller).of_lease(&parts);
+                    Box::pin(self.grant_all(Some(key), parts, context)).await
+                }
+                None if cached => self.grant_cached(&part, context).await,
+                None => self.grant(&part, context).await,
+            };
+            if !can_wait_for_clock(&committed, context.deadline) {
+                break committed;
             }
-            None if cached => self.grant_cached(&part, context).await,
-            None => self.grant(&part, context).await,
+            Box::pin(sleep(CLOCK_PAUSE)).await;
         };
         let leased = committed
             .and_then(|committed| grants(committed).map_err(ServiceError::without_position))
@@ -148,7 +161,13 @@ impl Service {
         let _admitted = self
             .admit_leases(parts.iter().len(), context.deadline)
             .await?;
-        let committed = self.grant_all(key, parts.clone(), context).await;
+        let committed = loop {
+            let committed = self.grant_all(key, parts.clone(), context).await;
+            if !can_wait_for_clock(&committed, context.deadline) {
+                break committed;
+            }
+            sleep(CLOCK_PAUSE).await;
+        };
         let leased = committed.and_then(grants).map_err(|error| {
             let mut positions = (0..).zip(parts.iter());
             match positions.find(|(position, _)| error.position() == Some(*position)) {
@@ -288,6 +307,21 @@ impl Service {
         }
         committed
     }
+}
+
+/// Returns whether the lease was rejected because of the clock, and has time for another attempt.
+fn can_wait_for_clock(committed: &Result<Committed, ServiceError>, deadline: Instant) -> bool {
+    let Ok(Committed {
+        outcome: Outcome::Refused(refusal) | Outcome::RefusedAt { refusal, .. },
+        ..
+    }) = committed
+    else {
+        return false;
+    };
+    matches!(
+        refusal,
+        Refusal::Time(TimeRefusal::NoClock | TimeRefusal::TooFast)
+    ) && Instant::now() + 2 * CLOCK_PAUSE < deadline
 }
 
 fn grants(Committed { outcome, entry }: Committed) -> Result<Leased<Vec<Grant>>, ServiceError> {

@@ -36,7 +36,7 @@ impl Service {
             leader == Some(self.consensus.node())
                 && self.consensus.cached.windows_are_above(&table, name, to)
         };
-        let outcome = table.dry_run(command);
+        let outcome = self.dry_run(&table, command);
         let is_no_op = match (command, &outcome) {
             (_, Outcome::Created { fresh, .. }) => !fresh,
             (Command::Alter { sequence: name, .. }, Outcome::Altered { sequence }) => {

@@ -160,7 +160,8 @@ fn preview(
     let command = Command::Purge {
         names: names.clone(),
     };
-    is_complete(table.dry_run(&command))?;
+    // A purge does not depend on the time.
+    is_complete(table.dry_run(&command, 0))?;
     Ok((command, body))
 }
 
@@ -233,6 +234,7 @@ mod tests {
                 high: Some(1),
                 last_grant_index: None,
                 retired: date == retired,
+                time: None,
             };
             table.restore(name(date), sequence);
         }

@@ -1,5 +1,7 @@
 //! Reads of the local table, by default after a leadership check (linearizable reads, I6).
 
+use std::sync::Arc;
+
 use highwater_common::sequence::{SequenceName, Settings};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
@@ -44,12 +46,13 @@ pub(crate) struct SequenceStatus {
 }
 
 impl SequenceStatus {
-    pub(crate) fn without_rate(name: SequenceName, sequence: Sequence) -> Self {
-        Self::new(name, sequence, None)
-    }
-
-    fn new(name: SequenceName, sequence: Sequence, rates: Option<&Rates>) -> Self {
-        let headroom = Headroom::of(&name, &sequence, rates);
+    pub(crate) fn new(
+        name: SequenceName,
+        sequence: Sequence,
+        rates: Option<&Rates>,
+        now_ms: u64,
+    ) -> Self {
+        let headroom = Headroom::of(&name, &sequence, rates, now_ms);
         Self {
             name,
             sequence,
@@ -79,6 +82,11 @@ pub(crate) struct Page {
 }
 
 impl Service {
+    /// Returns the status of a sequence that a change has returned. It has no usage rate.
+    pub(crate) fn status_of(&self, name: SequenceName, sequence: Sequence) -> SequenceStatus {
+        SequenceStatus::new(name, sequence, None, self.consensus.clock.estimate())
+    }
+
     /// Returns one sequence. Requires the `read` scope or a lease scope for the sequence.
     pub(crate) async fn get(
         &self,
@@ -93,7 +101,12 @@ impl Service {
         let found = table.get(&name);
         let found = found.ok_or_else(|| ServiceError::Refused(table.absence(&name)))?;
         let rates = self.headroom_monitor.rates();
-        Ok(SequenceStatus::new(name, found, rates.as_ref()))
+        Ok(SequenceStatus::new(
+            name,
+            found,
+            rates.as_ref(),
+            self.consensus.clock.estimate(),
+        ))
     }
 
     /// Returns a page of sequences. Requires the `read` scope.
@@ -109,16 +122,24 @@ impl Service {
             .await?
             .len()
             .min(query.limit);
-        let monitor = self.headroom_monitor.clone();
+        let (monitor, clock) = (
+            self.headroom_monitor.clone(),
+            Arc::clone(&self.consensus.clock),
+        );
         if !query.near_end {
             let turn = timeout_at(context.deadline, bulk::turn(items)).await;
             turn.map_err(|_elapsed| ReadError::Overloaded)?;
             let table = self.consensus.tables().table();
-            return Ok(page(&table, &query, monitor.rates().as_ref()));
+            return Ok(page(
+                &table,
+                &query,
+                monitor.rates().as_ref(),
+                clock.estimate(),
+            ));
         }
         // The filter may scan a million sequences without a match.
         self.scan(context.deadline, move |table| {
-            page(table, &query, monitor.rates().as_ref())
+            page(table, &query, monitor.rates().as_ref(), clock.estimate())
         })
         .await
     }
@@ -182,16 +203,17 @@ impl Service {
     }
 }
 
-fn page(table: &Table, query: &ListQuery, rates: Option<&Rates>) -> Page {
+fn page(table: &Table, query: &ListQuery, rates: Option<&Rates>, now_ms: u64) -> Page {
     let rest = table.page(query.prefix.as_ref(), query.after.as_ref());
     let mut in_order = rates.map(Rates::in_order);
     let matches_filter = |(name, found): &(&SequenceName, Sequence)| {
         let mut rise = || in_order.as_mut().map(|rate| rate(name, found));
-        !query.near_end || !found.retired && Headroom::with_rate(found, rise()).is_near_exhaustion()
+        !query.near_end
+            || !found.retired && Headroom::with_rate(found, rise(), now_ms).is_near_exhaustion()
     };
     let mut rest = rest.filter(matches_filter).peekable();
     let page = rest.by_ref().take(query.limit);
-    let page = page.map(|(name, found)| SequenceStatus::new(name.clone(), found, rates));
+    let page = page.map(|(name, found)| SequenceStatus::new(name.clone(), found, rates, now_ms));
     let sequences: Vec<SequenceStatus> = page.collect();
     let last = sequences.last().map(|last| last.name.clone());
     let next = last.filter(|_| rest.peek().is_some());

@@ -1,7 +1,7 @@
 //! Changes to sequences: create, alter, widen, retire, advance and import. Each requires the
 //! `admin` scope and supports a dry run.
 
-use highwater_common::sequence::{IdForm, SequenceName, Settings};
+use highwater_common::sequence::{IdForm, SequenceName, Settings, TimeLayout};
 use highwater_common::wire::IdempotencyKey;
 use serde::Deserialize;
 
@@ -9,7 +9,8 @@ use super::error::unexpected_outcome;
 use super::idempotency::KeyText;
 use super::{Execution, RequestContext, Service, ServiceError};
 use crate::table::{
-    Changes, Command, ImportOutcome, ImportParts, KeyedReply, Outcome, RedoError, Refusal, Sequence,
+    Changes, Command, ImportOutcome, ImportParts, KeyedReply, Outcome, RedoError, Refusal,
+    Sequence, Table,
 };
 
 /// Whether to evaluate a change without applying it.
@@ -41,6 +42,33 @@ pub(crate) struct Created {
     pub(crate) sequence: Sequence,
 }
 
+/// A request to change a sequence's settings.
+#[derive(Debug)]
+pub(crate) struct Alter {
+    pub(crate) sequence: SequenceName,
+    pub(crate) changes: Changes,
+    /// The layout that makes the sequence time-based.
+    pub(crate) time: Option<TimeLayout>,
+}
+
+impl Alter {
+    /// Returns the command that leaves the sequence's ids in their JSON form, or that makes them strings.
+    fn command(&self, id_form: Option<IdForm>) -> Command {
+        let (sequence, changes) = (self.sequence.clone(), self.changes.clone());
+        let widens = id_form == Some(IdForm::Text);
+        match self.time {
+            Some(layout) => Command::MakeTimeBased {
+                sequence,
+                changes,
+                layout,
+                widens,
+            },
+            None if widens => Command::Widen { sequence, changes },
+            None => Command::Alter { sequence, changes },
+        }
+    }
+}
+
 /// A request to raise a sequence's high-water mark to at least `to`.
 #[derive(Debug)]
 pub(crate) struct Advance<'a> {
@@ -65,9 +93,17 @@ impl Service {
         context: RequestContext<'_>,
         sequence: SequenceName,
         settings: Settings,
+        time: Option<TimeLayout>,
         dry_run: DryRun,
     ) -> Result<Created, ServiceError> {
-        let command = Command::Create { sequence, settings };
+        let command = match time {
+            Some(layout) => Command::CreateTimeBased {
+                sequence,
+                settings,
+                layout,
+            },
+            None => Command::Create { sequence, settings },
+        };
         match self.execute(context, command, dry_run).await? {
             Outcome::Created { fresh, sequence } => Ok(Created { fresh, sequence }),
             _ => Err(unexpected_outcome()),
@@ -77,12 +113,11 @@ impl Service {
     pub(crate) async fn alter(
         &self,
         context: RequestContext<'_>,
-        sequence: SequenceName,
-        changes: Changes,
+        alter: &Alter,
         dry_run: DryRun,
     ) -> Result<Sequence, ServiceError> {
-        let command = Command::Alter { sequence, changes };
-        self.execute_alter(context, command, dry_run).await
+        self.execute_alter(context, alter.command(None), dry_run)
+            .await
     }
 
     /// Alters a sequence, and lets its ids become JSON strings. Only a change that does so raises
@@ -90,17 +125,15 @@ impl Service {
     pub(crate) async fn widen(
         &self,
         context: RequestContext<'_>,
-        sequence: SequenceName,
-        changes: Changes,
+        alter: &Alter,
         dry_run: DryRun,
     ) -> Result<Sequence, ServiceError> {
-        let preview = self.alter(context, sequence.clone(), changes.clone(), DryRun::Yes);
-        let command = match preview.await {
-            Ok(_) => Command::Alter { sequence, changes },
+        let command = match self.alter(context, alter, DryRun::Yes).await {
+            Ok(_) => alter.command(None),
             Err(ServiceError::Refused(Refusal::FormFixed {
                 id_form: IdForm::Number,
                 ..
-            })) => Command::Widen { sequence, changes },
+            })) => alter.command(Some(IdForm::Text)),
             Err(error) => return Err(error),
         };
         self.execute_alter(context, command, dry_run).await
@@ -201,14 +234,27 @@ impl Service {
     ) -> Result<Outcome, ServiceError> {
         self.authorize_change(context).await?;
         let command = self.prepare_redo(command, context).await?;
+        // An invalid layout must not raise the feature level, which would rule out a downgrade.
+        if command.sets_layout()
+            && self.consensus.tables().level() < command.required_level()
+            && let Outcome::Refused(refusal) =
+                self.dry_run(&self.table_for_write(context.deadline).await?.0, &command)
+        {
+            return Err(ServiceError::Refused(refusal));
+        }
         let outcome = match dry_run {
             DryRun::No => self.change(command, context).await?,
-            DryRun::Yes => self.read_latest(context).await?.dry_run(&command),
+            DryRun::Yes => self.dry_run(&self.read_latest(context).await?, &command),
         };
         match outcome {
             Outcome::Refused(refusal) => Err(ServiceError::Refused(refusal)),
             done => Ok(done),
         }
+    }
+
+    /// Returns the outcome that the command would have in this table now.
+    pub(super) fn dry_run(&self, table: &Table, command: &Command) -> Outcome {
+        table.dry_run(command, self.consensus.clock.estimate())
     }
 
     /// Adjusts or rejects a change while a restore is pending. Otherwise returns it unchanged.
@@ -227,9 +273,11 @@ impl Service {
             return Ok(command);
         }
         let (table, _) = self.table_for_write(context.deadline).await?;
-        table.prepare_redo(command).map_err(|error| match error {
-            RedoError::Refused(refusal) => ServiceError::Refused(refusal),
-            RedoError::Widens { max_value } => ServiceError::RecreatedWider { max_value },
-        })
+        table
+            .prepare_redo(command, self.consensus.clock.estimate())
+            .map_err(|error| match error {
+                RedoError::Refused(refusal) => ServiceError::Refused(refusal),
+                RedoError::Widens { max_value } => ServiceError::RecreatedWider { max_value },
+            })
     }
 }

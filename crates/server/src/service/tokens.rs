@@ -67,7 +67,8 @@ impl Service {
         let command = Command::Token(change);
         // A rejected request must not raise the level beyond that of other tokens.
         if FeatureLevel::TOKENS < command.required_level()
-            && let Outcome::Refused(refusal) = self.read_latest(context).await?.dry_run(&command)
+            && let Outcome::Refused(refusal) =
+                self.dry_run(&self.read_latest(context).await?, &command)
         {
             return Err(ServiceError::Refused(refusal));
         }

@@ -68,6 +68,19 @@ pub(crate) struct Batch {
     pub(crate) commands: Vec<Command>,
 }
 
+impl Batch {
+    /// Returns the batch that sets the time of its entry.
+    pub(crate) fn clock(unix_ms: u64) -> Self {
+        Self {
+            session: SessionId::NONE,
+            number: 0,
+            ack: 0,
+            hash: BatchHash([0; 16]),
+            commands: vec![Command::Clock { unix_ms }],
+        }
+    }
+}
+
 /// The outcome of one batch of an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum BatchOutcome {

@@ -7,7 +7,9 @@
 //! These types are stored and sent with a positional codec: changing the order or type of a field
 //! or variant changes the format.
 
-use highwater_common::sequence::{IdForm, Range, RangeCount, SequenceName, Settings, TokenName};
+use highwater_common::sequence::{
+    IdForm, Range, RangeCount, SequenceName, Settings, TimeLayout, TokenName,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -157,9 +159,37 @@ pub(crate) enum Command {
         sequence: SequenceName,
         settings: Settings,
     },
+    /// Sets the time for the later commands of this entry. Only the leader's proposer issues it.
+    Clock {
+        /// The cluster time.
+        unix_ms: u64,
+    },
+    /// [`Command::Create`] for a time-based sequence.
+    CreateTimeBased {
+        sequence: SequenceName,
+        settings: Settings,
+        layout: TimeLayout,
+    },
+    /// [`Command::Alter`] that also makes the sequence time-based. Unless `changes` sets `max_lease`,
+    /// that setting shrinks to fit the layout.
+    MakeTimeBased {
+        sequence: SequenceName,
+        changes: Changes,
+        layout: TimeLayout,
+        /// Whether the change applies as in [`Command::Widen`].
+        widens: bool,
+    },
 }
 
 impl Command {
+    /// Returns whether the command may create the table's first time-based sequence.
+    pub(crate) fn sets_layout(&self) -> bool {
+        matches!(
+            self,
+            Self::CreateTimeBased { .. } | Self::MakeTimeBased { .. }
+        )
+    }
+
     /// Attaches a token to a lease, so that the lease is rejected if the token is revoked before it
     /// is applied. Returns other commands unchanged.
     pub(crate) fn with_token(self, token: Option<TokenId>) -> Self {
@@ -310,6 +340,8 @@ pub(crate) enum Outcome {
         /// False if the command must be repeated for the rest of the range.
         complete: bool,
     },
+    /// The entry has a time.
+    ClockSet,
 }
 
 /// The reply that is stored for an idempotency key. Rejections are not stored.

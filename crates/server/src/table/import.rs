@@ -284,7 +284,7 @@ mod tests {
         let mut table = Table::default();
         let command = import([mark("p", 5), mark("p", 9)]);
 
-        let dry = table.dry_run(&command);
+        let dry = table.dry_run(&command, 0);
 
         assert_eq!(table, Table::default());
         assert_eq!(run(&mut table, command), dry);

@@ -39,6 +39,9 @@ impl FeatureLevel {
     pub(crate) const PURGES: Self = Self::WIDENING;
     /// Adds [`Command::CreateWithToken`].
     pub(crate) const TOKEN_CREATES: Self = Self(5);
+    /// Adds time-based sequences: their commands, their layout in a stored `Sequence`, and the peer
+    /// call for the clock. Released together with `TOKEN_CREATES`.
+    pub(crate) const TIME: Self = Self::TOKEN_CREATES;
     /// The highest level that this binary supports.
     pub(crate) const LATEST: Self = Self::TOKEN_CREATES;
 
@@ -107,6 +110,9 @@ impl Command {
             Self::Widen { .. } => FeatureLevel::WIDENING,
             Self::Purge { .. } => FeatureLevel::PURGES,
             Self::CreateWithToken { .. } => FeatureLevel::TOKEN_CREATES,
+            Self::Clock { .. } | Self::CreateTimeBased { .. } | Self::MakeTimeBased { .. } => {
+                FeatureLevel::TIME
+            }
         }
     }
 }

@@ -38,7 +38,7 @@ pub(crate) use parts::GRANT_PARTS_MAX;
 pub(crate) use parts::{
     GrantPart, GrantParts, GrantPartsError, WindowPart, WindowParts, WindowRange,
 };
-pub(crate) use refusal::{FixedSetting, Refusal, UNAUTHENTICATED};
+pub(crate) use refusal::{FixedSetting, Refusal, TimeRefusal, UNAUTHENTICATED};
 pub(crate) use state::{
     Credential, KEY_GRANTS_MAX, KEY_RETENTION_MIN_MS, KnownNode, NameMap, NameRange, NameShare,
     NodeInfo, Position, RESULTS_MAX, RedoError, Reservable, RestoreStep, RestoreSteps, Session,

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use highwater_common::sequence::{IdForm, RangeCount};
+use highwater_common::sequence::{IdForm, RangeCount, TimeLayout};
 use serde::{Deserialize, Serialize};
 
 /// The reason why the table rejected a command.
@@ -151,6 +151,37 @@ pub(crate) enum Refusal {
     /// The table has the maximum number of purged ranges, and this one touches none of them.
     #[error("the cluster has reached its limit of {limit} purged ranges")]
     TooManyPurgedRanges { limit: u64 },
+    /// A rule of time-based sequences applies.
+    #[error(transparent)]
+    Time(#[from] TimeRefusal),
+}
+
+/// The reason why the table rejected a command on a time-based sequence.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub(crate) enum TimeRefusal {
+    /// The entry has no time.
+    #[error("the leader does not know the time of a majority of the voters yet")]
+    NoClock,
+    /// The mark leads the clock by 1 to 2 seconds.
+    #[error("the sequence has used the ids of the next second, and waits for the clock")]
+    TooFast,
+    /// The time of a window would go stale.
+    #[error("a time-based sequence cannot have a cache")]
+    Cached,
+    #[error("the increment spans more than 500 ms of this time layout")]
+    IncrementTooLarge,
+    #[error("max_lease spans more than 500 ms of this time layout: use {limit} or less")]
+    MaxLeaseTooLarge { limit: u64 },
+    #[error("the time layout starts in the future")]
+    StartsInFuture,
+    #[error("the time layout reaches max_value {max_value} within a year, or already has")]
+    EndsSoon { max_value: u64 },
+    #[error(
+        "the sequence's start or high-water mark is above {current}, the current id of this time layout"
+    )]
+    Ahead { current: u64 },
+    #[error("cannot change the time layout: the sequence already has the layout {layout}")]
+    LayoutFixed { layout: TimeLayout },
 }
 
 /// The message for every invalid token. It does not say which reason applies, which would help an

@@ -148,6 +148,7 @@ fn sequence_hash(name: &SequenceName, sequence: &Sequence) -> u128 {
         high,
         last_grant_index,
         retired,
+        time,
     } = sequence;
     let mut layout = Layout::new(b'S');
     layout.text(name.as_str());
@@ -157,6 +158,11 @@ fn sequence_hash(name: &SequenceName, sequence: &Sequence) -> u128 {
     layout.optional(*high);
     layout.optional(*last_grant_index);
     layout.byte(u8::from(*retired));
+    // A counter keeps the hash that older versions compute.
+    if let Some(time) = time {
+        layout.number(time.since_ms());
+        layout.byte(time.shift());
+    }
     layout.hash()
 }
 
@@ -331,6 +337,7 @@ mod tests {
             high: Some(7),
             last_grant_index: Some(9),
             retired: false,
+            time: None,
         }
     }
 

@@ -39,6 +39,8 @@ impl Command {
             | Self::GrantWithToken { sequence, .. }
             | Self::Create { sequence, .. }
             | Self::CreateWithToken { sequence, .. }
+            | Self::CreateTimeBased { sequence, .. }
+            | Self::MakeTimeBased { sequence, .. }
             | Self::Advance { sequence, .. }
             | Self::Alter { sequence, .. }
             | Self::Widen { sequence, .. }
@@ -57,6 +59,7 @@ impl Command {
             | Self::Admit { .. }
             | Self::RaiseLevel { .. }
             | Self::Token(_)
+            | Self::Clock { .. }
             | Self::FinishRestore
             | Self::LimitNames { .. }
             | Self::Purge { .. } => {}

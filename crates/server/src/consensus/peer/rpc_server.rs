@@ -24,9 +24,9 @@ use super::frame::{
 use super::handler::{ForwardedBatch, PeerService};
 use super::handshake::PeerIdentity;
 use super::messages::{Call, ForwardReply, ReadIndexReply, Reply};
-use crate::codec;
 use crate::telemetry::trace::Span;
 use crate::types::NodeId;
+use crate::{codec, host};
 
 /// Maximum number of calls served concurrently per connection. It exceeds the caller's in-flight
 /// limit, so that pings are always read.
@@ -132,6 +132,9 @@ async fn dispatch<S: PeerService>(service: &S, from: NodeId, call: Call) -> Repl
         },
         Call::LeaderPriority => Reply::LeaderPriority(service.leader_priority()),
         Call::Sentinel => Reply::Sentinel(service.sentinel_addresses()),
+        Call::Clock => Reply::Clock {
+            unix_ms: host::unix_ms(),
+        },
         Call::Status => Reply::Status(service.status()),
         call @ (Call::RequestLeaderTransfer { .. }
         | Call::ChangeMember { .. }

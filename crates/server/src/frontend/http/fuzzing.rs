@@ -4,8 +4,8 @@
 use std::fmt::Debug;
 
 use highwater_common::wire::{
-    AdmitBody, AdvanceBody, AlterBody, CreateBody, ImportBody, LeaseBody, LeasePartBody,
-    ReplaceBody, TransferBody, WithColumn,
+    AdmitBody, AdvanceBody, AlterBody, CreateBody, Extended, ImportBody, LeaseBody, LeasePartBody,
+    ReplaceBody, TransferBody,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -16,7 +16,7 @@ use super::json::{List, Object, parse};
 pub fn bodies(bytes: &[u8]) {
     assert_round_trip::<CreateBody>(bytes);
     assert_round_trip::<AlterBody>(bytes);
-    drop(parse::<Object<WithColumn<CreateBody>>>(bytes));
+    drop(parse::<Object<Extended<CreateBody>>>(bytes));
     assert_round_trip::<LeaseBody>(bytes);
     assert_round_trip::<AdvanceBody>(bytes);
     assert_round_trip::<TransferBody>(bytes);

@@ -6,7 +6,7 @@ use highwater_common::wire::ProblemCode;
 
 use super::{ClientSession, Failure, Request};
 use crate::frontend::net::Audience;
-use crate::service::{Advance, Advanced, DryRun, ServiceError};
+use crate::service::{Advance, Advanced, Alter, DryRun, ServiceError};
 use crate::table::{Changes, Sequence};
 use crate::telemetry::audit::{Event, RequestRecord};
 
@@ -31,7 +31,7 @@ impl ClientSession {
             Box::pin(service.create_by_rule(context, name.clone(), settings)).await
         } else {
             self.check_audience()?;
-            Box::pin(service.create(context, name.clone(), settings, DryRun::No)).await
+            Box::pin(service.create(context, name.clone(), settings, None, DryRun::No)).await
         };
         let [start, increment, max_value, cache, _] = settings.numbers();
         let what = format!(
@@ -53,7 +53,12 @@ impl ClientSession {
         let changed = [("max_value", changes.max_value), ("cache", changes.cache)].into_iter();
         let changed = changed.filter_map(|(key, value)| Some(format!(" {key}={}", value?)));
         let what = format!("alter {name}{}", changed.collect::<String>());
-        let result = Box::pin(service.alter(context, name.clone(), changes, DryRun::No)).await;
+        let alter = Alter {
+            sequence: name,
+            changes,
+            time: None,
+        };
+        let result = Box::pin(service.alter(context, &alter, DryRun::No)).await;
         request.audited(&what, result)
     }
 

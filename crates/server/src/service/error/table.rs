@@ -4,7 +4,7 @@ use highwater_common::sequence::IdForm;
 use highwater_common::wire::{ProblemCode, hint};
 
 use super::{Kind, kind, overloaded};
-use crate::table::Refusal;
+use crate::table::{Refusal, TimeRefusal};
 
 pub(super) fn refusal_kind(refusal: &Refusal) -> Kind {
     let (code, hint) = match refusal {
@@ -57,6 +57,37 @@ pub(super) fn refusal_kind(refusal: &Refusal) -> Kind {
         ),
         Refusal::TooManyTokens { .. } => (ProblemCode::TooManyTokens, hint::REVOKE_TOKEN),
         Refusal::TooManyNodes { .. } => (ProblemCode::TooManyNodes, hint::REMOVE_NODE),
+        Refusal::Time(refusal) => return time_kind(refusal),
+    };
+    kind(code, hint)
+}
+
+fn time_kind(refusal: &TimeRefusal) -> Kind {
+    use ProblemCode::{ImmutableSetting, InvalidBody, Overloaded};
+    let (code, hint) = match refusal {
+        TimeRefusal::NoClock => (Overloaded, "retry after a pause"),
+        TimeRefusal::TooFast => (
+            Overloaded,
+            "retry after a second, and lease fewer ids per second",
+        ),
+        TimeRefusal::Cached => (InvalidBody, "set cache to 0, or use a counter"),
+        TimeRefusal::IncrementTooLarge => {
+            (InvalidBody, "use a smaller increment or a larger shift")
+        }
+        TimeRefusal::MaxLeaseTooLarge { .. } => (InvalidBody, "lower max_lease, or omit it"),
+        TimeRefusal::StartsInFuture => (
+            InvalidBody,
+            "set since_ms to a past Unix time in milliseconds",
+        ),
+        TimeRefusal::EndsSoon { .. } => (
+            InvalidBody,
+            "raise max_value, or use a later since_ms or a smaller shift",
+        ),
+        TimeRefusal::Ahead { .. } => (InvalidBody, "use an earlier since_ms or a larger shift"),
+        TimeRefusal::LayoutFixed { .. } => (
+            ImmutableSetting,
+            "retire the sequence, and create it again with the new layout",
+        ),
     };
     kind(code, hint)
 }

@@ -105,9 +105,9 @@ impl SkippedValues {
     }
 
     /// Returns the mark's growth since the start value, excluding skipped values. Returns `None` if
-    /// the sequence has no mark.
+    /// the sequence has no mark, or is time-based: its mark then follows the clock instead of usage.
     fn net_growth(&self, name: &SequenceName, sequence: &Sequence) -> Option<u64> {
-        sequence.high?;
+        sequence.high.filter(|_| sequence.time.is_none())?;
         let skipped = self.0.get(name).copied().unwrap_or(0);
         Some(rise(sequence, None).saturating_sub(skipped))
     }
@@ -332,6 +332,7 @@ mod tests {
             high: Some(high),
             last_grant_index: None,
             retired: false,
+            time: None,
         };
         table.restore("s".parse().unwrap(), sequence);
         table

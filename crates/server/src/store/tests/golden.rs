@@ -295,6 +295,7 @@ fn snapshot_retired_sequence_format_is_stable() {
         high: Some(4),
         last_grant_index: None,
         retired: true,
+        time: None,
     };
     let mut table = Table::with_header(TableHeader {
         epoch: 3,

@@ -26,11 +26,13 @@ mod preview;
 mod purge;
 mod restore_steps;
 mod sequence;
+mod sequence_format;
 mod sequences;
 mod sessions;
 mod staged_grants;
 #[cfg(test)]
 mod tests;
+mod time;
 mod tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -112,6 +114,8 @@ pub struct Table {
     /// The names of the cached sequences. Every lease checks this set, and it is usually much
     /// smaller, and so faster to search, than `sequences`.
     cached: OrdSet<SequenceName>,
+    /// The number of time-based sequences that are not retired.
+    time_based: usize,
     /// The open windows. A sequence has one while its latest command is a reservation.
     windows: OrdMap<SequenceName, Window>,
     sessions: Sessions,
@@ -152,11 +156,13 @@ impl Table {
         EntryOutcome { batches }
     }
 
-    /// Returns the outcome that the command would have now, without changing the table.
-    pub(crate) fn dry_run(&self, command: &Command) -> Outcome {
+    /// Returns the outcome that the command would have at the time `unix_ms`, without changing the
+    /// table.
+    pub(crate) fn dry_run(&self, command: &Command, unix_ms: u64) -> Outcome {
         let mut copy = self.clone();
-        let placeholder = EntryId { term: 0, index: 0 };
-        EntryApplier::new(&mut copy, placeholder).apply_command(command)
+        let mut applier = EntryApplier::new(&mut copy, EntryId { term: 0, index: 0 });
+        applier.apply_command(&Command::Clock { unix_ms });
+        applier.apply_command(command)
     }
 
     /// Returns the hash of the whole table. It is equal on all nodes that have applied the same
@@ -177,6 +183,11 @@ impl Table {
     /// Returns whether the sequence exists, is not retired and has a cache.
     pub(crate) fn is_cached(&self, name: &SequenceName) -> bool {
         self.cached.contains(name)
+    }
+
+    /// Returns whether any active sequence is time-based.
+    pub(crate) fn needs_clock(&self) -> bool {
+        0 < self.time_based
     }
 
     /// Iterates over all sequences in name order.
@@ -269,7 +280,8 @@ impl Table {
         self.update_derived_state(&name, before.as_ref(), Some(&sequence));
     }
 
-    /// Updates the state hash and the set of cached names after a sequence has changed.
+    /// Updates the state hash, the cached names and the number of time-based sequences after a sequence
+    /// has changed.
     fn update_derived_state(
         &mut self,
         name: &SequenceName,
@@ -278,12 +290,14 @@ impl Table {
     ) {
         if let Some(before) = before {
             self.sum.remove(Part::Sequence(name, before));
+            self.time_based -= usize::from(before.is_time_based());
             if before.is_cached() {
                 self.cached.remove(name);
             }
         }
         if let Some(now) = now {
             self.sum.add(Part::Sequence(name, now));
+            self.time_based += usize::from(now.is_time_based());
             if now.is_cached() {
                 self.cached.insert(name.clone());
             }

@@ -6,7 +6,7 @@
 //!
 //! | Change | Position | Raised by |
 //! |---|---|---|
-//! | Create, auto-create | `start` | [`Table::new_sequence`] |
+//! | Create, auto-create | `start` | [`Table::after_restores`] |
 //! | Import | `at_least` | [`Sequence::advance_after_restore`] |
 //! | Advance | `to` | [`Table::prepare_redo`] |
 //! | A higher `max_value` | The mark | [`Sequence::skip_widened_range`] |
@@ -79,12 +79,19 @@ impl RestoreStep {
 }
 
 /// Returns the mark that a sequence would have if it had been at `position` before these restores.
+///
+/// A time-based sequence needs no estimate, and a percentage would put it years ahead of the clock.
 fn raise<'a>(
     steps: impl IntoIterator<Item = &'a RestoreStep>,
-    settings: &Settings,
+    sequence: &Sequence,
     position: Option<u64>,
 ) -> Option<u64> {
-    (steps.into_iter()).fold(position, |high, step| step.raise(settings, high))
+    steps
+        .into_iter()
+        .fold(position, |high, step| match step.skip {
+            Skip::Percent if sequence.time.is_some() => high.max(step.floor),
+            _ => step.raise(&sequence.settings, high),
+        })
 }
 
 /// The reason why a command must not be proposed while a restore is pending.
@@ -174,16 +181,15 @@ impl Table {
         !steps.is_empty()
     }
 
-    /// Returns the sequence that creating this name would produce.
+    /// Raises a new sequence as the restores require for its name.
     ///
     /// # Errors
     /// [`Refusal::RestoreExhausts`] if the steps leave no id.
-    pub(super) fn new_sequence(
+    pub(super) fn after_restores(
         &self,
         name: &SequenceName,
-        settings: Settings,
+        mut sequence: Sequence,
     ) -> Result<Sequence, Refusal> {
-        let mut sequence = Sequence::new(settings);
         sequence.replay(self.restore_steps.for_name(name), None)?;
         Ok(sequence)
     }
@@ -193,7 +199,7 @@ impl Table {
     pub(crate) fn floor_after(&self, name: &SequenceName, position: u64) -> u64 {
         let steps = self.restore_steps.for_name(name);
         let found = self.get(name);
-        let raised = found.and_then(|found| raise(steps, &found.settings, Some(position)));
+        let raised = found.and_then(|found| raise(steps, &found, Some(position)));
         raised.unwrap_or(position)
     }
 
@@ -202,9 +208,13 @@ impl Table {
     /// Applying an advance adds no margin, and neither does re-creating a sequence with a higher
     /// `max_value`. Every release must apply these commands alike (determinism, I8), so the node
     /// adjusts or rejects them before they reach the log. The table must be up to date.
-    pub(crate) fn prepare_redo(&self, mut command: Command) -> Result<Command, RedoError> {
+    pub(crate) fn prepare_redo(
+        &self,
+        mut command: Command,
+        unix_ms: u64,
+    ) -> Result<Command, RedoError> {
         let steps = self.restore_steps.pending();
-        let outcome = self.dry_run(&command);
+        let outcome = self.dry_run(&command, unix_ms);
         match (&mut command, outcome) {
             // If it were proposed, a concurrent change could let it succeed without a margin.
             (_, Outcome::Refused(refusal)) => return Err(RedoError::Refused(refusal)),
@@ -223,7 +233,7 @@ impl Table {
                 if let Some(mut found) = self.get(name) {
                     let max_value = found.settings.max_value();
                     let usable = max_value.max(found.high.unwrap_or(0));
-                    found.settings = sequence.settings;
+                    (found.settings, found.time) = (sequence.settings, sequence.time);
                     found.skip_widened_range(steps, max_value);
                     if sequence.high < found.high {
                         return Err(RedoError::Widens { max_value: usable });
@@ -259,7 +269,7 @@ impl Sequence {
     /// [`Refusal::RestoreExhausts`] if that would leave no id. The mark is unchanged then, because
     /// it could never be lowered again.
     fn replay(&mut self, steps: &[RestoreStep], from: Option<u64>) -> Result<(), Refusal> {
-        let raised = raise(steps, &self.settings, from);
+        let raised = raise(steps, self, from);
         let Some(high) = raised.filter(|_| self.high.max(from) < raised) else {
             return Ok(());
         };
@@ -277,7 +287,7 @@ impl Sequence {
     pub(super) fn skip_widened_range(&mut self, steps: &[RestoreStep], previous_max: u64) {
         if previous_max < self.settings.max_value() {
             let percentages = steps.iter().filter(|step| step.skip == Skip::Percent);
-            self.high = raise(percentages, &self.settings, self.high);
+            self.high = raise(percentages, self, self.high);
         }
     }
 }

@@ -4,15 +4,15 @@
 //! the high-water mark and raises the mark to the last of them. The mark never decreases, which
 //! gives uniqueness (I1) and ordering (I2). A method that fails leaves the sequence unchanged (I5).
 
-use highwater_common::sequence::{IdForm, Range, RangeCount, Settings};
-use serde::{Deserialize, Serialize};
+use highwater_common::sequence::{IdForm, Range, RangeCount, Settings, TimeLayout};
 
+use super::time::check_settings;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
 use crate::table::{Changes, FixedSetting, Grant, Refusal, Reservation, Window, WindowRange};
 
 /// The state of one sequence.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sequence {
     /// The current settings.
     pub settings: Settings,
@@ -23,6 +23,8 @@ pub struct Sequence {
     pub last_grant_index: Option<u64>,
     /// A retired sequence keeps its mark, unless its name is purged.
     pub retired: bool,
+    /// The layout, if the sequence is time-based.
+    pub time: Option<TimeLayout>,
 }
 
 /// The mark before and after an advance.
@@ -39,12 +41,18 @@ impl Sequence {
             high: None,
             last_grant_index: None,
             retired: false,
+            time: None,
         }
     }
 
     /// Returns whether the sequence has a cache and is not retired.
     pub(super) fn is_cached(&self) -> bool {
         0 < self.settings.cache() && !self.retired
+    }
+
+    /// Returns whether the sequence has a time layout and is not retired.
+    pub(super) fn is_time_based(&self) -> bool {
+        self.time.is_some() && !self.retired
     }
 
     /// Returns the sequence, or [`Refusal::Retired`] if it is retired.
@@ -56,9 +64,15 @@ impl Sequence {
         }
     }
 
-    pub(super) fn grant(&mut self, index: u64, count: RangeCount) -> Result<Grant, Refusal> {
+    /// Grants the next values in the entry with this index and the time `now`.
+    pub(super) fn grant(
+        &mut self,
+        index: u64,
+        now: Option<u64>,
+        count: RangeCount,
+    ) -> Result<Grant, Refusal> {
         self.check_lease_size(count)?;
-        let range = self.next_range(count)?;
+        let range = self.next_range(self.grant_position(now)?, count)?;
         self.consume(index, range);
         Ok(Grant {
             range,
@@ -74,13 +88,17 @@ impl Sequence {
         count: RangeCount,
     ) -> Result<Reservation, Refusal> {
         self.check_lease_size(count)?;
-        let mut range = self.next_range(count)?;
+        // The sequence became time-based after the leader decided to reserve.
+        if self.time.is_some() {
+            return Err(Refusal::WindowClosed);
+        }
+        let mut range = self.next_range(self.high, count)?;
         let left = u64::try_from(self.settings.remaining_above(self.high)).unwrap_or(u64::MAX);
         let cache = self.settings.cache().min(left).min(u32::MAX.into());
         if let Ok(cache) = RangeCount::try_from(cache)
             && count < cache
         {
-            range = self.next_range(cache)?;
+            range = self.next_range(self.high, cache)?;
         }
         self.consume(index, range);
         Ok(Reservation {
@@ -126,18 +144,18 @@ impl Sequence {
         Ok(())
     }
 
-    /// Returns the next `count` values above the mark, without raising it.
-    fn next_range(&self, count: RangeCount) -> Result<Range, Refusal> {
+    /// Returns the next `count` values above `position`, without raising the mark.
+    fn next_range(&self, position: Option<u64>, count: RangeCount) -> Result<Range, Refusal> {
         let range = self
             .settings
-            .next_above(self.high)
+            .next_above(position)
             .and_then(|first| Range::starting_at(first, count, self.settings.increment()))
             .filter(|range| range.last() <= self.settings.max_value());
         range.ok_or_else(|| {
             // Fewer than `count` values remain, so their number fits in 32 bits.
             let left = self
                 .settings
-                .remaining_above(self.high)
+                .remaining_above(position)
                 .min(u128::from(u32::MAX));
             let left = u32::try_from(left).unwrap_or(u32::MAX);
             Refusal::Exhausted {
@@ -202,7 +220,9 @@ impl Sequence {
         if altered.id_form() != id_form {
             return Err(Refusal::FormFixed { max_value, id_form });
         }
-        self.settings = altered.with_cache(cache);
+        let altered = altered.with_cache(cache);
+        check_settings(self.time, &altered)?;
+        self.settings = altered;
         Ok(())
     }
 

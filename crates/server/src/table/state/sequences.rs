@@ -15,13 +15,13 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use hashbrown::HashTable;
-use highwater_common::sequence::{SequenceName, Settings};
+use highwater_common::sequence::{SequenceName, Settings, TimeLayout};
 use twox_hash::XxHash3_128;
 
 use super::{NameMap, SEQUENCES_MAX, Sequence};
 use crate::table::Command;
 
-/// The number of recently used definitions that a new or changed row can share. Any other costs 64 bytes.
+/// The number of recently used definitions that a new or changed row can share. Any other costs 80 bytes.
 const SHARED_DEFINITIONS: usize = 128;
 /// Up to this many sequences stay in the CPU cache without prefetching.
 const FEW_ROWS: usize = 256;
@@ -37,6 +37,7 @@ const SHARD_HINTS_MAX: usize = 2 * SEQUENCES_MAX / SHARDS;
 struct Definition {
     settings: Settings,
     retired: bool,
+    time: Option<TimeLayout>,
     has_mark: bool,
     has_grant: bool,
 }
@@ -46,6 +47,7 @@ impl Definition {
         Self {
             settings: sequence.settings,
             retired: sequence.retired,
+            time: sequence.time,
             has_mark: sequence.high.is_some(),
             has_grant: sequence.last_grant_index.is_some(),
         }
@@ -83,6 +85,7 @@ impl Row {
             high: definition.has_mark.then_some(self.high),
             last_grant_index: definition.has_grant.then_some(self.last_grant_index),
             retired: definition.retired,
+            time: definition.time,
         }
     }
 }

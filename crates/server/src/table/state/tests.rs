@@ -371,6 +371,7 @@ fn alter_consumes_no_values() {
             high: Some(high),
             last_grant_index: Some(7),
             retired: false,
+            time: None,
         },
     };
     assert_eq!(
@@ -542,6 +543,7 @@ fn retired_sequence_rejects_commands_and_keeps_mark() {
             high: Some(10),
             last_grant_index: Some(7),
             retired: true,
+            time: None,
         },
     };
 
@@ -613,6 +615,7 @@ fn recreated_sequence_continues_above_mark_with_new_settings() {
             high: Some(high),
             last_grant_index: if high == 20 { None } else { Some(7) },
             retired: false,
+            time: None,
         },
     };
     assert_eq!(outcomes[0], created(true, settings(1, 5, 1000), 20));
@@ -854,7 +857,7 @@ fn dry_run_matches_apply_and_changes_nothing() {
     for command in commands {
         let before = table.clone();
 
-        let dry = table.dry_run(&command);
+        let dry = table.dry_run(&command, 0);
 
         assert_eq!(table, before);
         assert_eq!(table.state_hash(), before.state_hash());
@@ -1223,6 +1226,9 @@ fn expected(model: &mut Model, command: &Command) -> Result<Vec<Vec<u64>>, usize
         | Command::CreateWithToken { .. }
         | Command::Widen { .. }
         | Command::Purge { .. }
+        | Command::Clock { .. }
+        | Command::CreateTimeBased { .. }
+        | Command::MakeTimeBased { .. }
         | Command::AdvanceKeyed { .. } => Ok(Vec::new()),
     }
 }
@@ -1246,6 +1252,7 @@ fn actual(outcome: &Outcome) -> Result<Vec<Vec<u64>>, usize> {
         | Outcome::NamesLimited(_)
         | Outcome::Purged { .. }
         | Outcome::TokensChanged
+        | Outcome::ClockSet
         | Outcome::Replayed { .. } => Ok(Vec::new()),
         Outcome::Imported { parts } => match parts[..] {
             [ImportOutcome::Done { .. }] => Ok(Vec::new()),

@@ -102,6 +102,8 @@ pub(crate) enum Call {
     /// Requests the peer's Redis and Sentinel addresses. Never sent to releases 0.1.0 and 0.2.0,
     /// which cannot decode it.
     Sentinel,
+    /// Requests the peer's wall clock. Sent only from [`FeatureLevel::TIME`] on.
+    Clock,
 }
 
 /// The reply to a [`Call`].
@@ -145,6 +147,11 @@ pub(crate) enum Reply {
     LeaderPriority(u32),
     /// Reply to [`Call::Sentinel`]. It is `None` if other nodes must not send clients to the peer.
     Sentinel(Option<SentinelAddresses>),
+    /// Reply to [`Call::Clock`].
+    Clock {
+        /// The Unix time in milliseconds.
+        unix_ms: u64,
+    },
 }
 
 /// The result of a forwarded batch.

@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::State;
 use highwater_common::sequence::{IdForm, NameError, SequenceName};
-use highwater_common::wire::{Number, SequenceBody, SequencesBody};
+use highwater_common::wire::{Number, SequenceBody, SequenceStatusBody, SequenceStatusesBody};
 use serde::Deserialize;
 
 use crate::frontend::http::Api;
@@ -27,7 +27,7 @@ pub(crate) async fn show(
     State(api): State<Api>,
     Name(sequence): Name,
     Options(options): Options<ShowOptions>,
-) -> Result<Json<SequenceBody>, ApiError> {
+) -> Result<Json<SequenceStatusBody>, ApiError> {
     let context = api.context(options.timeout)?;
     let service = api.service()?;
     let found = service.get(context, sequence, options.consistency).await?;
@@ -93,7 +93,7 @@ impl TryFrom<String> for Limit {
 pub(crate) async fn list(
     State(api): State<Api>,
     Options(options): Options<ListOptions>,
-) -> Result<Json<SequencesBody>, ApiError> {
+) -> Result<Json<SequenceStatusesBody>, ApiError> {
     let context = api.context(options.timeout)?;
     let query = ListQuery {
         prefix: options.prefix.0,
@@ -104,7 +104,7 @@ pub(crate) async fn list(
     let service = api.service()?;
     let Page { sequences, next } = service.list(context, query, options.consistency).await?;
     let sequences = sequences.into_iter().map(describe).collect();
-    Ok(Json(SequencesBody { sequences, next }))
+    Ok(Json(SequenceStatusesBody { sequences, next }))
 }
 
 /// Builds the response body for a sequence.
@@ -114,11 +114,11 @@ pub(super) fn describe(
         sequence,
         headroom,
     }: SequenceStatus,
-) -> SequenceBody {
+) -> SequenceStatusBody {
     let settings = &sequence.settings;
     let form = settings.id_form();
     let number = |value: u64| Number::new(value, form);
-    SequenceBody {
+    let body = SequenceBody {
         sequence: name,
         start: number(settings.start()),
         increment: number(settings.increment().get()),
@@ -130,13 +130,18 @@ pub(super) fn describe(
             IdForm::Number => Number::from(high),
             IdForm::Text => number(high),
         }),
-        next: settings.next_above(sequence.high).map(number),
+        next: headroom.next.map(number),
         remaining: Number::new(headroom.remaining, form),
         used_ratio: headroom.used_ratio,
         ids_per_second: headroom.ids_per_second,
         exhausted_in_seconds: headroom.exhausted_in_seconds,
         retired: sequence.retired,
         index: sequence.last_grant_index,
+    };
+    SequenceStatusBody {
+        body,
+        time: sequence.time,
+        ahead_ms: headroom.ahead_ms,
     }
 }
 

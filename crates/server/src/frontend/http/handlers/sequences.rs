@@ -4,10 +4,9 @@
 use axum::Json;
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use highwater_common::sequence::{RangeCount, SequenceName, Settings};
+use highwater_common::sequence::{RangeCount, Settings, TimeLayout};
 use highwater_common::wire::{
-    AdvanceBody, AdvancedBody, AlterBody, ColumnType, CreateBody, Number, PurgeBody, SequenceBody,
-    WithColumn,
+    AdvanceBody, AdvancedBody, AlterBody, ColumnType, CreateBody, Extended, Number, PurgeBody,
 };
 use serde::{Deserialize, Serialize};
 
@@ -16,8 +15,8 @@ use crate::frontend::http::error::ApiError;
 use crate::frontend::http::extract::{Name, NoBody, Timeout, WriteOptions, WriteRequest};
 use crate::frontend::http::headers::mark_replayed;
 use crate::frontend::http::json::Object;
-use crate::service::{Advance, DryRun, SequenceStatus};
-use crate::table::{Changes, Sequence};
+use crate::service::{Advance, Alter, DryRun};
+use crate::table::Changes;
 
 /// The response header that marks a dry run.
 pub(crate) const DRY_RUN_HEADER: HeaderName = HeaderName::from_static("highwater-dry-run");
@@ -91,35 +90,44 @@ pub(crate) async fn purge(
 
 pub(crate) async fn create(
     Name(name): Name,
-    write: WriteRequest<ChangeOptions, Object<WithColumn<CreateBody>>>,
+    write: WriteRequest<ChangeOptions, Object<Extended<CreateBody>>>,
 ) -> Result<Response, ApiError> {
     write.reject_idempotency_key()?;
-    let settings = settings(&write.body.0.body, write.body.0.column)?;
+    let Extended { body, column, time } = &write.body.0;
+    let settings = settings(body, *column, *time)?;
     let (service, dry_run) = (&write.service, write.options.dry_run);
-    let created = service.create(write.context(), name.clone(), settings, dry_run);
+    let created = service.create(write.context(), name.clone(), settings, *time, dry_run);
     let created = created.await?;
     let status = if created.fresh {
         StatusCode::CREATED
     } else {
         StatusCode::OK
     };
-    Ok(write.respond(status, body(name, created.sequence)))
+    Ok(write.respond(status, describe(service.status_of(name, created.sequence))))
 }
 
 pub(crate) async fn alter(
     Name(name): Name,
-    write: WriteRequest<AlterOptions, Object<WithColumn<AlterBody>>>,
+    write: WriteRequest<AlterOptions, Object<Extended<AlterBody>>>,
 ) -> Result<Response, ApiError> {
     write.reject_idempotency_key()?;
-    let changes = changes(&write.body.0.body, write.body.0.column)?;
-    let (service, dry_run) = (&write.service, write.options.dry_run);
-    let (context, sequence) = (write.context(), name.clone());
-    let altered = if write.options.allow_string_ids {
-        service.widen(context, sequence, changes, dry_run).await?
-    } else {
-        service.alter(context, sequence, changes, dry_run).await?
+    let Extended { body, column, time } = &write.body.0;
+    let alter = Alter {
+        sequence: name.clone(),
+        changes: changes(body, *column, *time)?,
+        time: *time,
     };
-    Ok(respond(dry_run, StatusCode::OK, body(name, altered)))
+    let (service, dry_run) = (&write.service, write.options.dry_run);
+    let altered = if write.options.allow_string_ids {
+        service.widen(write.context(), &alter, dry_run).await?
+    } else {
+        service.alter(write.context(), &alter, dry_run).await?
+    };
+    Ok(respond(
+        dry_run,
+        StatusCode::OK,
+        describe(service.status_of(name, altered)),
+    ))
 }
 
 pub(crate) async fn retire(
@@ -131,7 +139,7 @@ pub(crate) async fn retire(
     let retired = service
         .retire(write.context(), name.clone(), dry_run)
         .await?;
-    Ok(write.respond(StatusCode::OK, body(name, retired)))
+    Ok(write.respond(StatusCode::OK, describe(service.status_of(name, retired))))
 }
 
 pub(crate) async fn advance(
@@ -161,33 +169,38 @@ pub(crate) async fn advance(
     Ok(mark_replayed(response, advanced.execution))
 }
 
-/// Builds the response body for a changed sequence. It reports no usage rate.
-fn body(name: SequenceName, sequence: Sequence) -> SequenceBody {
-    describe(SequenceStatus::without_rate(name, sequence))
-}
-
 pub(super) fn settings(
     body: &CreateBody,
     column: Option<ColumnType>,
+    time: Option<TimeLayout>,
 ) -> Result<Settings, ApiError> {
     let default = Settings::default();
     let cache = cache(body.cache)?.unwrap_or(default.cache());
-    let max_lease = max_lease(body.max_lease)?.unwrap_or(default.max_lease());
+    let max_lease = max_lease(body.max_lease)?;
     let value = |number: Option<Number>, field, otherwise| match number {
         Some(number) => bounded(number, field, ANY_VALUE),
         None => Ok(otherwise),
     };
     let start = value(body.start, "start", default.start())?;
     let increment = value(body.increment, "increment", default.increment().get())?;
-    let max_value = max_value(body.max_value, column)?.unwrap_or(default.max_value());
+    let max_value = max_value(body.max_value, column)?.or(time.map(TimeLayout::default_max_value));
+    let max_value = max_value.unwrap_or(default.max_value());
+    let max_lease = max_lease.unwrap_or(match (time, increment.try_into()) {
+        (Some(layout), Ok(increment)) => layout.fit(default.max_lease(), increment),
+        _ => default.max_lease(),
+    });
     let settings = Settings::new(start, increment, max_value, max_lease);
     Ok(settings
         .map_err(ApiError::InvalidSettings)?
         .with_cache(cache))
 }
 
-fn changes(body: &AlterBody, column: Option<ColumnType>) -> Result<Changes, ApiError> {
-    if *body == AlterBody::default() && column.is_none() {
+fn changes(
+    body: &AlterBody,
+    column: Option<ColumnType>,
+    time: Option<TimeLayout>,
+) -> Result<Changes, ApiError> {
+    if *body == AlterBody::default() && column.is_none() && time.is_none() {
         return Err(ApiError::NothingToAlter);
     }
     let value = |number: Option<Number>, field| {
@@ -256,7 +269,7 @@ mod tests {
 
     #[test]
     fn empty_alter_is_rejected() {
-        let error = changes(&AlterBody::default(), None).unwrap_err();
+        let error = changes(&AlterBody::default(), None, None).unwrap_err();
 
         assert_eq!(error, ApiError::NothingToAlter);
         assert_eq!(
@@ -296,7 +309,7 @@ mod tests {
         ];
 
         for (body, text) in bodies {
-            assert_eq!(changes(&body, None).unwrap_err().to_string(), text);
+            assert_eq!(changes(&body, None, None).unwrap_err().to_string(), text);
         }
     }
 }

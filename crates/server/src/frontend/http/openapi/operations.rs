@@ -61,7 +61,7 @@ fn sequences() -> Vec<Operation> {
         Operation::new(GET, SEQUENCE, "showSequence")
             .summary("Get a sequence's settings and state")
             .options(&["timeout", "consistency"])
-            .responses(200, ResponseBody::Json(typed!(SequenceBody)))
+            .responses(200, ResponseBody::Json(typed!(SequenceStatusBody)))
             .errors(&[UnknownSequence, Retired]),
         Operation::new(GET, ALL, "listSequences")
             .summary("List sequences in name order")
@@ -73,7 +73,7 @@ fn sequences() -> Vec<Operation> {
                 "timeout",
                 "consistency",
             ])
-            .responses(200, ResponseBody::Json(typed!(SequencesBody))),
+            .responses(200, ResponseBody::Json(typed!(SequenceStatusesBody))),
         Operation::new(POST, ALL, "importSequences")
             .summary("Import sequences with their high-water marks")
             .details("Creates missing sequences and raises marks. Each entry has its own result.")
@@ -111,7 +111,7 @@ fn sequences() -> Vec<Operation> {
 }
 
 fn settings() -> Vec<Operation> {
-    let sequence = ResponseBody::Json(typed!(SequenceBody));
+    let sequence = ResponseBody::Json(typed!(SequenceStatusBody));
     vec![
         Operation::new(PUT, SEQUENCE, "createSequence")
             .summary("Create a sequence")

@@ -1,12 +1,12 @@
 //! The commands that a pending restore or a name share affects, and those that change these rules.
 
-use highwater_common::sequence::{SequenceName, Settings, TokenName};
+use highwater_common::sequence::{SequenceName, Settings, TimeLayout, TokenName};
 
 use super::EntryApplier;
 use crate::table::state::sequence::{Advance, Sequence};
 use crate::table::{
-    FeatureLevel, ImportOutcome, ImportPart, NameShare, Outcome, Refusal, RequestKey, TokenId,
-    WindowParts,
+    Changes, FeatureLevel, ImportOutcome, ImportPart, NameShare, Outcome, Refusal, RequestKey,
+    TimeRefusal, TokenId, WindowParts,
 };
 
 impl EntryApplier<'_> {
@@ -14,17 +14,22 @@ impl EntryApplier<'_> {
         &mut self,
         name: &SequenceName,
         settings: &Settings,
+        time: Option<TimeLayout>,
     ) -> Result<Outcome, Refusal> {
-        let new = self.table.new_sequence(name, *settings);
+        let now = self.now;
+        let new = Sequence::new(*settings).with_layout(time, now);
+        let new = new.and_then(|new| self.table.after_restores(name, new));
         let created = self.change(name, |found| {
             let fresh = found.retired;
             if fresh {
                 // After the backup, the old cluster may have created the name again with a higher
                 // `start`.
                 let restored_high = new.clone()?.high;
-                found.revive(*settings)?;
+                let mut revived = found.clone();
+                revived.revive(*settings)?;
+                *found = revived.with_layout(time, now)?;
                 found.high = found.high.max(restored_high);
-            } else if found.settings != *settings {
+            } else if (found.settings, found.time) != (*settings, time) {
                 return Err(Refusal::SequenceExists);
             }
             Ok((fresh, found.clone()))
@@ -56,7 +61,7 @@ impl EntryApplier<'_> {
         if let Some(token) = self.table.non_admin_token(token) {
             charge = Some((token.clone(), self.table.charged_share(token, 1)?));
         }
-        let created = self.create(name, settings)?;
+        let created = self.create(name, settings, None)?;
         if let Some((token, share)) = charge {
             self.table.set_name_share(&token, Some(share));
         }
@@ -75,6 +80,34 @@ impl EntryApplier<'_> {
             found.skip_widened_range(&steps, max_value);
             let sequence = found.clone();
             Ok(Outcome::Altered { sequence })
+        })
+    }
+
+    pub(super) fn make_time_based(
+        &mut self,
+        name: &SequenceName,
+        changes: &Changes,
+        layout: TimeLayout,
+        widens: bool,
+    ) -> Result<Outcome, Refusal> {
+        let now = self.now;
+        self.alter(name, |found| {
+            if let Some(layout) = found.time.filter(|current| *current != layout) {
+                return Err(TimeRefusal::LayoutFixed { layout }.into());
+            }
+            let fitting = layout.fit(found.settings.max_lease(), found.settings.increment());
+            let changes = Changes {
+                max_lease: changes.max_lease.or(Some(fitting)),
+                ..changes.clone()
+            };
+            let mut altered = found.clone();
+            if widens {
+                altered.widen(&changes)?;
+            } else {
+                altered.alter(&changes)?;
+            }
+            *found = altered.with_layout(Some(layout), now)?;
+            Ok(())
         })
     }
 

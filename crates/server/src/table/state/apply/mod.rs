@@ -31,6 +31,8 @@ use crate::table::{
 pub(super) struct EntryApplier<'table> {
     table: &'table mut Table,
     entry: EntryId,
+    /// The time from the entry's [`Command::Clock`].
+    now: Option<u64>,
     /// The most recently changed sequence. Deferring its hash update lets consecutive grants of one
     /// sequence share a single update.
     pending: Option<PendingChange>,
@@ -51,6 +53,7 @@ impl<'table> EntryApplier<'table> {
         Self {
             table,
             entry,
+            now: None,
             pending: None,
             purge_budget: PURGED_PER_ENTRY_MAX,
         }
@@ -125,7 +128,22 @@ impl<'table> EntryApplier<'table> {
     fn execute(&mut self, command: &Command) -> Outcome {
         let done = match command {
             Command::Grant { sequence, count } => self.grant(sequence, *count),
-            Command::Create { sequence, settings } => self.create(sequence, settings),
+            Command::Create { sequence, settings } => self.create(sequence, settings, None),
+            Command::CreateTimeBased {
+                sequence,
+                settings,
+                layout,
+            } => self.create(sequence, settings, Some(*layout)),
+            Command::MakeTimeBased {
+                sequence,
+                changes,
+                layout,
+                widens,
+            } => self.make_time_based(sequence, changes, *layout, *widens),
+            Command::Clock { unix_ms } => {
+                self.now = Some(*unix_ms);
+                Ok(Outcome::ClockSet)
+            }
             Command::CreateWithToken {
                 token,
                 sequence,
@@ -196,8 +214,8 @@ impl<'table> EntryApplier<'table> {
     }
 
     fn grant(&mut self, name: &SequenceName, count: RangeCount) -> Result<Outcome, Refusal> {
-        let index = self.entry.index;
-        let granted = self.change(name, |found| found.active()?.grant(index, count));
+        let (index, now) = (self.entry.index, self.now);
+        let granted = self.change(name, |found| found.active()?.grant(index, now, count));
         granted.map(Outcome::Granted)
     }
 
@@ -254,7 +272,7 @@ impl<'table> EntryApplier<'table> {
         for (position, (GrantPart { sequence, count }, taken)) in (0..).zip(parts) {
             let found = staged.working_copy(self.table, sequence, create);
             let granted = found.and_then(|found| match taken {
-                None => found.active()?.grant(index, *count),
+                None => found.active()?.grant(index, self.now, *count),
                 Some(taken) => {
                     let window = self.table.windows.get(sequence);
                     found

@@ -74,7 +74,7 @@ fn run(table: &mut Table, command: &Command) -> Option<Outcome> {
 /// Redoes a command as a node does, and follows the hint for a wider range. Returns `None` if the
 /// operator gets any other error.
 fn redo(table: &mut Table, command: &Command) -> Option<Outcome> {
-    match (table.prepare_redo(command.clone()), command.clone()) {
+    match (table.prepare_redo(command.clone(), 0), command.clone()) {
         (Ok(command), _) => run(table, &command),
         (Err(RedoError::Widens { max_value }), Command::Create { sequence, settings }) => {
             let [start, increment, wider, ..] = settings.numbers();
@@ -82,7 +82,7 @@ fn redo(table: &mut Table, command: &Command) -> Option<Outcome> {
                 sequence: sequence.clone(),
                 settings: Settings::new(start, increment, max_value, MAX_LEASE).ok()?,
             };
-            run(table, &table.prepare_redo(create).ok()?)?;
+            run(table, &table.prepare_redo(create, 0).ok()?)?;
             let changes = Changes {
                 max_value: Some(wider),
                 ..Changes::default()
