@@ -34,8 +34,8 @@ pub(crate) fn update(docs: &Path, run: &Run) -> Result<(), BenchError> {
 pub(crate) fn regenerate(docs: &Path) -> Result<(), BenchError> {
     let run = read_data(&docs.join("benchmarks.json"))?;
     for (name, tables) in [
-        ("benchmarks.md", tables(&run)),
-        ("scaling-out.md", scale(&run)),
+        ("reference/benchmarks.md", tables(&run)),
+        ("operate/capacity.md", scale(&run)),
         ("../README.md", headlines(&run)),
     ] {
         let path = docs.join(name);

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::error::{CliError, Exit};
 use super::output::{Output, Table, or_dash};
 
-const PAGE: &str = include_str!("../../docs/errors.md");
+const PAGE: &str = include_str!("../../docs/reference/errors.md");
 
 const EXAMPLES: &str = "\
 Examples:

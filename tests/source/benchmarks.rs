@@ -1,6 +1,8 @@
 //! Checks that the tables and the plot on the benchmark and scaling pages, and the README's
 //! figures, match the checked-in data.
 
+use super::read_page;
+
 #[path = "../../bench/src/checker.rs"]
 mod checker;
 #[path = "../../bench/src/report/mod.rs"]
@@ -18,16 +20,16 @@ fn benchmark_tables_and_plot_match_data() {
     let hint = "the page does not match docs/benchmarks.json: run `scripts/bench page`";
     assert!(!tables.is_empty());
     assert!(
-        include_str!("../../docs/benchmarks.md").contains(&tables),
+        read_page("docs/reference/benchmarks.md").contains(&tables),
         "{hint}"
     );
     assert!(!scale.is_empty());
     assert!(
-        include_str!("../../docs/scaling-out.md").contains(&scale),
+        read_page("docs/operate/capacity.md").contains(&scale),
         "{hint}"
     );
     assert!(
-        include_str!("../../README.md").contains(&report::headlines(&run)),
+        read_page("README.md").contains(&report::headlines(&run)),
         "{hint}"
     );
     assert!(include_str!("../../docs/benchmarks.svg") == plot, "{hint}");

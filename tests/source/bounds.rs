@@ -1,8 +1,9 @@
-//! Checks `docs/limits.md` against the source. Every limit must be listed, with its value and a
+//! Checks `docs/reference/limits.md` against the source. Every limit must be listed, with its value and a
 //! test that reaches it.
 
 use std::collections::BTreeMap;
 
+use super::read_page;
 use super::rust_files;
 
 /// The folders whose constants are limits of a node or its clients, each with the prefix that its
@@ -189,7 +190,7 @@ fn violations(page: &str, constants: &Constants, tests: &str) -> Vec<String> {
 
 #[test]
 fn every_limit_is_documented_with_value_and_test() {
-    let page = include_str!("../../docs/limits.md");
+    let page = read_page("docs/reference/limits.md");
     let mut declared = Constants::new();
     for (folder, prefix) in FOLDERS {
         let files = rust_files(&[folder]);

@@ -1,5 +1,6 @@
 //! Checks that every test named on the testing page exists.
 
+use super::read_page;
 use super::rust_files;
 
 /// Returns the test names on a page: lowercase identifiers of 5 or more words in backticks, with
@@ -18,7 +19,7 @@ fn tests_named(page: &str) -> Vec<&str> {
 
 #[test]
 fn tests_named_on_testing_page_exist() {
-    let page = include_str!("../../docs/testing.md");
+    let page = read_page("docs/internals/testing.md");
     let files = rust_files(&["crates", "src", "tests"]);
 
     let named = tests_named(page);

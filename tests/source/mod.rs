@@ -4,6 +4,8 @@ mod benchmarks;
 mod bounds;
 mod guarantees;
 mod layer_violations;
+#[path = "../support/manual.rs"]
+mod manual;
 mod platform;
 pub(crate) mod references;
 mod shape;
@@ -11,6 +13,8 @@ mod shape;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+
+use self::manual::read_page;
 
 /// Returns whether a whole file is test code: a `tests.rs`, a file in a `tests` folder, or part of
 /// the server's simulation.

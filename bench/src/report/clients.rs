@@ -56,7 +56,7 @@ fn libraries(results: &Results) -> String {
             ]);
         }
     }
-    let caption = "One caller takes one id at a time from a [client library](clients.md), including the time for\n\
+    let caption = "One caller takes one id at a time from a [client library](../guide/clients.md), including the time for\n\
         refills. It is compared with a caller in the same language that sends one `INCR` per id to a Redis\n\
         server on loopback, which neither fsyncs each increment nor replicates it.";
     captioned(caption, &rows)

@@ -108,7 +108,7 @@ pub(super) fn protocols(results: &Results) -> String {
             }
         }
     }
-    let caption = "The same workers use Highwater's [listeners](protocols.md) and the original systems. The ratio is\n\
+    let caption = "The same workers use Highwater's [listeners](../guide/protocols.md) and the original systems. The ratio is\n\
         relative to Redis or PostgreSQL, each a single server without replication.";
     captioned(caption, &rows)
 }

@@ -32,7 +32,7 @@ pub(super) fn rates(results: &Results) -> String {
         Some(results.spread(work, rate)?.written(number))
     });
     let table = captioned("Each cell is in grants per second.", &rows);
-    format!("{table}\n![Grants per second by concurrency](benchmarks.svg)\n")
+    format!("{table}\n![Grants per second by concurrency](../benchmarks.svg)\n")
 }
 
 pub(super) fn latencies(results: &Results) -> String {

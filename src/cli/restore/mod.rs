@@ -65,7 +65,7 @@ terminal, the command then asks for confirmation.
 with lines such as photos,5120000 is exact. Grant logs, Prometheus results in
 JSON, backups, data directories and SQL dumps are only lower bounds, so the
 advance is added to them, by default the suggested one. For formats and limits,
-see docs/list-format.md.
+see docs/reference/file-formats.md.
 
 Exit codes:
   0  The backup was restored

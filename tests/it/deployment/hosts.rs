@@ -8,9 +8,10 @@ use std::time::Instant;
 
 use super::machine::{BINARY, Machine, ROOT, run};
 use crate::docs::pages::{Example, examples, matches};
+use crate::support::manual::read_page;
 use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
 
-pub(super) const DEPLOYMENT: &str = include_str!("../../../docs/deployment.md");
+pub(super) const DEPLOYMENT: &str = "docs/operate/deploy.md";
 
 /// Creates the workstation's network, and a private directory for `ip netns`.
 const NETWORK: &str = "
@@ -136,8 +137,8 @@ impl Site {
             .into();
         let site = Self { hosts, workstation };
         site.wait_for_logins();
-        site.follow(DEPLOYMENT, "## Deploy three nodes with TLS");
-        site.follow(DEPLOYMENT, "## Connect applications");
+        site.follow(read_page(DEPLOYMENT), "## Deploy three nodes with TLS");
+        site.follow(read_page(DEPLOYMENT), "## Connect applications");
         site
     }
 

@@ -1,4 +1,4 @@
-//! Runs the configurations in `docs/proxies.md` with Debian's nginx and HAProxy, on top of the
+//! Runs the configurations in `docs/operate/deploy.md` with Debian's nginx and HAProxy, on top of the
 //! default configuration that each package installs.
 
 use std::cell::Cell;
@@ -17,12 +17,13 @@ use crate::clients::agent::Agent;
 use crate::clients::python::python;
 use crate::support::browser::Page;
 use crate::support::cluster::{WAIT_TIMEOUT, create_sequence, program, send};
+use crate::support::manual::read_page;
 use crate::support::node::{
     Node, highwater_command, run_to_exit, serve_args, wait_until, wait_until_ready, with_args,
 };
 use crate::support::process::http_client;
 
-const PAGE: &str = include_str!("../../../docs/proxies.md");
+const PAGE: &str = "docs/operate/deploy.md";
 
 /// A proxy process, killed on drop.
 struct Proxy {
@@ -32,7 +33,9 @@ struct Proxy {
 
 /// Returns the page's code block in `language`, with the addresses of `nodes`.
 fn documented(language: &str, nodes: &[String]) -> String {
-    let (_, rest) = PAGE.split_once(&format!("```{language}\n")).unwrap();
+    let (_, rest) = read_page(PAGE)
+        .split_once(&format!("```{language}\n"))
+        .unwrap();
     let mut config = rest.split_once("```").unwrap().0.to_owned();
     for (number, url) in (1..=3).zip(nodes.iter().cycle()) {
         let address = url.strip_prefix("http://").unwrap();
@@ -256,7 +259,7 @@ async fn status_page_works_under_a_path_prefix() {
 async fn rolling_restart_behind_haproxy_loses_no_request() {
     let directory = tempfile::tempdir().unwrap();
     let settings = ["--drain-delay", "3s"];
-    assert!(PAGE.contains(&settings.join(" ")));
+    assert!(read_page(PAGE).contains(&settings.join(" ")));
     let mut cluster = start_cluster(directory.path(), ClusterSize::Three, &settings).await;
     let haproxy = Proxy::haproxy(directory.path(), &cluster.urls()).await;
     let leases = format!("{}/v1/sequences/photos/leases", haproxy.url());

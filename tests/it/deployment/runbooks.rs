@@ -4,11 +4,12 @@ use highwater::client::Client;
 use highwater::history::{GapRule, Verdict};
 
 use super::hosts::{DEPLOYMENT, Site, section};
+use crate::support::manual::read_page;
 use crate::support::namespaces;
 use crate::support::node::{Node, serve_args, wait_until_ready, with_args};
 use crate::support::recorded_load::RecordedLoad;
 
-const BACKUP: &str = include_str!("../../../docs/backup-and-restore.md");
+const BACKUP: &str = "docs/operate/backup.md";
 const ALL: [u8; 3] = [1, 2, 3];
 const LOSE_DISK: &str = "
     systemctl kill --signal KILL highwater
@@ -42,7 +43,7 @@ async fn assert_serves(site: &Site, load: &RecordedLoad, worker: &str) {
 /// Follows the restore procedure. The workers are replaced, because idempotency keys are not restored.
 async fn restore(site: &Site, load: &RecordedLoad, worker: &str) {
     load.stop_workers().await;
-    site.follow(BACKUP, "## Restore");
+    site.follow(read_page(BACKUP), "## Restore");
     assert_serves(site, load, worker).await;
 }
 
@@ -59,8 +60,8 @@ async fn no_id_repeats_after_lost_and_rolled_back_disks() {
     if !namespaces::enter("-mn", test) {
         return;
     }
-    let afterwards = section(BACKUP, "### After the restore").len();
-    assert!(section(BACKUP, "## Restore").len() - afterwards <= 4);
+    let afterwards = section(read_page(BACKUP), "### After the restore").len();
+    assert!(section(read_page(BACKUP), "## Restore").len() - afterwards <= 4);
     let mut site = Site::deploy();
     site.sh("~/production/cli sequence create orders");
     let directory = tempfile::tempdir().unwrap();
@@ -71,7 +72,7 @@ async fn no_id_repeats_after_lost_and_rolled_back_disks() {
     assert_serves(&site, &load, "new").await;
 
     site.replace_last_machine();
-    site.follow(DEPLOYMENT, "### Replace a host");
+    site.follow(read_page(DEPLOYMENT), "### Replace a host");
     assert_serves(&site, &load, "host-replaced").await;
 
     site.on(&[1, 3], LOSE_DISK);
@@ -99,22 +100,22 @@ async fn routine_operations_work_with_the_packaged_paths_and_users() {
         return;
     }
     let site = Site::deploy();
-    site.follow(DEPLOYMENT, "## Health checks and load balancers");
+    site.follow(read_page(DEPLOYMENT), "## Health checks and load balancers");
 
-    site.follow(BACKUP, "## Take a backup");
-    let job = file_in(BACKUP, "### Schedule backups").replace("0 * * * * root ", "");
+    site.follow(read_page(BACKUP), "## Take a backup");
+    let job = file_in(read_page(BACKUP), "### Schedule backups").replace("0 * * * * root ", "");
     assert!(
         site.on(&[1], &format!("set -a\n{job}"))
             .contains("1 sequence")
     );
 
-    let rule = file_in(DEPLOYMENT, "## Signals and log rotation");
+    let rule = file_in(read_page(DEPLOYMENT), "## Signals and log rotation");
     site.on(
         &[1],
         &format!("echo '{rule}' >rule; logrotate --force rule; ls /var/log/highwater/audit-*"),
     );
 
-    site.follow(DEPLOYMENT, "### Renew the certificates");
+    site.follow(read_page(DEPLOYMENT), "### Renew the certificates");
     site.sh(
         "openssl s_client 10.0.0.1:7101 </dev/null | openssl x509 | cmp - ~/production/tls.crt",
     );
@@ -130,10 +131,10 @@ async fn routine_operations_work_with_the_packaged_paths_and_users() {
     site.sh("cd ~/production; ./cli sequence create orders; ./cli lease orders 5000");
     let advanced = site.sh("~/production/cli sequence advance orders 3000000000");
     assert!(advanced.contains("from 5000 "), "{advanced}");
-    site.follow(DEPLOYMENT, "### Recover from a mistaken advance");
+    site.follow(read_page(DEPLOYMENT), "### Recover from a mistaken advance");
     assert_eq!(site.sh("~/production/cli next orders-2"), "5001\n");
 
-    site.follow(DEPLOYMENT, "### Clone production into staging");
+    site.follow(read_page(DEPLOYMENT), "### Clone production into staging");
     let [data, log, token] = ["staging", "staging.log", "staging.token"]
         .map(|name| site.workstation.path("root/clone").join(name));
     let own_token = ["--admin-token-file", token.to_str().unwrap()];

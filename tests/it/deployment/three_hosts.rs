@@ -1,6 +1,7 @@
-//! Follows the installation steps of `docs/deployment.md`.
+//! Follows the installation steps of `docs/operate/deploy.md`.
 
 use super::hosts::{DEPLOYMENT, Site, section};
+use crate::support::manual::read_page;
 use crate::support::namespaces;
 
 /// Replaces the node with a process that does not handle SIGHUP, and reloads the service.
@@ -27,7 +28,7 @@ fn page_leads_to_a_lease_over_tls_in_8_commands() {
     if !namespaces::enter("-mn", test) {
         return;
     }
-    let commands = section(DEPLOYMENT, "## Deploy three nodes with TLS");
+    let commands = section(read_page(DEPLOYMENT), "## Deploy three nodes with TLS");
     assert!(commands.len() <= 8, "{commands:#?}");
     for example in &commands {
         assert_single_command(&example.command);

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use super::pages::{assert_prints, console_examples};
 use crate::clients::python::{CLIENT, TESTS, TOOLS, python};
 use crate::support::cluster::{WAIT_TIMEOUT, create_sequence, three_nodes};
+use crate::support::manual::read_page;
 use crate::support::node::{highwater_command, run_to_exit};
 
 /// Returns the file name and source of each program on a page. A program is a code block that
@@ -103,14 +104,14 @@ async fn start_agent(directory: &Path, urls: &str, listens: [&str; 2]) -> (Child
 
 #[tokio::test]
 async fn python_page_prints_documented_output() {
-    let page = include_str!("../../../docs/python.md");
+    let page = read_page("docs/guide/python.md");
 
     assert_eq!(Reader::new().await.follow(page), 5);
 }
 
 #[tokio::test]
 async fn sqlalchemy_examples_print_documented_output() {
-    let page = include_str!("../../../docs/django-and-sqlalchemy.md");
+    let page = read_page("docs/guide/python.md");
 
     assert_eq!(Reader::new().await.follow(page), 3);
 }
@@ -124,19 +125,19 @@ async fn node_page_prints_documented_output() {
     let installed = run_to_exit(install).await;
     assert!(installed.status.success(), "{installed:?}");
 
-    assert_eq!(reader.follow(include_str!("../../../docs/node.md")), 4);
+    assert_eq!(reader.follow(read_page("docs/guide/node.md")), 4);
 }
 
 #[tokio::test]
 async fn agent_page_prints_documented_output() {
-    let page = include_str!("../../../docs/agent.md");
+    let page = read_page("docs/guide/agent.md");
 
     assert_eq!(Reader::with_agents().await.follow(page), 6);
 }
 
 #[tokio::test]
 async fn other_languages_page_prints_documented_output() {
-    let page = include_str!("../../../docs/other-languages.md");
+    let page = read_page("docs/guide/agent.md");
 
     assert_eq!(Reader::with_agents().await.follow(page), 5);
 }

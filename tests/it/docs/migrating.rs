@@ -1,4 +1,4 @@
-//! Runs the recipes of docs/migrating.md, as the page prints them, against real databases.
+//! Runs the recipes of docs/guide/migrate.md, as the page prints them, against real databases.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,6 +11,7 @@ use super::pages::console_examples;
 use crate::protocols::support::address;
 use crate::support::cluster::rounds;
 use crate::support::databases::{Database, Redis, Writer, maria_db, postgres};
+use crate::support::manual::read_page;
 use crate::support::node::{Node, run_to_exit, serve_args, wait_until_ready, with_args};
 
 const TICKETS: &str = "MySQL ticket table";
@@ -42,7 +43,7 @@ fn cutovers() -> u64 {
 
 /// Returns the sections of the page that have commands, by heading.
 fn sections() -> BTreeMap<String, String> {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/migrating.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/guide/migrate.md");
     let page = fs::read_to_string(page).unwrap();
     let sections = page.split("\n## ").filter_map(|section| {
         let (heading, text) = section.split_once('\n')?;
@@ -221,7 +222,7 @@ fn every_recipe_is_tested() {
 
 #[test]
 fn recipes_use_the_documented_listeners() {
-    let page = include_str!("../../../docs/migrating.md");
+    let page = read_page("docs/guide/migrate.md");
     let sections = sections();
 
     for (heading, (listener, port)) in [REDIS, TICKETS, SEQUENCES, LEAF, TINY_ID]

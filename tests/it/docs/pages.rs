@@ -8,6 +8,7 @@ use std::time::Instant;
 use tokio::time::{sleep, timeout};
 
 use crate::support::cluster::{POLL_INTERVAL, WAIT_TIMEOUT, three_nodes};
+use crate::support::manual::read_page;
 use crate::support::node::{Node, lease_photos, os_args, serve_args, wait_until_ready, with_args};
 
 /// A documented command and its output.
@@ -190,7 +191,7 @@ fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
 
 #[test]
 fn documented_rust_example_is_the_tested_one() {
-    let page = include_str!("../../../docs/rust.md");
+    let page = read_page("docs/guide/rust.md");
     let readme = include_str!("../../../crates/client/README.md");
     let example = include_str!("../../../examples/worker.rs");
     let (_about, example) = example.split_once("\n\n").unwrap();
@@ -205,7 +206,7 @@ async fn chaos_page_examples_print_documented_output() {
     let cluster = three_nodes(directory.path()).await;
     let urls = cluster.urls();
 
-    let console_examples = console_examples(include_str!("../../../docs/chaos.md"));
+    let console_examples = console_examples(read_page("docs/internals/testing.md"));
 
     assert_eq!(console_examples.len(), 3, "the page has its commands");
     for (command, output) in console_examples {
@@ -229,7 +230,7 @@ async fn restore_page_examples_print_documented_output() {
     );
     cluster.kill(&[1, 2, 3]).await.unwrap();
     // The deployment test runs the earlier sections.
-    let page = include_str!("../../../docs/backup-and-restore.md");
+    let page = read_page("docs/operate/backup.md");
     let (_, page) = page.split_once("## Choose the advance").unwrap();
     let mut served = None;
 
@@ -259,7 +260,7 @@ async fn load_page_examples_print_documented_output() {
     let _node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
     let url = wait_until_ready(&data_dir).await;
 
-    let console_examples = console_examples(include_str!("../../../docs/load.md"));
+    let console_examples = console_examples(read_page("docs/operate/capacity.md"));
 
     assert_eq!(console_examples.len(), 2, "the page has its examples");
     for (command, output) in console_examples {
@@ -271,7 +272,7 @@ async fn load_page_examples_print_documented_output() {
 fn verifying_page_examples_print_documented_output() {
     let directory = tempfile::tempdir().unwrap();
 
-    let console_examples = console_examples(include_str!("../../../docs/verifying.md"));
+    let console_examples = console_examples(read_page("docs/internals/testing.md"));
 
     assert!(6 <= console_examples.len(), "the page has its examples");
     for (command, output) in console_examples {

@@ -1,5 +1,5 @@
-//! Checks the documentation against the help: the generated parts of `docs/configuration.md` and
-//! `docs/cli.md`, and every flag that a page or an example mentions.
+//! Checks the documentation against the help: the generated parts of `docs/reference/configuration.md` and
+//! `docs/reference/cli.md`, and every flag that a page or an example mentions.
 //!
 //! Set `HIGHWATER_TEST_GOLDEN=write` to regenerate the two pages.
 
@@ -196,7 +196,7 @@ fn configuration_page_lists_every_setting() {
         )
         .unwrap();
     }
-    assert_generated("docs/configuration.md", &page);
+    assert_generated("docs/reference/configuration.md", &page);
 }
 
 fn option_table<'a>(options: impl Iterator<Item = &'a HelpOption>) -> String {
@@ -261,7 +261,7 @@ fn cli_page_lists_every_subcommand() {
     }
     let shared = option_table(shared.into_iter());
     let page = format!("{index}\n### Connection options\n{shared}{sections}");
-    assert_generated("docs/cli.md", &page);
+    assert_generated("docs/reference/cli.md", &page);
 }
 
 fn files_below(path: PathBuf) -> Vec<PathBuf> {

@@ -9,9 +9,10 @@ use tokio::task::JoinSet;
 
 use super::pages::{assert_prints, console_examples};
 use crate::support::cluster::send;
+use crate::support::manual::read_page;
 use crate::support::node::{Node, serve_args, wait_until, wait_until_ready};
 
-const PAGE: &str = include_str!("../../../docs/scaling-out.md");
+const PAGE: &str = "docs/operate/capacity.md";
 
 /// Starts a one-node cluster and returns the node with its URL.
 async fn cluster(directory: &Path, name: &str) -> (Node, String) {
@@ -39,7 +40,7 @@ async fn scaling_out_page_examples_print_documented_output() {
         text.replace("http://127.0.0.1:7111", &other_url)
     };
 
-    let printing = console_examples(PAGE);
+    let printing = console_examples(read_page(PAGE));
 
     assert_eq!(printing.len(), 13, "unexpected number of commands");
     let mut highest = 0;

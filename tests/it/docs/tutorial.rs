@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use super::pages::{Example, examples, matches};
+use crate::support::manual::read_page;
 use crate::support::namespaces::enter_private_network;
 
 /// Ends the output of each command.
@@ -94,13 +95,13 @@ fn follow(page: &str) {
 #[test]
 fn readme_works_from_top_to_bottom() {
     if enter_private_network("docs::tutorial::readme_works_from_top_to_bottom") {
-        follow(include_str!("../../../README.md"));
+        follow(read_page("README.md"));
     }
 }
 
 #[test]
 fn getting_started_works_from_top_to_bottom() {
     if enter_private_network("docs::tutorial::getting_started_works_from_top_to_bottom") {
-        follow(include_str!("../../../docs/getting-started.md"));
+        follow(read_page("docs/guide/getting-started.md"));
     }
 }

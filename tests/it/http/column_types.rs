@@ -5,9 +5,10 @@ use tempfile::TempDir;
 
 use crate::commands::basics::{CliOutput, highwater_with_stdin};
 use crate::support::cluster::{HttpResponse, send};
+use crate::support::manual::read_page;
 use crate::support::node::{Node, serve_args, wait_until_ready};
 
-const PAGE: &str = include_str!("../../../docs/migrating.md");
+const PAGE: &str = "docs/guide/migrate.md";
 
 struct Fixture {
     url: String,
@@ -48,7 +49,9 @@ impl Fixture {
 
 /// Returns every type name in the page's table, with its documented maximum.
 fn documented_types() -> Vec<(String, &'static str)> {
-    let (_, table) = PAGE.split_once("| Type | `max_value` |").unwrap();
+    let (_, table) = read_page(PAGE)
+        .split_once("| Type | `max_value` |")
+        .unwrap();
     let mut types = Vec::new();
     for row in table.lines().skip(2).take_while(|row| !row.is_empty()) {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();

@@ -10,6 +10,7 @@ use crate::docs::pages::run_page;
 use crate::support::cluster::{
     HttpResponse, client, follower_url, send, three_stable_nodes, wait_for_convergence,
 };
+use crate::support::manual::read_page;
 use crate::support::node::{Node, serve_args, wait_until_ready, with_args};
 
 const RULES: &str = "order:* max_value=99999 expire=ignore,order:eu:* start=500,fast:* cache=100";
@@ -285,7 +286,7 @@ async fn large_purge_closes_windows_keeps_replays_and_converges() {
 #[tokio::test]
 async fn daily_counters_page_examples_print_what_they_show() {
     let (_node, url, directory) = start().await;
-    let page = include_str!("../../../docs/daily-counters.md");
+    let page = read_page("docs/guide/sequences.md");
 
     run_page(page, directory.path(), &url, &mut Vec::new()).await;
 

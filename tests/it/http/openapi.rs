@@ -8,6 +8,7 @@ use highwater::chaos::{ClusterSize, LocalCluster};
 use serde_json::Value;
 
 use crate::support::cluster::{HttpResponse, WAIT_TIMEOUT, program, send, wait_for_readyz};
+use crate::support::manual::read_page;
 use crate::support::node::{Node, serve_args, wait_until, wait_until_ready};
 
 static DOCUMENT: LazyLock<Value> =
@@ -141,7 +142,7 @@ async fn served_and_printed_documents_match_checked_in_one() {
 
 #[test]
 fn reference_page_has_a_section_for_every_operation() {
-    let page = include_str!("../../../docs/http-api.md");
+    let page = read_page("docs/reference/http-api.md");
     let headings = page.lines().filter_map(|line| line.strip_prefix("### `"));
     let documented: BTreeSet<_> = headings
         .map(|heading| heading.trim_end_matches('`').to_owned())

@@ -281,7 +281,7 @@ async fn low_open_file_limit_fails_startup() {
     assert!(!data.exists());
 }
 
-// Each of the build settings under "Memory" in docs/internals.md saves more than this test allows.
+// Each of the build settings under "Memory" in docs/internals/design.md saves more than this test allows.
 #[tokio::test]
 async fn idle_node_has_little_anonymous_memory_and_no_huge_pages() {
     let directory = tempfile::tempdir().unwrap();

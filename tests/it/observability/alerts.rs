@@ -1,6 +1,8 @@
 //! Checks of the alert rules and the dashboard: the rules pass their `promtool` tests, and both use
 //! only documented metrics.
 
+use crate::support::manual::read_page;
+
 use std::collections::BTreeSet;
 use std::process::Command;
 
@@ -24,7 +26,7 @@ fn metrics(text: &str) -> BTreeSet<&str> {
 
 #[test]
 fn alerts_and_dashboard_use_only_documented_metrics() {
-    let exported = metrics(include_str!("../../../docs/metrics.md"));
+    let exported = metrics(read_page("docs/reference/metrics.md"));
 
     for (name, text) in [("alerts", ALERTS), ("dashboard", DASHBOARD)] {
         let asked = metrics(text);
@@ -37,7 +39,7 @@ fn alerts_and_dashboard_use_only_documented_metrics() {
 
 #[test]
 fn each_alert_has_its_runbook() {
-    let page = include_str!("../../../docs/alerts.md");
+    let page = read_page("docs/operate/alerts.md");
     let headings = page.lines().filter_map(|line| line.strip_prefix("## "));
     let alerts = ALERTS
         .lines()
@@ -46,7 +48,10 @@ fn each_alert_has_its_runbook() {
 
     assert_eq!(headings.collect::<Vec<_>>(), alerts);
     for alert in alerts {
-        let link = format!("runbook_url: docs/alerts.md#{}\n", alert.to_lowercase());
+        let link = format!(
+            "runbook_url: docs/operate/alerts.md#{}\n",
+            alert.to_lowercase()
+        );
         assert_eq!(ALERTS.matches(&link).count(), 1, "{link}");
     }
 }

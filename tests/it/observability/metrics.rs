@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use crate::support::cluster::{
     self, WAIT_TIMEOUT, follower_url, send, three_nodes, three_stable_nodes,
 };
+use crate::support::manual::read_page;
 use crate::support::node::{Node, serve_args, wait_until, wait_until_ready};
 
 const RESERVED: &str = "highwater_window_values_reserved_total";
@@ -122,7 +123,7 @@ fn names(text: &str) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn documented_metrics_are_exported_in_every_node_state() {
-    let page = include_str!("../../../docs/metrics.md");
+    let page = read_page("docs/reference/metrics.md");
     let words = page.lines().filter(|line| line.starts_with("| `"));
     let words = words.flat_map(|line| line.split('|').nth(1).unwrap().split('`'));
     let page = words.filter(|word| word.starts_with("highwater_") || word.starts_with("process_"));

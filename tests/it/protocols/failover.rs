@@ -15,28 +15,29 @@ use tokio::time::timeout;
 
 use super::support::{LISTEN, address, client_program};
 use crate::support::cluster::{create_sequence, program, with_stable_leader};
+use crate::support::manual::read_page;
 use crate::support::timeouts::WAIT_TIMEOUT;
 
 /// A page of the manual, the listener that it describes, and the port in its examples.
 #[derive(Clone, Copy)]
 struct Page {
-    text: &'static str,
+    path: &'static str,
     listener: &'static str,
     port: &'static str,
 }
 
 const POSTGRES: Page = Page {
-    text: include_str!("../../../docs/postgres.md"),
+    path: "docs/reference/postgres.md",
     listener: "postgres",
     port: "5432",
 };
 const MYSQL: Page = Page {
-    text: include_str!("../../../docs/mysql.md"),
+    path: "docs/reference/mysql.md",
     listener: "mysql",
     port: "3307",
 };
 const REDIS: Page = Page {
-    text: include_str!("../../../docs/redis.md"),
+    path: "docs/reference/redis.md",
     listener: "sentinel",
     port: "26379",
 };
@@ -57,7 +58,7 @@ const LIBRARIES: [(&str, &str, Page, &str); 9] = [
 /// Returns the first code after `label` that lists three nodes. It gets the addresses of `nodes`,
 /// and no TLS.
 fn settings(cluster: &LocalCluster, nodes: &[u64], page: Page, label: &str) -> String {
-    let (_, text) = page.text.split_once(label).expect(label);
+    let (_, text) = read_page(page.path).split_once(label).expect(label);
     let code = text.split('`').find(|code| code.contains("ids3")).unwrap();
     let mut code = code
         .replace("sslmode=verify-full&sslrootcert=ca.crt", "sslmode=disable")

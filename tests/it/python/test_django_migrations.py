@@ -48,7 +48,7 @@ def manage(*commands):
         ManagementUtility(["manage.py", *command.split()]).execute()
 """
 MIGRATE = "manage('check', 'makemigrations shop --noinput', 'migrate', 'makemigrations --check')"
-MANUAL = Path(__file__).parents[3] / "docs/django-and-sqlalchemy.md"
+MANUAL = Path(__file__).parents[3] / "docs/guide/python.md"
 DATA_MIGRATION = """
 from django.db import migrations
 

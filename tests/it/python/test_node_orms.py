@@ -67,7 +67,7 @@ class TypeOrm(Example):
 
 class Page(Case):
     def test_excerpts_are_lines_of_the_examples(self):
-        page = (ROOT / "docs/node.md").read_text()
+        page = (ROOT / "docs/guide/node.md").read_text()
         excerpts = re.findall(r"^```(?:ts|prisma)\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
         lines = {line.strip() for file in EXAMPLES.iterdir() for line in file.read_text().splitlines()}
 

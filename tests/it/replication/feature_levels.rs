@@ -12,6 +12,7 @@ use crate::support::cluster::{
     HttpResponse, WAIT_TIMEOUT, create_sequence, send, three_nodes, three_stable_nodes,
     wait_for_convergence, wait_for_node_exit,
 };
+use crate::support::manual::read_page;
 use crate::support::node::{
     Node, cluster_file, highwater_command, member_args, run_to_exit, serve_args, wait_until,
     wait_until_ready, with_args,
@@ -353,7 +354,7 @@ async fn upgrading_page_examples_print_documented_output() {
     for (data_dir, _) in &nodes {
         wait_until_ready(data_dir).await;
     }
-    let page = include_str!("../../../docs/upgrading.md");
+    let page = read_page("docs/operate/upgrade.md");
     let page = page.replace("cluster.toml", file.to_str().unwrap());
 
     run_page(&page, path, &urls.join(","), &mut nodes).await;

@@ -10,13 +10,14 @@ use crate::docs::pages::{assert_prints, run, run_page};
 use crate::support::cluster::{
     WAIT_TIMEOUT, client, create_sequence, send, three_nodes, three_stable_nodes,
 };
+use crate::support::manual::read_page;
 use crate::support::node::{Node, os_args, serve_args, wait_until_ready, with_args};
 
 #[tokio::test]
 async fn members_page_examples_print_documented_output() {
     let directory = tempfile::tempdir().unwrap();
     let ports = ClaimedPort::claim(10).unwrap();
-    let mut page = include_str!("../../../docs/members.md").to_owned();
+    let mut page = read_page("docs/operate/members.md").to_owned();
     let mut urls = Vec::new();
     for (number, port) in (1..=5).flat_map(|n| [7100 + n, 7200 + n]).zip(&ports) {
         let address = port.address().to_string();

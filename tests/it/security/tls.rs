@@ -20,6 +20,7 @@ use crate::clients::python::python;
 use crate::commands::basics::highwater;
 use crate::docs::pages::{assert_prints, console_examples};
 use crate::support::cluster::{WAIT_TIMEOUT, program, send, with_stable_leader};
+use crate::support::manual::read_page;
 use crate::support::node::{
     Node, assert_fails_with, highwater_command, os_args, serve_args, usage_failure, wait_until,
     wait_until_ready, with_args,
@@ -387,7 +388,7 @@ async fn security_page_tls_examples_print_documented_output() {
     let directory = tempfile::tempdir().unwrap();
     let ports = ClaimedPort::claim(8).unwrap();
     let at = |index: usize| ports[index].address().to_string();
-    let page = include_str!("../../../docs/security.md");
+    let page = read_page("docs/operate/security.md");
     let (_, page) = page.split_once("\n## TLS\n").unwrap();
     let (page, _) = page.split_once("\n## Audit log\n").unwrap();
     let mut cluster = "[cluster]\nname = \"local\"\n".to_owned();

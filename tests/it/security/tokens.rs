@@ -14,6 +14,7 @@ use crate::support::cluster::{
     HttpResponse, POLL_INTERVAL, WAIT_TIMEOUT, program, send, with_stable_leader,
 };
 use crate::support::convergence::{ConvergedState, wait_until_converged};
+use crate::support::manual::read_page;
 use crate::support::node::{Node, serve_args, wait_until, wait_until_ready, with_args};
 
 /// Every route: its required permission, method, path template and a request body.
@@ -865,7 +866,7 @@ fn token_generate_works_offline_and_never_overwrites() {
 #[tokio::test]
 async fn security_page_token_examples_print_documented_output() {
     // The rest of the page starts its own nodes and is tested separately.
-    let page = include_str!("../../../docs/security.md");
+    let page = read_page("docs/operate/security.md");
     let (page, _) = page.split_once("\n## TLS\n").unwrap();
     let mut printing = console_examples(page).into_iter();
     let directory = tempfile::tempdir().unwrap();

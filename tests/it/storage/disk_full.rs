@@ -13,6 +13,7 @@ use crate::support::cluster::{
     self, POLL_INTERVAL, WAIT_TIMEOUT, send, wait_for_leader_change, wait_for_node_exit,
     wait_for_readyz, wait_until_replicated, with_stable_leader,
 };
+use crate::support::manual::read_page;
 use crate::support::mounts::{self, SmallDisk};
 use crate::support::preload::FaultInjector;
 use crate::support::recorded_load::RecordedLoad;
@@ -384,7 +385,7 @@ async fn disk_full_page_examples_print_documented_output() {
     disks[0].fill((FREE_MIB_MIN - 2) * MIB);
     wait_for_readyz(&url, 503, "disk full\n").await;
 
-    let examples = console_examples(include_str!("../../../docs/disk-full.md"));
+    let examples = console_examples(read_page("docs/operate/troubleshoot.md"));
 
     assert_eq!(examples.len(), 7, "number of commands on the page");
     for (command, output) in examples {

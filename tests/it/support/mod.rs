@@ -20,6 +20,8 @@ pub(crate) mod convergence;
 pub(crate) mod expected_state;
 #[path = "../../support/files.rs"]
 pub(crate) mod files;
+#[path = "../../support/manual.rs"]
+pub(crate) mod manual;
 #[path = "../../support/process.rs"]
 pub(crate) mod process;
 #[path = "../../support/recorded_load.rs"]

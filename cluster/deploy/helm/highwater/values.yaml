@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains how to install and operate this chart. NAME is the release name.
+# docs/operate/kubernetes.md explains how to install and operate this chart. NAME is the release name.
 
 image:
   # Required. Build the image from cluster/deploy/Containerfile, and push it to your registry.
@@ -53,7 +53,7 @@ service:
 antiAffinity: required
 
 # The request covers 100,000 sequences and the limit of idempotency keys.
-# See "Sizing" in docs/deployment.md.
+# See "Sizing" in docs/operate/deploy.md.
 resources:
   requests:
     cpu: 250m

@@ -1,4 +1,4 @@
-//! The API's error codes, each with exactly one HTTP status and one outcome. `docs/errors.md`
+//! The API's error codes, each with exactly one HTTP status and one outcome. `docs/reference/errors.md`
 //! describes their causes and fixes.
 
 use http::StatusCode;

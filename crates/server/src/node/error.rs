@@ -177,7 +177,7 @@ mod tests {
     use crate::store::{ForeignDial, error_samples};
     use crate::types::{ClusterId, Incarnation, Leadership, LogId, NodeId, Vote};
 
-    const PAGE: &str = include_str!("../../../../docs/a-node-refuses-to-start.md");
+    const PAGE: &str = include_str!("../../../../docs/operate/troubleshoot.md");
     /// The placeholders that the page uses for the long advice that ends most messages, and for
     /// random ids.
     const PLACEHOLDERS: [(&str, &str); 5] = [

@@ -101,20 +101,23 @@ fn injected_bugs_are_detected() {
 
 #[test]
 fn docs_list_every_injected_bug_with_its_seed() {
-    let page = include_str!("../../../../docs/testing.md");
+    let page = include_str!("../../../../docs/internals/testing.md");
 
     for bug in Bug::ALL {
         let name = format!("`{bug:?}`");
         match FOUND_BY.iter().find(|(known, _)| *known == bug) {
             Some((_, seed)) => {
                 let row = format!("| {name} | {seed} |");
-                assert!(page.contains(&row), "docs/testing.md has no row {row}");
+                assert!(
+                    page.contains(&row),
+                    "docs/internals/testing.md has no row {row}"
+                );
             }
             None => assert!(FOUND_BY_TEST.iter().any(|(known, _)| *known == bug)),
         }
         assert!(
             1 < page.matches(&name).count(),
-            "docs/testing.md does not list {name} under a guarantee"
+            "docs/internals/testing.md does not list {name} under a guarantee"
         );
     }
 }

@@ -4,7 +4,7 @@ use super::report::{Excerpt, Problem};
 use super::{Purpose, number};
 
 const NAME_COLUMNS: &str = "export the names as sequence, and the highest ids that may be in use \
-    as at_least; docs/list-format.md lists the other accepted tables";
+    as at_least; docs/reference/file-formats.md lists the other accepted tables";
 
 /// A field of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

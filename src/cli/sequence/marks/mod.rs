@@ -1,5 +1,5 @@
 //! Reads lists of marks, exports and dumps for `sequence import`, `sequence check` and
-//! `restore --floors`. docs/list-format.md describes the formats.
+//! `restore --floors`. docs/reference/file-formats.md describes the formats.
 //!
 //! A mark that is read too low, or a row that is dropped, makes a sequence repeat ids. The reader
 //! therefore takes the larger of two possible values, skips only lines that cannot be data, and
@@ -55,7 +55,7 @@ cache and max_lease, as in `sequence create`. Numbers are exact up to 2^64 - 1.
 
 Limits: 1,000,000 entries per command. A dump can have any size. Other files can
 have 256 MiB, 4,000,000 lines, and 64 KiB per line or JSON object. See
-docs/list-format.md.";
+docs/reference/file-formats.md.";
 
 /// Interval between progress lines on a terminal.
 pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);

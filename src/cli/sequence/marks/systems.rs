@@ -40,7 +40,7 @@ const HIBERNATE: System = System {
     keys: &[("next_val", VALUE)],
     caveat: Some(
         "Hibernate's table does not record allocationSize; if Hibernate will call the sequence, \
-         its increment must equal that size, or ids repeat (see docs/migrating.md)",
+         its increment must equal that size, or ids repeat (see docs/guide/migrate.md)",
     ),
     ..PLAIN
 };

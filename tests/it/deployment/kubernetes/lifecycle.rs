@@ -1,4 +1,4 @@
-//! Takes a release through the procedures of docs/kubernetes.md, while workers lease ids.
+//! Takes a release through the procedures of docs/operate/kubernetes.md, while workers lease ids.
 
 use std::fs::{self, File};
 use std::process::Output;
@@ -8,6 +8,7 @@ use tokio::process::Command;
 
 use super::release::Release;
 use crate::deployment::runbooks::finish_with_gaps;
+use crate::support::manual::read_page;
 use crate::support::namespaces::enter;
 use crate::support::node::run_to_exit;
 use crate::support::recorded_load::RecordedLoad;
@@ -170,7 +171,7 @@ async fn lose_and_restore(
     load.stop_workers().await;
     let reset = "reset --data-dir /data --backup";
     let restore = "restore - --data-dir /data --advance-suggested --old-cluster-is-stopped";
-    let page = include_str!("../../../../docs/kubernetes.md");
+    let page = read_page("docs/operate/kubernetes.md");
     assert!(page.contains(reset) && page.contains(restore));
 
     release.recreate_pods("maintenance=true").await;

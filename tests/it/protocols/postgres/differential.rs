@@ -91,7 +91,7 @@ SELECT nextval('a')
 DISCARD ALL
 SELECT currval('a')"#;
 
-/// The differences that docs/postgres.md lists, one per line: a query, and a part of the reply of
+/// The differences that docs/reference/postgres.md lists, one per line: a query, and a part of the reply of
 /// PostgreSQL and of Highwater.
 const DIFFERENT: &str = "\
 CREATE SEQUENCE d; SELECT setval('d', 9); SELECT setval('d', 5) | D(5) | E(22003)

@@ -1,4 +1,4 @@
-//! Runs the dblink recipe of docs/postgres.md on two PostgreSQL servers.
+//! Runs the dblink recipe of docs/reference/postgres.md on two PostgreSQL servers.
 
 use std::convert::Infallible;
 use std::fs::{self, Permissions};
@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 
 use crate::protocols::support::Server;
 use crate::support::databases::postgres;
+use crate::support::manual::read_page;
 
 /// Forwards connections to `target`. Aborting the tasks in `links` cuts them.
 async fn relay(socket: TcpListener, target: SocketAddr, links: &Mutex<JoinSet<()>>) -> Infallible {
@@ -26,7 +27,7 @@ async fn relay(socket: TcpListener, target: SocketAddr, links: &Mutex<JoinSet<()
 
 /// Returns the page's SQL, with each placeholder replaced.
 fn recipe(replacements: [(&str, String); 4]) -> String {
-    let page = include_str!("../../../../docs/postgres.md");
+    let page = read_page("docs/reference/postgres.md");
     let (_, section) = page.split_once("\n## Use one sequence").unwrap();
     let (_, block) = section.split_once("```sql\n").unwrap();
     let mut sql = block.split_once("```").unwrap().0.to_owned();

@@ -18,7 +18,7 @@ const SAME: &str = "PING; ping text; ECHO text; ECHO; SELECT 0; SELECT x; CLIENT
     EXEC; DISCARD; MULTI; EXEC; MULTI; INCR a; INCRBY b 3; INCR a; INCR e; EXEC; \
     MULTI; INCR a; DISCARD; MULTI; INCR a; NOTHING; INCR a; EXEC; GET a";
 
-/// Each command with the reply of Redis and the reply of Highwater, as docs/redis.md lists them.
+/// Each command with the reply of Redis and the reply of Highwater, as docs/reference/redis.md lists them.
 const DIFFERENT: &[(&str, &str, &str)] = &[
     ("SET k 10", "+OK", "+OK"),
     ("INCR unknown", ":1", "-ERR"),

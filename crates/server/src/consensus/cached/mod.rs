@@ -18,7 +18,7 @@
 //!   quorum confirms that same leadership after they were taken (ordering, I2; no grant without a
 //!   quorum, I11).
 //!
-//! The full argument is in `docs/cached-sequences.md`.
+//! The full argument is in `docs/internals/cached-sequences.md`.
 
 mod pause;
 mod reserve;

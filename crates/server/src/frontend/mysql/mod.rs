@@ -1,5 +1,5 @@
 //! The MySQL front end: ticket tables, `LAST_INSERT_ID(id + n)` counters, and the sequences of
-//! MariaDB and Vitess. `docs/mysql.md` lists the statements.
+//! MariaDB and Vitess. `docs/reference/mysql.md` lists the statements.
 //!
 //! `login` authenticates a connection, and this file dispatches its commands. `statement` parses
 //! SQL, `state` runs it, and `reply` encodes the result.

@@ -14,7 +14,7 @@ const NO_DEFINITIONS: &str = "the dump does not define its sequences, as with --
     new sequence gets increment 1; if the source has a larger one, ids can repeat: retire such a \
     sequence, create it with its increment, and import a dump with the schema";
 const OWN_ROWS: &str = "counters that an application keeps in rows of its own tables are not read; \
-    import them as a list (see docs/migrating.md)";
+    import them as a list (see docs/guide/migrate.md)";
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Kind {

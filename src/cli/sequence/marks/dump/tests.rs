@@ -48,7 +48,7 @@ fn dumps_give_their_counters_and_nothing_from_data_or_function_bodies() {
             "CREATE TABLE `t` (`id` int) ENGINE=InnoDB; INSERT INTO `t` VALUES (1);
              ALTER TABLE `t` MODIFY `id` int AUTO_INCREMENT, AUTO_INCREMENT=7;",
             "t=6f:1: warning: counters that an application keeps in rows of its own tables are not \
-             read; import them as a list (see docs/migrating.md)",
+             read; import them as a list (see docs/guide/migrate.md)",
         ),
     ] {
         assert_eq!(outcome(text), expected);

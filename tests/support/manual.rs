@@ -1,0 +1,10 @@
+//! Reads the manual at run time, so that editing a page does not rebuild the tests.
+
+use std::fs;
+use std::path::Path;
+
+/// Returns the text of the page at this path from the repository root.
+pub(crate) fn read_page(path: &str) -> &'static str {
+    let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path));
+    text.expect(path).leak()
+}
