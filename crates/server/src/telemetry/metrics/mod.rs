@@ -209,7 +209,7 @@ mod tests {
     #[test]
     fn every_loss_reason_is_exported_at_startup_and_documented() {
         let text = Metrics::default().text(&GaugeSet::new());
-        let docs = include_str!("../../../../../docs/internals/cached-sequences.md");
+        let docs = include_str!("../../../../../docs/reference/metrics.md");
 
         for loss in Loss::ALL {
             let (name, metric) = (loss.name(), "highwater_window_values_lost_total");
