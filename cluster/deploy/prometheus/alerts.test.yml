@@ -196,3 +196,74 @@ tests:
       - {series: 'highwater_leads{job="ids", instance="b"}', values: '0x11 stale'}
     promql_expr_test:
       - {expr: 'count(ALERTS{alertname="HighwaterMarkFell", alertstate="firing"})', eval_time: 25m, exp_samples: []}
+
+  - name: a clock that is wrong in either direction, with the runbook at the operator's URL
+    interval: 1m
+    external_labels: {runbook_base: 'https://wiki.example.com/highwater'}
+    input_series:
+      - {series: 'highwater_clock_offset_seconds{job="ids", instance="a"}', values: '0.4x10'}
+      - {series: 'highwater_clock_offset_seconds{job="ids", instance="b"}', values: '-3x10'}
+      - {series: 'highwater_clock_offset_seconds{job="ids", instance="c"}', values: '0 0 0 3x7'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: HighwaterClockSkew}
+      - eval_time: 6m
+        alertname: HighwaterClockSkew
+        exp_alerts:
+          - exp_labels: {job: ids, instance: b, severity: warning}
+            exp_annotations:
+              summary: The clock of b differs from the cluster time by 3s
+              runbook_url: https://wiki.example.com/highwater/operate/alerts.md#highwaterclockskew
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertname="HighwaterClockSkew", alertstate="firing"})', eval_time: 9m, exp_samples: [{labels: '{}', value: 2}]}
+
+  # Load alone reaches a lead of 1.5 seconds. Node b does not know the cluster time.
+  - name: a sequence is ahead from a lead of 2 seconds over the cluster time
+    interval: 1m
+    input_series:
+      - {series: 'highwater_clock_offset_seconds{job="ids", instance="a"}', values: '0x10'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="a", sequence="advanced"}', values: '2x5 0x4'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="a", sequence="busy"}', values: '1.5x10'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="b", sequence="busy"}', values: '60x10'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: HighwaterSequenceAhead
+        exp_alerts:
+          - exp_labels: {job: ids, sequence: advanced, severity: warning}
+            exp_annotations:
+              summary: Time-based sequence advanced is 2s ahead of the clock
+              runbook_url: docs/operate/alerts.md#highwatersequenceahead
+      - {eval_time: 7m, alertname: HighwaterSequenceAhead}
+
+  - name: the end date of a time-based sequence replaces its used ratio, unless it is ahead
+    interval: 1m
+    input_series:
+      - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="years"}', values: '0.96x15'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="a", sequence="years"}', values: '0x15'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="years"}', values: '90000000x15'}
+      - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="days"}', values: '0.99x15'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="a", sequence="days"}', values: '0x15'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="days"}', values: '864000x15'}
+      - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="ahead"}', values: '0.96x15'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="a", sequence="ahead"}', values: '2000000000x15'}
+    promql_expr_test:
+      - {expr: 'count by (alertname, sequence) (ALERTS{alertstate="firing", sequence!=""})', eval_time: 12m, exp_samples: [
+          {labels: '{alertname="HighwaterSequenceNearEnd", sequence="days"}', value: 1},
+          {labels: '{alertname="HighwaterSequenceNearEnd", sequence="ahead"}', value: 1},
+          {labels: '{alertname="HighwaterSequenceEnds", sequence="ahead"}', value: 1}]}
+
+  # All three marks fall in a restore. "skips" is idle and then skips to the clock, "repeats" grants
+  # below its old mark, and "counter" has lost its layout.
+  - name: the mark of a time-based sequence fell only if it grants below its old mark
+    interval: 1m
+    input_series:
+      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x30'}
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="skips"}', values: '1000x10 300x10 5000x8'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="a", sequence="skips"}', values: '0x30'}
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="repeats"}', values: '1000x10 300x10 400x8'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="a", sequence="repeats"}', values: '0x30'}
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="counter"}', values: '1000x10 300x19'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="a", sequence="counter"}', values: '0x10 stale'}
+    promql_expr_test:
+      - {expr: 'count by (sequence) (ALERTS{alertname="HighwaterMarkFell"})', eval_time: 30m, exp_samples: [
+          {labels: '{sequence="repeats"}', value: 1},
+          {labels: '{sequence="counter"}', value: 1}]}

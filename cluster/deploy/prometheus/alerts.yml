@@ -1,5 +1,6 @@
 # Prometheus alerting rules for Highwater. Critical alerts should page; warnings can wait for
-# working hours. docs/operate/alerts.md has a runbook for each alert.
+# working hours. docs/operate/alerts.md has a runbook for each alert. Set the external label
+# runbook_base to the URL of your copy of the docs directory, so that runbook_url is a link.
 #
 # Use one job per cluster, and scrape /metrics on every node directly.
 #
@@ -26,21 +27,21 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} cannot grant ids: no leader has a quorum"
-          runbook_url: docs/operate/alerts.md#highwaternoleader
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwaternoleader'
       - alert: HighwaterNodeDown
         expr: up == 0 and on (job) job:highwater:known
         for: 1m
         labels: {severity: warning}
         annotations:
           summary: "Highwater node {{ $labels.instance }} is unreachable"
-          runbook_url: docs/operate/alerts.md#highwaternodedown
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwaternodedown'
       - alert: HighwaterMetricsAbsent
         expr: absent_over_time(job:highwater:known[5m])
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Prometheus has no metrics from any Highwater node"
-          runbook_url: docs/operate/alerts.md#highwatermetricsabsent
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwatermetricsabsent'
       - alert: HighwaterQuorumAtRisk
         expr: |
           sum by (job) (highwater_peer_answers{role="follower"}) <= floor(max by (job) (highwater_voters) / 2)
@@ -53,20 +54,20 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }} will lose its quorum if one more voter fails"
-          runbook_url: docs/operate/alerts.md#highwaterquorumatrisk
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwaterquorumatrisk'
       - alert: HighwaterLeaderFlapping
         expr: max by (job) (increase(highwater_leaderships_total[15m])) > 5
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} changed leader {{ $value | humanize }} times in 15 minutes"
-          runbook_url: docs/operate/alerts.md#highwaterleaderflapping
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwaterleaderflapping'
       - alert: HighwaterFollowerLagging
         expr: highwater_peer_lag_entries > 5000
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.peer }} of {{ $labels.job }} is {{ $value | humanize }} log entries behind the leader"
-          runbook_url: docs/operate/alerts.md#highwaterfollowerlagging
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwaterfollowerlagging'
       - alert: HighwaterDiskSlow
         expr: |
           histogram_quantile(0.99, sum by (job, instance, le) (rate(highwater_disk_sync_duration_seconds_bucket[5m]))) > 0.1
@@ -74,7 +75,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "p99 fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
-          runbook_url: docs/operate/alerts.md#highwaterdiskslow
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwaterdiskslow'
       - alert: HighwaterDiskStuck
         expr: |
           highwater_disk_stuck == 1
@@ -87,7 +88,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Disk writes on {{ $labels.instance }} have stalled"
-          runbook_url: docs/operate/alerts.md#highwaterdiskstuck
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwaterdiskstuck'
       - alert: HighwaterDiskNearlyFull
         # A node without a free-space threshold is compared with the default, 64 MiB.
         expr: highwater_disk_free_bytes < 10 * (highwater_disk_floor_bytes > 0 or highwater_disk_floor_bytes + 64 * 2^20)
@@ -95,19 +96,22 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of free disk space left"
-          runbook_url: docs/operate/alerts.md#highwaterdisknearlyfull
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwaterdisknearlyfull'
+      # A sequence that follows the clock has an exact end date, and can be 80% used years before it.
+      - record: job_sequence:highwater_sequence_used_ratio:max
+        expr: max by (job, sequence) (highwater_sequence_used_ratio unless highwater_sequence_ahead_seconds < 2)
       - alert: HighwaterSequenceNearEnd
         expr: |
-          max by (job, sequence) (highwater_sequence_used_ratio) >= 0.8
+          job_sequence:highwater_sequence_used_ratio:max >= 0.8
           or min by (job, sequence) (highwater_sequence_exhausted_in_seconds) < 30 * 86400
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "Sequence {{ $labels.sequence }} is at least 80% used or will be exhausted within 30 days"
-          runbook_url: docs/operate/alerts.md#highwatersequencenearend
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwatersequencenearend'
       - alert: HighwaterSequenceEnds
         expr: |
-          max by (job, sequence) (highwater_sequence_used_ratio) >= 0.95
+          job_sequence:highwater_sequence_used_ratio:max >= 0.95
           or min by (job, sequence) (highwater_sequence_exhausted_in_seconds) < 86400
           or (
             max by (job, sequence) (ALERTS{alertname="HighwaterSequenceEnds", alertstate="firing"})
@@ -118,7 +122,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Sequence {{ $labels.sequence }} is at least 95% used or will be exhausted within 1 day"
-          runbook_url: docs/operate/alerts.md#highwatersequenceends
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwatersequenceends'
       - alert: HighwaterSequenceBurning
         expr: |
           max by (job, sequence) (highwater_sequence_ids_per_second)
@@ -127,7 +131,22 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Sequence {{ $labels.sequence }} is consuming ids at more than 10 times its daily average"
-          runbook_url: docs/operate/alerts.md#highwatersequenceburning
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwatersequenceburning'
+      - alert: HighwaterSequenceAhead
+        # A node without a clock offset does not know the cluster time, and compares with its own clock.
+        expr: max by (job, sequence) (highwater_sequence_ahead_seconds and on (job, instance) highwater_clock_offset_seconds) >= 2
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Time-based sequence {{ $labels.sequence }} is {{ $value | humanizeDuration }} ahead of the clock"
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwatersequenceahead'
+      - alert: HighwaterClockSkew
+        expr: abs(highwater_clock_offset_seconds) > 0.5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from the cluster time by {{ $value | humanizeDuration }}"
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwaterclockskew'
       - alert: HighwaterRequestsFail
         expr: |
           sum by (job) (rate(highwater_refusals_total{code=~"no_leader|overloaded|disk_full|disk_stuck|timed_out|leader_lost"}[5m]))
@@ -136,20 +155,20 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} is failing {{ $value | humanize }} requests per second"
-          runbook_url: docs/operate/alerts.md#highwaterrequestsfail
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwaterrequestsfail'
       - alert: HighwaterStateDiffers
         expr: max by (job) (increase(highwater_state_differences_total[1h])) > 0
         labels: {severity: critical}
         annotations:
           summary: "Replica divergence in {{ $labels.job }}: one node's state differs from the others' after applying the same log"
-          runbook_url: docs/operate/alerts.md#highwaterstatediffers
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwaterstatediffers'
       - alert: HighwaterVersionSkew
         expr: count by (job) (count by (job, version) (highwater_build_info)) > 1
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} has been running {{ $value }} different versions for over an hour"
-          runbook_url: docs/operate/alerts.md#highwaterversionskew
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwaterversionskew'
       - alert: HighwaterCertificateEnds
         expr: >-
           highwater_certificate_expiry_timestamp_seconds - time() < 14 * 86400
@@ -158,7 +177,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A certificate on {{ $labels.instance }} or its CA expires in {{ $value | humanizeDuration }}"
-          runbook_url: docs/operate/alerts.md#highwatercertificateends
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwatercertificateends'
       - alert: HighwaterBackupOverdue
         # Fires 26 hours after the last backup: 2 hours here and 1 day in `for`, which also gives a
         # new cluster 1 day for its first backup. A restart resets a node's gauge to 0, so the rule
@@ -168,19 +187,23 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.job }} has not been backed up for more than a day"
-          runbook_url: docs/operate/alerts.md#highwaterbackupoverdue
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwaterbackupoverdue'
       - alert: HighwaterRestorePending
         expr: max by (job) (highwater_restore_pending) == 1
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: "The restore of {{ $labels.job }} has not been finished"
-          runbook_url: docs/operate/alerts.md#highwaterrestorepending
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwaterrestorepending'
       # The marks that are lower on the leader than they were before. The offset allows for scrapes
-      # that happen at different times.
+      # that happen at different times. The next grant of a time-based sequence normally skips past its
+      # old mark, so a lower mark matters only if it has risen and is still lower.
       - record: job_sequence:highwater_sequence_high:lower
         expr: |
-          max by (job, sequence) (highwater_sequence_high and on (job, instance) highwater_leads == 1)
+          max by (job, sequence) (
+            highwater_sequence_high and on (job, instance) highwater_leads == 1
+            unless (highwater_sequence_ahead_seconds and highwater_sequence_high == min_over_time(highwater_sequence_high[2m]))
+          )
           < max by (job, sequence) (max_over_time(highwater_sequence_high[1d] offset 2m))
       # After a crash, a leader reports lower marks until it has applied its log.
       - record: job_sequence:highwater_sequence_high:fallen
@@ -191,4 +214,4 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The high-water mark of {{ $labels.sequence }} in {{ $labels.job }} fell, so ids can repeat"
-          runbook_url: docs/operate/alerts.md#highwatermarkfell
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwatermarkfell'

@@ -48,10 +48,9 @@ fn each_alert_has_its_runbook() {
 
     assert_eq!(headings.collect::<Vec<_>>(), alerts);
     for alert in alerts {
-        let link = format!(
-            "runbook_url: docs/operate/alerts.md#{}\n",
-            alert.to_lowercase()
-        );
+        let base = r#"{{ or $externalLabels.runbook_base "docs" }}"#;
+        let anchor = alert.to_lowercase();
+        let link = format!("runbook_url: '{base}/operate/alerts.md#{anchor}'\n");
         assert_eq!(ALERTS.matches(&link).count(), 1, "{link}");
     }
 }

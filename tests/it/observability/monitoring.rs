@@ -21,8 +21,10 @@ const ALERTS: &str = include_str!("../../../cluster/deploy/prometheus/alerts.yml
 const DASHBOARD: &str = include_str!("../../../cluster/deploy/grafana/highwater.json");
 
 /// Thresholds that a short test of one correct build cannot reach: 5,000 entries of lag, two
-/// versions, a diverged replica and a mark from minutes ago. `alerts.test.yml` checks the real values.
-const LOWERED_THRESHOLDS: [(&str, &str); 5] = [
+/// versions, a diverged replica, a wrong clock and a mark from minutes ago. `alerts.test.yml` checks
+/// the real values.
+const LOWERED_THRESHOLDS: [(&str, &str); 6] = [
+    ("offset_seconds) > 0.5", "offset_seconds) >= 0"),
     ("lower offset 45s", "lower offset 5s"),
     ("[1d] offset 2m", "[1d] offset 10s"),
     ("lag_entries > 5000", "lag_entries > 20"),
@@ -315,8 +317,8 @@ fn secured_node(directory: &Path) -> (LocalCluster, Value) {
 }
 
 /// Restores a backup with an advance that does not cover the ids granted after it.
-async fn restore_too_low(prometheus: &Prometheus, mut cluster: LocalCluster, directory: &Path) {
-    start(&mut cluster).await;
+async fn restore_too_low(prometheus: &Prometheus, cluster: &mut LocalCluster, directory: &Path) {
+    start(cluster).await;
     let (url, backup) = (cluster.urls().remove(0), directory.join("backup"));
     request("PUT", &url, "sequences/p", json!({})).await;
     request("POST", &url, "sequences/p/leases", json!({"count": 1})).await;
@@ -330,11 +332,18 @@ async fn restore_too_low(prometheus: &Prometheus, mut cluster: LocalCluster, dir
     let restored = run_restore(&backup, &data_dir, &["--advance-by", "10"]);
     assert_eq!(restored.exit, 0, "{}", restored.err);
 
-    start(&mut cluster).await;
+    start(cluster).await;
 
     for alert in ["RestorePending", "MarkFell"] {
         prometheus.wait_for(&firing("restored", alert)).await;
     }
+}
+
+/// Creates a time-based sequence, and advances it decades past the clock.
+async fn advance_past_clock(url: &str) {
+    request("PUT", url, "sequences/t", json!({"time": "js"})).await;
+    let target = json!({"to": 1_u64 << 52});
+    request("POST", url, "sequences/t/advance", target).await;
 }
 
 #[tokio::test]
@@ -350,7 +359,7 @@ async fn every_alert_fires_and_critical_alerts_outlast_the_nodes() {
         assert_eq!(rules.matches(shipped).count(), 1, "{shipped}");
         rules = rules.replace(shipped, lowered);
     }
-    let restored = create(fourth, ClusterSize::One);
+    let mut restored = create(fourth, ClusterSize::One);
     let jobs = [
         job("five", &five),
         job("one", &one),
@@ -365,8 +374,9 @@ async fn every_alert_fires_and_critical_alerts_outlast_the_nodes() {
     tokio::join!(
         lose_all_nodes(&prometheus, five),
         fail_disk(&prometheus, one, &faults),
-        restore_too_low(&prometheus, restored, fourth)
+        restore_too_low(&prometheus, &mut restored, fourth)
     );
+    advance_past_clock(&restored.urls()[0]).await;
 
     let lines = ALERTS.lines();
     for alert in lines.filter_map(|line| line.trim().strip_prefix("- alert: ")) {
