@@ -19,6 +19,13 @@ pub(crate) struct Example {
     pub(crate) output: Option<String>,
 }
 
+/// Returns the text below a second-level heading of a page, including its subsections.
+pub(crate) fn read_section(path: &str, heading: &str) -> &'static str {
+    let found = read_page(path).split_once(&format!("\n## {heading}\n"));
+    let (_, rest) = found.unwrap_or_else(|| panic!("{path} has no section {heading}"));
+    rest.split_once("\n## ").map_or(rest, |(text, _)| text)
+}
+
 /// Parses the `console` and `sh` blocks of a page, in order. A line that starts with `> ` continues
 /// a command.
 pub(crate) fn examples(page: &str) -> Vec<Example> {
@@ -206,7 +213,8 @@ async fn chaos_page_examples_print_documented_output() {
     let cluster = three_nodes(directory.path()).await;
     let urls = cluster.urls();
 
-    let console_examples = console_examples(read_page("docs/internals/testing.md"));
+    let console_examples =
+        console_examples(read_section("docs/internals/testing.md", "Chaos testing"));
 
     assert_eq!(console_examples.len(), 3, "the page has its commands");
     for (command, output) in console_examples {
@@ -260,7 +268,8 @@ async fn load_page_examples_print_documented_output() {
     let _node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
     let url = wait_until_ready(&data_dir).await;
 
-    let console_examples = console_examples(read_page("docs/operate/capacity.md"));
+    let console_examples =
+        console_examples(read_section("docs/operate/capacity.md", "Load testing"));
 
     assert_eq!(console_examples.len(), 2, "the page has its examples");
     for (command, output) in console_examples {
@@ -272,7 +281,10 @@ async fn load_page_examples_print_documented_output() {
 fn verifying_page_examples_print_documented_output() {
     let directory = tempfile::tempdir().unwrap();
 
-    let console_examples = console_examples(read_page("docs/internals/testing.md"));
+    let console_examples = console_examples(read_section(
+        "docs/internals/testing.md",
+        "Verify a history",
+    ));
 
     assert!(6 <= console_examples.len(), "the page has its examples");
     for (command, output) in console_examples {

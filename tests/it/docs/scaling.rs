@@ -1,4 +1,4 @@
-//! Tests of the scaling-out page: two clusters that partition the sequences, and a sequence that
+//! Tests of the manual's section on scaling out: two clusters that partition the sequences, and a sequence that
 //! moves from one to the other.
 
 use std::path::Path;
@@ -7,9 +7,8 @@ use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::pages::{assert_prints, console_examples};
+use super::pages::{assert_prints, console_examples, read_section};
 use crate::support::cluster::send;
-use crate::support::manual::read_page;
 use crate::support::node::{Node, serve_args, wait_until, wait_until_ready};
 
 const PAGE: &str = "docs/operate/capacity.md";
@@ -40,7 +39,7 @@ async fn scaling_out_page_examples_print_documented_output() {
         text.replace("http://127.0.0.1:7111", &other_url)
     };
 
-    let printing = console_examples(read_page(PAGE));
+    let printing = console_examples(read_section(PAGE, "Scale out"));
 
     assert_eq!(printing.len(), 13, "unexpected number of commands");
     let mut highest = 0;

@@ -8,12 +8,11 @@ use highwater::RangeCount;
 use highwater::chaos::{ClusterSize, DiskAction, DiskFault, LocalCluster, Program};
 use highwater::wire::ProblemOutcome;
 
-use crate::docs::pages::{assert_prints, console_examples};
+use crate::docs::pages::{assert_prints, console_examples, read_section};
 use crate::support::cluster::{
     self, POLL_INTERVAL, WAIT_TIMEOUT, send, wait_for_leader_change, wait_for_node_exit,
     wait_for_readyz, wait_until_replicated, with_stable_leader,
 };
-use crate::support::manual::read_page;
 use crate::support::mounts::{self, SmallDisk};
 use crate::support::preload::FaultInjector;
 use crate::support::recorded_load::RecordedLoad;
@@ -385,7 +384,7 @@ async fn disk_full_page_examples_print_documented_output() {
     disks[0].fill((FREE_MIB_MIN - 2) * MIB);
     wait_for_readyz(&url, 503, "disk full\n").await;
 
-    let examples = console_examples(read_page("docs/operate/troubleshoot.md"));
+    let examples = console_examples(read_section("docs/operate/troubleshoot.md", "Disk full"));
 
     assert_eq!(examples.len(), 7, "number of commands on the page");
     for (command, output) in examples {

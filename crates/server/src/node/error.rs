@@ -167,6 +167,7 @@ fn bind_advice(kind: ListenerKind, error: &io::Error) -> String {
 mod tests {
     use std::collections::BTreeSet;
     use std::error::Error;
+    use std::{env, fs};
 
     use highwater_common::secrets::{SecretError, TokenSecretError};
     use openraft::vote::{RaftLeaderId as _, RaftVote as _};
@@ -174,12 +175,17 @@ mod tests {
     use super::*;
     use crate::codec;
     use crate::consensus::DurablePosition;
+    use crate::node::open_files::connections_for_limit;
     use crate::store::{ForeignDial, error_samples};
     use crate::types::{ClusterId, Incarnation, Leadership, LogId, NodeId, Vote};
 
-    const PAGE: &str = include_str!("../../../../docs/operate/troubleshoot.md");
-    /// The placeholders that the page uses for the long advice that ends most messages, and for
-    /// random ids.
+    /// Every message, sorted. To update the file, run the tests with `HIGHWATER_TEST_GOLDEN=write`.
+    const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/node/exit_messages.txt");
+    const PAGE: &str = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../docs/operate/troubleshoot.md"
+    );
+    /// The placeholders for the long advice that ends most messages, and for random ids.
     const PLACEHOLDERS: [(&str, &str); 5] = [
         (
             "put back the data directory exactly as the node left it, or replace the node with a new one",
@@ -382,13 +388,13 @@ mod tests {
         ServerError::Ready { .. } => [ServerError::Ready { path: "DIR/ready.json".into(), cause: os(28) }],
         ServerError::GrantLog { .. } => [ServerError::grant_log("FILE".as_ref())(os(13))],
         ServerError::AuditLog { .. } => [ServerError::audit_log("FILE".as_ref())(os(13))],
-        ServerError::OpenFiles { .. } => [ServerError::OpenFiles { found: 100, needed: 1024 }],
+        ServerError::OpenFiles { .. } => [connections_for_limit(Some(100)).unwrap_err()],
         ServerError::DiskFull { .. } => [ServerError::disk("DIR".as_ref(), os(28))],
         ServerError::Disk { .. } => [ServerError::disk("DIR".as_ref(), os(5))],
         ServerError::RaftStopped { .. } => [ServerError::RaftStopped { reason: "REASON".to_owned() }],
     }
 
-    /// Returns the error's exit message, with the page's placeholders substituted.
+    /// Returns the error's exit message, with the placeholders substituted.
     fn quoted(error: &dyn Error) -> String {
         let mut line = error.to_string();
         let mut cause = error.source();
@@ -401,9 +407,8 @@ mod tests {
             .fold(line, |line, (long, short)| line.replace(long, short))
     }
 
-    #[test]
-    fn runbook_quotes_exactly_the_startup_errors() {
-        let messages: BTreeSet<String> = error_samples::samples()
+    fn messages() -> BTreeSet<String> {
+        error_samples::samples()
             .into_iter()
             .map(ServerError::Store)
             .chain(formation_samples().into_iter().map(ServerError::Formation))
@@ -411,24 +416,41 @@ mod tests {
             .chain(protection_samples().into_iter().map(ServerError::Security))
             .chain(server_samples())
             .map(|error| quoted(&error))
-            .collect();
-        let mut inside = false;
-        let on_page: BTreeSet<String> = PAGE
-            .lines()
-            .filter(|line| {
-                let quoted = inside && *line != "```";
-                inside = if inside { quoted } else { *line == "```text" };
-                quoted
-            })
-            .map(str::to_owned)
-            .collect();
+            .collect()
+    }
 
-        let missing: Vec<_> = messages.difference(&on_page).collect();
-        let stale: Vec<_> = on_page.difference(&messages).collect();
-        assert!(
-            missing.is_empty() && stale.is_empty(),
-            "missing from the page: {missing:#?}\nstale on the page: {stale:#?}"
-        );
-        assert!(PAGE.contains(PLACEHOLDERS[0].0));
+    #[test]
+    fn exit_messages_match_golden_file() {
+        let text: String = messages().into_iter().map(|line| line + "\n").collect();
+        if env::var_os("HIGHWATER_TEST_GOLDEN").is_some_and(|mode| mode == "write") {
+            fs::write(GOLDEN, &text).unwrap();
+        }
+
+        let golden = fs::read_to_string(GOLDEN).unwrap();
+        for (line, expected) in text.lines().zip(golden.lines()) {
+            assert_eq!(line, expected);
+        }
+        assert_eq!(text.lines().count(), golden.lines().count());
+    }
+
+    /// The page quotes parts of messages in its `text` blocks, and at the start of table rows.
+    #[test]
+    fn troubleshooting_page_quotes_only_real_messages() {
+        let page = fs::read_to_string(PAGE).unwrap();
+        let blocks = page.split("```text\n").skip(1);
+        let in_blocks = blocks.flat_map(|block| block.lines().take_while(|line| *line != "```"));
+        let rows = page.lines().filter_map(|line| line.strip_prefix("| `"));
+        let in_rows = rows.filter_map(|row| row.split('`').next());
+        let quotes: Vec<&str> = in_blocks.chain(in_rows).collect();
+
+        let messages = messages();
+        assert!(20 < quotes.len(), "{quotes:?}");
+        assert!(page.contains(PLACEHOLDERS[0].0));
+        for quote in quotes {
+            assert!(
+                messages.iter().any(|message| message.contains(quote)),
+                "{quote}"
+            );
+        }
     }
 }

@@ -22,7 +22,7 @@ pub(super) fn connections_max() -> Result<usize, ServerError> {
 }
 
 /// Returns the connection limit for this limit on open files, where `None` means unlimited.
-fn connections_for_limit(limit: Option<u64>) -> Result<usize, ServerError> {
+pub(super) fn connections_for_limit(limit: Option<u64>) -> Result<usize, ServerError> {
     let Some(found) = limit else {
         return Ok(CONNECTIONS_MAX);
     };
