@@ -189,6 +189,8 @@ async fn page_shows_exact_ids_and_every_column_at_any_width() {
     let rates = "import('/page/words.js').then(words => [999999, 1.5e6, 9.22e18].map(words.count).join(' '))";
     assert_eq!(page.run(rates).await, "999,999 1.5M 9.22e18");
 
+    assert_time_based_row(&mut page, &url).await;
+
     page.wait_for("#members", |text| text.contains("Leader"))
         .await;
     let clipped = "[...document.querySelectorAll('td, .detail, #events li')].filter(cell => \
@@ -243,6 +245,32 @@ async fn charts_show_load_from_before_the_page_opened() {
         },
     )
     .await;
+}
+
+/// Asserts that a time-based sequence has its layout, its end date and no rate, and that it is
+/// marked once it is ahead of the clock.
+async fn assert_time_based_row(page: &mut Page, url: &str) {
+    let sequence = format!("{url}/v1/sequences/orders");
+    let change = async |method, path: &str, body| {
+        let response = send(method, &format!("{sequence}{path}"), body, &[]).await;
+        assert!(response.status < 300, "{}", response.text);
+    };
+    // Its end is known, so it is listed before an idle counter.
+    let cell = |column| format!("#sequences tr:first-child td:nth-child({column})");
+
+    change("PUT", "", r#"{"time":"js"}"#).await;
+    change("POST", "/leases", "").await;
+
+    page.wait_for(&cell(1), |text| text == "orders time-based (js)")
+        .await;
+    page.wait_for(&cell(2), |text| text != "–").await;
+    assert_eq!(page.text(&cell(5)).await, "–");
+    assert_eq!(page.text(&cell(6)).await, "Ends 2094-09-07");
+
+    change("POST", "/advance", r#"{"to":4503599627370496}"#).await;
+
+    page.wait_for(&cell(6), |text| text.ends_with("years ahead of the clock"))
+        .await;
 }
 
 /// Asserts that the content security policy blocks an injected script and style, and that `Page`

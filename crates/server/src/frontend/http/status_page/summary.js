@@ -7,6 +7,8 @@ const DAY = 86_400;
 const SYNC_MS_SLOW = 100;
 // Worth a look, however slowly it is used.
 const FULL = 0.8;
+// The lead over the clock from which a time-based sequence grants as a counter.
+const AHEAD_MS = 2_000;
 
 // The table of sequences shows the full name.
 const shortened = (name) => name.length <= 32 ? name : `${name.slice(0, 20)}…${name.slice(-8)}`;
@@ -79,9 +81,16 @@ export function loss(cluster) {
 }
 
 // Returns "bad" or "warn" for a sequence that is exhausted or close to it, and otherwise "".
-export function urgency({ retired, remaining, used_ratio: ratio, exhausted_in_seconds: seconds }) {
+export function urgency(sequence) {
+    const { retired, remaining, used_ratio: ratio, exhausted_in_seconds: seconds } = sequence;
     const left = Number(remaining) === 0 ? 0 : seconds ?? Infinity;
-    return retired ? "" : left < DAY ? "bad" : left < 14 * DAY || FULL <= ratio ? "warn" : "";
+    const isFull = FULL <= ratio && !followsClock(sequence);
+    return retired ? "" : left < DAY ? "bad" : left < 14 * DAY || isFull ? "warn" : "";
+}
+
+// Such a sequence has an exact end date, and can be nearly full years before it.
+export function followsClock({ time, ahead_ms: ahead }) {
+    return time !== undefined && ahead < AHEAD_MS;
 }
 
 // Of these sequences, sorted by what ends first.

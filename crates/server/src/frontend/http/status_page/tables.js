@@ -1,7 +1,7 @@
 // The tables and the list of events. What did not change is not written again, so that a selected text stays selected.
 
-import { happened, isSlow, outage, urgency } from "./summary.js";
-import { count, duration, exact, milliseconds, percent } from "./words.js";
+import { followsClock, happened, isSlow, outage, urgency } from "./summary.js";
+import { count, duration, endDate, exact, layout, milliseconds, percent } from "./words.js";
 
 const ROWS_MAX = 100;
 const P99_MS_SLOW = 1_000;
@@ -23,12 +23,12 @@ export function showMembers(cluster, pageOf) {
 
 export function showSequences(sequences) {
     fill(document.querySelector("#sequences"), sequences.slice(0, ROWS_MAX).map((sequence) => [
-        { text: sequence.sequence, small: sequence.retired ? "retired" : "" },
+        { text: sequence.sequence, small: sequence.retired ? "retired" : sequence.time && `time-based (${layout(sequence.time)})` },
         { text: exact(sequence.high), kind: "number wide" },
         { text: exact(sequence.remaining), kind: "number wide" },
         { text: percent(sequence), meter: sequence.used_ratio, state: urgency(sequence) },
         rate(sequence.ids_per_second),
-        number(timeLeft(sequence)),
+        timeLeft(sequence),
     ]));
 }
 
@@ -67,8 +67,15 @@ function rate(value) {
     return { ...number(count(value)), title: 1e6 <= value ? exact(Math.round(value)) : undefined };
 }
 
-function timeLeft({ retired, remaining, exhausted_in_seconds: seconds }) {
-    return retired ? "–" : Number(remaining) === 0 ? "Exhausted" : duration(seconds);
+function timeLeft(sequence) {
+    if (sequence.retired || Number(sequence.remaining) === 0) {
+        return number(sequence.retired ? "–" : "Exhausted");
+    }
+    if (!sequence.time) {
+        return number(duration(sequence.exhausted_in_seconds));
+    }
+    const end = number(`Ends ${endDate(sequence)}`);
+    return followsClock(sequence) ? end : { ...end, state: "warn", small: `${duration(sequence.ahead_ms / 1_000)} ahead of the clock` };
 }
 
 function role({ role, reachable }, cluster) {

@@ -9,6 +9,7 @@ const SMALL = new Intl.NumberFormat("en", { maximumSignificantDigits: 2 });
 // The largest suffix, T, covers numbers below this.
 const SHORT_MAX = 999.5e12;
 const SCIENTIFIC = new Intl.NumberFormat("en", { notation: "scientific", maximumSignificantDigits: 3 });
+const LAYOUTS = { "1735689600000:12": "js", "1288834974657:22": "snowflake", "0:18": "tso" };
 
 // Formats a rate or a measurement. Use `exact` for ids.
 export function count(value) {
@@ -37,6 +38,18 @@ export function milliseconds(value) {
 export function percent({ used_ratio: ratio, remaining }) {
     const parts = Number(remaining) === 0 ? 100 : Math.min(ratio * 100, 99);
     return 0 < parts && parts < 1 ? "< 1%" : `${Math.floor(parts)}%`;
+}
+
+// Formats a time layout as the CLI does.
+export function layout({ since_ms: since, shift }) {
+    const text = `${since}:${shift}`;
+    return LAYOUTS[text] ?? text;
+}
+
+// Returns the UTC date on which a time-based sequence reaches its max_value.
+export function endDate({ time, max_value: max }) {
+    const end = new Date(time.since_ms + Number(BigInt(max) >> BigInt(time.shift)));
+    return end.getUTCFullYear() <= 9999 ? end.toISOString().slice(0, 10) : "after 9999";
 }
 
 // Two units while the first is small: "2 hours 33 min".
