@@ -22,7 +22,8 @@ pub enum GapRule {
     /// Every gap must be explained by requests with an unknown outcome, and any other gap is a lost
     /// grant. Use this rule if the history contains every request to its sequences.
     ///
-    /// A sequence that a read reports as cached is always checked as [`GapRule::Allowed`].
+    /// A sequence that a read reports as cached or time-based is always checked as
+    /// [`GapRule::Allowed`].
     MustBeExplained,
     /// Gaps are counted but are not violations, and a read may report a mark above later grants.
     /// Use this rule for cached sequences, or if clients outside the history also leased ids.

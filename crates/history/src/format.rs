@@ -204,6 +204,9 @@ struct ReadRecord {
     start: Option<u64>,
     #[serde(default, skip_serializing_if = "is_false")]
     cached: bool,
+    /// Equivalent to `cached`. The public [`Mark`] cannot gain a field, so this is never written.
+    #[serde(default, skip_serializing)]
+    time: bool,
 }
 
 #[expect(
@@ -234,6 +237,7 @@ impl ReadRecord {
             high: mark.high,
             start: mark.start,
             cached: mark.cached,
+            time: false,
         }
     }
 }
@@ -246,7 +250,7 @@ impl TryFrom<ReadRecord> for Line {
         let mark = Mark {
             high: record.high,
             start: record.start,
-            cached: record.cached,
+            cached: record.cached || record.time,
         };
         if mark.high.or(mark.start).is_none() {
             return Err(LineError::StartMissing);

@@ -40,7 +40,7 @@ pub(crate) struct SequenceSummary {
     pub(crate) name: SequenceName,
     pub(crate) lattice: Lattice,
     pub(crate) lines: LineCounts,
-    /// Whether any read reported that the sequence is cached.
+    /// Whether any read reported that the sequence is cached or time-based.
     pub(crate) cached: bool,
     /// Grants and advances whose result does not match the request.
     pub(crate) malformed: Findings,

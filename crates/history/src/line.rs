@@ -61,8 +61,8 @@ pub struct Mark {
     pub high: Option<u64>,
     /// The sequence's first id. Required if `high` is `None`, because grants then start here.
     pub start: Option<u64>,
-    /// Whether the sequence was cached. If so, gaps need no explanation and the mark may be above
-    /// later grants.
+    /// Whether the sequence was cached or time-based. If so, gaps need no explanation and the mark
+    /// may be above later grants.
     pub cached: bool,
 }
 

@@ -552,6 +552,26 @@ fn gaps_are_allowed_only_in_the_cached_sequence() {
     assert_eq!((report.gaps, report.gaps_unexplained), (2, 1));
 }
 
+#[test]
+fn time_based_sequence_may_skip_ids_but_not_repeat_or_reorder_them() {
+    let violations = |time: bool, second: u64| {
+        let first_read = read((3, 4), 5_000).to_json();
+        let first_read = first_read.replace('}', &format!(",\"time\":{time}}}"));
+        let report = check(&[
+            grant((1, 2), 5_000, 5_000),
+            Line::parse(&first_read).unwrap(),
+            grant((5, 6), second, second),
+        ]);
+        let (repeats, reorderings) = (report.overlaps, report.order_violations);
+        (report.gaps_unexplained, repeats, reorderings)
+    };
+
+    assert_eq!(violations(false, 9_000), (1, 0, 0));
+    assert_eq!(violations(true, 9_000), (0, 0, 0));
+    assert_eq!(violations(true, 5_000), (0, 1, 1));
+    assert_eq!(violations(true, 1_000), (0, 0, 1));
+}
+
 fn violated_sequences(report: &Report) -> Vec<&str> {
     let violations = report.violations.iter();
     violations.map(|found| found.sequence.as_str()).collect()
