@@ -219,7 +219,7 @@ fn text(result: &RunResult<ChaosSummary>) -> String {
     for (what, count) in [
         ("grants", summary.grants),
         ("unknown outcome", summary.unknown),
-        ("gaps (expected in a cached sequence)", summary.gaps),
+        ("gaps (expected if cached or time-based)", summary.gaps),
         ("unexplained gaps", unexplained),
         ("duplicates (I1)", summary.overlaps),
         ("out of order (I2)", summary.order_violations),

@@ -66,6 +66,7 @@ fn guarantees_hold_while_leaders_are_killed() {
     for kind in [
         r#""sequence":"demo","#,
         r#""sequence":"demo-cached","#,
+        r#""sequence":"demo-time","#,
         r#""cached":true"#,
     ] {
         assert!(reported.lines().any(|line| line.contains(kind)), "{kind}");

@@ -88,6 +88,7 @@ fn guarantees_hold_while_user_kills_stops_and_restarts_nodes() {
     assert!(summary.contains("leader kills        "), "{summary}");
     for text in [
         "duplicates (I1)          0\r\n",
+        "gaps in demo-time  ",
         "gaps in demo-cached  ",
         "gaps in demo (uncached)  ",
         "unexplained gaps         0\r\n",

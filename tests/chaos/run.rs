@@ -144,7 +144,8 @@ fn all_protocols_share_sequences_in_order_while_leaders_are_killed() {
         assert_eq!(tally["grants"], own.clone().count());
         let sequences: BTreeSet<_> = own.map(|line| line.sequence.to_string()).collect();
         let sequences = Vec::from_iter(sequences);
-        assert_eq!(sequences, ["chaos-a", "chaos-b", "chaos-cached"], "{name}");
+        let all = ["chaos-a", "chaos-b", "chaos-cached", "chaos-time"];
+        assert_eq!(sequences, all, "{name}");
     }
 }
 

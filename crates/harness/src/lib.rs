@@ -35,7 +35,7 @@ pub use flow::{Flow, FlowFault};
 pub use network::Network;
 pub use node::Program;
 pub use ports::ClaimedPort;
-pub use preload::{DiskAction, DiskFault, FaultyDisk, compile_faults};
+pub use preload::{DiskAction, DiskFault, FaultyClock, FaultyDisk, compile_faults, find_faketime};
 pub use process::{ProcessUse, disk_use};
 pub use proxy::{Link, Proxy};
 pub use recorder::{Progress, Recorder};

@@ -152,7 +152,7 @@ impl FaultyDisk {
 }
 
 /// Searches the usual library directories for the multithreaded build of libfaketime.
-pub(crate) fn find_faketime() -> Option<PathBuf> {
+pub fn find_faketime() -> Option<PathBuf> {
     let library = "faketime/libfaketimeMT.so.1";
     let architecture = std::env::consts::ARCH;
     [
@@ -168,23 +168,26 @@ pub(crate) fn find_faketime() -> Option<PathBuf> {
 /// Controls the wall clock of a process started with libfaketime and [`FaultyClock::variables`].
 /// The monotonic clock is not affected.
 #[derive(Debug, Clone)]
-pub(crate) struct FaultyClock {
+pub struct FaultyClock {
     control: PathBuf,
 }
 
 impl FaultyClock {
     /// Creates a handle that passes the clock offset through the file `control`. The offset is zero
     /// until it is set.
-    pub(crate) fn new(control: PathBuf) -> Self {
+    pub fn new(control: PathBuf) -> Self {
         Self { control }
     }
 
     /// Returns the environment variables that configure libfaketime for this clock.
-    pub(crate) fn variables(&self) -> Vec<(OsString, OsString)> {
-        let mut variables = vec![(
-            "FAKETIME_TIMESTAMP_FILE".into(),
-            self.control.clone().into(),
-        )];
+    pub fn variables(&self) -> Vec<(OsString, OsString)> {
+        let mut variables = vec![
+            (
+                "FAKETIME_TIMESTAMP_FILE".into(),
+                self.control.clone().into(),
+            ),
+            ("FAKETIME_FMT".into(), "%s".into()),
+        ];
         // Reread the control file on every call, and leave file timestamps and the monotonic clock
         // alone. The last setting has two names, depending on the libfaketime version.
         let settings = [
@@ -198,9 +201,24 @@ impl FaultyClock {
     }
 
     /// Sets the clock offset in seconds.
-    pub(crate) fn set(&self, seconds: i64) -> io::Result<()> {
+    ///
+    /// # Errors
+    /// Returns the I/O error if the control file cannot be written.
+    pub fn set(&self, seconds: i64) -> io::Result<()> {
+        self.write(&format!("{seconds:+}\n"))
+    }
+
+    /// Stops the clock at this Unix time, until the next [`Self::set`].
+    ///
+    /// # Errors
+    /// Returns the I/O error if the control file cannot be written.
+    pub fn freeze(&self, unix_seconds: u64) -> io::Result<()> {
+        self.write(&format!("{unix_seconds}\n"))
+    }
+
+    fn write(&self, setting: &str) -> io::Result<()> {
         let new = self.control.with_extension("clock-new");
-        fs::write(&new, format!("{seconds:+}\n"))?;
+        fs::write(&new, setting)?;
         fs::rename(new, &self.control)
     }
 }

@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use highwater_client::{Client, ClientBuilder, Grant};
-use highwater_common::sequence::{RangeCount, SequenceName};
+use highwater_client::{Client, ClientBuilder, Grant, Run};
+use highwater_common::sequence::{RangeCount, SequenceName, TimeLayout};
 use highwater_common::sync::IgnorePoison as _;
 use highwater_common::wire::CreateBody;
 use highwater_history::{Checker, GapRule, Line, Operation, Report, Source};
@@ -34,6 +34,17 @@ pub struct RecordedRun {
     /// The first error of a worker, until it is returned.
     failure: watch::Sender<Option<HarnessError>>,
     recording: JoinSet<Result<(), HarnessError>>,
+}
+
+/// The kind of a sequence that a run creates.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum SequenceKind {
+    /// An uncached counter with this start value.
+    Counter(u64),
+    /// A counter with this cache size.
+    Cached(u64),
+    /// A time-based sequence with the `js` layout.
+    TimeBased,
 }
 
 /// The workers that have not been stopped yet.
@@ -83,25 +94,25 @@ impl RecordedRun {
         Worker::with_client(name, (first_node, client), sequence, &self.lines)
     }
 
-    /// Creates a sequence for each name, start value and cache size, and records its initial read.
-    /// `step` describes a failure to create one.
+    /// Creates each sequence and records its initial read. `step` describes a failure to create one.
     pub(crate) async fn create_sequences(
         &self,
         urls: &[String],
-        sequences: &[(&str, u64, Option<u64>)],
+        sequences: &[(&str, SequenceKind)],
         step: &'static str,
     ) -> Result<Vec<SequenceName>, HarnessError> {
         let client = self.client.clone().nodes(urls);
         let client = client.deadline(READY_TIMEOUT).build()?;
         let mut names = Vec::new();
-        for &(name, start, cache) in sequences {
-            let settings = CreateBody {
-                start: Some(start.into()),
-                cache: cache.map(Into::into),
-                ..CreateBody::default()
-            };
+        for &(name, kind) in sequences {
+            let (mut changes, mut settings) = (client.changes(Run::Real), CreateBody::default());
+            match kind {
+                SequenceKind::Counter(start) => settings.start = Some(start.into()),
+                SequenceKind::Cached(cache) => settings.cache = Some(cache.into()),
+                SequenceKind::TimeBased => changes = changes.with_time(TimeLayout::JS),
+            }
             let name = sequence_name(name);
-            let created = client.create_sequence(&name, &settings).await;
+            let created = changes.create_sequence(&name, &settings).await;
             created.map_err(HarnessError::call(step))?;
             self.record_initial_read(urls, &name).await?;
             names.push(name);

@@ -50,6 +50,9 @@ pub struct Summary {
     /// Number of those gaps that are in the uncached sequence.
     #[serde(skip)]
     pub uncached_gaps: u64,
+    /// Number of those gaps that are in the cached sequence. The rest are in the time-based one.
+    #[serde(skip)]
+    pub cached_gaps: u64,
     /// Total time, from starting the first process to the verdict.
     pub seconds: f64,
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use highwater_client::{
-    Client, ClientBuilder, ClientError, Grant, IdempotencyKey, SetbackReason, Spread,
+    Client, ClientBuilder, ClientError, Consistency, Grant, IdempotencyKey, SetbackReason, Spread,
 };
 use highwater_common::sequence::{RangeCount, SequenceName};
 use highwater_common::wire::{Number, ProblemOutcome};
@@ -194,11 +194,12 @@ impl Worker {
     }
 
     async fn mark(&self) -> Result<Mark, ClientError> {
-        let body = self.client.show_sequence(&self.sequence).await?;
+        let reads = self.client.reads(Consistency::Linearizable);
+        let body = reads.status(&self.sequence).await?;
         Ok(Mark {
             high: body.high.and_then(Number::get),
             start: body.start.get(),
-            cached: 0 < body.cache,
+            cached: 0 < body.cache || body.time.is_some(),
         })
     }
 

@@ -8,10 +8,11 @@ const PASSED: &str = "\
 Passed: no id was granted twice, out of order, or lost after it was granted.
 ";
 const GAPS: &str = "\
-Gaps are ids that were skipped, and they are not errors. A cached sequence skips
-the rest of its reserved window when a lease does not fit in it or the leader
-changes. In an uncached sequence, every gap must be explained by a request that
-got no response (unknown outcome).
+Gaps are ids that were skipped, and they are not errors. A time-based sequence
+skips ahead to the clock. A cached sequence skips the rest of its reserved
+window when a lease does not fit in it or the leader changes. In any other
+sequence, every gap must be explained by a request that got no response (unknown
+outcome).
 ";
 
 /// Returns the verdict on the first line, followed by the counts and their meaning.
@@ -31,9 +32,13 @@ pub(super) fn text(result: &RunResult<Summary>) -> String {
     ];
     // An unfinished run did not record its in-flight requests, so its gaps were not checked.
     if result.failure.is_none() {
-        let cached_gaps = summary.gaps.saturating_sub(summary.uncached_gaps);
+        let counter_gaps = summary.cached_gaps + summary.uncached_gaps;
         counts.extend([
-            ("gaps in demo-cached", cached_gaps),
+            (
+                "gaps in demo-time",
+                summary.gaps.saturating_sub(counter_gaps),
+            ),
+            ("gaps in demo-cached", summary.cached_gaps),
             ("gaps in demo (uncached)", summary.uncached_gaps),
             ("unexplained gaps", report.gaps_unexplained),
         ]);

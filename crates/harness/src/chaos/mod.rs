@@ -36,7 +36,7 @@ use crate::HarnessError;
 use crate::cluster::{ClusterSize, LocalCluster, READY_TIMEOUT, STOP_TIMEOUT};
 use crate::node::Program;
 use crate::protocols::Protocol;
-use crate::recorded_run::RecordedRun;
+use crate::recorded_run::{RecordedRun, SequenceKind};
 use crate::runner::RunPaths;
 use crate::signals::interrupted;
 use crate::summary::RunResult;
@@ -46,12 +46,13 @@ pub use schedule::Schedule;
 pub use summary::{ChaosSummary, SkippedKind};
 pub use target::{TargetPlan, run_target};
 
-/// The names, start values and cache sizes of the run's sequences. The first must be uncached. The
-/// cache is small, so that windows are replaced often.
-const SEQUENCES: [(&str, u64, Option<u64>); 3] = [
-    ("chaos-a", 1, None),
-    ("chaos-b", 1_000, None),
-    ("chaos-cached", 1, Some(500)),
+/// The run's sequences. The first must be uncached. The cache is small, so that windows are
+/// replaced often.
+const SEQUENCES: [(&str, SequenceKind); 4] = [
+    ("chaos-a", SequenceKind::Counter(1)),
+    ("chaos-b", SequenceKind::Counter(1_000)),
+    ("chaos-time", SequenceKind::TimeBased),
+    ("chaos-cached", SequenceKind::Cached(500)),
 ];
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The nodes' log filter if `HIGHWATER_LOG` is not set. Equal to a node's own default.

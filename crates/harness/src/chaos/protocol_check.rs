@@ -14,7 +14,7 @@ use crate::protocols::{Protocol, WorkerStats};
 
 /// The number of leases that each worker must be granted after the faults. Frequent faults leave
 /// time for few grants, and with this many each protocol almost certainly reaches every sequence.
-const GRANTS: u64 = 30;
+const GRANTS: u64 = 40;
 /// Replaces `RECOVERY_TIMEOUT` if the injected defect leaves the listeners closed, because no
 /// amount of waiting opens them.
 const CLOSED_TIMEOUT: Duration = Duration::from_secs(1);

@@ -50,7 +50,8 @@ impl LocalCluster {
 
     /// Sets the function that maps a node's directory name to extra environment variables. Applies
     /// to nodes started after this call.
-    pub(crate) fn set_environment(
+    #[doc(hidden)]
+    pub fn set_environment(
         &mut self,
         environment: impl Fn(&str) -> Vec<(OsString, OsString)> + Send + Sync + 'static,
     ) {

@@ -103,6 +103,7 @@ pub async fn run_demo(
         }
     };
     let result = run_and_check(&paths, "highwater-demo-", observe, execute).await;
+    let gaps = |counter| lock_stats(&stats).gaps(counter);
     let summary = Summary {
         verdict: result.summary,
         grants: result.count(|report| report.grants),
@@ -111,7 +112,8 @@ pub async fn run_demo(
         overlaps: result.count(|report| report.overlaps),
         order_violations: result.count(|report| report.order_violations),
         gaps: result.count(|report| report.gaps),
-        uncached_gaps: lock_stats(&stats).uncached_gaps(),
+        uncached_gaps: gaps(run::UNCACHED),
+        cached_gaps: gaps(run::CACHED),
         seconds: rounded_seconds(started.elapsed()),
     };
     result.with_summary(summary)

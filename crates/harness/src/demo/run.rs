@@ -21,14 +21,17 @@ use crate::HarnessError;
 use crate::clock::monotonic_ns;
 use crate::cluster::{LocalCluster, StatusClient};
 use crate::node::Program;
-use crate::recorded_run::{RecordedRun, sequence_name};
+use crate::recorded_run::{RecordedRun, SequenceKind, sequence_name};
 
-/// Sequence names, start values and cache sizes. Half of the workers lease from each sequence.
-const SEQUENCES: [(&str, u64, Option<u64>); 2] = [
-    (UNCACHED, SEQUENCE_START, Some(0)),
-    ("demo-cached", SEQUENCE_START, Some(100)),
+/// The sequences, which are assigned to the workers in turn.
+const SEQUENCES: [(&str, SequenceKind); 3] = [
+    (UNCACHED, SequenceKind::Counter(SEQUENCE_START)),
+    ("demo-time", SequenceKind::TimeBased),
+    (CACHED, SequenceKind::Cached(100)),
 ];
 pub(super) const UNCACHED: &str = "demo";
+pub(super) const CACHED: &str = "demo-cached";
+/// The first id of both counters.
 pub(super) const SEQUENCE_START: u64 = 1;
 const WORKERS: usize = 8;
 /// How often the screen's view is refreshed.

@@ -9,7 +9,7 @@ use highwater_common::sequence::SequenceName;
 use highwater_history::{LeaseOutcome, Line};
 
 use super::online_checker::OnlineChecker;
-use super::run::{SEQUENCE_START, UNCACHED};
+use super::run::SEQUENCE_START;
 use super::view::{LastGrant, Latency, StatsView, WorkerView};
 
 /// Width of one time slice. About as long as an election, so that an election is visible in the
@@ -98,11 +98,11 @@ impl Stats {
         }
     }
 
-    /// Returns the number of gaps so far in the uncached sequence.
-    pub(super) fn uncached_gaps(&self) -> u64 {
+    /// Returns the number of gaps so far in a counter.
+    pub(super) fn gaps(&self, counter: &str) -> u64 {
         let mut checkers = self.checkers.iter();
-        let uncached = checkers.find(|(name, _)| name.as_str() == UNCACHED);
-        uncached.map_or(0, |(_, checker)| checker.gaps(SEQUENCE_START))
+        let found = checkers.find(|(name, _)| name.as_str() == counter);
+        found.map_or(0, |(_, checker)| checker.gaps(SEQUENCE_START))
     }
 
     /// Returns a snapshot of the statistics at `now_ns` on the history clock.

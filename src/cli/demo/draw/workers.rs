@@ -60,7 +60,11 @@ fn format_range(first: u64, last: u64) -> String {
     let forms = if first == last {
         vec![first.to_string()]
     } else {
-        vec![format!("{first}..{last}"), format!("{first}..…")]
+        vec![
+            format!("{first}..{last}"),
+            format!("{first}..…"),
+            format!("{first}+"),
+        ]
     };
     let fitting = forms
         .into_iter()
