@@ -152,8 +152,13 @@ pub(super) fn age(backup: &Backup) -> Option<Duration> {
 /// Returns whether the sequence is time-based and not ahead of this machine's clock. The clock then
 /// passes every id that the old cluster granted, so the sequence needs no advance.
 pub(super) fn follows_clock(sequence: &Sequence) -> bool {
+    sequence.follows_clock(unix_ms())
+}
+
+/// Returns this machine's time in Unix milliseconds.
+pub(super) fn unix_ms() -> u64 {
     let since_1970 = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    sequence.follows_clock(since_1970.as_millis().try_into().unwrap_or(u64::MAX))
+    since_1970.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
 /// Returns the larger of the rate estimate and a percentage of the remaining ids, or 0 if the sequence

@@ -6,6 +6,7 @@ use highwater_server::offline::{Backup, RaisePolicy, RestoreSummary, was_reset};
 use highwater_server::table::Sequence;
 use serde::Serialize;
 
+use super::advice::unix_ms;
 use super::warnings::Warnings;
 use super::{Args, SHOWN_MAX, Sources, floors};
 use crate::cli::output::{Table, or_dash, quote};
@@ -31,7 +32,7 @@ pub(super) struct Row {
     pub(super) sequence: SequenceName,
     /// The high-water mark in the backup.
     high: Option<Number>,
-    /// The next value that the restored cluster grants.
+    /// The next value that the restored cluster would grant now.
     next: Option<Number>,
     retired: bool,
 }
@@ -44,10 +45,11 @@ impl Row {
     pub(super) fn of(name: &SequenceName, sequence: &Sequence, high: Option<u64>) -> Self {
         let settings = &sequence.settings;
         let number = |value| Number::new(value, settings.id_form());
+        let clock = sequence.time.map(|layout| layout.floor(unix_ms()));
         Self {
             sequence: name.clone(),
             high: high.map(number),
-            next: settings.next_above(sequence.high).map(number),
+            next: settings.next_above(sequence.high.max(clock)).map(number),
             retired: sequence.retired,
         }
     }

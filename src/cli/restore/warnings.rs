@@ -69,7 +69,7 @@ impl Warnings {
             (
                 list(&self.ahead),
                 "these time-based sequences are ahead of the clock",
-                "they grant as counters until the clock catches up; --advance-suggested advances only those that were already ahead",
+                "they grant as counters until the clock catches up; one that was already ahead in the backup can repeat ids without a floor or an advance",
             ),
             (
                 list(&self.unknown_floors),

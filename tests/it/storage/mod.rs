@@ -11,3 +11,4 @@ pub(crate) mod restore;
 mod restore_advance;
 mod restore_floors;
 mod sync_errors;
+mod time_based;
