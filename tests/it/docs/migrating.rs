@@ -7,7 +7,7 @@ use std::path::Path;
 use tempfile::TempDir;
 use tokio::process::Command;
 
-use super::pages::console_examples;
+use super::pages::{console_examples, matches};
 use crate::protocols::support::address;
 use crate::support::cluster::rounds;
 use crate::support::databases::{Database, Redis, Writer, maria_db, postgres};
@@ -20,6 +20,7 @@ const DUMP: &str = "Import a dump";
 const TENANTS: &str = "Counter rows per tenant";
 const LEAF: &str = "Leaf";
 const TINY_ID: &str = "TinyId";
+const SNOWFLAKE: &str = "Snowflake generators";
 const REDIS: &str = "Redis INCR";
 const SEQUENCES: &str = "PostgreSQL sequences";
 const APPLICATION: &str = "Ids computed by the application";
@@ -43,8 +44,7 @@ fn cutovers() -> u64 {
 
 /// Returns the sections of the page that have commands, by heading.
 fn sections() -> BTreeMap<String, String> {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/guide/migrate.md");
-    let page = fs::read_to_string(page).unwrap();
+    let page = read_page("docs/guide/migrate.md");
     let sections = page.split("\n## ").filter_map(|section| {
         let (heading, text) = section.split_once('\n')?;
         (!console_examples(text).is_empty()).then(|| (heading.to_owned(), text.to_owned()))
@@ -52,7 +52,7 @@ fn sections() -> BTreeMap<String, String> {
     sections.collect()
 }
 
-/// One section's commands, with a new node and a directory that holds the section's SQL files.
+/// One section's commands, with a new node and a directory that holds the scripts that it links to.
 struct Recipe {
     /// Each command and its documented output.
     commands: Vec<(String, String)>,
@@ -67,18 +67,17 @@ impl Recipe {
     async fn start(heading: &str, clients: &str) -> Self {
         let mut text = sections().remove(heading).unwrap();
         let directory = tempfile::tempdir().unwrap();
-        for block in text
-            .replace("```lua\n", "```sql\n")
-            .split("```sql\n")
-            .skip(1)
-        {
-            let (sql, _) = block.split_once("```").unwrap();
-            let name = sql.lines().next().unwrap().strip_prefix("-- ").unwrap();
-            fs::write(directory.path().join(name), sql).unwrap();
+        let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/migrate");
+        for link in text.split("](../../examples/migrate/").skip(1) {
+            let (name, _) = link.split_once(')').unwrap();
+            fs::copy(scripts.join(name), directory.path().join(name)).unwrap();
         }
         let data = directory.path().join("data");
         let flags = LISTENERS.map(|(listener, _)| format!("--{listener}-listen=127.0.0.1:0"));
-        let arguments = with_args(serve_args(&data), &flags.each_ref().map(String::as_str));
+        let mut arguments = with_args(serve_args(&data), &flags.each_ref().map(String::as_str));
+        if let Some(option) = text.split('`').find(|span| span.starts_with("--leaf-")) {
+            arguments = with_args(arguments, &option.split(' ').collect::<Vec<_>>());
+        }
         let node = Node::start(&directory.path().join("node.log"), arguments);
         let url = wait_until_ready(&data).await;
         for (listener, documented) in LISTENERS {
@@ -115,7 +114,8 @@ impl Recipe {
 
     async fn assert_documented_output(&self) {
         for (command, output) in &self.commands {
-            assert_eq!(self.shell(command).await.as_ref(), Ok(output), "{command}");
+            let printed = self.shell(command).await.expect(command);
+            assert!(matches(&printed, output), "{command} printed:\n{printed}");
         }
     }
 
@@ -215,6 +215,7 @@ fn every_recipe_is_tested() {
             TICKETS,
             SEQUENCES,
             REDIS,
+            SNOWFLAKE,
             TINY_ID
         ]
     );
@@ -835,6 +836,33 @@ async fn postgres_final_marks_cannot_be_imported_before_the_stop() {
     let error = recipe.shell(export).await.unwrap_err();
 
     assert!(error.contains("is NULL or empty"), "{error}");
+    server.stop_postgres().await;
+}
+
+#[tokio::test]
+async fn snowflake_recipe_continues_above_generators_with_slow_and_fast_clocks() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = postgres(directory.path(), "postgres").await;
+
+    for clock in ["now() - interval '1 day'", "now() + interval '1 day'"] {
+        // A Snowflake id of that millisecond, with the highest worker id and sequence number.
+        let id = |clock: &str| {
+            format!(
+                "((extract(epoch FROM {clock}) * 1000)::bigint - 1288834974657) << 22 | 4194303"
+            )
+        };
+        let schema = format!("CREATE TABLE events AS SELECT {} AS id", id(clock));
+        let recipe = shop(&server, SNOWFLAKE, &schema).await;
+        let (lease, _) = recipe.commands.last().unwrap();
+        // An id that a generator has returned, but that is not stored yet.
+        let unstored = id("now() - interval '1 hour'");
+
+        recipe.assert_documented_output().await;
+
+        let granted = recipe.shell(lease).await.unwrap();
+        let is_above = format!("SELECT {granted} > greatest(id, {unstored}) FROM events");
+        assert_eq!(server.run("shop", &is_above).await, "t", "{clock}");
+    }
     server.stop_postgres().await;
 }
 

@@ -6,4 +6,5 @@ pub(crate) mod pages;
 mod range_size;
 mod reference;
 mod scaling;
+mod sequences;
 mod tutorial;

@@ -8,7 +8,7 @@ use crate::support::cluster::{HttpResponse, send};
 use crate::support::manual::read_page;
 use crate::support::node::{Node, serve_args, wait_until_ready};
 
-const PAGE: &str = "docs/guide/migrate.md";
+const PAGE: &str = "docs/guide/sequences.md";
 
 struct Fixture {
     url: String,

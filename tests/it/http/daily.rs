@@ -284,11 +284,12 @@ async fn large_purge_closes_windows_keeps_replays_and_converges() {
 }
 
 #[tokio::test]
-async fn daily_counters_page_examples_print_what_they_show() {
+async fn daily_counters_section_examples_print_what_they_show() {
     let (_node, url, directory) = start().await;
     let page = read_page("docs/guide/sequences.md");
+    let (_, section) = page.split_once("\n## Daily counters").unwrap();
 
-    run_page(page, directory.path(), &url, &mut Vec::new()).await;
+    run_page(section, directory.path(), &url, &mut Vec::new()).await;
 
     assert_eq!(names(&url).await, ["order:20260101"]);
 }
