@@ -27,7 +27,7 @@ const FOREIGN_FLAGS: [&str; 7] = [
 ];
 
 /// One argument or option in a help text.
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug)]
 struct HelpOption {
     /// For example `--url <URL,…>`.
     syntax: String,
@@ -54,7 +54,6 @@ impl HelpOption {
 #[derive(Debug, Default)]
 struct Help {
     about: String,
-    usage: String,
     subcommands: Vec<String>,
     options: Vec<HelpOption>,
     /// The examples and the notes that follow them.
@@ -65,10 +64,9 @@ impl Help {
     fn parse(text: &str) -> Self {
         let (text, examples) = text.split_once("\nExamples:\n").unwrap();
         let (about, text) = text.split_once("\n\nUsage: ").unwrap();
-        let (usage, text) = text.split_once("\n\n").unwrap();
+        let (_usage, text) = text.split_once("\n\n").unwrap();
         let mut help = Self {
             about: collapse(about),
-            usage: collapse(usage),
             examples: examples.to_owned(),
             ..Self::default()
         };
@@ -170,98 +168,35 @@ fn configuration_page_lists_every_setting() {
         let Some(variable) = option.take("env") else {
             continue;
         };
+        // The page states this rule instead of listing the variables.
+        let name = option.flag().unwrap()[2..].replace('-', "_");
+        assert_eq!(variable, format!("HIGHWATER_{}", name.to_uppercase()));
         if option.heading != heading {
             heading.clone_from(&option.heading);
-            let columns = "| Flag | Variable | TOML key | Default | Meaning |";
-            write!(
-                page,
-                "\n### {heading} settings\n\n{columns}\n|---|---|---|---|---|\n"
-            )
-            .unwrap();
+            let columns = "| Flag | Default | Meaning |\n|---|---|---|";
+            write!(page, "\n### {heading} settings\n\n{columns}\n").unwrap();
         }
-        let default = cell(&option.take("default").unwrap_or_else(|| "none".to_owned()));
-        let key = match option.flag().unwrap() {
-            "--config" => "none".to_owned(),
-            name => format!("`{}`", name[2..].replace('-', "_")),
-        };
+        let default = cell(&option.take("default").unwrap_or_default());
         let values = option
             .take("possible values")
             .filter(|values| values != "true, false");
         let values = values.map(|values| format!(". Values: {values}"));
         let meaning = cell(&(option.text + &values.unwrap_or_default()));
-        let syntax = option.syntax;
-        writeln!(
-            page,
-            "| `{syntax}` | `{variable}` | {key} | {default} | {meaning} |"
-        )
-        .unwrap();
+        writeln!(page, "| `{}` | {default} | {meaning} |", option.syntax).unwrap();
     }
     assert_generated("docs/reference/configuration.md", &page);
 }
 
-fn option_table<'a>(options: impl Iterator<Item = &'a HelpOption>) -> String {
-    let row = |option: &HelpOption| {
-        let syntax = option.syntax.replace('|', "\\|");
-        format!("| `{syntax}` | {} |\n", cell(&option.text))
-    };
-    match options.map(row).collect::<String>() {
-        rows if rows.is_empty() => rows,
-        rows => format!("\n| Option | Meaning |\n|---|---|\n{rows}"),
-    }
-}
-
 #[test]
 fn cli_page_lists_every_subcommand() {
-    let all = all_help("highwater");
-    let (_, lease) = all
-        .iter()
-        .find(|(name, _)| name == "highwater lease")
-        .unwrap();
-    let shared = ["--url", "--token-file", "--ca-cert", "--timeout"].map(Some);
-    let shared = lease
-        .options
-        .iter()
-        .filter(|option| shared.contains(&option.flag()));
-    let shared: Vec<_> = shared.collect();
-    let commands = all.iter().filter(|(_, help)| help.subcommands.is_empty());
-
     let mut index = "\n| Command | Purpose |\n|---|---|\n".to_owned();
-    let mut sections = String::new();
-    for (command, help) in commands {
-        let (name, about) = (command.trim_start_matches("highwater "), cell(&help.about));
-        writeln!(
-            index,
-            "| [`{name}`](#{}) | {about} |",
-            name.replace(' ', "-")
-        )
-        .unwrap();
-        let usage = &help.usage;
-        write!(
-            sections,
-            "\n### {name}\n\n{about}.\n\n```text\n{usage}\n```\n"
-        )
-        .unwrap();
-        if ["serve", "config"].contains(&name) {
-            sections += "\nThe options are listed in [Configuration](configuration.md#settings).\n";
-            continue;
-        }
-        let options = help.options.iter();
-        let options = options.filter(|option| !matches!(option.flag(), Some("--help" | "--json")));
-        let (common, own): (Vec<_>, Vec<_>) = options.partition(|option| shared.contains(option));
-        sections += &option_table(own.into_iter());
-        let common: Vec<_> = common.into_iter().filter_map(HelpOption::flag).collect();
-        if !common.is_empty() {
-            let flags = common.join("`, `");
-            write!(
-                sections,
-                "\n[Connection options](#connection-options): `{flags}`.\n"
-            )
-            .unwrap();
+    for (command, help) in all_help("highwater") {
+        if help.subcommands.is_empty() {
+            let name = command.trim_start_matches("highwater ");
+            writeln!(index, "| `{name}` | {} |", cell(&help.about)).unwrap();
         }
     }
-    let shared = option_table(shared.into_iter());
-    let page = format!("{index}\n### Connection options\n{shared}{sections}");
-    assert_generated("docs/reference/cli.md", &page);
+    assert_generated("docs/reference/cli.md", &index);
 }
 
 fn files_below(path: PathBuf) -> Vec<PathBuf> {

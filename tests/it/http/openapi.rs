@@ -141,11 +141,13 @@ async fn served_and_printed_documents_match_checked_in_one() {
 }
 
 #[test]
-fn reference_page_has_a_section_for_every_operation() {
+fn reference_page_lists_every_operation() {
     let page = read_page("docs/reference/http-api.md");
-    let headings = page.lines().filter_map(|line| line.strip_prefix("### `"));
-    let documented: BTreeSet<_> = headings
-        .map(|heading| heading.trim_end_matches('`').to_owned())
+    let (_, section) = page.split_once("\n## Endpoints\n").unwrap();
+    let (section, _) = section.split_once("\n## ").unwrap();
+    let rows = section.lines().filter_map(|line| line.strip_prefix("| `"));
+    let documented: BTreeSet<_> = rows
+        .map(|row| row.split_once('`').unwrap().0.to_owned())
         .collect();
 
     let mut operations = BTreeSet::new();
