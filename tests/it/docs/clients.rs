@@ -70,21 +70,30 @@ impl Reader {
         reader
     }
 
+    /// Replaces each documented address with the test's address.
+    fn readdress(&self, text: &str) -> String {
+        let replaced = |text: String, (page, here): &(String, String)| text.replace(page, here);
+        self.addresses.iter().fold(text.to_owned(), replaced)
+    }
+
+    /// Copies a file of the repository to the same path in the working directory.
+    fn copy(&self, file: &str) {
+        let path = self.directory.path().join(file);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, self.readdress(read_page(file))).unwrap();
+    }
+
     /// Writes the page's programs, runs its commands and returns their number.
     fn follow(&self, page: &str) -> usize {
         let (path, urls) = (self.directory.path(), self.cluster.urls().join(","));
-        let here = |text: &str| {
-            let replaced = |text: String, (page, here): &(String, String)| text.replace(page, here);
-            self.addresses.iter().fold(text.to_owned(), replaced)
-        };
         for (name, program) in programs(page) {
-            std::fs::write(path.join(name), here(program)).unwrap();
+            std::fs::write(path.join(name), self.readdress(program)).unwrap();
         }
         let environment =
             format!("export PATH='{TOOLS}':$PATH PYTHONPATH='{CLIENT}' PYTHONDONTWRITEBYTECODE=1");
         let commands = console_examples(page);
         for (command, output) in &commands {
-            let script = format!("{environment}; {}", here(command));
+            let script = format!("{environment}; {}", self.readdress(command));
             assert_prints(path, &urls, &script, output);
         }
         commands.len()
@@ -106,14 +115,7 @@ async fn start_agent(directory: &Path, urls: &str, listens: [&str; 2]) -> (Child
 async fn python_page_prints_documented_output() {
     let page = read_page("docs/guide/python.md");
 
-    assert_eq!(Reader::new().await.follow(page), 5);
-}
-
-#[tokio::test]
-async fn sqlalchemy_examples_print_documented_output() {
-    let page = read_page("docs/guide/python.md");
-
-    assert_eq!(Reader::new().await.follow(page), 3);
+    assert_eq!(Reader::new().await.follow(page), 6);
 }
 
 #[tokio::test]
@@ -125,19 +127,14 @@ async fn node_page_prints_documented_output() {
     let installed = run_to_exit(install).await;
     assert!(installed.status.success(), "{installed:?}");
 
-    assert_eq!(reader.follow(read_page("docs/guide/node.md")), 4);
+    assert_eq!(reader.follow(read_page("docs/guide/node.md")), 3);
 }
 
 #[tokio::test]
 async fn agent_page_prints_documented_output() {
-    let page = read_page("docs/guide/agent.md");
+    let reader = Reader::with_agents().await;
+    reader.copy("examples/agent/ids.php");
+    reader.copy("examples/agent/next_id.sh");
 
-    assert_eq!(Reader::with_agents().await.follow(page), 6);
-}
-
-#[tokio::test]
-async fn other_languages_page_prints_documented_output() {
-    let page = read_page("docs/guide/agent.md");
-
-    assert_eq!(Reader::with_agents().await.follow(page), 5);
+    assert_eq!(reader.follow(read_page("docs/guide/agent.md")), 11);
 }

@@ -141,10 +141,10 @@ class Migrations:
         self.assertEqual(self.execute(f"{backfill}; {MIGRATE}", numbers), [11, 12])
 
     def test_documented_test_settings_work_with_a_kept_database(self):
-        fake = re.search(r"### Test without a cluster.*?```python\n(.*?)```", MANUAL.read_text(), re.DOTALL)[1]
+        fake = re.search(r"### Test Django without a cluster.*?```python\n(.*?)```", MANUAL.read_text(), re.DOTALL)[1]
         with (self.project / "settings.py").open("a") as settings:
             settings.write(f"DATABASES['default']['TEST'] = {{'NAME': 'kept'}}\n{fake}")
-        self.define("id = IdField('photos', primary_key=True)")
+        self.define("id = IdField('orders', primary_key=True)")
         self.execute("manage('makemigrations shop')")
         (self.project / "shop/migrations/0002_rows.py").write_text(DATA_MIGRATION)
         (self.project / "shop/tests.py").write_text(TESTS)
