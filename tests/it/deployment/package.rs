@@ -61,9 +61,17 @@ impl Machine {
             grep -q '^#compdef highwater' zsh/*/_highwater
             grep -q '^complete -c highwater' fish/vendor_completions.d/highwater.fish
             zgrep -q '^==== imbl .*MPL' doc/highwater/THIRD-PARTY-LICENSES*
-            grep -rq 'MIT License' doc/highwater
+            grep -q 'MIT License' doc/highwater/copyright doc/highwater/LICENSE-MIT
             id highwater"
         ));
+        let installed = self.path(&format!(".{prefix}/share/doc/highwater"));
+        let shipped = ["docs", "examples/agent", "examples/migrate", "cluster"];
+        for path in shipped.into_iter().chain(["CHANGELOG.md", "SECURITY.md"]) {
+            run(Command::new("diff")
+                .args(["--recursive", "--brief", "--exclude=__pycache__", path])
+                .arg(installed.join(path))
+                .current_dir(ROOT));
+        }
     }
 }
 
@@ -101,6 +109,8 @@ fn installed_deb_runs_demo_and_leaves_the_node_to_the_operator() {
     // dpkg treats a reinstallation as an upgrade.
     let upgrade = machine.sh(INSTALL);
     assert!(upgrade.contains("one at a time"), "{upgrade}");
+    let page = "/usr/share/doc/highwater/docs/operate/upgrade.md";
+    assert!(upgrade.contains(&format!("see {page}.\n")), "{upgrade}");
     assert_eq!(machine.service_changes(), [""; 0]);
 
     machine.sh("dpkg --no-triggers --purge highwater; test ! -e /usr/bin/highwater");
