@@ -53,7 +53,7 @@ service:
 antiAffinity: required
 
 # The request covers 100,000 sequences and the limit of idempotency keys.
-# See "Sizing" in docs/operate/deploy.md.
+# See docs/operate/capacity.md.
 resources:
   requests:
     cpu: 250m
