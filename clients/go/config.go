@@ -124,3 +124,7 @@ func Cache(count uint32) Setting { return integerSetting("cache", uint64(count))
 
 // MaxLease sets the most ids in one lease. The default is 1,000,000.
 func MaxLease(count uint32) Setting { return integerSetting("max_lease", uint64(count)) }
+
+// Time makes the ids time-based. The layout is "js", "snowflake", "tso" or "SINCE_MS:SHIFT". With
+// any layout but "js", [MaxValue] defaults to 2^63 - 1.
+func Time(layout string) Setting { return Setting{"time", layout} }

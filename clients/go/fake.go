@@ -4,9 +4,11 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"math"
 	"net/http"
 	"strings"
 	"sync"
+	"time"
 )
 
 // FakeClusterID is the id of every [FakeCluster].
@@ -38,11 +40,27 @@ type FakeCluster struct {
 }
 
 type fakeSettings struct {
-	Start     number `json:"start"`
-	Increment number `json:"increment"`
-	MaxValue  number `json:"max_value"`
-	Cache     number `json:"cache"`
-	MaxLease  number `json:"max_lease"`
+	Start     number     `json:"start"`
+	Increment number     `json:"increment"`
+	MaxValue  number     `json:"max_value"`
+	Cache     number     `json:"cache"`
+	MaxLease  number     `json:"max_lease"`
+	Time      fakeLayout `json:"-"`
+}
+
+// fakeLayout is the layout of a time-based sequence. Its zero value stands for a counter.
+type fakeLayout struct{ sinceMS, shift uint64 }
+
+var fakeLayouts = map[string]fakeLayout{"js": {1735689600000, 12}, "snowflake": {1288834974657, 22}, "tso": {0, 18}}
+
+func (l *fakeLayout) UnmarshalText(text []byte) (err error) {
+	if *l = fakeLayouts[string(text)]; l.shift == 0 {
+		_, err = fmt.Sscanf(string(text)+"\n", "%d:%d\n", &l.sinceMS, &l.shift)
+	}
+	if l.shift < 12 || l.shift > 22 || l.sinceMS > uint64(time.Now().UnixMilli()) {
+		return fmt.Errorf("invalid time layout %q", text)
+	}
+	return err
 }
 
 type fakeSequence struct {
@@ -50,6 +68,16 @@ type fakeSequence struct {
 	// Remaining is the number of ids from next on. It is 1 too low if they are all 2^64 integers.
 	Remaining number `json:"remaining"`
 	next      number
+}
+
+// skipToClock skips the ids of a time-based sequence that lie in the past.
+func (s *fakeSequence) skipToClock() {
+	floor := number((uint64(time.Now().UnixMilli()) - s.Time.sinceMS) << s.Time.shift)
+	if s.Time.shift > 0 && s.next <= floor {
+		skipped := lesser((floor-s.next)/s.Increment+1, s.Remaining)
+		s.next += skipped * s.Increment
+		s.Remaining -= skipped
+	}
 }
 
 type fakeReplay struct {
@@ -132,8 +160,13 @@ func (f *FakeCluster) serve(r request) response {
 }
 
 func (f *FakeCluster) create(name string, body []byte) response {
-	s := fakeSettings{Start: 1, Increment: 1, MaxValue: 1<<53 - 1, MaxLease: 1_000_000}
-	if json.Unmarshal(body, &s) != nil || s.Increment == 0 || s.MaxLease == 0 || s.MaxValue < s.Start {
+	var timed struct{ Time fakeLayout }
+	invalid := json.Unmarshal(body, &timed)
+	s := fakeSettings{Start: 1, Increment: 1, MaxValue: 1<<53 - 1, MaxLease: 1_000_000, Time: timed.Time}
+	if s.Time.shift > 0 && s.Time != fakeLayouts["js"] {
+		s.MaxValue = math.MaxInt64
+	}
+	if invalid != nil || json.Unmarshal(body, &s) != nil || s.Increment == 0 || s.MaxLease == 0 || s.MaxValue < s.Start {
 		return fakeRejection(http.StatusBadRequest, "invalid_body", "the settings are invalid")
 	}
 	if existing := f.sequences[name]; existing != nil && existing.fakeSettings == s {
@@ -151,6 +184,7 @@ func (f *FakeCluster) lease(name string, s *fakeSequence, body []byte) response 
 	if json.Unmarshal(body, &wanted) != nil || wanted.Count > s.MaxLease {
 		return fakeRejection(http.StatusBadRequest, "invalid_count", fmt.Sprintf("max_lease is %d", s.MaxLease))
 	}
+	s.skipToClock()
 	if wanted.Count > s.Remaining {
 		return fakeRejection(http.StatusConflict, "exhausted", fmt.Sprintf("only %d ids remain", s.Remaining))
 	}

@@ -135,5 +135,19 @@ func TestFakeAndRealClusterAgree(t *testing.T) {
 
 		succeed(create("all", Start(0), MaxValue(math.MaxUint64), MaxLease(3)))
 		equal(t, must(must(client.Sequence("all")).Next(background)), 0)
+
+		for _, layout := range []string{"", "unix", "0:23", "0:18x"} {
+			equal(t, code(create("invalid", Time(layout))), "invalid_body")
+		}
+		for name, layout := range map[string]struct{ sinceMS, shift int64 }{
+			"js": {1735689600000, 12}, "snowflake": {1288834974657, 22}, "tso": {0, 18}, "1420070400000:22": {1420070400000, 22},
+		} {
+			before := time.Now().UnixMilli()
+			succeed(create(name, Time(name)))
+			succeed(create(name, Time(name)))
+			equal(t, code(create(name)), "sequence_exists")
+			leasedAt := must(must(client.Sequence(name)).Next(background))>>layout.shift + layout.sinceMS
+			equal(t, clamp(leasedAt, before-1000, time.Now().UnixMilli()+1000), leasedAt)
+		}
 	}
 }

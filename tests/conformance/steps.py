@@ -87,7 +87,7 @@ class Run:
         reply = self.driver.call("next", calls=calls, batch=batch, callers=callers)
         return {**reply, "ids": self.ledger.add_from_handle(reply["ids"])}
 
-    def do_next(self, count=1, first=None, batch=1, callers=1, error=None, eventually=False):
+    def do_next(self, count=1, first=None, above=None, batch=1, callers=1, error=None, eventually=False):
         assert count % (batch * callers) == 0, "count must be a multiple of batch times callers"
 
         def call():
@@ -97,6 +97,7 @@ class Run:
 
         ids = self.expect(call, error, eventually)["ids"]
         assert error or len(ids) == count, f"got {len(ids)} ids"
+        assert above is None or int(above) < ids[0], f"expected an id above {above}, got {ids[0]}"
         if first is not None:
             for index, id in enumerate(ids):
                 wanted = int(first) + index * self.increment

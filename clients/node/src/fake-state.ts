@@ -1,5 +1,7 @@
 // The sequences and idempotency keys of a fake cluster, behind the routes of the HTTP API that the client uses.
 
+import { isDeepStrictEqual } from "node:util";
+
 import type { JsonObject } from "./json.js";
 import type { HttpRequest, HttpResponse } from "./transport.js";
 
@@ -7,7 +9,10 @@ export const FAKE_CLUSTER_ID = "f".repeat(32);
 
 const DEFAULTS = { start: 1n, increment: 1n, max_value: 2n ** 53n - 1n, cache: 0n, max_lease: 1_000_000n };
 
-type Settings = typeof DEFAULTS;
+const JS_LAYOUT = "1735689600000:12";
+const LAYOUTS = new Map([["js", JS_LAYOUT], ["snowflake", "1288834974657:22"], ["tso", "0:18"]]);
+
+type Settings = typeof DEFAULTS & { readonly time?: { readonly since_ms: bigint; readonly shift: bigint } };
 
 interface FakeSequence {
   readonly settings: Settings;
@@ -24,8 +29,27 @@ function reject(status: number, code: string, detail: string): HttpResponse {
   return respond(status, { status, code, detail, outcome: "not_applied", retryable: false });
 }
 
-/** Returns the first id above the high-water mark, and the number of ids from there to the maximum. */
-function headroom({ settings: { start, increment, max_value }, high }: FakeSequence) {
+/** Returns the default settings for a time layout, or `undefined` if it is invalid. */
+function timeDefaults(name: string): Settings | undefined {
+  const layout = LAYOUTS.get(name) ?? name;
+  const [, since, shift] = /^(\d+):(1[2-9]|2[0-2])$/.exec(layout) ?? [];
+  if (!since || !shift) return undefined;
+  const time = { since_ms: BigInt(since), shift: BigInt(shift) };
+  return { ...DEFAULTS, max_value: layout === JS_LAYOUT ? DEFAULTS.max_value : 2n ** 63n - 1n, time };
+}
+
+/** Returns the value that the next id must exceed. A time-based sequence skips ahead to the clock. */
+function position({ settings: { time }, high }: FakeSequence): bigint | null {
+  if (!time) return high;
+  const floor = (BigInt(Date.now()) - time.since_ms) << time.shift;
+  return high !== null && high > floor ? high : floor;
+}
+
+/** Returns the next id, and the number of ids from there to the maximum. */
+function headroom(sequence: FakeSequence) {
+  const { start, increment, max_value } = sequence.settings;
+  const passed = position(sequence);
+  const high = passed !== null && passed > max_value ? max_value : passed;
   const used = high === null || high < start ? 0n : (high - start) / increment + 1n;
   const total = (max_value - start) / increment + 1n;
   return { next: start + used * increment, remaining: total - used, usedRatio: Number(used) / Number(total) };
@@ -35,7 +59,8 @@ function describe(status: number, name: string, sequence: FakeSequence): HttpRes
   const { next, remaining, usedRatio } = headroom(sequence);
   const { settings, high, retired } = sequence;
   const state = { high, next: remaining > 0n ? next : null, remaining, used_ratio: usedRatio, retired };
-  return respond(status, { sequence: name, ...settings, ...state });
+  const lead = settings.time && Number(((high ?? 0n) >> settings.time.shift) + settings.time.since_ms) - Date.now();
+  return respond(status, { sequence: name, ...settings, ...state, ahead_ms: lead && Math.max(lead, 0) });
 }
 
 function advance(name: string, sequence: FakeSequence, to: bigint): HttpResponse {
@@ -61,16 +86,20 @@ export class FakeState {
     const stored = key === undefined ? undefined : this.#keys.get(key);
     if (stored?.request === fingerprint) return { ...stored.response, headers: { "idempotency-replayed": "true" } };
     if (stored) return reject(422, "key_reused", "the idempotency key was already used for a different request");
-    const fields = Object.entries(JSON.parse(request.body ?? "{}") as Record<string, string | number>);
-    const response = this.#route(request.method, path, Object.fromEntries(fields.map(([k, v]) => [k, BigInt(v)])));
+    const { time, ...fields } = JSON.parse(request.body ?? "{}") as Record<string, string>;
+    const integers = Object.fromEntries(Object.entries(fields).map(([k, v]) => [k, BigInt(v)]));
+    const response = this.#route(request.method, path, integers, time);
     if (key !== undefined && response.status === 201) this.#keys.set(key, { request: fingerprint, response });
     return response;
   }
 
-  #route(method: string, path: string, body: Record<string, bigint>): HttpResponse {
+  #route(method: string, path: string, body: Record<string, bigint>, time: string | undefined): HttpResponse {
     if (path === "/v1/cluster") return respond(200, { cluster: FAKE_CLUSTER_ID, epoch: 1 });
     const [name = "", action] = path.split("/").slice(3);
-    if (method === "PUT") return this.#create(name, { ...DEFAULTS, ...body });
+    if (method === "PUT") {
+      const defaults = time === undefined ? DEFAULTS : timeDefaults(time);
+      return defaults ? this.#create(name, { ...defaults, ...body }) : reject(400, "invalid_body", "invalid time layout");
+    }
     const sequence = this.#sequences.get(name);
     if (!sequence) return reject(404, "unknown_sequence", "the sequence does not exist");
     if (method === "DELETE") sequence.retired = true;
@@ -85,8 +114,7 @@ export class FakeState {
     if (max_value < start) return reject(400, "invalid_body", `max_value ${max_value} is below start ${start}`);
     const existing = this.#sequences.get(name);
     if (existing && !existing.retired) {
-      const isSame = Object.values(existing.settings).join() === Object.values(settings).join();
-      if (isSame) return describe(200, name, existing);
+      if (isDeepStrictEqual(existing.settings, settings)) return describe(200, name, existing);
       return reject(409, "sequence_exists", "the sequence already exists with different settings");
     }
     const high = existing?.high ?? null;

@@ -5,5 +5,5 @@ export { Closed, Fenced, HighwaterError, Refused, Unavailable, UnknownOutcome } 
 export type { Outcome, Problem } from "./errors.js";
 export type { CallOptions, ClientOptions, FailedRefill, LeaseOptions, RangeOptions } from "./options.js";
 export type { Integer, SequenceSettings } from "./options.js";
-export type { Advanced, Grant, IdRange, SequenceState } from "./results.js";
+export type { Advanced, Grant, IdRange, SequenceState, TimeLayout } from "./results.js";
 export type { Sequence } from "./sequence.js";

@@ -65,13 +65,18 @@ export interface SequenceSettings {
   cache?: Integer | undefined;
   /** The most ids in one lease. Default: 1,000,000. */
   maxLease?: Integer | undefined;
+  /**
+   * Makes the ids time-based: `"js"`, `"snowflake"`, `"tso"` or `"SINCE_MS:SHIFT"`. With any layout but `"js"`,
+   * `maxValue` defaults to 2^63 - 1, and the ids may be too large for `nextNumber`.
+   */
+  time?: string | undefined;
 }
 
 export const CALL_OPTIONS = ["signal", "deadlineMs"];
 export const ID_MAX = 2n ** 64n - 1n;
 export const COUNT_MAX = 2 ** 32 - 1;
 
-/** The JSON field and the range of each setting. */
+/** The JSON field and the range of each integer setting. */
 const SETTINGS = [
   ["start", "start", 0, ID_MAX],
   ["increment", "increment", 1, ID_MAX],
@@ -157,10 +162,12 @@ export function checkPath(name: string, path: unknown): string | undefined {
 
 /** Returns the request body for these settings. Every value is a string, so that JSON cannot round it. */
 export function settingsBody(settings: SequenceSettings): Record<string, string> {
-  checkOptions(settings, SETTINGS.map(([name]) => name));
+  checkOptions(settings, [...SETTINGS.map(([name]) => name), "time"]);
   const body: Record<string, string> = {};
   for (const [name, field, min, max] of SETTINGS) {
     if (settings[name] !== undefined) body[field] = String(checkInteger(name, settings[name], min, max));
   }
+  const hint = 'use "js", "snowflake", "tso" or "SINCE_MS:SHIFT"';
+  if (settings.time !== undefined) body.time = checkText(settings.time, /./, "time layout", hint);
   return body;
 }

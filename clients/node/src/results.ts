@@ -1,6 +1,6 @@
 // The results of calls, and their conversion from response bodies. A conversion throws if the body is malformed.
 
-import { integerField, type JsonObject, stringField } from "./json.js";
+import { integerField, isObject, type JsonObject, stringField } from "./json.js";
 
 /** The ids from `first` to `last` inclusive, in steps of `increment`. Iterate over it to get each id. */
 export class IdRange implements Iterable<bigint> {
@@ -59,6 +59,12 @@ export class Grant extends IdRange {
   }
 }
 
+/** The layout of time-based ids: `Number(id >> BigInt(shift)) + sinceMs` is the Unix time of an id's lease. */
+export interface TimeLayout {
+  readonly sinceMs: number;
+  readonly shift: number;
+}
+
 /** A sequence's settings and state. */
 export interface SequenceState {
   readonly sequence: string;
@@ -76,6 +82,10 @@ export interface SequenceState {
   /** The fraction of ids used, from 0 to 1. */
   readonly usedRatio: number;
   readonly retired: boolean;
+  /** Present only if the sequence is time-based. */
+  readonly time?: TimeLayout;
+  /** The milliseconds by which `high` leads the cluster's clock. Present only if the sequence is time-based. */
+  readonly aheadMs?: number;
 }
 
 /** The high-water mark before and after an advance. */
@@ -88,6 +98,14 @@ export interface Advanced {
 
 function optionalId(body: JsonObject, name: string): bigint | null {
   return body[name] === null ? null : integerField(body, name);
+}
+
+function timeFields(body: JsonObject): Pick<SequenceState, "time" | "aheadMs"> {
+  const { time } = body;
+  if (!isObject(time)) return {};
+  const layout = { sinceMs: Number(integerField(time, "since_ms")), shift: Number(integerField(time, "shift")) };
+  // A node that does not know the cluster's time omits the lead.
+  return body.ahead_ms === undefined ? { time: layout } : { time: layout, aheadMs: Number(integerField(body, "ahead_ms")) };
 }
 
 /** @internal */
@@ -104,6 +122,7 @@ export function toSequenceState(body: JsonObject): SequenceState {
     remaining: integerField(body, "remaining"),
     usedRatio: Number(body.used_ratio),
     retired: body.retired === true,
+    ...timeFields(body),
   };
 }
 

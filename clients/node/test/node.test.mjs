@@ -37,6 +37,8 @@ const SCRIPT = [
   ["createSequence", "a", { maxValue: 50 }],
   ["createSequence", "a", { start: 3, increment: 7 }],
   ["lease", "a", 2],
+  ["createSequence", "b", { time: "unix" }],
+  ["createSequence", "b", { time: "0:23" }],
   ["createSequence", "b", { start: 0, maxValue: ID_MAX, cache: 10 }],
   ["lease", "b", 2],
 ];
@@ -67,6 +69,29 @@ test("a real node", async (t) => {
 
   await t.test("gives the same results as the fake", async () => {
     assert.deepEqual(await transcript(new FakeCluster().client()), await transcript(admin));
+  });
+
+  await t.test("follows the clock with a time layout, as the fake does", async () => {
+    for (const client of [admin, new FakeCluster().client()]) {
+      for (const [time, sinceMs, shift, bits] of [
+        ["js", 1735689600000, 12, 53n],
+        ["snowflake", 1288834974657, 22, 63n],
+        ["tso", 0, 18, 63n],
+        ["1420070400000:22", 1420070400000, 22, 63n],
+      ]) {
+        const before = Date.now();
+        const state = await client.createSequence(time, { time });
+        const id = await client.sequence(time).nextId();
+
+        assert.deepEqual([state.time, state.aheadMs, state.maxValue], [{ sinceMs, shift }, 0, 2n ** bits - 1n]);
+        const leasedAt = Number(id >> BigInt(shift)) + sinceMs;
+        assert.ok(before - 1000 < leasedAt && leasedAt < Date.now() + 1000, `${time}: ${id}`);
+        await client.advance(time, id + (7_200_000n << BigInt(shift)));
+        assert.equal(Math.round((await client.show(time)).aheadMs / 3_600_000), 2);
+        await assert.rejects(client.createSequence(time, { maxValue: state.maxValue }), { code: "sequence_exists" });
+      }
+      await assert.rejects(client.createSequence("js", { time: 12 }), TypeError);
+    }
   });
 
   await t.test("keeps large values exact in both directions", async () => {

@@ -86,7 +86,7 @@ class Grant:
 
 # These modules import the classes above.
 from ._blocking import Client, Sequence  # noqa: E402
-from ._results import AdvanceResult, SequenceInfo  # noqa: E402
+from ._results import AdvanceResult, SequenceInfo, TimeLayout  # noqa: E402
 
 __all__ = [
     "AdvanceResult",
@@ -98,6 +98,7 @@ __all__ = [
     "Refused",
     "Sequence",
     "SequenceInfo",
+    "TimeLayout",
     "Unavailable",
     "UnknownOutcome",
 ]

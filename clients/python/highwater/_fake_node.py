@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import dataclasses
+import re
+import time
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 _EXACT_DOUBLE_MAX = 2**53 - 1
 _COUNT_MAX = 2**32 - 1
+_LAYOUTS = {"js": "1735689600000:12", "snowflake": "1288834974657:22", "tso": "0:18"}
 
 
 class Reply(NamedTuple):
@@ -24,19 +27,42 @@ class _Rejection(Exception):
 
 
 @dataclasses.dataclass(frozen=True)
+class _Layout:
+    since_ms: int
+    shift: int
+
+    @classmethod
+    def parse(cls, text: str) -> _Layout:
+        match = re.fullmatch(r"([0-9]+):(1[2-9]|2[0-2])", _LAYOUTS.get(text, text))
+        if not match:
+            rule = "use js, snowflake, tso, or SINCE_MS:SHIFT with a shift from 12 to 22"
+            raise _Rejection(400, "invalid_body", f"invalid time layout: {rule}")
+        return cls(int(match[1]), int(match[2]))
+
+    def elapsed_ms(self) -> int:
+        return time.time_ns() // 1_000_000 - self.since_ms
+
+
+@dataclasses.dataclass(frozen=True)
 class _Settings:
     start: int = 1
     increment: int = 1
     max_value: int = _EXACT_DOUBLE_MAX
     cache: int = 0
     max_lease: int = 1_000_000
+    time: _Layout | None = None
 
     @classmethod
     def parse(cls, body: Mapping[str, Any]) -> _Settings:
         names = [field.name for field in dataclasses.fields(cls)]
         for name in body.keys() - names:
             raise _Rejection(400, "unknown_field", f"unknown field {name}: the fake supports {', '.join(names)}")
-        settings = cls(**{name: _integer(body, name, "invalid_body") for name in body if body[name] is not None})
+        layout = _Layout.parse(str(body["time"])) if "time" in body else None
+        numbers = [name for name in body if name != "time" and body[name] is not None]
+        given = {name: _integer(body, name, "invalid_body") for name in numbers}
+        if layout not in (None, _Layout.parse("js")):
+            given.setdefault("max_value", 2**63 - 1)
+        settings = cls(**given, time=layout)
         if settings.increment == 0:
             raise _Rejection(400, "invalid_body", "increment must be at least 1")
         if settings.max_value < settings.start:
@@ -63,11 +89,16 @@ class _Sequence:
     retired: bool = False
 
     def describe(self) -> dict[str, Any]:
-        settings = self.settings
-        total, used = settings.count_up_to(settings.max_value), settings.count_up_to(self.high)
+        settings, position = self.settings, self.high
+        fields = {name: value for name, value in dataclasses.asdict(settings).items() if value is not None}
+        if layout := settings.time:
+            high, elapsed = self.high or 0, layout.elapsed_ms()
+            position = max(high, elapsed << layout.shift)
+            fields["ahead_ms"] = max(0, (high >> layout.shift) - elapsed)
+        total, used = settings.count_up_to(settings.max_value), settings.count_up_to(position)
         return {
             "sequence": self.name,
-            **dataclasses.asdict(settings),
+            **fields,
             "high": self.high,
             "next": settings.start + used * settings.increment if used < total else None,
             "remaining": total - used,

@@ -5,13 +5,25 @@ from typing import Optional, TypedDict
 from . import Grant as Grant  # pickles of release 0.2.0 name this module
 
 
-class _Usage(TypedDict, total=False):
+class TimeLayout(TypedDict):
+    """The layout of time-based ids: `(id >> shift) + since_ms` is the Unix time of an id's lease, in milliseconds."""
+
+    since_ms: int
+    shift: int
+
+
+class _OptionalFields(TypedDict, total=False):
     ids_per_second: float
     exhausted_in_seconds: int
+    time: TimeLayout
+    ahead_ms: int  # by how much the high-water mark leads the cluster's clock
 
 
-class SequenceInfo(_Usage):
-    """A sequence's settings and state. `ids_per_second` and `exhausted_in_seconds` are present only after use."""
+class SequenceInfo(_OptionalFields):
+    """A sequence's settings and state.
+
+    `ids_per_second` and `exhausted_in_seconds` may be absent. Only a time-based sequence has `time` and `ahead_ms`.
+    """
 
     sequence: str
     start: int

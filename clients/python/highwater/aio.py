@@ -93,7 +93,10 @@ class Client(BaseClient[Sequence]):
         return await self._lease(sequence, count, key, deadline)
 
     async def create_sequence(self, sequence: str, **settings: Union[int, str]) -> SequenceInfo:
-        """Creates a sequence, unless it exists with the same start, increment, max_value, cache and max_lease."""
+        """Creates a sequence, unless it exists with the same start, increment, max_value, cache, max_lease and time.
+
+        `time` makes the ids time-based. It is "js", "snowflake", "tso" or "SINCE_MS:SHIFT".
+        """
         return await self._create_sequence(sequence, settings)
 
     async def advance(self, sequence: str, to: int) -> AdvanceResult:

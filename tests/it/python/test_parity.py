@@ -3,6 +3,7 @@
 import asyncio
 import dataclasses
 import inspect
+import time
 
 import highwater
 import highwater.aio
@@ -52,6 +53,9 @@ CALLS = (
     lambda client: client.create_sequence("b", max_lease=0),
     lambda client: client.create_sequence("b", max_lease=2**32),
     lambda client: client.create_sequence("b", cache=2**32),
+    lambda client: client.create_sequence("b", time="unix"),
+    lambda client: client.create_sequence("b", time="0:23"),
+    lambda client: client.create_sequence("b", time=None),
     lambda client: client.create_sequence("e", cache=2**32 - 1),
     lambda client: client.create_sequence("b", start=0, increment=3, max_value=20, max_lease=4),
     lambda client: client.sequence("b").next_ids(7),
@@ -105,6 +109,27 @@ class Parity(Case):
             for call, wanted, result in zip(CALLS, expected, asyncio.run(run_calls(client))):
                 with self.subTest(client=name, line=call.__code__.co_firstlineno):
                     self.assertEqual(result, wanted)
+
+    def test_time_based_ids_follow_the_clock_in_the_fake_and_on_a_real_node(self):
+        for client in (Node(self).admin, FakeCluster().client(deadline=PATIENCE)):
+            for name, since_ms, shift, bits in (
+                ("js", 1735689600000, 12, 53),
+                ("snowflake", 1288834974657, 22, 63),
+                ("tso", 0, 18, 63),
+                ("1420070400000:22", 1420070400000, 22, 63),
+            ):
+                with self.subTest(client=client, layout=name):
+                    before = time.time() * 1000
+                    info = client.create_sequence(name, time=name)
+                    id_ = client.sequence(name).next_id()
+
+                    self.assertEqual(info["time"], {"since_ms": since_ms, "shift": shift})
+                    self.assertEqual((info["max_value"], info["ahead_ms"]), (2**bits - 1, 0))
+                    self.assertTrue(before - 1000 < (id_ >> shift) + since_ms < time.time() * 1000 + 1000)
+                    client.advance(name, id_ + (7_200_000 << shift))
+                    self.assertEqual(round(client.show(name)["ahead_ms"] / 3_600_000), 2)
+                    with self.assertRaisesRegex(highwater.Refused, "already exists"):
+                        client.create_sequence(name, max_value=info["max_value"])
 
     def test_typed_results_have_the_fields_of_a_real_node(self):
         admin = Node(self).admin

@@ -8,6 +8,8 @@ final class Arguments {
     private static final Pattern NAME = Pattern.compile("[A-Za-z0-9][A-Za-z0-9._:-]{0,127}");
     private static final Pattern KEY = Pattern.compile("(?! )[ -~]{1,255}(?<! )");
     private static final Pattern CLUSTER_ID = Pattern.compile("\\p{XDigit}{32}");
+    /** The cluster decides which names and numbers are valid. These characters need no escaping in JSON. */
+    private static final Pattern TIME_LAYOUT = Pattern.compile("[\\w:]+");
 
     private Arguments() {}
 
@@ -21,6 +23,10 @@ final class Arguments {
 
     static String clusterId(String id) {
         return text(id, CLUSTER_ID, "cluster id", "the 32 hex digits from `highwater cluster status`");
+    }
+
+    static String timeLayout(String layout) {
+        return text(layout, TIME_LAYOUT, "time layout", "js, snowflake, tso or SINCE_MS:SHIFT");
     }
 
     static long inRange(String name, long value, long min, long max) {

@@ -11,6 +11,8 @@ public final class FakeCluster {
     /** The id of every fake cluster. */
     public static final String CLUSTER_ID = "ffffffffffffffffffffffffffffffff";
     private static final String ORIGIN = "\"cluster\":\"" + CLUSTER_ID + "\",\"epoch\":1";
+    private static final Map<String, String> LAYOUTS =
+            Map.of("js", "1735689600000:12", "snowflake", "1288834974657:22", "tso", "0:18");
 
     /** A failure of the network. */
     public enum Fault {
@@ -24,7 +26,18 @@ public final class FakeCluster {
         HANG
     }
 
-    private record Settings(long start, long increment, long maxValue, long cache, long maxLease) {}
+    /** {@code time} is {@code SINCE_MS:SHIFT}, or empty for a counter. */
+    private record Settings(long start, long increment, long maxValue, long cache, long maxLease, String time) {
+        /** Returns the number of ids that a time-based sequence skips because they lie in the past. */
+        long pastIds() {
+            if (time.isEmpty()) {
+                return 0;
+            }
+            String[] layout = time.split(":");
+            long floor = (System.currentTimeMillis() - Long.parseLong(layout[0])) << Integer.parseInt(layout[1]);
+            return floor < start ? 0 : (Math.min(floor, maxValue) - start) / increment + 1;
+        }
+    }
 
     private record Stored(String request, String response) {}
 
@@ -84,7 +97,7 @@ public final class FakeCluster {
         if (settings == null) {
             return reject(404, "unknown_sequence", "sequence " + name + " does not exist");
         }
-        long granted = grantedIds.getOrDefault(name, 0L);
+        long granted = Math.max(grantedIds.getOrDefault(name, 0L), settings.pastIds());
         // The count of ids from 0 to Long.MAX_VALUE would overflow.
         long remaining = Math.min((settings.maxValue - settings.start) / settings.increment - granted,
                 Long.MAX_VALUE - 1) + 1;
@@ -118,9 +131,14 @@ public final class FakeCluster {
     }
 
     private Response create(String name, Json body) {
+        String time = LAYOUTS.getOrDefault(body.text("time"), body.text("time"));
+        if (!time.matches("|\\d{1,18}:(1[2-9]|2[0-2])")) {
+            return reject(400, "invalid_body", "invalid time layout " + time);
+        }
+        long maxValue = time.isEmpty() || time.equals(LAYOUTS.get("js")) ? (1L << 53) - 1 : Long.MAX_VALUE;
         var settings = new Settings(setting(body, "start", 1), setting(body, "increment", 1),
-                setting(body, "max_value", (1L << 53) - 1), setting(body, "cache", 0),
-                setting(body, "max_lease", 1_000_000));
+                setting(body, "max_value", maxValue), setting(body, "cache", 0),
+                setting(body, "max_lease", 1_000_000), time);
         if (settings.maxValue < settings.start) {
             return reject(400, "invalid_body", "max_value " + settings.maxValue + " is below start " + settings.start);
         }

@@ -43,6 +43,14 @@ public final class SequenceSettings {
         return withInteger("max_lease", maxLease, 1);
     }
 
+    /**
+     * Returns a copy whose ids are time-based. The layout is {@code js}, {@code snowflake}, {@code tso} or
+     * {@code SINCE_MS:SHIFT}. With any layout but {@code js}, the highest id defaults to {@link Long#MAX_VALUE}.
+     */
+    public SequenceSettings withTime(String layout) {
+        return with("time", "\"" + Arguments.timeLayout(layout) + "\"");
+    }
+
     private SequenceSettings withInteger(String field, long value, long min) {
         return with(field, "\"" + Arguments.inRange(field, value, min, Long.MAX_VALUE) + "\"");
     }

@@ -47,7 +47,9 @@ class NodesTest extends Support {
                 () -> client.createSequence("empty", settings.withStart(51)), () -> client.lease("small", 5),
                 () -> results.add(client.lease("small", 2, "a").last()), () -> client.lease("small", 3, "a"),
                 () -> results.add(client.lease("small", 2, "a").last()), () -> small.nextIds(15),
-                () -> results.add(small.nextIds(14)[13]), small::nextId)) {
+                () -> results.add(small.nextIds(14)[13]), small::nextId,
+                () -> client.createSequence("invalid", SequenceSettings.defaults().withTime("unix")),
+                () -> client.createSequence("invalid", SequenceSettings.defaults().withTime("0:23")))) {
             results.add(Optional.ofNullable(errorOf(call)).map(error -> error.code().orElseThrow()).orElse("ok"));
         }
         return results;
@@ -57,6 +59,25 @@ class NodesTest extends Support {
     void fakeClusterMatchesRealNode() throws Exception {
         assertEquals(transcript(open(builder(serve().url()))),
                 transcript(open(new FakeCluster().clientBuilder().deadline(PATIENCE))));
+    }
+
+    @Test
+    void timeBasedIdsFollowTheClockInFakeAndRealNode() throws Exception {
+        record Layout(String name, long sinceMs, int shift) {}
+        for (var builder : List.of(builder(serve().url()), new FakeCluster().clientBuilder().deadline(PATIENCE))) {
+            HighwaterClient client = open(builder);
+            for (var layout : List.of(new Layout("js", 1735689600000L, 12), new Layout("snowflake", 1288834974657L, 22),
+                    new Layout("tso", 0, 18), new Layout("1420070400000:22", 1420070400000L, 22))) {
+                long before = System.currentTimeMillis();
+                client.createSequence(layout.name, SequenceSettings.defaults().withTime(layout.name));
+
+                long leasedAt = (client.sequence(layout.name).nextId() >> layout.shift) + layout.sinceMs;
+
+                assertTrue(before - 1_000 < leasedAt && leasedAt < System.currentTimeMillis() + 1_000, layout.name);
+                assertThrows(Refused.class, () -> client.createSequence(layout.name));
+            }
+        }
+        assertThrows(IllegalArgumentException.class, () -> SequenceSettings.defaults().withTime("\""));
     }
 
     @Test
