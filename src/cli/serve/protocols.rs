@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::builder::BoolishValueParser;
+use highwater_common::sequence::SequenceName;
 use highwater_server::config::{Protocol, ProtocolConfig};
 use highwater_server::types::Address;
 
@@ -26,12 +27,15 @@ pub(super) struct ProtocolOptions {
     /// Serve the PostgreSQL protocol (nextval) at this address
     #[arg(long, value_name = "ADDR", env = "HIGHWATER_POSTGRES_LISTEN", help_heading = PROTOCOLS)]
     postgres_listen: Option<Address>,
-    /// Serve the segment route of Leaf at this address
+    /// Serve the routes of Leaf at this address
     #[arg(long, value_name = "ADDR", env = "HIGHWATER_LEAF_LISTEN", help_heading = PROTOCOLS)]
     leaf_listen: Option<Address>,
     /// Lease for all Leaf clients with the token in this file, because they send none
     #[arg(long, value_name = "FILE", env = "HIGHWATER_LEAF_TOKEN_FILE", help_heading = PROTOCOLS)]
     leaf_token_file: Option<PathBuf>,
+    /// Serve Leaf's snowflake route from this time-based sequence, whatever the key
+    #[arg(long, value_name = "NAME", env = "HIGHWATER_LEAF_SNOWFLAKE_SEQUENCE", help_heading = PROTOCOLS)]
+    leaf_snowflake_sequence: Option<SequenceName>,
     /// Serve the routes of TinyId at this address
     #[arg(long, value_name = "ADDR", env = "HIGHWATER_TINYID_LISTEN", help_heading = PROTOCOLS)]
     tinyid_listen: Option<Address>,
@@ -63,6 +67,7 @@ impl ProtocolOptions {
             .extend(given.filter_map(|(protocol, address)| Some((protocol, address?))));
         config.redis_advertise = self.redis_advertise.or(config.redis_advertise.take());
         config.leaf_token_file = self.leaf_token_file;
+        config.leaf_snowflake_sequence = self.leaf_snowflake_sequence;
         config.tinyid_segment_size = self.tinyid_segment_size;
         config.segment_plain_http = self.segment_plain_http;
     }

@@ -54,7 +54,7 @@ async fn leaf_reports_a_failed_lease_as_500_and_has_no_other_routes() {
     assert_eq!(injected.field("status"), "500");
     let snowflake = leaf.get("/api/snowflake/get/photos");
     assert_eq!(snowflake.status, 404);
-    assert!(snowflake.text.contains("snowflake ids are not supported"));
+    assert!(snowflake.text.contains("--leaf-snowflake-sequence"));
     for target in ["/api/segment/get/", "/api/segment/get/photos/2", NEXT_ID] {
         assert_eq!(leaf.get(target).status, 404, "{target}");
     }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
+use highwater_common::sequence::SequenceName;
+
 use super::{Config, ConfigError};
 use crate::types::Address;
 
@@ -21,7 +23,7 @@ pub enum Protocol {
     Mysql,
     /// The PostgreSQL frontend/backend protocol.
     Postgres,
-    /// The segment route of Leaf.
+    /// The routes of Leaf.
     Leaf,
     /// The routes of TinyId.
     Tinyid,
@@ -88,6 +90,8 @@ pub struct ProtocolConfig {
     pub redis_advertise: Option<Address>,
     /// The file with the token under which the Leaf listener leases.
     pub leaf_token_file: Option<PathBuf>,
+    /// The time-based sequence that serves all keys of Leaf's snowflake route.
+    pub leaf_snowflake_sequence: Option<SequenceName>,
     /// The number of ids in a TinyId segment.
     pub tinyid_segment_size: u32,
     /// Whether the Leaf and TinyId listeners use plain HTTP, on any address and even if the node has

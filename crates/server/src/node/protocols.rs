@@ -98,6 +98,7 @@ impl ApiServer<'_> {
                 let settings = Arc::new(segment::Settings {
                     protocol: listener.protocol,
                     leaf_token: leaf_token.transpose().map_err(ConfigError::from)?,
+                    snowflake_sequence: config.leaf_snowflake_sequence.clone(),
                     segment_size: config.tinyid_segment_size,
                     browsers: BrowserPolicy {
                         has_tls: listener.tls.is_some(),

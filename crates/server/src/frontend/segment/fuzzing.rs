@@ -21,8 +21,9 @@ pub fn segment(bytes: &[u8]) {
     let Ok((head, body)) = request.map(Request::into_parts) else {
         return;
     };
+    let snowflake = "snowflake".parse().ok();
     for protocol in [Protocol::Leaf, Protocol::Tinyid] {
-        let lease = parse(protocol, &head, body).and_then(|(route, query)| {
+        let lease = parse(protocol, snowflake.as_ref(), &head, body).and_then(|(route, query)| {
             assert!(query.batch_size.is_none_or(|size| size <= BATCH_SIZE_MAX));
             query.lease(route, 1_000)
         });
@@ -59,7 +60,7 @@ mod tests {
 
         #[test]
         fn arbitrary_requests_do_not_panic(
-            path in "/api/segment/get/|/tinyid/id/next(Segment)?Id(Simple)?\\?",
+            path in "/api/(segment|snowflake)/get/|/tinyid/id/next(Segment)?Id(Simple)?\\?",
             rest in "(bizType=|token=|batchSize=|hwt_|%[0-9a-f]{0,2}|[-&/+\n0-9a]){0,20}",
             tail in prop::collection::vec(any::<u8>(), 0..4),
         ) {
@@ -79,7 +80,7 @@ mod tests {
                 .header(CONTENT_TYPE, "application/x-www-form-urlencoded; charset=UTF-8");
             let (head, form) = request.body(pairs[split..].join("&")).unwrap().into_parts();
 
-            let (_, query) = parse(Protocol::Tinyid, &head, form.as_bytes()).unwrap();
+            let (_, query) = parse(Protocol::Tinyid, None, &head, form.as_bytes()).unwrap();
 
             prop_assert_eq!(query.sequence, Some(name));
             prop_assert_eq!(query.token, Some(token));

@@ -16,7 +16,7 @@ use std::time::Duration;
 use axum::response::Response;
 use bytes::Bytes;
 use highwater_common::secrets::TokenSecret;
-use highwater_common::sequence::Range;
+use highwater_common::sequence::{Range, SequenceName};
 use highwater_common::wire::ProblemCode;
 use http::request::Parts;
 use http::{Method, Request};
@@ -33,6 +33,7 @@ use crate::cross_site::{BrowserPolicy, CROSS_SITE_HINT};
 
 /// How long a client may take from connecting, or from a response, to the end of the next request
 /// head. It exceeds the 60 s for which load balancers commonly keep an idle connection.
+/// Test: `incomplete_segment_request_head_times_out`.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// The settings of one listener.
@@ -41,6 +42,8 @@ pub(crate) struct Settings {
     pub(crate) protocol: Protocol,
     /// The token under which Leaf requests lease, because they carry none.
     pub(crate) leaf_token: Option<TokenSecret>,
+    /// The time-based sequence that serves all keys of Leaf's snowflake route.
+    pub(crate) snowflake_sequence: Option<SequenceName>,
     /// The number of ids in a TinyId segment.
     pub(crate) segment_size: u32,
     pub(crate) browsers: BrowserPolicy,
@@ -114,16 +117,24 @@ impl Handler {
         allowed.map_err(|error| {
             Failure::new(ProblemCode::CrossSite, error.to_string(), CROSS_SITE_HINT)
         })?;
-        request::parse(self.settings.protocol, head, body)
+        let snowflake = self.settings.snowflake_sequence.as_ref();
+        request::parse(self.settings.protocol, snowflake, head, body)
     }
 
     async fn lease(&self, route: Route, query: &Query) -> Result<Range, Failure> {
         let secret = match route {
-            Route::Leaf => self.settings.leaf_token.as_ref().map(TokenSecret::reveal),
+            Route::Leaf | Route::Snowflake => {
+                self.settings.leaf_token.as_ref().map(TokenSecret::reveal)
+            }
             Route::Ids(_) | Route::Segment(_) => query.token.as_deref(),
         };
         let lease = query.lease(route, self.settings.segment_size)?;
-        self.session.with_token(secret).lease(&lease).await
+        let session = self.session.with_token(secret);
+        if route == Route::Snowflake {
+            session.lease_time_based(&lease).await
+        } else {
+            session.lease(&lease).await
+        }
     }
 }
 
@@ -191,6 +202,7 @@ mod tests {
         let settings = Arc::new(Settings {
             protocol: Protocol::Tinyid,
             leaf_token: None,
+            snowflake_sequence: None,
             segment_size: 1,
             browsers: BrowserPolicy::default(),
         });

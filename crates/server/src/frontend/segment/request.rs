@@ -1,5 +1,6 @@
 //! Parses the routes and parameters of Leaf and TinyId.
 
+use highwater_common::sequence::SequenceName;
 use highwater_common::wire::ProblemCode;
 use http::Method;
 use http::header::CONTENT_TYPE;
@@ -10,6 +11,7 @@ use crate::config::Protocol;
 use crate::frontend::session::{Failure, Lease, Reported, quoted, sequence_name};
 
 /// Maximum ids in one response. TinyId's default configuration has the same limit.
+/// Test: `tinyid_batch_is_cut_to_100000_ids`.
 pub(super) const BATCH_SIZE_MAX: i64 = 100_000;
 
 /// A route, which determines the size of the lease and the form of the response.
@@ -17,6 +19,8 @@ pub(super) const BATCH_SIZE_MAX: i64 = 100_000;
 pub(super) enum Route {
     /// Leaf's segment route, which returns one id.
     Leaf,
+    /// Leaf's snowflake route, which returns one id of a time-based sequence.
+    Snowflake,
     /// TinyId's `nextId` and `nextIdSimple`, which list the ids.
     Ids(Format),
     /// TinyId's `nextSegmentId` and `nextSegmentIdSimple`, which describe a range.
@@ -46,16 +50,18 @@ impl Query {
         let name = sequence_name(self.sequence.as_deref().unwrap_or_default())?;
         match route {
             Route::Segment(_) => Lease::new(name, segment_size, Reported::AsSegment),
-            Route::Leaf | Route::Ids(_) => {
+            Route::Leaf | Route::Snowflake | Route::Ids(_) => {
                 Lease::new(name, self.batch_size.unwrap_or(1), Reported::InFull)
             }
         }
     }
 }
 
-/// Parses a request at the listener of `protocol`.
+/// Parses a request at the listener of `protocol`. `snowflake` is the sequence of Leaf's snowflake
+/// route.
 pub(super) fn parse(
     protocol: Protocol,
+    snowflake: Option<&SequenceName>,
     head: &Parts,
     body: &[u8],
 ) -> Result<(Route, Query), Failure> {
@@ -69,7 +75,7 @@ pub(super) fn parse(
     let path = head.uri.path();
     let path = path.strip_suffix('/').unwrap_or(path);
     if protocol == Protocol::Leaf {
-        return Ok((Route::Leaf, leaf_query(path)?));
+        return leaf_request(path, snowflake);
     }
     let route = match path {
         "/tinyid/id/nextId" => Route::Ids(Format::Json),
@@ -90,20 +96,27 @@ fn unknown_path(hint: &'static str) -> Failure {
     Failure::new(ProblemCode::UnknownPath, "no such route", hint)
 }
 
-fn leaf_query(path: &str) -> Result<Query, Failure> {
-    if path.starts_with("/api/snowflake/") {
-        return Err(unknown_path(
-            "snowflake ids are not supported; advance a sequence above them, and use \
-             /api/segment/get/NAME",
-        ));
-    }
-    let key = path.strip_prefix("/api/segment/get/");
-    let key = key.filter(|key| !key.contains('/'));
-    let key = key.ok_or_else(|| unknown_path("use /api/segment/get/NAME"))?;
-    Ok(Query {
-        sequence: Some(percent_decode_str(key).decode_utf8_lossy().into_owned()),
+fn leaf_request(path: &str, snowflake: Option<&SequenceName>) -> Result<(Route, Query), Failure> {
+    let key_after = |prefix| path.strip_prefix(prefix).filter(|key| !key.contains('/'));
+    let (route, sequence) = if path.starts_with("/api/snowflake/") {
+        let sequence = snowflake.ok_or_else(|| {
+            unknown_path("snowflake ids are not supported without --leaf-snowflake-sequence")
+        })?;
+        // Leaf ignores the key, so applications may rely on ids that are unique across keys.
+        key_after("/api/snowflake/get/")
+            .ok_or_else(|| unknown_path("use /api/snowflake/get/KEY"))?;
+        (Route::Snowflake, sequence.to_string())
+    } else {
+        let key = key_after("/api/segment/get/");
+        let key = key.ok_or_else(|| unknown_path("use /api/segment/get/NAME"))?;
+        let name = percent_decode_str(key).decode_utf8_lossy();
+        (Route::Leaf, name.into_owned())
+    };
+    let query = Query {
+        sequence: Some(sequence),
         ..Query::default()
-    })
+    };
+    Ok((route, query))
 }
 
 /// Returns the body if it is a URL-encoded form. TinyId ignores other bodies, except for multipart

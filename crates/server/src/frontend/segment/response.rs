@@ -64,7 +64,7 @@ pub(super) fn grant(route: Route, range: Range) -> Response {
         remainder,
     } = range.into();
     match route {
-        Route::Leaf | Route::Ids(Format::Simple) => id_list(TEXT, "", range, ""),
+        Route::Leaf | Route::Snowflake | Route::Ids(Format::Simple) => id_list(TEXT, "", range, ""),
         Route::Ids(Format::Json) => {
             id_list(JSON, r#"{"data":["#, range, r#"],"code":200,"message":""}"#)
         }
@@ -124,7 +124,7 @@ fn id_list(
 pub(super) fn failed_lease(route: Route, path: &str, failure: &Failure) -> Response {
     use ProblemCode::{Denied, InvalidName, Unauthenticated};
     let (status, content_type, body) = match route {
-        Route::Leaf => {
+        Route::Leaf | Route::Snowflake => {
             let now = SystemTime::now().duration_since(UNIX_EPOCH);
             let body = format!(
                 r#"{{"timestamp":{},"status":500,"error":"Internal Server Error","message":{},"path":{}}}"#,

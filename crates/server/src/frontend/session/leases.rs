@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use futures::future::{join_all, try_join_all};
-use highwater_common::sequence::{Range, RangeCount};
+use highwater_common::sequence::{Range, RangeCount, SequenceName};
 use highwater_common::wire::ProblemCode;
 
 use super::{ClientSession, Failure, Request};
-use crate::service::{ChargedLease, Spellings};
-use crate::table::{GrantPart, GrantParts};
+use crate::service::{ChargedLease, Consistency, ServiceError, Spellings};
+use crate::table::{GrantPart, GrantParts, Refusal};
 
 /// The highest id that the clients of these protocols can represent.
 const HIGHEST_ID: u64 = i64::MAX.unsigned_abs();
@@ -108,11 +108,18 @@ struct Group<'a> {
 impl ClientSession {
     /// Leases one range.
     pub(crate) async fn lease(&self, lease: &Lease) -> Result<Range, Failure> {
-        let request = self.request()?;
-        request.precheck(lease)?;
-        let part = request.part(&lease.sequence, lease.count).await?;
-        let charged = request.service.charge_lease(&request.caller, part)?;
-        lease.check_granted(request.grant(charged).await?)
+        self.request()?.lease(lease).await
+    }
+
+    /// Leases one range of an existing time-based sequence. It never creates a sequence, because a
+    /// counter's ids would be far below those that the client expects.
+    pub(crate) async fn lease_time_based(&self, lease: &Lease) -> Result<Range, Failure> {
+        let (request, name) = (self.request()?, &lease.sequence.first);
+        // This node's table may lack a recent creation, so only a linearizable read may reject.
+        if (request.require_time_based(name, Consistency::Local).await).is_err() {
+            (request.require_time_based(name, Consistency::Linearizable)).await?;
+        }
+        request.lease(lease).await
     }
 
     /// Leases up to 256 ranges atomically: all are granted, or none.
@@ -183,6 +190,34 @@ impl ClientSession {
 }
 
 impl Request<'_> {
+    async fn lease(&self, lease: &Lease) -> Result<Range, Failure> {
+        self.precheck(lease)?;
+        let part = self.part(&lease.sequence, lease.count).await?;
+        let charged = self.service.charge_lease(&self.caller, part)?;
+        lease.check_granted(self.grant(charged).await?)
+    }
+
+    async fn require_time_based(
+        &self,
+        name: &SequenceName,
+        consistency: Consistency,
+    ) -> Result<(), Failure> {
+        let read = self.service.get(self.context(), name.clone(), consistency);
+        let (code, fault) = match Box::pin(read).await {
+            Ok(status) if status.sequence.time.is_some() => return Ok(()),
+            Ok(_) => (ProblemCode::InvalidRequest, "is not time-based"),
+            Err(ServiceError::Refused(Refusal::UnknownSequence)) => {
+                (ProblemCode::UnknownSequence, "does not exist")
+            }
+            Err(error) => return Err(error.into()),
+        };
+        Err(Failure::new(
+            code,
+            format!("sequence \"{name}\" {fault}"),
+            "this route needs a sequence from highwater sequence create --time snowflake",
+        ))
+    }
+
     /// Checks the range that the lease would get according to this node's table, so that a rejected
     /// lease normally uses no values.
     fn precheck(&self, lease: &Lease) -> Result<(), Failure> {
