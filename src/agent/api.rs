@@ -2,6 +2,9 @@
 //!
 //! `next` serves ids from the client's in-memory buffer, and `discard` empties that buffer.
 //! `leases` forwards the request to the cluster and mirrors a node's route of the same name.
+//!
+//! A lease is not served from the buffer, because the caller expects a contiguous range under its
+//! idempotency key.
 
 use std::sync::Arc;
 
@@ -27,8 +30,10 @@ use super::handles::Handles;
 use super::request::{IdRequest, idempotency_key};
 
 /// Maximum ids per response: about 1 MB.
+/// Test: `invalid_requests_get_problem_documents`.
 pub(super) const IDS_MAX: u32 = 100_000;
-/// How long the readiness check waits for the cluster.
+/// How long the readiness check waits for the cluster. The cluster then counts as unreachable.
+/// Test: `stays_ready_during_outage_while_ids_are_buffered`.
 const READY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The agent's OpenAPI document. A test of the server crate generates it.
 const OPENAPI: &str = include_str!("../../docs/agent-openapi.json");

@@ -17,6 +17,8 @@ use super::error::RequestError;
 
 /// Maximum open sequences, each of which buffers two ranges. Opening another evicts the least
 /// recently used idle sequence.
+/// Tests: `full_agent_evicts_the_least_recently_used_idle_sequence`,
+/// `full_agent_rejects_a_new_sequence_while_all_are_in_use`.
 pub(super) const HANDLES_MAX: usize = 1_000;
 
 /// A client and its open sequence handles.

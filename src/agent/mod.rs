@@ -32,7 +32,9 @@ use handles::Handles;
 use listener::Listener;
 
 /// How long shutdown waits for in-flight requests. It equals the default deadline of a call. A
-/// caller that has sent only part of a request by then is assumed to have stalled.
+/// caller that has sent only part of a request by then is assumed to have stalled. The remaining
+/// connections are then closed.
+/// Test: `shutdown_does_not_wait_for_partial_request`.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An agent with a bound listener.

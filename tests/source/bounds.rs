@@ -1,5 +1,6 @@
-//! Checks `docs/reference/limits.md` against the source. Every limit must be listed, with its value and a
-//! test that reaches it.
+//! Checks that the comment on every limit names a test that reaches it, and that the values in
+//! `docs/reference/limits.md` are those in the source. A row of that page names its constant in an
+//! HTML comment.
 
 use std::collections::BTreeMap;
 
@@ -17,11 +18,16 @@ const FOLDERS: &[(&str, &str)] = &[
 ];
 /// The name fragments that mark a constant as a limit.
 const LIMIT_MARKERS: &[&str] = &["_MAX", "_TIMEOUT"];
-/// The prefix of a cell for a limit that no test reaches. The reason follows it.
-const NOT_REACHED: &str = "not reached: ";
+/// The label in the comment of a limit that no test reaches. The reason follows it.
+const NOT_REACHED: &str = "Not reached: ";
 
-/// A map from a constant's path, such as `batcher::QUEUE_MAX`, to its initializer.
-type Constants = BTreeMap<String, String>;
+/// Constants by their path, such as `batcher::QUEUE_MAX`.
+type Constants = BTreeMap<String, Constant>;
+
+struct Constant {
+    expression: String,
+    comment: String,
+}
 
 /// Returns the module path of a file, which is given relative to its folder.
 fn module(prefix: &str, file: &str) -> String {
@@ -38,20 +44,29 @@ fn constants(module: &str, text: &str) -> Constants {
     let code = text.split("\n#[cfg(test)]\nmod tests {").next();
     let code = code.unwrap_or_default();
     let mut found = Constants::new();
-    for part in code.split("const ").skip(1) {
+    let parts: Vec<_> = code.split("const ").collect();
+    for (before, part) in parts.iter().zip(&parts[1..]) {
         let Some((declaration, rest)) = part.split_once(" = ") else {
             continue;
         };
         let Some((name, _)) = declaration.split_once(": ") else {
             continue;
         };
-        let value = rest.split(';').next().unwrap_or_default();
+        let above = before.rsplit('\n').skip(1).map(str::trim_start);
+        let mut comment: Vec<_> = above
+            .take_while(|line| line.starts_with(['/', '#']))
+            .collect();
+        comment.reverse();
+        let constant = Constant {
+            expression: rest.split(';').next().unwrap_or_default().to_owned(),
+            comment: comment.join(" "),
+        };
         let place = if module.is_empty() {
             name.to_owned()
         } else {
             format!("{module}::{name}")
         };
-        found.insert(place, value.to_owned());
+        found.insert(place, constant);
     }
     found
 }
@@ -108,13 +123,13 @@ impl Evaluator<'_> {
 
     fn resolve(&self, name: &str) -> Option<u128> {
         let here = format!("{}::{name}", self.module);
-        let has_name = |(place, _): &(&String, &String)| place.ends_with(&format!("::{name}"));
-        let (place, value) = match self.constants.get_key_value(&here) {
+        let has_name = |(place, _): &(&String, &Constant)| place.ends_with(&format!("::{name}"));
+        let (place, constant) = match self.constants.get_key_value(&here) {
             Some(found) => found,
             None => self.constants.iter().find(has_name)?,
         };
         let module = place.rsplit_once("::")?.0;
-        Evaluator { module, ..*self }.value(value)
+        Evaluator { module, ..*self }.value(&constant.expression)
     }
 }
 
@@ -148,30 +163,43 @@ fn parse_cell(cell: &str) -> Option<u128> {
     Some(number * unit)
 }
 
-/// Returns one line for each mismatch between the page and the source.
-fn violations(page: &str, constants: &Constants, tests: &str) -> Vec<String> {
+/// Returns one line for each row of the page that differs from the source.
+fn page_violations(page: &str, constants: &Constants) -> Vec<String> {
     let mut found = Vec::new();
-    let mut listed = Vec::new();
     for row in page.lines().filter(|line| line.starts_with("| ")) {
         let cells: Vec<_> = row.trim_matches('|').split('|').map(str::trim).collect();
-        let [_, value, _, place, reached] = cells[..] else {
+        let [limit, value, beyond] = cells[..] else {
             continue;
         };
-        let place = place.trim_matches('`');
-        let Some(expression) = constants.get(place) else {
-            if is_limit(place) {
-                found.push(format!("{place} is on the page but not in the source"));
+        let Some((_, place)) = beyond.split_once("<!-- ") else {
+            if value != "Value" {
+                found.push(format!("the row {limit} names no constant"));
             }
             continue;
         };
-        listed.push(place);
+        let place = place.trim_end_matches(" -->");
+        let Some(Constant { expression, .. }) = constants.get(place) else {
+            found.push(format!("{place} is on the page but not in the source"));
+            continue;
+        };
         let module = place.rsplit_once("::").map_or("", |(module, _)| module);
         let actual = Evaluator { constants, module }.value(expression);
         if actual.is_none() || actual != parse_cell(value) {
             found.push(format!("{place} is {expression}, not {value}"));
         }
-        let names: Vec<_> = reached.split('`').skip(1).step_by(2).collect();
-        if names.is_empty() && !reached.starts_with(NOT_REACHED) {
+    }
+    found
+}
+
+/// Returns one line for each limit that names no test, and for each named test that is missing.
+fn comment_violations(constants: &Constants, tests: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for (place, Constant { comment, .. }) in constants {
+        let list = (comment.split_once("Test: ")).or_else(|| comment.split_once("Tests: "));
+        let list = list.and_then(|(_, rest)| rest.split('.').next());
+        let quoted = list.unwrap_or_default().split('`');
+        let names: Vec<_> = quoted.skip(1).step_by(2).collect();
+        if is_limit(place) && names.is_empty() && !comment.contains(NOT_REACHED) {
             found.push(format!("{place} names no test that reaches it"));
         }
         for name in names {
@@ -180,16 +208,11 @@ fn violations(page: &str, constants: &Constants, tests: &str) -> Vec<String> {
             }
         }
     }
-    for place in constants.keys().filter(|place| is_limit(place)) {
-        if !listed.contains(&place.as_str()) {
-            found.push(format!("{place} is missing from the page"));
-        }
-    }
     found
 }
 
 #[test]
-fn every_limit_is_documented_with_value_and_test() {
+fn every_limit_names_a_test_and_documented_values_match() {
     let page = read_page("docs/reference/limits.md");
     let mut declared = Constants::new();
     for (folder, prefix) in FOLDERS {
@@ -205,14 +228,20 @@ fn every_limit_is_documented_with_value_and_test() {
         .into_values()
         .collect();
 
-    let found = violations(page, &declared, &tests);
+    let mut found = page_violations(page, &declared);
+    found.extend(comment_violations(&declared, &tests));
 
     assert!(found.is_empty(), "\n{}", found.join("\n"));
 }
 
 const SOURCE: &str = "
+/// Test: `it_is_full`.
 const QUEUE_MAX: usize = OTHER_MAX / 2 + 4 * 1024;
+/// Not reached: why.
 pub(super) const OTHER_MAX: usize = (1 << 11) - 1_000;
+/// A further `call` fails.
+/// Tests: `it_is_full`,
+/// `it_waits`.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 const WAIT_MIN: u8 = 1;
 #[cfg(test)]
@@ -220,19 +249,20 @@ mod tests { const TEST_MAX: u8 = 1; }
 ";
 
 const PAGE: &str = "
-| Limit | Value | Beyond the limit | Constant | Tests |
-|---|---|---|---|---|
-| Queue | 4,620 | 503 | `a::QUEUE_MAX` | `it_is_full` |
-| Other | 1,048 | 503 | `a::OTHER_MAX` | not reached: why |
-| Wait | 2 s | 503 | `a::WAIT_TIMEOUT` | `it_is_full`, `it_waits` |
+| Limit | Value | Beyond the limit |
+|---|---|---|
+| Queue | 4,620 | 503 <!-- a::QUEUE_MAX --> |
+| Wait | 2 s | 503 <!-- a::WAIT_TIMEOUT --> |
 | `PUT /v1` | creates |
 ";
 
 fn violations_after_edit(from: &str, to: &str) -> Vec<String> {
-    let constants = constants(&module("", "/a/mod.rs"), SOURCE);
+    assert!(PAGE.contains(from) || SOURCE.contains(from));
+    let constants = constants(&module("", "/a/mod.rs"), &SOURCE.replace(from, to));
     let tests = "fn it_is_full() {} async fn it_waits() {}";
-    assert!(PAGE.contains(from));
-    violations(&PAGE.replace(from, to), &constants, tests)
+    let mut found = page_violations(&PAGE.replace(from, to), &constants);
+    found.extend(comment_violations(&constants, tests));
+    found
 }
 
 #[test]
@@ -241,9 +271,9 @@ fn missing_changed_or_untested_limit_is_reported() {
 
     let cases = [
         (
-            "| `a::OTHER_MAX`",
-            "x",
-            "a::OTHER_MAX is missing from the page",
+            "<!-- a::QUEUE_MAX -->",
+            "",
+            "the row Queue names no constant",
         ),
         (
             "4,620",
@@ -261,13 +291,13 @@ fn missing_changed_or_untested_limit_is_reported() {
             "a::WAIT_TIMEOUT: there is no test it_hurries",
         ),
         (
-            "not reached: why",
+            "/// Not reached: why.\n",
             "",
             "a::OTHER_MAX names no test that reaches it",
         ),
         (
-            "| `PUT /v1` | creates |",
-            "| Gone | 1 | 503 | `b::GONE_MAX` | `it_waits` |",
+            "a::QUEUE_MAX",
+            "b::GONE_MAX",
             "b::GONE_MAX is on the page but not in the source",
         ),
     ];

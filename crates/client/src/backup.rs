@@ -12,7 +12,8 @@ use crate::response::root_cause;
 use crate::{Client, ClientError, NodeUrl, Setback, SetbackReason};
 
 /// How long the client waits for the next chunk. The node may have to wait for access to its state
-/// machine.
+/// machine. The download then fails.
+/// Test: `stalled_backup_times_out`.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A backup download in progress. A backup ends with a checksum, so its reader detects a truncated

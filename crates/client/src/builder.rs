@@ -21,10 +21,12 @@ use crate::transport::{SendFn, Transport};
 use crate::{Client, FakeCluster};
 
 /// The maximum number of node addresses in one client. A cluster typically has 3 or 5 nodes.
+/// Test: `builder_rejects_invalid_node_count_and_deadline`.
 pub const NODES_MAX: usize = 64;
 /// The shortest allowed deadline. A call needs time for a quorum round trip and a disk write.
 pub const DEADLINE_MIN: Duration = Duration::from_millis(50);
 /// The longest allowed deadline, which equals the server's limit.
+/// Test: `builder_rejects_invalid_node_count_and_deadline`.
 pub const DEADLINE_MAX: Duration = Duration::from_secs(60);
 
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(5);

@@ -28,6 +28,7 @@ pub(crate) const NODE_TIMEOUT_MIN: Duration = Duration::from_millis(10);
 /// The HTTP status for a missing or invalid token.
 pub(crate) const UNAUTHENTICATED: u16 = 401;
 /// The most time that the client allows for a response to arrive after the node's own timeout.
+/// Test: `node_timeout_is_shorter_than_client_deadline`.
 const MARGIN_MAX: Duration = Duration::from_millis(250);
 
 /// The time budget of the first attempt if there are several nodes. A failover takes less than

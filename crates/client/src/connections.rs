@@ -3,6 +3,9 @@
 //! HTTPS uses hyper directly. Enabling reqwest's TLS feature would make every other reqwest client
 //! in the same program depend on a crypto provider being installed first, and a program that
 //! installs none would panic.
+//!
+//! hyper alone could send every request, with about a third fewer crates. reqwest stays because the
+//! public `BuildError::Http` holds a `reqwest::Error`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -23,11 +26,14 @@ use crate::transport::SendError;
 
 /// The longest wait for a connection. After it the client tries another node, even if the deadline
 /// allows more time.
+/// Not reached: the HTTP library enforces it.
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(1);
-/// The maximum number of idle connections per node.
+/// The maximum number of idle connections per node. Further ones are closed.
+/// Test: `idle_connections_are_limited_after_a_burst`.
 pub(crate) const IDLE_CONNECTIONS_MAX: usize = 8;
 /// How long an idle connection is kept. It is shorter than any node's idle timeout, because a
 /// request sent on a connection that the node is closing has an unknown outcome.
+/// Not reached: the HTTP library enforces it.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(5);
 
 const CLIENT_USER_AGENT: &str = concat!("highwater/", env!("CARGO_PKG_VERSION"));

@@ -2,6 +2,9 @@
 //!
 //! A configured URL may lead to a reverse proxy. The advertised addresses may then be unreachable
 //! or use another scheme, and trying them would waste a call's deadline or fail the call.
+//!
+//! The client adopts a loopback address only if it was configured with one, because on another
+//! machine that address is a different host.
 
 use highwater_common::wire::{ClusterBody, ProblemFacts};
 use reqwest::Method;

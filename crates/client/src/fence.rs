@@ -20,6 +20,7 @@ use crate::{ClientError, Grant};
 
 /// The most sequences that the fence remembers. It forgets the less recently leased half when it is
 /// full.
+/// Test: `full_fence_forgets_idle_sequences_and_keeps_active_ones`.
 const REMEMBERED_MAX: usize = 100_000;
 
 /// The reason that a client rejected a grant with [`ClientError::Fenced`].

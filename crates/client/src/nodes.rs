@@ -21,6 +21,7 @@ use crate::{NODES_MAX, Setback, SetbackReason, Spread};
 const BACKOFF_FIRST: Duration = Duration::from_millis(20);
 /// The longest backoff, unless the node sends `Retry-After`. It is on the order of an election's
 /// duration.
+/// Test: `backoff_grows_up_to_its_limit`.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// The address of a node's HTTP API: `http://host:port` or `https://host:port`. The address of a

@@ -19,9 +19,11 @@ use crate::error::{ClientError, Setback, SetbackReason};
 use crate::nodes::NodeUrl;
 use crate::transport::SendError;
 
-/// The largest response body that the client buffers.
+/// The largest response body that the client buffers. A larger one is rejected.
+/// Test: `oversized_response_is_rejected`.
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 /// The longest `Retry-After` delay that the client honors.
+/// Test: `retry_after_is_capped_at_one_minute`.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 const NODE_HEADER: &str = "highwater-node";
 

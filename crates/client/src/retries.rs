@@ -13,7 +13,8 @@ use highwater_common::sync::IgnorePoison as _;
 use tokio::time::Instant;
 
 /// The burst size. It is large because all in-flight calls of a worker retry together when a node
-/// fails.
+/// fails. After it, the client sends one retry per millisecond.
+/// Test: `retries_are_paced_after_the_burst`.
 const RETRIES_MAX: u32 = 1_000;
 /// The interval between retries once the burst is used up.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);

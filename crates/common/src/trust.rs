@@ -22,6 +22,7 @@ use crate::connection::{ConnectionFailure, causes};
 use crate::sync::IgnorePoison as _;
 
 /// The maximum size of a certificate file. A full system CA bundle has a few hundred KiB.
+/// Test: `oversized_input_files_are_rejected_under_a_memory_cap`.
 pub const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// An error from loading a CA certificate file.

@@ -1,5 +1,8 @@
 //! A fault-injecting network between the nodes of a local cluster. A proxy in front of each peer
 //! port identifies the calling node and applies the faults of that pair.
+//!
+//! A held link delivers its data when it is released, like a TCP retransmission, so every partition
+//! includes late messages from a former leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

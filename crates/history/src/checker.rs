@@ -14,6 +14,7 @@ use crate::source::Source;
 const MEMORY_BYTES: usize = 256 * 1024 * 1024;
 /// The maximum number of sequences in a history, which is also the maximum in a cluster. The
 /// checker keeps a summary of each one in memory.
+/// Test: `history_with_too_many_sequences_is_rejected_under_a_memory_cap`.
 const SEQUENCES_MAX: usize = 1_000_000;
 /// The number of lines between progress reports.
 const PROGRESS_INTERVAL_LINES: u64 = 10_000;

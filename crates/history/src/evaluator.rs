@@ -14,6 +14,7 @@ use crate::report::{Report, ViolationKind};
 use crate::{order, values};
 
 /// The maximum number of violations listed in a report. All violations are counted.
+/// Test: `report_counts_all_violations_and_lists_100`.
 const VIOLATIONS_SHOWN_MAX: usize = 100;
 
 /// How the checker treats gaps between grants.

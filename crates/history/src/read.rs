@@ -6,6 +6,7 @@ use crate::{Line, LineError};
 
 /// The maximum length of a line in bytes. A typical line has about 250 bytes, and idempotency keys
 /// have a limited length.
+/// Test: `overlong_line_is_rejected`.
 pub const LINE_BYTES_MAX: u64 = 64 * 1024;
 
 /// Returns an iterator over the lines of a history and their line numbers, starting at 1.

@@ -1,5 +1,9 @@
 //! An external merge sort for operations. It spills sorted runs to a temporary file and merges them
 //! while reading.
+//!
+//! The checker sorts instead of keeping state, so each sweep holds only a few lines. Only gaps and
+//! requests without a response stay in memory, because any such request may explain any higher gap.
+//! They are as rare as kills.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

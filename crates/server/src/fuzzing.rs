@@ -1,4 +1,8 @@
 //! Fuzz targets for the server's parsers of untrusted input. `highwater::fuzzing` re-exports them.
+//!
+//! cargo-fuzz sets `cfg(fuzzing)`, so no other build makes a private parser public. A target also
+//! checks that a decoded value survives another round of encoding and decoding. It corrects
+//! checksums first, or no input would get past them.
 
 pub use crate::consensus::peer::fuzzing::{frames, handshakes};
 pub use crate::frontend::http::fuzzing::bodies;

@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// The maximum number of times that [`yield_for_batch`] yields.
+/// Test: `yields_once_per_request_of_last_batch_up_to_limit`.
 const TURNS_MAX: usize = 16;
 
 /// Yields to the runtime so that concurrent requests can join the next batch. Yields once per

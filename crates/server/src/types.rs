@@ -11,15 +11,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::table::{EntryOutcome, NodeInfo};
 
-/// The maximum number of commands in a batch.
+/// The maximum number of commands in a batch. The rest goes into the next batch.
+/// Test: `batch_is_limited_in_commands`.
 pub(crate) const BATCH_COMMANDS_MAX: usize = 1_024;
-/// The maximum size of an encoded batch.
+/// The maximum size of an encoded batch. The rest goes into the next batch.
+/// Test: `oversized_batch_is_split_in_order`.
 pub(crate) const BATCH_BYTES_MAX: usize = 48 * 1024;
 /// The maximum size of a stored record. It keeps sled from moving a value to a blob file (segment
-/// size / 80).
+/// size / 80). A larger entry is rejected.
+/// Test: `oversized_entry_is_rejected`.
 pub(crate) const RECORD_BYTES_MAX: usize = 64 * 1024;
 /// The maximum total size of the batches in a proposal: a record minus its header and length
-/// fields.
+/// fields. The rest goes into the next entry.
+/// Test: `proposer_queue_and_entry_size_are_bounded`.
 pub(crate) const PROPOSAL_BYTES_MAX: usize = RECORD_BYTES_MAX - 4 * 1024;
 
 openraft::declare_raft_types!(
@@ -155,6 +159,7 @@ impl Incarnation {
 
 /// The maximum length of an address: a host name has at most 253 bytes (RFC 1035), and a port has 5
 /// digits.
+/// Test: `fifty_members_with_longest_addresses_fit_one_record`.
 pub(crate) const ADDRESS_BYTES_MAX: usize = 260;
 
 /// A listener's address as `host:port`. It is resolved for each connection.

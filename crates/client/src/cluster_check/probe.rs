@@ -14,9 +14,12 @@ use crate::response::AttemptOutcome;
 use crate::{Client, ClientError, NodeUrl, Setback, SetbackReason};
 
 /// How long the client waits for the other nodes after the first response. It is shorter than the
-/// agent's readiness check.
+/// agent's readiness check. The check ignores nodes that have not responded by then.
+/// Test: `check_passes_without_nodes_that_hang_or_are_down`.
 const WAIT_MAX: Duration = Duration::from_millis(800);
-/// How long the client waits for the other nodes if a majority reports the same cluster.
+/// How long the client waits for the other nodes if a majority reports the same cluster. The check
+/// ignores nodes that have not responded by then.
+/// Test: `check_passes_without_nodes_that_hang_or_are_down`.
 const WAIT_WITH_MAJORITY_MAX: Duration = Duration::from_millis(250);
 
 /// The part of `GET /v1/cluster` that identifies a cluster.

@@ -5,6 +5,8 @@
 //! registers the caller as a waiter. When the buffer runs low, the [`refill`] task leases a range
 //! on the [`background`] thread, and [`size`] chooses its size. A [`handle`] holds these parts for
 //! one process, and a forked child opens its own.
+//!
+//! A handle is shared and not cloned, because two buffers would have no order between them.
 
 mod background;
 mod blocking;

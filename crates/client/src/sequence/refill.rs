@@ -31,9 +31,11 @@ use crate::{ClientError, FenceReason, Grant, Setback, SetbackReason};
 /// every node for its whole deadline.
 const BACKOFF_FIRST: Duration = Duration::from_millis(100);
 /// The longest backoff, used only while no caller is waiting. A new waiter interrupts it.
+/// Test: `empty_handle_reports_outage_and_recovers`.
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// How often a lease may shrink to fit a limit, a quota or the rest of a sequence. The last attempt
-/// requests one id.
+/// requests one id. After that, the caller gets the rejection.
+/// Test: `handle_uses_sequence_up_to_its_last_id`.
 const SMALLER_LEASES_MAX: u32 = 5;
 /// The divisor for a lease that competes with other workers for a rate quota.
 const CONTENDED_DIVISOR: u32 = 4;

@@ -26,6 +26,7 @@ const GROWTH_FACTOR: u32 = 2;
 const INITIAL_SIZE: u32 = 100;
 /// How long a limit from the cluster applies. A larger lease then detects whether the limit was
 /// raised.
+/// Test: `limit_overrides_the_bounds_until_it_expires`.
 const LIMIT_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// Chooses the size and refill threshold of each range.

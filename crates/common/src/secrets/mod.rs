@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use crate::{platform, random};
 
 /// The maximum size of a secret file.
+/// Test: `secret_over_size_limit_is_rejected`.
 const SECRET_BYTES_MAX: u64 = 64 * 1024;
 
 /// Returns the contents of a secret file without a byte order mark or surrounding whitespace. Fails

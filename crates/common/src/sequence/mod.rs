@@ -19,4 +19,5 @@ pub use token::{
 
 /// The maximum number of sequences in one import. With the longest names they fill half a batch and
 /// fit in one request body.
+/// Tests: `import_holds_1_to_128_sequences`, `request_size_limits_are_enforced`.
 pub const IMPORT_PARTS_MAX: usize = 128;

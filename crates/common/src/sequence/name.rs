@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use smol_str::SmolStr;
 
 /// The maximum length of a sequence name, in bytes.
+/// Test: `invalid_names_are_rejected_with_reason`.
 pub const NAME_LENGTH_MAX: usize = 128;
 
 /// A valid sequence name: `[A-Za-z0-9][A-Za-z0-9._:-]{0,127}`.

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::RangeCount;
 
 /// 2^53 − 1, the largest integer that all JSON implementations represent exactly (RFC 8259 §6).
+/// Test: `ids_are_strings_if_max_value_exceeds_safe_integer`.
 pub const NUMBER_SAFE_MAX: u64 = (1 << 53) - 1;
 
 /// The settings of a sequence. Its values are `start + k·increment` for k = 0, 1, 2, …, up to

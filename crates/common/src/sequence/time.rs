@@ -13,7 +13,8 @@ use super::{NUMBER_SAFE_MAX, RangeCount};
 
 /// With fewer bits, a layout would limit the rate of ids. With more, it would end within decades.
 const SHIFTS: RangeInclusive<u8> = 12..=22;
-/// The most time that the ids of one lease may span.
+/// The most time that the ids of one lease may span. It limits `max_lease`.
+/// Test: `load_alone_never_puts_a_sequence_ahead`.
 const LEASE_SPAN_MAX_MS: u64 = 500;
 
 /// The layout of time-based ids: `(id >> shift) + since_ms` is the Unix time of an id's lease, in

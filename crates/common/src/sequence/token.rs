@@ -11,8 +11,10 @@ use smol_str::SmolStr;
 use super::{NameError, SequenceName};
 
 /// The maximum length of a token name, in bytes.
+/// Test: `token_name_has_1_to_64_allowed_characters`.
 const TOKEN_NAME_LENGTH_MAX: usize = 64;
 /// The maximum number of scopes per token, enough for the sequences of one application.
+/// Test: `token_has_1_to_16_scopes`.
 const SCOPES_MAX: usize = 16;
 /// The text of [`AnyScope::Backup`].
 const BACKUP: &str = "backup";

@@ -11,6 +11,8 @@ pub const KEY_HEADER: &str = "idempotency-key";
 /// The response header that marks a replay of an earlier response to the same key.
 pub const REPLAYED_HEADER: &str = "idempotency-replayed";
 /// The maximum length of an idempotency key, in bytes.
+/// Tests: `key_must_be_one_header_of_1_to_255_visible_characters`,
+/// `key_must_be_1_to_255_printable_characters`.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 
 /// An idempotency key. For 10 minutes, the cluster treats requests with the same key as one

@@ -1,5 +1,9 @@
 //! Executes the fault schedule. The four lanes run concurrently, and each finishes one step before
 //! it starts the next.
+//!
+//! A step lasts as long as the event that it waits for, such as a membership change, so the
+//! schedule cannot be one timed list. A lane claims a node, so that two faults do not conflict on
+//! it.
 
 use std::time::Duration;
 

@@ -2,6 +2,9 @@
 //!
 //! The brute-force checker tries every order in which a single counter could have served a history.
 //! The pairwise checker tests each rule on all pairs of lines.
+//!
+//! A history without idempotency keys or unanswered advances must pass the real checker exactly if
+//! some order of its requests explains it.
 
 use std::collections::BTreeMap;
 

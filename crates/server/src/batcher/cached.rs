@@ -23,11 +23,15 @@ use crate::consensus::{
 use crate::table::{EntryId, Grant, GrantPart, Outcome, TokenId};
 use crate::tasks::yield_for_batch;
 
-/// Maximum requests queued at a follower.
+/// Maximum requests queued at a follower. A further lease is retried, and gets 503 at its deadline.
+/// Test: `full_relay_queue_returns_not_taken`.
 const QUEUE_MAX: usize = 4_096;
-/// Number of leases at which a peer call is full.
+/// Number of leases at which a peer call is full. A request with several leases is not split, so it
+/// can exceed the limit.
+/// Test: `relay_limits_calls_in_flight_and_leases_per_call`.
 const CALL_LEASES_MAX: usize = 512;
 /// Maximum peer calls in flight on a fast link. Leases that arrive meanwhile form the next call.
+/// Test: `relay_limits_calls_in_flight_and_leases_per_call`.
 const CALLS_IN_FLIGHT_MAX: usize = 2;
 
 /// A handle for leasing from cached sequences. Cheap to clone.

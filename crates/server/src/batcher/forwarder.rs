@@ -8,6 +8,13 @@
 //! Once a send may have been appended, the batch is frozen: every retry carries the same bytes and
 //! number, so the session applies it at most once. Until then, abandoned requests are removed
 //! before each send, and the others can still fail as not applied (I5).
+//!
+//! Three rules keep outcomes known and failovers short. Without recent contact with a leader that
+//! has a quorum, requests wait unsent, so that they fail as not applied. A batch's last chance to
+//! be proposed is one heartbeat and two round trips before its deadline, or 25% of the remaining
+//! time, so that a rejection still arrives in time. A new leader rejects writes until a quorum has
+//! acknowledged it, which a follower cannot observe, so a retry waits for half the time since the
+//! request first saw that leader: at least 1 ms, and at most one heartbeat.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -32,6 +39,7 @@ use crate::telemetry::trace::{Span, TRACED_MAX};
 use crate::types::{Member, NodeId};
 
 /// How long to wait for a session to open before retrying.
+/// Not reached: a lost leader is detected sooner.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A batch's session and number, and the number up to which all batches are complete.

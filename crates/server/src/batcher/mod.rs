@@ -43,13 +43,17 @@ use crate::telemetry::trace::Span;
 
 /// Maximum requests queued for a batch. At 1,024 per batch, this is tens of milliseconds of work.
 /// It is below the connection limit, so an overloaded node returns errors before it starts closing
-/// connections.
+/// connections. A further request gets 503.
+/// Tests: `full_queue_rejects_a_request_immediately`,
+/// `queue_overflow_is_rejected_unapplied_in_bounded_memory`.
 const QUEUE_MAX: usize = 4_096;
-/// Maximum bytes of queued and in-flight commands.
+/// Maximum bytes of queued and in-flight commands. A further request gets 503.
+/// Test: `byte_budget_rejects_excess_and_is_released`.
 const QUEUE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Maximum batches in flight on a fast link. With only one, the first request after a response
 /// would be sent alone while all others waited for it. The leader merges concurrent batches into
 /// one entry anyway.
+/// Test: `requests_stay_queued_at_the_in_flight_limit`.
 const BATCHES_IN_FLIGHT_MAX: usize = 4;
 
 /// A command's outcome and the log entry that produced it.

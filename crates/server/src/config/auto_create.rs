@@ -7,6 +7,7 @@ use std::str::FromStr;
 use highwater_common::sequence::{RangeCount, SequenceName, Settings};
 
 /// The maximum number of rules per node. A lease may be checked against all of them.
+/// Test: `duplicate_or_too_many_rules_are_rejected`.
 const AUTO_CREATE_RULES_MAX: usize = 64;
 
 /// How this node handles a lease of a sequence that does not exist. Without a matching rule it

@@ -10,6 +10,7 @@ use crate::types::{Address, NodeId};
 
 /// The maximum number of nodes in a cluster file. Each additional node costs every grant an fsync
 /// on another disk, and makes nothing faster.
+/// Test: `invalid_cluster_file_is_rejected_with_advice`.
 pub(super) const NODES_MAX: usize = 9;
 
 /// A validated cluster file. All nodes of a new cluster use the same one.

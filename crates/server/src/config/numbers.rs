@@ -8,6 +8,7 @@ use super::ConfigError;
 /// enough to transfer leadership.
 const DISK_FREE_MIB_DEFAULT: u64 = 64;
 /// The highest allowed free-space threshold.
+/// Test: `free_space_threshold_is_in_mib_and_limited`.
 pub(super) const DISK_FREE_MIB_MAX: u64 = 1024 * 1024;
 /// The allowed snapshot intervals, in entries.
 pub(super) const SNAPSHOT_ENTRIES: std::ops::RangeInclusive<u64> = 100..=100_000;

@@ -7,6 +7,7 @@ use highwater_common::sequence::{Scope, TokenLimits};
 use serde::Deserialize;
 
 /// The maximum number of rules per node. Every lease is checked against all of them.
+/// Test: `quota_rule_count_is_limited`.
 pub(super) const QUOTA_RULES_MAX: usize = 64;
 
 /// A quota rule with one or more limits, written as `photos* requests_per_second=50

@@ -8,6 +8,15 @@
 //! A follower gives up when the leader's lease expires, or immediately if the leader's process
 //! has exited. It rejects candidates until then, so an election needs a majority that has given up.
 //!
+//! Followers start their pre-votes in turn, from the highest node id down. The interval is 1/8 of a
+//! heartbeat plus 2 round trips and an fsync, and at most half an election timeout. A random
+//! timeout applies only after a start or a failed election. A follower that detects a pause of its
+//! own process first waits 2 more heartbeats.
+//!
+//! A leader without a quorum pauses its heartbeats, on and off, after about 1 s. A follower that it
+//! still reaches can then vote for another node. The leader itself votes only after openraft's
+//! lease of about 3 s has expired, which delays an election that needs its vote.
+//!
 //! Invariant: this module only starts pre-votes, rejects candidates, pauses heartbeats, and ends
 //! the period in which Raft ignores candidates. Raft is safe under any such timing, and no read
 //! relies on a lease.

@@ -19,7 +19,9 @@ use super::read::Reads;
 use crate::table::FeatureLevel;
 use crate::types::{LogId, Member, NodeId};
 
-/// Maximum time for querying the nodes' feature levels.
+/// Maximum time for querying the nodes' feature levels. A node that has not responded is assumed to
+/// lack the level.
+/// Test: `level_check_passes_once_every_node_supports_the_level`.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The failure of a feature level check.

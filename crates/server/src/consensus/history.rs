@@ -12,6 +12,14 @@
 //! A node that finds a conflict with a member halts: it grants nothing and closes its connections.
 //! The other members then compare again, and halt too.
 //!
+//! Log ids are not enough for the comparison, because rolled-back nodes can hold the same election
+//! again. The node that is ahead compares a digest of the other's last committed entry, and the
+//! node that is behind asks the leader whether that entry can exist. A failover needs no
+//! comparison, because the connections for votes stay open.
+//!
+//! A halted node does not exit, because its peers learn of the conflict by dialing it. Otherwise
+//! the rolled-back nodes would keep granting.
+//!
 //! Invariant: a node halts only on its own grant log, or on the word of a process that it has
 //! dialed at a member's address. A copy elsewhere dials the original, so it halts only itself.
 

@@ -1,6 +1,17 @@
 //! Estimates the latency of the network and of the voters' disks, from the periodic status queries.
 //! The Raft timeouts follow the slowest voter. The number of rounds in flight (`pipeline`) follows
 //! the fastest quorum.
+//!
+//! Each node queries every member once per second, which yields a round trip and the member's
+//! median fsync time. The timeouts use the lowest of 3 round trips, so that a spike changes
+//! nothing. A leader needs up to 4 round trips and 2 fsyncs to connect to a follower and have an
+//! entry acknowledged. The part of that time that exceeds the configured timeout is added to it.
+//! Backoff after failed elections covers the time before the first measurement.
+//!
+//! The pipeline uses the round trip to the fastest quorum or to the leader, whichever is longer, so
+//! one distant voter does not affect the leader. It takes the lowest of the last 10 minutes,
+//! because a busy CPU delays replies. Rounds therefore overlap about 1 s after a start on a slow
+//! link, and 10 minutes after a fast link has become slow.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
@@ -20,6 +31,7 @@ const LINK_SAMPLES: usize = 600;
 const SILENT_QUERIES: u32 = 10;
 /// The highest round trip or fsync time that extends the timeouts. It keeps a hung disk from
 /// delaying the next failover.
+/// Test: `hung_disk_extends_the_timeout_only_up_to_the_limit_and_a_learner_not_at_all`.
 const LATENCY_MAX: Duration = Duration::from_millis(500);
 
 /// The result of one status query.

@@ -5,6 +5,11 @@
 //! share the next. On a slow link that wait costs up to a whole round trip, so rounds overlap.
 //!
 //! The measured round trip decides only when a round starts. No guarantee depends on it.
+//!
+//! A task has up to 2 rounds in flight per millisecond of the round trip. Up to half of that limit,
+//! rounds start immediately. Further ones are spread over one round trip, or a burst would use up
+//! the limit and later requests would wait for the first reply. On a fast link, fewer and larger
+//! entries are more efficient, and a second entry in flight is no faster.
 
 use std::future::pending;
 use std::time::Duration;
@@ -14,7 +19,9 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep_until};
 
 /// Maximum number of rounds in flight per task, on any link. An entry in flight counts as a
-/// follower's lag, and `--can-stop` of release 0.1.0 accepts a lag of 16.
+/// follower's lag, and `--can-stop` of release 0.1.0 accepts a lag of 16. Further requests stay
+/// queued.
+/// Test: `slow_link_overlaps_a_limited_number_of_rounds_and_spreads_half_of_them`.
 const ROUNDS_IN_FLIGHT_MAX: u32 = 16;
 /// The shortest round trip at which a link counts as slow. A busy CPU can add a millisecond or two
 /// to a measurement on loopback.

@@ -48,7 +48,9 @@ use crate::types::{
 };
 
 /// Maximum number of batches waiting to be proposed. It holds all the batches that 16 nodes can have
-/// in flight.
+/// in flight. A further batch is rejected, and its node retries it.
+/// Tests: `proposer_queue_and_entry_size_are_bounded`,
+/// `full_queue_replies_overloaded_and_dropped_reply_is_unknown`.
 const QUEUE_MAX: usize = 256;
 /// The overhead of each batch in a proposal: its length prefix.
 const BATCH_FRAME_BYTES: usize = 8;

@@ -8,8 +8,11 @@ use super::retention::Retention;
 use crate::config::Timing;
 
 /// Maximum number of entries per append.
+/// Not reached: the log's own page limit applies first.
 const APPEND_ENTRIES_MAX: u64 = 64;
-/// Sized for the snapshot of a million sequences on a slow link.
+/// Sized for the snapshot of a million sequences on a slow link. A transfer without progress for
+/// this long is restarted.
+/// Test: `snapshot_transfer_times_out_on_a_stalled_receiver`.
 const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The shortest election timeout that openraft is given. It is the time limit of a vote request,

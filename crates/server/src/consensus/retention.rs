@@ -17,17 +17,23 @@ use crate::store::{LogSize, LogSpan};
 /// entry count has not been reached. These are the bounds of that size. The upper one is about
 /// the size of 10,000 entries under a full load of single leases.
 const LOG_BYTES_MIN: u64 = 4 * 1024 * 1024;
+/// The upper bound of that size.
+/// Tests: `log_of_large_batches_is_purged_by_size`,
+/// `memory_disk_and_log_level_off_and_every_value_is_granted_once`.
 const LOG_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Maximum number of entries kept below a snapshot for slightly lagging followers. The number kept
 /// is also limited to 10% of the snapshot interval, and their size to half of the log that
 /// triggers a snapshot.
+/// Test: `memory_disk_and_log_level_off_and_every_value_is_granted_once`.
 const KEPT_ENTRIES_MAX: u64 = 1_000;
 /// The lag, in snapshot intervals, at which a follower that blocks a purge is sent the snapshot,
 /// provided that the snapshot is no larger than the entries it lacks. It must exceed 1, or healthy
 /// followers would be sent snapshots too.
+/// Test: `follower_beyond_the_entry_lag_limit_does_not_block_a_purge`.
 const LAG_INTERVALS_MAX: u64 = 2;
 /// The lag, in bytes, at which a follower that blocks a purge is sent the snapshot regardless of
 /// the snapshot's size. It also limits the log's growth above a snapshot that is being sent.
+/// Test: `follower_beyond_the_byte_lag_limit_does_not_block_a_purge`.
 const LAG_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// The limits for snapshots and log retention.

@@ -25,6 +25,7 @@ use crate::telemetry::events::Events;
 
 /// The connection limit of the admin listener. It is separate, so that clients cannot lock out
 /// operators and monitoring.
+/// Test: `admin_endpoints_are_served_only_on_admin_address`.
 const ADMIN_CONNECTIONS_MAX: usize = 64;
 
 impl Node {

@@ -47,16 +47,22 @@ use crate::telemetry::events::{Event, Events};
 use crate::telemetry::metrics::Metrics;
 use crate::types::NodeId;
 
-/// How long a graceful shutdown waits for in-flight requests.
+/// How long a graceful shutdown waits for in-flight requests. The remaining connections are then
+/// closed.
+/// Test: `shutdown_does_not_wait_for_request_blocked_on_quorum`.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a failed node waits for in-flight requests. It can only respond to them with errors.
+/// The remaining connections are then closed.
+/// Test: `exit_on_io_error_does_not_wait_for_blocked_request`.
 const DRAIN_TIMEOUT_FAILED: Duration = Duration::from_millis(500);
 
 /// How long to wait for Raft to stop. Raft waits for any write in progress, which never finishes on
 /// a hung disk.
+/// Test: `node_blocked_persisting_vote_exits_on_sigterm`.
 const RAFT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long to wait for the store to close its files.
+/// Test: `node_with_hung_disk_is_unready_and_exits_on_sigterm`.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a node until `stop` resolves. Returns an error if the node cannot or must not continue. At

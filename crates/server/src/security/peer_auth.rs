@@ -4,6 +4,9 @@
 //! With certificates, mutual TLS does the authentication. With a cluster secret, TLS only encrypts,
 //! and each side proves that it has the secret with a keyed hash bound to this TLS connection. A
 //! caller that fails gets no information: the listener closes the connection.
+//!
+//! This module takes a socket and returns a socket, so the peer protocol does not depend on it. The
+//! proof of a secret is useless in a replay or to a man in the middle.
 
 use std::io;
 use std::pin::Pin;

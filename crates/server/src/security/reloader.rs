@@ -1,5 +1,8 @@
 //! Polls the certificate and secret files, reloads them when they change, and warns before a
 //! certificate expires.
+//!
+//! Polling needs no library and catches every way of replacing a file. An invalid file changes
+//! nothing. Open connections stay open, because they were valid when they were accepted.
 
 use std::fmt;
 use std::sync::Arc;

@@ -15,6 +15,7 @@ use super::files::{BOM, without_bom};
 /// one.
 pub(super) const SECRET_BYTES_MIN: usize = 32;
 /// The maximum number of secrets in use at the same time.
+/// Test: `secret_file_needs_one_or_two_long_lines`.
 pub(super) const SECRETS_MAX: usize = 2;
 /// The length of a proof, regardless of the number of secrets.
 pub(super) const PROOF_BYTES: usize = OUT_LEN * SECRETS_MAX;

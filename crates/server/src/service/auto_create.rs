@@ -2,6 +2,9 @@
 //!
 //! A command carries one set of settings, and creates all of its missing names with them. It gets
 //! settings only if they are those of every name that can still be missing when it is applied.
+//!
+//! The rules are not replicated. The node that receives a lease puts one set of settings into the
+//! command. If the names match different rules, only those missing from its table count.
 
 use std::iter;
 

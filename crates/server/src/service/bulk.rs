@@ -21,13 +21,19 @@ use crate::host;
 use crate::table::Table;
 
 /// The items that all large requests together process between two polls of the sockets. hyper polls a
-/// response body again without yielding, so bodies can get several slices.
+/// response body again without yielding, so bodies can get several slices. A connection then waits
+/// for its turn.
+/// Tests: `large_requests_share_one_slice_per_step_of_a_small_request`,
+/// `connection_that_never_waits_still_yields`.
 pub(crate) const SLICE_ITEMS_MAX: usize = 64;
 /// The number of parsed or encoded bytes that count as one item.
 pub(crate) const ITEM_BYTES: usize = 64;
 /// Maximum leases that a request submits together without queuing.
+/// Test: `large_leases_beyond_the_shared_limit_wait_and_succeed`.
 const SMALL_LEASES_MAX: u32 = 4;
-/// Maximum leases in flight of all larger requests, and so ahead of a small one in the batcher.
+/// Maximum leases in flight of all larger requests, and so ahead of a small one in the batcher. A
+/// further request waits.
+/// Test: `wait_in_a_full_bulk_queue_ends_at_the_deadline`.
 const BULK_LEASES_MAX: u32 = 1_024;
 
 /// The queue for the runtime, which belongs to the process.

@@ -18,7 +18,8 @@ use crate::telemetry::metrics::Load;
 use crate::types::{ClusterId, NodeId, OtherSentinel};
 
 /// How long to wait for the members' status: longer than a slow fsync, but short enough for
-/// interactive use.
+/// interactive use. A member that has not responded is shown as unreachable.
+/// Test: `frozen_member_is_reported_unreachable`.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state of the cluster as this node sees it.

@@ -21,6 +21,7 @@ use crate::telemetry::events::{Event, Events};
 
 /// How many of the fullest, the busiest and the time-based sequences get their own metrics. The rest
 /// are aggregated.
+/// Test: `overview_reports_the_fullest_sequences_and_counts_the_rest`.
 const REPORTED_MAX: usize = 25;
 /// A scan is cached for this multiple of its duration, so scans use at most 2% of one CPU.
 const SCAN_CACHE_FACTOR: u32 = 50;

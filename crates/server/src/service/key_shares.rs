@@ -22,8 +22,10 @@ use crate::batcher::Committed;
 use crate::table::{KEY_GRANTS_MAX, KEY_RETENTION_MIN_MS, Outcome, RequestKey, Table};
 
 /// The load up to which every token is admitted.
+/// Test: `one_token_gets_the_same_share_in_any_cluster_and_leaves_room_for_others`.
 const SHARED_MAX: usize = 800_000;
 /// The load above which only admin tokens are admitted.
+/// Test: `many_tokens_leave_room_for_the_admin`.
 const WORKERS_MAX: usize = 950_000;
 /// How long a key counts against its token.
 const RECENT_SECONDS: u64 = KEY_RETENTION_MIN_MS / 1_000;

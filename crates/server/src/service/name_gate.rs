@@ -3,6 +3,8 @@
 //! The state machine enforces the limits from feature level 3 on. Below that level it must behave
 //! like older versions, so this node checks the admin reserve before it proposes, and raises the
 //! level once the table is large.
+//!
+//! A small table leaves the level unchanged, so ordinary use does not rule out a downgrade.
 
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
@@ -25,7 +27,8 @@ const COUNT_AFTER_GROWTH: usize = 10_000;
 /// unreachable.
 const RAISE_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum new names in flight from one node. The reserve check cannot see them, so the total of 16
-/// nodes must fit into the reserve.
+/// nodes must fit into the reserve. A further auto-create waits, and gets 503 at its deadline.
+/// Test: `new_names_beyond_the_in_flight_limit_wait_until_their_deadline`.
 const NAMES_IN_FLIGHT_MAX: usize = 4_096;
 
 /// This node's state for auto-create by non-admin tokens.

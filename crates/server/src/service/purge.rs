@@ -2,6 +2,8 @@
 //!
 //! A purge cannot be undone, so the service first checks on a linearizable read that the range looks
 //! like the past. These checks catch an operator's mistakes. Uniqueness (I1) does not depend on them.
+//!
+//! The checks run outside the state machine, so they can change without a feature level.
 
 use std::cmp::Ordering;
 

@@ -3,6 +3,8 @@
 //!
 //! Each node enforces its quotas independently, so a cluster of three nodes may serve up to three
 //! times the limit.
+//!
+//! That still stops a runaway client, whereas coordination would add a round trip to every lease.
 
 use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};

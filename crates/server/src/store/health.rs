@@ -23,6 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The time after which an unfinished write or fsync marks the disk as stuck. A slow disk takes
 /// tenths of a second. A higher limit stalls the cluster for longer behind a stuck leader; a lower
 /// one risks needless elections.
+/// Tests: `idle_leader_with_hung_disk_transfers_leadership`,
+/// `node_with_hung_disk_is_unready_and_exits_on_sigterm`.
 const IO_TIME_MAX: Duration = Duration::from_secs(3);
 /// The duration from which an operation is reported as slow. All grants wait for it.
 const SLOW_TIME: Duration = Duration::from_millis(500);

@@ -4,6 +4,11 @@
 //! committed to the log. Every replica applies it to its table and computes the same [`Outcome`],
 //! from which the node that received the request builds the response.
 //!
+//! A lease that creates its sequence is one command. With two, the grant could be rejected after
+//! the creation, so a rejected request would have changed something (I5), and another client could
+//! retire the name in between. The command carries the settings, so that a version with other
+//! defaults computes the same state from an old log.
+//!
 //! These types are stored and sent with a positional codec: changing the order or type of a field
 //! or variant changes the format.
 

@@ -7,6 +7,7 @@ use highwater_common::sequence::{Range, RangeCount, SequenceName};
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of leases in one command. With the longest names they still fit in one batch.
+/// Test: `multi_lease_holds_1_to_256_parts`.
 pub(crate) const GRANT_PARTS_MAX: usize = 256;
 
 /// One lease of a multi-lease command.

@@ -9,6 +9,8 @@
 //! The function is XXH3, whose output is fixed by its specification. It has to detect a faulty
 //! node, not a malicious one. It also has to be fast: with many sequences, every node computes two
 //! hashes for almost every grant.
+//!
+//! The hash includes state time, so every entry changes it, even if all its commands are rejected.
 
 use std::fmt;
 

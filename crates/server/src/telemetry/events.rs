@@ -14,7 +14,9 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::sync::watch;
 
-/// Number of events retained: a few days on a healthy cluster, or an hour on an unhealthy one.
+/// Number of events retained: a few days on a healthy cluster, or an hour on an unhealthy one. The
+/// oldest is dropped first.
+/// Test: `slow_reader_misses_evicted_events`.
 const EVENTS_MAX: usize = 256;
 
 /// An event of interest to an operator. It must hold no secrets, because the `read` scope is enough

@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 /// Maximum spans sent to the leader with one batch. The serving node logs all of them.
+/// Test: `batch_carries_a_limited_number_of_trace_spans`.
 pub(crate) const TRACED_MAX: usize = 16;
 
 tokio::task_local! {

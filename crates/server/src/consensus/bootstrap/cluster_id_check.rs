@@ -15,6 +15,7 @@ use crate::types::Incarnation;
 
 /// How long startup waits for probe replies. Running nodes reply immediately. Nodes that start
 /// later, or whose probes the network drops, are probed again while this node runs.
+/// Test: `startup_check_times_out_on_unresponsive_nodes`.
 const START_TIMEOUT: Duration = Duration::from_millis(200);
 /// Timeout of each probe once this node is running.
 const TIMEOUT: Duration = Duration::from_secs(1);

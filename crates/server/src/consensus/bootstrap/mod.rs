@@ -11,6 +11,8 @@
 //!
 //! The only state is the formation record in the data directory, so there is no component.
 //!
+//! The protocol is pull-based and has one message, so every step can be interrupted and repeated.
+//!
 //! Invariant: a node takes part in Raft only under the incarnation that the cluster has on record.
 //! A node that lost its disk has a new incarnation, while every copy of the record contains the old
 //! one. Any node with the record therefore rejects it, so it can neither vote nor bootstrap again
@@ -36,6 +38,7 @@ use crate::store::{DataDir, FormationRecord, Identity, StoreError};
 use crate::types::{ClusterId, Incarnation, Member, NodeId};
 
 /// Timeout of each probe. A member that does not reply in time is probed again.
+/// Test: `probe_times_out`.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between rounds of probes.
 const ROUND_PAUSE: Duration = Duration::from_millis(50);

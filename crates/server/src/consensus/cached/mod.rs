@@ -45,7 +45,8 @@ use crate::telemetry::metrics::Loss;
 use crate::types::{Leadership, NodeId};
 
 /// Maximum number of windows that may open for a command without serving it. Each of them can
-/// discard the previous one.
+/// discard the previous one. The leader then reports the window as closed.
+/// Not reached: no test targets it.
 const COMMAND_WINDOWS_MAX: usize = 4;
 
 /// The component that grants cached leases from the leader's windows.

@@ -17,6 +17,7 @@ use crate::table::{Batch, BatchHash, Command, SessionId};
 use crate::types::Leadership;
 
 /// Maximum number of reservations per batch. This many fit even with the longest sequence names.
+/// Test: `reservations_are_dequeued_in_limited_batches_without_stale_ones`.
 const RESERVATIONS_MAX: usize = 256;
 
 impl WindowCache {

@@ -32,6 +32,7 @@ use crate::types::Leadership;
 
 /// Maximum number of sequences with windows. Beyond it, the least recently used sequences lose
 /// theirs.
+/// Test: `least_recently_used_sequences_are_evicted_at_the_limit`.
 pub(super) const CACHED_SEQUENCES_MAX: usize = 65_536;
 
 /// The result of one attempt to take values.

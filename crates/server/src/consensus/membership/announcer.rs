@@ -1,5 +1,10 @@
 //! Keeps this node's addresses in the membership current, and records those of other members.
 //!
+//! A node with new addresses asks each member in turn to record them. It may not know the leader,
+//! because the leader cannot reach it. The member starts to use the new address before the
+//! membership changes: it may hold an entry that the moved node lacks, in which case neither could
+//! be elected until they connect.
+//!
 //! Invariant: an announcement never puts a wildcard or another unusable address into the
 //! membership.
 

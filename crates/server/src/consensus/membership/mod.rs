@@ -43,9 +43,13 @@ use super::read::Reads;
 use crate::types::{LogId, Member, NodeId, StoredMembership};
 
 /// Maximum lag, in entries, at which a learner may be promoted. A quorum that depends on a lagging
-/// voter would have to wait for it. The entries in flight to a distant node count as lag.
+/// voter would have to wait for it. The entries in flight to a distant node count as lag. A
+/// promotion waits, and gets 503 `not_caught_up` at its deadline.
+/// Test: `learner_is_promoted_only_after_catching_up`.
 const LAG_MAX: u64 = 128;
-/// Maximum time for checking which members are reachable.
+/// Maximum time for checking which members are reachable. A voter that has not responded counts as
+/// unavailable.
+/// Test: `change_that_risks_quorum_is_rejected_with_counts`.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The failure of a membership change.

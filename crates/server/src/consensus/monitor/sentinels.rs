@@ -18,7 +18,9 @@ use crate::types::{Member, NodeId, OtherSentinel, SentinelAddresses};
 
 /// How long the replies are used before the peers are queried again.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a refresh waits for a peer, in addition to its two round trips.
+/// How long a refresh waits for a peer, in addition to its two round trips. The node then uses the
+/// addresses that it last received.
+/// Test: `clients_leave_a_frozen_node`.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 /// The releases that close the connection if they receive [`Call::Sentinel`].
 const RELEASES_WITHOUT_CALL: [&str; 2] = ["0.1.0", "0.2.0"];

@@ -29,6 +29,7 @@ use super::frame::{
 use crate::codec::{self, DecodeError};
 
 /// Maximum number of frames queued for the socket. Senders wait while the queue is full.
+/// Test: `slow_peer_applies_backpressure_to_senders`.
 pub(crate) const QUEUE_MAX: usize = 16;
 
 /// The sending side of an open connection.

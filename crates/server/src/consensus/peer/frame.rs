@@ -16,10 +16,13 @@ use crate::codec;
 use crate::config::Timing;
 use crate::host::{ReadStream, Socket, WriteStream};
 
-/// Maximum frame size: twice the bytes that the log returns for one append.
+/// Maximum frame size: twice the bytes that the log returns for one append. A larger frame is not
+/// sent, and closes the connection if it is received.
+/// Tests: `call_above_the_frame_limit_is_not_sent`, `oversized_frame_closes_only_its_connection`.
 pub(crate) const FRAME_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Maximum number of frames awaiting a reply per connection. It is far above the 64 of an append
-/// stream and the calls of a batcher.
+/// stream and the calls of a batcher. A further call is not sent.
+/// Test: `calls_in_flight_are_bounded`.
 pub(crate) const IN_FLIGHT_MAX: usize = 256;
 
 /// The id of a ping frame, which only shows that its sender is alive.

@@ -24,9 +24,12 @@ use crate::store::Identity;
 use crate::types::{Address, ClusterId, Incarnation, NodeId};
 
 /// Maximum size of the first frame to a listener. It limits the memory that an unidentified client
-/// can use.
+/// can use. A larger one closes the connection.
+/// Test: `oversized_frame_closes_only_its_connection`.
 pub(crate) const HELLO_BYTES_MAX: usize = 4 * 1024;
-/// Maximum size of the listener's reply, which may contain a formation record.
+/// Maximum size of the listener's reply, which may contain a formation record. A larger one closes
+/// the connection.
+/// Test: `oversized_handshake_reply_is_rejected`.
 pub(crate) const HELLO_REPLY_BYTES_MAX: usize = 64 * 1024;
 
 const MAGIC: [u8; 8] = *b"highwatr";

@@ -41,8 +41,11 @@ use crate::types::NodeId;
 
 /// Maximum number of accepted peer connections. Further ones are rejected. Each peer needs at most
 /// 4, plus any dead connections that have not been detected yet.
+/// Test: `connection_beyond_the_limit_is_rejected`.
 pub(crate) const CONNECTIONS_MAX: usize = 128;
-/// Maximum number of unfinished handshakes. A new one evicts the oldest.
+/// Maximum number of unfinished handshakes. A new one evicts the oldest. A handshake also times out
+/// after 8 election timeouts (at least 1 s).
+/// Tests: `idle_connections_do_not_block_peers`, `incomplete_handshake_times_out`.
 pub(crate) const HANDSHAKES_MAX: usize = 64;
 /// Pause after a failed accept. Errors such as too many open files clear on their own, but not
 /// immediately.

@@ -7,7 +7,8 @@ use tokio::time::Instant;
 
 /// The interval after which a line may be logged again.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
-/// Maximum number of lines per interval, across all keys.
+/// Maximum number of lines per interval, across all keys. Further ones are not logged.
+/// Test: `lines_per_minute_are_limited`.
 const LINES_MAX: usize = 16;
 
 /// The keys that were logged within the last interval.

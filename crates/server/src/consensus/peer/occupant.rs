@@ -4,6 +4,8 @@
 //! A copy of a data directory has the member's id and incarnation, so a handshake cannot tell the
 //! two apart. Only the address can. This node therefore learns a member's process by dialing it,
 //! and accepts another process only if the address is vacant, as it is after the member has moved.
+//!
+//! A restarted node is rejected only briefly, because its peers redial when it connects.
 
 use std::io;
 use std::net::SocketAddr;

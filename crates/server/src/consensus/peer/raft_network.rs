@@ -6,6 +6,9 @@
 //! creating a client never waits for a connection. A client costs nothing until it is used. Votes
 //! use the pool's open connections, and a client's first append opens a connection of its own.
 //! Heartbeats therefore never queue behind entries, and neither queues behind a snapshot.
+//!
+//! A stream to an unreachable peer is rejected no faster than the peer is dialed. openraft reopens
+//! a rejected stream immediately, and backs off only between the requests of one stream.
 
 use std::future::Future;
 use std::pin::pin;

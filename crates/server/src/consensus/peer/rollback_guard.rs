@@ -7,6 +7,13 @@
 //!
 //! The records are kept in memory only. If no running node remembers the acknowledgment, the node
 //! is accepted as a lagging one, and `consensus::history` detects any entries that were lost.
+//!
+//! Peers compare the state that the process started with. Its state at connection time could be
+//! less than what it has since acknowledged on another connection.
+//!
+//! A follower that lacks entries it acknowledged is reported to openraft as unreachable. openraft
+//! would otherwise stop the leader, and then each successor. Its `allow_log_reversion` option would
+//! silently resend the entries.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -71,6 +78,7 @@ impl fmt::Display for DurablePosition {
 
 /// The number of silence timeouts for which a peer must keep rejecting this process as a duplicate
 /// before it exits. By then every connection to a dead predecessor has timed out.
+/// Test: `duplicate_rejection_is_fatal_only_after_the_grace_period`.
 const DUPLICATE_SILENCE_TIMEOUTS: u32 = 4;
 
 /// A process's id and its durable position at startup.

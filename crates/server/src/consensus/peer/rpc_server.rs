@@ -29,9 +29,12 @@ use crate::types::NodeId;
 use crate::{codec, host};
 
 /// Maximum number of calls served concurrently per connection. It exceeds the caller's in-flight
-/// limit, so that pings are always read.
+/// limit, so that pings are always read. At the limit, the node stops reading from the peer.
+/// Test: `calls_beyond_the_limit_are_not_read`.
 pub(crate) const SERVED_MAX: usize = IN_FLIGHT_MAX + 64;
-/// Maximum number of replies queued for the socket.
+/// Maximum number of replies queued for the socket. At the limit, the node stops reading from the
+/// peer.
+/// Test: `server_stops_reading_from_a_peer_that_reads_no_replies`.
 const QUEUE_MAX: usize = 64;
 
 /// Serves a peer's calls. Returns the error that ended the connection.

@@ -30,8 +30,11 @@ use crate::types::{Address, SnapshotMeta, TypeConfig, Vote};
 
 /// Maximum chunk size. It is small enough for a chunk to arrive within the timeout even on a slow
 /// link.
+/// Test: `snapshot_chunks_respect_the_size_limit`.
 pub(crate) const CHUNK_BYTES_MAX: usize = 64 * 1024;
 /// How long the receiver waits for the next chunk. The sender may have to read it from a slow disk.
+/// The transfer then ends and releases its permit.
+/// Test: `stalled_snapshot_sender_is_disconnected_and_its_permit_released`.
 const CHUNK_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The first frame of a transfer.

@@ -9,7 +9,9 @@ use tokio::time::{Instant, sleep};
 use super::Reads;
 use crate::types::{LogId, Member, NodeId};
 
-/// Maximum time to wait for the members. A member that is down would never reply.
+/// Maximum time to wait for the members. A member that is down would never reply. The response
+/// lists the members that have not confirmed the change.
+/// Test: `partitioned_node_grants_nothing_to_revoked_token`.
 pub(crate) const APPLY_BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Reads {

@@ -13,9 +13,12 @@ use super::ReadError;
 use crate::consensus::peer::frame::IN_FLIGHT_MAX;
 
 /// Maximum number of ReadIndex requests in flight. Each takes one round trip, so this is enough for
-/// any number of readers.
+/// any number of readers. A further one waits, and gets 503 at its deadline.
+/// Test: `reads_and_status_queries_have_separate_limits`.
 pub(super) const READS_MAX: usize = 64;
-/// Maximum number of cluster status queries in flight.
+/// Maximum number of cluster status queries in flight. A further one waits, and gets 503 at its
+/// deadline.
+/// Test: `reads_and_status_queries_have_separate_limits`.
 pub(super) const STATUS_QUERIES_MAX: usize = 16;
 
 const _: () = assert!(READS_MAX + STATUS_QUERIES_MAX < IN_FLIGHT_MAX / 2);

@@ -19,7 +19,8 @@ use crate::cross_site::{CROSS_SITE_HINT, CrossSite};
 use crate::service::error::{Kind, ServiceError, kind, overloaded};
 use crate::table::{GrantPartsError, ImportPartsError};
 
-/// Maximum length of a problem's `detail`, in characters.
+/// Maximum length of a problem's `detail`, in characters. The rest is truncated.
+/// Test: `detail_is_truncated_at_a_character_boundary`.
 const DETAIL_CHARS_MAX: usize = 500;
 
 /// The reason why a request failed.

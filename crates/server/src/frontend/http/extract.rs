@@ -35,12 +35,14 @@ use crate::frontend::net::http1::BODY_TIMEOUT;
 use crate::service::{Caller, Permission, RequestContext, Service, bulk};
 
 /// Maximum size of a request body.
+/// Test: `oversized_or_truncated_body_is_rejected`.
 pub(super) const BODY_BYTES_MAX: usize = 64 * 1024;
 /// The timeout of a request that specifies none.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// The shortest timeout that a request may specify.
 const TIMEOUT_MIN: Duration = Duration::from_millis(10);
 /// The longest timeout that a request may specify.
+/// Test: `timeout_requires_a_unit_and_is_range_checked`.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// The sequence name in the path. Extracting it also checks the caller's permission for that

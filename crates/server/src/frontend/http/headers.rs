@@ -13,6 +13,7 @@ const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static(KEY_HEADER);
 const REPLAYED: HeaderName = HeaderName::from_static(REPLAYED_HEADER);
 const REQUEST_ID_HEADER: HeaderName = HeaderName::from_static("x-request-id");
 /// Maximum length of a request id. A longer one is ignored.
+/// Test: `client_request_id_is_echoed_unless_too_long`.
 const REQUEST_ID_BYTES_MAX: usize = 128;
 
 /// The client's `X-Request-Id`, in visible ASCII.

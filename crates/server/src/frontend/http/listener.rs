@@ -25,10 +25,13 @@ use crate::frontend::net::tls::{Stream, TlsAcceptor};
 use crate::security::ApiTls;
 
 /// How long a client may take to send its first complete request head.
+/// Tests: `silent_connection_times_out`, `partial_first_request_times_out`.
 const FIRST_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client may take from one response to the end of the next request head.
+/// Test: `idle_keep_alive_connection_times_out`.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
 /// Maximum size of a request head.
+/// Test: `oversized_request_head_is_rejected_with_431`.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
 
 /// Serves the API on `listener` until the shutdown. Counts each connection against `connections`,

@@ -2,6 +2,11 @@
 //!
 //! Unknown paths and methods also require a token, so an unauthenticated client learns nothing from
 //! them. A single lease bypasses the router through `Api::lease`, with the same guard and handler.
+//!
+//! The guard wraps each handler and runs after the router has matched, because matching the path a
+//! second time could disagree with the router. The required permission also decides whether a route
+//! moves to the admin address. `/v1/cluster` is served at both addresses, because clients discover
+//! nodes through it.
 
 use axum::Router;
 use axum::extract::Request;

@@ -13,8 +13,10 @@ use crate::frontend::session::Failure;
 use crate::frontend::sql::{Dialect, Token, Tokens};
 
 /// Maximum number of prepared statements on one connection.
+/// Test: `prepared_statements_are_limited_in_number_and_size`.
 const STATEMENTS_MAX: usize = 512;
 /// Maximum total size of the text of one connection's prepared statements.
+/// Test: `prepared_statements_are_limited_in_number_and_size`.
 const STATEMENT_BYTES_MAX: usize = 64 * 1024;
 
 #[derive(Debug, Default)]

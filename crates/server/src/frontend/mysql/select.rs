@@ -9,6 +9,7 @@ use super::variables;
 use crate::frontend::sql::{Cursor, Usage, timestamp};
 
 /// Maximum number of columns in a `SELECT`.
+/// Test: `select_has_at_most_64_columns`.
 const COLUMNS_MAX: usize = 64;
 
 pub(super) const SELECT_HINT: &str = "select up to 64 of LAST_INSERT_ID(), NEXTVAL(s), LASTVAL(s) \

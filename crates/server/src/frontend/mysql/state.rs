@@ -16,6 +16,7 @@ use crate::frontend::session::{
 use crate::frontend::sql::Position;
 
 /// The number of sequences for which a connection remembers `LASTVAL`.
+/// Test: `lastval_remembers_the_256_most_recent_sequences`.
 const LAST_VALUES_MAX: usize = 256;
 /// The number of bytes of a database's name that `DATABASE()` returns.
 const DATABASE_NAME_BYTES: usize = 256;

@@ -19,8 +19,13 @@ use crate::service::quota::ConnectionSlot;
 
 /// Maximum open connections, if the file descriptor limit allows as many. A further connection
 /// evicts the one that has been idle longest.
+/// Tests: `idle_connections_are_evicted_but_busy_ones_are_not`,
+/// `new_connection_is_closed_when_all_are_busy`,
+/// `connection_limit_is_open_file_limit_minus_reserve`,
+/// `idle_connections_do_not_block_workers_or_peers`.
 pub(crate) const CONNECTIONS_MAX: usize = 8_192;
 /// Pipelined HTTP requests per socket read that are served without throttling.
+/// Test: `pipelined_requests_beyond_the_limit_are_throttled`.
 pub(crate) const PIPELINED_MAX: u64 = 8;
 /// Interval between throttled requests, across all connections. It limits them to a few percent of
 /// one thread.

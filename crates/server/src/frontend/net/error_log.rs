@@ -14,11 +14,13 @@ use highwater_common::sync::IgnorePoison as _;
 use highwater_common::wire::ProblemCode;
 use tracing::warn;
 
-/// Maximum characters logged of a path or of a string in a body.
+/// Maximum characters logged of a path or of a string in a body. The rest is truncated.
+/// Tests: `logged_path_is_redacted_and_truncated`, `logged_body_is_redacted_and_truncated`.
 pub(crate) const TEXT_CHARS_MAX: usize = 200;
 /// The interval of the rate limit.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum number of lines per error code and interval.
+/// Maximum number of lines per error code and interval. Further ones are only counted.
+/// Test: `limit_applies_per_code_and_interval`.
 const LINES_PER_CODE_MAX: u64 = 20;
 
 /// The error log of one listener.

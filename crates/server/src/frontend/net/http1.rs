@@ -35,8 +35,12 @@ use super::idle::{Activity, ResumableStream};
 use crate::tasks::Tasks;
 
 /// How long a client may take to send a request body.
+/// Tests: `missing_body_times_out_after_ten_seconds`, `unread_body_that_never_arrives_times_out`,
+/// `incomplete_segment_request_body_times_out`.
 pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The largest unread body that is discarded to keep its connection open.
+/// The largest unread body that is discarded to keep its connection open. With a larger one, a
+/// chunked one or `Expect: 100-continue`, the response has `Connection: close`.
+/// Test: `early_response_announces_the_close_if_the_body_is_not_discarded`.
 const DISCARD_BYTES_MAX: u64 = 64 * 1024;
 
 /// The limits on the request heads of one connection.

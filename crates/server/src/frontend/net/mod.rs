@@ -13,6 +13,7 @@ use std::time::Duration;
 
 /// How long a closing connection keeps reading. Closing a socket with unread input resets it, and
 /// the client could lose the last error.
+/// Test: `early_response_announces_the_close_if_the_body_is_not_discarded`.
 pub(super) const LINGER: Duration = Duration::from_secs(1);
 
 /// The clients that a listener serves, which determines its routes.

@@ -14,6 +14,7 @@ use tokio::time::{Sleep, sleep};
 use super::connections::{ConnectionPermit, Connections};
 
 /// How long a write may stall because the client is not reading.
+/// Test: `unread_response_times_out`.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A TCP stream that counts against the connection limit. It closes if it is evicted or if the

@@ -15,13 +15,17 @@ use tokio_rustls::server::TlsStream;
 use super::stream::TrackedStream;
 use crate::security::{ApiTls, HandshakeLimiter};
 
-/// How long a client may take to complete its handshake.
+/// How long a client may take to complete its handshake. The connection is then closed.
+/// Test: `unfinished_tls_handshake_times_out`.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum handshakes in progress, each of which may hold tens of KiB. A further one aborts the
 /// oldest.
+/// Test: `handshake_beyond_the_limit_evicts_the_oldest`.
 pub(crate) const HANDSHAKES_MAX: usize = 256;
 
-/// Maximum bytes read from a client after it is rejected for not speaking TLS.
+/// Maximum bytes read from a client after it is rejected for not speaking TLS. The connection is
+/// then closed.
+/// Not reached: the tests send short requests.
 const DRAIN_BYTES_MAX: u64 = 16 * 1024;
 /// The first byte of a TLS handshake. It is not a letter, so no HTTP request starts with it.
 const TLS_HANDSHAKE: u8 = 22;

@@ -14,10 +14,13 @@ use crate::frontend::session::{Failure, quoted};
 use crate::frontend::sql::{Cursor, Dialect, Tokens};
 
 /// Maximum prepared statements of a connection.
+/// Test: `prepared_statements_and_portals_of_a_connection_are_limited`.
 const STATEMENTS_MAX: usize = 1_024;
 /// Maximum total size of a connection's prepared statements.
+/// Test: `prepared_statements_and_portals_of_a_connection_are_limited`.
 const STATEMENT_BYTES_MAX: usize = 256 * 1024;
 /// Maximum open portals of a connection.
+/// Test: `prepared_statements_and_portals_of_a_connection_are_limited`.
 const PORTALS_MAX: usize = 16;
 
 /// A parsed statement and the types of its parameters.

@@ -15,10 +15,13 @@ use crate::frontend::session::{Failure, Lease, Reported, sequence_name};
 use crate::frontend::sql::{Position, Usage};
 
 /// Maximum rows of a result.
+/// Test: `rejected_query_leases_nothing`.
 const ROWS_MAX: u32 = 1_000_000;
 /// Maximum rows of `information_schema.sequences`.
+/// Not reached: no protocol test creates that many.
 const LISTED_SEQUENCES_MAX: usize = 10_000;
 /// Maximum sequences for which a connection remembers `currval`.
+/// Test: `currval_is_forgotten_beyond_the_limit`.
 const CURRENT_VALUES_MAX: usize = 1_024;
 
 /// What `currval` and `lastval` return on one connection. It is never the shared high-water mark,

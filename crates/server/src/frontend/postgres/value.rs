@@ -52,6 +52,7 @@ impl Format {
 }
 
 /// Maximum size of a parameter. Every column that uses one keeps its own copy.
+/// Test: `oversized_parameter_is_rejected`.
 const PARAMETER_BYTES_MAX: usize = 512;
 
 /// A literal, a parameter or a result. Text is converted when a function needs another type.

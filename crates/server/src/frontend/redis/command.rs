@@ -11,6 +11,7 @@ use crate::frontend::session::{Failure, Lease, Reported, quoted, sequence_name};
 /// The length of the longest command, subcommand or option.
 const KEYWORD_BYTES: usize = "get-master-addr-by-name".len();
 /// Maximum length of a Sentinel service name, channel or pattern, which a connection retains.
+/// Test: `subscriptions_are_counted_and_limited`.
 const LABEL_BYTES_MAX: usize = 128;
 
 pub(super) const SUPPORTED: &str = "Highwater supports INCR, INCRBY, GET, MGET, EXISTS, TTL, \

@@ -32,6 +32,7 @@ use super::session::{COMMAND_BYTES_MAX, ClientSession, Connection, Failure, Leas
 use crate::types::Address;
 
 /// Maximum number of pipelined leases that are in flight together.
+/// Test: `long_pipeline_returns_ids_in_order`.
 const PIPELINE_MAX: usize = 256;
 /// How often a subscribed connection checks for a new master.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(250);

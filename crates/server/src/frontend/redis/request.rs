@@ -4,6 +4,7 @@
 use crate::frontend::session::COMMAND_BYTES_MAX;
 
 /// Maximum number of words in a command, including its name.
+/// Test: `rejected_command_gets_one_reply_and_keeps_the_connection_open`.
 pub(super) const WORDS_MAX: usize = 32;
 /// The longest length that is scanned for its line ending. It covers every 64-bit integer.
 const LENGTH_BYTES: usize = 20;

@@ -20,9 +20,12 @@ use super::request::integer;
 use super::script_shape::{Operand, Shape};
 use crate::frontend::session::{ClientSession, Failure, sequence_name};
 
-/// Maximum number of scripts that a node remembers for `EVALSHA`.
+/// Maximum number of scripts that a node remembers for `EVALSHA`. Beyond it, one is forgotten, and
+/// its `EVALSHA` gets `NOSCRIPT`.
+/// Not reached: no test loads that many.
 const SCRIPTS_MAX: usize = 1_024;
 /// How long `SET` fails for a key after a script on that key has failed.
+/// Not reached: a test would wait 60 s.
 const SET_BLOCKED_FOR: Duration = Duration::from_secs(60);
 
 /// The recognized scripts, by their SHA-1 in hexadecimal.

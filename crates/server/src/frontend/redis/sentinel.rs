@@ -20,6 +20,7 @@ use crate::frontend::session::ClientSession;
 use crate::types::{Address, OtherSentinel};
 
 /// Maximum number of channels and patterns of one connection.
+/// Test: `subscriptions_are_counted_and_limited`.
 const SUBSCRIPTIONS_MAX: usize = 32;
 /// The services that `SENTINEL MASTERS` lists. Every other query accepts any name.
 const LISTED_SERVICES: [&str; 2] = ["mymaster", "highwater"];

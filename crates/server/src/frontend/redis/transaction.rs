@@ -10,6 +10,7 @@ use crate::frontend::session::{ClientSession, Failure, Lease};
 use crate::table::GRANT_PARTS_MAX;
 
 /// Maximum number of commands in a transaction: each lease may have an `EXPIRE`.
+/// Test: `transaction_beyond_its_limits_grants_nothing`.
 const QUEUED_MAX: usize = 2 * GRANT_PARTS_MAX;
 
 /// The commands since `MULTI`.

@@ -21,10 +21,13 @@ use crate::frontend::net::tls::{Stream, TlsAcceptor};
 use crate::service::bulk::{self, ITEM_BYTES, SLICE_ITEMS_MAX};
 
 /// Maximum size of one command, packet or message, including its header.
+/// Test: `input_beyond_the_command_limit_is_not_awaited`.
 pub(crate) const COMMAND_BYTES_MAX: usize = 16 * 1024;
 /// How long a client may take from connecting to authenticating.
+/// Test: `client_that_never_logs_in_times_out`.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a client may take to send the rest of a command that it has begun.
+/// Test: `partial_command_times_out_but_idle_connection_does_not`.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The value of `LINGER` while the node shuts down.
 const LINGER_AT_SHUTDOWN: Duration = Duration::from_millis(100);

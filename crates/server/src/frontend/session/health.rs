@@ -12,6 +12,7 @@ use super::{ClientSession, Failure};
 use crate::service::NotReady;
 
 /// How long a login or a health check waits for the node to recover. It covers a leader election.
+/// Test: `node_without_a_quorum_rejects_logins_and_closes_connections_that_check_it`.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

@@ -35,6 +35,7 @@ use crate::table::{Refusal, Sequence, TokenHash};
 use crate::telemetry::audit::{Event, RequestRecord};
 
 /// How long a command may wait for the cluster. It covers a leader election.
+/// Test: `lease_without_a_quorum_states_its_outcome`.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One client's access to the service.

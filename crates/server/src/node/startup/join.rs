@@ -25,7 +25,9 @@ use crate::store::FormationRecord;
 use crate::tasks::Tasks;
 use crate::types::{Member, NodeId};
 
-/// The deadline for one request to the `--join` nodes.
+/// The deadline for one request to the `--join` nodes. A failure is logged, and the request is
+/// retried.
+/// Test: `joiner_waits_for_unreachable_cluster`.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between attempts.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -8,6 +8,11 @@
 //! - `probation`: a new cluster's node listens for the peers of an older cluster.
 //! - `join`, `join_addresses`: `--join`.
 //! - `auto_join`: `--auto-join`, which also applies to a directory that was reset.
+//!
+//! `highwater init` stores its permission in the data directory, so that it is lost with the data.
+//! A "first start" flag could be left on by mistake. Without a guard, the only evidence of a lost
+//! volume is a dial from the old peers. An unrelated cluster with a stale address looks the same,
+//! so such a dial is fatal only during probation.
 
 mod auto_join;
 mod error;

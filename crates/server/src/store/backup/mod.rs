@@ -29,6 +29,8 @@ use crate::types::{ClusterId, LogId, SnapshotMeta};
 
 /// The last byte is the format version.
 const MAGIC: &[u8; 8] = b"HWbkup\0\x01";
+/// The maximum number of growth entries in one piece.
+/// Test: `growth_piece_with_longest_names_round_trips`.
 const PIECE_GROWTH_ENTRIES_MAX: usize = 256;
 
 /// The growth of the high-water marks during an interval before the backup.

@@ -14,8 +14,12 @@ use crate::store::snapshot::format::{self, SnapshotError, read_piece};
 
 /// The length of the trailing checksum.
 pub(crate) const CHECKSUM_BYTES: usize = 32;
+/// The size limit of the header. A backup with a larger one is rejected.
+/// Test: `oversized_header_or_growth_piece_is_rejected`.
 const HEADER_BYTES_MAX: usize = 256;
-/// A growth entry takes at most 144 bytes: the longest name, its length and the number.
+/// A growth entry takes at most 144 bytes: the longest name, its length and the number. A backup
+/// with a larger piece is rejected.
+/// Test: `oversized_header_or_growth_piece_is_rejected`.
 const PIECE_BYTES_MAX: usize = PIECE_GROWTH_ENTRIES_MAX * 144 + 8;
 
 /// The start of the magic, which every format version shares.

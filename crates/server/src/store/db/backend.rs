@@ -17,6 +17,7 @@ pub(super) const SEGMENT_BYTES: usize = 8 * 1024 * 1024;
 /// The size of sled's page cache. It is small because the log cache serves recent entries, and older
 /// ones are read once, in order. sled exceeds it: each of its 256 shards keeps at least one page,
 /// and evicts only after every 64 accesses.
+/// Test: `log_larger_than_cache_is_read_from_disk`.
 const CACHE_BYTES_MAX: u64 = 2 * 1024 * 1024;
 
 /// The bytes of a record or metadata value.

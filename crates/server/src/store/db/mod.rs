@@ -36,16 +36,19 @@ use super::io_hook::{IoHook, IoStep};
 use crate::codec;
 
 /// The maximum size of the changes between two fsyncs, counted as key + value + [`OPERATION_BYTES`]
-/// each.
+/// each. Larger changes are split by an fsync.
+/// Test: `oversized_append_is_split_into_groups`.
 pub(super) const CHANGES_BYTES_MAX: usize = SEGMENT_BYTES / 32;
-/// The maximum number of keys changed between two fsyncs.
+/// The maximum number of keys changed between two fsyncs. Larger changes are split by an fsync.
+/// Test: `oversized_append_is_split_into_groups`.
 pub(super) const CHANGES_OPERATIONS_MAX: usize = 400;
 /// sled's overhead per key-value pair.
 const OPERATION_BYTES: usize = 64;
 const KEY_BYTES: usize = 8;
 
 const META_FORMAT: &[u8] = &[1];
-/// The maximum size of one metadata value.
+/// The maximum size of one metadata value. A larger one is treated as corruption.
+/// Test: `log_metadata_format_is_stable`.
 pub(super) const META_BYTES_MAX: usize = 256;
 
 /// The key of a log metadata value.

@@ -9,14 +9,17 @@ use crate::host;
 use crate::panic_guard::catch_panics;
 use crate::store::error::StoreError;
 
-/// The timeout for opening sled.
+/// The timeout for opening sled. After it, the node refuses to start.
+/// Test: `hung_open_times_out_and_timeout_scales_with_size`.
 pub(super) const OPEN_TIME_MAX: Duration = Duration::from_secs(5);
 /// The timeout for the fsyncs and reads after opening. It is longer so that a slow disk is not
-/// mistaken for corruption.
+/// mistaken for corruption. After it, the node refuses to start.
+/// Test: `hung_open_times_out_and_timeout_scales_with_size`.
 pub(super) const CHECK_TIME_MAX: Duration = Duration::from_secs(30);
 /// The interval between attempts to take sled's lock.
 const LOCK_RETRY: Duration = Duration::from_millis(5);
 /// The time added to each timeout per GiB of database.
+/// Test: `hung_open_times_out_and_timeout_scales_with_size`.
 const TIME_MAX_PER_GIB: Duration = Duration::from_secs(1);
 /// The number of slices that a timeout is divided into.
 const SLICES: u32 = 50;

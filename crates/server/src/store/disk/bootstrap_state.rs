@@ -18,7 +18,8 @@ use crate::types::{ClusterId, NodeId};
 pub(super) const FILE_NAME: &str = "bootstrap";
 /// The last byte is the format version.
 const MAGIC: &[u8] = b"HWboots\x01";
-/// Larger than the encoding of any state.
+/// Larger than the encoding of any state. A larger file puts the node on probation.
+/// Test: `bootstrap_state_round_trips_and_a_corrupt_file_means_probation`.
 const BYTES_MAX: usize = 256;
 
 /// The content of the file. The encoding is positional: append variants, never reorder them.

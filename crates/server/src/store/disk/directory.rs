@@ -13,7 +13,8 @@ use crate::store::error::StoreError;
 use crate::store::{DATABASE_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME};
 
 /// How long to wait for the lock. A process that is exiting or only inspecting the directory
-/// releases it within this time.
+/// releases it within this time. After it, the node refuses to start.
+/// Test: `data_directory_lock_is_exclusive`.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 const LOCK_RETRY: Duration = Duration::from_millis(10);
 

@@ -27,7 +27,9 @@ use crate::types::{ClusterId, Incarnation, Member, NodeId};
 pub(crate) const FILE_NAME: &str = "identity";
 /// The last byte is the format version.
 const MAGIC: &[u8] = b"HWident\x01";
-/// Enough for a few hundred members with the longest host names.
+/// Enough for a few hundred members with the longest host names. A larger file is treated as
+/// corruption.
+/// Test: `largest_formation_record_fits_and_oversized_one_is_rejected`.
 const BYTES_MAX: usize = 256 * 1024;
 
 /// The identity of a data directory.

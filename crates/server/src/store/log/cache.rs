@@ -21,6 +21,7 @@ use crate::types::{Entry, LogId, Vote};
 
 /// The cache size above which checkpointed entries are evicted. It holds about 1,000 entries of
 /// 30 leases each, which is far more than a healthy follower lags.
+/// Test: `log_larger_than_cache_is_read_from_disk`.
 pub(crate) const TAIL_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The memory overhead of a cached entry, in addition to its encoded size.

@@ -36,7 +36,8 @@ const PAGE_BYTES: usize = 4096;
 const LENGTHS_BYTES: usize = 8;
 /// The maximum overhead of a group in addition to its changes.
 const ENVELOPE_BYTES: usize = 512;
-/// The maximum size of a group's content.
+/// The maximum size of a group's content. A larger one is treated as corruption.
+/// Test: `largest_group_is_recovered`.
 const GROUP_BYTES_MAX: usize = 260 * 1024;
 const _: () = assert!(ENVELOPE_BYTES + CHANGES_BYTES_MAX <= GROUP_BYTES_MAX);
 const _: () = assert!(GROUP_BYTES_MAX < HALF_BYTES);

@@ -41,12 +41,15 @@ use crate::injected_bugs::Bug;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 
 /// The maximum number of entries in one append to a peer.
+/// Test: `page_of_existing_entries_is_non_empty_and_within_limits`.
 const PAGE_ENTRIES_MAX: u64 = 64;
 /// The maximum record bytes in one append to a peer, equal to the size limit of one record. A peer
 /// on a slow link cannot respond while an append is arriving, and must not appear unreachable. A
 /// page always includes at least one record.
+/// Test: `page_of_existing_entries_is_non_empty_and_within_limits`.
 const PAGE_BYTES_MAX: u64 = 64 * 1024;
 /// The maximum record bytes queued for the writer. Beyond this, an append blocks openraft.
+/// Test: `append_blocks_at_queue_byte_limit`.
 const QUEUE_BYTES_MAX: u32 = 64 * 1024 * 1024;
 
 /// The Raft log storage.

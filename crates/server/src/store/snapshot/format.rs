@@ -36,20 +36,34 @@ use crate::types::SnapshotMeta;
 
 /// The size of the write buffer. Hashing and writing both cost less per byte in large blocks.
 pub(super) const BUFFER_BYTES: usize = 256 * 1024;
+/// The maximum number of sequences in one piece.
+/// Test: `largest_sequences_fit_piece_limit`.
 const PIECE_SEQUENCES_MAX: usize = 256;
-/// A sequence takes at most 256 bytes.
+/// A sequence takes at most 256 bytes. A larger piece is treated as corruption.
+/// Test: `oversized_header_or_piece_is_rejected_before_reading`.
 const PIECE_BYTES_MAX: usize = PIECE_SEQUENCES_MAX * 256 + 8;
-/// The size limit of a session without its replies.
+/// The size limit of a session without its replies. A larger one is treated as corruption.
+/// Test: `oversized_header_or_piece_is_rejected_before_reading`.
 const SESSION_BYTES_MAX: usize = 256;
 /// A key takes at most 8 KiB: the stored reply to 256 leases.
+/// Test: `largest_keys_fit_piece_limit`.
 const PIECE_KEYS_MAX: usize = 16;
+/// The size limit of a piece of keys. A larger one is corrupt.
+/// Test: `oversized_header_or_piece_is_rejected_before_reading`.
 const KEYS_BYTES_MAX: usize = PIECE_KEYS_MAX * 8 * 1024 + 8;
 /// A token takes at most 3 KiB: 16 scopes with the longest names.
+/// Test: `largest_tokens_fit_piece_limit`.
 const PIECE_TOKENS_MAX: usize = 16;
+/// The size limit of a piece of tokens. A larger one is corrupt.
+/// Test: `largest_tokens_fit_piece_limit`.
 const TOKENS_BYTES_MAX: usize = PIECE_TOKENS_MAX * 3 * 1024 + 8;
-/// The reply to a batch is at most a few times the size of the batch.
+/// The reply to a batch is at most a few times the size of the batch. A larger one is treated as
+/// corruption.
+/// Test: `largest_batch_replies_fit_piece_limit`.
 const ANSWER_BYTES_MAX: usize = 256 * 1024;
-/// The size limit of a snapshot, far above any table that fits in a node's memory.
+/// The size limit of a snapshot, far above any table that fits in a node's memory. A larger
+/// transfer is rejected.
+/// Test: `oversized_incoming_snapshot_is_rejected_and_removed`.
 pub(crate) const SNAPSHOT_BYTES_MAX: u64 = 1 << 34;
 
 /// An error reading a snapshot.

@@ -27,7 +27,9 @@ const MAGIC_WITHOUT_NAME_RULES: &[u8; 8] = b"HWsnap\0\x05";
 /// The version before tokens. It is still written below feature level 3 if no token was ever
 /// created.
 const MAGIC_WITHOUT_TOKENS: &[u8; 8] = b"HWsnap\0\x04";
-/// The membership fits in one log record, and the header is not much larger.
+/// The membership fits in one log record, and the header is not much larger. A larger one is
+/// treated as corruption.
+/// Test: `oversized_header_or_piece_is_rejected_before_reading`.
 pub(super) const HEADER_BYTES_MAX: usize = 128 * 1024;
 
 #[derive(Serialize, Deserialize)]

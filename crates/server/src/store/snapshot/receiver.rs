@@ -17,7 +17,9 @@ use crate::store::disk::digest::Digest;
 use crate::store::failure::FailureSender;
 use crate::table::FeatureLevel;
 
-/// The limit on concurrent incoming snapshots: the active one, and one whose sender has stalled.
+/// The limit on concurrent incoming snapshots: the active one, and one whose sender has stalled. A
+/// further transfer is rejected.
+/// Test: `concurrent_incoming_snapshots_are_limited_to_two`.
 const INCOMING_MAX: usize = 2;
 
 /// The receiver for snapshots from the leader.

@@ -40,6 +40,8 @@ use crate::types::{Entry, LogId, Membership, SnapshotMeta, StoredMembership, Typ
 /// indices.
 const STATE_HASH_INTERVAL: u64 = 64;
 /// The number of state hashes kept. They span about 2,000 entries, more than a healthy node lags.
+/// The oldest is dropped first.
+/// Test: `only_recent_state_hashes_are_kept`.
 const STATE_HASHES_MAX: usize = 32;
 
 /// The replicated state, as openraft's `RaftStateMachine`.

@@ -38,6 +38,7 @@ const SPIKE_VALUES_MIN: u64 = 100_000;
 const MEAN_TIME: Duration = Duration::from_secs(24 * 60 * 60);
 const MEAN_TIME_MIN: Duration = Duration::from_secs(6 * 60 * 60);
 /// The maximum number of spikes reported per sample.
+/// Test: `reported_spikes_are_limited`.
 const SPIKES_MAX: usize = 16;
 
 /// The shortest measurement window. One lease in a very short time does not give a meaningful rate.

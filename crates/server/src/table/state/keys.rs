@@ -20,8 +20,10 @@ pub(crate) const RETENTION_MS: u64 = 10 * 60 * 1_000;
 /// retries of a request with the default deadline.
 pub(crate) const RETENTION_MIN_MS: u64 = 15 * 1_000;
 /// The maximum number of ranges in all stored replies. An advance counts as one.
+/// Test: `full_store_evicts_only_keys_at_least_15_seconds_old`.
 pub(crate) const GRANTS_MAX: usize = 1_000_000;
-/// The maximum number of expired keys that one entry removes.
+/// The maximum number of expired keys that one entry removes. The next entry removes more.
+/// Test: `entry_removes_at_most_1000_expired_keys`.
 const EXPIRED_PER_ENTRY_MAX: usize = 1_000;
 
 /// The stored idempotency keys.

@@ -70,9 +70,11 @@ use sequences::Sequences;
 
 /// The maximum number of sequences, including retired ones. Each takes a few hundred bytes on every
 /// node, and clients' typos must not grow memory without limit (bounded resources, I9).
+/// Test: `full_table_rejects_new_names_and_counts_retired_ones`.
 pub(crate) const SEQUENCES_MAX: usize = 1_000_000;
 
 /// The most that one entry can advance state time, in milliseconds.
+/// Test: `state_time_sums_capped_steps`.
 const STATE_TIME_STEP_MAX_MS: u32 = 60_000;
 
 /// The position of an entry in the log and in time.

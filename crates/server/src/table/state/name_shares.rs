@@ -15,9 +15,11 @@ use crate::table::Refusal;
 use crate::table::state_hash::Part;
 
 /// The default limit of one token.
+/// Test: `token_is_charged_once_for_each_name_it_creates_up_to_its_limit`.
 const TOKEN_NAMES_MAX: u64 = 100_000;
 /// The table size at which non-admin tokens can no longer create names. The rest is reserved for
 /// admins.
+/// Test: `only_admins_create_names_in_the_reserve`.
 const UNRESERVED_NAMES_MAX: usize = SEQUENCES_MAX - 100_000;
 
 /// One token's use of the name table.

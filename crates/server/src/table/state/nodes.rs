@@ -3,6 +3,10 @@
 //!
 //! A node id is never reused, even after its node is removed. A process that still runs under an
 //! old id therefore cannot be mistaken for another node.
+//!
+//! Only a committed membership removes a node, because acting on an uncommitted one could stop a
+//! node that remains a member. A peer whose id is not assigned yet is accepted, because this table
+//! may be lagging.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +18,7 @@ use crate::table::state_hash::{Part, PartsSum};
 
 /// The maximum number of members and admitted nodes together. A membership of this size with the
 /// longest addresses fits in one record, even as a joint configuration.
+/// Test: `admit_is_rejected_at_node_limit`.
 pub(crate) const NODES_MAX: usize = 16;
 
 /// A node's identity and addresses.

@@ -16,8 +16,11 @@ use crate::table::state_hash::Part;
 use crate::table::{Outcome, Refusal};
 
 /// The maximum number of purged ranges, after merging.
+/// Test: `at_the_range_limit_only_a_purge_that_extends_a_range_succeeds`.
 const PURGED_RANGES_MAX: usize = 10_000;
-/// The maximum number of names that one entry removes, so that leases do not wait for a large purge.
+/// The maximum number of names that one entry removes, so that leases do not wait for a large
+/// purge. The next entry removes more.
+/// Test: `one_entry_purges_a_limited_number_of_names_and_none_restarts`.
 pub(super) const PURGED_PER_ENTRY_MAX: usize = 1_000;
 
 /// The names from `from` up to, but not including, `before`, in byte order.

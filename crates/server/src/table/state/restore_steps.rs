@@ -13,6 +13,10 @@
 //!
 //! This state exists only from feature level 3 on.
 //!
+//! A floor for a name that is not in the backup is stored as a step, because the sequence's
+//! settings are unknown. For an advance, the node that receives the request raises the target
+//! before it proposes, so that all releases apply the log alike.
+//!
 //! These types are stored with a positional codec: changing the order or type of a field or variant
 //! changes the format.
 

@@ -3,6 +3,9 @@
 //! The entry applier calls these methods to execute commands. A grant takes the next values above
 //! the high-water mark and raises the mark to the last of them. The mark never decreases, which
 //! gives uniqueness (I1) and ordering (I2). A method that fails leaves the sequence unchanged (I5).
+//!
+//! An advance raises the mark even if it stays below `start`. The name may be retired and created
+//! again with a lower `start`, and the skipped values must not be granted then either.
 
 use highwater_common::sequence::{IdForm, Range, RangeCount, Settings, TimeLayout};
 

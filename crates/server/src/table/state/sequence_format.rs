@@ -15,6 +15,7 @@ use super::Sequence;
 const RETIRED: u8 = 1;
 const TIME_BASED: u8 = 2;
 /// The number of fields with a layout. The codec does not store it.
+/// Not reached: no input can exceed it.
 const FIELDS_MAX: usize = 5;
 
 impl Serialize for Sequence {

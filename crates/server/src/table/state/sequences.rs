@@ -7,6 +7,10 @@
 //!
 //! A row holds the two numbers that grants change, and a pointer to everything else, which most
 //! sequences share. While a snapshot holds a clone, grants copy only the rows, not the names.
+//!
+//! The index does not remove cache misses, but an entry performs each step for all of its names
+//! together, so that the misses overlap. Names of up to 23 bytes are stored inline, which saves
+//! another miss.
 
 use std::fmt;
 use std::hint::black_box;
@@ -30,6 +34,7 @@ const FEW_ROWS: usize = 256;
 const SHARDS: usize = 256;
 /// The maximum number of hints per shard, twice its expected share. Further names are found by a
 /// search.
+/// Test: `lookup_falls_back_to_tree_when_shard_is_full`.
 const SHARD_HINTS_MAX: usize = 2 * SEQUENCES_MAX / SHARDS;
 
 /// The fields of a sequence that rarely change.

@@ -4,6 +4,12 @@
 //! The origin numbers its batches from 1. Each batch also carries `ack`, the number up to which the
 //! origin waits for no more results. The entry applier consults the session before it applies a
 //! batch.
+//!
+//! A node opens a session through the log each time it starts. An entry opens at most one, so that
+//! its index can be the session id. A second origin in the same entry retries.
+//!
+//! A different batch under a used number is treated as stale. It is a bug in the origin, but a
+//! fatal error would stop every node that has the entry in its log, at every start.
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -13,9 +19,12 @@ use crate::table::{Batch, BatchHash, BatchResult, Origin, SessionId};
 
 /// The maximum number of stored results per session. Further batches are treated as stale, so an
 /// origin never sends a batch this far beyond its oldest one in flight.
+/// Tests: `results_are_stored_until_acknowledged_up_to_limit`,
+/// `batches_do_not_overtake_a_delayed_one_by_more_than_the_session_stores`.
 pub(crate) const RESULTS_MAX: usize = 64;
 /// The maximum number of sessions per node: one for the current process, and one for the previous
-/// process, whose batches may still be in flight.
+/// process, whose batches may still be in flight. A further one closes the oldest.
+/// Test: `node_keeps_sessions_of_last_two_processes`.
 pub(crate) const SESSIONS_PER_NODE_MAX: usize = 2;
 
 /// All sessions, oldest first.

@@ -15,6 +15,7 @@ use crate::table::state_hash::{Part, PartsSum};
 
 /// The maximum number of tokens, including expired ones. It allows several per application and
 /// operator, and one response can still list them all.
+/// Test: `create_is_rejected_at_token_limit`.
 pub(crate) const TOKENS_MAX: usize = 1_024;
 
 /// The id of one secret of one token. Ids are never reused.

@@ -6,8 +6,10 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 /// Default maximum size of one file.
+/// Test: `full_file_is_rotated_and_old_files_are_limited`.
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Number of rotated files to keep. `FILE.1` is the newest.
+/// Test: `full_file_is_rotated_and_old_files_are_limited`.
 const OLD_FILES_MAX: u32 = 8;
 /// Read and write access for the owner only.
 const FILE_MODE: u32 = 0o600;

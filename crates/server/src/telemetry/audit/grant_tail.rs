@@ -12,7 +12,8 @@ use super::file::rotated_path;
 use crate::types::ClusterId;
 
 /// Maximum bytes read from the end of a file: about 5,000 grants. A rollback loses the latest
-/// grants first.
+/// grants first. Earlier grants are not checked.
+/// Test: `only_complete_lines_of_this_cluster_in_the_tail_are_read`.
 const TAIL_BYTES_MAX: u64 = 1024 * 1024;
 
 /// The fields of a log line that place a grant in a cluster's history.

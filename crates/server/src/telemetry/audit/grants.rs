@@ -18,9 +18,12 @@ use super::queue::{LogRecord, Queue};
 use crate::host;
 use crate::types::ClusterId;
 
-/// Maximum records queued for the writer: a few seconds of traffic on a busy node.
+/// Maximum records queued for the writer: a few seconds of traffic on a busy node. Further ones are
+/// dropped, and the file records their number.
+/// Test: `full_queue_drops_and_counts_records_without_blocking`.
 const RECORDS_MAX: usize = 65_536;
 /// Maximum size of one file: over 1 million grants. Eight rotated files are kept as well.
+/// Test: `full_file_is_rotated_and_old_files_are_limited`.
 const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// A handle to the grant log. Clones share the log. The default handle discards records.

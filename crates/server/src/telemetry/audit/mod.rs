@@ -27,10 +27,14 @@ pub(crate) use self::grant_tail::LoggedGrant;
 pub(crate) use self::grants::{GrantLog, GrantRecord, GrantedRange, Requester};
 use self::queue::{LogRecord, Queue};
 
-/// Maximum events queued for the writer.
+/// Maximum events queued for the writer. Further ones are dropped, and the file records their
+/// number.
+/// Test: `full_queue_drops_and_counts_records_without_blocking`.
 const QUEUE_MAX: usize = 1_024;
 /// Maximum refusals logged per minute. Untrusted clients control their number and must not be able
-/// to push other events out of the log.
+/// to push other events out of the log. Further ones are dropped, and the file records their
+/// number.
+/// Test: `excess_refusals_are_counted_and_other_events_still_logged`.
 const REFUSALS_PER_MINUTE_MAX: u32 = 120;
 const MINUTE: Duration = Duration::from_secs(60);
 

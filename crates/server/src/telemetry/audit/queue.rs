@@ -15,7 +15,8 @@ use tokio::sync::oneshot;
 
 use super::file::RotatingFile;
 
-/// How long shutdown waits for the last records to be written.
+/// How long shutdown waits for the last records to be written. The node then exits without them.
+/// Not reached: the disk would have to hang at that moment.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Approximate maximum bytes per write and fsync.
 const CHUNK_BYTES: usize = 256 * 1024;

@@ -1,4 +1,7 @@
 //! A lock-free latency histogram.
+//!
+//! The histogram of prometheus-client takes a lock for each observation and does not expose its
+//! counts, which the status page needs for recent quantiles.
 
 use std::array;
 use std::fmt;

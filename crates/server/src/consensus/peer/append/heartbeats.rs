@@ -23,6 +23,7 @@ use super::{Append, AppendResult, STREAM_IN_FLIGHT_MAX, receive};
 use crate::types::TypeConfig;
 
 /// The age of a heartbeat after which its reply is ignored.
+/// Not reached: it only keeps a stale reply from counting as contact.
 const REPLY_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// The heartbeats to one follower that await a reply, oldest first.

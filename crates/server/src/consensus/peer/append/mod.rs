@@ -42,13 +42,18 @@ use crate::codec;
 use crate::formats::{EntryFormat, LogIdFormat, MembershipFormatError, VoteFormat};
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 
-/// Maximum number of in-flight requests per stream. Raft queues the same number.
+/// Maximum number of in-flight requests per stream. Raft queues the same number. At the limit,
+/// openraft waits.
+/// Test: `appends_are_pipelined_up_to_the_limit`.
 const STREAM_IN_FLIGHT_MAX: usize = 64;
 /// Maximum number of requests per connection that wait for Raft. It exceeds the sender's in-flight
-/// limit, so that the follower still reads pings.
+/// limit, so that the follower still reads pings. At the limit, the node stops reading from the
+/// peer.
+/// Test: `appends_beyond_the_count_limit_are_not_read`.
 pub(crate) const SERVED_MAX: usize = IN_FLIGHT_MAX + STREAM_IN_FLIGHT_MAX;
 /// Maximum bytes per connection that wait for Raft. It exceeds what one stream and the streams
-/// dropped before it have in flight.
+/// dropped before it have in flight. At the limit, the node stops reading from the peer.
+/// Test: `appends_beyond_the_byte_limit_are_not_read`.
 pub(crate) const SERVED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The wire format of Raft's AppendEntries request.

@@ -24,10 +24,12 @@ use crate::consensus::peer::rollback_guard::RollbackGuard;
 use crate::types::{Entry, TypeConfig};
 
 /// Maximum entry bytes in flight per stream. The follower holds them in memory until they are on
-/// its disk.
+/// its disk. At the limit, openraft waits.
+/// Test: `large_appends_in_flight_are_bounded_in_bytes`.
 const STREAM_BYTES_IN_FLIGHT_MAX: usize = 16 * 1024 * 1024;
 /// How long a request that carries only the commit index waits to be merged with the next one. A
 /// read at a follower directly after a write may wait this long.
+/// Test: `commit_index_is_piggybacked_or_sent_alone_after_a_delay`.
 const COMMIT_WAIT_MAX: Duration = Duration::from_millis(2);
 
 /// An item of the result stream that openraft reads. The stream ends after the first item that is

@@ -22,10 +22,12 @@ use crate::frontend::http::extract::{Options, Timeout};
 use crate::service::bulk;
 
 /// Maximum concurrent backups per node. Each occupies a thread and reads the whole table.
+/// Test: `third_concurrent_backup_is_rejected`.
 pub(crate) const BACKUPS_MAX: usize = 2;
 /// Size of a chunk passed to the connection.
 const CHUNK_BYTES: usize = 64 * 1024;
-/// Maximum chunks queued for the connection.
+/// Maximum chunks queued for the connection. The backup then waits for its reader.
+/// Test: `unread_backup_buffers_a_limited_number_of_chunks`.
 const CHUNKS_MAX: usize = 4;
 
 fn acquire_permit(permits: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, ApiError> {

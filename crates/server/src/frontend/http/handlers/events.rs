@@ -21,8 +21,10 @@ const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// The header that stops nginx from buffering a response, which would hold back the events.
 const PROXY_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 /// Maximum concurrent streams per node. Streams serve operators, and each holds a connection.
+/// Test: `event_stream_beyond_the_limit_is_rejected`.
 const EVENT_STREAMS_MAX: usize = 64;
 /// Maximum duration of a stream. The client must then reconnect, which checks its token again.
+/// Test: `event_stream_closes_after_a_minute`.
 const EVENT_STREAM_TIME_MAX: Duration = Duration::from_secs(60);
 /// Idle time after which a keep-alive line is sent, so that a quiet connection can be distinguished
 /// from a dead one.

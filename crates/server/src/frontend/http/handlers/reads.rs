@@ -12,6 +12,7 @@ use crate::frontend::http::extract::{Name, Options, Timeout};
 use crate::service::{Consistency, ListQuery, Page, SequenceStatus};
 
 /// Maximum sequences per page: about 0.5 MB.
+/// Test: `page_limit_must_be_1_to_1000`.
 const PAGE_MAX: usize = 1_000;
 
 #[derive(Debug, Deserialize)]

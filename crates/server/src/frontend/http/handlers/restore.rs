@@ -8,7 +8,8 @@ use crate::frontend::http::error::ApiError;
 use crate::frontend::http::extract::{NoBody, WriteRequest};
 use crate::table::{RestoreSteps, Skip};
 
-/// Maximum number of names listed in a response.
+/// Maximum number of names listed in a response. Further ones are only counted.
+/// Test: `floor_of_an_unknown_name_is_reported_and_applies_when_the_name_is_created`.
 const LISTED_FLOORS_MAX: usize = 100;
 
 /// Describes the steps without naming any sequence, because every token may read the cluster

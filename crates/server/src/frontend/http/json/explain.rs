@@ -3,7 +3,9 @@
 //! serde exposes the kind of an error only as text, so this module matches on that text. A message
 //! that it does not recognize passes through unchanged.
 
-/// The longest unknown name, in bytes, for which a similar name is suggested.
+/// The longest unknown name, in bytes, for which a similar name is suggested. For a longer one, the
+/// error lists the valid names.
+/// Not reached: a longer name resembles no field.
 const SUGGESTION_BYTES_MAX: usize = 64;
 
 /// Explains why `body` is not valid JSON.

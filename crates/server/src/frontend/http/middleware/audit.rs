@@ -18,6 +18,7 @@ use crate::telemetry::audit::{Audit, Event, RequestRecord};
 
 /// Maximum entries logged of a list. This covers all scopes of a token, and the start of a list of
 /// sequences.
+/// Test: `logged_body_is_redacted_and_truncated`.
 const ENTRIES_MAX: usize = 16;
 /// The body field that is never logged: a token's hash.
 const REDACTED_FIELD: &str = "hash";

@@ -18,14 +18,18 @@ use crate::frontend::http::error::ApiError;
 use crate::frontend::http::extract::BODY_BYTES_MAX;
 
 /// Request bodies up to this size are not charged. A lease or a create takes a few hundred bytes.
+/// Test: `bodies_over_budget_are_rejected_while_leases_continue`.
 const SMALL_BODY_BYTES_MAX: usize = 4 * 1024;
-/// The budget for large request bodies.
+/// The budget for large request bodies. Beyond it, a request gets 503 and its body is not read.
+/// Test: `bodies_over_budget_are_rejected_while_leases_continue`.
 pub(crate) const BODIES_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Responses up to this size are not charged. Responses to changes are never charged, because the
 /// change has already been applied.
+/// Test: `large_responses_are_rejected_while_the_budget_is_exhausted`.
 pub(super) const SMALL_RESPONSE_BYTES_MAX: usize = 32 * 1024;
-/// The budget for large responses. A list page takes up to 0.5 MB.
+/// The budget for large responses. A list page takes up to 0.5 MB. Beyond it, a read gets 503.
+/// Test: `large_responses_are_rejected_while_the_budget_is_exhausted`.
 pub(crate) const RESPONSES_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// The request and response budgets of one node.

@@ -1,5 +1,9 @@
 //! `GET /`: the status page. Its files are static and hold no cluster data, so they need no token.
 //! The page's scripts fetch the data through the API like any other client.
+//!
+//! If its node fails, the page navigates to another member. Querying that member from the old page
+//! would require every node to allow cross-origin reads. The page finds a live member by loading an
+//! image from it, which is all that a browser reveals across origins.
 
 pub(super) mod history;
 

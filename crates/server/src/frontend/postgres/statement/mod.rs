@@ -8,6 +8,7 @@ use super::value::Oid;
 use crate::frontend::sql::{Cursor, Definition, Token};
 
 /// Maximum parameters of a statement.
+/// Test: `columns_and_parameters_of_a_statement_are_limited`.
 pub(super) const PARAMETERS_MAX: usize = 64;
 
 /// A supported statement.

@@ -10,6 +10,7 @@ use crate::frontend::postgres::value::{
 use crate::frontend::sql::{Cursor, FixedReply, Token};
 
 /// Maximum columns of a result.
+/// Test: `columns_and_parameters_of_a_statement_are_limited`.
 const COLUMNS_MAX: usize = 32;
 
 /// A statement that returns rows.

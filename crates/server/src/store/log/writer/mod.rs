@@ -39,7 +39,9 @@ use crate::store::failure::{FailureSender, WriterFailure};
 use crate::store::snapshot::file::SnapshotName;
 use crate::types::{LogId, TypeConfig, Vote};
 
-/// The maximum number of queued commands. `LogStore` also limits the bytes of queued appends.
+/// The maximum number of queued commands. `LogStore` also limits the bytes of queued appends. At
+/// the limit openraft waits, except for a purge.
+/// Test: `purge_does_not_block_on_full_queue`.
 pub(super) const QUEUE_COMMANDS_MAX: usize = 1024;
 
 /// A channel that receives `Ok` once a command is durable, or the error that prevents it.
