@@ -4,6 +4,7 @@ mod benchmarks;
 mod bounds;
 mod guarantees;
 mod layer_violations;
+mod links;
 #[path = "../support/manual.rs"]
 mod manual;
 mod platform;
