@@ -7,37 +7,23 @@ use crate::bench::{Bench, LoadSpec};
 use crate::error::BenchError;
 use crate::peers::{self, Offer, Peer, Setup};
 use crate::plan::System;
-use crate::report::data::{Build, ROUND_TRIP_MS, ROUND_TRIP_WORKERS, Subject, WORKERS};
-
-/// Compares the builds over HTTP. Release 0.1.0 is in the middle, next to both others.
-pub(crate) async fn builds(bench: &mut Bench<'_>) -> Result<(), BenchError> {
-    let builds = [Build::Dist, Build::Previous, Build::Release];
-    let systems = clusters(bench, &builds, Setup::Http)?;
-    // A single ratio varies by about 17%, which is more than the builds differ.
-    let rounds = bench.plan.rounds * 4;
-    let is_measured = |offer: &Offer| offer.subject == Subject::Highwater && offer.leases == 1;
-    run(bench, systems, rounds, &[WORKERS], is_measured).await
-}
+use crate::report::data::{ROUND_TRIP_MS, ROUND_TRIP_WORKERS, Subject, WORKERS};
 
 /// Compares the Redis and PostgreSQL listeners with Redis and PostgreSQL.
 pub(crate) async fn protocols(bench: &mut Bench<'_>) -> Result<(), BenchError> {
-    let mut systems = clusters(bench, &[Build::Dist], Setup::Protocols)?;
+    let mut systems = vec![cluster(bench, Setup::Protocols)?];
     for system in bench.plan.systems(&[System::Redis, System::Postgres]) {
         systems.push(peers::create(bench, system)?);
     }
-    systems.extend(clusters(bench, &[Build::Release], Setup::Protocols)?);
     let rounds = bench.plan.rounds * 3 / 2;
-    let is_measured = |offer: &Offer| match offer.subject {
-        Subject::PostgresUpdate => false,
-        subject => !uses_postgres_protocol(subject) || offer.build == Build::Dist,
-    };
+    let is_measured = |offer: &Offer| offer.subject != Subject::PostgresUpdate;
     run(bench, systems, rounds, &[1, WORKERS], is_measured).await
 }
 
 /// Measures latency with a delay between the nodes.
 pub(crate) async fn round_trip(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let setup = Setup::Delayed(Duration::from_millis(ROUND_TRIP_MS));
-    let systems = clusters(bench, &[Build::Dist, Build::Previous], setup)?;
+    let systems = vec![cluster(bench, setup)?];
     // The delay dominates, so the rounds differ little.
     let rounds = bench.plan.rounds.div_ceil(2);
     run(bench, systems, rounds, &ROUND_TRIP_WORKERS, |_| true).await
@@ -55,16 +41,8 @@ fn uses_postgres_protocol(subject: Subject) -> bool {
     [PostgresListener, PostgresListenerCached, PostgresNextval].contains(&subject)
 }
 
-fn clusters(
-    bench: &mut Bench<'_>,
-    builds: &[Build],
-    setup: Setup,
-) -> Result<Vec<Box<dyn Peer>>, BenchError> {
-    let mut clusters: Vec<Box<dyn Peer>> = Vec::new();
-    for build in bench.plan.builds(builds) {
-        clusters.push(Box::new(peers::highwater(bench, build, setup)?));
-    }
-    Ok(clusters)
+fn cluster(bench: &mut Bench<'_>, setup: Setup) -> Result<Box<dyn Peer>, BenchError> {
+    Ok(Box::new(peers::highwater(bench, setup)?))
 }
 
 async fn run(

@@ -17,7 +17,7 @@ use crate::measurement::Window;
 use crate::peers::Offer;
 use crate::plan::Plan;
 use crate::process::Server;
-use crate::report::data::{Build, Load, Results, Sample, Work};
+use crate::report::data::{Load, Results, Sample, Work};
 use crate::usage::Meter;
 
 /// The length of one time slice. It is shorter than the election timeout, so pausing the servers
@@ -29,7 +29,7 @@ pub(crate) struct Bench<'p> {
     pub(crate) plan: &'p Plan,
     pub(crate) directory: PathBuf,
     /// The highest values received so far, by counter.
-    marks: BTreeMap<(Build, &'static str), Marks>,
+    marks: BTreeMap<&'static str, Marks>,
     begun: Instant,
     results: Results,
 }
@@ -83,7 +83,7 @@ impl<'p> Bench<'p> {
         offer: &Offer,
         received: &mut [Received],
     ) -> Result<u64, BenchError> {
-        let marks = self.marks.entry((offer.build, offer.counter)).or_default();
+        let marks = self.marks.entry(offer.counter).or_default();
         let subject = offer.subject;
         let checked = marks.check(received);
         checked.map_err(|findings| BenchError::InvalidGrants { subject, findings })?;
@@ -179,7 +179,6 @@ pub(crate) struct LoadSpec<'a> {
 impl<'a> LoadSpec<'a> {
     pub(crate) fn new(offer: &'a Offer, workers: usize, servers: &'a [Server]) -> Self {
         let work = Work {
-            build: offer.build,
             leases: offer.leases,
             follower: offer.follower,
             ..Work::plain(offer.subject, workers)
@@ -254,7 +253,7 @@ async fn read<T: Send + 'static>(
 
 fn line(load: &Load) -> String {
     let work = load.work;
-    let mut title = work.build.title(work.subject);
+    let mut title = work.subject.title().to_owned();
     if 1 < work.leases {
         title.push_str(&format!(", {} leases", work.leases));
     }

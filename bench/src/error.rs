@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::checker::Findings;
 use crate::load::Fault;
-use crate::report::data::{Build, Caller, Subject};
+use crate::report::data::{Caller, Subject};
 
 /// The reason a measurement was aborted.
 #[derive(Debug, thiserror::Error)]
@@ -73,8 +73,6 @@ pub(crate) enum BenchError {
     },
     #[error("{path} lacks the `generated from benchmarks.json` begin and end markers")]
     MissingMarkers { path: PathBuf },
-    #[error("no binary was given for the {build:?} build")]
-    NoBinary { build: Build },
     #[error("a node does not export {metric}")]
     NoMetric { metric: String },
     #[error("some measurements failed; repeat them with --parts {}", parts.join(","))]

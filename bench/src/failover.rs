@@ -13,7 +13,7 @@ use crate::measurement::rounded;
 use crate::peers::{self, Offer, Peer, Setup};
 use crate::plan::System;
 use crate::process::{Server, WAIT_TIMEOUT};
-use crate::report::data::{Build, Failover, Failure, Sample};
+use crate::report::data::{Failover, Failure, Sample};
 
 const WORKERS: usize = 8;
 /// How long the load runs before the signal, and again after the recovery.
@@ -26,12 +26,14 @@ const ARRIVAL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to wait for the leader to exit after SIGTERM. It transfers leadership first.
 const EXIT_TIME_MAX: Duration = Duration::from_secs(1);
 
+/// A cluster has a trial of each of these failures in every nth round.
+type Intervals = Vec<(Failure, u32)>;
+
 /// A running cluster.
 struct Cluster {
     peer: Box<dyn Peer>,
     servers: Vec<Server>,
-    /// The cluster has a trial of each failure in every nth round.
-    intervals: Vec<(Failure, u32)>,
+    intervals: Intervals,
     settled_at: Instant,
 }
 
@@ -40,15 +42,8 @@ struct Cluster {
 pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     use Failure::{Crash, Shutdown, Silence};
 
-    let mut systems: Vec<(Box<dyn Peer>, _)> = Vec::new();
-    for build in bench.plan.builds(&[Build::Dist, Build::Release]) {
-        let intervals = match build {
-            Build::Dist => vec![(Crash, 1), (Silence, 3), (Shutdown, 3)],
-            Build::Release | Build::Previous => vec![(Crash, 1)],
-        };
-        let cluster = peers::highwater(bench, build, Setup::Http)?;
-        systems.push((Box::new(cluster), intervals));
-    }
+    let highwater: Box<dyn Peer> = Box::new(peers::highwater(bench, Setup::Http)?);
+    let mut systems = vec![(highwater, vec![(Crash, 1), (Silence, 3), (Shutdown, 3)])];
     for system in bench.plan.systems(&[System::Etcd, System::Tsoracle]) {
         let intervals = match system {
             System::Etcd => vec![(Crash, 3), (Silence, 3), (Shutdown, 6)],
@@ -57,6 +52,14 @@ pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
         let created = peers::create(bench, system);
         systems.extend(bench.record_failure(created).map(|peer| (peer, intervals)));
     }
+    run_trials(bench, systems).await
+}
+
+/// Runs the trials of these systems, none of which has started.
+pub(crate) async fn run_trials(
+    bench: &mut Bench<'_>,
+    systems: Vec<(Box<dyn Peer>, Intervals)>,
+) -> Result<(), BenchError> {
     let mut clusters = Vec::new();
     for (mut peer, intervals) in systems {
         let started = peers::start(peer.as_mut()).await;
@@ -123,7 +126,7 @@ async fn measure(
     leader: &mut Server,
     failure: Failure,
 ) -> Result<(), BenchError> {
-    let (subject, build) = (offer.subject, offer.build);
+    let subject = offer.subject;
     let mut workers = offer.start_workers(WORKERS).await?;
     workers.run_for(STEADY_TIME).await;
     let lost_ns = workers.now_ns();
@@ -154,13 +157,12 @@ async fn measure(
     let stalled = stalled.filter(|sent_ns| **sent_ns < recovered_ns).count();
     log_progress(&format!(
         "{} · {} · next grant after {next_grant_ms:.0} ms · longest pause {gap_ms:.0} ms · stalled {stalled} · errors {:?}",
-        build.title(subject),
+        subject.title(),
         failure.title(),
         seen.faults
     ));
     bench.record(Sample::Failover(Failover {
         subject,
-        build,
         failure,
         next_grant_ms,
         gap_ms,

@@ -12,7 +12,7 @@ use crate::load::{Observations, Staggered};
 use crate::measurement::{Latencies, rounded, u64_to_f64};
 use crate::peers::{self, Highwater, Offer, Setup};
 use crate::process::WAIT_TIMEOUT;
-use crate::report::data::{Build, Sample};
+use crate::report::data::Sample;
 use crate::report::fairness::{Background, Fairness};
 use crate::report::sizing::Listener;
 
@@ -24,7 +24,7 @@ const LOAD_FACTOR: u32 = 2;
 
 /// Runs all background loads in each round, and alternates their order.
 pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
-    let mut cluster = peers::highwater(bench, Build::Dist, Setup::Protocols)?;
+    let mut cluster = peers::highwater(bench, Setup::Protocols)?;
     let mut servers = peers::start(&mut cluster).await?;
     cluster.create(LIGHT_SEQUENCE, "").await?;
     let mut backgrounds = Background::ALL;

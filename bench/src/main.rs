@@ -31,6 +31,7 @@ mod report;
 mod rounds;
 mod sequences;
 mod sizing;
+mod time_based;
 mod usage;
 
 use std::io::Write as _;
@@ -105,7 +106,7 @@ fn run(plan: &Plan) -> Result<(), BenchError> {
 async fn measure(part: Part, bench: &mut Bench<'_>) -> Result<(), BenchError> {
     match part {
         Part::Load => rounds::run(bench).await,
-        Part::Builds => back_to_back::builds(bench).await,
+        Part::TimeBased => time_based::run(bench).await,
         Part::Protocols => back_to_back::protocols(bench).await,
         Part::RoundTrip => back_to_back::round_trip(bench).await,
         Part::Failover => failover::run(bench).await,

@@ -10,7 +10,7 @@ use crate::measurement::{mebibytes, rounded, u64_to_f64};
 use crate::peers::{self, Peer, Setup};
 use crate::plan::System;
 use crate::process::Server;
-use crate::report::data::{Build, Memory, Sample, WORKERS};
+use crate::report::data::{Memory, Sample, WORKERS};
 use crate::usage::{context_switches, peak_resident_bytes, resident_bytes};
 
 /// The workers that send multi-lease requests.
@@ -22,18 +22,15 @@ const IDLE_FACTOR: u32 = 3;
 const SINGLE_LEASES_FACTOR: u32 = 5;
 
 /// Measures one system at a time. Other systems cannot reach the number of grants in a reasonable
-/// time, so they are loaded for as long as the `dist` build was.
+/// time, so they are loaded for as long as Highwater was.
 pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let single_time = bench.plan.measured() * SINGLE_LEASES_FACTOR;
-    let mut dist_time = None;
-    for build in bench.plan.builds(&[Build::Dist, Build::Previous]) {
-        let mut cluster = peers::highwater(bench, build, Setup::Http)?;
-        let measured = measure(bench, &mut cluster, single_time).await;
-        dist_time = dist_time.or(bench.record_failure(measured));
-    }
+    let mut cluster = peers::highwater(bench, Setup::Http)?;
+    let measured = measure(bench, &mut cluster, single_time).await;
+    let own_time = bench.record_failure(measured);
     for system in bench.plan.systems(&[System::Etcd, System::Tsoracle]) {
         let mut peer = peers::create(bench, system)?;
-        let measured = measure(bench, peer.as_mut(), dist_time.unwrap_or(single_time)).await;
+        let measured = measure(bench, peer.as_mut(), own_time.unwrap_or(single_time)).await;
         bench.record_failure(measured);
     }
     Ok(())
@@ -68,7 +65,6 @@ async fn measure(
 
     let memory = Memory {
         subject: single.subject,
-        build: single.build,
         idle_mib,
         wakeups_per_second,
         loaded_mib: largest_mib(&servers, resident_bytes),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::builder::PossibleValue;
 use clap::{Parser, Subcommand, ValueEnum};
 
-use crate::report::data::{Build, Part};
+use crate::report::data::Part;
 
 /// Benchmark Highwater against hardware limits and other id generators
 #[derive(Debug, Parser)]
@@ -35,13 +35,7 @@ pub(crate) enum BenchCommand {
 pub(crate) struct Plan {
     /// The highwater binary to measure: the dist build
     #[arg(long, value_name = "FILE")]
-    dist: PathBuf,
-    /// The release build, to compare with it
-    #[arg(long, value_name = "FILE")]
-    release: Option<PathBuf>,
-    /// The release build of version 0.1.0, to compare with it
-    #[arg(long, value_name = "FILE")]
-    previous: Option<PathBuf>,
+    pub(crate) dist: PathBuf,
     /// Systems to measure; parts other than `load` always include Highwater [default: all]
     #[arg(long, value_name = "SYSTEM,…", value_delimiter = ',')]
     only: Vec<System>,
@@ -127,20 +121,6 @@ impl Plan {
     pub(crate) fn systems(&self, systems: &[System]) -> Vec<System> {
         let is_selected = |system: &System| self.only.is_empty() || self.only.contains(system);
         systems.iter().copied().filter(is_selected).collect()
-    }
-
-    /// Returns those of `builds` that have a binary.
-    pub(crate) fn builds(&self, builds: &[Build]) -> Vec<Build> {
-        let has_binary = |build: &Build| self.binary(*build).is_some();
-        builds.iter().copied().filter(has_binary).collect()
-    }
-
-    pub(crate) fn binary(&self, build: Build) -> Option<&PathBuf> {
-        match build {
-            Build::Dist => Some(&self.dist),
-            Build::Release => self.release.as_ref(),
-            Build::Previous => self.previous.as_ref(),
-        }
     }
 
     pub(crate) fn warm(&self) -> Duration {

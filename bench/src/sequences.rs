@@ -16,7 +16,7 @@ use crate::load::Fault;
 use crate::measurement::{mebibytes, rounded};
 use crate::peers::{self, Highwater, Offer, Setup};
 use crate::process::Server;
-use crate::report::data::{Build, Sample, Subject, WORKERS, Work};
+use crate::report::data::{Sample, Subject, WORKERS, Work};
 use crate::usage::Meter;
 
 /// The length of these loads as a multiple of a normal load. They must resolve a difference of 10%.
@@ -79,7 +79,7 @@ impl Table {
         existing: u32,
         counter: &'static str,
     ) -> Result<Self, BenchError> {
-        let cluster = peers::highwater(bench, Build::Dist, Setup::Http)?;
+        let cluster = peers::highwater(bench, Setup::Http)?;
         let servers = start_cluster(&cluster).await?;
         let begun = Instant::now();
         create_sequences(&cluster.addresses_from(0), spread_name, existing).await?;

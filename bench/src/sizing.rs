@@ -13,7 +13,7 @@ use crate::peers::{self, CACHED_SEQUENCE, Durability, Highwater, Offer, SEQUENCE
 use crate::plan::System;
 use crate::pool::{Pool, raise_file_limit};
 use crate::process::Server;
-use crate::report::data::{BATCH_LEASES, Build, Sample, Subject, WORKERS};
+use crate::report::data::{BATCH_LEASES, Sample, Subject, WORKERS};
 use crate::report::sizing::{Footprint, Listener, Sizing, Stage};
 use crate::sequences::create_sequences;
 use crate::usage::{peak_resident_bytes, resident_bytes};
@@ -163,7 +163,7 @@ struct Cluster {
 impl Cluster {
     async fn start(bench: &mut Bench<'_>, sequences: u32) -> Result<Self, BenchError> {
         bench.reset_marks();
-        let mut highwater = peers::highwater(bench, Build::Dist, Setup::Protocols)?;
+        let mut highwater = peers::highwater(bench, Setup::Protocols)?;
         let servers = peers::start(&mut highwater).await?;
         create_sequences(&highwater.addresses_from(0), name, sequences).await?;
         Ok(Self {

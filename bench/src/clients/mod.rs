@@ -14,7 +14,7 @@ use crate::error::BenchError;
 use crate::measurement::rounded;
 use crate::peers::{self, Durability, Highwater, Peer as _, Redis, SEQUENCE, Setup};
 use crate::process::{self, User};
-use crate::report::data::{AGENT_BATCH, Build, Caller, IdRate, IdSource, Sample, Subject};
+use crate::report::data::{AGENT_BATCH, Caller, IdRate, IdSource, Sample, Subject};
 
 /// The measurements of a round. Each is close to the Redis measurement that it is compared with.
 const MEASUREMENTS: [(Caller, IdSource); 15] = [
@@ -64,7 +64,7 @@ struct Report {
 
 /// Runs all measurements in every round. One that fails is left out of later rounds.
 pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
-    let mut cluster = peers::highwater(bench, Build::Dist, Setup::Http)?;
+    let mut cluster = peers::highwater(bench, Setup::Http)?;
     let mut redis = peers::redis(bench, Durability::Default)?;
     let nodes = peers::start(&mut cluster).await?;
     let redis_server = peers::start(&mut redis).await?;

@@ -17,7 +17,7 @@ use crate::http::{HttpConnection, request};
 use crate::leases::{HttpSource, RequestKind};
 use crate::load::{Fault, Source, Staggered};
 use crate::process::{self, Server, User};
-use crate::report::data::{BATCH_LEASES, Build, PIPELINE, Subject, WORKERS};
+use crate::report::data::{BATCH_LEASES, PIPELINE, Subject, WORKERS};
 
 const NODES: usize = 3;
 /// The timeout of a setup or status request.
@@ -25,6 +25,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The sequence that all workers lease from.
 pub(crate) const SEQUENCE: &str = "photos";
 pub(crate) const CACHED_SEQUENCE: &str = "cached";
+const TIME_BASED_SEQUENCE: &str = "events";
 const CACHED_SETTINGS: &str = r#"{"cache":10000}"#;
 
 /// The way a cluster is deployed, which determines the operations that are measured.
@@ -32,6 +33,8 @@ const CACHED_SETTINGS: &str = r#"{"cache":10000}"#;
 pub(crate) enum Setup {
     /// The default configuration.
     Http,
+    /// The default configuration, with a time-based sequence instead of the counter.
+    TimeBased,
     /// With the listeners of all protocols.
     Protocols,
     /// With this round trip between the nodes.
@@ -41,7 +44,6 @@ pub(crate) enum Setup {
 /// A cluster with its own directory.
 pub(crate) struct Highwater {
     program: PathBuf,
-    build: Build,
     setup: Setup,
     directory: PathBuf,
     file: PathBuf,
@@ -86,7 +88,6 @@ impl Highwater {
     /// Writes the cluster file. Starts no node.
     pub(super) fn new(
         program: PathBuf,
-        build: Build,
         setup: Setup,
         directory: PathBuf,
     ) -> Result<Self, BenchError> {
@@ -95,7 +96,7 @@ impl Highwater {
         for (node, id) in nodes.iter().zip(1..) {
             let peer = match setup {
                 Setup::Delayed(round_trip) => delay::proxy(node.peer, round_trip)?,
-                Setup::Http | Setup::Protocols => node.peer,
+                Setup::Http | Setup::TimeBased | Setup::Protocols => node.peer,
             };
             let api = node.api;
             text.push_str(&format!(
@@ -106,7 +107,6 @@ impl Highwater {
         std::fs::write(&file, text).map_err(BenchError::file(&file, "write"))?;
         Ok(Self {
             program,
-            build,
             setup,
             directory,
             file,
@@ -207,17 +207,23 @@ impl Highwater {
         }
     }
 
+    /// Returns the name and the settings of the sequence that the main load leases from.
+    fn main_sequence(&self) -> (&'static str, &'static str) {
+        match self.setup {
+            Setup::TimeBased => (TIME_BASED_SEQUENCE, r#"{"time":"js"}"#),
+            _ => (SEQUENCE, ""),
+        }
+    }
+
     /// Returns the operation that leases from `sequence` over HTTP.
     fn http_offer(&self, sequence: &'static str, addresses: Vec<SocketAddr>) -> Offer {
         let subject = match sequence {
             CACHED_SEQUENCE => Subject::HighwaterCached,
+            TIME_BASED_SEQUENCE => Subject::HighwaterTimeBased,
             _ => Subject::Highwater,
         };
         let source = HttpSource::new(addresses, RequestKind::One(sequence));
-        Offer {
-            build: self.build,
-            ..Offer::new(subject, sequence, source)
-        }
+        Offer::new(subject, sequence, source)
     }
 
     /// Returns the HTTP operations whose workers are spread over all nodes.
@@ -258,16 +264,14 @@ impl Highwater {
                 PostgresSource::nextval(node.postgres, sequence),
             )
         };
-        let offers = [
+        vec![
             redis::offer(RedisListener, node.redis, SEQUENCE, 1),
             redis::offer(RedisListener, node.redis, SEQUENCE, PIPELINE),
             redis::offer(RedisListenerCached, node.redis, CACHED_SEQUENCE, 1),
             redis::offer(RedisListenerCached, node.redis, CACHED_SEQUENCE, PIPELINE),
             nextval(PostgresListener, SEQUENCE),
             nextval(PostgresListenerCached, CACHED_SEQUENCE),
-        ];
-        let build = self.build;
-        offers.map(|offer| Offer { build, ..offer }).into()
+        ]
     }
 }
 
@@ -323,7 +327,8 @@ impl Peer for Highwater {
     fn ready<'a>(&'a mut self, servers: &'a mut [Server]) -> PeerFuture<'a, ()> {
         Box::pin(async {
             self.wait_until_ready(servers).await?;
-            self.create(SEQUENCE, "").await?;
+            let (sequence, settings) = self.main_sequence();
+            self.create(sequence, settings).await?;
             self.create(CACHED_SEQUENCE, CACHED_SETTINGS).await
         })
     }
@@ -347,12 +352,13 @@ impl Peer for Highwater {
     }
 
     fn main_offer(&self, leader: usize) -> Offer {
-        self.http_offer(SEQUENCE, self.addresses_from(leader))
+        self.http_offer(self.main_sequence().0, self.addresses_from(leader))
     }
 
     fn offers(&self, leader: usize) -> Vec<Offer> {
         match self.setup {
             Setup::Http => self.spread_offers(leader),
+            Setup::TimeBased => vec![self.main_offer(leader)],
             Setup::Protocols => self.protocol_offers(leader),
             Setup::Delayed(round_trip) => {
                 let mut offers = self.single_node_offers(leader);
@@ -366,6 +372,6 @@ impl Peer for Highwater {
 
     fn source_without(&self, node: usize) -> Option<Arc<dyn Source>> {
         let others = vec![self.node(node + 1).api, self.node(node + 2).api];
-        Some(self.http_offer(SEQUENCE, others).source)
+        Some(self.http_offer(self.main_sequence().0, others).source)
     }
 }

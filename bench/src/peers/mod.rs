@@ -25,7 +25,7 @@ use crate::error::BenchError;
 use crate::load::{Fault, Source, Workers};
 use crate::plan::System;
 use crate::process::{self, POLL_INTERVAL, Server, WAIT_TIMEOUT};
-use crate::report::data::{Build, Subject};
+use crate::report::data::Subject;
 use crate::usage::Meter;
 
 pub(crate) use highwater::{CACHED_SEQUENCE, Highwater, SEQUENCE, Setup};
@@ -78,7 +78,6 @@ pub(crate) trait Peer {
 /// One operation that returns numbers.
 pub(crate) struct Offer {
     pub(crate) subject: Subject,
-    pub(crate) build: Build,
     /// Whether all workers connect to one follower.
     pub(crate) follower: bool,
     /// The counter behind the operation. Values must be unique across all operations on the same
@@ -99,7 +98,6 @@ impl Offer {
     ) -> Self {
         Self {
             subject,
-            build: Build::Dist,
             follower: false,
             counter,
             leases: 1,
@@ -164,7 +162,7 @@ pub(crate) async fn stop(peer: &dyn Peer, mut servers: Vec<Server>) -> Result<()
 pub(crate) fn create(bench: &mut Bench<'_>, system: System) -> Result<Box<dyn Peer>, BenchError> {
     let tsoracle = &bench.plan.tsoracle;
     Ok(match system {
-        System::Highwater => Box::new(highwater(bench, Build::Dist, Setup::Http)?),
+        System::Highwater => Box::new(highwater(bench, Setup::Http)?),
         System::Limits => Box::new(handler::Handler::new(new_directory(bench, "baseline")?)?),
         System::Tsoracle => {
             let directory = prepare(bench, "tsoracle", tsoracle)?;
@@ -185,15 +183,10 @@ pub(crate) fn create(bench: &mut Bench<'_>, system: System) -> Result<Box<dyn Pe
 }
 
 /// Creates a Highwater cluster with a new data directory, and records its version.
-pub(crate) fn highwater(
-    bench: &mut Bench<'_>,
-    build: Build,
-    setup: Setup,
-) -> Result<Highwater, BenchError> {
-    let binary = bench.plan.binary(build);
-    let binary = binary.ok_or(BenchError::NoBinary { build })?;
+pub(crate) fn highwater(bench: &mut Bench<'_>, setup: Setup) -> Result<Highwater, BenchError> {
+    let binary = &bench.plan.dist;
     let directory = prepare(bench, "Highwater", binary)?;
-    Highwater::new(binary.clone(), build, setup, directory)
+    Highwater::new(binary.clone(), setup, directory)
 }
 
 /// Creates a Redis server with a new data directory, and records its version.

@@ -1,32 +1,19 @@
 //! Generates the tables of failovers and elections.
 
-use super::data::{Build, Failover, Failure, Results, Sample, Subject};
+use super::data::{Failover, Failure, Results, Sample, Subject};
 use super::figures::{Spread, count, number};
 use super::markdown::{captioned, row};
 
-const SYSTEMS: [(Subject, Build); 4] = [
-    (Subject::Highwater, Build::Dist),
-    (Subject::Highwater, Build::Release),
-    (Subject::EtcdPut, Build::Dist),
-    (Subject::Tsoracle, Build::Dist),
-];
+const SYSTEMS: [Subject; 3] = [Subject::Highwater, Subject::EtcdPut, Subject::Tsoracle];
 
-fn trials(
-    results: &Results,
-    failure: Failure,
-    system: (Subject, Build),
-) -> impl Iterator<Item = &Failover> {
+fn trials(results: &Results, failure: Failure, system: Subject) -> impl Iterator<Item = &Failover> {
     let all = results.failovers();
-    all.filter(move |trial| trial.failure == failure && (trial.subject, trial.build) == system)
+    all.filter(move |trial| trial.failure == failure && trial.subject == system)
 }
 
 /// Summarizes the outage in milliseconds. A leader still serves after SIGTERM, so the next grant
 /// does not show the outage of a shutdown.
-pub(super) fn outage(
-    results: &Results,
-    failure: Failure,
-    system: (Subject, Build),
-) -> Option<Spread> {
+pub(super) fn outage(results: &Results, failure: Failure, system: Subject) -> Option<Spread> {
     Spread::of(trials(results, failure, system).map(|trial| match failure {
         Failure::Crash | Failure::Silence => trial.next_grant_ms,
         Failure::Shutdown => trial.gap_ms,
@@ -44,15 +31,15 @@ pub(super) fn failovers(results: &Results) -> String {
         "Stalled requests",
     ])];
     for failure in Failure::ALL {
-        let etcd = outage(results, failure, (Subject::EtcdPut, Build::Dist));
-        for system @ (subject, build) in SYSTEMS {
+        let etcd = outage(results, failure, Subject::EtcdPut);
+        for system in SYSTEMS {
             let Some(outage) = outage(results, failure, system) else {
                 continue;
             };
             let trials = || trials(results, failure, system);
             rows.push(vec![
                 failure.title().to_owned(),
-                build.title(subject),
+                system.title().to_owned(),
                 trials().count().to_string(),
                 outage.written(number),
                 etcd.map_or_else(String::new, |etcd| number(outage.median / etcd.median)),
@@ -69,7 +56,6 @@ pub(super) fn failovers(results: &Results) -> String {
 
 pub(super) fn elections(results: &Results) -> String {
     let mut rows = vec![row([
-        "System",
         "Duration, s",
         "Leader changes",
         "Term increases",
@@ -79,7 +65,6 @@ pub(super) fn elections(results: &Results) -> String {
     for sample in &results.samples {
         if let Sample::Elections(elections) = sample {
             rows.push(vec![
-                elections.build.title(Subject::Highwater),
                 count(elections.seconds),
                 count(elections.leader_changes),
                 count(elections.term_increases),
@@ -88,7 +73,7 @@ pub(super) fn elections(results: &Results) -> String {
             ]);
         }
     }
-    let caption = "The clusters run at the same time, each with 64 workers, alongside 2 CPU-bound processes. No node\n\
+    let caption = "The cluster serves 64 workers, and runs alongside 2 CPU-bound processes. No node\n\
         fails, so every election is unnecessary.";
     captioned(caption, &rows)
 }

@@ -30,7 +30,7 @@ pub(crate) struct Run {
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Part {
     Load,
-    Builds,
+    TimeBased,
     Protocols,
     RoundTrip,
     Failover,
@@ -45,7 +45,7 @@ pub(crate) enum Part {
 impl Part {
     pub(crate) const ALL: [Self; 11] = [
         Self::Load,
-        Self::Builds,
+        Self::TimeBased,
         Self::Protocols,
         Self::RoundTrip,
         Self::Failover,
@@ -61,7 +61,7 @@ impl Part {
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Load => "load",
-            Self::Builds => "builds",
+            Self::TimeBased => "time-based",
             Self::Protocols => "protocols",
             Self::RoundTrip => "round-trip",
             Self::Failover => "failover",
@@ -113,6 +113,7 @@ pub(crate) enum Subject {
     /// Three nodes, over HTTP.
     Highwater,
     HighwaterCached,
+    HighwaterTimeBased,
     /// Highwater's listeners for other protocols.
     RedisListener,
     RedisListenerCached,
@@ -150,6 +151,7 @@ impl Subject {
         match self {
             Self::Highwater => "Highwater",
             Self::HighwaterCached => "Highwater, cached sequence",
+            Self::HighwaterTimeBased => "Highwater, time-based sequence",
             Self::RedisListener => "Highwater, INCRBY",
             Self::RedisListenerCached => "Highwater, INCRBY, cached sequence",
             Self::PostgresListener => "Highwater, nextval",
@@ -171,6 +173,7 @@ impl Subject {
         match self {
             Self::Highwater
             | Self::HighwaterCached
+            | Self::HighwaterTimeBased
             | Self::RedisListener
             | Self::RedisListenerCached
             | Self::PostgresListener
@@ -188,37 +191,10 @@ impl Subject {
     }
 }
 
-/// A Highwater binary. Samples of other systems have the value `Dist`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum Build {
-    /// The `dist` profile, which packages ship.
-    Dist,
-    /// The `release` profile.
-    Release,
-    /// The `release` profile of version 0.1.0.
-    Previous,
-}
-
-impl Build {
-    pub(crate) const ALL: [Self; 3] = [Self::Dist, Self::Release, Self::Previous];
-
-    /// Returns the name of `subject` in this build.
-    pub(crate) fn title(self, subject: Subject) -> String {
-        let name = match self {
-            Self::Dist => "Highwater",
-            Self::Release => "Highwater (`release` build)",
-            Self::Previous => "Highwater 0.1.0",
-        };
-        subject.title().replace("Highwater", name)
-    }
-}
-
 /// The parameters of a load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Work {
     pub(crate) subject: Subject,
-    pub(crate) build: Build,
     /// The number of workers. Each has one connection and one request in flight.
     pub(crate) workers: usize,
     /// The number of sequences. Each request picks one at random.
@@ -238,7 +214,6 @@ impl Work {
     pub(crate) const fn plain(subject: Subject, workers: usize) -> Self {
         Self {
             subject,
-            build: Build::Dist,
             workers,
             sequences: 1,
             leases: 1,
@@ -337,7 +312,6 @@ impl LimitKind {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Failover {
     pub(crate) subject: Subject,
-    pub(crate) build: Build,
     pub(crate) failure: Failure,
     /// The time from the signal to the first response to a request sent after it.
     pub(crate) next_grant_ms: f64,
@@ -423,7 +397,6 @@ impl Failure {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Memory {
     pub(crate) subject: Subject,
-    pub(crate) build: Build,
     pub(crate) idle_mib: f64,
     /// Context switches of all threads while idle.
     pub(crate) wakeups_per_second: f64,
@@ -438,7 +411,6 @@ pub(crate) struct Memory {
 /// The elections of a cluster under load.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Elections {
-    pub(crate) build: Build,
     pub(crate) seconds: u64,
     pub(crate) leader_changes: u64,
     pub(crate) term_increases: u64,

@@ -2,7 +2,7 @@
 
 use super::availability::outage;
 use super::clients;
-use super::data::{Build, Caller, Failure, IdSource, Part, Run, Subject, WORKERS, Work};
+use super::data::{Caller, Failure, IdSource, Part, Run, Subject, WORKERS, Work};
 use super::figures::{count, number, p50_ms, rate};
 use super::markdown::{row, table};
 
@@ -82,7 +82,7 @@ fn buffer(run: &Run, caller: Caller) -> Option<String> {
 fn failover(run: &Run) -> Option<String> {
     let results = run.parts.get(&Part::Failover)?;
     let median = |subject| {
-        let outage = outage(results, Failure::Crash, (subject, Build::Dist))?;
+        let outage = outage(results, Failure::Crash, subject)?;
         Some(number(outage.median))
     };
     let (own, etcd) = (median(Subject::Highwater)?, median(Subject::EtcdPut)?);
@@ -91,7 +91,7 @@ fn failover(run: &Run) -> Option<String> {
 
 fn memory(run: &Run) -> Option<String> {
     let mut all = run.parts.get(&Part::Memory)?.memories();
-    let own = all.find(|node| (node.subject, node.build) == (Subject::Highwater, Build::Dist))?;
+    let own = all.find(|node| node.subject == Subject::Highwater)?;
     let (idle, loaded) = (number(own.idle_mib), number(own.loaded_mib));
     let grants = count(own.grants);
     Some(format!(

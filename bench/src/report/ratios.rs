@@ -1,7 +1,9 @@
 //! Generates the tables that compare loads with each other.
 
+use super::availability::outage;
 use super::data::{
-    Build, LimitKind, PIPELINE, ROUND_TRIP_MS, ROUND_TRIP_WORKERS, Results, Subject, WORKERS, Work,
+    Failure, LimitKind, PIPELINE, ROUND_TRIP_MS, ROUND_TRIP_WORKERS, Results, Subject, WORKERS,
+    Work,
 };
 use super::figures::{Spread, p50_ms, rate};
 use super::markdown::{captioned, cell, row, table};
@@ -42,32 +44,26 @@ pub(super) fn comparison(results: &Results) -> String {
     figures(["Comparison", "Ratio"], &rows)
 }
 
-/// Compares the builds with release 0.1.0.
-pub(super) fn builds(results: &Results) -> String {
-    let work = |build| Work {
-        build,
-        ..Work::plain(Subject::Highwater, WORKERS)
-    };
+/// Compares a time-based sequence with a counter.
+pub(super) fn time_based(results: &Results) -> String {
+    let work = |subject| Work::plain(subject, WORKERS);
     let mut rows = vec![row([
-        "Build",
-        "Grants/s",
-        "Relative to 0.1.0",
-        "Server CPU per grant, µs",
+        "System",
+        "Grants/s, c=64",
+        "Relative to a counter",
+        "Outage after SIGKILL, ms",
+        "Outage after SIGSTOP, ms",
     ])];
-    for build in Build::ALL {
-        if let rates @ Some(_) = results.spread(work(build), rate) {
-            rows.push(vec![
-                build.title(Subject::Highwater),
-                cell(rates),
-                cell(results.ratio(work(build), work(Build::Previous), rate)),
-                cell(results.spread(work(build), |load| load.server_cpu_us)),
-            ]);
-        }
+    for subject in [Subject::Highwater, Subject::HighwaterTimeBased] {
+        rows.push(vec![
+            subject.title().to_owned(),
+            cell(results.spread(work(subject), rate)),
+            cell(results.ratio(work(subject), work(Subject::Highwater), rate)),
+            cell(outage(results, Failure::Crash, subject)),
+            cell(outage(results, Failure::Silence, subject)),
+        ]);
     }
-    captioned(
-        "HTTP at c=64. Version 0.1.0 is its own `release` build.",
-        &rows,
-    )
+    table(&rows)
 }
 
 /// Compares the Redis and PostgreSQL listeners with Redis and PostgreSQL.
@@ -90,20 +86,18 @@ pub(super) fn protocols(results: &Results) -> String {
         (redis, WORKERS, PIPELINE),
         (postgres, WORKERS, 1),
     ] {
-        let work = |(subject, build)| Work {
-            build,
+        let work = |subject| Work {
             leases,
             ..Work::plain(subject, workers)
         };
-        let systems = subjects.map(|subject| Build::ALL.map(|build| (subject, build)));
-        for system in systems.into_iter().flatten().map(work) {
+        for system in subjects.map(work) {
             if let rates @ Some(_) = results.spread(system, rate) {
                 rows.push(vec![
-                    system.build.title(system.subject),
+                    system.subject.title().to_owned(),
                     workers.to_string(),
                     leases.to_string(),
                     cell(rates),
-                    cell(results.ratio(system, work((original, Build::Dist)), rate)),
+                    cell(results.ratio(system, work(original), rate)),
                 ]);
             }
         }
@@ -122,18 +116,15 @@ pub(super) fn round_trip(results: &Results) -> String {
         "p50 at c=16, ms",
         "c=16 relative to c=1",
     ])];
-    let subjects = [Subject::Highwater, Subject::HighwaterCached];
-    let systems = Build::ALL.map(|build| subjects.map(|subject| (subject, build)));
-    for (subject, build) in systems.into_iter().flatten() {
+    for subject in [Subject::Highwater, Subject::HighwaterCached] {
         for (follower, node) in [(false, "the leader"), (true, "a follower")] {
             let [one, many] = ROUND_TRIP_WORKERS.map(|workers| Work {
-                build,
                 follower,
                 ..Work::plain(subject, workers)
             });
             if let alone @ Some(_) = results.spread(one, p50_ms) {
                 rows.push(vec![
-                    build.title(subject),
+                    subject.title().to_owned(),
                     node.to_owned(),
                     cell(alone),
                     cell(results.spread(many, p50_ms)),

@@ -16,7 +16,7 @@ pub(super) fn memory(results: &Results) -> String {
     ])];
     for memory in results.memories() {
         rows.push(vec![
-            memory.build.title(memory.subject),
+            memory.subject.title().to_owned(),
             number(memory.idle_mib),
             number(memory.loaded_mib),
             number(memory.peak_mib),

@@ -42,7 +42,7 @@ const SECTIONS: [Section; 16] = [
     ),
     ("Many sequences", Part::Sequences, throughput::sequences),
     ("Clients", Part::Clients, clients::clients),
-    ("Builds", Part::Builds, ratios::builds),
+    ("Time-based sequences", Part::TimeBased, ratios::time_based),
     ("Hardware limits", Part::Load, resources::limits),
 ];
 
