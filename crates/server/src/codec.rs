@@ -329,6 +329,32 @@ mod tests {
     }
 
     #[test]
+    fn time_commands_match_golden_bytes() {
+        let layout = highwater_common::sequence::TimeLayout::TSO;
+        let commands = (
+            Command::Clock { unix_ms: 9 },
+            Command::CreateTimeBased {
+                sequence: "a".parse().unwrap(),
+                settings: Settings::default(),
+                layout,
+            },
+            Command::MakeTimeBased {
+                sequence: "a".parse().unwrap(),
+                changes: Changes::default(),
+                layout,
+                widens: true,
+            },
+        );
+
+        let golden = "16000000 0900000000000000 \
+                      17000000 0100000000000000 61 \
+                      0100000000000000 0100000000000000 ffffffffffff1f00 0000000000000000 40420f00 \
+                      0000000000000000 12 \
+                      18000000 0100000000000000 61 00 00 00 00 00 0000000000000000 12 01";
+        assert_eq!(hex(&encode(&commands)), golden.replace(' ', ""));
+    }
+
+    #[test]
     fn oversized_truncated_or_trailing_input_is_rejected() {
         let mut bytes = encode(&batch());
 

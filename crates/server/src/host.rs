@@ -1,6 +1,6 @@
-//! The node's access to the machine: TCP connections, and threads for blocking work.
+//! The node's access to the machine: TCP connections, the wall clock, and threads for blocking work.
 //!
-//! The simulation replaces both. There, a single thread runs everything in an order determined by
+//! The simulation replaces them. There, a single thread runs everything in an order determined by
 //! the seed, and the network uses no real sockets.
 
 use std::fmt;
@@ -40,8 +40,18 @@ pub(crate) fn is_simulated() -> bool {
     false
 }
 
+#[cfg(test)]
+thread_local! {
+    /// The function that replaces the wall clock in a simulation.
+    pub(crate) static SIMULATED_CLOCK: std::cell::Cell<Option<fn() -> u64>> = const { std::cell::Cell::new(None) };
+}
+
 /// Returns the wall clock's Unix time in milliseconds, or 0 before 1970.
 pub(crate) fn unix_ms() -> u64 {
+    #[cfg(test)]
+    if let Some(read) = SIMULATED_CLOCK.get() {
+        return read();
+    }
     let since_1970 = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
     u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
 }

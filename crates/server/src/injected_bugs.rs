@@ -60,10 +60,14 @@ pub(crate) enum Bug {
     HistoryNotCompared,
     /// A process is accepted as a member although it is not at that member's address.
     CopyAccepted,
+    /// The leader uses its own wall clock as the cluster time.
+    LeaderClockTrusted,
+    /// An entry without a time grants from the mark of a time-based sequence.
+    GrantWithoutClock,
 }
 
 impl Bug {
-    pub(crate) const ALL: [Self; 22] = [
+    pub(crate) const ALL: [Self; 24] = [
         Self::RangeEnd,
         Self::ReplyBeforeCommit,
         Self::BatchRenumbered,
@@ -86,6 +90,8 @@ impl Bug {
         Self::StaleAcknowledgement,
         Self::HistoryNotCompared,
         Self::CopyAccepted,
+        Self::LeaderClockTrusted,
+        Self::GrantWithoutClock,
     ];
 
     /// Returns the name that selects this bug in the environment variable.

@@ -211,6 +211,18 @@ fn numbers_are_never_cut_at_any_width() {
 }
 
 #[test]
+fn time_based_sequence_shows_its_end_and_layout() {
+    let (mut dashboard, mut sample) = (Dashboard::default(), sample());
+    sample.sequences[1].time = Some("js".parse().unwrap());
+    sample.sequences[1].body.max_value = Number::from((1 << 53) - 1);
+    dashboard.add(sample);
+
+    let shown = shown(&dashboard);
+
+    assert!(shown.contains("2094-09-07 (js)"), "{shown}");
+}
+
+#[test]
 fn full_idle_sequence_comes_before_one_that_lasts_centuries() {
     let (mut dashboard, mut sample) = (Dashboard::default(), sample());
     sample.sequences[0].body.exhausted_in_seconds = Some(u64::MAX);

@@ -9,5 +9,7 @@ mod postgres;
 mod redis;
 mod segment;
 mod shared;
+mod snowflake;
 mod socket;
 pub(crate) mod support;
+mod time_based;

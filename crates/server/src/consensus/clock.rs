@@ -16,12 +16,15 @@ use tokio::time::{Instant, sleep_until};
 use super::handle::RaftHandle;
 use super::peer::messages::{Call, Reply};
 use crate::host;
+#[cfg(test)]
+use crate::injected_bugs::Bug;
 use crate::table::Table;
 use crate::types::NodeId;
 
 /// The interval between polls, and the timeout of each.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a voter's reading counts. It outlasts an election.
+/// How long a voter's reading counts. It outlasts an election. An older one is dropped.
+/// Test: `old_reading_is_dropped`.
 const READING_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The component that tracks cluster time.
@@ -57,6 +60,10 @@ impl ClusterClock {
 
     /// Returns cluster time in Unix milliseconds, or `None` without readings from a majority.
     pub(crate) fn now(&self) -> Option<u64> {
+        #[cfg(test)]
+        if Bug::LeaderClockTrusted.is_injected() {
+            return Some(host::unix_ms());
+        }
         let voters = self.handle.raft().voter_ids();
         let readings = self.readings.lock().ignore_poison();
         let times = voters.map(|voter| {
@@ -124,6 +131,20 @@ fn reached_by_majority(mut times: Vec<Option<u64>>) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn old_reading_is_dropped() {
+        let reading = Reading {
+            unix_ms: 5,
+            received: Instant::now(),
+        };
+        let millisecond = Duration::from_millis(1);
+
+        tokio::time::advance(READING_AGE_MAX.saturating_sub(millisecond)).await;
+        assert_eq!(reading.current_ms(), Some(10_004));
+        tokio::time::advance(millisecond).await;
+        assert_eq!(reading.current_ms(), None);
+    }
 
     #[test]
     fn majority_overrules_wrong_and_unknown_clocks() {

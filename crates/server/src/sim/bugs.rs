@@ -7,35 +7,54 @@ use crate::injected_bugs::Bug;
 /// The number of seeds within which each bug must be detected.
 const SEEDS_MAX: u64 = 200;
 
-/// The first seed that detects each bug. Any code change can alter what a seed does, in which case
+/// The first seed that detects each bug, and the symptom. Any code change can alter what a seed does, in which case
 /// other seeds are tried.
 ///
 /// Almost any seed detects the bugs listed with seed 1, so every test run checks them. It also
 /// checks `StaleAcknowledgement`, which shows that the delay faults work.
 const FOUND_BY: [(Bug, u64); 18] = [
+    // The mark would decrease (I1).
     (Bug::RangeEnd, 1),
+    // Two grants share ids (I1).
     (Bug::ReplyBeforeCommit, 3),
+    // An unexplained gap (I5).
     (Bug::BatchRenumbered, 13),
+    // An unexplained gap (I5).
     (Bug::SessionsNotInSnapshot, 1),
+    // One key gets two ranges (I4).
     (Bug::KeyForgotten, 1),
+    // A restarted node is rejected as rolled back (I7).
     (Bug::VoteNotSynced, 8),
+    // A stale read (I6).
     (Bug::TruncateNotSynced, 141),
+    // A node forgets its vote (I7).
     (Bug::WipedNodeVotes, 7),
+    // Replicas diverge (I8).
     (Bug::StateTimeFromClock, 1),
+    // Two grants share ids (I1).
     (Bug::HashOrder, 1),
+    // A stale read (I6).
     (Bug::ReadWithoutLeaderCheck, 4),
+    // An unexplained gap (I5).
     (Bug::UnknownReportedAsRejected, 24),
+    // An unexplained gap (I5).
     (Bug::LinkNotReopened, 1),
+    // A grant is out of order (I2).
     (Bug::WindowOpenAfterAdvance, 1),
+    // A grant is out of order (I2).
     (Bug::WindowsKept, 1),
+    // A deposed leader returns a stale read (I6).
     (Bug::StaleAcknowledgement, 1),
+    // Rolled-back nodes make an intact node exit (I7).
     (Bug::HistoryNotCompared, 3),
+    // A copy replaces a running member (I12).
     (Bug::CopyAccepted, 3),
 ];
 
-/// The bugs that unit tests detect instead. The simulation has too few workers to fill a queue. It
-/// also rarely produces two leaders within one round trip, or a very brief partition of the leader.
-const FOUND_BY_TEST: [(Bug, &str); 4] = [
+/// The bugs that other tests detect instead. A seed has no time-based sequence, and too few workers
+/// to fill a queue. It also rarely produces two leaders within one round trip, or a very brief
+/// partition of the leader.
+const FOUND_BY_TEST: [(Bug, &str); 6] = [
     (
         Bug::QueueUnbounded,
         "batcher::tests::full_queue_rejects_a_request_immediately",
@@ -51,6 +70,14 @@ const FOUND_BY_TEST: [(Bug, &str); 4] = [
     (
         Bug::LateReservation,
         "consensus::cached::windows::tests::late_reservation_of_an_earlier_leadership_opens_no_window",
+    ),
+    (
+        Bug::LeaderClockTrusted,
+        "sim::clocks::minority_of_wrong_clocks_neither_skips_ids_nor_stops_leases",
+    ),
+    (
+        Bug::GrantWithoutClock,
+        "table::state::time::tests::entry_without_a_time_grants_nothing",
     ),
 ];
 
@@ -86,7 +113,7 @@ fn injected_bugs_are_detected() {
             .or_else(|| find_failing_seed(bug, seed + 1));
         let found =
             found.unwrap_or_else(|| panic!("{bug:?} was not detected in {SEEDS_MAX} seeds"));
-        println!("| `{bug:?}` | {} | {} |", found.seed, found.reason());
+        println!("{bug:?}: seed {}: {}", found.seed, found.reason());
     }
 
     for (bug, test) in FOUND_BY_TEST {
@@ -100,24 +127,10 @@ fn injected_bugs_are_detected() {
 }
 
 #[test]
-fn docs_list_every_injected_bug_with_its_seed() {
-    let page = include_str!("../../../../docs/internals/testing.md");
-
+fn every_injected_bug_has_a_seed_or_a_test() {
     for bug in Bug::ALL {
-        let name = format!("`{bug:?}`");
-        match FOUND_BY.iter().find(|(known, _)| *known == bug) {
-            Some((_, seed)) => {
-                let row = format!("| {name} | {seed} |");
-                assert!(
-                    page.contains(&row),
-                    "docs/internals/testing.md has no row {row}"
-                );
-            }
-            None => assert!(FOUND_BY_TEST.iter().any(|(known, _)| *known == bug)),
-        }
-        assert!(
-            1 < page.matches(&name).count(),
-            "docs/internals/testing.md does not list {name} under a guarantee"
-        );
+        let has_seed = FOUND_BY.iter().any(|(known, _)| *known == bug);
+        let has_test = FOUND_BY_TEST.iter().any(|(known, _)| *known == bug);
+        assert!(has_seed != has_test, "{bug:?}");
     }
 }

@@ -12,6 +12,7 @@
 //! (`seeded.c`) that implements this function from the seed.
 
 mod bugs;
+mod clocks;
 mod copies;
 mod delay;
 mod deposed;

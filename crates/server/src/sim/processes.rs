@@ -134,7 +134,8 @@ pub(super) fn run_seeded(body: impl FnOnce()) {
     }
     let directory = tempfile::tempdir().unwrap();
     // The test harness names a test's thread after the test.
-    let mut command = command(thread::current().name().unwrap(), None);
+    let bug = Bug::ALL.into_iter().find(|bug| bug.is_injected());
+    let mut command = command(thread::current().name().unwrap(), bug);
     command
         .env("LD_PRELOAD", library(directory.path()))
         .env(SEED, "1")

@@ -593,6 +593,12 @@ fn sentinel_query_encoding_is_stable() {
 }
 
 #[test]
+fn clock_query_encoding_is_stable() {
+    assert_encoding(&Call::Clock, "0f000000");
+    assert_encoding(&Reply::Clock { unix_ms: 7 }, "10000000 0700000000000000");
+}
+
+#[test]
 fn cluster_status_encoding_is_stable() {
     assert_encoding(&Call::Cluster { left_ms: 5 }, "06000000 05000000");
     let member = MemberView {

@@ -320,6 +320,37 @@ fn snapshot_retired_sequence_format_is_stable() {
 }
 
 #[test]
+fn snapshot_time_based_sequence_format_is_stable() {
+    let sequence = Sequence {
+        settings: Settings::new(0, 2, u64::MAX, RangeCount::constant(7)).unwrap(),
+        high: Some(4),
+        last_grant_index: None,
+        retired: false,
+        time: Some(highwater_common::sequence::TimeLayout::new(5, 18).unwrap()),
+    };
+    let mut table = Table::with_header(TableHeader {
+        epoch: 3,
+        state_time_ms: 9,
+        ..TableHeader::default()
+    });
+    table.restore("ab".parse().unwrap(), sequence);
+    assert_snapshot_golden(
+        table,
+        "4857736e61700004
+         4e000000 01000000
+         00 00 0000000000000000 0000000000000000
+         0300000000000000 0900000000000000
+         0100000000000000 0000000000000000
+         0100000000000000 0000000000000000 0000000000000000
+         4a000000
+         0100000000000000
+         0200000000000000 6162
+         0000000000000000 0200000000000000 ffffffffffffffff 0000000000000000 07000000
+         01 0400000000000000 00 02 0500000000000000 12",
+    );
+}
+
+#[test]
 fn snapshot_session_format_is_stable() {
     let answered = BatchResult {
         entry: EntryId { term: 4, index: 5 },

@@ -17,9 +17,12 @@
 use highwater_common::sequence::{Settings, TimeLayout};
 
 use super::Sequence;
+#[cfg(test)]
+use crate::injected_bugs::Bug;
 use crate::table::{Refusal, TimeRefusal};
 
 /// The lead over the clock at which leases start to wait.
+/// Test: `load_alone_never_puts_a_sequence_ahead`.
 const BRAKE_MS: u64 = 1_000;
 /// The time for which a new layout must have ids.
 const LIFETIME_MIN_MS: u64 = 365 * 24 * 60 * 60 * 1_000;
@@ -40,6 +43,10 @@ impl Sequence {
         let Some(layout) = self.time else {
             return Ok(self.high);
         };
+        #[cfg(test)]
+        if now.is_none() && Bug::GrantWithoutClock.is_injected() {
+            return Ok(self.high);
+        }
         let now = now.ok_or(TimeRefusal::NoClock)?;
         if (BRAKE_MS..TimeLayout::AHEAD_MS).contains(&layout.lead_ms(self.high, now)) {
             return Err(TimeRefusal::TooFast.into());
