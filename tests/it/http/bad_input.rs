@@ -7,7 +7,7 @@ use crate::support::cluster::send;
 use crate::support::rejections::{RejectionFixture, Request};
 
 const INVALID_KEY_DETAIL: &str = "invalid idempotency key: expected one Idempotency-Key header of \
-                                  1 to 255 visible ASCII characters";
+                                  1 to 255 printable ASCII characters";
 const LEASES: &str = "/v1/sequences/small/leases";
 const ADVANCE: &str = "/v1/sequences/small/advance";
 const NUMBER: &str = "an integer from 0 to 2^64 - 1, as a number or a string of digits";

@@ -89,7 +89,10 @@ impl fmt::Display for IdempotencyKey {
 
 /// An error for a string that is not a valid idempotency key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("an idempotency key must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters")]
+#[error(
+    "an idempotency key must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX} printable ASCII characters, \
+     without a space at either end"
+)]
 pub struct IdempotencyKeyError;
 
 #[cfg(test)]

@@ -48,7 +48,7 @@ pub(crate) enum ApiError {
     CountTwice,
     #[error(
         "invalid idempotency key: expected one Idempotency-Key header of 1 to \
-         {IDEMPOTENCY_KEY_BYTES_MAX} visible ASCII characters"
+         {IDEMPOTENCY_KEY_BYTES_MAX} printable ASCII characters"
     )]
     InvalidKey,
     #[error(
