@@ -59,6 +59,12 @@ impl ErrorLog {
     }
 }
 
+/// Returns whether an error is logged as a warning. `starting` is not, because clients poll a node
+/// until it is ready.
+pub(crate) fn is_warning(code: ProblemCode) -> bool {
+    code.status().is_server_error() && code != ProblemCode::Starting
+}
+
 /// Truncates `text` at `TEXT_CHARS_MAX` characters, or at a token secret that a user pasted by
 /// mistake.
 pub(crate) fn redacted_text(text: &str) -> String {

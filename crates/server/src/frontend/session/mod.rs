@@ -165,7 +165,7 @@ impl ClientSession {
         self.listener.handle.record_refusal(failure.code, protocol);
         if self.listener.error_log.admit(failure.code) {
             let (code, protocol, from) = (failure.code.name(), protocol.name(), self.peer);
-            if failure.code.status().is_server_error() {
+            if crate::frontend::net::error_log::is_warning(failure.code) {
                 let error = &failure.detail;
                 tracing::warn!(code, protocol, %from, error, "request failed");
             } else {

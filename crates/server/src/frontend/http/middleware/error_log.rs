@@ -7,7 +7,7 @@ use highwater_common::wire::facts::WAITING_FOR_CLUSTER;
 use highwater_common::wire::{Problem, ProblemCode};
 use tracing::{info, warn};
 
-use crate::frontend::net::error_log::{ErrorLog, redacted_text};
+use crate::frontend::net::error_log::{ErrorLog, is_warning, redacted_text};
 
 /// A request's method, URI and client, kept in case it fails. Copying them does not allocate.
 #[derive(Debug)]
@@ -47,7 +47,7 @@ impl ErrorLog {
         let from = request.and_then(|request| request.client);
         let from = from.map(|client| client.to_string());
         let status = problem.status;
-        if code.status().is_server_error() {
+        if is_warning(code) {
             let (code, error) = (code.name(), &problem.detail);
             warn!(
                 request_id,
