@@ -1,13 +1,19 @@
 //! Arguments and value parsers shared by several subcommands.
 
 use std::future::Future;
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use highwater_client::{Client, ClientBuilder};
-use highwater_common::sequence::{RangeCount, RangeError};
+use highwater_client::{Client, ClientBuilder, ClientError, Consistency, ListQuery};
+use highwater_common::sequence::{RangeCount, RangeError, SequenceName};
 
 use super::error::CliError;
+use super::output::note_retry;
+use super::settings::closest;
+
+/// The time limit of the listing that finds a similar sequence name.
+const SUGGESTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 // The nodes to call. A doc comment here would become the description of the command.
 #[derive(Debug, Clone, clap::Args)]
@@ -88,6 +94,45 @@ impl Connect {
         self.nodes.builder(self.timeout)
     }
 
+    /// Returns a client that does not report its retries.
+    pub(super) fn quiet_client(&self) -> Result<Client, CliError> {
+        Ok(self.builder().on_retry(|_| ()).build()?)
+    }
+
+    /// Returns a function that attaches the sequence name to a client error, and suggests a similar
+    /// name if the sequence does not exist. The function blocks, so async code must not call it.
+    pub(super) fn for_sequence(
+        &self,
+        sequence: &SequenceName,
+    ) -> impl FnOnce(ClientError) -> CliError {
+        |mut error| {
+            if let ClientError::Refused { problem } = &mut error
+                && problem.code == "unknown_sequence"
+                && let Some(similar) = self.similar_name(sequence)
+            {
+                problem.hint =
+                    format!("did you mean `{similar}`? Otherwise see `highwater sequence list`");
+            }
+            CliError::for_sequence(sequence)(error)
+        }
+    }
+
+    /// Returns the most similar active name on the first page of sequences, if it can be listed.
+    fn similar_name(&self, missing: &SequenceName) -> Option<String> {
+        let builder = self.nodes.builder(SUGGESTION_TIMEOUT.min(self.timeout));
+        let client = builder.on_retry(|_| ()).build().ok()?;
+        let query = ListQuery {
+            limit: NonZeroU32::new(1_000),
+            ..ListQuery::default()
+        };
+        let listing = client.reads(Consistency::Local).list_sequences(&query);
+        let page = block_on(listing).ok()?.ok()?;
+        let active = page.sequences.iter().filter(|found| !found.retired);
+        let names = active.map(|found| found.sequence.as_str());
+        let missing = missing.as_str();
+        closest(missing, names.filter(|name| *name != missing)).map(str::to_owned)
+    }
+
     /// Builds `count` clients. Each starts at a different node, in rotation.
     pub(super) fn clients(&self, count: usize) -> Result<Vec<Client>, CliError> {
         let mut nodes = self.nodes.clone();
@@ -112,7 +157,8 @@ impl NodeUrls {
 
     fn builder(&self, deadline: Duration) -> ClientBuilder {
         let urls = self.urls.iter().filter(|url| !url.is_empty());
-        self.trust.client().nodes(urls).deadline(deadline)
+        let client = self.trust.client().on_retry(note_retry);
+        client.nodes(urls).deadline(deadline)
     }
 }
 

@@ -105,7 +105,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
         .enable_all()
         .build()
         .map_err(|source| CliError::Runtime { source })?;
-    let about = CliError::for_sequence(&args.sequence);
+    let about = args.connect.for_sequence(&args.sequence);
     let increment = runtime
         .block_on(args.prepare_sequence(clients.first()))
         .map_err(about)?;

@@ -290,7 +290,7 @@ impl CliError {
         match self {
             Self::Client(error) | Self::Sequence { source: error, .. } => client_error_code(error),
             Self::NotImported { source, .. } => client_error_code(source),
-            Self::Usage { .. } => "usage",
+            Self::Usage { .. } | Self::Nodes(BuildError::Deadline { .. }) => "usage",
             Self::Nodes(BuildError::Token(_)) => "invalid_token_file",
             Self::Nodes(_) => "invalid_url",
             Self::Check(CheckError::Read { .. }) => "invalid_history",

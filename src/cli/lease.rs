@@ -58,6 +58,6 @@ impl LeaseArgs {
             Some(key) => block_on(client.lease_keyed(sequence, count, key))?,
             None => block_on(client.lease(sequence, count))?,
         };
-        leased.map_err(CliError::for_sequence(sequence))
+        leased.map_err(self.connect.for_sequence(sequence))
     }
 }

@@ -3,13 +3,19 @@
 
 use std::fmt::Display;
 use std::io::{self, BufWriter, ErrorKind, IsTerminal as _, StdoutLock, Write};
+use std::sync::Once;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::ColorChoice;
+use highwater_client::Setback;
 use serde::Serialize;
 use serde_json::json;
 
 use super::diagnostic::{Diagnostic, one_line};
 use super::error::CliError;
+
+/// Whether the cursor may be at the end of a progress line.
+static HAS_PROGRESS: AtomicBool = AtomicBool::new(false);
 
 /// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,6 +94,7 @@ impl Output {
     /// Overwrites the progress line, if standard error is a terminal.
     pub(super) fn progress(&self, text: impl Display) {
         if self.is_interactive() {
+            HAS_PROGRESS.store(true, Ordering::Relaxed);
             // The escape sequence clears the rest of a longer previous line.
             drop(write!(io::stderr().lock(), "\r{text}\x1b[K"));
         }
@@ -132,6 +139,18 @@ impl Output {
     pub(super) fn is_interactive(&self) -> bool {
         io::stderr().is_terminal() && !is_dumb()
     }
+}
+
+/// Prints the cause of the process's first retry, if standard error is a terminal.
+pub(super) fn note_retry(cause: &Setback) {
+    static FIRST: Once = Once::new();
+    FIRST.call_once(|| {
+        if io::stderr().is_terminal() {
+            let has_progress = HAS_PROGRESS.load(Ordering::Relaxed);
+            let clear = if has_progress { "\r\x1b[K" } else { "" };
+            print_stderr(format_args!("{clear}highwater: retrying: {cause}"));
+        }
+    });
 }
 
 /// Returns whether errors and help use colors. By default, clap colors the help on a dumb terminal

@@ -14,7 +14,7 @@ use super::output::{Output, or_dash};
 
 const EXAMPLES: &str = "\
 Examples:
-  highwater wait --ready               wait for a leader and a quorum
+  highwater wait                       wait for a leader and a quorum
   highwater wait --ready --members 3   wait for a leader and 3 voters
   highwater wait --ready --timeout 2m && ./start-workers
 
@@ -43,9 +43,8 @@ pub(super) struct Args {
 
 /// The condition to wait for.
 #[derive(Debug, clap::Args)]
-#[group(required = true, multiple = true)]
 struct Condition {
-    /// Wait until the cluster has a leader and a majority of voters is reachable
+    /// Wait until the cluster has a leader and a majority of voters is reachable (the default)
     #[arg(long)]
     ready: bool,
     /// Wait until at least N voters are reachable
@@ -123,7 +122,8 @@ impl Condition {
             silent,
             stalled,
         } = readiness;
-        let majority = if self.ready { voters / 2 + 1 } else { 0 };
+        let needs_quorum = self.ready || self.members.is_none();
+        let majority = if needs_quorum { voters / 2 + 1 } else { 0 };
         let needed = self.members.unwrap_or(0).max(majority);
         let available = reachable.saturating_sub(stalled.len());
         let silent = clause(silent, Failure::Unreachable);
@@ -213,6 +213,21 @@ mod tests {
             READY.missing(&readiness(None, 3, &[])).unwrap(),
             "the cluster has no leader"
         );
+    }
+
+    #[test]
+    fn quorum_is_required_unless_only_members_is_given() {
+        let minority = readiness(Some(1), 3, &[2, 3]);
+        let missing = |members| {
+            Condition {
+                ready: false,
+                members,
+            }
+            .missing(&minority)
+        };
+
+        assert_eq!(missing(None), READY.missing(&minority));
+        assert_eq!(missing(Some(1)), None);
     }
 
     #[test]

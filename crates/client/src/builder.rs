@@ -18,7 +18,7 @@ use crate::retries::RetryLimiter;
 use crate::sequence::Registry;
 use crate::state::{Shared, State};
 use crate::transport::{SendFn, Transport};
-use crate::{Client, FakeCluster};
+use crate::{Client, FakeCluster, Setback};
 
 /// The maximum number of node addresses in one client. A cluster typically has 3 or 5 nodes.
 /// Test: `builder_rejects_invalid_node_count_and_deadline`.
@@ -51,6 +51,7 @@ pub struct ClientBuilder {
     ca_certificate: Option<PathBuf>,
     cluster_id: Option<String>,
     transport: Transport,
+    on_retry: Option<fn(&Setback)>,
 }
 
 /// The source of the client's token.
@@ -139,6 +140,14 @@ impl ClientBuilder {
         self
     }
 
+    /// Calls `report` with the cause whenever a failure delays a call. The command line uses this.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn on_retry(mut self, report: fn(&Setback)) -> Self {
+        self.on_retry = Some(report);
+        self
+    }
+
     /// Builds the client, which connects on its first call.
     ///
     /// # Errors
@@ -182,6 +191,7 @@ impl ClientBuilder {
             fence: Fence::new(self.cluster_id),
             check,
             retries: RetryLimiter::default(),
+            on_retry: self.on_retry,
             handles: Registry::default(),
             pool_generation: AtomicU64::default(),
         };

@@ -204,6 +204,7 @@ impl Client {
                 shared.check.repeat_if_provisional();
                 return Err(self.final_error(history, candidate, request.effect));
             }
+            shared.report_retry(history.last.as_deref());
             sleep_until(candidate.not_before).await;
             history.attempts += 1;
             let budget = attempt_budget(rotation.others(), history.attempts, deadline);

@@ -16,7 +16,7 @@ use crate::nodes::Nodes;
 use crate::per_process::PerProcess;
 use crate::retries::RetryLimiter;
 use crate::sequence::{Background, Registry};
-use crate::{BuildError, Client, OpenError};
+use crate::{BuildError, Client, OpenError, Setback};
 
 /// The state that a client shares with its background thread.
 #[derive(Debug)]
@@ -28,12 +28,20 @@ pub(crate) struct Shared {
     pub(crate) fence: Fence,
     pub(crate) check: ClusterCheck,
     pub(crate) retries: RetryLimiter,
+    pub(crate) on_retry: Option<fn(&Setback)>,
     pub(crate) handles: Registry,
     /// Connections that were opened under an earlier value are not used again.
     pub(crate) pool_generation: AtomicU64,
 }
 
 impl Shared {
+    /// Passes the last failure, if any, to the retry hook.
+    pub(crate) fn report_retry(&self, last: Option<&Setback>) {
+        if let Some((report, last)) = self.on_retry.zip(last) {
+            report(last);
+        }
+    }
+
     /// Makes later requests open new connections, which no copy of this process shares.
     pub(crate) fn abandon_connections(&self) {
         self.pool_generation.fetch_add(1, Ordering::Relaxed);
@@ -96,6 +104,7 @@ impl State {
             fence: parent.fence.after_fork(),
             check: parent.check.after_fork(),
             retries: RetryLimiter::default(),
+            on_retry: parent.on_retry,
             handles: Registry::default(),
             pool_generation: AtomicU64::default(),
         };

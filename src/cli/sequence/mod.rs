@@ -258,7 +258,7 @@ fn create(args: &Create, output: &Output) -> Result<(), CliError> {
 fn show(args: &Show, output: &Output) -> Result<(), CliError> {
     let client = args.read.connect.client()?;
     let read = args.read.of(&client).status(&args.sequence);
-    let sequence = block_on(read)?.map_err(CliError::for_sequence(&args.sequence))?;
+    let sequence = block_on(read)?.map_err(args.read.connect.for_sequence(&args.sequence))?;
     output.data(table(&sequence), &sequence)
 }
 
@@ -301,7 +301,7 @@ impl Change {
 
     /// Attaches the sequence name to a client error.
     fn with_context<T>(&self, result: Result<T, ClientError>) -> Result<T, CliError> {
-        result.map_err(CliError::for_sequence(&self.sequence))
+        result.map_err(self.connect.for_sequence(&self.sequence))
     }
 
     /// Prints `message`, or the resulting sequence in a dry run.

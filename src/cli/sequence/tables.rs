@@ -74,10 +74,13 @@ pub(super) fn table(sequence: &SequenceStatusBody) -> Table {
 pub(super) fn describe_advance(advanced: &AdvancedBody, run: Run) -> String {
     let name = &advanced.sequence;
     let high = or_dash(advanced.high);
-    let previous = or_dash(advanced.previous);
+    let from = advanced
+        .previous
+        .map(|previous| format!(" from {previous}"));
+    let from = from.unwrap_or_default();
     match (advanced.changed, run) {
-        (true, Run::Real) => format!("{name} advanced from {previous} to {high}"),
-        (true, Run::Dry) => format!("{name} would advance from {previous} to {high}"),
+        (true, Run::Real) => format!("{name} advanced{from} to {high}"),
+        (true, Run::Dry) => format!("{name} would advance{from} to {high}"),
         (false, _) => format!("{name} stays at {high}"),
     }
 }

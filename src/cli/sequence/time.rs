@@ -42,7 +42,8 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<(), CliError> {
     let name = &args.sequence;
     let client = args.read.connect.client()?;
     let status = block_on(args.read.of(&client).status(name))?;
-    let Some(layout) = status.map_err(CliError::for_sequence(name))?.time else {
+    let status = status.map_err(args.read.connect.for_sequence(name))?;
+    let Some(layout) = status.time else {
         let text = format!("{name} is a counter, so its ids contain no time");
         let diagnostic =
             Diagnostic::new(&text).hint("pass a sequence that was created with --time");

@@ -168,7 +168,10 @@ pub(super) fn find<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
 }
 
 /// Returns the candidate that `name` is most likely a misspelling of.
-fn closest<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub(super) fn closest<'a>(
+    name: &str,
+    candidates: impl Iterator<Item = &'a str>,
+) -> Option<&'a str> {
     let scored = candidates.map(|candidate| (strsim::jaro_winkler(name, candidate), candidate));
     let similar = scored.filter(|(score, _)| 0.85 <= *score);
     let (_, best) = similar.max_by(|left, right| left.0.total_cmp(&right.0))?;

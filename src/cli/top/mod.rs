@@ -148,7 +148,7 @@ fn seconds_left(sequence: &SequenceStatusBody) -> u64 {
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
-    let poller = Poller::new(args.connect.client()?, args.prefix.clone());
+    let poller = Poller::new(args.connect.quiet_client()?, args.prefix.clone());
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()

@@ -58,6 +58,10 @@ impl Report {
         matches!(self, Self::Pending | Self::Busy(_))
     }
 
+    fn is_failure(&self) -> bool {
+        matches!(self, Self::Busy(_) | Self::Down(_))
+    }
+
     fn from_failure(reason: SetbackReason) -> Self {
         match reason {
             SetbackReason::Problem(_) => Self::Busy(reason),
@@ -112,6 +116,9 @@ impl Client {
                     first_response.get_or_insert_with(Instant::now);
                 }
                 *report = new;
+            }
+            if reports.iter().all(|(_, report)| report.is_failure()) {
+                self.shared().report_retry(last.as_ref());
             }
             if first_response.is_some() && !reports.iter().any(|(_, report)| report.is_awaited()) {
                 return Ok(reports);
