@@ -10,9 +10,9 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use clap::{Arg, ArgMatches, Command, FromArgMatches as _};
 
-use super::Cli;
 use super::error::CliError;
 use super::settings::{self, Flag, Settings};
+use super::{Cli, help, suggest};
 
 /// The arguments of the process, split at the subcommand.
 #[derive(Debug, Default)]
@@ -93,16 +93,28 @@ impl CommandLine {
     }
 
     pub(super) fn requests_json(&self) -> bool {
-        self.options().any(|word| word == "--json")
+        self.has_option("--json")
     }
 
-    fn options(&self) -> impl Iterator<Item = &OsString> {
-        self.rest.iter().take_while(|word| *word != "--")
+    fn has_option(&self, option: &str) -> bool {
+        let mut options = self.rest.iter().take_while(|word| *word != "--");
+        options.any(|word| word == option)
+    }
+
+    /// Adapts the help in `root` to this command line.
+    fn with_help(&self, root: Command) -> Command {
+        match self.name() {
+            "" => help::group_subcommands(root),
+            name @ ("serve" | "config") if self.has_option("-h") && !self.has_option("--help") => {
+                root.mut_subcommand(name, help::shorten)
+            }
+            _ => root,
+        }
     }
 
     /// Merges the settings from all sources and parses the result.
     pub(super) fn parse(mut self, root: Command) -> Result<Invocation, ParseError> {
-        let requests_help = self.options().any(|word| word == "-h" || word == "--help");
+        let requests_help = self.has_option("-h") || self.has_option("--help");
         let mut settings = Settings::default();
         if !requests_help && !matches!(self.name(), "" | "version") {
             settings = self.settings(&root).map_err(ParseError::Setting)?;
@@ -113,10 +125,10 @@ impl CommandLine {
         let names = ["highwater"].into_iter();
         let names = names.chain(self.path.iter().map(String::as_str));
         let words = names.map(OsString::from).chain(settings.arguments());
-        let mut parser = without_variables(root);
+        let mut parser = self.with_help(without_variables(root));
         let mut matches = parser
             .try_get_matches_from_mut(words.chain(self.rest))
-            .map_err(ParseError::Arguments)?;
+            .map_err(|error| ParseError::Arguments(suggest::subcommands(&parser, error)))?;
         let cli = Cli::from_arg_matches(&matches)
             .map_err(|error| ParseError::Arguments(error.format(&mut parser)))?;
         let mut command = &parser;

@@ -18,6 +18,7 @@ mod diagnostic;
 mod error;
 mod errors;
 mod health;
+mod help;
 mod init;
 mod input;
 mod inspect;
@@ -36,6 +37,7 @@ mod screen;
 mod sequence;
 mod serve;
 mod settings;
+mod suggest;
 mod token;
 mod top;
 mod verify;
@@ -81,7 +83,8 @@ Examples:
 
 #[derive(Debug, Parser)]
 #[command(name = "highwater", version, about = ABOUT, after_help = EXAMPLES)]
-#[command(max_term_width = 80, color = output::colours(), subcommands = status_command())]
+#[command(max_term_width = help::COLUMNS_MAX, color = output::colours())]
+#[command(subcommands = status_command())]
 struct Cli {
     // Only for the help and completions: `command_line` passes these options to the subcommand.
     #[command(flatten)]

@@ -164,7 +164,8 @@ def command_line(highwater: Highwater, command: str = "") -> Facts:
             if (flag, kind) != ("--feature-level-max", "default"):  # It rises with each new level.
                 yield from (f"{subject} {flag} {kind} {value}" for value in values.split(", "))
         yield from (f"{subject} {flag} possible values {value}" for value in re.findall(r"^ +- ([\w-]+):", option, re.MULTILINE))
-    for name in re.findall(r"^  (\w\S*)", sections.get("Commands", ""), re.MULTILINE):
+    groups = re.findall(r"^Commands.*:\n((?: .*\n)*)", text, re.MULTILINE)
+    for name in re.findall(r"^  (\w\S*)", "".join(groups), re.MULTILINE):
         if name != "help":
             yield from command_line(highwater, f"{command} {name}".strip())
 

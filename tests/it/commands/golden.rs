@@ -36,9 +36,9 @@ fn assert_golden(name: &str, text: &str) {
 }
 
 /// Returns the subcommands that a help text lists.
-fn subcommands(help: &str) -> Vec<String> {
-    let lines = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    let lines = lines.take_while(|line| !line.is_empty());
+pub(super) fn subcommands(help: &str) -> Vec<String> {
+    let groups = help.split("\n\n").filter(|it| it.starts_with("Commands"));
+    let lines = groups.flat_map(|group| group.lines().skip(1));
     // Continuation lines are indented further.
     let named = lines.filter(|line| !line.starts_with("   "));
     let names = named.filter_map(|line| line.split_whitespace().next());

@@ -3,8 +3,10 @@
 pub(crate) mod basics;
 mod bench;
 mod configuration;
+mod first_mistakes;
 mod golden;
 mod health;
+mod help;
 mod hints;
 mod input_files;
 mod large_history;

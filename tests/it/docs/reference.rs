@@ -76,7 +76,7 @@ impl Help {
             let indent = line.len() - line.trim_start().len();
             if indent == 0 || indent == 2 && content.starts_with(char::is_uppercase) {
                 heading = content.trim_end_matches(':');
-            } else if heading == "Commands" {
+            } else if heading.starts_with("Commands") {
                 let name = content.split(' ').next().unwrap();
                 if indent == 2 && name != "help" {
                     help.subcommands.push(name.to_owned());
