@@ -459,3 +459,21 @@ async fn original_directory_copied_over_a_conflict_starts() {
 
     assert!(before.last() < lease_photos(&[site.url(1)]).await.first());
 }
+
+#[tokio::test]
+async fn new_cluster_names_the_node_that_it_waits_for() {
+    let site = Site::with_cluster_file(&[1, 2, 3], 0);
+    let start = |machine| site.spawn(machine, site.serve_from_file(machine, &[]));
+    let _two = [1, 2].map(start);
+
+    for command in ["status", "lease photos"] {
+        wait_until("the command names the missing node", async || {
+            let output = site.cli(2, &format!("{command} --timeout 1s"));
+            output.contains("the new cluster is waiting for node 3 (unreachable)")
+        })
+        .await;
+    }
+
+    let _third = start(3);
+    wait_until_ready(&site.dir(2)).await;
+}

@@ -69,6 +69,7 @@ impl Node {
                 .map(|_| self.join_progress.promotion.subscribe()),
         );
         let handle = handle.with_store(self.dir.store_state());
+        let handle = handle.with_absence(self.absence.subscribe());
         self.tasks.spawn(handle.clone().replicate_token_uses());
         let server = ApiServer {
             config: &self.config,

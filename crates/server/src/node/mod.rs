@@ -33,7 +33,7 @@ use self::startup::{JoinProgress, Joiner, Lobby, Probation, StartMode};
 use crate::config::{Config, ConfigError};
 use crate::consensus::{Consensus, InitialMembers};
 use crate::frontend::net::accept::Shutdown;
-use crate::service::Service;
+use crate::service::{Service, ServiceError};
 use crate::telemetry::audit::{Audit, GrantLog};
 use highwater_common::secrets::{self, TokenSecret};
 
@@ -165,6 +165,8 @@ struct Node {
     closed: Option<StoreClosed>,
     directory_watch: Option<DirectoryWatch>,
     probation: Probation,
+    /// The error for a request while there is no service.
+    absence: watch::Sender<ServiceError>,
     /// The tasks of the API listeners. They finish once their connections are drained.
     api_tasks: Tasks,
     /// All other tasks.
@@ -235,6 +237,7 @@ impl Node {
             closed: None,
             directory_watch: None,
             probation: Probation::default(),
+            absence: watch::Sender::new(ServiceError::Starting),
             api_tasks: Tasks::default(),
             tasks,
         };

@@ -51,7 +51,9 @@ impl Fixture {
             peer_auth: PeerAuth::default(),
         };
         let identity = watch::Sender::new(data.identity().clone());
-        let record = consensus::form(&mut data, &plan, &identity).await.unwrap();
+        let record = consensus::form(&mut data, &plan, &identity, drop)
+            .await
+            .unwrap();
         let store = Store::open(&data, FeatureLevel::LATEST).unwrap();
         let (store, _failed, _closed) = EngineStore::split(store, Disk::default());
         let grant_log = GrantLog::open(&directory.path().join("grants")).unwrap();

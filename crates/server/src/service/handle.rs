@@ -23,7 +23,7 @@ pub(crate) struct ServiceHandle {
     /// `None` until the node has bootstrapped and opened its store.
     service: watch::Receiver<Option<Arc<Service>>>,
     /// The error for a request while there is no service.
-    absence: ServiceError,
+    absence: watch::Receiver<ServiceError>,
     /// Whether the data directory had a store when the node started.
     pub(super) store: StoreState,
     /// With `--auto-join`, the reason why the node's membership is incomplete.
@@ -44,7 +44,7 @@ impl ServiceHandle {
         Self {
             node,
             service,
-            absence: ServiceError::Starting,
+            absence: watch::channel(ServiceError::Starting).1,
             store: StoreState::NeverCreated,
             promotion: None,
             metrics,
@@ -53,7 +53,7 @@ impl ServiceHandle {
     }
 
     /// Sets the error for requests that arrive while there is no service.
-    pub(crate) fn with_absence(self, absence: ServiceError) -> Self {
+    pub(crate) fn with_absence(self, absence: watch::Receiver<ServiceError>) -> Self {
         Self { absence, ..self }
     }
 
@@ -85,7 +85,7 @@ impl ServiceHandle {
     /// Returns the service even during recovery, for status requests.
     pub(super) fn running(&self) -> Result<Arc<Service>, ServiceError> {
         let service = self.service.borrow().clone();
-        service.ok_or_else(|| self.absence.clone())
+        service.ok_or_else(|| self.absence.borrow().clone())
     }
 
     /// Returns the service, or `Starting` until the table is recovered. Fails permanently after a

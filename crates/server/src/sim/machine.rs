@@ -149,7 +149,7 @@ impl Machine {
         let front = ServiceExt::<Request>::into_make_service(api.middleware(Audience::All));
         tasks.spawn(async move { axum::serve(http, front).await.unwrap() });
 
-        let formed = consensus::form(&mut dir, &plan, &identity).await;
+        let formed = consensus::form(&mut dir, &plan, &identity, drop).await;
         let record = formed.map_err(|error| error_chain(&error))?;
         let store = Store::open_with(&dir, FeatureLevel::LATEST, self.disk.io_hook());
         let store = store.map_err(|error| error_chain(&error))?;

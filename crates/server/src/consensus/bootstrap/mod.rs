@@ -133,10 +133,12 @@ pub enum FormationError {
 /// On error this node must not start.
 ///
 /// The listener replies to probes from `identity`, which is updated once the record is durable.
+/// `report_missing` receives a description of the members for which the node is waiting.
 pub(crate) async fn form(
     dir: &mut DataDir,
     initial: &InitialMembers,
     identity: &watch::Sender<Identity>,
+    report_missing: impl Fn(String),
 ) -> Result<FormationRecord, FormationError> {
     if let Some(record) = &dir.identity().formation {
         let record = own(record, initial.node)?;
@@ -160,7 +162,12 @@ pub(crate) async fn form(
             Some(record) => record,
             None if may_form(initial, &replies) => first_record(initial, own_incarnation, &replies),
             None => {
-                wait_log.log_changes(&missing(initial, &replies));
+                let missing = missing(initial, &replies);
+                wait_log.log_changes(&missing);
+                if !missing.is_empty() {
+                    let each = missing.iter().map(|(id, why)| format!("node {id} ({why})"));
+                    report_missing(each.collect::<Vec<_>>().join(", "));
+                }
                 tokio::time::sleep(ROUND_PAUSE).await;
                 continue;
             }

@@ -35,6 +35,7 @@ pub(super) use self::probation::Probation;
 use super::{Node, ServerError};
 use crate::config::{ClusterMode, Config, JoinConfig};
 use crate::consensus::{self, Consensus, InitialMembers, MemberAddresses};
+use crate::service::ServiceError;
 use crate::store::{
     BootstrapState, DataDir, FormationRecord, Identity, Store, StoreError, was_reset,
 };
@@ -161,7 +162,9 @@ impl Node {
                 "starting a new cluster because the data directory has no data"
             );
         }
-        let record = consensus::form(&mut self.dir, plan, identity).await?;
+        let report = |missing| drop(self.absence.send_replace(ServiceError::Forming(missing)));
+        let record = consensus::form(&mut self.dir, plan, identity, report).await?;
+        self.absence.send_replace(ServiceError::Starting);
         self.probation.update(&self.config, &self.dir)?;
         // The time starts here because the writes above block the thread that accepts peers.
         let deadline = Instant::now() + self.redial_time()?;

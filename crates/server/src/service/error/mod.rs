@@ -45,6 +45,8 @@ pub(crate) enum ServiceError {
     At { position: u32, error: Box<Self> },
     #[error("this node is starting and has not caught up with the cluster yet")]
     Starting,
+    #[error("the new cluster is waiting for {0}")]
+    Forming(String),
     /// An `--auto-join` node has no data. With any other error, a node may belong to a cluster.
     #[error("{}", facts::WAITING_FOR_CLUSTER)]
     NoCluster,
@@ -158,6 +160,10 @@ impl ServiceError {
             Self::Starting | Self::NoCluster | Self::Initializing(_) => {
                 kind(ProblemCode::Starting, hint::WAIT_UNTIL_READY)
             }
+            Self::Forming(_) => kind(
+                ProblemCode::Starting,
+                "a new cluster needs all of its nodes once; start them with the same cluster file",
+            ),
             Self::HistoryConflict(conflict) => kind(ProblemCode::NoLeader, conflict.advice()),
             Self::Submit(error) => submit_kind(*error),
             Self::Read(error) => read_kind(error),

@@ -209,7 +209,7 @@ impl Lobby<'_> {
             peer_auth: self.peer_auth.clone(),
         };
         let identity = watch::Sender::new(dir.identity().clone());
-        consensus::form(dir, &plan, &identity).await?;
+        consensus::form(dir, &plan, &identity, drop).await?;
         Ok(())
     }
 
@@ -235,7 +235,7 @@ impl Lobby<'_> {
             shutdown: &shutdown,
             tasks: &tasks,
         };
-        server.serve(handle.with_absence(absence), &events)?;
+        server.serve(handle.with_absence(watch::channel(absence).1), &events)?;
         let watchdog = async {
             supervisor::ping_watchdog().await;
             pending().await
