@@ -14,18 +14,13 @@ pub enum Lane {
     /// Network faults between nodes, or between workers and nodes.
     Links,
     /// Faults in the environment of a running process: pauses, disk stalls and clock offsets.
-    Surroundings,
+    Host,
     /// Operator actions: membership changes, backups and leadership transfers.
     Members,
 }
 
 impl Lane {
-    pub(crate) const ALL: [Self; 4] = [
-        Self::Processes,
-        Self::Links,
-        Self::Surroundings,
-        Self::Members,
-    ];
+    pub(crate) const ALL: [Self; 4] = [Self::Processes, Self::Links, Self::Host, Self::Members];
 }
 
 /// A prerequisite of a fault kind that may not be met.
@@ -100,10 +95,10 @@ kinds! {
     HalfClose "half-close" Links Nothing "close peer connections in one direction"
     Cut "cut" Links Nothing "close existing and new peer connections"
     LostReplies "lost-replies" Links Nothing "drop responses to workers"
-    Stop "stop" Surroundings Nothing "pause a node with SIGSTOP, then resume it"
-    SlowSync "slow-sync" Surroundings Compiler "delay every fsync of a node"
-    HungSync "hung-sync" Surroundings Compiler "block a node's fsyncs, then release them"
-    Clock "clock" Surroundings Faketime "shift a node's wall clock by an hour"
+    Stop "stop" Host Nothing "pause a node with SIGSTOP, then resume it"
+    SlowSync "slow-sync" Host Compiler "delay every fsync of a node"
+    HungSync "hung-sync" Host Compiler "block a node's fsyncs, then release them"
+    Clock "clock" Host Faketime "shift a node's wall clock by an hour"
     MemberAdd "member-add" Members Nothing "join a new node and promote it to voter"
     MemberRemove "member-remove" Members Nothing "remove a member"
     MemberReplace "member-replace" Members Nothing "replace a member with a new node"

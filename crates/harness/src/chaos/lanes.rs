@@ -24,12 +24,12 @@ impl RunContext<'_> {
     /// Runs all lanes until the duration has passed and every selected kind has taken effect, or
     /// until `OVERTIME_MAX` has passed too.
     pub(super) async fn run_lanes(&self) -> Result<(), HarnessError> {
-        let [processes, links, surroundings, members] = Lane::ALL.map(|lane| self.run_lane(lane));
+        let [processes, links, host, members] = Lane::ALL.map(|lane| self.run_lane(lane));
         // Box the futures, which are large.
         tokio::try_join!(
             Box::pin(processes),
             Box::pin(links),
-            Box::pin(surroundings),
+            Box::pin(host),
             Box::pin(members),
         )?;
         Ok(())
