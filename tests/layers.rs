@@ -63,9 +63,10 @@ monitor       | consensus::monitor                          | below peer handle 
 leadership    | consensus::leadership                       | below peer handle forward read
 feature_level | consensus::feature_level                    | below peer handle forward read
 membership    | consensus::membership                       | below peer handle forward bootstrap read monitor leadership
-proposer      | consensus::proposer                         | below peer handle cached leadership
+clock         | consensus::clock                            | below peer handle
+proposer      | consensus::proposer                         | below peer handle cached leadership clock
 inbound       | consensus::inbound                          | below peer handle election read history cached monitor leadership feature_level membership
-above         | consensus batcher service frontend node offline fuzzing | below peer handle forward retention bootstrap election read history cached monitor leadership feature_level membership proposer inbound
+above         | consensus batcher service frontend node offline fuzzing | below peer handle forward retention bootstrap election read history cached monitor leadership feature_level membership clock proposer inbound
 ";
 
 /// The layers of the root package, lowest first.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use highwater_common::sequence::TimeLayout;
 use highwater_common::wire::{ClusterBody, MemberBody, MemberDisk, MemberRole, SequenceStatusBody};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -159,7 +160,10 @@ fn draw_sequences(
     colours: Colours,
 ) {
     let row = |sequence: &SequenceStatusBody| {
+        // A sequence that follows the clock can be nearly full years before its end date.
+        let follows_clock = matches!(sequence.ahead_ms, Some(..TimeLayout::AHEAD_MS));
         let style = match sequence.used_ratio {
+            _ if follows_clock && sequence.next.is_some() => Style::new(),
             ..0.8 => Style::new(),
             0.8..0.95 => colours.style(Color::Yellow),
             _ => colours.style(Color::Red),

@@ -26,6 +26,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a voter's reading counts. It outlasts an election. An older one is dropped.
 /// Test: `old_reading_is_dropped`.
 const READING_AGE_MAX: Duration = Duration::from_secs(10);
+/// How closely the clocks of a majority must agree for the other voters' replies not to matter.
+/// Test: `clocks_that_disagree_wait_for_the_other_voters`.
+const AGREEMENT_MS: u64 = 100;
 
 /// The component that tracks cluster time.
 #[derive(Debug)]
@@ -34,21 +37,31 @@ pub(crate) struct ClusterClock {
     readings: Mutex<BTreeMap<NodeId, Reading>>,
 }
 
-/// The wall clock of a peer, and the instant at which its reply arrived.
+/// What a node knows about the wall clock of a voter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum VoterTime {
+    /// No recent query has finished.
+    Pending,
+    Unreachable,
+    UnixMs(u64),
+}
+
+/// The result of a query, and the instant at which it arrived.
 #[derive(Debug, Clone, Copy)]
 struct Reading {
-    unix_ms: u64,
+    unix_ms: Option<u64>,
     received: Instant,
 }
 
 impl Reading {
-    /// Returns the peer's current time, or `None` if the reading is too old.
-    fn current_ms(self) -> Option<u64> {
-        let age = Some(self.received.elapsed()).filter(|age| *age < READING_AGE_MAX)?;
-        Some(
-            self.unix_ms
-                .saturating_add(age.as_millis().try_into().ok()?),
-        )
+    fn current(self) -> VoterTime {
+        let age = self.received.elapsed();
+        let age_ms = age.as_millis().try_into().unwrap_or(u64::MAX);
+        match self.unix_ms {
+            _ if READING_AGE_MAX <= age => VoterTime::Pending,
+            None => VoterTime::Unreachable,
+            Some(unix_ms) => VoterTime::UnixMs(unix_ms.saturating_add(age_ms)),
+        }
     }
 }
 
@@ -58,7 +71,7 @@ impl ClusterClock {
         Self { handle, readings }
     }
 
-    /// Returns cluster time in Unix milliseconds, or `None` without readings from a majority.
+    /// Returns cluster time in Unix milliseconds, or `None` if the readings do not determine it.
     pub(crate) fn now(&self) -> Option<u64> {
         #[cfg(test)]
         if Bug::LeaderClockTrusted.is_injected() {
@@ -68,11 +81,11 @@ impl ClusterClock {
         let readings = self.readings.lock().ignore_poison();
         let times = voters.map(|voter| {
             if voter == self.handle.node() {
-                return Some(host::unix_ms());
+                return VoterTime::UnixMs(host::unix_ms());
             }
-            readings.get(&voter)?.current_ms()
+            (readings.get(&voter)).map_or(VoterTime::Pending, |reading| reading.current())
         });
-        reached_by_majority(times.collect())
+        cluster_time(&times.collect::<Vec<_>>())
     }
 
     /// Returns cluster time, or else this node's time. Never use the result for a grant.
@@ -80,7 +93,7 @@ impl ClusterClock {
         self.now().unwrap_or_else(host::unix_ms)
     }
 
-    /// Returns cluster time. If it is unknown, first polls the voters until a majority has replied.
+    /// Returns cluster time. If it is unknown, first polls the voters until it is known.
     /// The cluster must be at `FeatureLevel::TIME`.
     pub(super) async fn now_or_poll(&self, deadline: Instant) -> Option<u64> {
         if let Some(now) = self.now() {
@@ -113,9 +126,15 @@ impl ClusterClock {
         let peers = peers.filter_map(|id| Some((id, membership.get_node(&id)?.clone())));
         let queries = peers.map(|(id, member)| async move {
             let reply = self.handle.call(id, &member, Call::Clock, deadline).await;
-            if let Ok(Reply::Clock { unix_ms }) = reply {
+            let unix_ms = match reply {
+                Ok(Reply::Clock { unix_ms }) => Some(unix_ms),
+                _ => None,
+            };
+            let mut readings = self.readings.lock().ignore_poison();
+            let known = readings.get(&id).map(|reading| reading.current());
+            if unix_ms.is_some() || !matches!(known, Some(VoterTime::UnixMs(_))) {
                 let received = Instant::now();
-                (self.readings.lock().ignore_poison()).insert(id, Reading { unix_ms, received });
+                readings.insert(id, Reading { unix_ms, received });
             }
         });
         queries.collect()
@@ -123,31 +142,42 @@ impl ClusterClock {
 }
 
 /// Returns the latest time that more than half of the voters have reached.
-fn reached_by_majority(mut times: Vec<Option<u64>>) -> Option<u64> {
+///
+/// The first majority to reply may include a slow clock. Its time could repeat ids after the loss of
+/// all disks, so clocks that disagree wait for the other queries to finish.
+fn cluster_time(voters: &[VoterTime]) -> Option<u64> {
+    let times = voters.iter().filter_map(|time| match time {
+        VoterTime::UnixMs(unix_ms) => Some(*unix_ms),
+        VoterTime::Pending | VoterTime::Unreachable => None,
+    });
+    let mut times: Vec<u64> = times.collect();
     times.sort_unstable_by(|a, b| b.cmp(a));
-    *times.get(times.len() / 2)?
+    let reached = *times.get(voters.len() / 2)?;
+    let agree = times.first()? - reached <= AGREEMENT_MS;
+    (agree || !voters.contains(&VoterTime::Pending)).then_some(reached)
 }
 
 #[cfg(test)]
 mod tests {
+    use super::VoterTime::{Pending, UnixMs, Unreachable};
     use super::*;
 
     #[tokio::test(start_paused = true)]
     async fn old_reading_is_dropped() {
         let reading = Reading {
-            unix_ms: 5,
+            unix_ms: Some(5),
             received: Instant::now(),
         };
         let millisecond = Duration::from_millis(1);
 
         tokio::time::advance(READING_AGE_MAX.saturating_sub(millisecond)).await;
-        assert_eq!(reading.current_ms(), Some(10_004));
+        assert_eq!(reading.current(), UnixMs(10_004));
         tokio::time::advance(millisecond).await;
-        assert_eq!(reading.current_ms(), None);
+        assert_eq!(reading.current(), Pending);
     }
 
     #[test]
-    fn majority_overrules_wrong_and_unknown_clocks() {
+    fn majority_overrules_wrong_and_unreachable_clocks() {
         for (times, expected) in [
             (vec![Some(5)], Some(5)),
             (vec![Some(900), Some(5), Some(6)], Some(6)),
@@ -159,7 +189,20 @@ mod tests {
             (vec![Some(900), Some(900), Some(5), None, None], Some(5)),
             (vec![], None),
         ] {
-            assert_eq!(reached_by_majority(times.clone()), expected, "{times:?}");
+            let voters = times.iter().map(|time| time.map_or(Unreachable, UnixMs));
+            assert_eq!(cluster_time(&Vec::from_iter(voters)), expected, "{times:?}");
+        }
+    }
+
+    #[test]
+    fn clocks_that_disagree_wait_for_the_other_voters() {
+        for (voters, expected) in [
+            ([UnixMs(800), UnixMs(900), Pending], Some(800)),
+            ([UnixMs(799), UnixMs(900), Pending], None),
+            ([UnixMs(799), UnixMs(900), UnixMs(901)], Some(900)),
+            ([UnixMs(799), UnixMs(900), Unreachable], Some(799)),
+        ] {
+            assert_eq!(cluster_time(&voters), expected, "{voters:?}");
         }
     }
 }

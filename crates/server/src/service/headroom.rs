@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_common::sequence::SequenceName;
+use highwater_common::sequence::{SequenceName, TimeLayout};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -96,15 +96,24 @@ impl Headroom {
         }
     }
 
+    /// Returns the used ratio as a measure of risk. A sequence that follows the clock has none: its
+    /// end date is exact, and it can be nearly full years before that date.
+    fn risk_ratio(&self) -> f64 {
+        match self.ahead_ms {
+            Some(..TimeLayout::AHEAD_MS) => 0.0,
+            _ => self.used_ratio,
+        }
+    }
+
     /// Returns true if the sequence needs an operator's attention.
     pub(crate) fn is_near_exhaustion(&self) -> bool {
         let soon = self.exhausted_in_seconds;
-        NEAR_END_RATIO <= self.used_ratio || soon.is_some_and(|soon| soon < NEAR_END_SECONDS)
+        NEAR_END_RATIO <= self.risk_ratio() || soon.is_some_and(|soon| soon < NEAR_END_SECONDS)
     }
 
     /// Returns the highest percentage in `WARN_AT` that the sequence has reached.
     fn warning(&self) -> Option<u8> {
-        let reached = |at: &u8| f64::from(*at) / 100.0 <= self.used_ratio;
+        let reached = |at: &u8| f64::from(*at) / 100.0 <= self.risk_ratio();
         WARN_AT.into_iter().find(reached)
     }
 }
@@ -330,6 +339,30 @@ mod tests {
             last_grant_index: None,
             retired: false,
             time: None,
+        }
+    }
+
+    #[test]
+    fn time_based_sequence_is_near_exhaustion_by_its_end_date_unless_it_is_ahead() {
+        const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+        let layout = TimeLayout::new(0, 12).unwrap();
+        let id = |day| layout.floor(day * DAY_MS);
+        for (mark_day, today, expected) in [
+            (900, 900, (false, None)),
+            (900, 980, (true, None)),
+            (910, 900, (true, Some(90))),
+        ] {
+            let sequence = Sequence {
+                settings: Settings::new(1, 1, id(1_000), RangeCount::ONE).unwrap(),
+                time: Some(layout),
+                ..used(id(mark_day))
+            };
+            let headroom = Headroom::with_rate(&sequence, None, today * DAY_MS);
+
+            assert_eq!(
+                (headroom.is_near_exhaustion(), headroom.warning()),
+                expected
+            );
         }
     }
 

@@ -59,7 +59,7 @@ impl Service {
                             && previous == high
                             && windows_are_above(
                                 &part.sequence,
-                                table.floor_after(&part.sequence, part.at_least),
+                                table.floor_after(&part.sequence, part.at_least, None),
                             )
                     }
                     ImportOutcome::Refused(_) => true,

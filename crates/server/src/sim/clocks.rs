@@ -2,7 +2,7 @@
 //! leaders are killed.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use highwater_history::{Checker, GapRule, LeaseOutcome, Operation, Source};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
-use tokio::runtime::{Handle, Id};
+use tokio::runtime::Handle;
 use turmoil::Sim;
 
 use super::machine::{KilledHosts, Machine, name};
@@ -41,7 +41,7 @@ enum WallClock {
 
 thread_local! {
     /// The node of each runtime. Every process of the simulation has its own runtime.
-    static NODES: RefCell<HashMap<Id, u64>> = RefCell::default();
+    static NODES: RefCell<BTreeMap<String, u64>> = RefCell::default();
     /// The wrong clocks.
     static CLOCKS: RefCell<BTreeMap<u64, WallClock>> = RefCell::default();
 }
@@ -51,7 +51,7 @@ fn true_ms(simulated_ns: u64) -> u64 {
 }
 
 fn read_wall_clock() -> u64 {
-    let node = NODES.with_borrow(|nodes| nodes[&Handle::current().id()]);
+    let node = NODES.with_borrow(|nodes| nodes[&Handle::current().id().to_string()]);
     match CLOCKS.with_borrow(|clocks| clocks.get(&node).copied()) {
         None => true_ms(now_ns()),
         Some(WallClock::Offset(offset_ms)) => true_ms(now_ns()).saturating_add_signed(offset_ms),
@@ -187,7 +187,7 @@ impl Drop for Cluster {
 }
 
 async fn run_node(machine: Machine) -> turmoil::Result {
-    NODES.with_borrow_mut(|nodes| nodes.insert(Handle::current().id(), machine.id));
+    NODES.with_borrow_mut(|nodes| nodes.insert(Handle::current().id().to_string(), machine.id));
     machine.run().await
 }
 

@@ -182,6 +182,8 @@ pub(crate) enum TimeRefusal {
     Ahead { current: u64 },
     #[error("cannot change the time layout: the sequence already has the layout {layout}")]
     LayoutFixed { layout: TimeLayout },
+    #[error("one request may take at most {limit} ids from this time-based sequence")]
+    SpanTooLong { limit: u64 },
 }
 
 /// The message for every invalid token. It does not say which reason applies, which would help an

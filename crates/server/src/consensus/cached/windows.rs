@@ -212,7 +212,7 @@ impl Windows {
                     match outcome {
                         // The import's margin can lie inside a window, without raising the mark.
                         ImportOutcome::Done { previous, high, .. } if previous == high => {
-                            let floor = table.floor_after(&part.sequence, part.at_least);
+                            let floor = table.floor_after(&part.sequence, part.at_least, None);
                             self.apply_advance(&part.sequence, floor, index);
                         }
                         ImportOutcome::Done { .. } => self.close_if_paused(&part.sequence),

@@ -63,13 +63,14 @@ pub(super) fn refusal_kind(refusal: &Refusal) -> Kind {
 }
 
 fn time_kind(refusal: &TimeRefusal) -> Kind {
-    use ProblemCode::{ImmutableSetting, InvalidBody, Overloaded};
+    use ProblemCode::{ImmutableSetting, InvalidBody, InvalidCount, Overloaded};
     let (code, hint) = match refusal {
         TimeRefusal::NoClock => (Overloaded, "retry after a pause"),
         TimeRefusal::TooFast => (
             Overloaded,
             "retry after a second, and lease fewer ids per second",
         ),
+        TimeRefusal::SpanTooLong { .. } => (InvalidCount, "split it into several requests"),
         TimeRefusal::Cached => (InvalidBody, "set cache to 0, or use a counter"),
         TimeRefusal::IncrementTooLarge => {
             (InvalidBody, "use a smaller increment or a larger shift")

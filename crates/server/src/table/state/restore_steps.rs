@@ -84,16 +84,19 @@ impl RestoreStep {
 
 /// Returns the mark that a sequence would have if it had been at `position` before these restores.
 ///
-/// A time-based sequence needs no estimate, and a percentage would put it years ahead of the clock.
+/// A time-based position that the clock has reached needs no estimate, and a percentage would put it
+/// years ahead. Without the time `now`, the position counts as ahead.
 fn raise<'a>(
     steps: impl IntoIterator<Item = &'a RestoreStep>,
     sequence: &Sequence,
     position: Option<u64>,
+    now: Option<u64>,
 ) -> Option<u64> {
+    let follows_clock = |high| Sequence { high, ..*sequence }.follows_clock(now.unwrap_or(0));
     steps
         .into_iter()
         .fold(position, |high, step| match step.skip {
-            Skip::Percent if sequence.time.is_some() => high.max(step.floor),
+            Skip::Percent if follows_clock(high) => high.max(step.floor),
             _ => step.raise(&sequence.settings, high),
         })
 }
@@ -193,17 +196,18 @@ impl Table {
         &self,
         name: &SequenceName,
         mut sequence: Sequence,
+        now: Option<u64>,
     ) -> Result<Sequence, Refusal> {
-        sequence.replay(self.restore_steps.for_name(name), None)?;
+        sequence.replay(self.restore_steps.for_name(name), None, now)?;
         Ok(sequence)
     }
 
     /// Returns the value that later grants must exceed once this sequence is advanced or imported
     /// to `position`. That is `position` itself unless a restore is pending.
-    pub(crate) fn floor_after(&self, name: &SequenceName, position: u64) -> u64 {
+    pub(crate) fn floor_after(&self, name: &SequenceName, position: u64, now: Option<u64>) -> u64 {
         let steps = self.restore_steps.for_name(name);
         let found = self.get(name);
-        let raised = found.and_then(|found| raise(steps, &found, Some(position)));
+        let raised = found.and_then(|found| raise(steps, &found, Some(position), now));
         raised.unwrap_or(position)
     }
 
@@ -218,7 +222,7 @@ impl Table {
         unix_ms: u64,
     ) -> Result<Command, RedoError> {
         let steps = self.restore_steps.pending();
-        let outcome = self.dry_run(&command, unix_ms);
+        let (outcome, now) = (self.dry_run(&command, unix_ms), Some(unix_ms));
         match (&mut command, outcome) {
             // If it were proposed, a concurrent change could let it succeed without a margin.
             (_, Outcome::Refused(refusal)) => return Err(RedoError::Refused(refusal)),
@@ -227,10 +231,10 @@ impl Table {
                 Outcome::Advanced { .. },
             ) => {
                 if let Some(mut found) = self.get(sequence) {
-                    let advanced = found.advance_after_restore(steps, *to);
+                    let advanced = found.advance_after_restore(steps, *to, now);
                     advanced.map_err(RedoError::Refused)?;
                     // The floor exceeds `max_value` only if the mark already does.
-                    *to = (self.floor_after(sequence, *to)).min(found.settings.max_value());
+                    *to = (self.floor_after(sequence, *to, now)).min(found.settings.max_value());
                 }
             }
             (Command::Create { sequence: name, .. }, Outcome::Created { sequence, .. }) => {
@@ -238,7 +242,7 @@ impl Table {
                     let max_value = found.settings.max_value();
                     let usable = max_value.max(found.high.unwrap_or(0));
                     (found.settings, found.time) = (sequence.settings, sequence.time);
-                    found.skip_widened_range(steps, max_value);
+                    found.skip_widened_range(steps, max_value, now);
                     if sequence.high < found.high {
                         return Err(RedoError::Widens { max_value: usable });
                     }
@@ -257,10 +261,11 @@ impl Sequence {
         &mut self,
         steps: &[RestoreStep],
         position: u64,
+        now: Option<u64>,
     ) -> Result<Advance, Refusal> {
         let mut raised = self.clone();
         let previous = raised.advance(position)?.previous;
-        raised.replay(steps, Some(position))?;
+        raised.replay(steps, Some(position), now)?;
         *self = raised;
         let high = self.high;
         Ok(Advance { previous, high })
@@ -272,8 +277,13 @@ impl Sequence {
     /// # Errors
     /// [`Refusal::RestoreExhausts`] if that would leave no id. The mark is unchanged then, because
     /// it could never be lowered again.
-    fn replay(&mut self, steps: &[RestoreStep], from: Option<u64>) -> Result<(), Refusal> {
-        let raised = raise(steps, self, from);
+    fn replay(
+        &mut self,
+        steps: &[RestoreStep],
+        from: Option<u64>,
+        now: Option<u64>,
+    ) -> Result<(), Refusal> {
+        let raised = raise(steps, self, from, now);
         let Some(high) = raised.filter(|_| self.high.max(from) < raised) else {
             return Ok(());
         };
@@ -288,10 +298,15 @@ impl Sequence {
     /// Skips a percentage of the remaining ids if `max_value` is now above `previous_max`. The old
     /// cluster may have used the new range, and a percentage of the narrower range does not cover
     /// it. A fixed distance was already applied in full.
-    pub(super) fn skip_widened_range(&mut self, steps: &[RestoreStep], previous_max: u64) {
+    pub(super) fn skip_widened_range(
+        &mut self,
+        steps: &[RestoreStep],
+        previous_max: u64,
+        now: Option<u64>,
+    ) {
         if previous_max < self.settings.max_value() {
             let percentages = steps.iter().filter(|step| step.skip == Skip::Percent);
-            self.high = raise(percentages, self, self.high);
+            self.high = raise(percentages, self, self.high, now);
         }
     }
 }

@@ -38,7 +38,7 @@ impl<'part> StagedGrants<'part> {
             (None, Some(settings)) => {
                 table.check_capacity(self.new_count)?;
                 self.new_count += 1;
-                table.after_restores(name, Sequence::new(*settings))?
+                table.after_restores(name, Sequence::new(*settings), None)?
             }
             (None, None) => return Err(Refusal::UnknownSequence),
         };

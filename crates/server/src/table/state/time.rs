@@ -62,20 +62,40 @@ impl Sequence {
         now: Option<u64>,
     ) -> Result<Self, Refusal> {
         check_settings(time, &self.settings)?;
+        let changed = Self { time, ..self };
         if let Some(layout) = time.filter(|_| time != self.time) {
             let now = now.ok_or(TimeRefusal::NoClock)?;
-            let max_value = self.settings.max_value();
-            let highest = self.high.max(Some(self.settings.start()));
             if now < layout.since_ms() {
                 return Err(TimeRefusal::StartsInFuture.into());
-            } else if layout.lead_ms(Some(max_value), now) < LIFETIME_MIN_MS {
-                return Err(TimeRefusal::EndsSoon { max_value }.into());
-            } else if BRAKE_MS <= layout.lead_ms(highest, now) {
+            }
+            changed.check_lifetime(Some(now))?;
+            if BRAKE_MS <= layout.lead_ms(self.high.max(Some(self.settings.start())), now) {
                 let current = layout.floor(now);
                 return Err(TimeRefusal::Ahead { current }.into());
             }
         }
-        Ok(Self { time, ..self })
+        Ok(changed)
+    }
+
+    /// Checks that the layout, if any, does not reach `max_value` within a year of the time `now`.
+    pub(super) fn check_lifetime(&self, now: Option<u64>) -> Result<(), TimeRefusal> {
+        let Some(layout) = self.time else {
+            return Ok(());
+        };
+        let (now, max_value) = (now.ok_or(TimeRefusal::NoClock)?, self.settings.max_value());
+        if layout.lead_ms(Some(max_value), now) < LIFETIME_MIN_MS {
+            return Err(TimeRefusal::EndsSoon { max_value });
+        }
+        Ok(())
+    }
+
+    /// Checks the number of ids that all parts of one request take from this sequence. Beyond the
+    /// span of one lease, the request's own grants could make its later parts wait forever.
+    pub(super) fn check_span(&self, total: impl FnOnce() -> u64) -> Result<(), TimeRefusal> {
+        match (self.time).map(|layout| layout.max_lease_limit(self.settings.increment())) {
+            Some(limit) if limit < total() => Err(TimeRefusal::SpanTooLong { limit }),
+            _ => Ok(()),
+        }
     }
 }
 

@@ -18,7 +18,7 @@ impl EntryApplier<'_> {
     ) -> Result<Outcome, Refusal> {
         let now = self.now;
         let new = Sequence::new(*settings).with_layout(time, now);
-        let new = new.and_then(|new| self.table.after_restores(name, new));
+        let new = new.and_then(|new| self.table.after_restores(name, new, now));
         let created = self.change(name, |found| {
             let fresh = found.retired;
             if fresh {
@@ -74,11 +74,16 @@ impl EntryApplier<'_> {
         alter: impl FnOnce(&mut Sequence) -> Result<(), Refusal>,
     ) -> Result<Outcome, Refusal> {
         let steps = self.table.restore_steps.pending().to_vec();
+        let now = self.now;
         self.change(name, |found| {
             let max_value = found.settings.max_value();
-            alter(found.active()?)?;
-            found.skip_widened_range(&steps, max_value);
-            let sequence = found.clone();
+            let mut sequence = found.active()?.clone();
+            alter(&mut sequence)?;
+            if sequence.settings.max_value() < max_value {
+                sequence.check_lifetime(now)?;
+            }
+            sequence.skip_widened_range(&steps, max_value, now);
+            *found = sequence.clone();
             Ok(Outcome::Altered { sequence })
         })
     }
@@ -88,7 +93,7 @@ impl EntryApplier<'_> {
         name: &SequenceName,
         changes: &Changes,
         layout: TimeLayout,
-        widens: bool,
+        alter: fn(&mut Sequence, &Changes) -> Result<(), Refusal>,
     ) -> Result<Outcome, Refusal> {
         let now = self.now;
         self.alter(name, |found| {
@@ -100,20 +105,16 @@ impl EntryApplier<'_> {
                 max_lease: changes.max_lease.or(Some(fitting)),
                 ..changes.clone()
             };
-            let mut altered = found.clone();
-            if widens {
-                altered.widen(&changes)?;
-            } else {
-                altered.alter(&changes)?;
-            }
-            *found = altered.with_layout(Some(layout), now)?;
+            alter(found, &changes)?;
+            *found = found.clone().with_layout(Some(layout), now)?;
             Ok(())
         })
     }
 
     pub(super) fn import(&mut self, part: &ImportPart) -> Result<ImportOutcome, Refusal> {
         let steps = self.table.restore_steps.for_name(&part.sequence).to_vec();
-        let raise = |sequence: &mut Sequence| sequence.advance_after_restore(&steps, part.at_least);
+        let now = self.now;
+        let raise = |found: &mut Sequence| found.advance_after_restore(&steps, part.at_least, now);
         let advanced = self.change(&part.sequence, |found| {
             let found = found.active()?;
             if !part.matches_settings(&found.settings) {

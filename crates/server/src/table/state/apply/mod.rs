@@ -125,6 +125,7 @@ impl<'table> EntryApplier<'table> {
         outcome
     }
 
+    #[expect(clippy::too_many_lines, reason = "one short arm per command")]
     fn execute(&mut self, command: &Command) -> Outcome {
         let done = match command {
             Command::Grant { sequence, count } => self.grant(sequence, *count),
@@ -139,7 +140,14 @@ impl<'table> EntryApplier<'table> {
                 changes,
                 layout,
                 widens,
-            } => self.make_time_based(sequence, changes, *layout, *widens),
+            } => {
+                let alter = if *widens {
+                    Sequence::widen
+                } else {
+                    Sequence::alter
+                };
+                self.make_time_based(sequence, changes, *layout, alter)
+            }
             Command::Clock { unix_ms } => {
                 self.now = Some(*unix_ms);
                 Ok(Outcome::ClockSet)
@@ -263,16 +271,21 @@ impl<'table> EntryApplier<'table> {
 
     fn grant_all<'part>(
         &mut self,
-        parts: impl Iterator<Item = (&'part GrantPart, Option<&'part WindowRange>)>,
+        parts: impl Iterator<Item = (&'part GrantPart, Option<&'part WindowRange>)> + Clone,
         create: Option<&Settings>,
     ) -> Outcome {
         let index = self.entry.index;
         let mut staged = StagedGrants::default();
         let mut grants = Vec::new();
-        for (position, (GrantPart { sequence, count }, taken)) in (0..).zip(parts) {
+        for (position, (GrantPart { sequence, count }, taken)) in (0..).zip(parts.clone()) {
+            let same = parts.clone().filter(|(part, _)| part.sequence == *sequence);
+            let total = || same.map(|(part, _)| u64::from(part.count.get())).sum();
             let found = staged.working_copy(self.table, sequence, create);
             let granted = found.and_then(|found| match taken {
-                None => found.active()?.grant(index, self.now, *count),
+                None => {
+                    found.active()?.check_span(total)?;
+                    found.grant(index, self.now, *count)
+                }
                 Some(taken) => {
                     let window = self.table.windows.get(sequence);
                     found

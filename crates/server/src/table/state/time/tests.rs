@@ -2,6 +2,7 @@ use highwater_common::sequence::{Range, RangeCount, SequenceName};
 use proptest::prelude::*;
 
 use super::*;
+use crate::table::state::restore_steps::{RestoreStep, Skip};
 use crate::table::testing::{at, batch, outcomes};
 use crate::table::{Batch, Changes, Command, GrantPart, Outcome, Table};
 
@@ -271,6 +272,76 @@ fn only_retiring_changes_or_removes_a_layout() {
     assert!(!table.needs_clock());
     run(&mut table, None, counter).unwrap();
     assert_eq!(lease(&mut table, None, 1).unwrap().first(), last + 1);
+}
+
+#[test]
+fn max_value_cannot_fall_to_within_a_year() {
+    let mut table = table_with(settings(1, 1, 100));
+    let mut lower = |max_value| {
+        let changes = Changes {
+            max_value: Some(max_value),
+            ..Changes::default()
+        };
+        let sequence = name();
+        run(&mut table, NOW, Command::Alter { sequence, changes }).map(drop)
+    };
+    let max_value = JS.floor(NOW + LIFETIME_MIN_MS - 1);
+
+    assert_eq!(
+        lower(max_value),
+        Err(TimeRefusal::EndsSoon { max_value }.into())
+    );
+    assert_eq!(lower(JS.floor(NOW + LIFETIME_MIN_MS)), Ok(()));
+}
+
+#[test]
+fn parts_of_one_request_together_span_at_most_one_lease() {
+    let mut table = table_with(settings(1, 1, LEASE_MAX));
+    let mut lease_all = |counts: [u32; 2]| {
+        let parts = counts.map(|count| GrantPart {
+            sequence: name(),
+            count: RangeCount::constant(count),
+        });
+        let parts = parts.to_vec().try_into().unwrap();
+        run(
+            &mut table,
+            NOW,
+            Command::GrantAll {
+                parts,
+                create: None,
+            },
+        )
+        .map(drop)
+    };
+    let limit = LEASE_MAX.into();
+
+    assert_eq!(
+        lease_all([LEASE_MAX, 1]),
+        Err(TimeRefusal::SpanTooLong { limit }.into())
+    );
+    assert_eq!(lease_all([LEASE_MAX - 1, 1]), Ok(()));
+}
+
+#[test]
+fn pending_restore_adds_its_margin_only_to_a_position_ahead_of_the_clock() {
+    let step = |skip, floor| RestoreStep { skip, floor };
+    let margin = |position| Skip::Percent.distance(&settings(1, 1, 100), Some(position));
+    let (past, ahead) = (JS.floor(NOW - 1), JS.floor(NOW + 60_000));
+    for (position, expected) in [(past, past), (ahead, ahead + margin(ahead))] {
+        let mut redone = table_with(settings(1, 1, 100));
+        redone.push_restore_step(None, step(Skip::Percent, None));
+        assert_eq!(
+            redone.prepare_redo(advance(position), NOW),
+            Ok(advance(expected))
+        );
+
+        // The backup lacks the sequence, and a grant log gives a lower bound.
+        let mut created = Table::default();
+        created.push_restore_step(Some(&name()), step(Skip::NONE, Some(position)));
+        created.push_restore_step(Some(&name()), step(Skip::Percent, None));
+        run(&mut created, NOW, create(settings(1, 1, 100), JS)).unwrap();
+        assert_eq!(created.get(&name()).unwrap().high, Some(expected));
+    }
 }
 
 #[test]
