@@ -45,7 +45,7 @@ fn constants(module: &str, text: &str) -> Constants {
     let code = code.unwrap_or_default();
     let mut found = Constants::new();
     let parts: Vec<_> = code.split("const ").collect();
-    for (before, part) in parts.iter().zip(&parts[1..]) {
+    for (before, part) in parts.iter().zip(parts.iter().skip(1)) {
         let Some((declaration, rest)) = part.split_once(" = ") else {
             continue;
         };

@@ -4,7 +4,9 @@ use std::fs;
 use std::path::Path;
 
 /// Returns the text of the page at this path from the repository root.
+#[track_caller]
 pub(crate) fn read_page(path: &str) -> &'static str {
     let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path));
-    text.expect(path).leak()
+    assert!(text.is_ok(), "cannot read {path}: {text:?}");
+    text.unwrap_or_default().leak()
 }

@@ -132,18 +132,6 @@ async fn wait_succeeds_when_ready_or_reports_what_is_missing() {
     );
 }
 
-#[test]
-fn wait_requires_a_condition() {
-    let output = highwater(&["wait"]);
-
-    assert_eq!(output.exit, 2);
-    assert!(
-        output.err.contains("<--ready|--members <N>>"),
-        "{}",
-        output.err
-    );
-}
-
 /// Returns bash's completions for the last of these words.
 fn completions(words: &str) -> Vec<String> {
     let count = words.split(' ').count() - 1;

@@ -365,10 +365,16 @@ fn interface_still_has_every_name_and_code() {
     assert!(output.status.success(), "{errors}");
     let current = String::from_utf8(output.stdout).unwrap();
     let current: BTreeSet<&str> = current.lines().collect();
+    // A command that requires nothing now still accepts what it required before.
+    let is_kept = |line: &str| {
+        let relaxed = (line.split_once(" requires "))
+            .map(|(command, _)| format!("{command} requires 0 arguments and the flags []"));
+        current.contains(line) || relaxed.is_some_and(|relaxed| current.contains(&*relaxed))
+    };
     for release in RELEASES {
         let released = format!("{ROOT}/tests/compat/{release}/interface.txt");
         let released = fs::read_to_string(released).unwrap();
-        let missing = released.lines().filter(|line| !current.contains(line));
+        let missing = released.lines().filter(|line| !is_kept(line));
         let missing = missing.collect::<Vec<_>>().join("\n");
         assert!(
             missing.is_empty(),
