@@ -86,17 +86,17 @@ pub(super) struct Connect {
 
 impl Connect {
     pub(super) fn client(&self) -> Result<Client, CliError> {
-        self.nodes.client(self.timeout)
+        Ok(self.builder().build()?)
     }
 
     /// Returns the builder of [`Connect::client`], for further settings.
     pub(super) fn builder(&self) -> ClientBuilder {
-        self.nodes.builder(self.timeout)
+        self.nodes.builder(self.timeout).on_retry(note_retry)
     }
 
     /// Returns a client that does not report its retries.
     pub(super) fn quiet_client(&self) -> Result<Client, CliError> {
-        Ok(self.builder().on_retry(|_| ()).build()?)
+        self.nodes.client(self.timeout)
     }
 
     /// Returns a function that attaches the sequence name to a client error, and suggests a similar
@@ -119,8 +119,8 @@ impl Connect {
 
     /// Returns the most similar active name on the first page of sequences, if it can be listed.
     fn similar_name(&self, missing: &SequenceName) -> Option<String> {
-        let builder = self.nodes.builder(SUGGESTION_TIMEOUT.min(self.timeout));
-        let client = builder.on_retry(|_| ()).build().ok()?;
+        let timeout = SUGGESTION_TIMEOUT.min(self.timeout);
+        let client = self.nodes.client(timeout).ok()?;
         let query = ListQuery {
             limit: NonZeroU32::new(1_000),
             ..ListQuery::default()
@@ -157,8 +157,7 @@ impl NodeUrls {
 
     fn builder(&self, deadline: Duration) -> ClientBuilder {
         let urls = self.urls.iter().filter(|url| !url.is_empty());
-        let client = self.trust.client().on_retry(note_retry);
-        client.nodes(urls).deadline(deadline)
+        self.trust.client().nodes(urls).deadline(deadline)
     }
 }
 

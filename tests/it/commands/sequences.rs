@@ -180,7 +180,7 @@ async fn alter_changes_settings_but_not_below_mark() {
     );
     assert_eq!(
         shell.err("sequence alter p", 2),
-        "highwater: the following required arguments were not provided: <--max-value <N>|--column <TYPE>|--cache <N>|--max-lease <N>>\n  \
+        "highwater: the following required arguments were not provided: <--max-value <N>|--column <TYPE>|--cache <N>|--max-lease <N>|--time <LAYOUT>>\n  \
          hint: usage: highwater sequence alter [OPTIONS] <NAME>; see --help\n"
     );
     assert_eq!(shell.out("lease p 5"), "11 15\n");

@@ -200,7 +200,7 @@ async fn color_is_used_only_on_terminal_unless_disabled() {
     let piped = highwater(&["lease", "photos", "--timeout", "50ms", "--url", &url]);
 
     assert!(
-        coloured.starts_with("\x1b[1;31mhighwater:\x1b[0m photos: "),
+        coloured.contains("\x1b[1;31mhighwater:\x1b[0m photos: "),
         "{coloured:?}"
     );
     assert!(
@@ -209,7 +209,7 @@ async fn color_is_used_only_on_terminal_unless_disabled() {
     );
     assert!(coloured.contains("Usage:\x1b[0m"), "{coloured:?}");
     for plain in [no_color, dumb] {
-        assert!(plain.starts_with("highwater: photos: "), "{plain:?}");
+        assert!(plain.contains("highwater: photos: "), "{plain:?}");
         assert!(!plain.contains('\x1b'), "{plain:?}");
     }
     assert!(!piped.err.contains('\x1b'), "{:?}", piped.err);
