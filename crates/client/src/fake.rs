@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::{Arc, Mutex};
-use std::time::UNIX_EPOCH;
 
+use highwater_common::clock::unix_ms;
 use highwater_common::sequence::{IdForm, Range, RangeCount, SequenceName, Settings, TimeLayout};
 use highwater_common::sync::IgnorePoison as _;
 use highwater_common::wire::{
@@ -87,11 +87,6 @@ impl FakeSequence {
         self.high
             .max(self.time.map(|layout| layout.floor(unix_ms())))
     }
-}
-
-fn unix_ms() -> u64 {
-    let since_1970 = UNIX_EPOCH.elapsed().unwrap_or_default();
-    since_1970.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
 impl FakeCluster {

@@ -4,6 +4,7 @@
 //! This crate is internal. The `highwater` crate re-exports its public part.
 
 pub mod accept;
+pub mod clock;
 pub mod connection;
 pub mod platform;
 pub mod random;

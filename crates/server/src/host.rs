@@ -52,8 +52,7 @@ pub(crate) fn unix_ms() -> u64 {
     if let Some(read) = SIMULATED_CLOCK.get() {
         return read();
     }
-    let since_1970 = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
-    u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
+    highwater_common::clock::unix_ms()
 }
 
 /// Runs work that may block on the disk on a blocking thread. Fails only if the work panics, in

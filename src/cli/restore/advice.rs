@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
+use highwater_common::clock::unix_ms;
 use highwater_common::sequence::{SequenceName, Settings};
 use highwater_server::offline::Backup;
 use highwater_server::table::{Sequence, Skip};
@@ -153,12 +154,6 @@ pub(super) fn age(backup: &Backup) -> Option<Duration> {
 /// passes every id that the old cluster granted, so the sequence needs no advance.
 pub(super) fn follows_clock(sequence: &Sequence) -> bool {
     sequence.follows_clock(unix_ms())
-}
-
-/// Returns this machine's time in Unix milliseconds.
-pub(super) fn unix_ms() -> u64 {
-    let since_1970 = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    since_1970.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
 /// Returns the larger of the rate estimate and a percentage of the remaining ids, or 0 if the sequence

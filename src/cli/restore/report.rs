@@ -1,12 +1,12 @@
 //! The output of a completed restore.
 
+use highwater_common::clock::unix_ms;
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::Number;
 use highwater_server::offline::{Backup, RaisePolicy, RestoreSummary, was_reset};
 use highwater_server::table::Sequence;
 use serde::Serialize;
 
-use super::advice::unix_ms;
 use super::warnings::Warnings;
 use super::{Args, SHOWN_MAX, Sources, floors};
 use crate::cli::output::{Table, or_dash, quote};
@@ -45,11 +45,12 @@ impl Row {
     pub(super) fn of(name: &SequenceName, sequence: &Sequence, high: Option<u64>) -> Self {
         let settings = &sequence.settings;
         let number = |value| Number::new(value, settings.id_form());
-        let clock = sequence.time.map(|layout| layout.floor(unix_ms()));
         Self {
             sequence: name.clone(),
             high: high.map(number),
-            next: settings.next_above(sequence.high.max(clock)).map(number),
+            next: settings
+                .next_above(sequence.position(unix_ms()))
+                .map(number),
             retired: sequence.retired,
         }
     }

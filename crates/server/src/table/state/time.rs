@@ -29,7 +29,7 @@ const LIFETIME_MIN_MS: u64 = 365 * 24 * 60 * 60 * 1_000;
 
 impl Sequence {
     /// Returns the value that a grant at this time would exceed.
-    pub(crate) fn position(&self, unix_ms: u64) -> Option<u64> {
+    pub fn position(&self, unix_ms: u64) -> Option<u64> {
         self.high.max(self.time.map(|layout| layout.floor(unix_ms)))
     }
 
