@@ -114,7 +114,7 @@ func (c *Client) Lease(ctx context.Context, sequence string, count int) (Grant, 
 }
 
 // LeaseWithKey is like [Client.Lease] with your own idempotency key. The same lease with the same
-// key returns the same range for 10 minutes.
+// key returns the same range for up to 10 minutes.
 func (c *Client) LeaseWithKey(ctx context.Context, sequence string, count int, key string) (Grant, error) {
 	if !keyPattern.MatchString(key) {
 		const hint = "use 1 to 255 printable ASCII characters, without a space at either end"

@@ -50,7 +50,7 @@ export interface CallOptions {
 }
 
 export interface LeaseOptions extends CallOptions {
-  /** An idempotency key. The same lease with the same key returns the same range for 10 minutes. */
+  /** An idempotency key. The same lease with the same key returns the same range for up to 10 minutes. */
   key?: string | undefined;
 }
 

@@ -59,8 +59,8 @@ class Client(BaseClient[Sequence]):
     ) -> Grant:
         """Leases `count` ids directly from the cluster.
 
-        The same `key` returns the same range for 10 minutes, even in another process. `deadline` is in seconds and
-        overrides the client's. Refills also call this method, so an override or a mock supplies the buffered ids.
+        The same `key` returns the same range for up to 10 minutes, even in another process. `deadline` is in seconds
+        and overrides the client's. Refills also call this method, so an override or a mock supplies the buffered ids.
         """
         return run_blocking(self._lease(sequence, count, key, deadline, _refill.get()))
 

@@ -87,8 +87,8 @@ class Client(BaseClient[Sequence]):
     ) -> Grant:
         """Leases `count` ids directly from the cluster.
 
-        The same `key` returns the same range for 10 minutes, even in another process. `deadline` is in seconds and
-        overrides the client's.
+        The same `key` returns the same range for up to 10 minutes, even in another process. `deadline` is in seconds
+        and overrides the client's.
         """
         return await self._lease(sequence, count, key, deadline)
 

@@ -69,7 +69,7 @@ public final class HighwaterClient implements AutoCloseable {
         return checkedLease(name, count, null);
     }
 
-    /** Leases with an idempotency key. The same lease with the same key returns the same range for 10 minutes. */
+    /** Leases with an idempotency key. The same lease with the same key returns the same range for up to 10 minutes. */
     public Grant lease(String name, int count, String key) {
         return checkedLease(name, count, Arguments.key(key));
     }
