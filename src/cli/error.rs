@@ -292,6 +292,7 @@ impl CliError {
             Self::NotImported { source, .. } => client_error_code(source),
             Self::Usage { .. } | Self::Nodes(BuildError::Deadline { .. }) => "usage",
             Self::Nodes(BuildError::Token(_)) => "invalid_token_file",
+            Self::Nodes(BuildError::Authorities(_)) => "invalid_ca_file",
             Self::Nodes(_) => "invalid_url",
             Self::Check(CheckError::Read { .. }) => "invalid_history",
             Self::Input { code, .. } => code,

@@ -134,6 +134,22 @@ fn invalid_url_or_timeout_is_usage_error() {
 }
 
 #[test]
+fn invalid_connection_option_has_its_own_code() {
+    for (option, code) in [
+        ("--url=ftp://127.0.0.1:7101", "invalid_url"),
+        ("--timeout=10ms", "usage"),
+        ("--token-file=missing", "invalid_token_file"),
+        ("--ca-cert=missing", "invalid_ca_file"),
+    ] {
+        let output = highwater(&["lease", "photos", "--json", option]);
+
+        assert_eq!(output.exit, 2, "{option}");
+        let field = format!(r#""code":"{code}""#);
+        assert!(output.err.contains(&field), "{option}: {}", output.err);
+    }
+}
+
+#[test]
 fn invalid_sequence_name_is_usage_error() {
     let output = highwater(&["sequence", "show", "../photos"]);
 
