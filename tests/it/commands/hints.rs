@@ -469,6 +469,7 @@ async fn error_log_has_request_ids_but_no_secrets_and_is_rate_limited() {
     let logged = log.matches(r#"code="invalid_query" status=400"#).count();
     let suppressed = log
         .lines()
+        .filter(|line| line.contains(" INFO "))
         .filter_map(|line| line.split_once(" suppressed="));
     let suppressed: usize = suppressed
         .map(|(_, count)| count.parse::<usize>().unwrap())

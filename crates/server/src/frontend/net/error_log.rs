@@ -12,7 +12,7 @@ use std::time::Duration;
 use highwater_common::secrets::TOKEN_PREFIX;
 use highwater_common::sync::IgnorePoison as _;
 use highwater_common::wire::ProblemCode;
-use tracing::warn;
+use tracing::{info, warn};
 
 /// Maximum characters logged of a path or of a string in a body. The rest is truncated.
 /// Tests: `logged_path_is_redacted_and_truncated`, `logged_body_is_redacted_and_truncated`.
@@ -27,25 +27,27 @@ const LINES_PER_CODE_MAX: u64 = 20;
 #[derive(Debug, Default)]
 pub(crate) struct ErrorLog {
     /// The number of errors in the current interval, by code.
-    counts: Mutex<BTreeMap<&'static str, u64>>,
+    counts: Mutex<BTreeMap<&'static str, (ProblemCode, u64)>>,
 }
 
 impl ErrorLog {
     /// Counts an error, and returns whether it is within the limit.
     pub(crate) fn admit(&self, code: ProblemCode) -> bool {
         let mut counts = self.counts.lock().ignore_poison();
-        let count = counts.entry(code.name()).or_default();
+        let (_, count) = counts.entry(code.name()).or_insert((code, 0));
         *count += 1;
         *count <= LINES_PER_CODE_MAX
     }
 
-    /// Logs the number of suppressed lines of each code, and starts a new interval.
+    /// Logs the number of suppressed lines of each code, at their level, and starts a new interval.
     pub(crate) fn end_interval(&self) {
         let counts = mem::take(&mut *self.counts.lock().ignore_poison());
-        for (code, count) in counts {
-            if LINES_PER_CODE_MAX < count {
-                let suppressed = count - LINES_PER_CODE_MAX;
-                warn!(code, suppressed, "error log lines suppressed");
+        for (name, (code, count)) in counts {
+            let suppressed = count.saturating_sub(LINES_PER_CODE_MAX);
+            if 0 < suppressed && is_warning(code) {
+                warn!(code = name, suppressed, "error log lines suppressed");
+            } else if 0 < suppressed {
+                info!(code = name, suppressed, "error log lines suppressed");
             }
         }
     }
