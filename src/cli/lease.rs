@@ -16,9 +16,9 @@ Examples:
   highwater lease photos 10 --url http://127.0.0.1:7101,http://127.0.0.1:7102
   highwater lease photos 10 --key order-17   a retry returns the same 10 ids
 
-An idempotency key is valid for 10 minutes. Exit code 7 means that the range may
-have been granted. Without a key, a retry then returns a new range and may leave
-a gap.";
+An idempotency key is valid for up to 10 minutes. Exit code 7 means that the
+range may have been granted. Without a key, a retry then returns a new range and
+may leave a gap.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]

@@ -15,8 +15,8 @@ pub const REPLAYED_HEADER: &str = "idempotency-replayed";
 /// `key_must_be_1_to_255_printable_characters`.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 
-/// An idempotency key. For 10 minutes, the cluster treats requests with the same key as one
-/// request, whichever node receives them.
+/// An idempotency key. For up to 10 minutes, the cluster treats requests with the same key as
+/// one request, whichever node receives them.
 ///
 /// A key consists of 1 to [`IDEMPOTENCY_KEY_BYTES_MAX`] printable ASCII characters, without leading
 /// or trailing spaces.
