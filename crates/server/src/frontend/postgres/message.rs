@@ -93,6 +93,8 @@ pub(super) enum Message<'a> {
         limit: u32,
     },
     Close(Target<'a>),
+    /// The data or the end of a `COPY` that has failed already. It gets no reply.
+    Copy,
     Flush,
     Sync,
     Terminate,
@@ -148,6 +150,7 @@ impl<'a> Message<'a> {
                 limit: reader.u32()?,
             },
             b'C' => Self::Close(reader.target()?),
+            b'd' | b'c' | b'f' => reader.bytes(reader.0.len()).and(Some(Self::Copy))?,
             b'H' => Self::Flush,
             b'S' => Self::Sync,
             b'X' => Self::Terminate,

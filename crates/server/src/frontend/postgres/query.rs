@@ -90,7 +90,7 @@ impl Backend {
                 reply::signal(&mut self.connection.output, Signal::CloseComplete);
             }
             Message::Flush => self.connection.flush().await?,
-            Message::Sync | Message::Terminate | Message::Password(_) => {}
+            Message::Sync | Message::Terminate | Message::Password(_) | Message::Copy => {}
         }
         Ok(())
     }
@@ -99,7 +99,14 @@ impl Backend {
     async fn simple_query(&mut self, text: &[u8]) -> Result<(), Stop> {
         self.statements.remove(b"".as_slice());
         self.portals.remove(b"".as_slice());
-        for prepared in parse_all(text)? {
+        let statements = parse_all(text).inspect_err(|_| {
+            // Without this reply, psql would send the rows of a dump as a part of its next
+            // statement. That statement would fail, and it is often a `setval`.
+            if is_copy_from_client(text) {
+                reply::copy_in(&mut self.connection.output);
+            }
+        })?;
+        for prepared in statements {
             self.check_transaction(&prepared.statement)?;
             let columns = prepared.statement.columns();
             if !columns.is_empty() {
@@ -288,6 +295,20 @@ pub(super) fn parse_all(text: &[u8]) -> Result<Vec<Prepared>, Error> {
     }
     let parse = |cursor| Prepared::new(cursor, Vec::new());
     cursors.into_iter().map(parse).collect()
+}
+
+/// Returns whether a Query message has a `COPY … FROM STDIN`.
+fn is_copy_from_client(text: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(text);
+    let is_copy = |mut cursor: Cursor<'_>| {
+        cursor.expect("copy")?;
+        while !cursor.eat("from stdin") {
+            cursor.token()?;
+        }
+        Some(())
+    };
+    Tokens::new(&text, Dialect::Postgres)
+        .is_ok_and(|tokens| tokens.statements().find_map(is_copy).is_some())
 }
 
 pub(super) fn unknown_statement(name: &[u8]) -> Error {

@@ -37,6 +37,11 @@ pub(super) fn signal(output: &mut Vec<u8>, signal: Signal) {
     message(output, tag, |_| {});
 }
 
+/// Asks for the rows of a `COPY`, as text and without naming any columns.
+pub(super) fn copy_in(output: &mut Vec<u8>) {
+    message(output, b'G', |body| body.put_bytes(0, 3));
+}
+
 pub(super) fn authentication(output: &mut Vec<u8>, step: Authentication) {
     let code = match step {
         Authentication::Ok => 0,
