@@ -32,9 +32,16 @@ impl From<SequenceName> for Spellings {
 }
 
 impl Spellings {
-    fn names(&self) -> impl Iterator<Item = SequenceName> {
+    fn listed(&self) -> impl Iterator<Item = SequenceName> {
         let listed = iter::once(&self.first).chain(&self.others);
         listed.cloned().chain(source::alias(&self.first))
+    }
+
+    /// Returns the listed names, and for a counter row also their other letter cases in the table.
+    fn names(&self, table: &Table) -> impl Iterator<Item = SequenceName> {
+        let keyed = self.listed().filter(|_| !self.others.is_empty());
+        self.listed()
+            .chain(keyed.flat_map(|name| in_any_case(table, &name)))
     }
 }
 
@@ -46,7 +53,7 @@ impl Service {
         spellings: &Spellings,
     ) -> Result<SequenceName, ServiceError> {
         let tables = self.consensus.tables();
-        if let Some(name) = tables.with_table(|table| highest(table, spellings.names())) {
+        if let Some(name) = tables.with_table(|table| highest(table, spellings.names(table))) {
             return Ok(name);
         }
         // Only a table that has all committed entries may start a counter at its first id.
@@ -65,22 +72,10 @@ impl Service {
     }
 
     fn choose(&self, table: &Table, spellings: &Spellings, protocol: Protocol) -> SequenceName {
-        let variants = || {
-            let names = spellings.names().filter(|_| !spellings.others.is_empty());
-            names.flat_map(|name| in_any_case(table, &name))
-        };
-        highest(table, spellings.names())
-            .or_else(|| highest(table, variants()))
+        highest(table, spellings.names(table))
+            .or_else(|| (spellings.names(table)).find(|name| table.get(name).is_some()))
             .or_else(|| {
-                spellings
-                    .names()
-                    .chain(variants())
-                    .find(|name| table.get(name).is_some())
-            })
-            .or_else(|| {
-                spellings
-                    .names()
-                    .find(|name| self.settings_for(name, protocol).is_some())
+                (spellings.listed()).find(|name| self.settings_for(name, protocol).is_some())
             })
             .unwrap_or_else(|| spellings.first.clone())
     }

@@ -77,8 +77,7 @@ async fn counter_row_has_one_sequence_per_table_and_key_unless_the_key_has_its_o
 #[tokio::test]
 async fn counter_row_continues_above_every_sequence_that_may_hold_it() {
     let server = Server::start(&["--auto-create-prefix", "t:*"]).await;
-    let marks =
-        "sequence,at_least\nt:low,3\nlow,100\nt:high,200\nhigh,3\nt:Zed,300\nBeta,400\nt,500\n";
+    let marks = "sequence,at_least\nt:low,3\nlow,100\nt:high,200\nhigh,3\nt:Zed,300\nBeta,400\nt:beta,3\nt,500\n";
     fs::write(server.path("marks.csv"), marks).unwrap();
     server.cli("sequence import marks.csv").await;
     let mut console = Console::open(&arguments(&server, None));
