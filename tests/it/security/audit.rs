@@ -81,6 +81,8 @@ async fn admin_requests_are_logged_but_leases_are_not() {
         200
     );
     assert_eq!(ask("DELETE", "/v1/sequences/albums").await, 404);
+    assert_eq!(ask("POST", "/v1/sequences/photos").await, 405);
+    assert_eq!(ask("POST", "/v1/photos").await, 404);
     assert_eq!(ask("GET", "/v1/backup").await, 200);
     assert!(node.terminate().await.success());
 

@@ -17,6 +17,7 @@ use smol_str::SmolStr;
 
 use super::Api;
 use super::error::ApiError;
+use super::middleware::audit::OperatorFlag;
 use crate::frontend::net::connections::ConnectionPermit;
 use crate::service::{Permission, ServiceError};
 use crate::table::TokenHash;
@@ -97,6 +98,11 @@ where
                 return Either::Left(ready(error.into_response()));
             }
         };
+        if matches!(self.permission, Permission::Admin | Permission::Backup)
+            && let Some(operator) = request.extensions().get::<OperatorFlag>()
+        {
+            operator.set();
+        }
         let is_read = request.method().is_safe();
         let name = caller
             .name()

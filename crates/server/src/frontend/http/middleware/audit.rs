@@ -1,9 +1,11 @@
 //! Selects and redacts requests for the audit log.
 //!
 //! The log records backups, all changes except leases and dry runs, and every request rejected with
-//! 401 or 403.
+//! 401 or 403. Only the rejections are rate limited, so a change counts only once its route has
+//! accepted the caller as an operator.
 
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use axum::http::{Method, Request, StatusCode, Uri};
@@ -39,6 +41,16 @@ impl AuditedBody {
     }
 }
 
+/// Whether the route's guard has accepted the caller as an operator.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct OperatorFlag(Arc<AtomicBool>);
+
+impl OperatorFlag {
+    pub(crate) fn set(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
 /// The request data that the audit log needs, held until the response is ready.
 #[derive(Debug)]
 pub(super) struct AuditedRequest {
@@ -46,6 +58,7 @@ pub(super) struct AuditedRequest {
     method: Method,
     uri: Uri,
     audited_body: AuditedBody,
+    operator: OperatorFlag,
 }
 
 impl AuditedRequest {
@@ -55,11 +68,12 @@ impl AuditedRequest {
             method: request.method().clone(),
             uri: request.uri().clone(),
             audited_body: AuditedBody::default(),
+            operator: OperatorFlag::default(),
         };
         if audited.is_admin_action() {
-            request
-                .extensions_mut()
-                .insert(audited.audited_body.clone());
+            let extensions = request.extensions_mut();
+            extensions.insert(audited.audited_body.clone());
+            extensions.insert(audited.operator.clone());
         }
         audited
     }
@@ -69,7 +83,7 @@ impl AuditedRequest {
         let status = response.status();
         let is_denied = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
         let is_dry = response.headers().contains_key(DRY_RUN_HEADER);
-        if !is_denied && (is_dry || !self.is_admin_action()) {
+        if !is_denied && (is_dry || !self.operator.0.load(Ordering::Relaxed)) {
             return;
         }
         audit.record(|| {
