@@ -89,7 +89,7 @@ pub(in crate::cli) fn for_problem(problem: &Problem) -> &str {
              with `highwater token list`"
         }
         "tls_required" => "use https:// in --url, and pass the cluster's CA with --ca-cert",
-        "unknown_path" => {
+        "unknown_path" | "method_not_allowed" => {
             "if the node has --admin-listen, set --url to that address; otherwise check that the \
              node runs the same version as this command"
         }

@@ -4,7 +4,9 @@ use highwater::chaos::Connection;
 use serde_json::Value;
 
 use crate::support::cluster::{WAIT_TIMEOUT, send};
-use crate::support::node::{Node, serve_args, wait_until_ready, with_args};
+use crate::support::node::{
+    Node, highwater_command, run_to_exit, serve_args, wait_until_ready, with_args,
+};
 
 #[tokio::test]
 async fn admin_endpoints_are_served_only_on_admin_address() {
@@ -33,6 +35,14 @@ async fn admin_endpoints_are_served_only_on_admin_address() {
         let at_admin = send(method, &format!("{admin}{path}"), "", &[]).await;
         let found = (at_workers.status, at_admin.status);
         assert_eq!(found, (refused, served), "{method} {path}");
+    }
+    for command in [&["sequence", "create", "q"][..], &["token", "list"]] {
+        let output = run_to_exit(highwater_command(
+            command.iter().chain(&["--url", &workers]),
+        ))
+        .await;
+        let message = String::from_utf8(output.stderr).unwrap();
+        assert!(message.contains("--admin-listen"), "{message}");
     }
 
     // The admin address has its own limit of 64 connections. Exceeding it closes the oldest admin

@@ -145,7 +145,7 @@ impl ApiError {
             Self::UnknownPath => kind(ProblemCode::UnknownPath, hint::LIST_ENDPOINTS),
             Self::MethodNotAllowed => kind(
                 ProblemCode::MethodNotAllowed,
-                "use one of the methods in the Allow response header",
+                "use a method in the Allow response header, or the --admin-listen address",
             ),
             Self::TlsRequired => kind(ProblemCode::TlsRequired, "use https:// in the URL"),
             Self::MissingToken | Self::MalformedAuthorization => kind(
