@@ -4,7 +4,8 @@
 // To use it in an application, copy the function next_ids.
 
 /**
- * Returns the next ids of a sequence. You can retry a failed call, which at worst leaves a gap.
+ * Returns the next ids of a sequence. After the error `fenced`, stop taking ids. After any other
+ * error you can retry, which at worst leaves a gap.
  *
  * The agent retries and fails over for 5 seconds by default, so this function waits for 10 seconds
  * and does not retry. It needs allow_url_fopen, which is on by default.

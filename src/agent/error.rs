@@ -118,6 +118,10 @@ impl RequestError {
 
 impl IntoResponse for RequestError {
     fn into_response(self) -> Response {
+        // Only one of the agent's callers may see this error, but all of them must stop.
+        if let Self::Client(error @ ClientError::Fenced { .. }) = &self {
+            tracing::error!(%error, "grant fenced; later ids may be duplicates");
+        }
         let problem = self.problem();
         let status = StatusCode::from_u16(problem.status);
         let status = status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);

@@ -472,6 +472,25 @@ async fn agent_and_cli_reject_two_clusters_unless_one_is_pinned() {
     );
 }
 
+#[tokio::test]
+async fn fenced_request_is_logged() {
+    let directory = tempdir().unwrap();
+    let mut cluster = one_node(directory.path()).await;
+    let agent = Agent::for_cluster(&cluster).await;
+    assert_eq!(agent.post("p/leases", "", &[]).await.status, 201);
+    cluster.kill(&[1]).await.unwrap();
+    fs::remove_dir_all(cluster.data_dir(1).unwrap()).unwrap();
+    cluster.start_all().unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    create_sequence(&cluster, "p").await;
+
+    let fenced = agent.post("p/leases", "", &[]).await;
+
+    assert_eq!(fenced.field("code"), "fenced");
+    let (log, _) = agent.stop().await;
+    assert!(log.contains("ERROR") && log.contains("fenced"), "{log}");
+}
+
 /// Invalid requests: path under `/v1/sequences` and body, then the expected status, error code and
 /// part of the detail.
 const INVALID_REQUESTS: &[(&str, &str, u16, &str, &str)] = &[
