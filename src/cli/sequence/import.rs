@@ -25,8 +25,8 @@ Examples:
   pg_dump shop | highwater sequence import -
 
 Stop the old counter before you export its marks. MAX(id) can be below an id
-that was already handed out; docs/guide/migrate.md has a safe export for each kind
-of counter.
+that was already handed out; docs/guide/migrate.md has a safe export for each
+kind of counter.
 
 The import creates missing sequences and raises each mark to at least the listed
 value. Marks never decrease, so you can safely repeat an interrupted import.

@@ -1,8 +1,8 @@
 //! The number of names that each non-admin token has created, and its limit.
 //!
 //! Without a limit, one token could fill the table (bounded resources, I9). A token without the
-//! `admin` scope creates names only through auto-create. Counting starts at feature level 3. A purge
-//! lowers no count, because the table does not record which token created a name.
+//! `admin` scope creates names only where an auto-create rule covers them. Counting starts at
+//! feature level 3.
 //!
 //! These types are stored with a positional codec: changing the order or type of a field changes
 //! the format.
