@@ -203,7 +203,7 @@ pub(super) fn text(rows: &[FloorRow]) -> String {
     if rows.is_empty() {
         return String::new();
     }
-    let heading = output::Table::new().row(["SEQUENCE", "FLOOR", "MARGIN", "SOURCE"]);
+    let heading = output::Table::new().row(["SEQUENCE", "FLOOR", "ADVANCE", "SOURCE"]);
     let table = rows.iter().take(SHOWN_MAX).fold(heading, |table, row| {
         let percent = || format!("{}%", Skip::PERCENT);
         table.row([
@@ -216,7 +216,7 @@ pub(super) fn text(rows: &[FloorRow]) -> String {
     let rule = if rows.iter().all(|row| row.kind == Kind::Exact) {
         ""
     } else {
-        "The margin is added to the floor or to the backup's mark, whichever is higher.\n"
+        "The advance is added to the floor or to the backup's mark, whichever is higher.\n"
     };
     format!("\n{table}{}{rule}", more(rows.len()))
 }

@@ -84,7 +84,10 @@ async fn most_recent_backup_is_restored_and_the_others_are_evidence() {
     assert_eq!(raised["sequences"][0]["next"], 508);
     assert_eq!(raised["unknown_floors"], json!(["late"]));
     let (preview, error) = shell(directory, "restore all", 2);
-    assert!(preview.contains("500    50      all (1 of 2)"), "{preview}");
+    assert!(
+        preview.contains("500    50       all (1 of 2)"),
+        "{preview}"
+    );
     assert!(error.contains("specify how far"), "{error}");
     let (_, error) = shell(directory, "restore all --floor late=1", 2);
     assert!(error.contains("mark for sequence p;"), "{error}");
