@@ -161,8 +161,17 @@ impl Engine {
         consensus.spawn_leader_priority(&self.tasks, self.config.leader_priority);
         let recovered = self.watch_recovery(consensus.clone(), last_log_id);
         let rate_tracker = RateTracker::new(consensus.tables().clone());
-        self.tasks
-            .spawn(rate_tracker.clone().run(recovered.clone()));
+        let (reads, recovery) = (Arc::clone(&consensus.reads), recovered.clone());
+        self.tasks.spawn(rate_tracker.clone().run(move || {
+            let (reads, mut recovery) = (Arc::clone(&reads), recovery.clone());
+            async move {
+                // Either wait fails only if the node is stopping.
+                let has_failed = recovery.wait_for(|done| *done).await.is_err();
+                if has_failed || reads.catch_up().await.is_err() {
+                    std::future::pending::<()>().await;
+                }
+            }
+        }));
         let headroom_monitor = HeadroomMonitor::new(consensus.clone(), rate_tracker.clone());
         self.tasks
             .spawn(headroom_monitor.clone().run_warnings(self.events.clone()));

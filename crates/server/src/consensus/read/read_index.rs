@@ -6,6 +6,7 @@
 use std::pin::pin;
 
 use futures::future::{Either, select};
+use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::{Instant, timeout_at};
 
 use super::{ReadError, Reads};
@@ -109,6 +110,17 @@ impl Reads {
             Ok(Err(_stopped)) => Err(ReadError::Stopped),
             Err(_elapsed) => Err(ReadError::NoLeader),
         }
+    }
+
+    /// Waits until this node has applied the entries that it now knows to be committed.
+    pub(crate) async fn catch_up(&self) -> Result<(), ReadError> {
+        let committed = self
+            .handle
+            .raft()
+            .metrics()
+            .borrow_watched()
+            .cluster_committed;
+        self.wait_for_recovery(committed).await
     }
 
     /// Waits until the log that this node had at startup is committed by a quorum and applied

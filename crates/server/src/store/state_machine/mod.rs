@@ -22,6 +22,7 @@ use openraft::OptionalSend;
 use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::SnapshotOf;
+use tokio::sync::watch;
 
 use self::apply::DecodedEntry;
 use self::usage_rate::SkippedValues;
@@ -77,6 +78,8 @@ pub(crate) struct TableReader {
     /// Whether the log had a token change above the persisted commit index at startup.
     pub(crate) started_with_pending_token: bool,
     skipped_values: Arc<Mutex<SkippedValues>>,
+    /// The number of snapshots installed since startup. It changes under the state's write lock.
+    installs: watch::Sender<u64>,
 }
 
 impl TableReader {
@@ -87,6 +90,7 @@ impl TableReader {
             state: Arc::new(RwLock::new(state)),
             state_hashes: Arc::default(),
             skipped_values: Arc::default(),
+            installs: watch::Sender::default(),
         }
     }
 
@@ -335,7 +339,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .await?
             .map_err(io::Error::other)?;
         self.snapshots.set_current(snapshot).await?;
-        let before = self.shared.change(|now| std::mem::replace(now, state));
+        let before = self.shared.change(|now| {
+            self.shared.installs.send_modify(|installs| *installs += 1);
+            std::mem::replace(now, state)
+        });
         // Free the old state outside the lock, because dropping a large table is slow.
         drop(before);
         Ok(())

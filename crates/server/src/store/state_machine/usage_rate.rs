@@ -10,12 +10,14 @@
 //! machine to copy every part that it changes, and both copies would stay in memory.
 
 use std::ops::Bound;
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::future::select;
 use highwater_common::sequence::SequenceName;
 use highwater_common::sync::IgnorePoison as _;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::TableReader;
@@ -54,6 +56,8 @@ pub(crate) struct RateTracker {
 /// Up to two of the latest samples.
 #[derive(Debug, Default)]
 struct Samples {
+    /// The number of snapshots that were installed before these samples.
+    installs: u64,
     before: Option<Sample>,
     last: Option<Sample>,
 }
@@ -133,13 +137,24 @@ impl RateTracker {
         }
     }
 
-    /// Samples the marks forever. Waits for recovery first, because replaying the log at startup
-    /// would look like usage.
-    pub(crate) async fn run(self, mut recovered: watch::Receiver<bool>) {
-        // A closed channel means that the node is shutting down.
-        if recovered.wait_for(|recovered| *recovered).await.is_err() {
-            return;
+    /// Samples the marks forever.
+    ///
+    /// A node that catches up would count old grants as recent usage, and a snapshot does not show
+    /// which values were skipped. Sampling therefore waits for `catch_up`, and starts over after each
+    /// installed snapshot.
+    pub(crate) async fn run<F: Future<Output = ()>>(self, catch_up: impl Fn() -> F) {
+        let mut installs = self.tables.installs.subscribe();
+        loop {
+            *self.samples.lock().ignore_poison() = Samples {
+                installs: *installs.borrow_and_update(),
+                ..Samples::default()
+            };
+            let sampling = pin!(catch_up().then(|()| self.sample_forever()));
+            select(pin!(installs.changed()), sampling).await;
         }
+    }
+
+    async fn sample_forever(&self) {
         loop {
             // Read the skipped values before the table. An advance between the two reads is missed
             // in this sample, but is not counted as usage later.
@@ -181,7 +196,8 @@ impl RateTracker {
     /// Call this after reading the table that the rates will be applied to, so that they account
     /// for every advance in that table.
     pub(crate) fn rates(&self) -> Option<Rates> {
-        let then = self.samples.lock().ignore_poison().oldest()?;
+        let installs = *self.tables.installs.borrow();
+        let then = self.samples.lock().ignore_poison().oldest(installs)?;
         let window = then.at.elapsed();
         (WINDOW_MIN <= window).then(|| Rates {
             baseline: then,
@@ -202,8 +218,10 @@ impl Samples {
         self.before = self.last.replace(sample);
     }
 
-    fn oldest(&self) -> Option<Sample> {
-        self.before.as_ref().or(self.last.as_ref()).cloned()
+    /// Returns the oldest sample, unless a snapshot has replaced the table since.
+    fn oldest(&self, installs: u64) -> Option<Sample> {
+        let oldest = self.before.as_ref().or(self.last.as_ref());
+        oldest.filter(|_| self.installs == installs).cloned()
     }
 }
 

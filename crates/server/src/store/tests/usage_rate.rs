@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use highwater_common::sequence::Settings;
-use tokio::sync::watch;
+use openraft::storage::RaftStateMachine as _;
+use tokio_util::sync::CancellationToken;
 
 use super::fixture::*;
 use crate::store::Store;
@@ -35,9 +36,8 @@ async fn create(store: &mut Store, index: u64, text: &str, start: u64) {
 /// Starts a rate tracker for a node that has completed recovery.
 fn tracking(store: &Store) -> (RateTracker, tokio::task::JoinSet<()>) {
     let tracker = RateTracker::new(store.tables.clone());
-    let (_recovered, recovery) = watch::channel(true);
     let mut tracking = tokio::task::JoinSet::new();
-    tracking.spawn(tracker.clone().run(recovery));
+    tracking.spawn(tracker.clone().run(async || ()));
     (tracker, tracking)
 }
 
@@ -52,9 +52,14 @@ async fn growth_covers_last_5_to_10_minutes() {
         MarkGrowth::default(),
         "no rate has been measured yet"
     );
-    let (recovered, recovery) = watch::channel(false);
+    let recovered = CancellationToken::new();
+    let recovery = recovered.clone();
     let mut tracking = tokio::task::JoinSet::new();
-    tracking.spawn(tracker.clone().run(recovery));
+    tracking.spawn(
+        tracker
+            .clone()
+            .run(move || recovery.clone().cancelled_owned()),
+    );
     tokio::time::sleep(INTERVAL * 3).await;
     assert_eq!(
         tracker.growth(&store.tables.table()),
@@ -62,7 +67,7 @@ async fn growth_covers_last_5_to_10_minutes() {
         "not recovered"
     );
 
-    recovered.send_replace(true);
+    recovered.cancel();
     tokio::time::sleep(Duration::from_millis(999)).await;
     assert_eq!(
         tracker.growth(&store.tables.table()),
@@ -86,6 +91,29 @@ async fn growth_covers_last_5_to_10_minutes() {
     let growth = tracker.growth(&store.tables.table());
     assert_eq!(growth.window_ms, 60_000 + 300_000);
     assert_eq!(growth.by_name, [(name("s"), 1)].into());
+}
+
+// Otherwise a backup from a node that has just joined would make a restore exhaust the sequence.
+#[tokio::test(start_paused = true)]
+async fn installed_snapshot_does_not_count_as_usage() {
+    let (_source_guard, mut source) = new_store();
+    create(&mut source, 1, "s", 1).await;
+    advance(&mut source, 2, 500_000).await;
+    let sent = build(&mut source).await;
+    let (_guard, mut store) = new_store();
+    let (tracker, _tracking) = tracking(&store);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+
+    let received = receive(&store, &sent).await;
+    let meta = received.meta().clone();
+    let installed = store.machine.install_snapshot(&meta, received);
+    installed.await.unwrap();
+
+    assert_eq!(tracker.growth(&store.tables.table()), MarkGrowth::default());
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    lease(&mut store, 3, "s", 30).await;
+    let growth = tracker.growth(&store.tables.table());
+    assert_eq!(growth.by_name, [(name("s"), 30)].into());
 }
 
 // Otherwise an operator who migrates a counter would be warned that the sequence will be exhausted
