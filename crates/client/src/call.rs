@@ -35,6 +35,9 @@ const MARGIN_MAX: Duration = Duration::from_millis(250);
 /// that, so a node that has not responded may be partitioned. The budget doubles with each
 /// attempt, because all nodes may be busy, but never exceeds half of the remaining time.
 pub(crate) const FIRST_ATTEMPT_BUDGET: Duration = Duration::from_secs(1);
+/// The time budget below which an attempt may fail only because the deadline is near. A node then
+/// has too little time for its peers, and may report a healthy one as unreachable.
+const CONCLUSIVE_BUDGET_MIN: Duration = Duration::from_millis(500);
 
 /// The effect of sending a request twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -152,16 +155,22 @@ impl Request {
 struct AttemptHistory {
     attempts: u32,
     last: Option<Box<Setback>>,
+    /// Whether `last` is a node's response to an attempt that had enough time.
+    is_conclusive: bool,
     /// The last failure after which the request may have been applied.
     unknown: Option<Box<Setback>>,
 }
 
 impl AttemptHistory {
     /// Records a failure, unless the previous one explains more. A node that reports "no leader"
-    /// explains more than another that is down, and a connect timeout explains more than a final
-    /// attempt that the deadline cut short.
-    fn record(&mut self, setback: Box<Setback>) {
+    /// explains more than another that is down. A connect timeout explains more than an elapsed
+    /// deadline. A response explains more than a later attempt below [`CONCLUSIVE_BUDGET_MIN`].
+    fn record(&mut self, setback: Box<Setback>, budget: Duration) {
         use SetbackReason::{Elapsed, NotConnected, Problem};
+        let had_time = CONCLUSIVE_BUDGET_MIN <= budget;
+        if self.is_conclusive && !had_time {
+            return;
+        }
         let keeps_previous =
             self.last
                 .as_ref()
@@ -171,6 +180,7 @@ impl AttemptHistory {
                     _ => false,
                 });
         if !keeps_previous {
+            self.is_conclusive = had_time && matches!(setback.reason, Problem(_));
             self.last = Some(setback);
         }
     }
@@ -242,7 +252,7 @@ impl Client {
                     reason,
                     retry_after,
                 } => {
-                    history.record(candidate.setback(reason));
+                    history.record(candidate.setback(reason), budget);
                     retry_after
                 }
                 AttemptOutcome::Unknown {
@@ -251,7 +261,7 @@ impl Client {
                 } => {
                     let setback = candidate.setback(reason);
                     history.unknown = Some(setback.clone());
-                    history.record(setback);
+                    history.record(setback, budget);
                     retry_after
                 }
             };
@@ -345,6 +355,39 @@ fn attempt_budget(fallback: Fallback, attempt: u32, deadline: Instant) -> Durati
         Fallback::Available => {
             let doubled = 2_u32.saturating_pow(attempt.saturating_sub(1));
             FIRST_ATTEMPT_BUDGET.saturating_mul(doubled).min(left / 2)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use highwater_common::wire::ProblemOutcome;
+
+    use super::*;
+    use crate::tests::problem;
+
+    fn setback(code: &str) -> Box<Setback> {
+        let problem = problem(503, code, ProblemOutcome::NotApplied);
+        Box::new(Setback {
+            node: "http://127.0.0.1:1".parse().unwrap(),
+            reason: SetbackReason::Problem(Box::new(problem)),
+        })
+    }
+
+    #[test]
+    fn attempt_near_the_deadline_does_not_replace_an_earlier_response() {
+        for (budgets_ms, reported) in [
+            ([1_000, 500, 20], "second"),
+            ([1_000, 250, 20], "first"),
+            ([250, 100, 20], "third"),
+        ] {
+            let mut history = AttemptHistory::default();
+
+            for (code, budget) in ["first", "second", "third"].into_iter().zip(budgets_ms) {
+                history.record(setback(code), Duration::from_millis(budget));
+            }
+
+            assert_eq!(history.last, Some(setback(reported)), "{budgets_ms:?}");
         }
     }
 }

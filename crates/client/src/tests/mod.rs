@@ -217,7 +217,7 @@ fn granted_from(first: u64, headers: &str) -> Reply {
     }
 }
 
-fn problem(status: u16, code: &str, outcome: ProblemOutcome) -> Problem {
+pub(crate) fn problem(status: u16, code: &str, outcome: ProblemOutcome) -> Problem {
     Problem {
         kind: format!("/errors/{code}"),
         title: code.to_owned(),
