@@ -128,19 +128,19 @@ fn documented_output_matches_only_with_its_literal_parts() {
     assert!(!matches("b a\n", "…a…b…"));
 }
 
-/// Asserts that a command prints `output`. Retries a status command until it does, and runs any
-/// other command once.
+/// Asserts that a command prints `output`. Repeats a command that changes nothing until it does,
+/// because an election can alter its output. Runs any other command once.
 async fn wait_until_printed(directory: &Path, command: &str, output: &str, urls: &str) {
     let deadline = Instant::now() + WAIT_TIMEOUT;
-    let only_shows = ["member list", "cluster status"]
-        .iter()
-        .any(|verb| command.contains(verb));
+    let changes_nothing = command.contains("member list")
+        || command.contains("cluster status")
+        || output.contains("was not applied");
     loop {
         let (printed, stderr) = run(directory, urls, command);
         if matches(&printed, output) {
             return;
         }
-        let waits = only_shows && Instant::now() < deadline;
+        let waits = changes_nothing && Instant::now() < deadline;
         assert!(waits, "{command} printed {printed}: {stderr}");
         sleep(POLL_INTERVAL).await;
     }
