@@ -1,7 +1,11 @@
 //! Logging setup. Logs go to standard error, with constant messages and variable data in fields.
 
+use std::io::{self, StderrLock};
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::writer::OptionalWriter;
 
 use super::settings::{Settings, Source, clean};
 
@@ -38,6 +42,9 @@ const OLD_TARGETS: [(&str, &[&str]); 4] = [
     ),
     ("highwater::server", &["highwater_server"]),
 ];
+
+/// Whether [`stop`] has been called.
+static IS_STOPPED: AtomicBool = AtomicBool::new(false);
 
 // The variants of these enums have no doc comments, which clap would add to the help.
 
@@ -128,7 +135,7 @@ pub(super) fn start(format: LogFormat, filter: &Filter) {
         // Drop a line that cannot be written. Reporting the failure on standard error would panic,
         // so a full log disk would stop the node.
         .log_internal_errors(false)
-        .with_writer(std::io::stderr);
+        .with_writer(writer);
     let started = match format {
         LogFormat::Text => lines.with_ansi(false).try_init(),
         LogFormat::Json => lines.json().flatten_event(true).try_init(),
@@ -138,6 +145,21 @@ pub(super) fn start(format: LogFormat, filter: &Filter) {
     if let Some(error) = &filter.warning {
         tracing::warn!(%error, "environment variable ignored");
     }
+}
+
+/// Discards all later log lines. Other threads run until the process exits, and must not log after
+/// its exit message.
+pub(super) fn stop() {
+    IS_STOPPED.store(true, Ordering::SeqCst);
+}
+
+/// Returns the writer for one log line. It holds the lock of standard error from before the check,
+/// so the line cannot follow anything that is printed after [`stop`].
+fn writer() -> OptionalWriter<StderrLock<'static>> {
+    let stderr = io::stderr().lock();
+    (!IS_STOPPED.load(Ordering::SeqCst))
+        .then_some(stderr)
+        .into()
 }
 
 /// Rewrites the directives of a filter that name a log target of release 0.1.0.

@@ -191,6 +191,7 @@ pub fn main() -> ExitCode {
         Err(ParseError::Setting(error)) => Err(error),
     };
     let exit = result.unwrap_or_else(|error| {
+        logging::stop();
         output.error(&error);
         error.exit()
     });
@@ -265,33 +266,62 @@ fn run(invocation: Invocation, output: &Output) -> Result<Exit, CliError> {
 mod tests {
     use super::*;
 
-    // I10 (liveness or exit): this holds for every subcommand and every thread.
-    #[test]
-    fn main_installs_hook_that_exits_on_panic() {
-        const CHILD: &str = "HIGHWATER_TEST_MAIN";
-        if std::env::var_os(CHILD).is_some() {
-            // `main` sees the test runner's arguments and returns a usage error.
-            let _usage = main();
-            drop(std::thread::spawn(|| panic!("the queue is gone")).join());
-            return;
-        }
+    /// The variable that marks a test's child process.
+    const CHILD: &str = "HIGHWATER_TEST_MAIN";
 
-        let test = "cli::tests::main_installs_hook_that_exits_on_panic";
+    /// Runs a test of this module in a child process, and returns its exit code and standard error.
+    /// There, `main` sees the test runner's arguments and fails with a usage error.
+    fn run_child(test: &str) -> (Option<i32>, String) {
         let output = std::process::Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", test, "--nocapture"])
+            .args(["--exact", &format!("cli::tests::{test}"), "--nocapture"])
             .env(CHILD, "1")
             .output()
             .unwrap();
-
         let stdout = String::from_utf8(output.stdout).unwrap();
         assert!(
             stdout.contains("running 1 test\n"),
             "no test is named {test}"
         );
         let stderr = String::from_utf8(output.stderr).unwrap();
-        assert_eq!(output.status.code(), Some(1), "{stderr}");
+        (output.status.code(), stderr)
+    }
+
+    // I10 (liveness or exit): this holds for every subcommand and every thread.
+    #[test]
+    fn main_installs_hook_that_exits_on_panic() {
+        if std::env::var_os(CHILD).is_some() {
+            let _usage = main();
+            drop(std::thread::spawn(|| panic!("the queue is gone")).join());
+            return;
+        }
+
+        let (code, stderr) = run_child("main_installs_hook_that_exits_on_panic");
+
+        assert_eq!(code, Some(1), "{stderr}");
         let line = "highwater: internal error, exiting: the queue is gone";
         assert!(stderr.contains(line), "{stderr}");
+    }
+
+    #[test]
+    fn nothing_is_logged_after_the_exit_message() {
+        if std::env::var_os(CHILD).is_some() {
+            let filter = Filter {
+                directives: "info".to_owned(),
+                warning: None,
+            };
+            logging::start(LogFormat::Text, &filter);
+            tracing::error!("first failure");
+            let _usage = main();
+            tracing::error!("second failure");
+            return;
+        }
+
+        let (code, stderr) = run_child("nothing_is_logged_after_the_exit_message");
+
+        assert_eq!(code, Some(0), "{stderr}");
+        let (log, exit_message) = stderr.split_once("\nhighwater: ").unwrap();
+        assert!(log.ends_with("first failure"), "{stderr}");
+        assert!(!exit_message.contains("second failure"), "{stderr}");
     }
 
     #[test]

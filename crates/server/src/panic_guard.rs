@@ -119,8 +119,10 @@ fn message(payload: &(dyn Any + Send)) -> String {
 )]
 fn exit_process(text: &str) {
     let line = format!("highwater: internal error, exiting: {text}; please report this\n");
+    // The lock is never released, so no other thread logs after this line.
+    let mut stderr = std::io::stderr().lock();
     // If stderr is closed, there is nowhere to report that.
-    drop(std::io::stderr().write_all(line.as_bytes()));
+    drop(stderr.write_all(line.as_bytes()));
     std::process::exit(1);
 }
 
