@@ -4,6 +4,7 @@
 //! precedence. Another sequence that is created or used later then cannot move the counter back.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::iter;
 
 use highwater_common::sequence::{SequenceName, source};
@@ -39,7 +40,10 @@ impl Spellings {
 
     /// Returns the listed names, and for a counter row also their other letter cases in the table.
     fn names(&self, table: &Table) -> impl Iterator<Item = SequenceName> {
-        let keyed = self.listed().filter(|_| !self.others.is_empty());
+        let mut searched = BTreeSet::new();
+        let keyed = self.listed().filter(move |name| {
+            !self.others.is_empty() && searched.insert(name.as_str().to_ascii_lowercase())
+        });
         self.listed()
             .chain(keyed.flat_map(|name| in_any_case(table, &name)))
     }
