@@ -29,7 +29,7 @@ use tokio::time::{Instant, timeout};
 use super::error::ApiError;
 use super::headers::{RequestId, idempotency_key};
 use super::middleware::ClientAddress;
-use super::middleware::audit::AuditedBody;
+use super::middleware::audit::AuditNotes;
 use super::{Api, json};
 use crate::frontend::net::http1::BODY_TIMEOUT;
 use crate::service::{Caller, Permission, RequestContext, Service, bulk};
@@ -132,8 +132,8 @@ where
         let key = idempotency_key(&parts.headers)?;
         let bytes = read(&parts.headers, body).await?;
         let body = parse_body(&parts.headers, &bytes)?;
-        if let Some(audited_body) = parts.extensions.remove::<AuditedBody>() {
-            audited_body.set(bytes);
+        if let Some(notes) = parts.extensions.get::<Arc<AuditNotes>>() {
+            notes.set_body(bytes);
         }
         Ok(Self {
             service,

@@ -17,7 +17,7 @@ use smol_str::SmolStr;
 
 use super::Api;
 use super::error::ApiError;
-use super::middleware::audit::OperatorFlag;
+use super::middleware::audit::AuditNotes;
 use crate::frontend::net::connections::ConnectionPermit;
 use crate::service::{Permission, ServiceError};
 use crate::table::TokenHash;
@@ -99,9 +99,9 @@ where
             }
         };
         if matches!(self.permission, Permission::Admin | Permission::Backup)
-            && let Some(operator) = request.extensions().get::<OperatorFlag>()
+            && let Some(notes) = request.extensions().get::<Arc<AuditNotes>>()
         {
-            operator.set();
+            notes.set_operator();
         }
         let is_read = request.method().is_safe();
         let name = caller

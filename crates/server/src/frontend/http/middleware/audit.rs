@@ -25,29 +25,27 @@ const ENTRIES_MAX: usize = 16;
 /// The body field that is never logged: a token's hash.
 const REDACTED_FIELD: &str = "hash";
 
-/// A slot for the request body, filled once the extractor has read and parsed it.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct AuditedBody(Arc<OnceLock<Bytes>>);
-
-impl AuditedBody {
-    pub(crate) fn set(self, body: Bytes) {
-        // A request has only one body, so this sets the slot at most once.
-        self.0.get_or_init(|| body);
-    }
-
-    fn redacted(&self) -> Option<Value> {
-        let value = serde_json::from_slice(self.0.get()?).ok()?;
-        Some(redacted(value)).filter(|value| !value.is_null())
-    }
+/// The request details that a route reports to the audit log.
+#[derive(Debug, Default)]
+pub(crate) struct AuditNotes {
+    body: OnceLock<Bytes>,
+    is_operator: AtomicBool,
 }
 
-/// Whether the route's guard has accepted the caller as an operator.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct OperatorFlag(Arc<AtomicBool>);
+impl AuditNotes {
+    /// Records the request body, once the extractor has parsed it.
+    pub(crate) fn set_body(&self, body: Bytes) {
+        self.body.get_or_init(|| body);
+    }
 
-impl OperatorFlag {
-    pub(crate) fn set(&self) {
-        self.0.store(true, Ordering::Relaxed);
+    /// Records that the route's guard has accepted the caller as an operator.
+    pub(crate) fn set_operator(&self) {
+        self.is_operator.store(true, Ordering::Relaxed);
+    }
+
+    fn redacted_body(&self) -> Option<Value> {
+        let value = serde_json::from_slice(self.body.get()?).ok()?;
+        Some(redacted(value)).filter(|value| !value.is_null())
     }
 }
 
@@ -57,8 +55,7 @@ pub(super) struct AuditedRequest {
     from: Option<SocketAddr>,
     method: Method,
     uri: Uri,
-    audited_body: AuditedBody,
-    operator: OperatorFlag,
+    notes: Arc<AuditNotes>,
 }
 
 impl AuditedRequest {
@@ -67,13 +64,10 @@ impl AuditedRequest {
             from,
             method: request.method().clone(),
             uri: request.uri().clone(),
-            audited_body: AuditedBody::default(),
-            operator: OperatorFlag::default(),
+            notes: Arc::default(),
         };
         if audited.is_admin_action() {
-            let extensions = request.extensions_mut();
-            extensions.insert(audited.audited_body.clone());
-            extensions.insert(audited.operator.clone());
+            request.extensions_mut().insert(Arc::clone(&audited.notes));
         }
         audited
     }
@@ -83,7 +77,7 @@ impl AuditedRequest {
         let status = response.status();
         let is_denied = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
         let is_dry = response.headers().contains_key(DRY_RUN_HEADER);
-        if !is_denied && (is_dry || !self.operator.0.load(Ordering::Relaxed)) {
+        if !is_denied && (is_dry || !self.notes.is_operator.load(Ordering::Relaxed)) {
             return;
         }
         audit.record(|| {
@@ -91,7 +85,7 @@ impl AuditedRequest {
                 from: self.from,
                 token: response.extensions().get().map(CallerName::to_string),
                 request: format!("{} {}", self.method, redacted_text(self.uri.path())),
-                body: self.audited_body.redacted(),
+                body: self.notes.redacted_body(),
                 status: status.as_u16(),
             };
             if is_denied {
@@ -152,8 +146,8 @@ mod tests {
 
     #[test]
     fn logged_body_is_redacted_and_truncated() {
-        let audited_body = AuditedBody::default();
-        assert_eq!(audited_body.redacted(), None);
+        let notes = AuditNotes::default();
+        assert_eq!(notes.redacted_body(), None);
         let long = "x".repeat(TEXT_CHARS_MAX + 1);
         let body = json!({
             "hash": "3f2a",
@@ -162,7 +156,7 @@ mod tests {
             "many": vec![1; ENTRIES_MAX + 3],
         });
 
-        audited_body.clone().set(body.to_string().into());
+        notes.set_body(body.to_string().into());
 
         let mut many = vec![json!(1); ENTRIES_MAX];
         many.push("and 3 more".into());
@@ -171,7 +165,7 @@ mod tests {
             "limits": {"lease_max": 7},
             "many": many,
         });
-        assert_eq!(audited_body.redacted(), Some(expected));
+        assert_eq!(notes.redacted_body(), Some(expected));
     }
 
     #[test]
