@@ -161,17 +161,9 @@ impl Engine {
         consensus.spawn_leader_priority(&self.tasks, self.config.leader_priority);
         let recovered = self.watch_recovery(consensus.clone(), last_log_id);
         let rate_tracker = RateTracker::new(consensus.tables().clone());
-        let (reads, recovery) = (Arc::clone(&consensus.reads), recovered.clone());
-        self.tasks.spawn(rate_tracker.clone().run(move || {
-            let (reads, mut recovery) = (Arc::clone(&reads), recovery.clone());
-            async move {
-                // Either wait fails only if the node is stopping.
-                let has_failed = recovery.wait_for(|done| *done).await.is_err();
-                if has_failed || reads.catch_up().await.is_err() {
-                    std::future::pending::<()>().await;
-                }
-            }
-        }));
+        let (node, recovery) = (consensus.clone(), recovered.clone());
+        let catch_up = move || wait_until_caught_up(node.clone(), recovery.clone());
+        self.tasks.spawn(rate_tracker.clone().run(catch_up));
         let headroom_monitor = HeadroomMonitor::new(consensus.clone(), rate_tracker.clone());
         self.tasks
             .spawn(headroom_monitor.clone().run_warnings(self.events.clone()));
@@ -227,5 +219,14 @@ impl Engine {
             consensus::warn_about_non_members(&consensus, &plan).await;
         });
         receiver
+    }
+}
+
+/// Waits until the node has recovered, and has applied the entries that it then knows to be
+/// committed. Never returns if the node stops first.
+async fn wait_until_caught_up(consensus: Consensus, mut recovered: watch::Receiver<bool>) {
+    let has_stopped = recovered.wait_for(|done| *done).await.is_err();
+    if has_stopped || consensus.reads.catch_up().await.is_err() {
+        std::future::pending::<()>().await;
     }
 }
