@@ -120,7 +120,7 @@ impl IntoResponse for RequestError {
     fn into_response(self) -> Response {
         // Only one of the agent's callers may see this error, but all of them must stop.
         if let Self::Client(error @ ClientError::Fenced { .. }) = &self {
-            tracing::error!(%error, "grant fenced; later ids may be duplicates");
+            tracing::error!(%error, "rejected a grant as fenced; the cluster may be repeating ids");
         }
         let problem = self.problem();
         let status = StatusCode::from_u16(problem.status);
