@@ -54,7 +54,7 @@ pub fn history_lines(bytes: &[u8]) {
 
 /// Fuzzes the readers of lists, exports and dumps.
 pub fn marks(bytes: &[u8]) {
-    crate::cli::fuzz_marks(bytes);
+    crate::marks::fuzzing::marks(bytes);
 }
 
 #[cfg(test)]

@@ -22,6 +22,8 @@ pub mod client;
 #[cfg(all(feature = "cli", any(fuzzing, test)))]
 pub mod fuzzing;
 pub mod history;
+#[cfg(feature = "cli")]
+mod marks;
 pub mod wire;
 
 pub use highwater_common::secrets::{SecretError, TokenSecret, TokenSecretError};

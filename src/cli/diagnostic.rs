@@ -11,7 +11,7 @@ use highwater_common::sequence::SequenceName;
 use highwater_history::CheckError;
 
 use super::error::CliError;
-use super::input::Location;
+use crate::marks::Location;
 
 /// An error message with an optional cause and fix. If both are absent, `what` holds the whole
 /// message.

@@ -19,8 +19,8 @@ use highwater_server::security::SecurityError;
 use rustix::io::Errno;
 
 use super::diagnostic::{Diagnostic, SEE_HELP};
-use super::input::Location;
 use crate::agent::AgentError;
+use crate::marks::Location;
 
 /// Process exit codes. They are a stable part of the interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,10 +1,8 @@
 //! Reads the text files that users supply, with a size limit and in the encoding they were saved in.
 
-use std::fmt;
 use std::fs::File;
 use std::io::{self, Cursor, Read};
 use std::path::Path;
-use std::sync::Arc;
 
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 use encoding_rs_io::DecodeReaderBytesBuilder;
@@ -13,19 +11,6 @@ use super::error::CliError;
 
 /// The number of bytes that are read to detect the format of an input.
 const HEAD_BYTES: u64 = 16 * 1024;
-
-/// A file name and line number, such as `marks.csv:7`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Location {
-    pub(super) file: Arc<str>,
-    pub(super) line: usize,
-}
-
-impl fmt::Display for Location {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.file, self.line)
-    }
-}
 
 /// Returns the name of an input for messages. The path `-` is standard input.
 pub(super) fn display_name(path: &Path) -> String {

@@ -26,6 +26,7 @@ mod lease;
 #[cfg(feature = "cli")]
 mod logging;
 mod man;
+mod mark_files;
 mod member;
 mod next;
 mod openapi;
@@ -42,9 +43,6 @@ mod token;
 mod top;
 mod verify;
 mod wait;
-
-#[cfg(any(fuzzing, test))]
-pub(crate) use sequence::marks::fuzzing::marks as fuzz_marks;
 
 use std::process::ExitCode;
 

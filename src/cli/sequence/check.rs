@@ -11,9 +11,10 @@ use serde::Serialize;
 
 use super::super::args::{Connect, block_on};
 use super::super::error::{CliError, Exit};
+use super::super::mark_files::{FORMATS, read};
 use super::super::output::{Output, Table, or_dash};
-use super::marks::{FORMATS, Mark, read};
 use super::targets::{resolve, without_settings};
+use crate::marks::Mark;
 
 const EXAMPLES: &str = "\
 Examples:

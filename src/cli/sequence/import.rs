@@ -13,10 +13,11 @@ use serde::Serialize;
 use super::super::args::{Connect, block_on};
 use super::super::diagnostic::hints;
 use super::super::error::{CliError, Exit, problem_exit};
+use super::super::mark_files::{FORMATS, PROGRESS_INTERVAL, read};
 use super::super::output::{Format, Output};
 use super::DRY_RUN_NOTE;
-use super::marks::{FORMATS, Mark, Origin, PROGRESS_INTERVAL, read};
 use super::targets::resolve;
+use crate::marks::{Mark, Origin};
 
 const EXAMPLES: &str = "\
 Examples:

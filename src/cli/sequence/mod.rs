@@ -6,7 +6,6 @@ mod check;
 mod column;
 pub(super) mod confirmation;
 mod import;
-pub(super) mod marks;
 mod purge;
 mod tables;
 mod targets;

@@ -12,7 +12,7 @@ use highwater_common::wire::{ImportBody, ImportResult, Number};
 
 use super::super::output::Output;
 use super::PAGE_MAX;
-use super::marks::{Mark, Origin};
+use crate::marks::{Mark, Origin};
 
 const PREFIX: &str = "public.";
 

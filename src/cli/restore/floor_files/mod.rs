@@ -11,8 +11,9 @@ use super::floors::{Floors, Kind, marks};
 use super::source::{Part, read_parts, recency};
 use crate::cli::error::CliError;
 use crate::cli::input::{Input, display_name};
+use crate::cli::mark_files::read_floors;
 use crate::cli::output::Output;
-use crate::cli::sequence::marks::{is_dump, read_floors};
+use crate::marks::dump;
 
 /// Adds the floors in a file or a data directory, and prints any warnings.
 pub(super) fn read(path: &Path, floors: &mut Floors<'_>, output: &Output) -> Result<(), CliError> {
@@ -56,7 +57,7 @@ fn detect(head: &str) -> Kind {
     let is_json_list = keys.contains("\"atleast\":");
     if Backup::has_signature(head.as_bytes()) {
         Kind::Backup
-    } else if is_dump(head) {
+    } else if dump::detect(head).is_some() {
         Kind::Dump
     } else if !is_json_list && prometheus::is_result(head) {
         Kind::Prometheus

@@ -39,7 +39,7 @@ const OPENINGS: [&str; 14] = [
 ];
 
 /// Returns the dialect if `head`, the start of a file, is SQL and not a list.
-pub(in super::super) fn detect(head: &str) -> Option<Dialect> {
+pub(crate) fn detect(head: &str) -> Option<Dialect> {
     let is_banner = |line: &&str| {
         // Only a version can follow, so that a list may have a comment with the same words.
         let mut rests = FRAMES

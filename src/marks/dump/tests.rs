@@ -7,8 +7,8 @@ use super::super::tests::describe;
 use super::super::{Mark, Purpose};
 use super::*;
 
-const POSTGRES: &str = include_str!("../../../../../fuzz/corpus/marks/pg_dump");
-const MYSQL: &str = include_str!("../../../../../fuzz/corpus/marks/mysqldump");
+const POSTGRES: &str = include_str!("../../../fuzz/corpus/marks/pg_dump");
+const MYSQL: &str = include_str!("../../../fuzz/corpus/marks/mysqldump");
 
 fn parse(dialect: Dialect, mut source: impl Read) -> Result<(Vec<Mark>, Vec<String>), String> {
     let mut list = List::new("f", Purpose::Marks, Vec::new());

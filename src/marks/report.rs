@@ -7,7 +7,6 @@ use std::mem::{Discriminant, discriminant};
 use highwater_common::sequence::SequenceName;
 
 use super::counter::Unusable;
-use crate::cli::diagnostic::Diagnostic;
 
 /// Reading stops after this many invalid lines. An error also names this many unusable counters.
 const ERRORS_MAX: usize = 100;
@@ -15,6 +14,15 @@ const ERRORS_MAX: usize = 100;
 const WARNINGS_MAX: usize = 20;
 /// Maximum number of characters that a message quotes from the input.
 const EXCERPT_CHARS_MAX: usize = 60;
+
+/// The rejection of a file: the problem with its location, the cause and the fix.
+#[derive(Debug, thiserror::Error)]
+#[error("{what}: {why}; {fix}")]
+pub(crate) struct ListError {
+    pub(crate) what: String,
+    pub(crate) why: String,
+    pub(crate) fix: String,
+}
 
 /// The reason why a line is invalid, and the fix.
 #[derive(Debug)]
@@ -150,7 +158,7 @@ impl Report {
     }
 
     /// Returns the first error if there is one, and otherwise the warnings to print.
-    pub(super) fn finish(self, file: &str, subject: &str) -> Result<Vec<String>, Diagnostic> {
+    pub(super) fn finish(self, file: &str, subject: &str) -> Result<Vec<String>, ListError> {
         if let Some((line, Problem { why, fix })) = self.first_error {
             let more = match self.errors {
                 1 => String::new(),
@@ -158,7 +166,7 @@ impl Report {
                 errors => format!(" ({errors} invalid lines)"),
             };
             let what = format!("{file}:{line}: invalid list of {subject}{more}");
-            return Err(Diagnostic::new(what).because(why).hint(fix));
+            return Err(ListError { what, why, fix });
         }
         if let Some(line) = self.unusable.values().map(|(line, _)| line).min() {
             let (why, mut fixes): (Vec<_>, Vec<_>) = (self.unusable.iter())
@@ -169,9 +177,8 @@ impl Report {
             fixes.dedup();
             fixes.push("add --skip NAME for each counter that you handle separately");
             let what = format!("{file}:{line}: some counters cannot be imported");
-            return Err(Diagnostic::new(what)
-                .because(why.join("; "))
-                .hint(fixes.join("; ")));
+            let (why, fix) = (why.join("; "), fixes.join("; "));
+            return Err(ListError { what, why, fix });
         }
         let mut lines: Vec<String> = (self.warnings.iter())
             .map(|(line, warning)| format!("{file}:{line}: warning: {warning}"))

@@ -17,7 +17,7 @@ use highwater_common::sequence::IdForm;
 use highwater_server::sql::{Cursor, Dialect, Tokens};
 
 use self::framing::Frames;
-pub(super) use self::framing::detect;
+pub(crate) use self::framing::detect;
 use self::objects::{Kind, Object, Objects};
 use self::scanner::{Scanner, TEXT_BYTES_MAX};
 use super::columns::Field;
@@ -32,7 +32,7 @@ const COUNTER_TABLES: [&str; 3] = ["leaf_alloc", "tiny_id_info", "hibernate_sequ
 /// The character sets in which the second byte of a character can look like a backslash.
 const UNSAFE_NAMES: [&str; 5] = ["big5", "cp932", "gb18030", "gbk", "sjis"];
 
-pub(super) fn read(source: &mut dyn Read, dialect: Dialect, list: &mut List<'_>) -> io::Result<()> {
+pub(crate) fn read(source: &mut dyn Read, dialect: Dialect, list: &mut List<'_>) -> io::Result<()> {
     let mut dump = Dump {
         scanner: Scanner::new(source, dialect),
         dialect,

@@ -1,0 +1,251 @@
+//! Reads lists of marks, exports and dumps for `sequence import`, `sequence check` and
+//! `restore --floors`. docs/reference/file-formats.md describes the formats.
+//!
+//! A mark that is read too low, or a row that is dropped, makes a sequence repeat ids (I1,
+//! uniqueness). The reader therefore takes the larger of two possible values, skips only lines that
+//! cannot be data, and rejects everything else. It returns no entry of a file that has an error.
+//!
+//! The caller opens the files and prints the warnings.
+
+mod columns;
+mod counter;
+pub(crate) mod dump;
+mod entry;
+#[cfg(any(fuzzing, test))]
+pub(crate) mod fuzzing;
+mod json;
+mod layout;
+mod lines;
+mod number;
+mod report;
+mod systems;
+mod table;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::sync::Arc;
+
+use highwater_common::sequence::{SequenceName, Settings, source};
+use highwater_common::wire::ImportBody;
+
+use self::counter::{Counter, Unusable};
+use self::entry::{Cell, Entry};
+pub(crate) use self::report::ListError;
+use self::report::{Problem, Report, Warning};
+use self::systems::System;
+
+/// Maximum number of entries in all files of one command. A cluster holds no more sequences.
+const ENTRIES_MAX: usize = 1_000_000;
+/// Maximum number of lines in a table, including blank lines, borders and comments.
+const LINES_MAX: usize = 4_000_000;
+/// Maximum size of a table row or a JSON object.
+const LINE_BYTES_MAX: usize = 64 * 1024;
+
+/// A file name and line number, such as `marks.csv:7`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Location {
+    pub(crate) file: Arc<str>,
+    pub(crate) line: usize,
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.file, self.line)
+    }
+}
+
+/// One entry of a list.
+#[derive(Debug, Clone)]
+pub(crate) struct Mark {
+    pub(crate) location: Location,
+    pub(crate) sequence: SequenceName,
+    pub(crate) body: ImportBody,
+    pub(crate) origin: Origin,
+}
+
+impl Mark {
+    /// Returns the name and the floor for a restore. `settings` looks up a sequence in the backup,
+    /// which supplies the increment that a last value lacks.
+    pub(crate) fn into_floor(
+        self,
+        settings: impl Fn(&SequenceName) -> Option<Settings>,
+    ) -> (SequenceName, u64) {
+        // Validation guarantees that every mark fits in 64 bits.
+        let mut value = self.body.at_least.get().unwrap_or(u64::MAX);
+        let alias = || settings(&source::alias(&self.sequence)?);
+        if self.origin == Origin::LastValue
+            && let Some(found) = settings(&self.sequence).or_else(alias)
+        {
+            value = value.saturating_add(found.increment().get() - 1);
+        }
+        (self.sequence, value)
+    }
+}
+
+/// Where an entry's mark and settings come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// The user wrote them, so an existing sequence must have every setting.
+    List,
+    /// They are derived from another system's counter.
+    Counter,
+    /// The mark is the last value of a sequence whose increment is unknown.
+    LastValue,
+}
+
+/// What a list is read for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// Marks with optional settings. A table needs a header row.
+    Marks,
+    /// Floors of a restore. Settings are ignored, and the header row is optional.
+    Floors,
+}
+
+/// Collects the entries, errors and warnings of one file.
+pub(crate) struct List<'a> {
+    file: Arc<str>,
+    purpose: Purpose,
+    /// The entries of earlier files, followed by those of this file.
+    marks: Vec<Mark>,
+    /// The number of entries of earlier files.
+    earlier: usize,
+    /// The names of the counters to leave out.
+    pub(crate) skip: &'a [String],
+    /// The number of entries that `marks` may hold.
+    entries_max: usize,
+    report: Report,
+}
+
+impl List<'_> {
+    /// Creates the list of one file. `marks` holds the entries of earlier files.
+    pub(crate) fn new(file: &str, purpose: Purpose, marks: Vec<Mark>) -> Self {
+        Self {
+            file: file.into(),
+            purpose,
+            earlier: marks.len(),
+            marks,
+            skip: &[],
+            entries_max: ENTRIES_MAX,
+            report: Report::default(),
+        }
+    }
+
+    /// Reads a table or JSON, and finishes the list.
+    pub(crate) fn parse(mut self, text: &str) -> Result<(Vec<Mark>, Vec<String>), ListError> {
+        let text = text.trim_start_matches('\u{feff}');
+        match text.trim_start().chars().next() {
+            Some('[') => json::read_array(text, &mut self),
+            Some('{') => json::read_objects(text, &mut self),
+            _ => table::read(text, &mut self),
+        }
+        self.finish()
+    }
+
+    /// Returns the entries and the warnings, or the first error.
+    pub(crate) fn finish(mut self) -> Result<(Vec<Mark>, Vec<String>), ListError> {
+        let subject = match self.purpose {
+            Purpose::Marks => "marks",
+            Purpose::Floors => "floors",
+        };
+        if self.marks.len() == self.earlier && !self.report.has_errors() {
+            let why = format!("the file has no {subject}");
+            let problem = Problem::new(
+                why,
+                "check that the export succeeded and includes the counters",
+            );
+            self.report.reject(1, problem);
+        }
+        let warnings = self.report.finish(&self.file, subject)?;
+        Ok((self.marks, warnings))
+    }
+
+    /// Adds a row of a list of marks, or of a system's table.
+    fn add_row(
+        &mut self,
+        line: usize,
+        system: Option<&System>,
+        cells: &[Cell<'_>],
+    ) -> Result<(), Problem> {
+        let Some(system) = system else {
+            return entry::parse(cells).map(|entry| self.add(line, entry));
+        };
+        let mut warnings = Vec::new();
+        let counter = system.counter(cells, &mut warnings)?;
+        for warning in warnings {
+            self.report.warn(line, warning);
+        }
+        if let Some(caveat) = system.caveat {
+            self.report.warn_once(line, Warning::Caveat(caveat));
+        }
+        match counter.entry(Origin::Counter) {
+            _ if counter.position.is_none() && system.has_other_rows => {}
+            Err(Unusable::NoPosition) => self.omit(line, &counter.name, Unusable::NoLastValue),
+            _ => self.add_counter(line, &counter, Origin::Counter),
+        }
+        Ok(())
+    }
+
+    fn add_counter(&mut self, line: usize, counter: &Counter, origin: Origin) {
+        match counter.entry(origin) {
+            Ok(_) if self.is_skipped(&counter.name) => {}
+            Ok(entry) => self.add(line, entry),
+            Err(reason) => self.omit(line, &counter.name, reason),
+        }
+    }
+
+    /// Reports a counter that cannot be imported, unless the user has left it out. A restore only
+    /// warns, because a database can have counters that Highwater never served.
+    fn omit(&mut self, line: usize, name: &str, reason: Unusable) {
+        if self.purpose == Purpose::Floors {
+            self.report
+                .warn(line, Warning::NoFloor(name.to_owned(), reason));
+        } else if !self.is_skipped(name) {
+            self.report.omit(line, name, reason);
+        }
+    }
+
+    fn is_skipped(&self, name: &str) -> bool {
+        (self.skip.iter())
+            .any(|skipped| skipped == name || skipped.strip_prefix("public.") == Some(name))
+    }
+
+    fn add(&mut self, line: usize, entry: Entry) {
+        if self.is_skipped(entry.sequence.as_str()) {
+            return;
+        }
+        if self.entries_max <= self.marks.len() {
+            return self.report.abort(line, too_many_entries());
+        }
+        for warning in entry.warnings {
+            self.report.warn(line, warning);
+        }
+        self.marks.push(Mark {
+            location: Location {
+                file: Arc::clone(&self.file),
+                line,
+            },
+            sequence: entry.sequence,
+            body: entry.body,
+            origin: entry.origin,
+        });
+    }
+}
+
+fn too_many_entries() -> Problem {
+    Problem::new(
+        format!("one command reads at most {ENTRIES_MAX} entries"),
+        "split the input between several imports",
+    )
+}
+
+fn too_long(subject: &str) -> Problem {
+    Problem::new(
+        format!(
+            "the {subject} is longer than the limit of {} KiB",
+            LINE_BYTES_MAX >> 10
+        ),
+        "check that this is the right file, and remove columns that are not needed",
+    )
+}
