@@ -3,7 +3,7 @@
 
 pub use crate::frontend::http::OPENAPI;
 pub use crate::store::{
-    Backup, BackupError, EntryView, Evidence, InitError, InspectError, Inspection, MarkGrowth,
-    MarkView, RaisePolicy, RestoreError, RestoreSummary, Verdict, VoteView, init, inspect, reset,
-    restore, salvage, was_reset,
+    AdvanceEstimator, Backup, BackupError, EntryView, Evidence, InitError, InspectError,
+    Inspection, LowEstimates, MarkGrowth, MarkView, RaisePolicy, RestoreError, RestoreSummary,
+    Verdict, VoteView, init, inspect, reset, restore, salvage, was_reset,
 };

@@ -2,20 +2,16 @@
 //! and an estimate of how many ids were granted since.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, SystemTime};
 
 use highwater_common::clock::unix_ms;
-use highwater_common::sequence::{SequenceName, Settings};
-use highwater_server::offline::Backup;
-use highwater_server::table::{Sequence, Skip};
+use highwater_common::sequence::SequenceName;
+use highwater_server::offline::{AdvanceEstimator, Backup};
+use highwater_server::table::Skip;
 use serde::Serialize;
 
 use super::source::Backups;
 use super::{HEADING, Row, SHOWN_MAX, more};
 use crate::cli::output::{Table, or_dash};
-
-/// Safety factor on rate × age. Rates change, and skipped values cost nothing.
-const SAFETY_FACTOR: u128 = 10;
 
 /// The preview of a backup, with suggested advances.
 #[derive(Debug, Serialize)]
@@ -55,14 +51,14 @@ impl Advice {
         let (base, rates) = (&backups.base, backups.rate_source());
         Self {
             rates_from: (rates.source != base.source).then(|| rates.source.clone()),
-            ..Self::new(&base.backup, &rates.backup, age)
+            ..Self::new(&base.backup, &rates.backup, unix_ms())
         }
     }
 
-    fn new(backup: &Backup, rates: &Backup, age_of: impl Fn(&Backup) -> Option<Duration>) -> Self {
-        let (age, rates_age) = (age_of(backup), age_of(rates).unwrap_or_default());
+    fn new(backup: &Backup, rates: &Backup, now_ms: u64) -> Self {
+        let estimator = AdvanceEstimator { rates, now_ms };
         let rows = backup.table.iter().map(|(name, sequence)| {
-            let suggested_advance = suggested(rates, name, &sequence, rates_age);
+            let suggested_advance = estimator.suggested(name, &sequence);
             AdviceRow {
                 row: Row::of(name, &sequence, sequence.high),
                 suggested_advance,
@@ -75,13 +71,14 @@ impl Advice {
             epoch: backup.table.header().epoch,
             index: backup.last.map(|last| last.index()),
             taken_ms: backup.taken_ms,
-            age_seconds: age
+            age_seconds: backup
+                .age_ms(now_ms)
                 .filter(|_| backup.taken_ms != 0)
-                .map(|age| age.as_secs()),
+                .map(|age_ms| age_ms / 1_000),
             age_is_lower_bound: backup.growth.window_ms == 0,
             window_seconds: (0 < window_ms).then_some(window_ms / 1_000),
             rates_from: None,
-            suggested_advance: common_advance(backup, rates, rates_age),
+            suggested_advance: estimator.common_advance(&backup.table),
             sequences,
             has_time_based: (backup.table.iter()).any(|(_, sequence)| sequence.time.is_some()),
         }
@@ -123,7 +120,8 @@ impl Advice {
         };
         let rates = match self.window_seconds {
             Some(window) => format!(
-                "or, if larger,\n{SAFETY_FACTOR} times {rates_age} multiplied by the grant rate in the {} before it",
+                "or, if larger,\n{} times {rates_age} multiplied by the grant rate in the {} before it",
+                AdvanceEstimator::SAFETY_FACTOR,
                 format_age(window)
             ),
             None => "because the backup has no rates".to_owned(),
@@ -144,59 +142,6 @@ impl Advice {
     }
 }
 
-/// Returns the time since the backup's timestamp, or `None` if the local clock is behind it.
-pub(super) fn age(backup: &Backup) -> Option<Duration> {
-    let taken = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(backup.taken_ms))?;
-    taken.elapsed().ok()
-}
-
-/// Returns whether the sequence is time-based and not ahead of this machine's clock. The clock then
-/// passes every id that the old cluster granted, so the sequence needs no advance.
-pub(super) fn follows_clock(sequence: &Sequence) -> bool {
-    sequence.follows_clock(unix_ms())
-}
-
-/// Returns the larger of the rate estimate and a percentage of the remaining ids, or 0 if the sequence
-/// follows the clock.
-pub(super) fn suggested(
-    backup: &Backup,
-    name: &SequenceName,
-    sequence: &Sequence,
-    age: Duration,
-) -> u64 {
-    if follows_clock(sequence) {
-        return 0;
-    }
-    let percent = Skip::Percent.distance(&sequence.settings, sequence.high);
-    rate_estimate(backup, name, age).max(percent)
-}
-
-/// Returns one advance for all sequences. It covers every sequence's rate estimate and largest
-/// lease, and the percentage of the smallest sequence.
-fn common_advance(backup: &Backup, rates: &Backup, age: Duration) -> u64 {
-    let mut needed = 0;
-    // New sequences with default settings must remain possible.
-    let mut affordable = Skip::Percent.distance(&Settings::default(), None);
-    for (name, Sequence { settings, high, .. }) in backup.table.iter() {
-        let lease =
-            u64::from(settings.max_lease().get()).saturating_mul(settings.increment().get());
-        needed = rate_estimate(rates, name, age).max(lease).max(needed);
-        affordable = Skip::Percent.distance(&settings, high).min(affordable);
-    }
-    needed.max(affordable)
-}
-
-/// Returns rate × age × `SAFETY_FACTOR`.
-fn rate_estimate(backup: &Backup, name: &SequenceName, age: Duration) -> u64 {
-    let rise = backup.growth.by_name.get(name).copied().unwrap_or_default();
-    let window_ms = u128::from(backup.growth.window_ms.max(1));
-    let since = u128::from(rise)
-        .saturating_mul(age.as_millis())
-        .saturating_mul(SAFETY_FACTOR)
-        .div_ceil(window_ms);
-    u64::try_from(since).unwrap_or(u64::MAX)
-}
-
 /// Formats a duration in its two largest units.
 fn format_age(seconds: u64) -> String {
     let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
@@ -210,19 +155,13 @@ fn format_age(seconds: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use highwater_common::sequence::RangeCount;
+    use highwater_common::sequence::{RangeCount, Settings};
     use highwater_server::offline::MarkGrowth;
-    use highwater_server::table::Table as Sequences;
+    use highwater_server::table::{Sequence, Table as Sequences};
     use highwater_server::types::ClusterId;
 
     use super::super::source::Part;
     use super::*;
-
-    const HOUR: Duration = Duration::from_secs(60 * 60);
-
-    fn advice_at(backup: &Backup, age: Option<Duration>) -> Advice {
-        Advice::new(backup, backup, |_| age)
-    }
 
     fn name(text: &str) -> SequenceName {
         text.parse().unwrap()
@@ -256,40 +195,17 @@ mod tests {
     }
 
     #[test]
-    fn suggestion_is_the_larger_of_the_rate_estimate_and_a_share_of_the_remaining_ids() {
-        let advice = advice_at(&backup(), Some(HOUR));
-        let young = advice_at(&backup(), Some(Duration::from_secs(1)));
-
-        let suggested = |advice: &Advice| {
-            let rows = advice.sequences.iter();
-            rows.map(|row| row.suggested_advance).collect::<Vec<_>>()
-        };
-        assert_eq!(suggested(&advice), [180_000, 99_900]);
-        assert_eq!(advice.suggested_advance, 180_000);
-        assert_eq!(suggested(&young), [99_900, 99_900]);
-    }
-
-    #[test]
-    fn common_advance_does_not_exhaust_a_small_sequence_for_the_sake_of_a_large_one() {
-        let mut backup = backup();
-        let large = Sequence {
-            settings: Settings::new(1, 1, u64::MAX, RangeCount::ONE).unwrap(),
-            ..backup.table.get(&name("idle")).unwrap()
-        };
-        backup.table.restore(name("large"), large);
-
-        assert_eq!(advice_at(&backup, None).suggested_advance, 99_900);
-    }
-
-    #[test]
     fn text_shows_contents_age_and_suggested_advance() {
+        let known = backup();
         let unknown = Backup {
             growth: MarkGrowth::default(),
             ..backup()
         };
+        let advice = Advice::new(&known, &known, known.taken_ms + 65 * 60 * 1_000);
 
+        assert_eq!(advice.suggested_advance, 195_000);
         assert_eq!(
-            advice_at(&backup(), Some(HOUR + Duration::from_secs(300))).text(),
+            advice.text(),
             "backup of cluster 00000000000000000000000000000000, epoch 1, up to log entry -, taken 1 h 5 min ago\n\n\
              SEQUENCE  LAST IN BACKUP  NEXT  RETIRED  SUGGESTED ADVANCE\n\
              busy      1000            1001  no       195000\n\
@@ -298,7 +214,7 @@ mod tests {
              It is an estimate: 10% of each sequence's remaining ids, or, if larger,\n\
              10 times the backup's age multiplied by the grant rate in the 1 min 40 s before it."
         );
-        let text = advice_at(&unknown, None).text();
+        let text = Advice::new(&unknown, &unknown, unknown.taken_ms - 1).text();
         assert!(
             text.contains(", with a timestamp ahead of this machine's clock\n"),
             "{text}"

@@ -6,14 +6,15 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use highwater_common::clock::unix_ms;
 use highwater_common::sequence::{IdForm, SequenceName, source};
 use highwater_common::wire::Number;
-use highwater_server::offline::{Backup, Evidence, RaisePolicy};
+use highwater_server::offline::{AdvanceEstimator, Backup, Evidence, RaisePolicy};
 use highwater_server::table::{Sequence, Skip, Table};
 use serde::Serialize;
 
 use super::source::Backups;
-use super::{SHOWN_MAX, advice, more};
+use super::{SHOWN_MAX, more};
 use crate::cli::output;
 
 /// The kind of source that a floor comes from.
@@ -123,12 +124,14 @@ impl<'a> Floors<'a> {
     /// Returns the policy for these floors and the advance `by`. Without that advance, the margin of
     /// evidence is the suggested advance of the raised mark.
     pub(super) fn policy(&self, by: Option<u64>) -> RaisePolicy {
-        let rates = &self.backups.rate_source().backup;
-        let age = advice::age(rates).unwrap_or_default();
+        let estimator = AdvanceEstimator {
+            rates: &self.backups.rate_source().backup,
+            now_ms: unix_ms(),
+        };
         let evidence = self.evidence.iter().map(|(name, floor)| {
             let suggested = self.table().get(name).map(|sequence| {
                 let high = sequence.high.max(Some(floor.value));
-                advice::suggested(rates, name, &Sequence { high, ..sequence }, age)
+                estimator.suggested(name, &Sequence { high, ..sequence })
             });
             let evidence = Evidence {
                 value: floor.value,

@@ -5,7 +5,6 @@
 //! is stopped.
 
 mod advice;
-mod estimates;
 mod floor_files;
 mod floor_option;
 mod floors;

@@ -1,13 +1,12 @@
 //! Warnings about the results of a restore that need the operator's attention. Each warning lists
 //! every affected sequence.
 
+use highwater_common::clock::unix_ms;
 use highwater_common::sequence::{SequenceName, source};
-use highwater_server::offline::RaisePolicy;
+use highwater_server::offline::{LowEstimates, RaisePolicy};
 use highwater_server::table::{Sequence, Table};
 use serde::Serialize;
 
-use super::advice::follows_clock;
-use super::estimates::LowEstimates;
 use crate::cli::output::{Format, Output};
 
 #[derive(Debug, Serialize)]
@@ -26,6 +25,7 @@ pub(super) struct Warnings {
 impl Warnings {
     /// Compares the table of the backup with the raised one.
     pub(super) fn new(before: &Table, after: &Table, raise: &RaisePolicy) -> Self {
+        let now_ms = unix_ms();
         let has_ids = |sequence: &Sequence| sequence.settings.next_above(sequence.high).is_some();
         let exhausted = before.iter().filter(|(name, sequence)| {
             has_ids(sequence) && after.get(name).is_some_and(|raised| !has_ids(&raised))
@@ -35,12 +35,12 @@ impl Warnings {
                 && source::alias(name).is_none_or(|alias| before.get(&alias).is_none())
         });
         let ahead = (after.iter())
-            .filter(|(_, sequence)| sequence.time.is_some() && !follows_clock(sequence));
+            .filter(|(_, sequence)| sequence.time.is_some() && !sequence.follows_clock(now_ms));
         Self {
             ahead: ahead.map(|(name, _)| name.clone()).collect(),
             exhausted: exhausted.map(|(name, _)| name.clone()).collect(),
             unknown_floors: unknown.collect(),
-            low_estimates: LowEstimates::new(before, raise),
+            low_estimates: LowEstimates::new(before, raise, now_ms),
         }
     }
 

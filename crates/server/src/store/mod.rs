@@ -45,6 +45,8 @@ mod state_machine;
 #[cfg(test)]
 mod tests;
 
+pub use backup::advance::AdvanceEstimator;
+pub use backup::estimates::LowEstimates;
 pub use backup::raise::{Evidence, RaisePolicy};
 pub use backup::restore::{RestoreError, RestoreSummary, restore};
 pub use backup::salvage::salvage;

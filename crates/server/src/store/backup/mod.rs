@@ -7,6 +7,8 @@
 //! The checksum is the BLAKE3 hash of all preceding bytes. It comes last so that a backup can be
 //! streamed while it is generated. The reader verifies it before decoding anything.
 
+pub(super) mod advance;
+pub(super) mod estimates;
 pub(super) mod raise;
 mod reader;
 pub(super) mod restore;
@@ -67,6 +69,11 @@ struct HeaderFormat {
 }
 
 impl Backup {
+    /// Returns the backup's age at the Unix time `now_ms`, or `None` if its timestamp is later.
+    pub fn age_ms(&self, now_ms: u64) -> Option<u64> {
+        now_ms.checked_sub(self.taken_ms)
+    }
+
     /// Writes the backup, encoding one piece at a time to limit memory use.
     pub fn write(&self, file: impl Write) -> io::Result<()> {
         let mut file = HashingStream::new(file);

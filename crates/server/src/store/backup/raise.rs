@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use highwater_common::sequence::SequenceName;
+use highwater_common::sequence::{SequenceName, Settings};
 
 use crate::table::{RestoreStep, Sequence, Skip, Table};
 
@@ -67,8 +67,7 @@ impl RaisePolicy {
         let mut raised = table.clone();
         for (name, sequence) in table.iter() {
             let floor = self.floors.get(name).copied();
-            let estimate = || self.estimates.as_ref()?.get(name).copied();
-            let by = self.by.or_else(estimate);
+            let by = self.advance(name);
             let evidence = self.evidence.get(name);
             if floor.is_none() && by.is_none() && !evidence.is_some_and(|found| found.is_chosen) {
                 return Err(RaiseError::Undecided { name: name.clone() });
@@ -88,8 +87,35 @@ impl RaisePolicy {
         Ok(raised)
     }
 
+    /// Returns the advance from the mark of a sequence in the backup.
+    fn advance(&self, name: &SequenceName) -> Option<u64> {
+        let estimate = || self.estimates.as_ref()?.get(name).copied();
+        self.by.or_else(estimate)
+    }
+
+    /// Returns the estimate that a sequence in the backup relies on. It relies on none if the
+    /// operator gave the advance, or a floor that no evidence exceeds.
+    pub(super) fn estimated_advance(
+        &self,
+        name: &SequenceName,
+        settings: &Settings,
+    ) -> Option<u64> {
+        match (self.evidence.get(name), self.floors.get(name)) {
+            _ if self.by.is_some() => None,
+            (Some(found), Some(floor)) if found.value <= *floor => None,
+            (Some(found), _) => Some(found.margin.distance(settings, Some(found.value))),
+            (None, Some(_)) => None,
+            (None, None) => self.advance(name),
+        }
+    }
+
+    /// Returns whether the margins of evidence are estimates.
+    pub(super) fn estimates_margins(&self) -> bool {
+        self.by.is_none()
+    }
+
     /// Returns whether a name that has no floor and is not in the backup gets an estimated advance.
-    pub fn estimates_new_sequences(&self) -> bool {
+    pub(super) fn estimates_new_sequences(&self) -> bool {
         let step = self.step_for_unknown_name(None);
         step.is_some_and(|step| step.skip == Skip::Percent)
     }
@@ -146,7 +172,7 @@ impl RaisePolicy {
 
 #[cfg(test)]
 mod tests {
-    use highwater_common::sequence::{RangeCount, Settings};
+    use highwater_common::sequence::RangeCount;
 
     use super::*;
     use crate::table::Command;

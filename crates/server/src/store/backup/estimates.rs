@@ -1,4 +1,4 @@
-//! Finds the estimated advances that cannot be trusted.
+//! Finds the estimated advances that may be too low to prevent repeated ids (I1, uniqueness).
 //!
 //! An estimate is trusted only if it exceeds the *demand* of the sequence and all its siblings.
 //! Siblings have the same prefix, increment and `max_value`, like the days of a daily counter. A
@@ -7,94 +7,103 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_common::sequence::{SequenceName, Settings};
-use highwater_server::offline::RaisePolicy;
-use highwater_server::table::{Sequence, Skip, Table};
 use serde::Serialize;
 
-use super::advice::follows_clock;
+use super::raise::RaisePolicy;
+use crate::table::{Sequence, Skip, Table};
 
 /// The highest demand that is assumed: 3 years at 1,000,000 ids per second. A mark beyond that
 /// comes from an import or an earlier restore.
+/// Test: `estimate_must_exceed_the_used_ids_and_two_leases`.
 const DEMAND_IDS_MAX: u64 = 100_000_000_000_000;
 
 /// The names whose estimate may be lower than what the old cluster granted after the backup.
 #[derive(Debug, Default, Serialize)]
-pub(super) struct LowEstimates {
+pub struct LowEstimates {
     /// Sequences in the backup that have no exact floor, or evidence above it.
     #[serde(rename = "low_estimates")]
-    pub(super) sequences: Vec<SequenceName>,
+    pub sequences: Vec<SequenceName>,
     /// Prefixes of sequences that may have been created after the backup.
     #[serde(rename = "low_estimate_prefixes")]
-    pub(super) prefixes: BTreeSet<String>,
+    pub prefixes: BTreeSet<String>,
 }
 
 /// What siblings have in common: the prefix, the increment and `max_value`.
 type SiblingKey<'a> = (&'a str, u64, u64);
 
 impl LowEstimates {
-    pub(super) fn new(backup: &Table, raise: &RaisePolicy) -> Self {
-        let evidence = |name: &SequenceName| raise.evidence.get(name).map(|found| found.value);
-        // A name that is only in the evidence has unknown settings, so its prefix makes it a sibling.
-        let mut new_marks = BTreeMap::new();
-        for name in raise.evidence.keys().filter(|name| backup.is_unused(name)) {
-            if let Some(prefix) = prefix(name) {
-                let highest: &mut Option<u64> = new_marks.entry(prefix).or_default();
-                *highest = evidence(name).max(*highest);
-            }
-        }
-        let demand_of = |name: &SequenceName, sequence: &Sequence| {
-            let new_mark = prefix(name).and_then(|prefix| *new_marks.get(prefix)?);
-            demand(
-                &sequence.settings,
-                sequence.high.max(evidence(name)).max(new_mark),
-            )
-        };
-        let estimated = || {
-            backup.iter().filter(|(name, sequence)| {
-                let high = sequence.high.max(evidence(name));
-                !follows_clock(&Sequence { high, ..*sequence })
-            })
-        };
-        let mut demands = BTreeMap::new();
-        for (name, sequence) in estimated() {
-            if let Some(key) = sibling_key(name, &sequence.settings) {
-                let highest: &mut u64 = demands.entry(key).or_default();
-                *highest = demand_of(name, &sequence).max(*highest);
-            }
-        }
+    /// Checks the estimates that `raise` applies to `backup` at the Unix time `now_ms`.
+    pub fn new(backup: &Table, raise: &RaisePolicy, now_ms: u64) -> Self {
+        let new_marks = new_marks(backup, raise);
+        let demands = sibling_demands(counters(backup, raise, now_ms), &new_marks);
         let mut low = Self::default();
-        for (name, sequence) in estimated() {
-            let key = sibling_key(name, &sequence.settings);
+        for (name, Sequence { settings, high, .. }) in counters(backup, raise, now_ms) {
+            let key = sibling_key(name, &settings);
             let shared = key.and_then(|key| demands.get(&key).copied());
-            let is_low =
-                |estimate| estimate <= shared.unwrap_or_else(|| demand_of(name, &sequence));
-            let estimate = match raise.evidence.get(name) {
-                _ if raise.by.is_some() => None,
-                Some(found) => Some(found.margin.distance(&sequence.settings, Some(found.value))),
-                None => raise
-                    .estimates
-                    .as_ref()
-                    .and_then(|all| all.get(name).copied()),
-            };
-            let has_floor =
-                (raise.floors.get(name)).is_some_and(|floor| evidence(name) <= Some(*floor));
-            if estimate.is_some_and(is_low) && !has_floor {
+            let needed = shared.unwrap_or_else(|| demand(&settings, high));
+            let estimate = raise.estimated_advance(name, &settings);
+            if estimate.is_some_and(|estimate| estimate <= needed) {
                 low.sequences.push(name.clone());
             }
-            if let Some((prefix, ..)) = key
-                && (raise.estimates_new_sequences()
-                    || (raise.by.is_none() && new_marks.contains_key(prefix)))
-                && is_low(Skip::Percent.distance(&sequence.settings, None))
-            {
+            let Some((prefix, ..)) = key else {
+                continue;
+            };
+            let is_estimated = raise.estimates_new_sequences()
+                || (raise.estimates_margins() && new_marks.contains_key(prefix));
+            if is_estimated && Skip::Percent.distance(&settings, None) <= needed {
                 low.prefixes.insert(prefix.to_owned());
             }
         }
         low
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.sequences.is_empty() && self.prefixes.is_empty()
     }
+}
+
+/// Iterates over the sequences that do not follow the clock, each with its mark raised to its
+/// evidence.
+fn counters<'a>(
+    backup: &'a Table,
+    raise: &RaisePolicy,
+    now_ms: u64,
+) -> impl Iterator<Item = (&'a SequenceName, Sequence)> {
+    let raised = backup.iter().map(move |(name, sequence)| {
+        let evidence = raise.evidence.get(name).map(|found| found.value);
+        let high = sequence.high.max(evidence);
+        (name, Sequence { high, ..sequence })
+    });
+    raised.filter(move |(_, sequence)| !sequence.follows_clock(now_ms))
+}
+
+/// Returns the highest evidence under each prefix, among the names that are not in the backup.
+/// Their settings are unknown, so the prefix alone makes them siblings.
+fn new_marks<'a>(backup: &Table, raise: &'a RaisePolicy) -> BTreeMap<&'a str, u64> {
+    let mut marks = BTreeMap::new();
+    for (name, evidence) in &raise.evidence {
+        if let Some(prefix) = prefix(name).filter(|_| backup.is_unused(name)) {
+            let highest: &mut u64 = marks.entry(prefix).or_default();
+            *highest = evidence.value.max(*highest);
+        }
+    }
+    marks
+}
+
+/// Returns the highest demand in each group of siblings.
+fn sibling_demands<'a>(
+    counters: impl Iterator<Item = (&'a SequenceName, Sequence)>,
+    new_marks: &BTreeMap<&str, u64>,
+) -> BTreeMap<SiblingKey<'a>, u64> {
+    let mut demands = BTreeMap::new();
+    for (name, Sequence { settings, high, .. }) in counters {
+        if let Some(key @ (prefix, ..)) = sibling_key(name, &settings) {
+            let high = high.max(new_marks.get(prefix).copied());
+            let highest: &mut u64 = demands.entry(key).or_default();
+            *highest = demand(&settings, high).max(*highest);
+        }
+    }
+    demands
 }
 
 /// Returns the distance that the sequence has covered since its start, or that of two leases or
@@ -155,7 +164,7 @@ mod tests {
 
     /// Lists the sequences, and then the prefixes.
     fn low(table: &Table, raise: &RaisePolicy) -> Vec<String> {
-        let low = LowEstimates::new(table, raise);
+        let low = LowEstimates::new(table, raise, 0);
         let sequences = low.sequences.iter().map(SequenceName::to_string);
         sequences.chain(low.prefixes).collect()
     }
