@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rand::Rng as _;
 use serde::{Deserialize, Serialize};
 
 /// The highest rate in requests per second. It is more than one process can send.
@@ -55,10 +56,11 @@ impl Iterator for Arrivals {
         let due = self.next;
         let gap = match self.kind {
             ArrivalKind::Constant => self.rate.gap(),
-            // `1.0 - chance` is in (0, 1], so its logarithm is finite.
             ArrivalKind::Poisson => {
-                let chance: f64 = rand::random();
-                self.rate.gap().mul_f64(-(1.0 - chance).ln())
+                let mut rng = rand::rng();
+                // This is in (0, 1], so its logarithm is finite.
+                let uniform = 1.0 - rng.random::<f64>();
+                self.rate.gap().mul_f64(-uniform.ln())
             }
         };
         self.next += gap;
