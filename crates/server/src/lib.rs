@@ -10,8 +10,8 @@
 //! 6. `table`, the pure state machine, computes each grant.
 //!
 //! `node` starts and stops all of them. A module imports only the modules after it in this list and
-//! the shared modules, such as `config`, `security` and `telemetry`. `tests/layers.rs` has the
-//! exact rules and checks them.
+//! the shared modules, such as `config`, `security` and `telemetry`. `crates/checks` has the exact
+//! rules and checks them.
 //!
 //! `offline` exports the operations that need no running node, `agent_requests` the HTTP code that
 //! the agent shares with a node, and `sql` the tokenizer that the importer shares with it. In tests,
