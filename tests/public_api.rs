@@ -1,4 +1,4 @@
-//! The public Rust API of releases 0.1.0 and 0.2.0. If this file stops compiling, so do programs
+//! The public Rust API of releases 0.1.0 to 0.3.0. If this file stops compiling, so do programs
 //! written against them.
 //!
 //! Add to it, but do not change or remove a line. A new variant of an enum or a new field of a
@@ -12,7 +12,7 @@ use std::hash::Hash;
 use std::io;
 use std::net::SocketAddr;
 use std::num::{NonZeroU32, NonZeroU64};
-use std::ops::RangeInclusive;
+use std::ops::{Deref, RangeInclusive};
 use std::path::{Path, PathBuf};
 use std::process::{ExitCode, ExitStatus};
 use std::str::FromStr;
@@ -54,14 +54,14 @@ use highwater::wire::{
     IdempotencyKeyError, ImportBody, ImportResult, ImportedBody, ImportsBody, LeaseBody,
     LeasePartBody, MemberBody, MemberChangedBody, MemberDisk, MemberRole, MembersBody, NextBody,
     Number, Problem, ProblemOutcome, PurgeBody, PurgedBody, PutTokenBody, ReplaceBody,
-    RevokedTokenBody, SequenceBody, SequencesBody, TokenBody, TokensBody, TransferBody,
-    TransferredBody,
+    RevokedTokenBody, SequenceBody, SequenceStatusBody, SequenceStatusesBody, SequencesBody,
+    TokenBody, TokensBody, TransferBody, TransferredBody,
 };
 use highwater::{
     AnyScope, IMPORT_PARTS_MAX, IdForm, NAME_LENGTH_MAX, NUMBER_SAFE_MAX, NameError, Range,
     RangeCount, RangeError, Scope, ScopeError, Scopes, ScopesError, SecretError, SequenceName,
-    Settings, SettingsError, TokenLimits, TokenName, TokenNameError, TokenSecret, TokenSecretError,
-    cli,
+    Settings, SettingsError, TimeLayout, TimeLayoutError, TokenLimits, TokenName, TokenNameError,
+    TokenSecret, TokenSecretError, cli,
 };
 
 /// Stands in for a value of any type. The checks below are only compiled, never run.
@@ -137,6 +137,12 @@ fn constants_keep_their_values() {
     assert_eq!(DEADLINE_MAX, Duration::from_secs(60));
     assert_eq!(NODES_MAX, 64_usize);
     assert_eq!(LINE_BYTES_MAX, 65_536_u64);
+    assert_eq!(Ok(TimeLayout::JS), TimeLayout::new(1_735_689_600_000, 12));
+    assert_eq!(
+        Ok(TimeLayout::SNOWFLAKE),
+        TimeLayout::new(1_288_834_974_657, 22)
+    );
+    assert_eq!(Ok(TimeLayout::TSO), TimeLayout::new(0, 18));
 }
 
 // highwater
@@ -761,4 +767,33 @@ functions_returning! {
     Changes::widen_sequence(Changes<'_>, &SequenceName, &AlterBody) -> Result<SequenceBody, ClientError>;
     Changes::purge_sequences(Changes<'_>, &PurgeBody) -> Result<PurgedBody, ClientError>;
     Client::widen_sequence(&Client, &SequenceName, &AlterBody) -> Result<SequenceBody, ClientError>;
+}
+
+// Added in release 0.3.0
+
+traits! {
+    TimeLayout: Debug, Copy, Eq, Serialize, DeserializeOwned, FromStr<Err = TimeLayoutError>, Display, Send, Sync;
+    TimeLayoutError: Clone, Eq, Error, Send, Sync;
+    SequenceStatusBody: Debug, Clone, PartialEq, Serialize, DeserializeOwned, From<SequenceBody>, Deref<Target = SequenceBody>, Send, Sync;
+    SequenceStatusesBody: Debug, Clone, PartialEq, Serialize, DeserializeOwned, Send, Sync;
+}
+
+structs! {
+    SequenceStatusBody { body: SequenceBody, time: Option<TimeLayout>, ahead_ms: Option<u64> }
+    SequenceStatusesBody { sequences: Vec<SequenceStatusBody>, next: Option<SequenceName> }
+}
+
+functions! {
+    TimeLayout::new(u64, u8) -> Result<TimeLayout, TimeLayoutError>;
+    TimeLayout::since_ms(TimeLayout) -> u64;
+    TimeLayout::shift(TimeLayout) -> u8;
+    TimeLayout::unix_ms(TimeLayout, u64) -> u64;
+    Changes::with_time(Changes<'_>, TimeLayout) -> Changes<'_>;
+    Changes::with_time(Changes<'_>, Option<TimeLayout>) -> Changes<'_>;
+}
+
+functions_returning! {
+    output_of:
+    Reads::status(Reads<'_>, &SequenceName) -> Result<SequenceStatusBody, ClientError>;
+    Reads::list_statuses(Reads<'_>, &ListQuery) -> Result<SequenceStatusesBody, ClientError>;
 }

@@ -1,9 +1,10 @@
-// The names and types of release 0.2.0. If this file stops compiling, so do programs written against that release.
+// The names and types of releases 0.2.0 and 0.3.0. If this file stops compiling, so do programs written against them.
 // It is only compiled, never run. Add to it, but do not change or remove a line.
 
 import { Client, Closed, Fenced, HighwaterError, Refused, Unavailable, UnknownOutcome } from "highwater-client";
 import type { Advanced, Grant, IdRange, Outcome, Problem, Sequence, SequenceState } from "highwater-client";
 import type { ClientOptions, Integer, LeaseOptions, RangeOptions, SequenceSettings } from "highwater-client";
+import type { CallOptions, FailedRefill, TimeLayout } from "highwater-client";
 import { FakeCluster, type FakeFault } from "highwater-client/testing";
 
 /** Stands in for a value of any type. */
@@ -72,3 +73,27 @@ any<{ signal: number }[]>().map(sequence.nextNumber.bind(sequence)) satisfies Pr
 [1].map(sequence.nextIds.bind(sequence)) satisfies Promise<bigint[]>[];
 [[""].map(client.show.bind(client)), [""].map(client.retire.bind(client))] satisfies Promise<SequenceState>[][];
 any<Iterable<bigint> & { first: bigint; last: bigint; count: number; increment: bigint }>() satisfies IdRange;
+
+// Added in release 0.3.0
+
+type Listen = (type: "abort", listener: () => void) => void;
+const signal = any<{ aborted: boolean; addEventListener: Listen; removeEventListener: Listen }>();
+const call = { signal, deadlineMs: 50 } satisfies CallOptions;
+({}) satisfies CallOptions;
+({ key: "", signal, deadlineMs: 50 }) satisfies LeaseOptions;
+({ time: "" }) satisfies SequenceSettings;
+({ onRefillError: any<(error: Error, refill: FailedRefill) => void>() }) satisfies ClientOptions;
+
+[client.createSequence("", settings, call), client.createSequence("", undefined, call)] satisfies Promise<SequenceState>[];
+[client.show("", call), client.retire("", call)] satisfies Promise<SequenceState>[];
+client.advance("", integer, call) satisfies Promise<Advanced>;
+[client.lease("", 2, call), sequence.lease(2, call)] satisfies Promise<Grant>[];
+sequence.nextId(call) satisfies Promise<bigint>;
+sequence.nextNumber(call) satisfies Promise<number>;
+sequence.nextIds(2, call) satisfies Promise<bigint[]>;
+
+any<FailedRefill>() satisfies { sequence: string; buffered: number };
+any<TimeLayout>() satisfies { sinceMs: number; shift: number };
+any<SequenceState>().time satisfies TimeLayout | undefined;
+[any<SequenceState>().aheadMs, problem.ids_per_second, problem.lease_max] satisfies (number | undefined)[];
+any<IdRange>().toJSON?.() satisfies Record<string, unknown> | undefined;
