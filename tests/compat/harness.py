@@ -17,6 +17,8 @@ from typing import Any, NamedTuple
 
 TIMEOUT_SECONDS = 60
 
+Facts = Iterator[str]
+
 
 def items(text: str) -> list[str]:
     """Splits a list at semicolons and line breaks."""

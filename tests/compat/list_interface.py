@@ -1,32 +1,26 @@
-"""Prints the interface of a build, one fact per line. tests/it/storage/compat.rs compares it with the list of each release.
+"""Prints the interface of a build, one fact per line. tests/it/storage/compat compares it with the list of each release.
 
-    python3 tests/compat/list_interface.py BINARY clients/python > tests/compat/VERSION/interface.txt
+    python3 tests/compat/list_interface.py BINARY clients > tests/compat/VERSION/interface.txt
 
-Every fact comes from running the binary or importing the Python client, not from source text. A compatible change
-only adds lines. For that reason a set that must not grow, such as a command's required arguments, is a single line.
+Every fact comes from running the binary, importing the Python client or compiling the Java client, not from source
+text. A compatible change only adds lines. For that reason a set that must not grow, such as a command's required
+arguments, is a single line.
 """
 
 from __future__ import annotations
 
 import contextlib
-import dataclasses
-import importlib
-import inspect
 import json
-import os
 import re
 import socket
 import sys
 import tempfile
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
-from harness import Highwater, items, wait_until
+from harness import Facts, Highwater, items, wait_until
+from list_clients import java_client, python_client
 from list_protocols import protocols
-
-Facts = Iterator[str]
 
 # Hidden flags, aliases and other spellings that the list of options in the help does not show.
 OTHER_SPELLINGS = """
@@ -46,6 +40,7 @@ auto_join = true; cluster_id = "11111111111111111111111111111111"; drain_delay =
 leader_priority = 1; leaf_listen = "a:1"; leaf_token_file = "f"; log_format = "json"; log_level = "info"; mysql_listen = "a:1"
 peer_advertise = "a:1"; postgres_listen = "a:1"; redis_advertise = "a:1"; redis_listen = "a:1"; require_init = true
 segment_plain_http = true; sentinel_listen = "a:1"; tinyid_listen = "a:1"; tinyid_segment_size = 1; trusted_proxy = ["10.0.0.0/8"]
+leaf_snowflake_sequence = "p"
 """
 CLUSTER_FILE = 'cluster = {name = "c"}\nnode = [{id = 1, api = "127.0.0.1:1", peer = "127.0.0.1:2"}]'
 
@@ -56,6 +51,9 @@ FILES = {
     "marks.ndjson": '{"sequence":"imported","at_least":60}\n',
     "bad.csv": "sequence,at_least\np,many\n",
     "floors.csv": "p,5000000\n",
+    "leaf.csv": "biz_tag,max_id\nleaf,50\n",
+    "dump.sql": "CREATE SEQUENCE public.dumped;\nSELECT pg_catalog.setval('public.dumped', 5, true);\nCREATE SEQUENCE c CYCLE;\n",
+    "prometheus.json": '[{"metric":{"sequence":"p"},"value":[1,"5"]}]',
     "holds.ndjson": GRANT_LINE,
     "violated.ndjson": GRANT_LINE * 2,
 }
@@ -87,6 +85,15 @@ sequence purge --prefix day: --before day:20200101; sequence purge --prefix day:
 token create v --scope backup; token sequence-limit v; token sequence-limit v 5
 restore b --data-dir suggested --advance-suggested --floor unknown=5 --old-cluster-is-stopped
 restore b --data-dir known --advance-by 1 --all-sequences-known --old-cluster-is-stopped
+sequence create timed --time js; sequence show timed; lease timed; sequence time timed 256921234567890; sequence time p 1
+sequence create custom --time 1420070400000:22; sequence create tso --time tso; sequence create bad --time nonsense
+sequence create converted; sequence alter converted --time snowflake --column bigint --allow-string-ids; sequence list --prefix timed
+sequence advance timed 8800000000000000; sequence retire timed; sequence import leaf.csv; sequence import dump.sql --skip c
+sequence create small:1 --max-value 9; lease small:1 5; sequence advance tso 9000000000000000000; backup timed; inspect timed
+restore timed --data-dir estimated --advance-suggested --yes --old-cluster-is-stopped
+restore b --data-dir evidence --floors grants --floors prometheus.json --floors timed --floors known --old-cluster-is-stopped
+reset --data-dir known; reset --data-dir node-1; backup from-reset --from-dir known/reset/1
+wait; lease p --timeout 1ms; lease p --ca-cert bad.csv
 errors exhausted; errors nonsense; nonsense; member remove 2; member add --timeout 1s
 serve --heartbeat-ms 5; serve --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --data-dir node-1
 """
@@ -113,6 +120,13 @@ REQUESTS: list[tuple[str, str, Any]] = [
     ("POST", "/v1/purges", {"prefix": "h:", "before": "h:20200101"}),
     ("POST", "/v1/cluster/finish-restore", None),
     ("GET", "/healthz", None),
+    *[("PUT", f"/v1/sequences/time-{layout}", {"time": layout}) for layout in ("js", "snowflake", "tso", "1420070400000:22")],
+    ("PUT", "/v1/sequences/time-object", {"time": {"since_ms": 1420070400000, "shift": 22}}),
+    ("PATCH", "/v1/sequences/column-js", {"time": "js"}),
+    ("POST", "/v1/sequences/time-js/leases", None),
+    ("GET", "/v1/sequences/time-js", None),
+    ("PUT", "/v1/sequences/limited", None),
+    ("POST", "/v1/sequences/limited/leases?count=2", None),
 ]
 AGENT_REQUESTS: list[tuple[str, str, Any]] = [
     ("POST", "/v1/sequences/p/next?count=2", None),
@@ -123,14 +137,6 @@ AGENT_REQUESTS: list[tuple[str, str, Any]] = [
     ("GET", "/healthz", None),
     ("POST", "/v1/sequences/p/discard", None),
 ]
-
-SPECIAL_METHODS = [f"__{name}__" for name in ("init", "enter", "exit", "aenter", "aexit", "iter", "aiter", "len")]
-# The adapters import these modules. Their own names and signatures can be listed without the frameworks.
-FRAMEWORK_MODULES = """
-django; django.conf; django.core; django.core.exceptions; django.core.signals; django.db; django.db.models.signals
-django.dispatch; django.utils.asyncio; django.utils.hashable; sqlalchemy; sqlalchemy.engine.default; sqlalchemy.exc
-sqlalchemy.sql; sqlalchemy.sql.expression; sqlalchemy.util
-"""
 
 
 def fields(subject: str, value: Any) -> Facts:
@@ -287,9 +293,10 @@ def running_node(highwater: Highwater) -> Facts:
         (highwater.directory / name).write_text(text)
     serve = "serve --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --admin-token-file admin.token --heartbeat-ms 500"
     logs = "--audit-log audit --grant-log grants --log-format json"
+    quota = "limited lease_max=1"
     with contextlib.ExitStack() as stack:
-        first = f"{serve} --data-dir node-1 --tls-cert node.crt --tls-key node.key {logs}"
-        stack.enter_context(highwater.spawn(first, "node-1.log", HIGHWATER_LOG="info,traces=debug"))
+        first = f"{serve} --data-dir node-1 --tls-cert node.crt --tls-key node.key --ca-cert ca.crt {logs}"
+        stack.enter_context(highwater.spawn(first, "node-1.log", HIGHWATER_LOG="info,traces=debug", HIGHWATER_QUOTA=quota))
         ready = json.loads(wait_until("the node listens", lambda: highwater.read("node-1/ready.json")))
         yield from fields("file ready.json: ", ready)
         url = f"https://{ready['api']}"
@@ -308,6 +315,7 @@ def running_node(highwater: Highwater) -> Facts:
 
         wait_until("the rate of p and the round trip to the learner are known", lease_until_measured)
         yield from requests(highwater, "node", url, REQUESTS)
+        wait_until("the lead of time-js is known", lambda: "ahead_seconds{" in highwater.request("GET", f"{url}/metrics").text)
         yield from metrics(highwater.request("GET", f"{url}/metrics").text)
         yield from agent(highwater)
         for command in items(COMMANDS):
@@ -322,70 +330,8 @@ def running_node(highwater: Highwater) -> Facts:
         yield from fields("log with HIGHWATER_LOG=info,traces=debug: ", json.loads(traced))
 
 
-def signature(subject: str, function: Any) -> Facts:
-    parameters = inspect.signature(function).parameters.values()
-    named = [item for item in parameters if item.kind not in (item.VAR_POSITIONAL, item.VAR_KEYWORD)]
-    yield f"{subject} requires {[item.name for item in named if item.default is item.empty]}"
-    for position, item in enumerate(parameters):
-        if item.kind is item.VAR_KEYWORD:
-            yield f"{subject} takes any keyword"
-        elif item in named:
-            place = "keyword" if item.kind is item.KEYWORD_ONLY else f"{item.kind.description} {position}"
-            yield f"{subject} {place} {item.name}" + ("" if item.default is item.empty else f"={item.default!r}")
-
-
-def python_class(subject: str, cls: type) -> Facts:
-    yield from (f"{subject} is a {base.__name__}" for base in cls.__mro__[1:-1] if not base.__name__.startswith("_"))
-    if dataclasses.is_dataclass(cls):
-        yield from (f"{subject}.{field.name}" for field in dataclasses.fields(cls))
-    for name, member in inspect.getmembers(cls):
-        if name.startswith("_") and name not in SPECIAL_METHODS or name in ("add_note", "args", "with_traceback"):
-            continue
-        if inspect.isfunction(member):
-            yield from signature(f"{subject}.{name}()", member)
-        else:
-            yield f"{subject}.{name}" + (f" = {member}" if isinstance(member, str) else "")
-
-
-def python_submodules() -> Facts:
-    frameworks = {name: mock.MagicMock() for name in items(FRAMEWORK_MODULES)}
-    frameworks["django.db"].models.BigIntegerField = type("BigIntegerField", (), {"non_db_attrs": ()})
-    with mock.patch.dict(sys.modules, frameworks):
-        for submodule in ("aio", "testing", "django", "sqlalchemy"):
-            module = importlib.import_module(f"highwater.{submodule}")
-            for name in module.__all__:
-                subject, value = f"python {submodule}.{name}", getattr(module, name)
-                yield subject
-                yield from python_class(subject, value) if inspect.isclass(value) else signature(f"{subject}()", value)
-        yield from (f"python django setting {key}" for key in sys.modules["highwater.django"]._TYPES)
-
-
-def python_client(directory: Path) -> Facts:
-    sys.path.insert(0, str(directory))
-    module = importlib.import_module("highwater")
-    for name, value in vars(module).items():
-        if name.startswith("_"):
-            continue
-        if name.isupper():
-            yield f"python {name}"
-        elif inspect.isclass(value) and value.__module__.partition(".")[0] == module.__name__:
-            yield from python_class(f"python {name}", value)
-    yield from python_submodules()
-    # Constructing a client or a sequence opens no connection.
-    with mock.patch.dict(os.environ, clear=True):
-        client = module.Client()
-        for instance in (client, client.sequence("p"), module.HighwaterError("text")):
-            yield from (f"python {type(instance).__name__}.{name}" for name in vars(instance) if not name.startswith("_"))
-        for variable, nodes in [("HIGHWATER_URL", None), ("HIGHWATER_TOKEN_FILE", None), ("HIGHWATER_CA_CERT", "https://x:1")]:
-            try:
-                with mock.patch.dict(os.environ, {variable: "/missing"}):
-                    module.Client(nodes)
-            except (OSError, ValueError):
-                yield f"python Client reads {variable}"
-
-
-def main(binary: Path, python_directory: Path) -> None:
-    facts = set(python_client(python_directory))
+def main(binary: Path, clients: Path) -> None:
+    facts = {*python_client(clients / "python"), *java_client(clients / "java")}
     with tempfile.TemporaryDirectory() as scratch:
         highwater = Highwater(binary, Path(scratch))
         for source in (command_line, other_spellings, toml_keys, openapi, error_codes, unreachable_nodes, protocols, running_node):

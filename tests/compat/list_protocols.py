@@ -6,18 +6,19 @@ ids. An error is listed by its codes, because its text may change. Unsupported c
 
 from __future__ import annotations
 
+import contextlib
 import json
 import re
 import socket
 import struct
 from collections.abc import Iterator
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, TypeVar
 
 from harness import TIMEOUT_SECONDS, Highwater, items, wait_until
 
 LISTENERS = ("redis", "sentinel", "mysql", "postgres", "leaf", "tinyid")
 
-# Only the type of the reply is listed for a command that starts with ~.
+# Only the type of the reply is listed for a command that starts with ~. A tab stands for a space within an argument.
 REDIS = """
 PING; PING a; ECHO a; AUTH a; AUTH a b; ~HELLO 2; HELLO 4; SELECT 1; ~INFO; ~ROLE; ~CLIENT ID; CLIENT SETNAME a
 CLIENT GETNAME; CLIENT SETINFO LIB-NAME a; CLIENT MAINT_NOTIFICATIONS ON; COMMAND; COMMAND DOCS; CONFIG GET save
@@ -25,6 +26,14 @@ INCR r; GET r; SET r 10; SETNX r 5; SETNX r2 5; SET r3 7 NX; SET r3 7 NX; INCR r
 GET r; MGET r r2 missing; EXISTS r missing; TYPE r; TTL r; PTTL r; TTL missing
 MULTI; INCR r; INCRBY r2 2; EXEC; MULTI; INCR r; DISCARD; MULTI; INCR r; INCR missing; EXEC
 INCR day:1; EXPIRE day:1 9; PEXPIRE day:1 9; EXPIREAT day:1 9999999999; PEXPIREAT day:1 9999999999999; EXPIRE r 9
+SETEX day:4 9 5; PSETEX day:4 9 6; SET day:4 7 EX 9; SET day:4 8 PX 9; SET day:4 9 EXAT 9999999999
+SET day:4 10 PXAT 9999999999999; SET day:4 5 NX EX 9; INCR day:4; SETEX r2 9 50; EXPIRE day:4 0; INCR :{day:5}; INCR {day}:5
+MULTI; SETNX day:6 5; SET day:7 5 NX; INCR day:6; EXPIRE day:6 9; EXEC; INCR full; INCR full
+EVAL return\tredis.call('incr',KEYS[1]) 1 day:8; SCRIPT LOAD return\tredis.call('incr',KEYS[1])
+SCRIPT EXISTS e45b2f59d7292f66888cceb13202be7bb44a6eb3; EVALSHA e45b2f59d7292f66888cceb13202be7bb44a6eb3 1 day:8; EVALSHA 0 1 day:8
+EVAL local\tn=redis.call('incr',KEYS[1])redis.call('expire',KEYS[1],9)return\tn 1 day:8
+EVAL local\te=redis.call('exists',KEYS[1])if\te==1\tthen\treturn\tredis.call('incrby',KEYS[1],ARGV[1])else\treturn\tfalse\tend 1 day:8 2
+EVAL return\tredis.call('exists',KEYS[1])<1\tand\tredis.call('setex',KEYS[1],ARGV[2],ARGV[1]) 1 day:9 5 9
 ~HELLO 3; GET missing; INCR r; QUIT
 """
 SENTINEL = """
@@ -43,6 +52,11 @@ DROP SEQUENCE ms; SELECT NEXTVAL(ms); REPLACE INTO missing (stub) VALUES ('a'); 
 SELECT 1; ~SELECT VERSION(); ~SELECT DATABASE(); SELECT @@autocommit; USE ids; BEGIN; SAVEPOINT a; ROLLBACK; COMMIT
 SET autocommit = 1; SET NAMES utf8mb4; SET sql_mode = ''; SET time_zone = '+00:00'; SET wait_timeout = 10
 SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED
+UPDATE day SET n = LAST_INSERT_ID(n + 2) WHERE shop = 'Acme'; UPDATE day SET n = LAST_INSERT_ID(n + 1) WHERE shop_id = 70
+INSERT INTO day (shop, n) VALUES ('acme', 1) ON DUPLICATE KEY UPDATE n = LAST_INSERT_ID(n + 1); SELECT NEXTVAL(`day:acme`)
+UPDATE t SET id = LAST_INSERT_ID(id + 1) WHERE stub = 'a' LIMIT 1; DO SETVAL(t, 90); SELECT NEXTVAL(`public.t`)
+SELECT SETVAL(`day:10`, 5); CREATE SEQUENCE IF NOT EXISTS `day:11` START 5; DROP TABLE IF EXISTS missing
+~SELECT USER(); ~SELECT CURRENT_USER; ~SELECT NOW(); SELECT TIMEDIFF(NOW(), UTC_TIMESTAMP()); SHOW WARNINGS; SHOW COLLATION
 """
 POSTGRES = """
 SELECT lastval(); CREATE SEQUENCE ps AS bigint START 5 INCREMENT 2 MINVALUE 1 MAXVALUE 1000 CACHE 1; CREATE SEQUENCE ps
@@ -53,6 +67,10 @@ SELECT nextval('ps'); ALTER SEQUENCE IF EXISTS missing CACHE 5; DROP SEQUENCE ps
 SELECT nextval('ps'); SELECT nextval('"a b"'); SELECT 1; ~SELECT version(); SHOW standard_conforming_strings
 SET application_name = 'a'; RESET ALL; DISCARD ALL; DEALLOCATE ALL; BEGIN; SAVEPOINT a; COMMIT
 BEGIN; SELECT nextval('missing'); SELECT 1; ROLLBACK
+CREATE SEQUENCE pt; SELECT nextval('pt')::text AS id LIMIT 1; SELECT CAST(nextval('pt') AS integer); SELECT * FROM nextval('pt')
+SELECT last_value, is_called FROM pt; ~SELECT * FROM information_schema.sequences; SELECT pg_catalog.setval('public.pt', 9, true)
+SELECT setval('"day:12"', 5); SELECT current_schema(); SELECT current_database(); SELECT current_user; ~SELECT now()
+ALTER TABLE pt OWNER TO app; SET SESSION AUTHORIZATION DEFAULT
 """
 LEAF = "/api/segment/get/day:2; /api/segment/get/missing"
 TINYID = "; ".join(
@@ -87,7 +105,7 @@ class Redis:
         return int(text) if kind == b":" else f"+{text.decode()}"
 
     def call(self, command: str) -> Any:
-        words = command.split()
+        words = command.split(" ")
         self.stream.write("".join([f"*{len(words)}\r\n", *(f"${len(word)}\r\n{word}\r\n" for word in words)]).encode())
         self.stream.flush()
         return self.reply()
@@ -155,10 +173,18 @@ class Postgres:
         return self.exchange(b"Q", command.encode() + b"\0")
 
 
-def replies(name: str, address: str, client: type[Redis | Mysql | Postgres], commands: str) -> Iterator[str]:
+Session = TypeVar("Session", Redis, Mysql, Postgres)
+
+
+@contextlib.contextmanager
+def connect(address: str, client: type[Session]) -> Iterator[Session]:
     host, port = address.split(":")
     with socket.create_connection((host, int(port)), TIMEOUT_SECONDS) as connection, connection.makefile("rwb") as stream:
-        session = client(stream)
+        yield client(stream)
+
+
+def replies(name: str, address: str, client: type[Session], commands: str) -> Iterator[str]:
+    with connect(address, client) as session:
         for command in items(commands):
             reply = session.call(command.removeprefix("~"))
             is_summarized = command.startswith("~") and not str(reply).startswith("error")
@@ -180,14 +206,18 @@ def responses(highwater: Highwater, name: str, address: str, paths: str) -> Iter
 
 def protocols(highwater: Highwater) -> Iterator[str]:
     listeners = " ".join(f"--{name}-listen 127.0.0.1:0" for name in LISTENERS)
-    options = f"{listeners} --redis-advertise ids.example:6379 --heartbeat-ms 500"
+    options = f"{listeners} --redis-advertise ids.example:6379 --leaf-snowflake-sequence flakes --heartbeat-ms 500"
     serve = f"serve --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --data-dir protocols {options}"
     with highwater.spawn(serve, "protocols.log", HIGHWATER_AUTO_CREATE_PREFIX="day:* expire=ignore"):
         ready = json.loads(wait_until("the node listens", lambda: highwater.read("protocols/ready.json")))
         highwater.wait_until_ready(f"http://{ready['api']}")
+        for name, settings in [("full", {"max_value": 1}), ("flakes", {"time": "snowflake"})]:
+            highwater.request("PUT", f"http://{ready['api']}/v1/sequences/{name}", settings)
         yield from replies("redis", ready["redis"], Redis, REDIS)
         yield from replies("sentinel", ready["sentinel"], Redis, SENTINEL)
         yield from replies("mysql", ready["mysql"], Mysql, MYSQL)
         yield from replies("postgres", ready["postgres"], Postgres, POSTGRES)
         yield from responses(highwater, "leaf", ready["leaf"], LEAF)
+        for fact in responses(highwater, "leaf", ready["leaf"], "/api/snowflake/get/any"):
+            yield re.sub(r"\d{19}$", "19 digits", fact)
         yield from responses(highwater, "tinyid", ready["tinyid"], TINYID)

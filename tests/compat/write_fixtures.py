@@ -1,4 +1,4 @@
-"""Writes the stored-data fixtures of a new release. tests/it/storage/compat.rs opens them with every later build.
+"""Writes the stored-data fixtures of a new release. tests/it/storage/compat opens them with every later build.
 
     unshare --user --map-root-user --net python3 tests/compat/write_fixtures.py BINARY tests/compat/VERSION
 
@@ -8,7 +8,6 @@ The tokens in the archive belong to this throwaway cluster only.
 
 from __future__ import annotations
 
-import contextlib
 import json
 import shutil
 import socket
@@ -16,160 +15,57 @@ import subprocess
 import sys
 import tarfile
 import tempfile
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from fixture_cluster import NODES, REDIS_ADDRESS, SINGLE, URLS, Cluster
 from harness import Highwater, wait_until
+from list_protocols import Mysql, connect
 
-NODES = (1, 2, 3)
-URLS = [f"http://127.0.0.1:{11000 + node}" for node in NODES]
 AUTH = "--admin-token-file admin.token"
 SNAPSHOT_OFTEN = "--snapshot-entries 100"
-SINGLE = "--listen 127.0.0.1:11001 --peer-listen 127.0.0.1:11101"
+RULES = f"--redis-listen {REDIS_ADDRESS} --auto-create-prefix v6-rule:*,v7-rule:*,tail-rule:*,journal-rule:*"
+MYSQL_ADDRESS = "127.0.0.1:21301"
 
-
-class Cluster:
-    """Three nodes, and a record of what they have acknowledged."""
-
-    def __init__(self, highwater: Highwater) -> None:
-        self.highwater = highwater
-        self.keyed: list[dict[str, Any]] = []
-        self.backups: dict[str, Any] = {}
-        # Paths whose responses show the state that no list includes.
-        self.reads: list[str] = []
-        members = (f'[[node]]\nid = {n}\napi = "127.0.0.1:{11000 + n}"\npeer = "127.0.0.1:{11100 + n}"\n' for n in NODES)
-        (highwater.directory / "cluster.toml").write_text('[cluster]\nname = "fixture"\n' + "".join(members))
-        highwater.env["HIGHWATER_URL"] = ",".join(URLS)
-
-    @contextlib.contextmanager
-    def running(self, *options: str) -> Iterator[None]:
-        """Starts each node with its options. On leaving the context, kills all once they have applied the whole log."""
-        with contextlib.ExitStack() as stack:
-            for node, more in zip(NODES, options):
-                command = f"serve --cluster cluster.toml --node {node} --data-dir node-{node} --heartbeat-ms 500 {more}"
-                stack.enter_context(self.highwater.spawn(command, f"node-{node}.log"))
-            for url in URLS:
-                self.highwater.wait_until_ready(url)
-            yield
-            wait_until("all nodes have applied the log", lambda: len(set(self.members("applied_index"))) == 1)
-
-    @contextlib.contextmanager
-    def running_alone(self, options: str) -> Iterator[None]:
-        """Starts one node. On leaving the context, shuts it down gracefully."""
-        self.highwater.env["HIGHWATER_URL"] = URLS[0]
-        with self.highwater.spawn(f"serve {SINGLE} {options}", "single.log") as process:
-            self.highwater.wait_until_ready(URLS[0])
-            yield
-            process.terminate()
-            assert process.wait() == 0
-
-    def run(self, *commands: str) -> None:
-        for command in commands:
-            self.highwater.json(f"{command} --timeout 60s")
-
-    def get(self, path: str) -> Any:
-        return self.highwater.request("GET", URLS[0] + path).json()
-
-    def members(self, field: str) -> list[Any]:
-        return [member[field] for member in self.get("/v1/cluster")["members"]]
-
-    def post_keyed(self, path: str, body: Any, token: str | None) -> None:
-        key = f"key-{len(self.keyed)}"
-        headers = {"Idempotency-Key": key}
-        if token:
-            headers["Authorization"] = f"Bearer {self.highwater.read(token).strip()}"
-        response = self.highwater.request("POST", f"{URLS[0]}{path}?timeout=60s", body, headers)
-        assert response.status < 300, response.text
-        self.keyed.append({"path": path, "body": body, "key": key, "token": token, "response": response.json()})
-
-    def write_all_kinds(self, prefix: str, token: str | None) -> None:
-        """Writes one of each command of feature level 1."""
-        self.run(
-            f"sequence create {prefix}-plain",
-            f"sequence create {prefix}-unused --start 7 --increment 5 --column int4 --max-lease 50",
-            f"sequence create {prefix}-wide --max-value 18446744073709551615",
-            f"sequence advance {prefix}-wide 18446744073709551000",
-            f"sequence create {prefix}-exhausted --max-value 10",
-            f"lease {prefix}-exhausted 10",
-            f"sequence create {prefix}-retired",
-            f"lease {prefix}-retired 77",
-            f"sequence retire {prefix}-retired",
-            f"sequence alter {prefix}-plain --max-lease 5000",
-        )
-        self.post_keyed(f"/v1/sequences/{prefix}-plain/leases", {"count": 12}, token)
-        self.post_keyed(f"/v1/sequences/{prefix}-plain/advance", {"to": 500}, token)
-        self.post_keyed("/v1/leases", [{"sequence": f"{prefix}-{name}", "count": 3} for name in ("plain", "wide")], token)
-
-    def write_level_2(self, prefix: str, token: str | None) -> None:
-        """Adds an import and a cached sequence with an open window."""
-        (self.highwater.directory / "marks.csv").write_text(f"sequence,at_least\n{prefix}-imported,123456\n")
-        self.run("sequence import marks.csv", f"sequence create {prefix}-cached --cache 1000", f"lease {prefix}-cached 5")
-        self.post_keyed(f"/v1/sequences/{prefix}-cached/leases", {"count": 4}, token)
-
-    def write_tokens(self, prefix: str) -> None:
-        """Creates a limited token, a rotated one whose former secret stays valid, and a revoked one."""
-        self.run(
-            f"token create {prefix}-worker --scope lease:{prefix}-* --lease-max 100 --out {prefix}-worker.token",
-            f"token create {prefix}-reader --scope read --expires-in 36000d --out {prefix}-former.token",
-            f"token rotate {prefix}-reader --overlap 35000d --out {prefix}-reader.token",
-            f"token create {prefix}-revoked --scope admin --out {prefix}-revoked.token",
-            f"token revoke {prefix}-revoked",
-        )
-        self.post_keyed(f"/v1/sequences/{prefix}-plain/leases", {"count": 2}, f"{prefix}-worker.token")
-
-    def write_level_3(self, prefix: str) -> None:
-        """Limits the sequences that a token may create."""
-        self.run(f"token sequence-limit {prefix}-worker 7")
-        self.reads.append(f"/v1/tokens/{prefix}-worker/sequence-limit")
-
-    def write_level_4(self, prefix: str) -> None:
-        """Adds a widened sequence and a token with the backup scope."""
-        self.run(
-            f"sequence create {prefix}-widened --start 9007199254740990",
-            f"lease {prefix}-widened",
-            f"sequence alter {prefix}-widened --max-value 9223372036854775807 --allow-string-ids",
-            f"token create {prefix}-backup --scope backup --out {prefix}-backup.token",
-        )
-        self.post_keyed(f"/v1/sequences/{prefix}-widened/leases", {"count": 5}, "admin.token")
-
-    def purge(self, prefix: str) -> None:
-        """Purges a range that holds one sequence, and names that never existed."""
-        purged, kept = f"{prefix}-day:20191231", f"{prefix}-day:20200101"
-        self.run(f"sequence create {purged}", f"sequence create {kept}", f"lease {kept} 3")
-        self.post_keyed(f"/v1/sequences/{purged}/leases", {"count": 6}, "admin.token")
-        self.run(f"sequence purge --prefix {prefix}-day: --before {kept} --yes")
-        self.reads += [f"/v1/sequences/{name}" for name in (purged, f"{prefix}-day:20190101", f"{prefix}-day:20200102")]
-
-    def take_snapshots(self, nodes: tuple[int, ...]) -> None:
-        """Leases until these nodes have a snapshot of everything written so far."""
-        written = max(self.members("applied_index"))
-
-        def lease_and_check() -> bool:
-            self.highwater.request("POST", f"{URLS[0]}/v1/sequences/v6-plain/leases")
-            indexes = self.members("snapshot_index")
-            return all((indexes[node - 1] or 0) > written for node in nodes)
-
-        wait_until("snapshots are taken", lease_and_check)
-
-    def state(self) -> dict[str, Any]:
-        """Returns the sequences and tokens as the API shows them, without the fields that are measured."""
-        sequences = self.get("/v1/sequences?limit=1000")["sequences"]
-        listed = {sequence["sequence"] for sequence in sequences}
-        retired = {name.replace("-plain", "-retired") for name in listed} - listed
-        sequences += [self.get(f"/v1/sequences/{name}") for name in sorted(retired)]
-        tokens = self.get("/v1/tokens")["tokens"] if "HIGHWATER_TOKEN_FILE" in self.highwater.env else []
-        for item in sequences + tokens:
-            for measured in ("ids_per_second", "exhausted_in_seconds", "used_ratio", "last_used_at"):
-                item.pop(measured, None)
-        cluster = {field: self.get("/v1/cluster")[field] for field in ("cluster", "epoch", "feature_level")}
-        responses = {path: self.get(path) for path in self.reads}
-        reads = {path: {"code": body["code"]} if "code" in body else body for path, body in responses.items()}
-        return {"cluster": cluster, "sequences": sequences, "tokens": tokens, "reads": reads}
-
-    def back_up(self, name: str) -> None:
-        self.run(f"backup {name}")
-        self.backups[name] = self.state()
+# A MySQL counter row is one of several sequences. Each mark is different, so an id shows which one the row has used.
+ROW_MARKS = {
+    "invoices:Typed": 10,
+    "bare": 20,
+    "Written": 30,
+    "OTHERCASE": 40,
+    "keyahead": 55,
+    "invoices:keyahead": 50,
+    "rowahead": 60,
+    "invoices:rowahead": 65,
+    "shared": 70,
+    "separated": 80,
+    "invoices:separated": 85,
+    "orders:separated": 90,
+    "retired": 100,
+    "numbered": 110,
+    "tickets": 120,
+    "public.orders:qualified": 130,
+}
+# The table, the condition and the next id of each row, in the order of the updates. None is error 1146.
+ROWS = [
+    ("invoices", "shop = 'Acme'", 6),
+    ("invoices", "shop = 'ACME '", 7),
+    ("invoices", "shop_id = 7", 3),
+    ("invoices", "shop = 'Typed'", 11),
+    ("invoices", "shop = 'Bare'", 21),
+    ("invoices", "shop = 'Written'", 31),
+    ("invoices", "shop = 'OtherCase'", 41),
+    ("invoices", "shop = 'keyahead'", 56),
+    ("invoices", "shop = 'rowahead'", 66),
+    ("invoices", "shop = 'shared'", 71),
+    ("orders", "shop = 'shared'", 72),
+    ("invoices", "shop = 'separated'", 86),
+    ("orders", "shop = 'separated'", 91),
+    ("invoices", "shop = 'retired'", None),
+    ("numbered", "id = 1", 111),
+    ("tickets", "stub = 'a'", 121),
+    ("orders", "shop = 'qualified'", 131),
+]
 
 
 def write_cluster(highwater: Highwater) -> dict[str, Any]:
@@ -177,8 +73,9 @@ def write_cluster(highwater: Highwater) -> dict[str, Any]:
     cluster = Cluster(highwater)
     highwater.json("token generate --out admin.token")
     highwater.env["HIGHWATER_TOKEN_FILE"] = "admin.token"
+    first = f"{AUTH} {RULES}"
     # The backups of levels 1 and 2 hold snapshots of versions 4 and 5.
-    with cluster.running(*[f"{AUTH} {SNAPSHOT_OFTEN}"] * 3):
+    with cluster.running(f"{first} {SNAPSHOT_OFTEN}", *[f"{AUTH} {SNAPSHOT_OFTEN}"] * 2):
         cluster.write_all_kinds("v6", "admin.token")
         cluster.back_up("level-1.backup")
         cluster.write_level_2("v6", "admin.token")
@@ -187,17 +84,19 @@ def write_cluster(highwater: Highwater) -> dict[str, Any]:
         cluster.write_level_3("v6")
         cluster.back_up("level-3.backup")
         cluster.write_level_4("v6")
+        cluster.back_up("level-4.backup")
+        cluster.write_level_5("v6")
         cluster.take_snapshots(NODES)
     # Node 1 takes no more snapshots. It keeps version 6, and has the purged ranges only in its log.
-    with cluster.running(AUTH, *[f"{AUTH} {SNAPSHOT_OFTEN}"] * 2):
+    with cluster.running(first, *[f"{AUTH} {SNAPSHOT_OFTEN}"] * 2):
         write_all_levels(cluster, "v7")
         cluster.take_snapshots((2, 3))
-    with cluster.running(*[AUTH] * 3):
+    with cluster.running(first, AUTH, AUTH):
         write_all_levels(cluster, "tail")
     # Startup moves the journal into sled. The kill leaves the last writes in the journal only.
-    with cluster.running(*[AUTH] * 3):
+    with cluster.running(first, AUTH, AUTH):
         write_all_levels(cluster, "journal")
-        cluster.back_up("level-4.backup")
+        cluster.back_up("level-5.backup")
         state = cluster.state()
     return state | {"keyed": cluster.keyed, "backups": cluster.backups}
 
@@ -208,7 +107,7 @@ def write_pending_restore(highwater: Highwater, reads: list[str]) -> dict[str, A
     node.reads = reads
     highwater.env["HIGHWATER_TOKEN_FILE"] = "admin.token"
     advance = "--advance-by 100 --floor floored=5000 --old-cluster-is-stopped"
-    highwater.json(f"restore level-4.backup --data-dir pending {SINGLE} {advance}")
+    highwater.json(f"restore level-5.backup --data-dir pending {SINGLE} {advance}")
     with node.running_alone(f"--data-dir pending {AUTH}"):
         (highwater.directory / "marks.csv").write_text("sequence,at_least\npending-imported,700\n")
         node.run("sequence create pending-created", "sequence import marks.csv")
@@ -220,7 +119,7 @@ def write_pending_restore(highwater: Highwater, reads: list[str]) -> dict[str, A
     shutil.copytree(highwater.directory / "pending", highwater.directory / "copy")
     with node.running_alone(f"--data-dir copy {AUTH}"):
         names = ["unknown", "floored", *(item["sequence"] for item in state["sequences"] if item["retired"])]
-        created = {name: highwater.request("PUT", f"{URLS[0]}/v1/sequences/{name}").json()["next"] for name in names}
+        created = node.create(names)
     return state | {"keyed": node.keyed, "created": created}
 
 
@@ -233,12 +132,73 @@ def write_single_node(highwater: Highwater) -> dict[str, Any]:
     return state | {"keyed": node.keyed}
 
 
+def write_counter_rows(highwater: Highwater) -> list[Any]:
+    """Writes a directory with MySQL counter rows under each of their names. Returns updates with their next ids."""
+    node = Cluster(highwater)
+    options = f"--mysql-listen {MYSQL_ADDRESS} --auto-create-prefix invoices:*"
+
+    def update(table: str, row: str, count: int = 1) -> str:
+        return f"UPDATE {table} SET n = LAST_INSERT_ID(n + {count}) WHERE {row}"
+
+    with node.running_alone(f"--data-dir rows {options}"), connect(MYSQL_ADDRESS, Mysql) as mysql:
+        marks = "".join(f"{name},{mark}\n" for name, mark in ROW_MARKS.items())
+        (highwater.directory / "marks.csv").write_text(f"sequence,at_least\n{marks}")
+        node.run("sequence import marks.csv", "sequence retire separated", "sequence retire retired")
+        mysql.call(update("invoices", "shop = 'Acme'", 5))
+        mysql.call(update("invoices", "shop_id = 7", 2))
+    rows = [{"update": update(table, row), "id": next_id} for table, row, next_id in ROWS]
+    shutil.copytree(highwater.directory / "rows", highwater.directory / "rows-copy")
+    with node.running_alone(f"--data-dir rows-copy {options}"), connect(MYSQL_ADDRESS, Mysql) as mysql:
+        for row in rows:
+            reply = mysql.call(row["update"])
+            assert reply["insert id"] == row["id"] if row["id"] else reply.startswith("error 1146"), (row, reply)
+    return rows
+
+
+def write_grant_log(highwater: Highwater) -> None:
+    """Writes a grant log up to id 1100, and three directories of its node.
+
+    `intact` has all grants. `rolled-back` and `rolled-back.backup` end at id 100. `halted` has detected that.
+    """
+    node, directory = Cluster(highwater), highwater.directory
+    with node.running_alone("--data-dir intact --grant-log grants"):
+        node.run("sequence create photos", "lease photos 100", "backup rolled-back.backup")
+    for copy in ("rolled-back", "halted"):
+        shutil.copytree(directory / "intact", directory / copy)
+    with node.running_alone("--data-dir intact --grant-log grants"):
+        node.run("lease photos 400", "lease photos 600 --key k", "lease photos 600 --key k")
+    assert all({"cluster", "term"} <= json.loads(line).keys() for line in highwater.read("grants").splitlines())
+    with highwater.spawn(f"serve {SINGLE} --data-dir halted --grant-log grants", "halted.log"):
+        wait_until("the node detects the rollback", (directory / "halted/history-conflict").exists)
+
+
+def write_reset_cluster(highwater: Highwater, archive: Path) -> dict[str, Any]:
+    """Resets three nodes, and restores in place. Node 1 has the restore, node 2 has joined, and node 3 has not started."""
+    cluster = Cluster(highwater)
+    with cluster.running("", "", "--grant-log grants"):
+        cluster.write_all_kinds("old", None)
+        cluster.run("sequence create old-js --time js", "lease old-js", "backup old.backup")
+        cluster.run("sequence create late", f"lease late 50 --url {URLS[2]}")
+        wait_until("the grant is logged", lambda: '"late"' in highwater.read("grants"))
+        old = cluster.state()
+    for node in NODES:
+        highwater.json(f"reset --data-dir node-{node}")
+    highwater.json("restore old.backup --data-dir node-1 --advance-suggested --floors grants --old-cluster-is-stopped")
+    with cluster.running("", ""):
+        wait_until("node 2 has joined", lambda: len(cluster.members("id")) == 2)
+        state = cluster.state() | {"members": cluster.members("id")}
+    write_archive(archive, highwater.directory, "node-?", "cluster.toml")
+    with cluster.running("", "", ""):
+        return state | {"old": old, "created": cluster.create(["unknown", "late", "old-retired"])}
+
+
 def write_all_levels(cluster: Cluster, prefix: str) -> None:
     cluster.write_all_kinds(prefix, "admin.token")
     cluster.write_level_2(prefix, "admin.token")
     cluster.write_tokens(prefix)
     cluster.write_level_3(prefix)
     cluster.write_level_4(prefix)
+    cluster.write_level_5(prefix)
     cluster.purge(prefix)
 
 
@@ -249,9 +209,9 @@ def check_placement(directory: Path) -> None:
         (snapshot,) = (path.read_bytes() for path in (data / "snapshots").iterdir())
         sled, journal = (data / "sled/db").read_bytes(), (data / "superblock").read_bytes()
         assert snapshot.startswith(b"HWsnap\0" + bytes([version]))
-        assert b"v6-widened" in snapshot and (b"v7-day:0" in snapshot) == (version == 7)
-        assert b"tail-cached" in sled and b"tail-" not in snapshot
-        assert b"journal-cached" in journal and b"journal-" not in sled
+        assert b"v6-rule:1" in snapshot and (b"v7-day:0" in snapshot) == (version == 7)
+        assert b"tail-rule:1" in sled and b"tail-" not in snapshot
+        assert b"journal-cached" in journal and b"journal-rule:1" in journal and b"journal-" not in sled
     assert (directory / "initialized/bootstrap").read_bytes().startswith(b"HWboots\1")
 
 
@@ -281,8 +241,14 @@ def main(binary: Path, output: Path) -> None:
         expected["pending"] = write_pending_restore(Highwater(binary, directory), list(expected["reads"]))
         expected["single"] = write_single_node(Highwater(binary, directory))
         expected["history"] = write_history(Highwater(binary, directory))
-        (directory / "expected.json").write_text(json.dumps(expected, indent=1))
+        expected["rows"] = write_counter_rows(Highwater(binary, directory))
+        write_grant_log(Highwater(binary, directory))
         output.mkdir(exist_ok=True)
+        (directory / "in-place").mkdir()
+        expected["reset"] = write_reset_cluster(Highwater(binary, directory / "in-place"), output / "reset.tar.xz")
+        (directory / "expected.json").write_text(json.dumps(expected, indent=1))
+        write_archive(output / "counter-rows.tar.xz", directory, "rows")
+        write_archive(output / "grant-log.tar.xz", directory, "grants", "intact", "rolled-back", "halted")
         write_archive(output / "data-dirs.tar.xz", directory, "node-?", "cluster.toml")
         write_archive(output / "single-node.tar.xz", directory, "single", "pending", "initialized")
         write_archive(output / "files.tar.xz", directory, "*.backup", "*.token", "history.ndjson", "expected.json")
