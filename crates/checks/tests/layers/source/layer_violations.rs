@@ -167,7 +167,7 @@ fn file_without_layer_and_layer_without_file_are_reported() {
 
     assert_eq!(
         layers.violations("cache.rs", ""),
-        ["cache.rs is in no layer: add cache to the table in tests/layers.rs"]
+        ["cache.rs is in no layer: add cache to the table in crates/checks"]
     );
     assert_eq!(
         layers.missing_modules(&["store/mod.rs"]),

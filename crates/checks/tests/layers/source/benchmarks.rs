@@ -3,15 +3,15 @@
 
 use super::read_page;
 
-#[path = "../../bench/src/checker.rs"]
+#[path = "../../../../../bench/src/checker.rs"]
 mod checker;
-#[path = "../../bench/src/report/mod.rs"]
+#[path = "../../../../../bench/src/report/mod.rs"]
 mod report;
 
 #[test]
 fn benchmark_tables_and_plot_match_data() {
-    let data = include_str!("../../docs/benchmarks.json");
-    let run = serde_json::from_str(data).unwrap();
+    let data = read_page("docs/benchmarks.json");
+    let run = serde_json::from_str(&data).unwrap();
 
     let tables = report::tables(&run);
     let scale = report::scale(&run);
@@ -32,5 +32,5 @@ fn benchmark_tables_and_plot_match_data() {
         read_page("README.md").contains(&report::headlines(&run)),
         "{hint}"
     );
-    assert!(include_str!("../../docs/benchmarks.svg") == plot, "{hint}");
+    assert!(read_page("docs/benchmarks.svg") == plot, "{hint}");
 }

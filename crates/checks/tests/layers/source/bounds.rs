@@ -228,7 +228,7 @@ fn every_limit_names_a_test_and_documented_values_match() {
         .into_values()
         .collect();
 
-    let mut found = page_violations(page, &declared);
+    let mut found = page_violations(&page, &declared);
     found.extend(comment_violations(&declared, &tests));
 
     assert!(found.is_empty(), "\n{}", found.join("\n"));

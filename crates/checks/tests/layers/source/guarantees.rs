@@ -22,7 +22,7 @@ fn tests_named_on_testing_page_exist() {
     let page = read_page("docs/internals/testing.md");
     let files = rust_files(&["crates", "src", "tests"]);
 
-    let named = tests_named(page);
+    let named = tests_named(&page);
 
     assert!(5 < named.len(), "{named:?}");
     for name in named {

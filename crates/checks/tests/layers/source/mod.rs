@@ -5,8 +5,6 @@ mod bounds;
 mod guarantees;
 mod layer_violations;
 mod links;
-#[path = "../support/manual.rs"]
-mod manual;
 mod platform;
 pub(crate) mod references;
 mod shape;
@@ -15,7 +13,16 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use self::manual::read_page;
+/// Returns the repository root.
+fn root() -> &'static Path {
+    let manifest_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
+    manifest_dir.ancestors().nth(2).unwrap()
+}
+
+/// Returns the text of the file at this path from the repository root.
+fn read_page(path: &str) -> String {
+    fs::read_to_string(root().join(path)).unwrap()
+}
 
 /// Returns whether a whole file is test code: a `tests.rs`, a file in a `tests` folder, or part of
 /// the server's simulation.
@@ -27,7 +34,7 @@ pub(crate) fn is_test_file(file: &str) -> bool {
 /// Returns the text of every Rust file under these folders, keyed by its path from the repository
 /// root.
 pub(crate) fn rust_files(folders: &[&str]) -> BTreeMap<String, String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let root = root();
     let mut pending: Vec<_> = folders.iter().map(|folder| root.join(folder)).collect();
     let mut files = BTreeMap::new();
     while let Some(path) = pending.pop() {

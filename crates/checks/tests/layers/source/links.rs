@@ -94,7 +94,7 @@ fn broken_links(root: &Path) -> Vec<String> {
 
 #[test]
 fn every_link_resolves() {
-    let found = broken_links(Path::new(env!("CARGO_MANIFEST_DIR")));
+    let found = broken_links(super::root());
 
     assert!(found.is_empty(), "\n{}", found.join("\n"));
 }

@@ -75,11 +75,13 @@ history                | ::highwater_history                |
 harness                | ::highwater_harness                |
 server::cross_site     | ::highwater_server::cross_site     |
 server::agent_requests | ::highwater_server::agent_requests |
+server::sql            | ::highwater_server::sql            |
 server                 | ::highwater_server                 |
 agent                  | agent                              | server::cross_site server::agent_requests
 bench                  | bench                              | history
-cli                    | cli                                | history harness server agent bench
-public_api             | chaos client fuzzing history wire  | history harness server cli
+marks                  | marks                              | server::sql
+cli                    | cli                                | history harness server agent bench marks
+public_api             | chaos client fuzzing history wire  | history harness server marks
 ";
 
 struct Layers {
@@ -135,7 +137,7 @@ impl Layers {
         let module = module_of(file);
         let Some(layer) = self.layer_of(&module) else {
             return vec![format!(
-                "{file} is in no layer: add {module} to the table in tests/layers.rs"
+                "{file} is in no layer: add {module} to the table in crates/checks"
             )];
         };
         let check = |(line, path): (usize, String)| match self.layer_of(&path) {
