@@ -1,17 +1,32 @@
-//! Checks the documented figures for range sizes against the rules that the page states.
+//! Checks the documented figures for range sizes against the client's constants.
+
+use highwater::NUMBER_SAFE_MAX;
 
 use crate::support::manual::read_page;
 
 const PAGE: &str = "docs/guide/clients.md";
 
 const WORKERS: u64 = 64;
-/// A range is sized to last this many seconds, within the limits below.
-const SECONDS: u64 = 10;
-/// The refill starts when the range has this many seconds left.
-const REFILL_SECONDS: u64 = 2;
-const RANGE_MIN: u64 = 10;
-const RANGE_MAX: u64 = 1_000_000;
-const VALUES: u64 = (1 << 53) - 1;
+
+/// The files that define the client's constants, which are private.
+const CLIENT_SOURCE: &str = concat!(
+    include_str!("../../../crates/client/src/lib.rs"),
+    include_str!("../../../crates/client/src/sequence/size.rs"),
+);
+
+/// Returns the numbers in the value of the client's constant `name`. A duration must be in seconds.
+fn constant<const N: usize>(name: &str) -> [u64; N] {
+    let (_, rest) = CLIENT_SOURCE
+        .split_once(&format!("const {name}:"))
+        .expect(name);
+    let value = rest.split(['=', ';']).skip(1).take(N);
+    let numbers = value.map(|text| {
+        text.replace("Duration::from_secs", "")
+            .replace(['(', ')', '_', '.', ' '], "")
+    });
+    let numbers: Vec<u64> = numbers.map(|text| text.parse().expect(name)).collect();
+    numbers.try_into().unwrap()
+}
 
 /// Formats a number with thousands separators.
 fn format_thousands(number: u64) -> String {
@@ -26,11 +41,14 @@ fn format_thousands(number: u64) -> String {
 
 /// Returns the table row for workers that each use `rate` ids per second.
 fn row(rate: u64) -> String {
-    let range = (rate * SECONDS).clamp(RANGE_MIN, RANGE_MAX);
+    let [seconds] = constant("RANGE_DURATION");
+    let [refill_seconds] = constant("REFILL_LEAD_TIME");
+    let [range_min, range_max] = constant("RANGE_SIZES");
+    let range = (rate * seconds).clamp(range_min, range_max);
     let cells = [
         format_thousands(rate),
         format_thousands(range),
-        format!("{} s", (range / rate).min(REFILL_SECONDS)),
+        format!("{} s", (range / rate).min(refill_seconds)),
         format!("{:.1}", WORKERS as f64 * rate as f64 / range as f64),
         format_thousands(2 * range),
     ];
@@ -42,7 +60,8 @@ fn range_size_figures_match_documented_rules() {
     let head = "| Ids/s per worker | Range size | Outage always covered | Requests/s, 64 workers | \
                 Max. ids lost per crash |\n|---|---|---|---|---|\n";
     let rows: String = [1, 100, 10_000, 1_000_000].map(row).concat();
-    let crashes = VALUES / (WORKERS * 2 * RANGE_MAX) / 1_000_000;
+    let [_, range_max] = constant("RANGE_SIZES");
+    let crashes = NUMBER_SAFE_MAX / (WORKERS * 2 * range_max) / 1_000_000;
     let page = read_page(PAGE);
 
     for text in [
