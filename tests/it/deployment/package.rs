@@ -198,6 +198,7 @@ fn crates_package_their_sources_without_tests() {
     let guard = tempfile::tempdir().unwrap();
     run(Command::new(env!("CARGO"))
         .args(["package", "--workspace", "--no-verify", "--allow-dirty"])
+        .args(["--exclude", "highwater-checks"])
         // A lock file needs the index entry of the patched dependency, which a build does not fetch.
         .args([
             "--exclude-lockfile",
@@ -210,6 +211,7 @@ fn crates_package_their_sources_without_tests() {
 
     let members = fs::read_dir(Path::new(ROOT).join("crates")).unwrap();
     let members = members.map(|it| format!("highwater-{}", it.unwrap().file_name().display()));
+    let members = members.filter(|name| name != "highwater-checks");
     for name in members.chain(["highwater".to_owned()]) {
         let archive = format!("package/{name}-{VERSION}.crate");
         run(Command::new("tar")
