@@ -3,6 +3,7 @@
 import json
 import os
 import random
+import signal
 import socket
 import subprocess
 import tempfile
@@ -36,7 +37,7 @@ def claim_port(case):
 
 
 class Member:
-    """One node with fixed ports."""
+    """One node with fixed ports and a stable leader."""
 
     def __init__(self, case, number, directory):
         self.number = number
@@ -49,7 +50,8 @@ class Member:
     def start(self, *arguments):
         (self.data / "ready.json").unlink(missing_ok=True)
         # DIES_WITH_TEST would kill the node as soon as the thread that started it exits.
-        command = [os.environ["HIGHWATER_TEST_PROGRAM"], "serve", "--end-with-stdin", "--data-dir", self.data]
+        command = [os.environ["HIGHWATER_TEST_PROGRAM"], "serve", *STABLE_LEADER, "--end-with-stdin"]
+        command += ["--data-dir", self.data]
         with self.log.open("a") as log:
             self.process = subprocess.Popen([*command, *arguments], stdin=subprocess.PIPE, stdout=log, stderr=log)
 
@@ -78,7 +80,18 @@ class Cluster:
         (self.directory / "cluster.toml").write_text('[cluster]\nname = "test"\n' + "".join(entries))
         for member in self.members:
             self.start(member)
+        if size > 1:
+            self.delay_first_election()
         self.wait_until_ready()
+
+    def delay_first_election(self):
+        """Pauses node 1 until the others can vote, like `bootstrap` in tests/it/support/cluster.rs."""
+        first, *others = self.members
+        wait_until(lambda: all("cluster formed" in member.log.read_text() for member in others))
+        first.process.send_signal(signal.SIGSTOP)
+        for member in others:
+            member.wait_until_ready()
+        first.process.send_signal(signal.SIGCONT)
 
     def cli(self, *arguments):
         return cli(*arguments, "--url", ",".join(self.urls), "--timeout", f"{PATIENCE:.0f}s")

@@ -5,7 +5,7 @@ import re
 import shutil
 
 import node_package
-from cluster import STABLE_LEADER, Cluster
+from cluster import Cluster
 from nodes import PATIENCE, Case
 from postgres import Postgres
 from tools import MODULES, ROOT, TSC, run
@@ -31,7 +31,7 @@ class Example(Case):
         program = self.app / f"{name}.js"
         patient = f"new Client(undefined, {{ deadlineMs: {PATIENCE * 1000:.0f} }})"
         program.write_text(program.read_text().replace("new Client()", patient))
-        cluster, postgres = Cluster(self, size=1, arguments=STABLE_LEADER), Postgres(self)
+        cluster, postgres = Cluster(self, size=1), Postgres(self)
         cluster.cli("sequence", "create", "photos", "--start", START, "--max-value", 2**63 - 1, "--increment", 2)
         postgres.run((EXAMPLES / "schema.sql").read_text())
         database = f"postgresql://postgres@localhost:5432/postgres?host={postgres.host}"

@@ -7,7 +7,7 @@ import re
 import sys
 import tempfile
 
-from cluster import STABLE_LEADER, Cluster, claim_port
+from cluster import Cluster, claim_port
 from generated import AGENT_DOCUMENT, NODE_DOCUMENT, start_agent
 from nodes import PATIENCE, Case, Node, wait_until
 from tools import TOOLS, run
@@ -152,7 +152,7 @@ class NodeApi(Generated):
             self.assertEqual(self.call(operation), "ok\n")
 
     def test_operations_of_a_cluster(self):
-        models, cluster = self.models, Cluster(self, arguments=STABLE_LEADER)
+        models, cluster = self.models, Cluster(self)
         self.api = self.connect(cluster.urls[0])
 
         self.assertEqual(self.call("transfer_leader", body=models.TransferBody(to=1), timeout=TIMEOUT).leader, 1)
