@@ -41,8 +41,9 @@ impl SingleNode {
     pub(crate) fn spawn(data_dir: &Path, log: &Path, environment: &[(&str, &Path)]) -> Self {
         let mut command = highwater_command(serve_args(data_dir));
         command
-            // A short heartbeat speeds up the first election.
-            .args(["--heartbeat-ms", "10", "--end-with-stdin"])
+            // Short timeouts speed up the first election.
+            .args(["--heartbeat-ms=10", "--election-timeout-ms=30"])
+            .arg("--end-with-stdin")
             .envs(environment.iter().copied())
             .stdin(Stdio::piped())
             .stdout(Stdio::null());

@@ -10,10 +10,11 @@ use serde_json::Value;
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use super::timeouts::WAIT_TIMEOUT;
+use super::timeouts::{STABLE_LEADER, WAIT_TIMEOUT};
 
 /// Builds a `highwater` command with these arguments. It does not inherit `HIGHWATER_*` variables
-/// from the test's environment.
+/// from the test's environment. `serve` gets a stable leader, which `--election-timeout-ms`
+/// overrides.
 pub(crate) fn highwater_command<S: AsRef<OsStr>>(
     arguments: impl IntoIterator<Item = S>,
 ) -> Command {
@@ -39,6 +40,9 @@ pub(crate) fn wrapped_command<S: AsRef<OsStr>>(
         if name.to_string_lossy().starts_with("HIGHWATER_") {
             command.env_remove(name);
         }
+    }
+    if command.as_std().get_args().any(|word| word == "serve") {
+        command.envs([STABLE_LEADER]);
     }
     command
 }

@@ -2,17 +2,21 @@
 
 use highwater::chaos::Program;
 
+use super::timeouts::STABLE_LEADER;
+
 /// Returns `program` with an election timeout of 2 s. The leader then changes only if it exits,
 /// transfers leadership or is silent for 4 s, instead of the default 240 ms.
 ///
-/// A test needs it if it relies on a node's role, the term, a cached window, or the success of a
-/// single transfer or membership change. In return, a node takes 4 s to notice a lost quorum, and a
-/// restarted cluster takes up to 4 s to elect a leader.
+/// A single node and the failover after a leader exits take no longer. These events do:
+///
+/// - A node takes 4 s to notice a lost quorum or a frozen leader.
+/// - A leader that gets SIGTERM waits 4 s for a successor if no other voter is running.
+/// - A restarted cluster takes 2 to 4 s to elect a leader. So does a new cluster if node 1 is ready
+///   before the others.
+/// - A new node waits 24 s for old peers if its peer address has a fixed port and is not loopback.
 pub(crate) fn with_stable_leader(program: Program) -> Program {
-    let mut arguments = vec![
-        "HIGHWATER_ELECTION_TIMEOUT_MS=2000".into(),
-        program.path.into(),
-    ];
+    let (name, value) = STABLE_LEADER;
+    let mut arguments = vec![format!("{name}={value}").into(), program.path.into()];
     arguments.extend(program.arguments);
     Program {
         path: "/usr/bin/env".into(),

@@ -1,4 +1,4 @@
-//! Timing of the tests' waits.
+//! Timing of the tests' waits and of their nodes.
 
 use std::time::Duration;
 
@@ -8,3 +8,7 @@ pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The interval between polls of a condition.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The environment variable and value with which a node has a stable leader. See
+/// `stable_leader.rs`.
+pub(crate) const STABLE_LEADER: (&str, &str) = ("HIGHWATER_ELECTION_TIMEOUT_MS", "2000");

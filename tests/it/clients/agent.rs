@@ -18,9 +18,11 @@ use tokio::time::timeout;
 
 use crate::http::openapi::{AGENT_DOCUMENT, assert_described_in};
 use crate::support::cluster::{
-    HttpResponse, POLL_INTERVAL, WAIT_TIMEOUT, client, create_sequence, program, send,
+    HttpResponse, WAIT_TIMEOUT, client, create_sequence, program, send, start_cluster,
 };
-use crate::support::node::{assert_fails_with, highwater_command, run_to_exit, usage_failure};
+use crate::support::node::{
+    assert_fails_with, highwater_command, run_to_exit, usage_failure, wait_for,
+};
 
 const TEXT: &[&str] = &["accept: text/plain"];
 
@@ -91,9 +93,7 @@ impl Agent {
 
 /// Starts a one-node cluster and creates the sequence `p`.
 async fn one_node(directory: &Path) -> LocalCluster {
-    let mut cluster = LocalCluster::create(directory, ClusterSize::One, program()).unwrap();
-    cluster.start_all().unwrap();
-    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    let cluster = start_cluster(directory, ClusterSize::One, program(), &[]).await;
     create_sequence(&cluster, "p").await;
     cluster
 }
@@ -341,9 +341,11 @@ async fn long_timeout_parameter_outlasts_the_deadline() {
     cluster.kill(&[1]).await.unwrap();
     let restart = async {
         // These requests start after the others, and fail at the agent's deadline.
-        for path in ["p/next", "p/leases"] {
-            assert!(503 <= agent.post(path, "", &[]).await.status);
-        }
+        let (next, lease) = tokio::join!(
+            agent.post("p/next", "", &[]),
+            agent.post("p/leases", "", &[])
+        );
+        assert!(503 <= next.status && 503 <= lease.status);
         cluster.start_all().unwrap();
     };
 
@@ -401,15 +403,14 @@ async fn serves_buffer_during_outage_then_fails_and_recovers() {
 
 /// Retries until the agent returns an id of `p`.
 async fn wait_for_next(agent: &Agent) -> Vec<u64> {
-    let until = std::time::Instant::now() + WAIT_TIMEOUT;
-    loop {
+    wait_for(async || {
         let answer = agent.post("p/next", "", TEXT).await;
-        if answer.status == 200 {
-            return vec![answer.text.trim().parse().unwrap()];
+        match answer.status {
+            200 => Ok(vec![answer.text.trim().parse().unwrap()]),
+            _ => Err(answer.text),
         }
-        assert!(std::time::Instant::now() < until, "{}", answer.text);
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    })
+    .await
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ mod driver;
 use std::env;
 use std::process::Command;
 
-use crate::support::cluster::program;
+use crate::support::settings;
 
 const RUNNER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/conformance/run.py");
 
@@ -18,7 +18,7 @@ fn assert_conforms(client: &str, part: &str) {
     // The runner limits each of its waits, and prints each result as soon as it is known.
     let status = Command::new("python3")
         .args([RUNNER, client, "--part", part])
-        .env("HIGHWATER_TEST_PROGRAM", program().path)
+        .env("HIGHWATER_TEST_PROGRAM", settings::program().path)
         .env("HIGHWATER_TEST_RUST_DRIVER", env::current_exe().unwrap())
         .status();
 

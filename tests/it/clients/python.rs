@@ -8,8 +8,9 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::support::cluster::{WAIT_TIMEOUT, create_sequence, program, rounds, three_nodes};
+use crate::support::cluster::{WAIT_TIMEOUT, create_sequence, rounds, three_nodes};
 use crate::support::node::run_to_exit;
+use crate::support::settings;
 
 pub(crate) const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/python");
 /// The tests that are written in Python, and their helpers.
@@ -107,7 +108,7 @@ async fn python_threads_survive_leader_kills_without_duplicates_or_gaps() {
 /// Runs the named Python integration tests, which start their own nodes.
 pub(super) async fn assert_passes(tests: &str) {
     let mut command = python(Path::new(TESTS), "", &["-m", "unittest", "-v", tests]);
-    command.env("HIGHWATER_TEST_PROGRAM", program().path);
+    command.env("HIGHWATER_TEST_PROGRAM", settings::program().path);
 
     // Some of these compile a client first, so only nextest limits their time.
     let output = command.output().await.unwrap();

@@ -227,8 +227,10 @@ fn lost_response_exits_7_as_unknown_outcome() {
         highwater(&[&lease, more].concat())
     };
 
-    let text = lease(&[]);
-    let json = lease(&["--json"]);
+    let (text, json) = std::thread::scope(|scope| {
+        let json = scope.spawn(|| lease(&["--json"]));
+        (lease(&[]), json.join().unwrap())
+    });
 
     assert_eq!((text.exit, text.out.as_str()), (7, ""), "{}", text.err);
     let line = format!(

@@ -208,6 +208,7 @@ async fn config_prints_each_value_with_its_source_and_creates_nothing() {
 async fn every_setting_is_a_flag_a_variable_and_a_key() {
     let scratch = Scratch::new();
     let settings = scratch.settings("", &[]).await;
+    let unset = scratch.run("config", &[]).await;
     let keys = settings.as_object().unwrap().keys();
     for key in keys.filter(|key| *key != "config") {
         let flag = format!("--{}", key.replace('_', "-"));
@@ -215,7 +216,7 @@ async fn every_setting_is_a_flag_a_variable_and_a_key() {
         scratch.write("node.toml", format!("{key} = \"?\""));
 
         // Each source must either reject the value or show it.
-        let unset = scratch.run("config", &[]).await;
+
         for output in [
             scratch.run(&format!("config {flag} ?"), &[]).await,
             scratch.run("config", &[(&variable, "?")]).await,

@@ -6,10 +6,8 @@ use highwater::chaos::{DiskAction, DiskFault};
 use serde_json::{Value, json};
 
 use super::basics::highwater;
-use crate::support::cluster::{
-    self, WAIT_TIMEOUT, send, three_nodes, three_nodes_with, three_stable_nodes, with_stable_leader,
-};
-use crate::support::node::{Node, serve_args, wait_until, wait_until_ready};
+use crate::support::cluster::{self, WAIT_TIMEOUT, send, three_nodes, three_nodes_with};
+use crate::support::node::{Node, serve_args, wait_for, wait_until, wait_until_ready};
 use crate::support::preload::FaultInjector;
 use crate::support::terminal::Terminal;
 
@@ -23,7 +21,12 @@ fn run(url: &str, command: &str) -> (i32, String) {
 /// Waits until `status --check` exits with this code and prints this line.
 async fn wait_for_check(url: &str, exit: i32, line: &str) {
     let expected = (exit, format!("{line}\n"));
-    wait_until(line, async || run(url, "status --check") == expected).await;
+    wait_for(async || {
+        let found = run(url, "status --check");
+        let state = format!("{found:?} is not {expected:?}");
+        (found == expected).then_some(()).ok_or(state)
+    })
+    .await;
 }
 
 async fn status(url: &str) -> Value {
@@ -50,8 +53,7 @@ async fn wait_for_peer_answers(urls: &[String], peer: u64, value: u8) {
 async fn voter_with_hung_disk_does_not_count_toward_fault_tolerance() {
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
-    let mut cluster =
-        three_nodes_with(directory.path(), with_stable_leader(faults.program(&[]))).await;
+    let mut cluster = three_nodes_with(directory.path(), faults.program(&[]), &[]).await;
     let sequence = cluster::create_sequence(&cluster, "p").await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let (hung, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
@@ -121,7 +123,7 @@ async fn surviving_follower_reports_dead_nodes_and_lost_quorum() {
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_reports_only_frozen_nodes_as_unreachable() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let (frozen, follower) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let url = cluster.url(follower).unwrap();

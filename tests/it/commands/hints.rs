@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-use crate::support::cluster::{send, three_nodes, wait_for_readyz};
+use crate::support::cluster::{send, three_nodes_with_fast_elections, wait_for_readyz};
 use crate::support::node::{run_to_exit, wait_until, wait_until_ready, with_args};
 use crate::support::process::{Node, highwater_command, serve_args};
 
@@ -113,37 +113,36 @@ fn list(url: &str) -> String {
 #[tokio::test]
 async fn unreachable_address_names_the_network_failure() {
     let scratch = Scratch::new();
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-    let address = socket.local_addr().unwrap();
-    let command = list(&address.to_string());
+    let [closed, full] = [(); 2].map(|()| {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        socket
+    });
+    // Once the accept queue is full, the kernel ignores new connections.
+    let full = full.listen(0).unwrap();
+    let _queued = TcpStream::connect(full.local_addr().unwrap())
+        .await
+        .unwrap();
+    let [closed, full] =
+        [closed.local_addr(), full.local_addr()].map(|address| list(&address.unwrap().to_string()));
+    // The label is too long for DNS, so the lookup fails without a query.
+    let unknown = list(&format!("{}.invalid:1", "x".repeat(64)));
 
-    scratch
-        .fails(
-            &command,
+    tokio::join!(
+        scratch.fails(
+            &closed,
             8,
             "connection refused",
-            "`highwater serve`, or set --url",
-        )
-        .await;
-
-    // Once the accept queue is full, the kernel ignores new connections.
-    let _listener = socket.listen(0).unwrap();
-    let _queued = TcpStream::connect(address).await.unwrap();
-    scratch
-        .fails(&command, 8, "the connection timed out", "firewall")
-        .await;
-
-    // The label is too long for DNS, so the lookup fails without a query.
-    let command = list(&format!("{}.invalid:1", "x".repeat(64)));
-    scratch
-        .fails(
-            &command,
+            "`highwater serve`, or set --url"
+        ),
+        scratch.fails(&full, 8, "the connection timed out", "firewall"),
+        scratch.fails(
+            &unknown,
             8,
             "host name does not resolve",
-            "host name in --url",
-        )
-        .await;
+            "host name in --url"
+        ),
+    );
 }
 
 #[tokio::test]
@@ -162,21 +161,15 @@ async fn wrong_port_or_scheme_is_identified() {
     };
 
     scratch.succeeds(&format!("wait --ready --url {api}")).await;
-    scratch
-        .fails(
-            &list(&peer),
-            8,
-            "dropped the connection",
-            "not its peer port",
-        )
-        .await;
-    let command = list(&format!("https://{api}"));
-    scratch
-        .fails(&command, 8, "does not use TLS", "use http:// in --url")
-        .await;
+    let (peer, https) = (list(&peer), list(&format!("https://{api}")));
+    let commands = join_all([
+        scratch.fails(&peer, 8, "dropped the connection", "not its peer port"),
+        scratch.fails(&https, 8, "does not use TLS", "use http:// in --url"),
+        scratch.fails(&other_command, 8, "HTTP 404", "another HTTP server"),
+    ]);
     tokio::select! {
         () = other_server => {}
-        _ = scratch.fails(&other_command, 8, "HTTP 404", "another HTTP server") => {}
+        _ = commands => {}
     }
 }
 
@@ -359,7 +352,7 @@ async fn rejected_change_names_the_command_that_helps() {
 #[tokio::test]
 async fn lost_quorum_is_reported_even_if_the_other_addresses_are_down() {
     let scratch = Scratch::new();
-    let mut cluster = three_nodes(scratch.0.path()).await;
+    let mut cluster = three_nodes_with_fast_elections(scratch.0.path()).await;
     let urls = cluster.urls();
     cluster.kill(&[2, 3]).await.unwrap();
     wait_for_readyz(&urls[0], 503, "no leader\n").await;

@@ -1,5 +1,5 @@
-//! Tests that `highwater verify` checks a history of any size in bounded memory. `scripts/verify`
-//! runs this with 100 million grants.
+//! Tests that `highwater verify` checks a history of any size in bounded memory.
+//! `scripts/long verify` runs this with 100 million grants.
 
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -10,7 +10,8 @@ use highwater::chaos::ProcessUse;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
-use crate::support::cluster::{POLL_INTERVAL, WAIT_TIMEOUT, program, rounds};
+use crate::support::cluster::{POLL_INTERVAL, WAIT_TIMEOUT, rounds};
+use crate::support::settings;
 
 /// Number of grants in the history. `HIGHWATER_TEST_VERIFY_GRANTS` overrides it.
 const GRANTS: u64 = 100_000;
@@ -107,7 +108,7 @@ async fn verify_checks_large_history_in_bounded_memory() {
     let path = directory.path().join("history.ndjson");
     write_history(&path, grants).unwrap();
     let started = Instant::now();
-    let mut verify = Command::new(program().path)
+    let mut verify = Command::new(settings::program().path)
         .arg("verify")
         .arg(&path)
         .env("TMPDIR", directory.path())

@@ -1,10 +1,12 @@
 //! Tests of the `highwater sequence` subcommands against real nodes.
 
-use highwater::chaos::{ClusterSize, LocalCluster};
+use highwater::chaos::LocalCluster;
 use serde_json::{Value, json};
 
 use super::basics::{CliOutput, highwater};
-use crate::support::cluster::{WAIT_TIMEOUT, follower_url, program, send, wait_for_convergence};
+use crate::support::cluster::{
+    follower_url, program, send, three_nodes_with, wait_for_convergence,
+};
 
 /// A three-node cluster with auto-create, and helpers that run the CLI against a follower.
 struct Shell {
@@ -16,11 +18,7 @@ struct Shell {
 impl Shell {
     async fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let mut cluster =
-            LocalCluster::create(directory.path(), ClusterSize::Three, program()).unwrap();
-        cluster.serve_with(&["--auto-create"]);
-        cluster.start_all().unwrap();
-        cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+        let mut cluster = three_nodes_with(directory.path(), program(), &["--auto-create"]).await;
         let url = follower_url(&mut cluster).await;
         Self {
             cluster,

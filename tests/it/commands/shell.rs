@@ -2,14 +2,15 @@
 //! output.
 
 use std::process::Command;
+use std::thread;
 
 use highwater::chaos::{ClaimedPort, ClusterSize, LocalCluster};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::basics::highwater;
-use crate::support::cluster::{WAIT_TIMEOUT, program};
-use crate::support::node::{Node, highwater_command, serve_args, wait_until, wait_until_ready};
+use crate::support::cluster::{WAIT_TIMEOUT, program, wait_for_log};
+use crate::support::node::{Node, highwater_command, serve_args, wait_until_ready};
 use crate::support::terminal_output::capture_terminal_output;
 
 #[tokio::test]
@@ -76,10 +77,7 @@ async fn wait_succeeds_when_ready_or_reports_what_is_missing() {
     let nobody = wait(&["--timeout", "300ms"]);
     cluster.start(&[1]).unwrap();
     let alone = ["wait", "--ready", "--url", &cluster.urls()[0]];
-    wait_until("the node reports that it is starting", async || {
-        highwater(&[&alone[..], &["--timeout", "200ms"]].concat()).exit == 7
-    })
-    .await;
+    wait_for_log(&cluster, 1, "waiting for a member to form the cluster").await;
     let alone = highwater(&[&alone[..], &["--timeout", "3s"]].concat());
     let mut waiting = highwater_command(["wait", "--ready", "--members", "3", "--url", &urls]);
     let waiting = waiting.spawn().unwrap();
@@ -90,8 +88,13 @@ async fn wait_succeeds_when_ready_or_reports_what_is_missing() {
     cluster.kill(&[3]).await.unwrap();
     cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let majority = wait(&[]);
-    let three = wait(&["--members", "3", "--timeout", "3s"]);
-    let three_json = wait(&["--members", "3", "--timeout", "3s", "--json"]);
+    let (three, three_json) = thread::scope(|scope| {
+        let json = scope.spawn(|| wait(&["--members", "3", "--timeout", "3s", "--json"]));
+        (
+            wait(&["--members", "3", "--timeout", "3s"]),
+            json.join().unwrap(),
+        )
+    });
 
     assert_eq!((nobody.exit, nobody.out.as_str()), (8, ""));
     let (what, why) = nobody.err.split_once('\n').unwrap();

@@ -14,7 +14,9 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::storage::inspect::inspect_json;
-use crate::support::cluster::{WAIT_TIMEOUT, send, three_nodes, wait_for_node_exit};
+use crate::support::cluster::{
+    WAIT_TIMEOUT, send, three_nodes, three_nodes_with_fast_elections, wait_for_node_exit,
+};
 use crate::support::files::copy_tree;
 use crate::support::node::{
     ExpectedFailure, Node, assert_fails_with, assert_unchanged, cluster_file, highwater_command,
@@ -415,7 +417,7 @@ async fn foreign_directory_is_rejected_when_peers_start_later() {
     let guard = tempfile::tempdir().unwrap();
     let foreign = populated_data_dir(guard.path(), "foreign").await;
     fs::remove_file(foreign.join("ready.json")).unwrap();
-    let mut cluster = three_nodes(guard.path()).await;
+    let mut cluster = three_nodes_with_fast_elections(guard.path()).await;
     lease_photos(&cluster.urls()).await;
     cluster.stop_all(WAIT_TIMEOUT).await.unwrap();
     let data_dir = cluster.data_dir(1).unwrap().to_path_buf();
@@ -470,7 +472,7 @@ fn reset_to_bootstrap_record(data_dir: &Path) {
 #[tokio::test]
 async fn bootstrap_blocked_by_wiped_member_logs_recovery_steps() {
     let guard = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(guard.path()).await;
+    let mut cluster = three_nodes_with_fast_elections(guard.path()).await;
     cluster.stop_all(WAIT_TIMEOUT).await.unwrap();
     for node in [1, 2] {
         reset_to_bootstrap_record(cluster.data_dir(node).unwrap());
@@ -870,7 +872,7 @@ async fn serving_node_exits_0_on_sigterm_and_sigint() {
 #[tokio::test]
 async fn second_signal_skips_draining() {
     let guard = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(guard.path()).await;
+    let mut cluster = three_nodes_with_fast_elections(guard.path()).await;
     lease_photos(&cluster.urls()).await;
     cluster.kill(&[2, 3]).await.unwrap();
     let pid = Pid::from_raw(cluster.pid(1).unwrap().try_into().unwrap()).unwrap();

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::support::cluster::{create_sequence, three_stable_nodes};
+use crate::support::cluster::{create_sequence, three_nodes};
 use crate::support::terminal::Terminal;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_highwater");
@@ -12,7 +12,7 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_highwater");
 #[tokio::test]
 async fn shows_live_changes_and_restores_terminal_on_quit() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     let top = format!(
         "{PROGRAM} top --interval 200ms --url {}",
         cluster.urls().join(",")
@@ -53,7 +53,7 @@ async fn shows_live_changes_and_restores_terminal_on_quit() {
 #[tokio::test]
 async fn shows_whole_numbers_and_lost_quorum() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     let create = format!(
         "{PROGRAM} sequence create wide --start 4 --column bigint --url {}",
         cluster.urls().join(",")
@@ -89,7 +89,7 @@ async fn shows_whole_numbers_and_lost_quorum() {
 #[tokio::test]
 async fn json_prints_one_object_per_refresh_until_pipe_closes() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = three_stable_nodes(directory.path()).await;
+    let cluster = three_nodes(directory.path()).await;
     for name in ["albums", "photos"] {
         create_sequence(&cluster, name).await;
     }

@@ -9,6 +9,7 @@ use highwater::chaos::ClaimedPort;
 use serde_json::Value;
 use tokio::process::Command;
 
+use crate::support::cluster::FAST_ELECTIONS;
 use crate::support::node::{
     Node, highwater_command, run_to_exit, serve_args, wait_until, wait_until_ready, with_args,
 };
@@ -116,6 +117,8 @@ impl Compose {
             service,
             &strings(&self.spec["services"][service]["command"]),
         );
+        // A new node that listens on a wildcard waits for old peers for 12 election timeouts.
+        command.arg(FAST_ELECTIONS);
         Node::spawn(command.envs(settings.iter().copied()), &stderr)
     }
 

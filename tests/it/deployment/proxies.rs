@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use crate::clients::agent::Agent;
 use crate::clients::python::python;
 use crate::support::browser::Page;
-use crate::support::cluster::{WAIT_TIMEOUT, create_sequence, program, send};
+use crate::support::cluster::{self, WAIT_TIMEOUT, create_sequence, program, send};
 use crate::support::manual::read_page;
 use crate::support::node::{
     Node, highwater_command, run_to_exit, serve_args, wait_until, wait_until_ready, with_args,
@@ -99,10 +99,7 @@ impl Proxy {
 }
 
 async fn start_cluster(directory: &Path, size: ClusterSize, settings: &[&str]) -> LocalCluster {
-    let mut cluster = LocalCluster::create(directory, size, program()).unwrap();
-    cluster.serve_with(settings);
-    cluster.start_all().unwrap();
-    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    let cluster = cluster::start_cluster(directory, size, program(), settings).await;
     create_sequence(&cluster, "photos").await;
     cluster
 }

@@ -7,6 +7,7 @@ use highwater::RangeCount;
 use highwater::chaos::{ClusterSize, LocalCluster};
 
 use crate::support::cluster;
+use crate::support::timeouts::STABLE_LEADER;
 
 /// The script must find its nodes whatever the binary is called.
 const BINARY: &str = "candidate";
@@ -18,6 +19,7 @@ fn script(directory: &Path, arguments: &[&str]) -> String {
         .env("HIGHWATER_BIN", directory.join(BINARY))
         .env("HIGHWATER_CLUSTER", directory.join("cluster.toml"))
         .env("HIGHWATER_DATA", directory.join("data"))
+        .envs([STABLE_LEADER])
         .output()
         .unwrap();
     let (out, err) = (

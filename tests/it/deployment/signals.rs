@@ -4,12 +4,11 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use highwater::chaos::{ClusterSize, LocalCluster};
 use rustix::process::Signal;
 
 use crate::support::cluster::{
-    WAIT_TIMEOUT, program, send, wait_for_leader_change, wait_for_node_exit, wait_for_readyz,
-    with_stable_leader,
+    WAIT_TIMEOUT, program, send, three_nodes_with, wait_for_leader_change, wait_for_node_exit,
+    wait_for_readyz,
 };
 use crate::support::node::{
     Node, lease_photos, serve_args, wait_until, wait_until_ready, with_args,
@@ -25,15 +24,7 @@ async fn start(root: &Path, flags: &[&str]) -> (Node, String) {
 #[tokio::test]
 async fn draining_leader_transfers_leadership_and_grants_until_a_second_signal() {
     let guard = tempfile::tempdir().unwrap();
-    let mut cluster = LocalCluster::create(
-        guard.path(),
-        ClusterSize::Three,
-        with_stable_leader(program()),
-    )
-    .unwrap();
-    cluster.serve_with(&["--drain-delay", "1h"]);
-    cluster.start_all().unwrap();
-    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    let mut cluster = three_nodes_with(guard.path(), program(), &["--drain-delay", "1h"]).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let urls = [cluster.url(leader).unwrap()];
     lease_photos(&urls).await;

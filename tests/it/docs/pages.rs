@@ -1,15 +1,20 @@
 //! Runs the shell examples in the docs, and checks their documented output. Also has
 //! the helpers that other documentation tests use.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Instant;
 
-use tokio::time::{sleep, timeout};
+use highwater::wire::{ClusterBody, MemberBody};
+use serde_json::Value;
+use tokio::time::timeout;
 
-use crate::support::cluster::{POLL_INTERVAL, WAIT_TIMEOUT, three_nodes};
+use crate::support::cluster::{WAIT_TIMEOUT, three_nodes};
 use crate::support::manual::read_page;
-use crate::support::node::{Node, lease_photos, os_args, serve_args, wait_until_ready, with_args};
+use crate::support::node::{
+    Node, lease_photos, os_args, serve_args, wait_for, wait_until_ready, with_args,
+};
+use crate::support::process::http_client;
 
 /// A documented command and its output.
 #[derive(Debug, PartialEq)]
@@ -85,14 +90,14 @@ pub(crate) fn console_examples(page: &str) -> Vec<(String, String)> {
 pub(crate) fn run(directory: &Path, urls: &str, command: &str) -> (String, String) {
     let binary = env!("CARGO_BIN_EXE_highwater");
     let script = format!("highwater() {{ {binary} \"$@\"; }}; {command}");
-    let stderr = Command::new("sh")
+    let output = Command::new("sh")
         .args(["-c", &script])
         .env("HIGHWATER_URL", urls)
         .current_dir(directory)
         .output()
         .unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
-    (text(stderr.stdout), text(stderr.stderr))
+    (text(output.stdout), text(output.stderr))
 }
 
 pub(crate) fn assert_prints(directory: &Path, url: &str, command: &str, output: &str) {
@@ -128,22 +133,46 @@ fn documented_output_matches_only_with_its_literal_parts() {
     assert!(!matches("b a\n", "…a…b…"));
 }
 
-/// Asserts that a command prints `output`. Repeats a command that changes nothing until it does,
-/// because an election can alter its output. Runs any other command once.
-async fn wait_until_printed(directory: &Path, command: &str, output: &str, urls: &str) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    let changes_nothing = command.contains("member list")
-        || command.contains("cluster status")
-        || output.contains("was not applied");
-    loop {
-        let (printed, stderr) = run(directory, urls, command);
-        if matches(&printed, output) {
-            return;
+/// Waits until every running node reports all running nodes as reachable at their current addresses,
+/// with the same applied index. A reader of the page is slow enough to see only that state.
+async fn wait_until_settled(nodes: &mut [(PathBuf, Node)]) {
+    wait_for(async || {
+        let mut running = Vec::new();
+        for (data_dir, node) in nodes.iter_mut() {
+            if node.child.try_wait().unwrap().is_none() {
+                running.push(api_address(data_dir)?);
+            }
         }
-        let waits = changes_nothing && Instant::now() < deadline;
-        assert!(waits, "{command} printed {printed}: {stderr}");
-        sleep(POLL_INTERVAL).await;
-    }
+        for api in &running {
+            let members = members_seen_by(api)
+                .await
+                .map_err(|error| error.to_string())?;
+            let applied = |api: &String| {
+                let member = members.iter().find(|member| member.api == *api)?;
+                member
+                    .applied_index
+                    .filter(|_| member.reachable == Some(true))
+            };
+            let own = applied(api);
+            if own.is_none() || running.iter().any(|other| applied(other) != own) {
+                return Err(format!("{running:?} have not settled: {members:#?}"));
+            }
+        }
+        Ok(())
+    })
+    .await;
+}
+
+/// Returns a node's API address. Fails if the node is exiting, as it does after its removal.
+fn api_address(data_dir: &Path) -> Result<String, String> {
+    let ready = fs::read(data_dir.join("ready.json")).map_err(|error| error.to_string())?;
+    let ready: Value = serde_json::from_slice(&ready).unwrap();
+    Ok(ready["api"].as_str().unwrap().to_owned())
+}
+
+async fn members_seen_by(api: &str) -> reqwest::Result<Vec<MemberBody>> {
+    let request = http_client().get(format!("http://{api}/v1/cluster"));
+    Ok(request.send().await?.json::<ClusterBody>().await?.members)
 }
 
 /// Runs the commands of a page in `directory` against `urls`. Adds each node that the page starts
@@ -156,7 +185,8 @@ pub(crate) async fn run_page(
 ) {
     for (command, output) in console_examples(page) {
         let Some(arguments) = command.strip_suffix(" &") else {
-            wait_until_printed(directory, &command, &output, urls).await;
+            wait_until_settled(nodes).await;
+            assert_prints(directory, urls, &command, &output);
             if command.starts_with("kill ") {
                 let killed = |path: &Path| {
                     let path = path.strip_prefix(directory).unwrap();

@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use super::pages::{Example, examples, matches};
 use crate::support::manual::read_page;
 use crate::support::namespaces::enter_private_network;
+use crate::support::timeouts::STABLE_LEADER;
 
 /// Ends the output of each command.
 const SEPARATOR: &str = "--- exit code ";
@@ -62,6 +63,7 @@ fn follow(page: &str) {
         .args(["--pid", "--kill-child", "--mount-proc", "bash", "-c"])
         .arg(steps.collect::<String>())
         .env("PATH", path)
+        .envs([STABLE_LEADER])
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .current_dir(&home)
         .stdin(Stdio::null())

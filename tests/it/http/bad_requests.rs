@@ -150,6 +150,7 @@ async fn path_traversal_is_rejected_in_any_encoding() {
 #[tokio::test]
 async fn wrong_method_lists_allowed_methods() {
     let subject = RejectionFixture::start().await;
+    let mut rows = Vec::new();
     for (path, methods) in [
         (
             "/v1/sequences/small",
@@ -169,14 +170,8 @@ async fn wrong_method_lists_allowed_methods() {
         ];
         for method in all.iter().filter(|method| !methods.contains(*method)) {
             let request = Request::new(method, path);
-            let row = request.expect_error(
-                405,
-                "method_not_allowed",
-                "this endpoint does not support the request's method",
-            );
-            subject
-                .assert_rejects_before_log(std::slice::from_ref(&row))
-                .await;
+            let detail = "this endpoint does not support the request's method";
+            rows.push(request.expect_error(405, "method_not_allowed", detail));
 
             let answer = send(method, &format!("{}{path}", subject.url), "", &[]).await;
             let allowed = answer.headers["allow"].to_str().unwrap();
@@ -187,6 +182,7 @@ async fn wrong_method_lists_allowed_methods() {
             );
         }
     }
+    subject.assert_rejects_before_log(&rows).await;
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use highwater::{RangeCount, SequenceName};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::support::cluster::{self, WAIT_TIMEOUT, follower_url, send, three_nodes};
+use crate::support::cluster::{self, follower_url, send, three_nodes, three_nodes_with};
 
 /// 2^53 − 1, and 2^64 − 1.
 const MAXIMA: [u64; 2] = [9_007_199_254_740_991, u64::MAX];
@@ -205,15 +205,7 @@ async fn altering_settings_keeps_next_value() {
 #[tokio::test(flavor = "multi_thread")]
 async fn burst_on_new_sequence_is_granted_or_retryable() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = LocalCluster::create(
-        directory.path(),
-        highwater::chaos::ClusterSize::Three,
-        cluster::program(),
-    )
-    .unwrap();
-    cluster.serve_with(&["--auto-create"]);
-    cluster.start_all().unwrap();
-    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    let cluster = three_nodes_with(directory.path(), cluster::program(), &["--auto-create"]).await;
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
 
     let mut burst = JoinSet::new();

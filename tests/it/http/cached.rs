@@ -7,9 +7,9 @@ use highwater::client::{ClientError, NextError};
 use serde_json::{Value, json};
 
 use crate::support::cluster::{
-    self, HttpResponse, WAIT_TIMEOUT, follower_url, send, three_nodes, three_stable_nodes,
-    wait_for_convergence,
+    self, HttpResponse, WAIT_TIMEOUT, follower_url, send, three_nodes, wait_for_convergence,
 };
+use crate::support::node::wait_for;
 
 /// Creates the sequence `p` with this cache size.
 async fn create_cached_sequence(cluster: &LocalCluster, cache: u64) {
@@ -25,16 +25,13 @@ async fn create_cached_sequence(cluster: &LocalCluster, cache: u64) {
 
 /// Waits until a local read at `url` shows `p` with this cache size.
 async fn wait_until_cached(url: &str, cache: u64) {
-    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     let url = format!("{url}/v1/sequences/p?consistency=local");
-    loop {
+    wait_for(async || {
         let shown = send("GET", &url, "", &[]).await;
-        if shown.status == 200 && shown.json()["cache"] == cache {
-            return;
-        }
-        assert!(std::time::Instant::now() < deadline, "{}", shown.text);
-        tokio::time::sleep(cluster::POLL_INTERVAL).await;
-    }
+        let is_cached = shown.status == 200 && shown.json()["cache"] == cache;
+        is_cached.then_some(()).ok_or(shown.text)
+    })
+    .await;
 }
 
 async fn post(url: &str, path: &str, body: &Value, headers: &[&str]) -> HttpResponse {
@@ -71,7 +68,7 @@ async fn shown(url: &str) -> (u64, u64) {
 #[tokio::test]
 async fn leases_across_nodes_are_contiguous_and_ordered() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = three_stable_nodes(directory.path()).await;
+    let cluster = three_nodes(directory.path()).await;
     create_cached_sequence(&cluster, 2_000).await;
 
     let urls = cluster.urls();
@@ -126,7 +123,7 @@ async fn concurrent_leases_spanning_many_windows_do_not_overlap() {
 #[tokio::test]
 async fn advance_into_window_closes_it() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     create_cached_sequence(&cluster, 1_000).await;
     let url = follower_url(&mut cluster).await;
     assert_eq!(lease(&url, 10).await, (1, 10));
@@ -148,7 +145,7 @@ async fn advance_into_window_closes_it() {
 #[tokio::test]
 async fn keyed_lease_is_replayed_and_keeps_window_open() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     create_cached_sequence(&cluster, 1_000).await;
     let url = follower_url(&mut cluster).await;
     assert_eq!(lease(&url, 10).await, (1, 10));
@@ -173,7 +170,7 @@ async fn keyed_lease_is_replayed_and_keeps_window_open() {
 #[tokio::test]
 async fn multi_lease_mixes_cached_and_uncached_sequences() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     create_cached_sequence(&cluster, 1_000).await;
     cluster::create_sequence(&cluster, "q").await;
     let url = follower_url(&mut cluster).await;
@@ -217,7 +214,7 @@ async fn altering_cache_size_preserves_order() {
 #[tokio::test]
 async fn rejected_lease_keeps_window_open() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     let url = follower_url(&mut cluster).await;
     let body = r#"{"cache":10,"max_value":25,"max_lease":20}"#;
     send("PUT", &format!("{url}/v1/sequences/p"), body, &[]).await;
@@ -251,7 +248,7 @@ async fn rejected_lease_keeps_window_open() {
 #[tokio::test]
 async fn new_leader_continues_above_old_window() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     create_cached_sequence(&cluster, 1_000).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let url = follower_url(&mut cluster).await;
@@ -268,7 +265,7 @@ async fn new_leader_continues_above_old_window() {
 #[tokio::test]
 async fn cluster_crash_loses_less_than_one_and_a_half_windows() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     create_cached_sequence(&cluster, 100).await;
     let mut high = 0;
 
@@ -292,18 +289,12 @@ async fn cluster_crash_loses_less_than_one_and_a_half_windows() {
 
 /// Waits until the high-water mark of `p` equals `high`.
 async fn wait_until_high(url: &str, high: u64) {
-    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
-    loop {
+    wait_for(async || {
         let (found, _) = shown(url).await;
-        if found == high {
-            return;
-        }
-        assert!(
-            std::time::Instant::now() < deadline,
-            "the mark is {found}, not {high}"
-        );
-        tokio::time::sleep(cluster::POLL_INTERVAL).await;
-    }
+        let state = format!("the mark is {found}, not {high}");
+        (found == high).then_some(()).ok_or(state)
+    })
+    .await;
 }
 
 // No grant without a quorum (I11). Values taken from a window are lost if leadership cannot be
@@ -311,7 +302,7 @@ async fn wait_until_high(url: &str, high: u64) {
 #[tokio::test]
 async fn a_leader_without_a_quorum_grants_nothing_from_its_window() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     create_cached_sequence(&cluster, 1_000).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let url = cluster.urls().remove(usize::try_from(leader - 1).unwrap());
@@ -338,7 +329,7 @@ async fn a_leader_without_a_quorum_grants_nothing_from_its_window() {
 #[tokio::test]
 async fn handle_gets_last_values_of_reserved_window() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = three_stable_nodes(directory.path()).await;
+    let cluster = three_nodes(directory.path()).await;
     let url = format!("{}/v1/sequences/last", cluster.urls()[0]);
     let created = send("PUT", &url, r#"{"cache":100,"max_value":10}"#, &[]).await;
     assert_eq!(created.status, 201, "{}", created.text);

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use crate::commands::basics::{CliOutput, highwater};
 use crate::docs::pages::run_page;
 use crate::support::cluster::{
-    HttpResponse, client, follower_url, send, three_stable_nodes, wait_for_convergence,
+    HttpResponse, client, follower_url, send, three_nodes, wait_for_convergence,
 };
 use crate::support::manual::read_page;
 use crate::support::node::{Node, serve_args, wait_until_ready, with_args};
@@ -230,7 +230,7 @@ async fn purge_that_may_forbid_names_in_use_is_rejected() {
 #[tokio::test]
 async fn large_purge_closes_windows_keeps_replays_and_converges() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     let url = follower_url(&mut cluster).await;
     for day in 10..30 {
         let parts = (0..125)

@@ -5,7 +5,7 @@ use reqwest::Response;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::support::cluster::{WAIT_TIMEOUT, three_stable_nodes, wait_for_leader_change};
+use crate::support::cluster::{WAIT_TIMEOUT, three_nodes, wait_for_leader_change};
 use crate::support::node::{Node, serve_args, wait_until_ready};
 
 /// An open event stream and its unparsed input.
@@ -88,7 +88,7 @@ async fn stream_reports_lifecycle_and_resumes_from_last_event_id() {
 #[tokio::test]
 async fn stream_reports_member_unreachable_then_reachable() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let gone = leader % 3 + 1;
     let mut events = Events::open(&cluster.url(leader).unwrap(), None).await;
@@ -103,7 +103,7 @@ async fn stream_reports_member_unreachable_then_reachable() {
 #[tokio::test]
 async fn stream_reports_new_leader_and_removed_member() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     let gone = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let mut events = Events::open(&cluster.url(gone % 3 + 1).unwrap(), None).await;
     while events.until("leader").await.1["leader"] != gone {}

@@ -5,7 +5,8 @@ use highwater::chaos::LocalCluster;
 use serde_json::{Value, json};
 
 use crate::support::cluster::{
-    self, HttpResponse, WAIT_TIMEOUT, send, three_nodes, three_stable_nodes, wait_for_convergence,
+    self, FAST_ELECTIONS, HttpResponse, WAIT_TIMEOUT, program, send, three_nodes, three_nodes_with,
+    wait_for_convergence,
 };
 
 async fn post_with_key(url: &str, path: &str, body: &str, key: &str) -> HttpResponse {
@@ -116,7 +117,7 @@ async fn concurrent_requests_with_same_key_get_one_range() {
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_with_key_resolves_unknown_outcome() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     cluster::create_sequence(&cluster, "p").await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let url = cluster.urls().remove(usize::try_from(leader - 1).unwrap());
@@ -154,11 +155,8 @@ async fn retry_with_key_resolves_unknown_outcome() {
 #[tokio::test(flavor = "multi_thread")]
 async fn key_survives_failover_restart_and_log_purge() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
-    cluster.terminate_all(WAIT_TIMEOUT).await.unwrap();
-    cluster.serve_with(&["--snapshot-entries", "100"]);
-    cluster.start_all().unwrap();
-    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    let flags = ["--snapshot-entries=100", FAST_ELECTIONS];
+    let mut cluster = three_nodes_with(directory.path(), program(), &flags).await;
     cluster::create_sequence(&cluster, "p").await;
     let mut first = Vec::new();
     for (path, body) in REQUESTS {

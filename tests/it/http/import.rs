@@ -500,8 +500,14 @@ async fn concurrent_leases_start_above_imported_mark() {
         .map(|at| sequence_name(at).parse().unwrap())
         .collect();
     let mut workers = JoinSet::new();
-    for name in names.clone() {
-        let client = client(&fixture.cluster);
+    for (name, url) in names
+        .iter()
+        .cloned()
+        .zip(fixture.cluster.urls().iter().cycle())
+    {
+        // A client with several nodes abandons a slow attempt, whose outcome is then unknown.
+        let client = Client::builder().nodes([url]).deadline(WAIT_TIMEOUT);
+        let client = client.build().unwrap();
         workers.spawn(async move {
             loop {
                 match client.lease(&name, RangeCount::ONE).await {

@@ -6,7 +6,9 @@ use highwater::chaos::{ClusterSize, LocalCluster, Program};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::support::cluster::{HttpResponse, WAIT_TIMEOUT, program, send, with_stable_leader};
+use crate::support::cluster::{
+    HttpResponse, WAIT_TIMEOUT, bootstrap, program, program_under, send,
+};
 
 const LEASES: &str = "/v1/sequences/p/leases";
 
@@ -27,9 +29,8 @@ struct Caller {
 }
 
 impl SecuredCluster {
-    /// Starts a cluster with a stable leader, because a leader change would close the windows.
     async fn start(size: ClusterSize) -> Self {
-        Self::start_with(size, with_stable_leader(program())).await
+        Self::start_with(size, program()).await
     }
 
     async fn start_with(size: ClusterSize, program: Program) -> Self {
@@ -38,8 +39,7 @@ impl SecuredCluster {
         let file = directory.path().join("admin.token");
         let path = file.to_str().unwrap();
         cluster.serve_with(&["--admin-token-file", path]);
-        cluster.start_all().unwrap();
-        cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+        bootstrap(&mut cluster).await;
         let token = std::fs::read_to_string(&file).unwrap().trim().to_owned();
         cluster.show_token(&token.parse().unwrap()).unwrap();
         let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
@@ -353,17 +353,7 @@ fn with_slow_clock() -> Program {
         "LD_PRELOAD={}",
         library.expect("libfaketime is installed").display()
     );
-    let binary = program().path.display().to_string();
-    let arguments = [
-        &preload,
-        "FAKETIME=+0 x0.02",
-        "HIGHWATER_HEARTBEAT_MS=10",
-        &binary,
-    ];
-    Program {
-        path: "env".into(),
-        arguments: arguments.into_iter().map(Into::into).collect(),
-    }
+    program_under(&[&preload, "FAKETIME=+0 x0.02", "HIGHWATER_HEARTBEAT_MS=10"])
 }
 
 #[tokio::test]

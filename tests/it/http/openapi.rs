@@ -4,10 +4,11 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use highwater::chaos::{ClusterSize, LocalCluster};
 use serde_json::Value;
 
-use crate::support::cluster::{HttpResponse, WAIT_TIMEOUT, program, send, wait_for_readyz};
+use crate::support::cluster::{
+    FAST_ELECTIONS, HttpResponse, program, send, three_nodes_with, wait_for_readyz,
+};
 use crate::support::manual::read_page;
 use crate::support::node::{Node, serve_args, wait_until, wait_until_ready};
 
@@ -164,11 +165,12 @@ fn reference_page_lists_every_operation() {
 async fn healthz_matches_readyz_and_needs_no_token() {
     let directory = tempfile::tempdir().unwrap();
     let token = directory.path().join("admin.token");
-    let mut cluster =
-        LocalCluster::create(directory.path(), ClusterSize::Three, program()).unwrap();
-    cluster.serve_with(&["--admin-token-file", token.to_str().unwrap()]);
-    cluster.start_all().unwrap();
-    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    let flags = [
+        "--admin-token-file",
+        token.to_str().unwrap(),
+        FAST_ELECTIONS,
+    ];
+    let mut cluster = three_nodes_with(directory.path(), program(), &flags).await;
     let url = cluster.url(1).unwrap();
     let healthz = format!("{url}/healthz");
 

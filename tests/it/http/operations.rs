@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use highwater::chaos::{ClusterSize, LocalCluster};
 use serde_json::{Value, json};
 
 use crate::support::cluster::{
-    HttpResponse, WAIT_TIMEOUT, follower_url, program, send, three_nodes, wait_for_convergence,
+    FAST_ELECTIONS, HttpResponse, WAIT_TIMEOUT, follower_url, program, send, three_nodes,
+    three_nodes_with, wait_for_convergence,
 };
 use crate::support::node::wait_until;
 
@@ -362,7 +362,8 @@ async fn retired_sequence_rejects_leases_and_resumes_when_recreated() {
         (&body["retired"], &body["high"], &body["index"]),
         (&json!(true), &json!(10), &lease.json()["index"])
     );
-    assert_eq!((again.json(), shown.json()), (body.clone(), body));
+    assert_eq!(again.json(), body);
+    assert_eq!(read_without_rates(&photos).await, body);
     let text = "the sequence is retired";
     for (method, path, body) in [
         ("POST", "/leases", ""),
@@ -396,6 +397,7 @@ async fn retired_sequence_rejects_leases_and_resumes_when_recreated() {
 
     // Retirement and the high-water mark survive a crash of all nodes.
     cluster.kill(&cluster.ids()).await.unwrap();
+    cluster.serve_with(&[FAST_ELECTIONS]);
     cluster.start_all().unwrap();
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     let created = send("PUT", &photos, r#"{"start":1,"increment":5}"#, &[]).await;
@@ -721,11 +723,7 @@ async fn wait_until_up(url: &str) {
 #[tokio::test]
 async fn auto_create_creates_sequence_on_first_granted_lease() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster =
-        LocalCluster::create(directory.path(), ClusterSize::Three, program()).unwrap();
-    cluster.serve_with(&["--auto-create"]);
-    cluster.start_all().unwrap();
-    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    let mut cluster = three_nodes_with(directory.path(), program(), &["--auto-create"]).await;
     let url = follower_url(&mut cluster).await;
     let photos = format!("{url}/v1/sequences/photos");
 
@@ -787,6 +785,7 @@ async fn auto_create_creates_sequence_on_first_granted_lease() {
     let list = format!("{url}/v1/sequences?limit=1000");
     let before = read_without_rates(&list).await;
     cluster.kill(&cluster.ids()).await.unwrap();
+    cluster.serve_with(&["--auto-create", FAST_ELECTIONS]);
     cluster.start_all().unwrap();
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     wait_for_convergence(&url).await;
@@ -801,11 +800,7 @@ async fn auto_create_creates_sequence_on_first_granted_lease() {
 #[tokio::test]
 async fn concurrent_auto_create_grants_no_duplicates() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster =
-        LocalCluster::create(directory.path(), ClusterSize::Three, program()).unwrap();
-    cluster.serve_with(&["--auto-create"]);
-    cluster.start_all().unwrap();
-    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    let mut cluster = three_nodes_with(directory.path(), program(), &["--auto-create"]).await;
     cluster.leader(WAIT_TIMEOUT).await.unwrap();
 
     let mut leases = tokio::task::JoinSet::new();

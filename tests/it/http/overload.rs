@@ -13,7 +13,10 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::support::cluster::{self, WAIT_TIMEOUT, send, three_nodes, three_nodes_with};
+use crate::support::cluster::{
+    self, FAST_ELECTIONS, WAIT_TIMEOUT, program_under, send, three_nodes, three_nodes_with,
+    three_nodes_with_fast_elections,
+};
 use crate::support::node::{run_to_exit, serve_args};
 
 /// Number of concurrent requests that wait for a quorum. Exceeds the batcher's queue of 4,096.
@@ -40,14 +43,8 @@ fn raise_open_file_limit() {
 
 /// Returns the binary with a limit of `files` open files.
 fn program_with_file_limit(files: u32) -> Program {
-    let script = format!(
-        "ulimit -n {files}; exec {} \"$@\"",
-        env!("CARGO_BIN_EXE_highwater")
-    );
-    Program {
-        path: "/bin/sh".into(),
-        arguments: ["-c", &script, "sh"].map(Into::into).to_vec(),
-    }
+    let script = format!("ulimit -n {files}; exec \"$@\"");
+    program_under(&["sh", "-c", &script, "sh"])
 }
 
 /// Returns the number of files that a process has open.
@@ -78,7 +75,7 @@ async fn high(cluster: &LocalCluster, name: &str) -> u64 {
 async fn queue_overflow_is_rejected_unapplied_in_bounded_memory() {
     raise_open_file_limit();
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_nodes_with_fast_elections(directory.path()).await;
     cluster::create_sequence(&cluster, "p").await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let pid = cluster.pid(leader).unwrap();
@@ -167,7 +164,8 @@ async fn idle_connections_do_not_block_workers_or_peers() {
     raise_open_file_limit();
     let directory = tempfile::tempdir().unwrap();
     // A limit of 640 files allows 128 API connections.
-    let mut cluster = three_nodes_with(directory.path(), program_with_file_limit(640)).await;
+    let program = program_with_file_limit(640);
+    let mut cluster = three_nodes_with(directory.path(), program, &[FAST_ELECTIONS]).await;
     cluster::create_sequence(&cluster, "p").await;
     let mut strangers = Vec::new();
     for id in cluster.ids() {

@@ -2,9 +2,8 @@
 
 use serde_json::json;
 
-use crate::support::cluster::{
-    HttpResponse, POLL_INTERVAL, WAIT_TIMEOUT, follower_url, send, three_nodes, three_stable_nodes,
-};
+use crate::support::cluster::{HttpResponse, WAIT_TIMEOUT, follower_url, send, three_nodes};
+use crate::support::node::wait_for;
 
 #[tokio::test]
 async fn create_lease_advance_and_show_return_documented_responses() {
@@ -92,7 +91,7 @@ async fn large_values_are_returned_as_strings_and_accepted_in_both_forms() {
 #[tokio::test]
 async fn every_node_shows_the_leaders_view_of_the_cluster() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     wait_until_fully_connected(&cluster.urls()[0]).await;
 
@@ -123,16 +122,13 @@ async fn every_node_shows_the_leaders_view_of_the_cluster() {
 /// Waits until the leader reaches every member and knows its match index. A connection that was
 /// refused during startup is retried shortly.
 async fn wait_until_fully_connected(url: &str) {
-    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
-    loop {
+    wait_for(async || {
         let answer = send("GET", &format!("{url}/v1/cluster"), "", &[]).await;
         let body = answer.json();
         let mut members = body["members"].as_array().unwrap().iter();
         let known = members.all(|member| member["match_index"].is_u64());
-        if known && body["tolerates_loss_of"] == json!(1) {
-            return;
-        }
-        assert!(std::time::Instant::now() < deadline, "{}", answer.text);
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        let is_connected = known && body["tolerates_loss_of"] == 1;
+        is_connected.then_some(()).ok_or(answer.text)
+    })
+    .await;
 }

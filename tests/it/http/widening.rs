@@ -5,7 +5,7 @@ use highwater::{IdForm, NUMBER_SAFE_MAX};
 use serde_json::{Value, json};
 
 use crate::support::cluster::{
-    HttpResponse, client, follower_url, send, three_nodes, three_stable_nodes, wait_for_convergence,
+    HttpResponse, client, follower_url, send, three_nodes, wait_for_convergence,
 };
 use crate::support::node::{Node, serve_args, wait_until_ready};
 
@@ -75,7 +75,7 @@ async fn import_does_not_widen_and_accepts_a_widened_sequence() {
 #[tokio::test]
 async fn widening_a_cached_sequence_ends_its_window_and_keeps_replays() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     let url = follower_url(&mut cluster).await;
     request(&url, "PUT", "sequences/p", r#"{"cache":100}"#).await;
     let leases = format!("{url}/v1/sequences/p/leases");

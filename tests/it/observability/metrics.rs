@@ -6,11 +6,9 @@ use std::collections::BTreeSet;
 use highwater::chaos::{ClusterSize, LocalCluster};
 use serde_json::{Value, json};
 
-use crate::support::cluster::{
-    self, WAIT_TIMEOUT, follower_url, send, three_nodes, three_stable_nodes,
-};
+use crate::support::cluster::{self, WAIT_TIMEOUT, follower_url, send, three_nodes};
 use crate::support::manual::read_page;
-use crate::support::node::{Node, serve_args, wait_until, wait_until_ready};
+use crate::support::node::{Node, serve_args, wait_for, wait_until, wait_until_ready};
 
 const RESERVED: &str = "highwater_window_values_reserved_total";
 
@@ -56,30 +54,15 @@ async fn total_lost(url: &str) -> u64 {
     losses.map(|(_, value)| value.parse::<u64>().unwrap()).sum()
 }
 
-/// Waits until the node has reserved `values` values in total. The next window is reserved in the
-/// background.
-async fn wait_until_reserved(url: &str, values: u64) {
-    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
-    while metric_value(url, RESERVED).await != values {
-        assert!(std::time::Instant::now() < deadline, "{}", shown(url).await);
-        tokio::time::sleep(cluster::POLL_INTERVAL).await;
-    }
-}
-
 /// Waits until the node exports this line, with or without a decimal point in its value.
 async fn wait_for_line(url: &str, line: &str) {
-    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
-    loop {
+    wait_for(async || {
         let text = shown(url).await;
-        if text
-            .lines()
-            .any(|found| found.trim_end_matches(".0") == line)
-        {
-            return;
-        }
-        assert!(std::time::Instant::now() < deadline, "{line}\n{text}");
-        tokio::time::sleep(cluster::POLL_INTERVAL).await;
-    }
+        let mut lines = text.lines();
+        let is_exported = lines.any(|found| found.trim_end_matches(".0") == line);
+        is_exported.then_some(()).ok_or(format!("{line}\n{text}"))
+    })
+    .await;
 }
 
 async fn post(url: &str, path: &str, body: &Value, headers: &[&str]) -> Value {
@@ -162,7 +145,7 @@ async fn documented_metrics_are_exported_in_every_node_state() {
 #[tokio::test]
 async fn requests_are_counted_on_receiving_node() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     let url = follower_url(&mut cluster).await;
     // The node may have needed several attempts to open its batch session.
     let before = metric_value(&url, "highwater_batches_forwarded_total").await;
@@ -289,7 +272,7 @@ async fn client_request_id_is_echoed_unless_too_long() {
 #[tokio::test]
 async fn reserved_values_equal_granted_plus_lost() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     let (url, leader) = create_cached_sequence(&mut cluster).await;
     assert_eq!(lease(&leader, 10).await, (1, 10));
     assert_eq!(
@@ -306,7 +289,7 @@ async fn reserved_values_equal_granted_plus_lost() {
 
     // Using this much of a window triggers the reservation of the next.
     assert_eq!(lease(&leader, 600).await, (1_001, 1_600));
-    wait_until_reserved(&leader, 3_000).await;
+    wait_for_line(&leader, &format!("{RESERVED} 3000")).await;
     // 1,901 to 2,000 are lost, because the second lease is granted above them.
     assert_eq!(lease(&leader, 300).await, (1_601, 1_900));
     assert_eq!(lease(&leader, 200).await, (2_001, 2_200));
@@ -332,7 +315,7 @@ async fn reserved_values_equal_granted_plus_lost() {
 #[tokio::test]
 async fn replayed_lease_loses_no_reserved_values() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     let (_, leader) = create_cached_sequence(&mut cluster).await;
     let key = &["Idempotency-Key: k"];
     let keyed = async || post(&leader, "/v1/sequences/p/leases", &json!({"count": 5}), key).await;
@@ -349,7 +332,7 @@ async fn replayed_lease_loses_no_reserved_values() {
 #[tokio::test]
 async fn killed_leaders_unused_window_becomes_uncounted_gap() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     let (url, _) = create_cached_sequence(&mut cluster).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let (_, highest) = lease(&url, 10).await;

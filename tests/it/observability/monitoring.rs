@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::commands::basics::highwater;
 use crate::storage::backup::take_backup;
 use crate::storage::restore::run_restore;
-use crate::support::cluster::{self, WAIT_TIMEOUT, send};
+use crate::support::cluster::{self, WAIT_TIMEOUT, bootstrap, send};
 use crate::support::node::{run_to_exit, wait_until};
 use crate::support::preload::FaultInjector;
 use crate::support::process::http_client;
@@ -37,8 +37,6 @@ const LOWERED_THRESHOLDS: [(&str, &str); 6] = [
 
 /// The title of the panel that shows how many more voters may fail.
 const TOLERANCE_PANEL: &str = "Failure tolerance";
-/// Avoids elections on a busy machine.
-const SLOW_HEARTBEAT: &str = "--heartbeat-ms=200";
 
 /// Returns the shipped rules without their `for` clauses, so that alerts fire immediately.
 fn immediate_rules() -> String {
@@ -108,8 +106,8 @@ async fn both_metric_formats_have_the_same_series_and_pass_promtool() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = create(directory.path(), ClusterSize::Three);
     let prometheus = Prometheus::start(directory.path(), ALERTS, &[job("three", &cluster)]);
-    cluster.serve_with(&[SLOW_HEARTBEAT]);
-    start(&mut cluster).await;
+
+    bootstrap(&mut cluster).await;
     cluster::create_sequence(&cluster, "p").await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let url = format!("{}/metrics", cluster.url(leader).unwrap());
@@ -162,8 +160,8 @@ async fn every_dashboard_query_returns_a_number() {
     let jobs = [job("three", &three), job("one", &one)];
     let prometheus = Prometheus::start(directories[0].path(), &immediate_rules(), &jobs);
     for cluster in [&mut three, &mut one] {
-        cluster.serve_with(&["--snapshot-entries=100", SLOW_HEARTBEAT]);
-        start(cluster).await;
+        cluster.serve_with(&["--snapshot-entries=100"]);
+        bootstrap(cluster).await;
     }
 
     for (job, cluster, spare_voters) in [("three", &three, 1), ("one", &one, 0)] {
@@ -190,8 +188,7 @@ async fn every_dashboard_query_returns_a_number() {
 
 /// Kills five nodes in stages and restarts them, checking the alerts at each stage.
 async fn lose_all_nodes(prometheus: &Prometheus, mut cluster: LocalCluster) {
-    cluster.serve_with(&[SLOW_HEARTBEAT]);
-    start(&mut cluster).await;
+    bootstrap(&mut cluster).await;
     wait_until_healthy(prometheus, "five").await;
     let url = cluster.url(1).unwrap();
     let transfer = format!("{url}/v1/cluster/transfer-leader");

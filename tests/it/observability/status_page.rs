@@ -1,30 +1,19 @@
 //! Tests of the status page in a real browser, against a real cluster.
 
-use std::path::Path;
-
 use highwater::RangeCount;
-use highwater::chaos::{ClusterSize, LocalCluster};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
 use crate::support::browser::Page;
-use crate::support::cluster::{self, WAIT_TIMEOUT, create_sequence, program, send};
+use crate::support::cluster::{
+    self, WAIT_TIMEOUT, create_sequence, program, send, three_nodes, three_nodes_with,
+};
 use crate::support::node::{Node, serve_args, wait_until, wait_until_ready};
-
-/// Starts three nodes with these flags. The heartbeat is slow, because the browser uses much of a
-/// small machine.
-async fn start_cluster(directory: &Path, settings: &[&str]) -> LocalCluster {
-    let mut cluster = LocalCluster::create(directory, ClusterSize::Three, program()).unwrap();
-    cluster.serve_with(&[settings, &["--heartbeat-ms", "200"]].concat());
-    cluster.start_all().unwrap();
-    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
-    cluster
-}
 
 #[tokio::test]
 async fn page_shows_live_state_and_fails_over() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = start_cluster(directory.path(), &[]).await;
+    let mut cluster = three_nodes(directory.path()).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let own = leader % 3 + 1;
     let mut page = Page::open(&cluster.url(own).unwrap()).await;
@@ -101,7 +90,7 @@ async fn page_requires_token_and_keeps_it_only_in_tab() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("admin.token");
     let asks_for_tokens = ["--admin-token-file", file.to_str().unwrap()];
-    let cluster = start_cluster(directory.path(), &asks_for_tokens).await;
+    let cluster = three_nodes_with(directory.path(), program(), &asks_for_tokens).await;
     let token = std::fs::read_to_string(&file).unwrap();
 
     let mut page = Page::open(&cluster.urls()[0]).await;
@@ -132,7 +121,7 @@ async fn page_requires_token_and_keeps_it_only_in_tab() {
 #[tokio::test]
 async fn page_reports_lost_quorum() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = start_cluster(directory.path(), &[]).await;
+    let mut cluster = three_nodes(directory.path()).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let own = leader % 3 + 1;
     let gone = [leader, own % 3 + 1];
@@ -205,7 +194,7 @@ async fn page_shows_exact_ids_and_every_column_at_any_width() {
 #[tokio::test]
 async fn charts_show_load_from_before_the_page_opened() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = start_cluster(directory.path(), &[]).await;
+    let mut cluster = three_nodes(directory.path()).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     create_sequence(&cluster, "albums").await;
     let leases = format!(

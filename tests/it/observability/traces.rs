@@ -3,10 +3,8 @@
 
 use std::path::Path;
 
-use highwater::chaos::Program;
-
 use crate::support::cluster::{
-    self, WAIT_TIMEOUT, follower_url, send, three_nodes_with, with_stable_leader,
+    self, WAIT_TIMEOUT, follower_url, program_under, send, three_nodes_with,
 };
 
 const SAMPLED: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
@@ -15,8 +13,8 @@ const NOT_SAMPLED: &str = "0af7651916cd43dd8448eb211c80319c";
 #[tokio::test]
 async fn sampled_request_is_logged_by_receiving_node_and_leader() {
     let directory = tempfile::tempdir().unwrap();
-    let program = with_stable_leader(program_with_debug_log("traces"));
-    let mut cluster = three_nodes_with(directory.path(), program).await;
+    let program = program_under(&["HIGHWATER_LOG=info,traces=debug"]);
+    let mut cluster = three_nodes_with(directory.path(), program, &[]).await;
     cluster::create_sequence(&cluster, "p").await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let asked = leader % 3 + 1;
@@ -68,17 +66,6 @@ async fn failed_request_is_logged_with_client_request_id() {
     assert_eq!(answer.status, 503, "{}", answer.text);
     let trace_lines = trace_lines(directory.path(), 1).concat();
     assert!(trace_lines.contains("request failed"), "{trace_lines}");
-}
-
-/// Returns the binary with debug logging enabled for `target`.
-fn program_with_debug_log(target: &str) -> Program {
-    Program {
-        path: "env".into(),
-        arguments: vec![
-            format!("HIGHWATER_LOG=info,{target}=debug").into(),
-            cluster::program().path.into(),
-        ],
-    }
 }
 
 /// Returns the node's log lines that contain either trace id.

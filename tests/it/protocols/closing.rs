@@ -109,6 +109,7 @@ async fn early_response_announces_the_close_if_the_body_is_not_discarded() {
     let (tinyid, start) = (server.address("tinyid"), "x".repeat(17 * 1024));
     cases.push((tinyid, "Content-Length: 1000000", start, 413));
 
+    let mut sockets = Vec::new();
     for (address, headers, body, status) in cases {
         let mut socket = Socket::plain(address);
         socket.send(&format!("{UNKNOWN_PATH}\r\n{headers}\r\n\r\n{body}"));
@@ -116,6 +117,10 @@ async fn early_response_announces_the_close_if_the_body_is_not_discarded() {
 
         assert_eq!(rejected.status, status, "{headers}");
         assert_eq!(header(&rejected, "connection"), "close", "{headers}");
+        sockets.push(socket);
+    }
+    // Each connection lingers before it closes, so the waits overlap.
+    for mut socket in sockets {
         socket.wait_for_close();
     }
 }

@@ -14,7 +14,7 @@ use tokio::process::{Child, ChildStdout};
 use tokio::time::timeout;
 
 use super::support::{LISTEN, address, client_program};
-use crate::support::cluster::{create_sequence, program, with_stable_leader};
+use crate::support::cluster::{bootstrap, create_sequence, program};
 use crate::support::manual::read_page;
 use crate::support::timeouts::WAIT_TIMEOUT;
 
@@ -120,12 +120,11 @@ async fn lease_from_each(applications: &mut [Application], lines: &[&str]) -> BT
 /// Checks that open and new clients get higher ids after `fault` has hit their first node.
 async fn assert_clients_survive(fault: impl AsyncFnOnce(&mut LocalCluster, u64)) {
     let directory = tempfile::tempdir().unwrap();
-    let program = with_stable_leader(program());
-    let cluster = LocalCluster::create_with_network(directory.path(), ClusterSize::Three, program);
+    let cluster =
+        LocalCluster::create_with_network(directory.path(), ClusterSize::Three, program());
     let mut cluster = cluster.await.unwrap();
     cluster.serve_with(&LISTEN);
-    cluster.start_all().unwrap();
-    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    bootstrap(&mut cluster).await;
     create_sequence(&cluster, "ids").await;
     // SQL clients use the first node and Redis clients the leader, so all lose their node.
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();

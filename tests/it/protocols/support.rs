@@ -5,18 +5,17 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use highwater::chaos::{ClusterSize, LocalCluster};
+use highwater::chaos::LocalCluster;
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::support::cluster::{program, with_stable_leader};
+use crate::support::cluster::{FAST_ELECTIONS, WAIT_TIMEOUT, program, three_nodes_with};
 use crate::support::node::{
     Node, highwater_command, serve_args, wait_until, wait_until_ready, with_args,
 };
-use crate::support::timeouts::WAIT_TIMEOUT;
 
 /// The arguments that enable every protocol on a free port.
 pub(super) const LISTEN: [&str; 6] = [
@@ -35,15 +34,15 @@ pub(crate) fn address(data_dir: &Path, listener: &str) -> SocketAddr {
     ready[listener].as_str().unwrap().parse().unwrap()
 }
 
-/// Starts three nodes with a stable leader and every protocol enabled. A restarted node gets new
-/// ports.
+/// Starts three nodes with every protocol enabled. A restarted node gets new ports.
 pub(crate) async fn three_nodes(directory: &Path) -> LocalCluster {
-    let program = with_stable_leader(program());
-    let mut cluster = LocalCluster::create(directory, ClusterSize::Three, program).unwrap();
-    cluster.serve_with(&LISTEN);
-    cluster.start_all().unwrap();
-    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
-    cluster
+    three_nodes_with(directory, program(), &LISTEN).await
+}
+
+/// Starts [`three_nodes`] with [`FAST_ELECTIONS`].
+pub(crate) async fn three_nodes_with_fast_elections(directory: &Path) -> LocalCluster {
+    let flags = [&LISTEN[..], &[FAST_ELECTIONS]].concat();
+    three_nodes_with(directory, program(), &flags).await
 }
 
 /// One node with every protocol enabled.

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::support::cluster::send;
+use crate::support::cluster::{FAST_ELECTIONS, send};
 use crate::support::namespaces::{enter, enter_private_network};
 use crate::support::node::{
     Node, highwater_command, lease_photos, os_args, run_to_exit, serve_args, wait_until,
@@ -35,6 +35,10 @@ fn start(root: &Path, id: u16, host: &str, more: &[&str]) -> Node {
     let mut arguments = os_args(&["serve", "--insecure", "--listen", &api]);
     arguments.extend(os_args(&["--peer-listen", &peer, "--data-dir"]));
     arguments.push(root.join(id.to_string()).into());
+    if host != "127.0.0.1" {
+        // A new node waits for old peers for 12 election timeouts, except on loopback.
+        arguments.push(FAST_ELECTIONS.into());
+    }
     Node::start(&root.join(format!("{id}.log")), with_args(arguments, more))
 }
 

@@ -9,16 +9,17 @@ use highwater::chaos::ClaimedPort;
 use tempfile::TempDir;
 
 use crate::docs::pages::run;
-use crate::support::cluster::send;
+use crate::support::cluster::{FAST_ELECTIONS, send};
 use crate::support::files::copy_tree;
 use crate::support::node::{
     Node, cluster_file, highwater_command, lease_photos, member_args, os_args, run_to_exit,
     wait_until, wait_until_ready, with_args,
 };
+use crate::support::process::http_client;
 
 /// Makes a wiped node listen for its old peers for 75 s, so that the test does not depend on
 /// machine speed. The node still exits at the first dial.
-const LONG_WAIT: [&str; 2] = ["--heartbeat-ms", "10000"];
+const LONG_WAIT: [&str; 2] = ["--heartbeat-ms=10000", "--election-timeout-ms=30000"];
 const CONFLICT: &str = "this node has probably lost its data and would grant duplicate ids";
 const NEW_CLUSTER: &str = "starting a new cluster because the data directory has no data";
 const OTHER_ID: &str = "0123456789abcdef0123456789abcdef";
@@ -195,12 +196,13 @@ async fn cluster_file_cluster_that_lost_all_initial_nodes_is_stopped_by_a_later_
 #[tokio::test]
 async fn cluster_file_cluster_that_lost_a_majority_of_volumes_does_not_form_again() {
     let site = Site::with_cluster_file(&[1, 2, 3], 0);
-    let [one, two, _survivor] = [1, 2, 3].map(|at| site.spawn(at, site.serve_from_file(at, &[])));
+    let start = |at| site.spawn(at, site.serve_from_file(at, &[FAST_ELECTIONS]));
+    let [one, two, _survivor] = [1, 2, 3].map(start);
     lease_photos(&[wait_until_ready(&site.dir(3)).await]).await;
     site.wipe(1, one).await;
     site.wipe(2, two).await;
 
-    let wiped = [1, 2].map(|at| site.spawn(at, site.serve_from_file(at, &[])));
+    let wiped = [1, 2].map(start);
 
     for node in wiped {
         let log = node.wait_until_failed().await;
@@ -247,7 +249,8 @@ async fn new_node_exits_when_old_peers_dial_late_and_they_still_restart() {
     site.start(1, &[]).await.kill().await;
     let wiped = site.start(1, &[]).await;
 
-    let _others = [2, 3].map(|at| site.spawn(at, site.serve(at, &["--join", &site.url(1)])));
+    let flags = ["--join", &site.url(1), FAST_ELECTIONS];
+    let _others = [2, 3].map(|at| site.spawn(at, site.serve(at, &flags)));
 
     let log = wiped.wait_until_failed().await;
     assert!(log.contains(CONFLICT), "{log}");
@@ -463,15 +466,25 @@ async fn original_directory_copied_over_a_conflict_starts() {
 #[tokio::test]
 async fn new_cluster_names_the_node_that_it_waits_for() {
     let site = Site::with_cluster_file(&[1, 2, 3], 0);
-    let start = |machine| site.spawn(machine, site.serve_from_file(machine, &[]));
+    let start = |machine| site.spawn(machine, site.serve_from_file(machine, &[FAST_ELECTIONS]));
     let _two = [1, 2].map(start);
 
+    // Node 2 may also be waiting for node 1 at first.
+    let missing = "the new cluster is waiting for node 3 (unreachable)";
+    wait_until("node 2 waits only for node 3", async || {
+        let Ok(response) = http_client()
+            .get(format!("{}/v1/cluster", site.url(2)))
+            .send()
+            .await
+        else {
+            return false;
+        };
+        response.text().await.unwrap().contains(missing)
+    })
+    .await;
     for command in ["status", "lease photos"] {
-        wait_until("the command names the missing node", async || {
-            let output = site.cli(2, &format!("{command} --timeout 1s"));
-            output.contains("the new cluster is waiting for node 3 (unreachable)")
-        })
-        .await;
+        let output = site.cli(2, &format!("{command} --timeout 1s"));
+        assert!(output.contains(missing), "{command}: {output}");
     }
 
     let _third = start(3);

@@ -12,7 +12,7 @@ use highwater::chaos::ClaimedPort;
 use highwater::client::{Client, DEADLINE_MAX, Grant};
 use rustix::process::Signal;
 
-use crate::support::cluster::{send, wait_for_readyz, wait_until_replicated};
+use crate::support::cluster::{FAST_ELECTIONS, send, wait_for_readyz, wait_until_replicated};
 use crate::support::files::copy_tree;
 use crate::support::node::{
     Node, cluster_file, highwater_command, member_args, os_args, run_to_exit, wait_until,
@@ -78,22 +78,27 @@ impl Site {
         format!("http://{}", self.addresses(id)[0])
     }
 
-    fn spawn(&self, id: u64, more: &[&str]) -> Node {
+    /// Starts a node with fast elections, because these tests stop and restart whole clusters.
+    fn spawn(&self, id: u64) -> Node {
+        self.spawn_with(id, FAST_ELECTIONS)
+    }
+
+    fn spawn_with(&self, id: u64, election_timeout: &str) -> Node {
         let arguments = member_args(&self.path("cluster.toml"), id, &self.path(id));
-        let mut arguments = with_args(arguments, &["--snapshot-entries", "100"]);
+        let mut arguments = with_args(arguments, &["--snapshot-entries=100", election_timeout]);
         if self.logging.contains(&id) {
             arguments.extend([
                 "--grant-log".into(),
                 self.path(format!("{id}.grants")).into(),
             ]);
         }
-        Node::start(&self.path(format!("{id}.log")), with_args(arguments, more))
+        Node::start(&self.path(format!("{id}.log")), arguments)
     }
 
     /// Starts nodes, and waits until Raft runs on them.
     async fn start(&mut self, ids: &[u64]) {
         for id in ids {
-            self.running.insert(*id, self.spawn(*id, &[]));
+            self.running.insert(*id, self.spawn(*id));
         }
         for id in ids {
             wait_until("the node reports its status", async || {
@@ -202,8 +207,9 @@ async fn assert_halts_after_a_second_history(leases: u64) {
     let (mut site, copy, last) = Site::with_older_copy().await;
     site.copy_from(&copy, &[1, 2]);
     site.start(&[1, 2]).await;
+    let (client, photos) = (site.client(1), "photos".parse().unwrap());
     for _ in 0..leases {
-        site.lease(1, 1).await;
+        client.lease(&photos, RangeCount::ONE).await.unwrap();
     }
 
     site.start(&[3]).await;
@@ -218,7 +224,7 @@ async fn assert_halts_after_a_second_history(leases: u64) {
     }
     site.stop(&ALL).await;
     assert_eq!(site.stored_mark(3).await, last);
-    let log = site.spawn(1, &[]).wait_until_failed().await;
+    let log = site.spawn(1).wait_until_failed().await;
     assert!(log.contains("records a history conflict"), "{log}");
 
     site.restore_in_place(&[2, 1, 3]).await;
@@ -245,7 +251,7 @@ async fn intact_node_halts_a_rolled_back_majority_and_keeps_its_mark() {
 // Both histories probably have the same terms, and differ only in the content of their entries.
 #[tokio::test]
 async fn conflict_is_found_if_the_second_history_is_longer() {
-    assert_halts_after_a_second_history(30).await;
+    assert_halts_after_a_second_history(60).await;
 }
 
 // The rolled-back nodes no longer have the entries to compare, and send a snapshot.
@@ -259,8 +265,8 @@ async fn rolled_back_majority_catches_up_from_a_running_intact_node() {
     let (mut site, copy, last) = Site::with_older_copy().await;
     site.copy_from(&copy, &[2, 3]);
     // The intact node is the last to start an election.
-    let slow = ["--election-timeout-ms", "3000"];
-    site.running.insert(1, site.spawn(1, &slow));
+    let slow = site.spawn_with(1, "--election-timeout-ms=3000");
+    site.running.insert(1, slow);
     site.running[&1]
         .wait_until_logged("peer unreachable", 2)
         .await;
@@ -296,7 +302,8 @@ async fn copy_from_when_node_1_was_the_only_voter_exits_without_a_grant() {
     site.copy_from(&copy, &[1]);
 
     // The node waits for its peers for a time that follows its heartbeat.
-    let first = start(1, &["--cluster-id", &cluster, "--heartbeat-ms", "2000"]);
+    let slow = ["--heartbeat-ms=2000", "--election-timeout-ms=6000"];
+    let first = start(1, &[["--cluster-id", &cluster], slow].concat());
 
     let log = tokio::select! {
         log = first.wait_until_failed() => log,
@@ -315,7 +322,7 @@ async fn copies_do_not_replace_a_paused_member() {
     site.assert_serves_above(last).await;
     site.running.get_mut(&3).unwrap().signal(Signal::STOP);
 
-    let [one, two, _three] = ALL.map(|id| staging.spawn(id, &[]));
+    let [one, two, _three] = ALL.map(|id| staging.spawn(id));
 
     for copy in [one, two] {
         let log = copy.wait_until_failed().await;

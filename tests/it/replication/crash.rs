@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
-use tokio::time::timeout;
-
-use crate::support::cluster::{self, WAIT_TIMEOUT, three_nodes};
+use crate::support::cluster::{self, WAIT_TIMEOUT, three_nodes_with_fast_elections};
+use crate::support::node::wait_until;
 use crate::support::recorded_load::RecordedLoad;
 
 const WORKERS: usize = 6;
@@ -19,20 +18,13 @@ const GRANTS_PER_CRASH: u64 = 150;
 async fn acknowledged_grants_survive_repeated_cluster_crashes() {
     let lives = cluster::rounds("HIGHWATER_TEST_LIVES", CRASHES);
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_nodes_with_fast_elections(directory.path()).await;
     let sequence = cluster::create_sequence(&cluster, "photos").await;
     let load = RecordedLoad::start(&cluster, &sequence, WORKERS, directory.path());
 
     for life in 1..=lives {
         let enough = life * GRANTS_PER_CRASH;
-        let grown = async {
-            while load.granted() < enough {
-                tokio::task::yield_now().await;
-            }
-        };
-        timeout(WAIT_TIMEOUT, grown)
-            .await
-            .expect("grants resume after every crash");
+        wait_until("grants resume", async || enough <= load.granted()).await;
         cluster.kill(&[1, 2, 3]).await.unwrap();
         cluster.start_all().unwrap();
         cluster.all_ready(WAIT_TIMEOUT).await.unwrap();

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use crate::commands::basics::highwater;
 use crate::docs::pages::{assert_prints, run_page};
 use crate::support::cluster::{
-    HttpResponse, WAIT_TIMEOUT, create_sequence, send, three_nodes, three_stable_nodes,
-    wait_for_convergence, wait_for_node_exit,
+    HttpResponse, WAIT_TIMEOUT, create_sequence, send, three_nodes, wait_for_convergence,
+    wait_for_node_exit,
 };
 use crate::support::manual::read_page;
 use crate::support::node::{
@@ -104,6 +104,7 @@ async fn level_rises_once_all_members_support_it_and_blocks_downgrade() {
         "sequence",
         "import",
         list.to_str().unwrap(),
+        "--timeout=2s",
         "--url",
         &urls[1],
     ]);
@@ -195,7 +196,7 @@ async fn unreachable_member_blocks_level_raise() {
 #[tokio::test]
 async fn concurrent_imports_raise_level_during_leadership_transfer() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     wait_for_supported_levels(&mut cluster, json!([5, 5, 5])).await;
     let urls = cluster.urls();
     let transfer = format!("{}/v1/cluster/transfer-leader", urls[0]);

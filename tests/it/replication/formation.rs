@@ -6,12 +6,22 @@ use std::fs;
 use std::path::Path;
 
 use highwater::RangeCount;
-use highwater::chaos::{ClusterSize, HarnessError, LocalCluster};
+use highwater::chaos::{ClusterSize, LocalCluster};
 
-use crate::support::cluster::{self, POLL_INTERVAL, WAIT_TIMEOUT, send, three_nodes};
+use crate::support::cluster::{
+    self, FAST_ELECTIONS, WAIT_TIMEOUT, program, send, three_nodes_with_fast_elections,
+    wait_for_log, wait_for_node_exit,
+};
 
 /// Number of clusters to bootstrap. `HIGHWATER_TEST_FORMATIONS` overrides it.
 const ROUNDS: u64 = 3;
+
+/// Returns three nodes that the test starts in its own order. The first election may then fail.
+fn create(directory: &Path) -> LocalCluster {
+    let mut cluster = LocalCluster::create(directory, ClusterSize::Three, program()).unwrap();
+    cluster.serve_with(&[FAST_ELECTIONS]);
+    cluster
+}
 
 async fn cluster_ids(cluster: &LocalCluster) -> BTreeSet<String> {
     let mut ids = BTreeSet::new();
@@ -30,7 +40,10 @@ async fn cluster_ids(cluster: &LocalCluster) -> BTreeSet<String> {
 async fn concurrently_started_nodes_form_one_cluster() {
     for _ in 0..cluster::rounds("HIGHWATER_TEST_FORMATIONS", ROUNDS) {
         let directory = tempfile::tempdir().unwrap();
-        let cluster = three_nodes(directory.path()).await;
+        let mut cluster = create(directory.path());
+
+        cluster.start_all().unwrap();
+        cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
 
         assert_eq!(cluster_ids(&cluster).await.len(), 1);
     }
@@ -39,12 +52,11 @@ async fn concurrently_started_nodes_form_one_cluster() {
 #[tokio::test]
 async fn bootstrap_waits_for_all_members() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster =
-        LocalCluster::create(directory.path(), ClusterSize::Three, cluster::program()).unwrap();
+    let mut cluster = create(directory.path());
 
     cluster.start(&[1, 2]).unwrap();
-    wait_until_logged(
-        directory.path(),
+    wait_for_log(
+        &cluster,
         1,
         "waiting for a member to form the cluster node=3",
     )
@@ -63,7 +75,7 @@ async fn bootstrap_waits_for_all_members() {
 async fn wiped_node_exits_even_if_it_starts_first() {
     for wiped in [1, 3] {
         let directory = tempfile::tempdir().unwrap();
-        let mut cluster = three_nodes(directory.path()).await;
+        let mut cluster = three_nodes_with_fast_elections(directory.path()).await;
         let sequence = cluster::create_sequence(&cluster, "p").await;
         let before = cluster::client(&cluster)
             .lease(&sequence, RangeCount::ONE)
@@ -74,30 +86,16 @@ async fn wiped_node_exits_even_if_it_starts_first() {
         fs::remove_dir_all(cluster.data_dir(wiped).unwrap()).unwrap();
 
         cluster.start(&[wiped]).unwrap();
-        wait_until_logged(
-            directory.path(),
-            wiped,
-            "waiting for a member to form the cluster",
-        )
-        .await;
+        wait_for_log(&cluster, wiped, "waiting for a member to form the cluster").await;
         let others: Vec<u64> = cluster
             .ids()
             .into_iter()
             .filter(|id| *id != wiped)
             .collect();
         cluster.start(&others).unwrap();
-        let refused = loop {
-            match cluster.check_alive() {
-                Ok(()) => tokio::task::yield_now().await,
-                Err(error) => break error,
-            }
-        };
-
-        assert!(
-            matches!(refused, HarnessError::Died { node, .. } if node == wiped),
-            "{refused}"
-        );
-        let line = refused.to_string();
+        let exit = wait_for_node_exit(&mut cluster).await;
+        assert_eq!(exit.node, wiped, "{exit:?}");
+        let line = exit.last_line;
         assert!(
             line.contains(&format!("node {wiped} has lost its data: node ")),
             "{line}"
@@ -107,29 +105,9 @@ async fn wiped_node_exits_even_if_it_starts_first() {
             "{line}"
         );
         // The other two nodes are a quorum and stay available.
-        let after = loop {
-            match cluster::client(&cluster)
-                .lease(&sequence, RangeCount::ONE)
-                .await
-            {
-                Ok(grant) => break grant,
-                Err(error) => assert!(error.problem().is_none_or(|problem| problem.retryable)),
-            }
-        };
+        let client = cluster::patient_client(&cluster);
+        let after = client.lease(&sequence, RangeCount::ONE).await.unwrap();
         assert_eq!(after.first(), before.last() + 1);
         assert!(formed.contains(after.cluster()));
-    }
-}
-
-/// Waits until the node's log contains `text`.
-async fn wait_until_logged(directory: &Path, node: u64, text: &str) {
-    let log = directory.join(format!("node-{node}.log"));
-    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
-    while !fs::read_to_string(&log).is_ok_and(|lines| lines.contains(text)) {
-        assert!(
-            std::time::Instant::now() < deadline,
-            "node {node} never logged {text:?}"
-        );
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -13,7 +13,8 @@ use tokio::task::JoinSet;
 use crate::storage::restore::{back_up_directory, run_restore};
 use crate::support::cluster::send;
 use crate::support::node::{
-    Node, lease_photos, serve_args, start_on_ports, wait_until, wait_until_ready, with_args,
+    Node, lease_photos, serve_args, serve_args_on_ports, start_on_ports, wait_until,
+    wait_until_ready, with_args,
 };
 
 /// Responds to any input with `bytes`, and keeps the connection open.
@@ -142,11 +143,16 @@ async fn member_restarts_and_warns_when_join_names_another_cluster() {
     let path = directory.path();
     let (_own, own_url, own) = start_single_node(path, "own").await;
     let (_other, other_url, _) = start_single_node(path, "other").await;
-    let member = start_joiner(path, "2", &own_url);
+    let ports = ClaimedPort::claim(2).unwrap();
+    let join = |url: &str| {
+        let arguments = serve_args_on_ports(&ports, &path.join("2"));
+        Node::start(&path.join("2.log"), with_args(arguments, &["--join", url]))
+    };
+    let member = join(&own_url);
     wait_until_ready(&path.join("2")).await;
     assert!(member.terminate().await.success());
 
-    let member = start_joiner(path, "2", &other_url);
+    let member = join(&other_url);
 
     let warning = "ignoring --join because its nodes belong to another cluster";
     member.wait_until_logged(warning, 1).await;

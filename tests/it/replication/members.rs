@@ -7,11 +7,11 @@ use highwater::chaos::ClaimedPort;
 use serde_json::{Value, json};
 
 use crate::docs::pages::{assert_prints, run, run_page};
-use crate::support::cluster::{
-    WAIT_TIMEOUT, client, create_sequence, send, three_nodes, three_stable_nodes,
-};
+use crate::support::cluster::{WAIT_TIMEOUT, client, create_sequence, send, three_nodes};
 use crate::support::manual::read_page;
-use crate::support::node::{Node, os_args, serve_args, wait_until_ready, with_args};
+use crate::support::node::{
+    Node, os_args, serve_args, serve_args_on_ports, start_on_ports, wait_until_ready, with_args,
+};
 
 #[tokio::test]
 async fn members_page_examples_print_documented_output() {
@@ -38,22 +38,19 @@ async fn members_page_examples_print_documented_output() {
 async fn joiner_waits_for_unreachable_cluster() {
     let directory = tempfile::tempdir().unwrap();
     let (first, second) = (directory.path().join("1"), directory.path().join("2"));
-    let [api, peer] = <[_; 2]>::try_from(ClaimedPort::claim(2).unwrap()).unwrap();
-    let api = api.address().to_string();
-    let url = format!("http://{api}");
-    let log = directory.path().join("2.log");
-    let joins = Node::start(&log, with_args(serve_args(&second), &["--join", &url]));
+    let ports = ClaimedPort::claim(4).unwrap();
+    let url = format!("http://{}", ports[0].address());
+    let join = |url: &str| {
+        let arguments = with_args(serve_args_on_ports(&ports[2..], &second), &["--join", url]);
+        Node::start(&directory.path().join("2.log"), arguments)
+    };
+    let joins = join(&url);
     joins
         .wait_until_logged("waiting for the cluster to admit this node", 1)
         .await;
     assert!(!second.join("ready.json").exists());
 
-    let peer = peer.address().to_string();
-    let first_arguments = os_args(&["serve", "--listen", &api, "--peer-listen", &peer]);
-    let mut first_arguments = first_arguments;
-    first_arguments.extend(["--data-dir".into(), first.clone().into()]);
-    let _first = Node::start(&directory.path().join("1.log"), first_arguments);
-
+    let _first = start_on_ports(&ports, &directory.path().join("1.log"), &first);
     let at = wait_until_ready(&second).await;
     let ready: Value =
         serde_json::from_slice(&fs::read(second.join("ready.json")).unwrap()).unwrap();
@@ -63,12 +60,8 @@ async fn joiner_waits_for_unreachable_cluster() {
 
     // A member restarts with `--join`, even if that address is no longer reachable.
     joins.kill().await;
-    let again = Node::start(
-        &log,
-        with_args(serve_args(&second), &["--join", "http://127.0.0.1:9"]),
-    );
+    let _again = join("http://127.0.0.1:9");
     wait_until_ready(&second).await;
-    drop(again);
 }
 
 // A node must not return with an empty disk under its old id (databendlabs/openraft#2002).
@@ -109,7 +102,7 @@ async fn wiped_node_is_rejected_and_rejoins_with_new_id() {
 #[tokio::test]
 async fn invalid_membership_requests_are_rejected() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = three_stable_nodes(directory.path()).await;
+    let cluster = three_nodes(directory.path()).await;
     let url = format!("{}/v1/cluster/members", cluster.urls()[0]);
     let node = |incarnation: &str, api: &str, peer: &str| {
         json!({ "incarnation": incarnation, "api": api, "peer": peer }).to_string()
@@ -198,7 +191,7 @@ async fn restored_cluster_accepts_new_member() {
 #[tokio::test]
 async fn removing_never_started_node_frees_its_slot() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = three_stable_nodes(directory.path()).await;
+    let cluster = three_nodes(directory.path()).await;
     let url = format!("{}/v1/cluster/members", cluster.urls()[0]);
     let admit = async |incarnation: u128| {
         let node = json!({

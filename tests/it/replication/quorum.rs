@@ -8,7 +8,9 @@ use highwater::chaos::{ClusterSize, Connection, LocalCluster};
 use highwater::wire::ProblemOutcome;
 use tokio::time::timeout;
 
-use crate::support::cluster::{self, WAIT_TIMEOUT, program, send, three_nodes, three_stable_nodes};
+use crate::support::cluster::{
+    self, WAIT_TIMEOUT, program, send, start_cluster, three_nodes, three_nodes_with_fast_elections,
+};
 
 // Range bounds are inclusive, and no value is skipped or granted twice.
 #[tokio::test]
@@ -63,7 +65,7 @@ async fn concurrent_leases_are_all_granted_without_duplicates() {
 #[tokio::test]
 async fn a_node_without_a_quorum_grants_nothing_until_the_others_return() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_nodes_with_fast_elections(directory.path()).await;
     let sequence = cluster::create_sequence(&cluster, "p").await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let others: Vec<u64> = cluster
@@ -117,7 +119,7 @@ async fn a_node_without_a_quorum_grants_nothing_until_the_others_return() {
 #[tokio::test]
 async fn leader_without_quorum_rejects_leases_as_not_applied() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_nodes_with_fast_elections(directory.path()).await;
     cluster::create_sequence(&cluster, "p").await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let others: Vec<u64> = cluster
@@ -149,7 +151,7 @@ async fn leader_without_quorum_rejects_leases_as_not_applied() {
 #[tokio::test]
 async fn graceful_shutdown_and_restart_leave_no_gap() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_nodes_with_fast_elections(directory.path()).await;
     let sequence = cluster::create_sequence(&cluster, "p").await;
     let before = cluster::client(&cluster)
         .lease(&sequence, RangeCount::constant(5))
@@ -179,9 +181,7 @@ async fn graceful_shutdown_and_restart_leave_no_gap() {
 #[tokio::test]
 async fn five_nodes_serve_with_two_of_them_lost() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = LocalCluster::create(directory.path(), ClusterSize::Five, program()).unwrap();
-    cluster.start_all().unwrap();
-    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    let mut cluster = start_cluster(directory.path(), ClusterSize::Five, program(), &[]).await;
     let sequence = cluster::create_sequence(&cluster, "p").await;
     let client = cluster::client(&cluster);
     let before = client
@@ -207,7 +207,7 @@ async fn five_nodes_serve_with_two_of_them_lost() {
 #[tokio::test]
 async fn frozen_member_is_reported_unreachable() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let silent = leader % 3 + 1;
     cluster.freeze(silent, WAIT_TIMEOUT).await.unwrap();
@@ -235,7 +235,7 @@ async fn frozen_member_is_reported_unreachable() {
 #[tokio::test]
 async fn shutdown_does_not_wait_for_request_blocked_on_quorum() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_nodes_with_fast_elections(directory.path()).await;
     cluster::create_sequence(&cluster, "p").await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let others = [leader % 3 + 1, (leader + 1) % 3 + 1];
@@ -274,7 +274,7 @@ fn can_stop(cluster: &LocalCluster, node: &str) -> (i32, String) {
 #[tokio::test(flavor = "multi_thread")]
 async fn can_stop_reports_whether_quorum_would_remain() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     cluster::wait_until_replicated(&cluster.urls()[0]).await;
     assert_eq!(can_stop(&cluster, "2").0, 0);
     assert_eq!(can_stop(&cluster, "9").0, 3);

@@ -3,11 +3,15 @@
 
 use std::time::Instant;
 
-use highwater::chaos::{ClusterSize, LocalCluster};
+use futures::future::join_all;
+use highwater::chaos::ClusterSize;
 use highwater::client::{Client, ClientError, Consistency, Grant};
 use highwater::{RangeCount, SequenceName};
 
-use crate::support::cluster::{self, WAIT_TIMEOUT, rounds, three_nodes, wait_for_convergence};
+use crate::support::cluster::{
+    self, FAST_ELECTIONS, WAIT_TIMEOUT, program, rounds, start_cluster,
+    three_nodes_with_fast_elections, wait_for_convergence,
+};
 
 /// The result of a lease that was retried until it succeeded.
 struct RetriedLease {
@@ -40,7 +44,7 @@ async fn wait_for_grant(client: &Client, sequence: &SequenceName, count: u32) ->
 #[tokio::test]
 async fn idle_cluster_crash_leaves_no_gap() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_nodes_with_fast_elections(directory.path()).await;
     let sequence = cluster::create_sequence(&cluster, "p").await;
     let first = wait_for_grant(&cluster::client(&cluster), &sequence, 3).await;
     let mut high = first.grant.last();
@@ -68,9 +72,7 @@ async fn idle_cluster_crash_leaves_no_gap() {
 async fn sequence_continues_after_graceful_shutdown() {
     for size in [ClusterSize::One, ClusterSize::Three] {
         let directory = tempfile::tempdir().unwrap();
-        let mut cluster = LocalCluster::create(directory.path(), size, cluster::program()).unwrap();
-        cluster.start_all().unwrap();
-        cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+        let mut cluster = start_cluster(directory.path(), size, program(), &[FAST_ELECTIONS]).await;
         let sequence = cluster::create_sequence(&cluster, "p").await;
         let client = cluster::client(&cluster);
         let mut high = wait_for_grant(&client, &sequence, 10).await.grant.last();
@@ -97,7 +99,7 @@ async fn sequence_continues_after_graceful_shutdown() {
 #[tokio::test]
 async fn rolling_restarts_apply_nothing_twice_and_keep_idle_marks() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_nodes_with_fast_elections(directory.path()).await;
     let busy = cluster::create_sequence(&cluster, "busy").await;
     let idle = cluster::create_sequence(&cluster, "idle").await;
     let client = cluster::client(&cluster);
@@ -119,10 +121,14 @@ async fn rolling_restarts_apply_nothing_twice_and_keep_idle_marks() {
             cluster.start(&[node]).unwrap();
             cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
         }
-        for count in counts {
-            let granted = wait_for_grant(&client, &busy, *count).await;
-            sum += u64::from(*count);
-            lost += granted.lost;
+        for counts in counts.chunks(4) {
+            let leases = counts
+                .iter()
+                .map(|count| wait_for_grant(&client, &busy, *count));
+            for granted in join_all(leases).await {
+                sum += u64::from(granted.grant.count());
+                lost += granted.lost;
+            }
         }
     }
 

@@ -4,10 +4,11 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use highwater::chaos::Program;
 use serde_json::{Value, json};
 
-use crate::support::cluster::{self, WAIT_TIMEOUT, send, three_nodes_with, wait_for_leader_change};
+use crate::support::cluster::{
+    self, WAIT_TIMEOUT, program_under, send, three_nodes_with, wait_for_leader_change,
+};
 use crate::support::node::{
     Node, highwater_command, lease_photos, run_to_exit, serve_args, wait_until, wait_until_ready,
     with_args,
@@ -162,16 +163,9 @@ async fn leader_changes_and_rejected_peers_are_logged() {
     let directory = tempfile::tempdir().unwrap();
     let logs = directory.path().join("audit");
     fs::create_dir(&logs).unwrap();
-    let script = format!(
-        "exec {} \"$@\" --audit-log {}/$$",
-        env!("CARGO_BIN_EXE_highwater"),
-        logs.display()
-    );
-    let program = Program {
-        path: "/bin/sh".into(),
-        arguments: ["-c", &script, "sh"].map(Into::into).to_vec(),
-    };
-    let mut cluster = three_nodes_with(directory.path(), program).await;
+    let script = format!("exec \"$@\" --audit-log {}/$$", logs.display());
+    let program = program_under(&["sh", "-c", &script, "sh"]);
+    let mut cluster = three_nodes_with(directory.path(), program, &[]).await;
     let gone = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let others = cluster.ids().into_iter().filter(|id| *id != gone);
     let others: Vec<_> = others
@@ -180,11 +174,8 @@ async fn leader_changes_and_rejected_peers_are_logged() {
 
     cluster.kill(&[gone]).await.unwrap();
     wait_for_leader_change(&mut cluster, gone).await;
-    let client = cluster::client(&cluster);
-    wait_until("the node is removed", async || {
-        client.members().remove(gone).await.is_ok()
-    })
-    .await;
+    let client = cluster::patient_client(&cluster);
+    client.members().remove(gone).await.unwrap();
     cluster.start(&[gone]).unwrap();
 
     let peer = gone.to_string();

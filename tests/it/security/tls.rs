@@ -19,11 +19,11 @@ use crate::clients::agent::Agent;
 use crate::clients::python::python;
 use crate::commands::basics::highwater;
 use crate::docs::pages::{assert_prints, console_examples};
-use crate::support::cluster::{WAIT_TIMEOUT, program, send, with_stable_leader};
+use crate::support::cluster::{WAIT_TIMEOUT, bootstrap, program, send};
 use crate::support::manual::read_page;
 use crate::support::node::{
-    Node, assert_fails_with, highwater_command, os_args, serve_args, usage_failure, wait_until,
-    wait_until_ready, with_args,
+    Node, assert_fails_with, highwater_command, member_args, os_args, serve_args, usage_failure,
+    wait_until, wait_until_ready, with_args,
 };
 
 /// A directory of certificates, generated as the security page describes.
@@ -96,19 +96,14 @@ impl SecuredCluster {
     async fn new(peers: impl FnOnce(&Certificates) -> Vec<String>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let certificates = Certificates::new(&directory.path().join("certs"));
-        let cluster = LocalCluster::create(
-            directory.path(),
-            ClusterSize::Three,
-            with_stable_leader(program()),
-        );
+        let cluster = LocalCluster::create(directory.path(), ClusterSize::Three, program());
         let mut cluster = cluster.unwrap();
         let authorities = certificates.path("ca.crt");
         cluster.call_over_tls(authorities.as_ref()).unwrap();
         let settings = [certificates.api_flags(), peers(&certificates)].concat();
         let settings: Vec<&str> = settings.iter().map(String::as_str).collect();
         cluster.serve_with(&settings);
-        cluster.start_all().unwrap();
-        cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+        bootstrap(&mut cluster).await;
         let fixture = Self {
             cluster,
             certificates,
@@ -328,10 +323,8 @@ async fn unauthenticated_peer_changes_neither_term_nor_state() {
         ("other", other.peer_flags()),
     ] {
         let log = path.join(format!("{name}.log"));
-        let arguments = os_args(&["serve", "--node", "3", "--heartbeat-ms", "10", "--cluster"]);
-        let mut arguments = arguments;
-        arguments.push(cluster_file.clone().into());
-        arguments.extend(["--data-dir".into(), data_dir.clone().into()]);
+        let eager = ["--heartbeat-ms=10", "--election-timeout-ms=30"];
+        let mut arguments = with_args(member_args(&cluster_file, 3, &data_dir), &eager);
         arguments.extend(shown.iter().map(Into::into));
         let stranger = Node::start(&log, arguments);
         wait_until("both peers reject the impostor", async || {

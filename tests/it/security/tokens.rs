@@ -11,7 +11,7 @@ use crate::commands::basics::{CliOutput, highwater};
 use crate::docs::pages::{assert_prints, console_examples};
 use crate::storage::restore::run_restore;
 use crate::support::cluster::{
-    HttpResponse, POLL_INTERVAL, WAIT_TIMEOUT, program, send, with_stable_leader,
+    FAST_ELECTIONS, HttpResponse, WAIT_TIMEOUT, bootstrap, program, send,
 };
 use crate::support::convergence::{ConvergedState, wait_until_converged};
 use crate::support::manual::read_page;
@@ -108,19 +108,14 @@ struct AuthCluster {
 impl AuthCluster {
     async fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let cluster = LocalCluster::create(
-            directory.path(),
-            ClusterSize::Three,
-            with_stable_leader(program()),
-        );
+        let cluster = LocalCluster::create(directory.path(), ClusterSize::Three, program());
         Self::start_from(directory, cluster.unwrap()).await
     }
 
     async fn start_from(directory: tempfile::TempDir, mut cluster: LocalCluster) -> Self {
         let file = directory.path().join("admin.token");
         cluster.serve_with(&["--admin-token-file", file.to_str().unwrap()]);
-        cluster.start_all().unwrap();
-        cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+        bootstrap(&mut cluster).await;
         let admin = std::fs::read_to_string(&file).unwrap().trim().to_owned();
         cluster.show_token(&admin.parse().unwrap()).unwrap();
         let guarded = Self {
@@ -486,8 +481,7 @@ async fn acknowledged_revocation_applies_on_every_node() {
 async fn revocation_waits_for_lagging_node() {
     let directory = tempfile::tempdir().unwrap();
     let (path, size) = (directory.path(), ClusterSize::Three);
-    let cluster =
-        LocalCluster::create_with_network(path, size, with_stable_leader(program())).await;
+    let cluster = LocalCluster::create_with_network(path, size, program()).await;
     let mut guarded = AuthCluster::start_from(directory, cluster.unwrap()).await;
     let (late, leader) = guarded.follower_and_leader().await;
     let urls = guarded.cluster.urls();
@@ -548,8 +542,7 @@ async fn revocation_waits_for_lagging_node() {
 async fn partitioned_node_grants_nothing_to_revoked_token() {
     let directory = tempfile::tempdir().unwrap();
     let (path, size) = (directory.path(), ClusterSize::Three);
-    let cluster =
-        LocalCluster::create_with_network(path, size, with_stable_leader(program())).await;
+    let cluster = LocalCluster::create_with_network(path, size, program()).await;
     let mut guarded = AuthCluster::start_from(directory, cluster.unwrap()).await;
     let token = guarded.create_token("w", &["admin"], None).await;
     let (follower, leader) = guarded.follower_and_leader().await;
@@ -634,6 +627,9 @@ async fn tokens_survive_crashes_and_reach_node_behind_purged_log() {
     let log = std::fs::read_to_string(guarded.directory.path().join(format!("node-{id}.log")));
     assert!(log.unwrap().contains("snapshot received"));
     guarded.cluster.kill(&guarded.cluster.ids()).await.unwrap();
+    guarded
+        .cluster
+        .serve_with(&[&settings[..], &[FAST_ELECTIONS]].concat());
     guarded.cluster.start_all().unwrap();
     guarded.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
 
@@ -648,16 +644,12 @@ async fn tokens_survive_crashes_and_reach_node_behind_purged_log() {
 
 /// Waits until one node is ready, while others may be down.
 async fn wait_until_node_ready(guarded: &AuthCluster, node: usize) {
-    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
     let url = format!("{}/readyz", guarded.cluster.urls()[node]);
-    let is_ready = async || {
+    wait_until("the node is ready", async || {
         let answer = reqwest::get(&url).await;
         answer.is_ok_and(|answer| answer.status() == 200)
-    };
-    while !is_ready().await {
-        assert!(std::time::Instant::now() < deadline);
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -719,7 +711,7 @@ async fn restarting_node_without_admin_token_file_serves_only_probes_anonymously
     bare.create_token("w", &["lease:*"], None).await;
     bare.wait_for_convergence().await;
     bare.cluster.kill(&[1, 2, 3]).await.unwrap();
-    bare.cluster.serve_with(&[]);
+    bare.cluster.serve_with(&[FAST_ELECTIONS]);
     let url = bare.cluster.urls().remove(0);
     let status = async |path: &str| {
         let mut connection = Connection::open(&url).await.ok()?;
@@ -794,11 +786,8 @@ async fn rotation_under_load_causes_no_client_errors() {
 
 async fn wait_until_rejected(guarded: &AuthCluster, token: &str) {
     let url = format!("{}/v1/cluster/members", guarded.cluster.urls()[0]);
-    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
-    while send_with_token(&url, "GET", "", token).await.status != 401 {
-        assert!(std::time::Instant::now() < deadline);
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let is_rejected = async || send_with_token(&url, "GET", "", token).await.status == 401;
+    wait_until("the token has expired", is_rejected).await;
 }
 
 #[tokio::test]
@@ -872,11 +861,7 @@ async fn security_page_token_examples_print_documented_output() {
     let directory = tempfile::tempdir().unwrap();
     let (generate, output) = printing.next().unwrap();
     assert_prints(directory.path(), "", &generate, &output);
-    let cluster = LocalCluster::create(
-        directory.path(),
-        ClusterSize::Three,
-        with_stable_leader(program()),
-    );
+    let cluster = LocalCluster::create(directory.path(), ClusterSize::Three, program());
     let guarded = AuthCluster::start_from(directory, cluster.unwrap()).await;
     let made = guarded
         .admin_request(0, "PUT", "/v1/sequences/photos", "")

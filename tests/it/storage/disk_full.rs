@@ -2,18 +2,17 @@
 //! space is freed.
 
 use std::path::Path;
-use std::time::Instant;
 
 use highwater::RangeCount;
 use highwater::chaos::{ClusterSize, DiskAction, DiskFault, LocalCluster, Program};
-use highwater::wire::ProblemOutcome;
 
 use crate::docs::pages::{assert_prints, console_examples, read_section};
 use crate::support::cluster::{
-    self, POLL_INTERVAL, WAIT_TIMEOUT, send, wait_for_leader_change, wait_for_node_exit,
-    wait_for_readyz, wait_until_replicated, with_stable_leader,
+    self, WAIT_TIMEOUT, bootstrap, program_under, send, wait_for_leader_change, wait_for_log,
+    wait_for_node_exit, wait_for_readyz, wait_until_replicated,
 };
 use crate::support::mounts::{self, SmallDisk};
+use crate::support::node::wait_until;
 use crate::support::preload::FaultInjector;
 use crate::support::recorded_load::RecordedLoad;
 
@@ -37,14 +36,7 @@ fn free_space_setting(mib: u64) -> String {
 
 /// Returns the binary, configured with this free-space threshold.
 fn program(free_mib_min: u64) -> Program {
-    let arguments = [
-        free_space_setting(free_mib_min),
-        env!("CARGO_BIN_EXE_highwater").to_owned(),
-    ];
-    Program {
-        path: "/usr/bin/env".into(),
-        arguments: arguments.map(Into::into).to_vec(),
-    }
+    program_under(&[&free_space_setting(free_mib_min)])
 }
 
 /// Starts a cluster in which each node has its own small disk.
@@ -56,8 +48,7 @@ async fn start(
     let mut cluster = LocalCluster::create(directory, size, program).unwrap();
     let mount = |id| SmallDisk::mount(cluster.data_dir(id).unwrap(), DISK_MIB);
     let disks = cluster.ids().into_iter().map(mount).collect();
-    cluster.start_all().unwrap();
-    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    bootstrap(&mut cluster).await;
     (cluster, disks)
 }
 
@@ -69,15 +60,6 @@ fn for_node<T>(all: &[T], node: u64) -> &T {
 async fn readiness(url: &str) -> (u16, String) {
     let answer = send("GET", &format!("{url}/readyz"), "", &[]).await;
     (answer.status, answer.text)
-}
-
-async fn wait_until_logged(directory: &Path, node: u64, text: &str) {
-    let log = directory.join(format!("node-{node}.log"));
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while !std::fs::read_to_string(&log).unwrap().contains(text) {
-        assert!(Instant::now() < deadline, "never logged: {text}");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -141,12 +123,14 @@ async fn full_cluster_serves_only_reads_until_space_is_freed() {
     let before = client.lease(&sequence, RangeCount::ONE).await.unwrap();
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
 
-    for disk in &disks {
-        disk.fill((FREE_MIB_MIN - 2) * MIB);
+    // The leader's disk fills last, so that it finds no successor.
+    for node in [leader % 3 + 1, (leader + 1) % 3 + 1, leader] {
+        for_node(&disks, node).fill((FREE_MIB_MIN - 2) * MIB);
+        wait_for_readyz(&cluster.url(node).unwrap(), 503, "disk full\n").await;
     }
+
     for url in cluster.urls() {
-        wait_for_readyz(&url, 503, "disk full\n").await;
-        let refused = wait_for_disk_full_error(&url).await;
+        let refused = assert_lease_rejected(&url).await;
         assert_eq!(refused.field("outcome"), "not_applied");
         assert_eq!(refused.field("retryable"), "true");
         assert_eq!(refused.headers["retry-after"], "1");
@@ -165,17 +149,8 @@ async fn full_cluster_serves_only_reads_until_space_is_freed() {
     // Free space on one follower is enough for the cluster to resume.
     let other = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
     for_node(&disks, other).clear();
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    let after = loop {
-        match client.lease(&sequence, RangeCount::ONE).await {
-            Ok(grant) => break grant,
-            Err(error) => assert_eq!(error.outcome(), ProblemOutcome::NotApplied, "{error}"),
-        }
-        assert!(
-            Instant::now() < deadline,
-            "leases resume once a follower has free space"
-        );
-    };
+    wait_for_leader_change(&mut cluster, leader).await;
+    let after = client.lease(&sequence, RangeCount::ONE).await.unwrap();
     assert_eq!(
         after.first(),
         before.last() + 1,
@@ -184,21 +159,18 @@ async fn full_cluster_serves_only_reads_until_space_is_freed() {
     assert_eq!(cluster.leader(WAIT_TIMEOUT).await.unwrap(), other);
 }
 
-/// Retries a lease until it fails with `disk_full`, and returns that response. Earlier attempts may
-/// time out: the node resends a lease while it waits for another leader, and reports an unknown
-/// outcome if the deadline passes during an attempt.
-async fn wait_for_disk_full_error(url: &str) -> cluster::HttpResponse {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    let leases = format!("{url}/v1/sequences/p/leases?timeout=2s");
-    loop {
-        let answer = send("POST", &leases, "", &[]).await;
-        assert!(matches!(answer.status, 503 | 504), "{}", answer.text);
-        if answer.field("code") == "disk_full" {
-            assert_eq!(answer.status, 503);
-            return answer;
-        }
-        assert!(Instant::now() < deadline, "{}", answer.text);
-    }
+/// Sends one lease. Its timeout is long, because the node holds it during a leadership transfer.
+async fn lease(url: &str) -> cluster::HttpResponse {
+    let leases = format!("{url}/v1/sequences/p/leases?timeout=50s");
+    send("POST", &leases, "", &[]).await
+}
+
+/// Asserts that a lease fails with `disk_full`, and returns the response.
+async fn assert_lease_rejected(url: &str) -> cluster::HttpResponse {
+    let answer = lease(url).await;
+    assert_eq!(answer.status, 503, "{}", answer.text);
+    assert_eq!(answer.field("code"), "disk_full", "{}", answer.text);
+    answer
 }
 
 #[track_caller]
@@ -245,33 +217,19 @@ async fn node_exits_on_enospc_and_restarts_without_repair() {
 
     // Now the ballast is gone. The node waits for free space and then serves.
     cluster.start_all().unwrap();
-    wait_until_logged(
-        directory.path(),
-        1,
-        "waiting for free disk space before starting",
-    )
-    .await;
+    wait_for_log(&cluster, 1, "waiting for free disk space before starting").await;
     let url = cluster.urls().remove(0);
     assert_eq!(readiness(&url).await, (503, "starting\n".to_owned()));
     disks[0].clear();
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     load.wait_until_granted(100).await;
     // The node recreates its ballast.
-    wait_until_exists(&data_dir.join("ballast")).await;
+    wait_until("the ballast exists", async || {
+        data_dir.join("ballast").exists()
+    })
+    .await;
 
     load.verify(&cluster).await;
-}
-
-async fn wait_until_exists(path: &Path) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while !path.exists() {
-        assert!(
-            Instant::now() < deadline,
-            "{} was not created",
-            path.display()
-        );
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -320,7 +278,7 @@ async fn leader_keeps_leading_after_failed_transfer() {
     }
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
-    let program = with_stable_leader(faults.program(&[&free_space_setting(FREE_MIB_MIN)]));
+    let program = faults.program(&[&free_space_setting(FREE_MIB_MIN)]);
     let (mut cluster, disks) = start(directory.path(), ClusterSize::Three, program).await;
     let sequence = cluster::create_sequence(&cluster, "p").await;
     let client = cluster::client(&cluster);
@@ -340,27 +298,19 @@ async fn leader_keeps_leading_after_failed_transfer() {
         nth: 1,
         action: DiskAction::Hang,
     });
-    for_node(&disks, full).fill((FREE_MIB_MIN - 2) * MIB);
-    for_node(&disks, leader).fill((FREE_MIB_MIN - 2) * MIB);
-    wait_for_disk_full_error(&url).await;
+    for node in [full, leader] {
+        for_node(&disks, node).fill((FREE_MIB_MIN - 2) * MIB);
+        wait_for_readyz(&cluster.url(node).unwrap(), 503, "disk full\n").await;
+    }
+    assert_lease_rejected(&url).await;
     faults.wait_until_hit().await;
     let in_vain = format!("the leadership transfer to node {hung} did not complete within");
-    wait_until_logged(directory.path(), leader, &in_vain).await;
+    wait_for_log(&cluster, leader, &in_vain).await;
 
     for_node(&disks, leader).clear();
-    let leases = format!("{url}/v1/sequences/p/leases");
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        let answer = send("POST", &leases, "", &[]).await;
-        if answer.status == 201 {
-            break;
-        }
-        assert!(
-            Instant::now() < deadline,
-            "leases resume once space is freed: {}",
-            answer.text
-        );
-    }
+    wait_for_readyz(&url, 200, "ok\n").await;
+    let answer = lease(&url).await;
+    assert_eq!(answer.status, 201, "{}", answer.text);
     assert_eq!(leadership(&url).await, before);
     faults.clear();
 }

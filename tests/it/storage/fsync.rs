@@ -5,9 +5,8 @@ use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use highwater::RangeCount;
-use highwater::chaos::Program;
 
-use crate::support::cluster::{self, three_nodes_with};
+use crate::support::cluster::{self, program_under, three_nodes_with};
 
 const LEASES: usize = 20;
 
@@ -76,15 +75,11 @@ async fn quorum_fsyncs_before_each_grant_is_acknowledged() {
     let directory = tempfile::tempdir().unwrap();
     let trace = directory.path().join("trace");
     let script = format!(
-        "exec strace -f -ttt -T -e trace=fdatasync,fsync -o {}.$$ {} \"$@\"",
-        trace.display(),
-        env!("CARGO_BIN_EXE_highwater")
+        "exec strace -f -ttt -T -e trace=fdatasync,fsync -o {}.$$ \"$@\"",
+        trace.display()
     );
-    let program = Program {
-        path: "/bin/sh".into(),
-        arguments: ["-c", &script, "sh"].map(Into::into).to_vec(),
-    };
-    let cluster = three_nodes_with(directory.path(), program).await;
+    let program = program_under(&["sh", "-c", &script, "sh"]);
+    let cluster = three_nodes_with(directory.path(), program, &[]).await;
     let sequence = cluster::create_sequence(&cluster, "p").await;
     let client = cluster::client(&cluster);
 

@@ -7,7 +7,9 @@ use std::process::{Command, Output};
 
 use serde_json::{Value, json};
 
-use crate::support::cluster::{WAIT_TIMEOUT, send, three_stable_nodes, wait_until_replicated};
+use crate::support::cluster::{
+    FAST_ELECTIONS, WAIT_TIMEOUT, send, three_nodes, wait_until_replicated,
+};
 use crate::support::node::{
     ExpectedFailure, Node, assert_fails_with, assert_unchanged, cluster_file, highwater_command,
     lease_photos, member_args, populated_data_dir, read_tree, runtime_failure, serve_args,
@@ -166,14 +168,17 @@ async fn text_lists_50_sequences_and_json_lists_all() {
 #[tokio::test]
 async fn member_directory_is_intact_after_stop_and_kill() {
     let guard = tempfile::tempdir().unwrap();
-    let mut cluster = three_stable_nodes(guard.path()).await;
+    let mut cluster = three_nodes(guard.path()).await;
     lease_photos(&cluster.urls()).await;
     for last in ["SIGTERM", "SIGKILL"] {
         // A node killed during a write may have more in its log than its superblock records.
         wait_until_replicated(&cluster.urls()[0]).await;
         match last {
             "SIGTERM" => cluster.stop_all(WAIT_TIMEOUT).await.unwrap(),
-            _ => cluster.kill(&[1, 2, 3]).await.unwrap(),
+            _ => {
+                cluster.kill(&[1, 2, 3]).await.unwrap();
+                cluster.serve_with(&[FAST_ELECTIONS]);
+            }
         }
 
         for node in 1..=3 {

@@ -7,16 +7,18 @@ use std::path::Path;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
-use highwater::chaos::{ClusterSize, Connection, DiskAction, DiskFault, LocalCluster, Program};
+use futures::future::join_all;
+use highwater::chaos::{ClusterSize, Connection, DiskAction, DiskFault, LocalCluster};
 use highwater::client::{Client, ClientError};
 use highwater::wire::ProblemOutcome;
 use highwater::{RangeCount, SequenceName};
 use tokio::time::timeout;
 
 use crate::support::cluster::{
-    self, NodeExit, POLL_INTERVAL, WAIT_TIMEOUT, send, three_nodes_with, wait_for_leader_change,
-    wait_for_node_exit, wait_for_readyz, wait_until_replicated, with_stable_leader,
+    self, FAST_ELECTIONS, NodeExit, WAIT_TIMEOUT, send, start_cluster, three_nodes_with,
+    wait_for_leader_change, wait_for_node_exit, wait_for_readyz, wait_until_replicated,
 };
+use crate::support::node::wait_until;
 use crate::support::preload::FaultInjector;
 use crate::support::recorded_load::RecordedLoad;
 
@@ -55,14 +57,13 @@ fn eio_fault<'a>(call: &'a str, path: &'a str, nth: u32) -> DiskFault<'a> {
 
 /// Starts a one-node cluster with disk fault injection.
 async fn start_single_node(faults: &FaultInjector, directory: &Path) -> LocalCluster {
-    start_single_node_with(faults.program(&[]), directory).await
+    start_cluster(directory, ClusterSize::One, faults.program(&[]), &[]).await
 }
 
-async fn start_single_node_with(program: Program, directory: &Path) -> LocalCluster {
-    let mut cluster = LocalCluster::create(directory, ClusterSize::One, program).unwrap();
-    cluster.start_all().unwrap();
-    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
-    cluster
+/// Returns a client for a single node whose failure loses a lease.
+fn impatient_client(cluster: &LocalCluster) -> Client {
+    let builder = Client::builder().nodes(cluster.urls());
+    builder.deadline(LEASE_DEADLINE).build().unwrap()
 }
 
 /// Leases single values until a lease fails, and returns its error. Updates `last` with each value
@@ -112,9 +113,7 @@ async fn fault_library_intercepts_writes_and_syncs() {
     let faults = FaultInjector::new(directory.path());
     let (tracing, calls) = faults.tracing();
     let program = faults.program(&tracing.each_ref().map(String::as_str));
-    let mut cluster = LocalCluster::create(directory.path(), ClusterSize::One, program).unwrap();
-    cluster.start_all().unwrap();
-    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    let mut cluster = start_cluster(directory.path(), ClusterSize::One, program, &[]).await;
     let sequence = cluster::create_sequence(&cluster, "p").await;
     cluster::client(&cluster)
         .lease(&sequence, RangeCount::ONE)
@@ -142,62 +141,62 @@ async fn fault_library_intercepts_writes_and_syncs() {
 // After a failed fsync, a later successful one proves nothing.
 #[tokio::test]
 async fn single_node_exits_on_io_error_without_acknowledging() {
+    // Each step has its own node, because a failed lease waits for its deadline.
+    let steps = PERSIST_STEPS.into_iter().zip(0..);
+    join_all(steps.map(|((call, path), step)| assert_exits_on_io_error(call, path, step))).await;
+}
+
+/// Fails `call` on `path` once per round. `step` varies which of the calls fails.
+async fn assert_exits_on_io_error(call: &str, path: &str, step: u32) {
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
     let (tracing, calls) = faults.tracing();
     let program = faults.program(&tracing.each_ref().map(String::as_str));
-    let mut cluster = start_single_node_with(program, directory.path()).await;
+    let mut cluster = start_cluster(directory.path(), ClusterSize::One, program, &[]).await;
     let sequence = cluster::create_sequence(&cluster, "p").await;
-    // Each round loses a lease, and there is no other node to serve it.
-    let client = Client::builder()
-        .nodes(cluster.urls())
-        .deadline(LEASE_DEADLINE)
-        .build()
-        .unwrap();
+    let client = impatient_client(&cluster);
     let data_dir = cluster.data_dir(1).unwrap().display().to_string();
 
     let mut last = 0;
     for round in 1..=rounds() {
-        for ((call, path), number) in PERSIST_STEPS.into_iter().zip(round..) {
-            faults.inject(eio_fault(call, path, 1 + number * 3 % 7));
-            let what = format!("{call} {path}");
-            let error = lease_until_one_fails(&client, &sequence, &faults, &what, &mut last).await;
+        faults.inject(eio_fault(call, path, 1 + (round + step) * 3 % 7));
+        let what = format!("{call} {path}");
+        let error = lease_until_one_fails(&client, &sequence, &faults, &what, &mut last).await;
 
-            assert_eq!(
-                error.outcome(),
-                ProblemOutcome::Unknown,
-                "{call} {path}: {error}"
-            );
-            faults.wait_until_hit().await;
-            let NodeExit {
-                code,
-                last_line: line,
-                ..
-            } = wait_for_node_exit(&mut cluster).await;
-            assert_eq!(code, Some(1), "{call} {path}: {line}");
-            let expected = format!("highwater: disk failure in {data_dir}: {EIO_MESSAGE}");
-            assert_eq!(line, expected, "{call} {path}");
-            let syncs = syncs_after_the_failure(&calls);
-            assert!(
-                syncs.is_empty(),
-                "syncs after {call} {path} failed: {syncs:?}"
-            );
+        assert_eq!(
+            error.outcome(),
+            ProblemOutcome::Unknown,
+            "{call} {path}: {error}"
+        );
+        faults.wait_until_hit().await;
+        let NodeExit {
+            code,
+            last_line: line,
+            ..
+        } = wait_for_node_exit(&mut cluster).await;
+        assert_eq!(code, Some(1), "{call} {path}: {line}");
+        let expected = format!("highwater: disk failure in {data_dir}: {EIO_MESSAGE}");
+        assert_eq!(line, expected, "{call} {path}");
+        let syncs = syncs_after_the_failure(&calls);
+        assert!(
+            syncs.is_empty(),
+            "syncs after {call} {path} failed: {syncs:?}"
+        );
 
-            faults.clear();
-            cluster.start_all().unwrap();
-            cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
-            let after = client.lease(&sequence, RangeCount::ONE).await.unwrap();
-            assert!(
-                last < after.first() && after.first() <= last + 2,
-                "{call} {path}: {} after {last}: only the failed lease may leave a gap",
-                after.first()
-            );
-            last = after.last();
-        }
+        faults.clear();
+        cluster.start_all().unwrap();
+        cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+        let after = client.lease(&sequence, RangeCount::ONE).await.unwrap();
+        assert!(
+            last < after.first() && after.first() <= last + 2,
+            "{call} {path}: {} after {last}: only the failed lease may leave a gap",
+            after.first()
+        );
+        last = after.last();
     }
     let log = fs::read_to_string(directory.path().join("node-1.log")).unwrap();
     let lines = log.lines().filter(|line| line.starts_with("highwater: "));
-    let ends = usize::try_from(rounds()).unwrap() * PERSIST_STEPS.len();
+    let ends = usize::try_from(rounds()).unwrap();
     assert_eq!(lines.count(), ends, "one error line per exit: {log}");
 }
 
@@ -206,7 +205,7 @@ async fn single_node_exits_on_io_error_without_acknowledging() {
 async fn exit_on_io_error_does_not_wait_for_blocked_request() {
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
-    let mut cluster = three_nodes_with(directory.path(), faults.program(&[])).await;
+    let mut cluster = three_nodes_with(directory.path(), faults.program(&[]), &[]).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let (failing, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let url = cluster.urls().remove(usize::try_from(failing - 1).unwrap());
@@ -235,7 +234,8 @@ async fn exit_on_io_error_does_not_wait_for_blocked_request() {
 async fn node_exits_on_io_error_and_cluster_stays_available() {
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
-    let mut cluster = three_nodes_with(directory.path(), faults.program(&[])).await;
+    let mut cluster =
+        three_nodes_with(directory.path(), faults.program(&[]), &[FAST_ELECTIONS]).await;
     let sequence = cluster::create_sequence(&cluster, "p").await;
     let load = RecordedLoad::start(&cluster, &sequence, 4, directory.path());
 
@@ -348,16 +348,9 @@ async fn node_exits_on_snapshot_io_error_and_retries_after_restart() {
     cluster.start_all().unwrap();
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     load.wait_until_granted(10).await;
-    wait_for_snapshot(&snapshots).await;
+    let has_snapshot = async || fs::read_dir(&snapshots).unwrap().next().is_some();
+    wait_until("a snapshot is written", has_snapshot).await;
     load.verify(&cluster).await;
-}
-
-async fn wait_for_snapshot(snapshots: &Path) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while fs::read_dir(snapshots).unwrap().count() == 0 {
-        assert!(Instant::now() < deadline, "no snapshot was written");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }
 
 // sled 0.34 wakes no waiter when the first write of a batch fails after later writes have
@@ -368,7 +361,7 @@ async fn node_exits_on_write_error_that_sled_does_not_report() {
     let faults = FaultInjector::new(directory.path());
     let mut cluster = start_single_node(&faults, directory.path()).await;
     let sequence = cluster::create_sequence(&cluster, "p").await;
-    let client = cluster::client(&cluster);
+    let client = impatient_client(&cluster);
 
     let mut last = 0;
     // sled misses the error of the second write.
@@ -396,7 +389,8 @@ async fn node_exits_on_write_error_that_sled_does_not_report() {
 async fn hung_leader_disk_causes_failover() {
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
-    let mut cluster = three_nodes_with(directory.path(), faults.program(&[])).await;
+    let mut cluster =
+        three_nodes_with(directory.path(), faults.program(&[]), &[FAST_ELECTIONS]).await;
     let sequence = cluster::create_sequence(&cluster, "p").await;
     let load = RecordedLoad::start(&cluster, &sequence, 2, directory.path());
     load.wait_until_granted(50).await;
@@ -430,8 +424,7 @@ async fn hung_leader_disk_causes_failover() {
 async fn idle_leader_with_hung_disk_transfers_leadership() {
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
-    let mut cluster =
-        three_nodes_with(directory.path(), with_stable_leader(faults.program(&[]))).await;
+    let mut cluster = three_nodes_with(directory.path(), faults.program(&[]), &[]).await;
     let sequence = cluster::create_sequence(&cluster, "p").await;
     let client = cluster::client(&cluster);
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
@@ -455,8 +448,7 @@ async fn idle_leader_with_hung_disk_transfers_leadership() {
 async fn hung_follower_disk_does_not_block_grants() {
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
-    let mut cluster =
-        three_nodes_with(directory.path(), with_stable_leader(faults.program(&[]))).await;
+    let mut cluster = three_nodes_with(directory.path(), faults.program(&[]), &[]).await;
     let sequence = cluster::create_sequence(&cluster, "p").await;
     let load = RecordedLoad::start(&cluster, &sequence, 4, directory.path());
     load.wait_until_granted(50).await;
@@ -521,8 +513,7 @@ async fn node_with_hung_disk_is_unready_and_exits_on_sigterm() {
 async fn node_blocked_persisting_vote_exits_on_sigterm() {
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
-    let mut cluster =
-        three_nodes_with(directory.path(), with_stable_leader(faults.program(&[]))).await;
+    let mut cluster = three_nodes_with(directory.path(), faults.program(&[]), &[]).await;
     cluster::create_sequence(&cluster, "p").await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     wait_until_replicated(&cluster.urls()[0]).await;

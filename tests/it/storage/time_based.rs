@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::backup::take_backup;
 use super::restore::run_restore;
 use crate::commands::basics::highwater;
-use crate::support::cluster::{WAIT_TIMEOUT, three_nodes};
+use crate::support::cluster::{FAST_ELECTIONS, WAIT_TIMEOUT, three_nodes};
 use crate::support::files::copy_tree;
 use crate::support::node::{Node, serve_args, wait_until, wait_until_ready};
 
@@ -101,6 +101,7 @@ impl Disaster {
     }
 
     async fn restart(&mut self) {
+        self.cluster.serve_with(&[FAST_ELECTIONS]);
         self.cluster.start_all().unwrap();
         self.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     }

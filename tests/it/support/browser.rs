@@ -2,15 +2,15 @@
 //! protocol](https://chromedevtools.github.io/devtools-protocol/) over a pipe.
 
 use std::process::Stdio;
-use std::time::Instant;
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use super::cluster::{POLL_INTERVAL, WAIT_TIMEOUT};
+use super::cluster::WAIT_TIMEOUT;
+use super::node::wait_for;
 
 /// Chromium reads commands from file descriptor 3 and writes responses to 4.
 const LAUNCH_SCRIPT: &str = r#"exec chromium "$@" 3<&0 4>&1 </dev/null >&2"#;
@@ -139,16 +139,12 @@ impl Page {
         selector: &str,
         is_right: impl Fn(&str) -> bool,
     ) -> String {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        loop {
+        wait_for(async || {
             let text = self.text(selector).await;
-            if is_right(&text) {
-                return text;
-            }
-            let (is_late, complaints) = (deadline < Instant::now(), &self.errors);
-            assert!(!is_late, "{selector} is {text:?}; errors: {complaints:?}");
-            sleep(POLL_INTERVAL).await;
-        }
+            let state = format!("{selector} is {text:?}; errors: {:?}", self.errors);
+            is_right(&text).then_some(text).ok_or(state)
+        })
+        .await
     }
 }
 

@@ -7,14 +7,21 @@ use highwater::SequenceName;
 use highwater::chaos::{ClusterSize, HarnessError, LocalCluster, Program};
 use highwater::client::{Client, ClientBuilder};
 use highwater::wire::CreateBody;
+use rustix::process::Signal;
 use serde_json::Value;
 
 use super::convergence::wait_until_converged;
+use super::node::{wait_for, wait_until};
 use super::process::http_client;
-pub(crate) use super::settings::program;
-pub(crate) use super::stable_leader::with_stable_leader;
+use super::settings;
+use super::stable_leader::with_stable_leader;
 pub(crate) use super::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
 use crate::http::openapi::assert_described;
+
+/// The flag that replaces a node's [stable leader](with_stable_leader) with the default election
+/// timeout. It saves seconds in a test that restarts a cluster or waits for a lost quorum. In return,
+/// a busy machine may cause an election at any moment, and the test must tolerate that.
+pub(crate) const FAST_ELECTIONS: &str = "--election-timeout-ms=120";
 
 /// Returns a test's number of rounds from the environment variable `variable`, or `default` if it
 /// is not set.
@@ -22,24 +29,72 @@ pub(crate) fn rounds(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| text.parse().unwrap())
 }
 
-/// Starts a three-node cluster in `directory` and waits until it is ready. On a busy machine, its
-/// leader may change at any time.
-pub(crate) async fn three_nodes(directory: &Path) -> LocalCluster {
-    three_nodes_with(directory, program()).await
+/// Returns the binary under test, [with a stable leader](with_stable_leader).
+pub(crate) fn program() -> Program {
+    with_stable_leader(settings::program())
 }
 
-/// Starts a three-node cluster [with a stable leader](with_stable_leader), and waits until it is
-/// ready.
-pub(crate) async fn three_stable_nodes(directory: &Path) -> LocalCluster {
-    three_nodes_with(directory, with_stable_leader(program())).await
+/// Returns a [`program`] that runs after these words: environment variables as `NAME=value`, and
+/// then a wrapper command, if any.
+pub(crate) fn program_under(words: &[&str]) -> Program {
+    let mut arguments: Vec<_> = words.iter().map(Into::into).collect();
+    arguments.push(settings::program().path.into());
+    with_stable_leader(Program {
+        path: "/usr/bin/env".into(),
+        arguments,
+    })
 }
 
-/// Starts a three-node cluster that runs `program`, and waits until it is ready.
-pub(crate) async fn three_nodes_with(directory: &Path, program: Program) -> LocalCluster {
-    let mut cluster = LocalCluster::create(directory, ClusterSize::Three, program).unwrap();
+/// Starts the nodes of a new cluster, and waits until it is ready.
+///
+/// Node 1 starts the first election as soon as it runs Raft. If the other nodes do not run it yet, the
+/// next election follows only after the election timeout. Node 1 is therefore paused until they do.
+pub(crate) async fn bootstrap(cluster: &mut LocalCluster) {
     cluster.start_all().unwrap();
+    let others = cluster.ids().split_off(1);
+    if !others.is_empty() {
+        for node in &others {
+            wait_for_log(cluster, *node, "cluster formed").await;
+        }
+        cluster.signal(1, Signal::STOP).unwrap();
+        for node in &others {
+            wait_for_log(cluster, *node, "node started").await;
+        }
+        cluster.thaw(1).unwrap();
+    }
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+}
+
+/// Starts a cluster whose nodes run `program` with these flags, and waits until it is ready.
+pub(crate) async fn start_cluster(
+    directory: &Path,
+    size: ClusterSize,
+    program: Program,
+    flags: &[&str],
+) -> LocalCluster {
+    let mut cluster = LocalCluster::create(directory, size, program).unwrap();
+    cluster.serve_with(flags);
+    bootstrap(&mut cluster).await;
     cluster
+}
+
+/// Starts a three-node cluster with a stable leader, and waits until it is ready.
+pub(crate) async fn three_nodes(directory: &Path) -> LocalCluster {
+    three_nodes_with(directory, program(), &[]).await
+}
+
+/// Starts a three-node cluster with [`FAST_ELECTIONS`], and waits until it is ready.
+pub(crate) async fn three_nodes_with_fast_elections(directory: &Path) -> LocalCluster {
+    three_nodes_with(directory, program(), &[FAST_ELECTIONS]).await
+}
+
+/// Starts three nodes that run `program` with these flags, and waits until they are ready.
+pub(crate) async fn three_nodes_with(
+    directory: &Path,
+    program: Program,
+    flags: &[&str],
+) -> LocalCluster {
+    start_cluster(directory, ClusterSize::Three, program, flags).await
 }
 
 /// Returns a follower's URL. A request to a follower covers both forwarding and the leader's path.
@@ -79,7 +134,7 @@ fn client_builder(cluster: &LocalCluster) -> ClientBuilder {
 /// Creates a sequence with default settings and returns its name.
 pub(crate) async fn create_sequence(cluster: &LocalCluster, name: &str) -> SequenceName {
     let name: SequenceName = name.parse().unwrap();
-    client(cluster)
+    patient_client(cluster)
         .create_sequence(&name, &CreateBody::default())
         .await
         .unwrap();
@@ -131,46 +186,43 @@ pub(crate) async fn send(method: &str, url: &str, body: &str, headers: &[&str]) 
 
 /// Waits until the node's `/readyz` returns this status and body.
 pub(crate) async fn wait_for_readyz(url: &str, status: u16, text: &str) {
-    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
-    loop {
+    wait_for(async || {
         let output = send("GET", &format!("{url}/readyz"), "", &[]).await;
-        if (output.status, output.text.as_str()) == (status, text) {
-            return;
-        }
-        assert!(
-            std::time::Instant::now() < deadline,
-            "{url} returned {}",
-            output.text
-        );
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        let is_expected = (output.status, output.text.as_str()) == (status, text);
+        is_expected
+            .then_some(())
+            .ok_or(format!("{url} returned {}", output.text))
+    })
+    .await;
 }
 
 /// Waits until every member has the last log entry. A grant alone guarantees only two of three.
 pub(crate) async fn wait_until_replicated(url: &str) {
-    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
-    loop {
+    wait_for(async || {
         let shown = send("GET", &format!("{url}/v1/cluster"), "", &[]).await;
         let members = shown.json()["members"].clone();
         let mut members = members.as_array().unwrap().iter();
-        if members.all(|member| member["lag"] == 0) {
-            return;
-        }
-        assert!(std::time::Instant::now() < deadline, "{}", shown.text);
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+        let is_replicated = members.all(|member| member["lag"] == 0);
+        is_replicated.then_some(()).ok_or(shown.text)
+    })
+    .await;
 }
 
 /// Waits until a node other than `node` is the leader.
 pub(crate) async fn wait_for_leader_change(cluster: &mut LocalCluster, node: u64) {
-    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
-    while cluster.leader(WAIT_TIMEOUT).await.unwrap() == node {
-        assert!(
-            std::time::Instant::now() < deadline,
-            "node {node} is still the leader"
-        );
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let has_changed = async || cluster.leader(WAIT_TIMEOUT).await.unwrap() != node;
+    wait_until(&format!("node {node} is not the leader"), has_changed).await;
+}
+
+/// Waits until a node's log contains `text`.
+pub(crate) async fn wait_for_log(cluster: &LocalCluster, node: u64, text: &str) {
+    let file = cluster.directory().join(format!("node-{node}.log"));
+    wait_for(async || {
+        let log = std::fs::read_to_string(&file).unwrap();
+        let state = format!("node {node} has not logged {text:?}:\n{log}");
+        log.contains(text).then_some(()).ok_or(state)
+    })
+    .await;
 }
 
 /// The exit of a node that the test did not kill.
@@ -183,25 +235,19 @@ pub(crate) struct NodeExit {
 
 /// Waits until any node exits without being killed by the harness.
 pub(crate) async fn wait_for_node_exit(cluster: &mut LocalCluster) -> NodeExit {
-    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
-    loop {
-        match cluster.check_alive() {
-            Ok(()) => {}
-            Err(HarnessError::Died {
-                node,
-                status,
-                last_line,
-                ..
-            }) => {
-                return NodeExit {
-                    node,
-                    code: status.code(),
-                    last_line,
-                };
-            }
-            Err(error) => panic!("{error}"),
-        }
-        assert!(std::time::Instant::now() < deadline, "no node has exited");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    wait_for(async || match cluster.check_alive() {
+        Ok(()) => Err("no node has exited".to_owned()),
+        Err(HarnessError::Died {
+            node,
+            status,
+            last_line,
+            ..
+        }) => Ok(NodeExit {
+            node,
+            code: status.code(),
+            last_line,
+        }),
+        Err(error) => panic!("{error}"),
+    })
+    .await
 }

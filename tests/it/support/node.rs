@@ -7,6 +7,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Output};
+use std::time::Instant;
 
 use highwater::RangeCount;
 use highwater::chaos::ClaimedPort;
@@ -175,16 +176,28 @@ impl Node {
     }
 }
 
-/// Polls until `holds` returns `true`. Panics with `what` on timeout.
-pub(crate) async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
-    while !holds().await {
-        assert!(
-            std::time::Instant::now() < deadline,
-            "timed out waiting until {what}"
-        );
+/// Polls until `poll` returns a value. On timeout, panics with the last error, which describes the
+/// state that `poll` found.
+pub(crate) async fn wait_for<T>(mut poll: impl AsyncFnMut() -> Result<T, String>) -> T {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    loop {
+        match poll().await {
+            Ok(value) => return value,
+            Err(state) => assert!(Instant::now() < deadline, "timed out: {state}"),
+        }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Polls until `holds` returns `true`. Panics with `what` on timeout.
+pub(crate) async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let poll = async || {
+        holds()
+            .await
+            .then_some(())
+            .ok_or_else(|| format!("waiting until {what}"))
+    };
+    wait_for(poll).await;
 }
 
 /// Waits until the node with this data directory is ready, and returns its URL.
@@ -205,7 +218,8 @@ pub(crate) async fn wait_until_ready(data_dir: &Path) -> String {
 
 /// Creates `photos` if necessary and leases three values from it.
 pub(crate) async fn lease_photos(urls: &[String]) -> Grant {
-    let client = Client::builder().nodes(urls).build().unwrap();
+    let client = Client::builder().nodes(urls).deadline(WAIT_TIMEOUT);
+    let client = client.build().unwrap();
     let name = "photos".parse().unwrap();
     client
         .create_sequence(&name, &CreateBody::default())
@@ -223,22 +237,18 @@ pub(crate) async fn populated_data_dir(directory: &Path, name: &str) -> PathBuf 
     data_dir
 }
 
-/// Starts a node with `ports[0]` as its API port and `ports[1]` as its peer port.
+/// Returns the arguments for `serve` with `ports[0]` as its API port and `ports[1]` as its peer
+/// port. A member that restarts on other ports has moved, and its peers reject it for 5 s.
+pub(crate) fn serve_args_on_ports(ports: &[ClaimedPort], data_dir: &Path) -> Vec<OsString> {
+    let [api, peer] = [0, 1].map(|at| ports[at].address().to_string());
+    let mut arguments = os_args(&["serve", "--listen", &api, "--peer-listen", &peer]);
+    arguments.extend(["--data-dir".into(), data_dir.into()]);
+    arguments
+}
+
+/// Starts a node with [`serve_args_on_ports`].
 pub(crate) fn start_on_ports(ports: &[ClaimedPort], log: &Path, data_dir: &Path) -> Node {
-    let (api, peer) = (
-        ports[0].address().to_string(),
-        ports[1].address().to_string(),
-    );
-    let mut arguments = os_args(&[
-        "serve",
-        "--listen",
-        &api,
-        "--peer-listen",
-        &peer,
-        "--data-dir",
-    ]);
-    arguments.push(data_dir.into());
-    Node::start(log, arguments)
+    Node::start(log, serve_args_on_ports(ports, data_dir))
 }
 
 /// Writes a cluster file for these node ids. The ports stay claimed until the result is dropped.

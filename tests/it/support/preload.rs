@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use highwater::chaos::{DiskFault, FaultyDisk, Program, compile_faults};
 
-use super::cluster::{POLL_INTERVAL, WAIT_TIMEOUT};
+use super::cluster::program_under;
+use super::node::wait_until;
 
 /// A disk fault injector shared by all nodes under one directory.
 #[derive(Debug)]
@@ -27,16 +28,9 @@ impl FaultInjector {
     /// Returns the binary with the library preloaded and these additional environment variables.
     pub(crate) fn program(&self, settings: &[&str]) -> Program {
         let (name, control) = self.disk.variable();
-        let mut arguments = vec![
-            format!("LD_PRELOAD={}", self.library.display()),
-            format!("{}={}", name.display(), control.display()),
-        ];
-        arguments.extend(settings.iter().map(|setting| (*setting).to_owned()));
-        arguments.push(env!("CARGO_BIN_EXE_highwater").to_owned());
-        Program {
-            path: "/usr/bin/env".into(),
-            arguments: arguments.into_iter().map(Into::into).collect(),
-        }
+        let preload = format!("LD_PRELOAD={}", self.library.display());
+        let control = format!("{}={}", name.display(), control.display());
+        program_under(&[&[preload.as_str(), &control], settings].concat())
     }
 
     /// Returns the environment variables that trace every call on the nodes' files, and the path of
@@ -67,13 +61,6 @@ impl FaultInjector {
 
     /// Waits until a call has triggered the fault.
     pub(crate) async fn wait_until_hit(&self) {
-        let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
-        while !self.is_hit() {
-            assert!(
-                std::time::Instant::now() < deadline,
-                "no call triggered the fault"
-            );
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+        wait_until("a call triggers the fault", async || self.is_hit()).await;
     }
 }

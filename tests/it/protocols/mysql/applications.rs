@@ -5,7 +5,9 @@ use std::fs;
 use tokio::process::Command;
 
 use super::{CREATE_TICKETS, Console, arguments};
-use crate::protocols::support::{Server, address, run, three_nodes, transcript_clients};
+use crate::protocols::support::{
+    Server, address, run, three_nodes_with_fast_elections, transcript_clients,
+};
 use crate::support::cluster::wait_for_readyz;
 use crate::support::databases::maria_db;
 
@@ -103,7 +105,7 @@ async fn counter_row_continues_above_every_sequence_that_may_hold_it() {
 #[tokio::test]
 async fn node_without_a_quorum_rejects_logins_and_closes_connections_that_check_it() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_nodes_with_fast_elections(directory.path()).await;
     let data_dir = cluster.data_dir(1).unwrap().to_owned();
     let port = address(&data_dir, "mysql").port().to_string();
     let mut console = Console::open(&["127.0.0.1".to_owned(), port.clone()]);

@@ -6,7 +6,9 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 
 use super::wire::{VERSION_3, Wire, bind, execute, message, parse, query, startup, synced};
-use crate::protocols::support::{Server, address, run, three_nodes, transcript_clients};
+use crate::protocols::support::{
+    Server, address, run, three_nodes_with_fast_elections, transcript_clients,
+};
 use crate::support::cluster::wait_for_readyz;
 use crate::support::databases::postgres;
 
@@ -142,7 +144,7 @@ async fn lease_token_creates_and_lists_only_the_sequences_of_its_rule() {
 #[tokio::test]
 async fn node_without_a_quorum_rejects_logins_and_closes_connections_that_check_it() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_nodes_with_fast_elections(directory.path()).await;
     let data_dir = cluster.data_dir(1).unwrap().to_owned();
     let open = async || Wire::open_at(address(&data_dir, "postgres")).await;
     let checks = ["", "SELECT 1", "SHOW transaction_read_only"];

@@ -6,7 +6,7 @@ use futures::future::join_all;
 use highwater::chaos::LocalCluster;
 
 use super::{Wire, assert_reply};
-use crate::protocols::support::{Server, address, three_nodes};
+use crate::protocols::support::{Server, address, three_nodes, three_nodes_with_fast_elections};
 use crate::support::node::wait_until;
 use crate::support::timeouts::WAIT_TIMEOUT;
 
@@ -157,7 +157,7 @@ async fn subscribers_learn_of_the_new_leader() {
 #[tokio::test]
 async fn node_without_a_quorum_closes_connections() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_nodes_with_fast_elections(directory.path()).await;
     let sentinel = listener(&cluster, 1, "sentinel");
     let mut client = Wire::connect(listener(&cluster, 1, "redis")).await;
 

@@ -45,7 +45,7 @@ async fn grant_log_halts_a_rolled_back_single_node_until_it_is_restored() {
 
     assert_reports_lost_grant(&site, &[1], 100).await;
     site.stop(&[1]).await;
-    let log = site.spawn(1, &[]).wait_until_failed().await;
+    let log = site.spawn(1).wait_until_failed().await;
     assert!(log.contains("records a history conflict"), "{log}");
     assert_eq!(site.stored_mark(1).await, 100);
     fs::remove_dir_all(site.path(1)).unwrap();

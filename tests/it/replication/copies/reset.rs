@@ -8,7 +8,7 @@ async fn nodes_that_missed_the_reset_exit_instead_of_reviving_the_old_cluster() 
     site.restore_in_place(&[1]).await;
     site.start(&[1]).await;
 
-    for node in [2, 3].map(|id| site.spawn(id, &[])) {
+    for node in [2, 3].map(|id| site.spawn(id)) {
         let log = node.wait_until_failed().await;
         assert!(log.contains("belong to the restored cluster"), "{log}");
     }
