@@ -1,202 +1,16 @@
 //! Tests of retries, failover and error classification against stub nodes with scripted responses.
 
 mod node_list;
-
-use std::collections::VecDeque;
-use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+mod stub;
 
 use highwater_common::sequence::RangeCount;
 use highwater_common::wire::{MemberBody, MemberRole, Number, Problem, ProblemOutcome};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
+use self::stub::{Reply, Stub, http_reply, member_of, read_request};
 use super::*;
-
-/// A stub's reaction to one request.
-#[derive(Clone)]
-enum Reply {
-    /// Sends a complete response.
-    Http {
-        status: u16,
-        headers: String,
-        body: String,
-    },
-    /// Reads the request and closes the connection.
-    Close,
-    /// Starts a response with this status, then closes the connection.
-    Truncated(u16),
-    /// Reads the request and never responds.
-    Hang,
-    /// Sends this part of the body, then stalls.
-    Stall(&'static str),
-}
-
-/// A request that a stub received.
-#[derive(Clone)]
-struct RecordedRequest {
-    /// The request line.
-    line: String,
-    key: Option<String>,
-}
-
-/// A fake node that responds from a script and repeats the last entry.
-struct Stub {
-    address: SocketAddr,
-    requests: Arc<Mutex<Vec<RecordedRequest>>>,
-    probes: Arc<Mutex<Probes>>,
-    _task: JoinSet<()>,
-}
-
-/// The replies to the cluster check's requests, and how many there were. These requests are not
-/// recorded as a `RecordedRequest`.
-struct Probes {
-    replies: VecDeque<Reply>,
-    count: usize,
-}
-
-fn member_of(cluster: &str, epoch: u64) -> Reply {
-    http_reply(
-        200,
-        &format!("{{\"cluster\":\"{cluster}\",\"epoch\":{epoch}}}"),
-    )
-}
-
-/// Takes the next reply. The last one repeats.
-fn next_reply(replies: &mut VecDeque<Reply>) -> Reply {
-    if 1 < replies.len() {
-        replies.pop_front().unwrap()
-    } else {
-        replies[0].clone()
-    }
-}
-
-impl Stub {
-    async fn start(replies: impl IntoIterator<Item = Reply>) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        let requests = Arc::new(Mutex::new(Vec::new()));
-        let replies = Arc::new(Mutex::new(replies.into_iter().collect::<VecDeque<_>>()));
-        let mut task = JoinSet::new();
-        let seen = Arc::clone(&requests);
-        let probes = Arc::new(Mutex::new(Probes {
-            replies: [member_of("c", 1)].into(),
-            count: 0,
-        }));
-        let probed = Arc::clone(&probes);
-        task.spawn(async move {
-            let mut connections = JoinSet::new();
-            loop {
-                let (stream, _) = listener.accept().await.unwrap();
-                let (replies, seen) = (Arc::clone(&replies), Arc::clone(&seen));
-                connections.spawn(serve(stream, replies, seen, Arc::clone(&probed)));
-            }
-        });
-        Self {
-            address,
-            requests,
-            probes,
-            _task: task,
-        }
-    }
-
-    fn reply_to_probes(&self, replies: impl IntoIterator<Item = Reply>) {
-        self.probes.lock().unwrap().replies = replies.into_iter().collect();
-    }
-
-    fn probes(&self) -> usize {
-        self.probes.lock().unwrap().count
-    }
-
-    fn requests(&self) -> Vec<String> {
-        let requests = self.requests.lock().unwrap();
-        requests
-            .iter()
-            .map(|requests| requests.line.clone())
-            .collect()
-    }
-
-    /// Returns the idempotency keys of the requests that had one.
-    fn keys(&self) -> Vec<String> {
-        let requests = self.requests.lock().unwrap();
-        requests
-            .iter()
-            .filter_map(|requests| requests.key.clone())
-            .collect()
-    }
-}
-
-async fn serve(
-    mut stream: TcpStream,
-    replies: Arc<Mutex<VecDeque<Reply>>>,
-    requests: Arc<Mutex<Vec<RecordedRequest>>>,
-    probes: Arc<Mutex<Probes>>,
-) {
-    while let Some(request) = read_request(&mut stream).await {
-        let reply = if request.line.starts_with("GET /v1/cluster?timeout=10ms ") {
-            let mut probes = probes.lock().unwrap();
-            probes.count += 1;
-            next_reply(&mut probes.replies)
-        } else {
-            requests.lock().unwrap().push(request);
-            next_reply(&mut replies.lock().unwrap())
-        };
-        match reply {
-            Reply::Http {
-                status,
-                headers,
-                body,
-            } => {
-                let text = format!(
-                    "HTTP/1.1 {status} X\r\ncontent-length: {}\r\n{headers}\r\n{body}",
-                    body.len()
-                );
-                if stream.write_all(text.as_bytes()).await.is_err() {
-                    return;
-                }
-            }
-            Reply::Close => return,
-            Reply::Truncated(status) => {
-                let text = format!("HTTP/1.1 {status} X\r\ncontent-length: 100\r\n\r\n{{");
-                drop(stream.write_all(text.as_bytes()).await);
-                return;
-            }
-            Reply::Hang => std::future::pending().await,
-            Reply::Stall(body) => {
-                let text = format!("HTTP/1.1 200 X\r\ncontent-length: 100\r\n\r\n{body}");
-                stream.write_all(text.as_bytes()).await.unwrap();
-                std::future::pending::<()>().await;
-            }
-        }
-    }
-}
-
-/// Reads one complete request.
-async fn read_request(stream: &mut TcpStream) -> Option<RecordedRequest> {
-    let mut bytes = Vec::new();
-    loop {
-        let text = String::from_utf8_lossy(&bytes).into_owned();
-        if let Some((head, body)) = text.split_once("\r\n\r\n") {
-            let header = |wanted: &str| {
-                let mut headers = head.lines().filter_map(|line| line.split_once(": "));
-                let found = headers.find(|(name, _)| name.eq_ignore_ascii_case(wanted));
-                found.map(|(_, value)| value.to_owned())
-            };
-            let length = header("content-length").map_or(0, |value| value.parse().unwrap());
-            if length <= body.len() {
-                return Some(RecordedRequest {
-                    line: head.lines().next().unwrap().to_owned(),
-                    key: header("idempotency-key"),
-                });
-            }
-        }
-        match stream.read_buf(&mut bytes).await {
-            Ok(0) | Err(_) => return None,
-            Ok(_) => {}
-        }
-    }
-}
 
 fn granted() -> Reply {
     Reply::Http {
@@ -821,15 +635,6 @@ fn builder_rejects_invalid_node_count_and_deadline() {
         long.to_string(),
         "timeout 61s is out of range: use 50ms to 60s"
     );
-}
-
-/// Returns a response with this status and body.
-fn http_reply(status: u16, body: &str) -> Reply {
-    Reply::Http {
-        status,
-        headers: String::new(),
-        body: body.to_owned(),
-    }
 }
 
 fn grant_of(sequence: &str, first: u64, count: u64) -> String {
