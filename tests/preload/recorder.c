@@ -1,24 +1,28 @@
 /*
- * Records what a process does to the files below one directory, in the order in which it happens: every creation,
- * write, truncation, renaming, removal and sync. tests/powercut makes the disks of power cuts from it.
+ * Records a process's operations on the files below one directory, in order: every creation, write,
+ * truncation, rename, removal and fsync. tests/powercut replays the trace to build the disk images
+ * that a power cut could leave.
  *
- *   LD_PRELOAD      this library
- *   RECORDER_ROOT   the directory: absolute, without symbolic links, not "/"
- *   RECORDER_TRACE  the file that records are appended to; it must not lie below the root
+ *   LD_PRELOAD      This library.
+ *   RECORDER_ROOT   The directory, as an absolute path without symbolic links. It must not be "/".
+ *   RECORDER_TRACE  The file to which records are appended. It must be outside the root.
  *
- * How to trust it:
+ * Guarantees:
  *
- *   - An effect and its record are made under one lock, so the records stand in the order of the effects.
- *   - A record's time (CLOCK_MONOTONIC) is taken under that lock and before the effect. Whoever got an answer before
- *     the time of a record got it while neither that effect nor any later one had happened.
- *   - A sync has two records, one before it begins and one after it succeeded. Only what was written before the first
- *     is durable at the second. A sync that fails has no second record.
- *   - sync_file_range is not recorded: it makes nothing durable.
- *   - What it cannot record ends the process with a line on standard error. What it does not even see (a system call
- *     made without the C library) is found by the test that compares the directory with the trace.
- *   - SIGUSR2 ends the process as by kill -9, but between two effects: the trace is then exactly what happened.
+ *   - One lock covers an operation and its record, so the records are in the order of the
+ *     operations.
+ *   - A record's timestamp (CLOCK_MONOTONIC) is taken under that lock, before the operation. A
+ *     response that a client received earlier cannot depend on that operation or a later one.
+ *   - An fsync has one record before it starts and another after it succeeds. At the second record,
+ *     only the writes before the first are durable. A failed fsync has no second record.
+ *   - sync_file_range is not recorded, because it makes nothing durable.
+ *   - An unsupported call aborts the process with a message on standard error. The library cannot
+ *     intercept a system call that bypasses libc. `replayed_trace_matches_the_real_directory`
+ *     detects those.
+ *   - SIGUSR2 kills the process like SIGKILL, but between two operations, so the trace is exact.
  *
- * A descriptor opened with O_DIRECTORY is for listing and is not followed: closedir would close it unseen.
+ * A descriptor that is opened with O_DIRECTORY is used for listing and is not tracked, because
+ * closedir closes it without calling this library.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -39,45 +43,46 @@
 #include <time.h>
 #include <unistd.h>
 
-/* ---- The trace: a header of 32 bytes in this machine's (little-endian) order, then the payload. ---- */
+/* ---- Trace format. A record is a 32-byte little-endian header, followed by its payload. ---- */
 
 enum kind {
-    START = 1,           /* the process begins */
-    OPEN = 2,            /* an existing file or directory is opened; payload: path */
-    CREATE = 3,          /* a file is created and opened; payload: path */
-    MAKE_DIRECTORY = 4,  /* payload: path */
-    WRITE = 5,           /* number: offset; payload: the bytes */
-    TRUNCATE = 6,        /* number: the new length */
-    RENAME = 7,          /* payload: old path, 0, new path */
-    REMOVE = 8,          /* payload: path */
-    REMOVE_DIRECTORY = 9,/* payload: path */
-    SYNC_BEGIN = 10,     /* fsync; number: of this sync */
-    DATA_SYNC_BEGIN = 11,/* fdatasync; number: of this sync */
-    SYNC_END = 12,       /* number: of the sync that succeeded */
+    START = 1,            /* The process starts. */
+    OPEN = 2,             /* An existing file or directory is opened. Payload: the path. */
+    CREATE = 3,           /* A file is created and opened. Payload: the path. */
+    MAKE_DIRECTORY = 4,   /* Payload: the path. */
+    WRITE = 5,            /* Number: the offset. Payload: the bytes. */
+    TRUNCATE = 6,         /* Number: the new length. */
+    RENAME = 7,           /* Payload: the old path, a zero byte and the new path. */
+    REMOVE = 8,           /* Payload: the path. */
+    REMOVE_DIRECTORY = 9, /* Payload: the path. */
+    SYNC_BEGIN = 10,      /* An fsync starts. Number: its id. */
+    DATA_SYNC_BEGIN = 11, /* An fdatasync starts. Number: its id. */
+    SYNC_END = 12,        /* An fsync or fdatasync has succeeded. Number: its id. */
 };
 
 struct header {
     uint32_t kind;
-    uint32_t length; /* of the payload */
+    uint32_t length; /* The length of the payload. */
     uint64_t at_ns;
-    uint64_t file; /* its inode */
+    uint64_t file; /* The file's inode number. */
     uint64_t number;
 };
 
-/* Descriptors that may be files below the root. A node opens them first, long before it has as many connections. */
+/* The number of descriptors that can be tracked. A node opens its files long before it has this
+ * many connections. */
 #define DESCRIPTORS 4096
-/* The trace's own descriptor keeps out of the way of numbers that a program expects. */
+/* The lowest descriptor for the trace file. It leaves the low numbers to the program. */
 #define TRACE_DESCRIPTOR_MIN 900
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
-static int trace = -1; /* -1 while nothing is recorded */
+static int trace = -1; /* -1 if recording is disabled. */
 static const char *root;
 static size_t root_length;
 static uint64_t syncs;
 static volatile sig_atomic_t ending;
 
-static _Atomic uint64_t inode_of[DESCRIPTORS]; /* 0: not a file below the root */
-static _Atomic int appends[DESCRIPTORS];       /* opened with O_APPEND */
+static _Atomic uint64_t inode_of[DESCRIPTORS]; /* 0 if the file is not below the root. */
+static _Atomic int appends[DESCRIPTORS];       /* Whether it was opened with O_APPEND. */
 
 static void refuse(const char *what) {
     char line[256];
@@ -86,7 +91,7 @@ static void refuse(const char *what) {
     abort();
 }
 
-/* Under the lock, so between two effects. */
+/* Kills the process. The caller must hold the lock, so that no operation is in progress. */
 static void end_process(void) {
     syscall(SYS_kill, getpid(), SIGKILL);
     for (;;)
@@ -105,7 +110,8 @@ static void leave(void) {
     }
 }
 
-/* Whoever holds the lock, this very thread perhaps, ends the process when leaving; if nobody does, we do. */
+/* Kills the process if the lock is free. Otherwise the thread that holds the lock, which may be this
+ * one, kills the process in `leave`. */
 static void on_end_signal(int signal) {
     (void)signal;
     ending = 1;
@@ -143,7 +149,7 @@ __attribute__((constructor)) static void start(void) {
     append_record(START, now_ns(), 0, 0, NULL, 0);
 }
 
-/* ---- Which calls are about files below the root. ---- */
+/* ---- Selecting the calls on files below the root. ---- */
 
 static uint64_t inode_at(int descriptor) {
     if (trace < 0 || descriptor < 0 || DESCRIPTORS <= descriptor)
@@ -151,7 +157,7 @@ static uint64_t inode_at(int descriptor) {
     return inode_of[descriptor];
 }
 
-/* The path in full: it may be relative to an open directory, or to the working directory. */
+/* Resolves a path that may be relative to an open directory or to the working directory. */
 static const char *full_path(int directory, const char *path, char buffer[PATH_MAX]) {
     if (path[0] == '/')
         return path;
@@ -224,19 +230,19 @@ int openat(int directory, const char *path, int flags, ...) { WITH_MODE(open_any
 int openat64(int directory, const char *path, int flags, ...) { WITH_MODE(open_any(directory, path, flags, mode)); }
 
 int close(int descriptor) {
-    /* Forgotten first: once it is closed, another thread may be given the number. */
+    /* Stop tracking it first, because another thread may reuse the number after the close. */
     if (inode_at(descriptor))
         inode_of[descriptor] = 0;
     return syscall(SYS_close, descriptor);
 }
 
-/* ---- Data. ---- */
+/* ---- Writes and truncations. ---- */
 
 static ssize_t write_recorded(int descriptor, uint64_t inode, const void *bytes, size_t length, off_t offset) {
     enter();
     uint64_t at_ns = now_ns();
     ssize_t written;
-    if (offset < 0) { /* where the descriptor stands */
+    if (offset < 0) { /* Write at the descriptor's current position. */
         struct stat status;
         syscall(SYS_fstat, descriptor, &status);
         offset = appends[descriptor] ? status.st_size : syscall(SYS_lseek, descriptor, 0, SEEK_CUR);
@@ -292,7 +298,7 @@ static int truncate_any(int descriptor, off_t length) {
 int ftruncate(int descriptor, off_t length) { return truncate_any(descriptor, length); }
 int ftruncate64(int descriptor, off64_t length) { return truncate_any(descriptor, length); }
 
-/* ---- Names. ---- */
+/* ---- Directory entries. ---- */
 
 int rename(const char *from, const char *to) {
     char from_buffer[PATH_MAX], to_buffer[PATH_MAX];
@@ -356,7 +362,7 @@ int mkdir(const char *path, mode_t mode) {
     return result;
 }
 
-/* ---- Syncs. Not under the lock: what others write meanwhile may or may not be covered. ---- */
+/* ---- Fsyncs. They run without the lock, so they may or may not cover concurrent writes. ---- */
 
 static int sync_any(int descriptor, long call, enum kind kind) {
     uint64_t inode = inode_at(descriptor);
@@ -380,7 +386,7 @@ static int sync_any(int descriptor, long call, enum kind kind) {
 int fsync(int descriptor) { return sync_any(descriptor, SYS_fsync, SYNC_BEGIN); }
 int fdatasync(int descriptor) { return sync_any(descriptor, SYS_fdatasync, DATA_SYNC_BEGIN); }
 
-/* ---- What is not recorded must not happen below the root. ---- */
+/* ---- Unsupported calls. They abort the process if they affect a file below the root. ---- */
 
 #define REFUSED_ON(descriptor, name)  \
     do {                              \

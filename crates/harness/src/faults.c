@@ -1,22 +1,27 @@
 /*
- * A disk that fails, hangs, is slow or full when it is told so: preloaded into a node, it stands between the node and the
- * kernel. `highwater chaos` and the tests compile it.
+ * Injects disk faults. When it is preloaded into a node, this library intercepts writes and fsyncs,
+ * and makes them fail, block or take longer. `highwater chaos` and the tests compile it.
  *
- * FAULTS_CONTROL names a file. While there is none, every call goes through. Its one line is a fault:
+ * FAULTS_CONTROL names the control file. While that file does not exist, no fault is injected. It
+ * describes a fault in one line:
  *
  *     CALL PATH NTH ACTION DELAY_MS
  *
- * CALL     write, pwrite, fsync, fdatasync or sync_file_range, or several of them with commas between
- * PATH     a part of the file's path
- * NTH      which of the matching calls since the file was put there, from 1 on
- * ACTION   an errno: that one call fails with it, and the file is renamed to FAULTS_CONTROL.hit, so that no other does;
- *          or an errno below zero: this and all later matching calls fail with it until the file is gone;
- *          or 0: this and all later matching calls wait until the file is gone.
- *          These two make FAULTS_CONTROL.hit
- * DELAY_MS how long the call takes before it fails; for 0, how long each call waits at most, where that is not 0
+ * CALL      A comma-separated list of write, pwrite, fsync, fdatasync and sync_file_range.
+ * PATH      A substring of the path of the affected files.
+ * NTH       The first matching call that is affected, counted from 1 since the control file was
+ *           written.
+ * ACTION    Positive: that call fails with this errno. The control file is renamed to
+ *           FAULTS_CONTROL.hit, so no other call fails.
+ *           Negative: that call and all later matching calls fail with the errno -ACTION, until the
+ *           control file is removed.
+ *           0: that call and all later matching calls block until the control file is removed.
+ *           The last two actions create FAULTS_CONTROL.hit.
+ * DELAY_MS  With a positive ACTION, the delay before the call fails. With ACTION 0, a nonzero value
+ *           delays each call by this time instead of blocking it.
  *
- * FAULTS_TRACE, if set, names a file that gets a line "CALL PATH" for every call on a path below FAULTS_ROOT, and a line
- * "failed PATH" where one is about to fail.
+ * FAULTS_TRACE optionally names a trace file. The library appends "CALL PATH" to it for every call
+ * on a path below FAULTS_ROOT, and "failed PATH" before a call fails with a positive ACTION.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -39,7 +44,7 @@ static void pause_ms(long ms) {
     nanosleep(&time, NULL);
 }
 
-/* The path behind a descriptor; empty where it has none. */
+/* Stores the path of a descriptor in `path`, or an empty string if it has none. */
 static void path_of(int fd, char *path, size_t size) {
     char link[64];
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
@@ -58,7 +63,7 @@ static void trace(const char *call, const char *path) {
     syscall(SYS_close, fd);
 }
 
-/* Which matching call this is, since the control file was put there. */
+/* Counts a matching call, and returns the count since the control file was written. */
 static long number_of(const struct stat *control) {
     pthread_mutex_lock(&counting);
     if (control->st_ino != counted.st_ino || control->st_ctim.tv_sec != counted.st_ctim.tv_sec ||
@@ -71,7 +76,7 @@ static long number_of(const struct stat *control) {
     return number;
 }
 
-/* Whether the call is one of those in the list. */
+/* Returns whether the comma-separated list contains the call. Modifies the list. */
 static int is_one_of(const char *call, char *list) {
     char *rest = NULL;
     for (char *one = strtok_r(list, ",", &rest); one; one = strtok_r(NULL, ",", &rest))
@@ -79,7 +84,7 @@ static int is_one_of(const char *call, char *list) {
     return 0;
 }
 
-/* Returns the errno that the call fails with, or 0. */
+/* Applies the current fault to a call. Returns the errno that it must fail with, or 0. */
 static int fault(const char *call, int fd) {
     const char *control = getenv("FAULTS_CONTROL");
     char path[4096];

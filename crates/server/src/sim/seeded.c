@@ -1,4 +1,5 @@
-// Answers every question for chance from a seed, the same in every thread: what a process draws is then the same each time.
+// Replaces getrandom with a generator that is seeded from HIGHWATER_TEST_SIM_SEED, so that a process
+// gets the same random bytes in every run. Each thread has its own generator with the same seed.
 #include <stddef.h>
 #include <stdint.h>
 #include <stdlib.h>
@@ -7,7 +8,8 @@
 static __thread uint64_t state;
 static __thread int seeded;
 
-// SplitMix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number Generators, 2014).
+// Returns the next output of SplitMix64 (Steele, Lea and Flood, "Fast Splittable Pseudorandom Number
+// Generators", 2014).
 static uint64_t next(void) {
     if (!seeded) {
         const char *seed = getenv("HIGHWATER_TEST_SIM_SEED");
