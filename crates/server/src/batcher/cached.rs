@@ -383,7 +383,10 @@ mod tests {
         let [CachedReply::Granted(grant, _)] = replies[..] else {
             panic!("{replies:?}");
         };
-        assert!(1 < grant.range.first(), "I2: {grant:?}");
+        assert!(
+            1 < grant.range.first(),
+            "I2: a discarded value was reissued: {grant:?}"
+        );
         let lost = consensus
             .metrics()
             .windows

@@ -1,136 +1,176 @@
 //! Checks that the tests detect every injected bug. Otherwise a passing simulation would prove
 //! nothing.
+//!
+//! A bug counts as detected only if the failure contains its symptom, a part of the message of the
+//! check that must catch it. The seeds and tests also run without a bug, as ordinary tests.
 
-use super::processes::{self, SeedResult};
+use super::invariants;
+use super::observer::Observations;
+use super::processes::{self, Outcome};
 use crate::injected_bugs::Bug;
 
-/// The number of seeds within which each bug must be detected.
-const SEEDS_MAX: u64 = 200;
+/// The last seed that is tried if the listed one misses its bug.
+const SEEDS_MAX: u64 = 32;
+/// The last seed that is tried in a search for every bug's first seed.
+const SEARCH_SEEDS_MAX: u64 = 200;
 
-/// The first seed that detects each bug, and the symptom. Any code change can alter what a seed does, in which case
-/// other seeds are tried.
-///
-/// Almost any seed detects the bugs listed with seed 1, so every test run checks them. It also
-/// checks `StaleAcknowledgement`, which shows that the delay faults work.
-const FOUND_BY: [(Bug, u64); 18] = [
-    // The mark would decrease (I1).
-    (Bug::RangeEnd, 1),
-    // Two grants share ids (I1).
-    (Bug::ReplyBeforeCommit, 3),
-    // An unexplained gap (I5).
-    (Bug::BatchRenumbered, 13),
-    // An unexplained gap (I5).
-    (Bug::SessionsNotInSnapshot, 1),
-    // One key gets two ranges (I4).
-    (Bug::KeyForgotten, 1),
-    // A restarted node is rejected as rolled back (I7).
-    (Bug::VoteNotSynced, 8),
-    // A stale read (I6).
-    (Bug::TruncateNotSynced, 141),
-    // A node forgets its vote (I7).
-    (Bug::WipedNodeVotes, 7),
-    // Replicas diverge (I8).
-    (Bug::StateTimeFromClock, 1),
-    // Two grants share ids (I1).
-    (Bug::HashOrder, 1),
-    // A stale read (I6).
-    (Bug::ReadWithoutLeaderCheck, 4),
-    // An unexplained gap (I5).
-    (Bug::UnknownReportedAsRejected, 24),
-    // An unexplained gap (I5).
-    (Bug::LinkNotReopened, 1),
-    // A grant is out of order (I2).
-    (Bug::WindowOpenAfterAdvance, 1),
-    // A grant is out of order (I2).
-    (Bug::WindowsKept, 1),
-    // A deposed leader returns a stale read (I6).
-    (Bug::StaleAcknowledgement, 1),
-    // Rolled-back nodes make an intact node exit (I7).
-    (Bug::HistoryNotCompared, 3),
-    // A copy replaces a running member (I12).
-    (Bug::CopyAccepted, 3),
+const OVERLAP: &str = "I1: two grants of";
+const OUT_OF_ORDER: &str = "I2: a grant of";
+/// A gap in a sequence without a cache. An unfinished run can report false gaps in the cached one.
+const GAP: &str = "of photos, and no request with an unknown outcome explains the gap";
+const STALE_READ: &str = "is below a write that completed before it started";
+const DIVERGED: &str = "I8: after entry";
+
+/// The bugs that the simulation detects, each with a seed that does so and the symptom. A bug has
+/// no seed here if only rare seeds detect it. It then has a test instead.
+const FOUND_BY_SEED: [(Bug, Option<u64>, &str); 18] = [
+    (Bug::RangeEnd, Some(1), "I1: the mark would fall"),
+    (Bug::ReplyBeforeCommit, Some(1), OVERLAP),
+    (Bug::BatchRenumbered, None, GAP),
+    (Bug::SessionsNotInSnapshot, Some(1), DIVERGED),
+    (Bug::KeyForgotten, Some(1), "I4: one idempotency key"),
+    (Bug::VoteNotSynced, None, "is using an older copy"),
+    (Bug::TruncateNotSynced, None, STALE_READ),
+    (Bug::WipedNodeVotes, Some(2), "lost its store but is still"),
+    (Bug::StateTimeFromClock, Some(1), DIVERGED),
+    (Bug::HashOrder, Some(1), OVERLAP),
+    (Bug::ReadWithoutLeaderCheck, Some(4), STALE_READ),
+    (Bug::UnknownReportedAsRejected, None, GAP),
+    (Bug::LinkNotReopened, Some(1), "is not serving requests"),
+    (Bug::WindowOpenAfterAdvance, Some(3), OUT_OF_ORDER),
+    (Bug::WindowsKept, None, OUT_OF_ORDER),
+    (Bug::StaleAcknowledgement, Some(1), STALE_READ),
+    (Bug::HistoryNotCompared, Some(3), "I7: a rollback made"),
+    (Bug::CopyAccepted, Some(3), "I12: a copy made"),
 ];
 
-/// The bugs that other tests detect instead. A seed has no time-based sequence, and too few workers
-/// to fill a queue. It also rarely produces two leaders within one round trip, or a very brief
-/// partition of the leader.
-const FOUND_BY_TEST: [(Bug, &str); 6] = [
+/// The test that detects each bug, and the symptom. Only rare seeds detect the first 5 bugs, and no
+/// seed detects the others. A seed has no time-based sequence, and too few workers to fill a queue.
+/// It also rarely produces two leaders within one round trip, or a very brief partition of the
+/// leader.
+const FOUND_BY_TEST: [(Bug, &str, &str); 11] = [
+    (
+        Bug::BatchRenumbered,
+        "sim::pipelining::leader_crash_with_several_entries_in_flight_applies_each_lease_once",
+        "each lease must be applied once",
+    ),
+    (
+        Bug::VoteNotSynced,
+        "store::tests::writer::vote_is_acknowledged_only_when_durable",
+        "I7: the vote is not durable yet",
+    ),
+    (
+        Bug::TruncateNotSynced,
+        "store::tests::writer::truncation_writes_slots_before_removing_records",
+        "the slots must be written first",
+    ),
+    (
+        Bug::UnknownReportedAsRejected,
+        "batcher::request::tests::request_abandoned_while_queued_is_never_sent",
+        "a sent request has an unknown outcome",
+    ),
+    (
+        Bug::WindowsKept,
+        "consensus::cached::windows::tests::later_leadership_of_the_same_node_inherits_no_windows",
+        "expected a wait for a reservation, got Granted",
+    ),
     (
         Bug::QueueUnbounded,
         "batcher::tests::full_queue_rejects_a_request_immediately",
+        "a request over the limit must fail immediately",
     ),
     (
         Bug::LeaderCheckTooEarly,
         "consensus::read::leader_check::tests::requests_that_arrive_during_a_round_share_the_next_one",
+        "a read must not use a round that started before it",
     ),
     (
         Bug::UnconfirmedValuesReused,
         "batcher::cached::tests::values_taken_without_leader_check_are_never_reissued",
+        "I2: a discarded value was reissued",
     ),
     (
         Bug::LateReservation,
         "consensus::cached::windows::tests::late_reservation_of_an_earlier_leadership_opens_no_window",
+        "expected a wait for a reservation, got Granted",
     ),
     (
         Bug::LeaderClockTrusted,
         "sim::clocks::minority_of_wrong_clocks_neither_skips_ids_nor_stops_leases",
+        "an id is from the future",
     ),
     (
         Bug::GrantWithoutClock,
         "table::state::time::tests::entry_without_a_time_grants_nothing",
+        "a grant needs a time",
     ),
 ];
 
-/// Returns the first run that detects `bug`. Starts at seed `from`, wraps around, and runs two
-/// seeds at a time.
-fn find_failing_seed(bug: Bug, from: u64) -> Option<SeedResult> {
-    let seeds = (from..=SEEDS_MAX).chain(1..from);
-    let seeds: Vec<_> = seeds.map(|seed| (seed, Some(bug))).collect();
-    seeds.chunks(2).find_map(|seeds| {
-        let ended = processes::run_all(seeds);
-        ended.into_iter().find(|ended| !ended.holds)
+/// Returns whether a run in progress has already shown the symptom of the injected bug, if any.
+pub(super) fn has_shown_symptom(seen: &Observations) -> bool {
+    let injected = FOUND_BY_SEED.iter().find(|(bug, ..)| bug.is_injected());
+    injected.is_some_and(|(.., symptom)| {
+        let violations = invariants::violations_so_far(seen);
+        violations.iter().any(|text| text.contains(symptom))
     })
 }
 
-/// With `HIGHWATER_TEST_SIM_FIRST=1`, checks every bug and prints the first seed that detects it.
-/// That takes several minutes.
+/// Returns whether a run with `bug` failed with `symptom`, and prints the result.
+fn detects(run: &str, outcome: &Outcome, bug: Bug, symptom: &str) -> bool {
+    let is_detected = !outcome.success && outcome.stderr.contains(symptom);
+    if is_detected {
+        println!("{bug:?}: detected by {run}");
+    } else {
+        println!("{bug:?}: not detected by {run}: {}", outcome.reason());
+    }
+    is_detected
+}
+
+/// Any code change can alter what a seed does. If the listed seed misses its bug, this test tries
+/// the other seeds in order, and prints the one to list instead.
+///
+/// With `HIGHWATER_TEST_SIM_FIRST=1`, it searches from that seed, and includes the bugs that only
+/// rare seeds detect. That takes several minutes.
 #[test]
-fn injected_bugs_are_detected() {
+fn injected_bugs_are_detected_by_seeds() {
     let from = processes::setting("FIRST");
-    let wanted = FOUND_BY
-        .iter()
-        .filter(|(bug, known)| from.is_some() || *known == 1 || *bug == Bug::StaleAcknowledgement);
-    let first = wanted.map(|(bug, known)| (from.unwrap_or(*known), Some(*bug)));
-    let first: Vec<_> = first.collect();
-    let found = processes::run_all(&first);
+    let last = from.map_or(SEEDS_MAX, |_| SEARCH_SEEDS_MAX);
+    let bugs: Vec<_> = FOUND_BY_SEED
+        .into_iter()
+        .filter_map(|(bug, listed, symptom)| Some((bug, from.or(listed)?, symptom)))
+        .collect();
 
-    for (seed, bug) in first.into_iter().map(|(seed, bug)| (seed, bug.unwrap())) {
-        let at_once = found
-            .iter()
-            .find(|ended| ended.bug == Some(bug) && !ended.holds);
-        let found = at_once
-            .cloned()
-            .or_else(|| find_failing_seed(bug, seed + 1));
-        let found =
-            found.unwrap_or_else(|| panic!("{bug:?} was not detected in {SEEDS_MAX} seeds"));
-        println!("{bug:?}: seed {}: {}", found.seed, found.reason());
-    }
+    let missed = processes::in_parallel(&bugs, |&(bug, first, symptom)| {
+        let others = (1..=last).filter(|seed| *seed != first);
+        let is_detected = [first].into_iter().chain(others).any(|seed| {
+            let outcome = processes::run_seed(seed, Some(bug)).outcome;
+            detects(&format!("seed {seed}"), &outcome, bug, symptom)
+        });
+        (!is_detected).then_some((bug, symptom))
+    });
 
-    for (bug, test) in FOUND_BY_TEST {
-        let found = processes::run_test(test, Some(bug));
-        assert!(!found.success, "{bug:?} was not detected by {test}");
-        assert!(
-            processes::run_test(test, None).success,
-            "{test} also fails without the injected bug"
-        );
-    }
+    let missed: Vec<_> = missed.into_iter().flatten().collect();
+    assert!(missed.is_empty(), "no seed up to {last} shows {missed:?}");
+}
+
+#[test]
+fn injected_bugs_are_detected_by_tests() {
+    let mut missed = FOUND_BY_TEST.to_vec();
+
+    missed.retain(|&(bug, test, symptom)| {
+        !detects(test, &processes::run_test(test, bug), bug, symptom)
+    });
+
+    assert!(missed.is_empty(), "{missed:#?}");
 }
 
 #[test]
 fn every_injected_bug_has_a_seed_or_a_test() {
     for bug in Bug::ALL {
-        let has_seed = FOUND_BY.iter().any(|(known, _)| *known == bug);
-        let has_test = FOUND_BY_TEST.iter().any(|(known, _)| *known == bug);
+        let has_seed = FOUND_BY_SEED
+            .iter()
+            .any(|row| row.0 == bug && row.1.is_some());
+        let has_test = FOUND_BY_TEST.iter().any(|row| row.0 == bug);
         assert!(has_seed != has_test, "{bug:?}");
     }
 }

@@ -63,7 +63,7 @@ struct Cluster {
     sim: Sim<'static>,
     board: Observer,
     killed: KilledHosts,
-    chance: StdRng,
+    rng: StdRng,
     _directory: tempfile::TempDir,
 }
 
@@ -97,7 +97,7 @@ impl Cluster {
             sim,
             board,
             killed,
-            chance: StdRng::seed_from_u64(seed),
+            rng: StdRng::seed_from_u64(seed),
             _directory: directory,
         };
         cluster.run_until_granted();
@@ -152,14 +152,14 @@ impl Cluster {
     fn disturb(&mut self, wrong: &[u64]) {
         for _ in 0..ROUNDS {
             for node in wrong {
-                let clock = if self.chance.random_bool(0.25) {
+                let clock = if self.rng.random_bool(0.25) {
                     WallClock::Frozen(self.now_ms())
                 } else {
-                    WallClock::Offset(*OFFSETS_MS.choose(&mut self.chance).unwrap())
+                    WallClock::Offset(*OFFSETS_MS.choose(&mut self.rng).unwrap())
                 };
                 CLOCKS.with_borrow_mut(|clocks| clocks.insert(*node, clock));
             }
-            let pause_ms = self.chance.random_range(100..1_200);
+            let pause_ms = self.rng.random_range(100..1_200);
             self.run_ms(pause_ms);
             let leader = self.leader();
             self.board.record_stopped(leader);
@@ -192,7 +192,7 @@ async fn run_node(machine: Machine) -> turmoil::Result {
 }
 
 async fn run_worker(worker: Worker) -> turmoil::Result {
-    let mut chance = StdRng::seed_from_u64(worker.seed);
+    let mut rng = StdRng::seed_from_u64(worker.seed);
     let (client, sequence) = (workers::client(1..=worker.nodes), "events".parse()?);
     let changes = client.changes(Run::Real).with_time(LAYOUT);
     while (changes
@@ -202,9 +202,9 @@ async fn run_worker(worker: Worker) -> turmoil::Result {
     {}
     loop {
         // A large lease spans several milliseconds, so the next one starts at the mark.
-        let count = RangeCount::constant(*[1, 100, 20_000].choose(&mut chance).unwrap());
+        let count = RangeCount::constant(*[1, 100, 20_000].choose(&mut rng).unwrap());
         worker.lease(&client, &sequence, count, None).await;
-        wait_ms(chance.random_range(0..60)).await;
+        wait_ms(rng.random_range(0..60)).await;
     }
 }
 

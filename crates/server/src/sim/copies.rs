@@ -82,7 +82,7 @@ enum Intact {
 /// A cluster, and a stopped machine for a copy of each node. Every machine has a client.
 struct Site {
     sim: Sim<'static>,
-    chance: StdRng,
+    rng: StdRng,
     nodes: u64,
     machines: BTreeMap<u64, Machine>,
     killed: KilledHosts,
@@ -97,8 +97,8 @@ struct Site {
 
 /// Runs one rollback and one copy of a cluster. Returns the kinds of their results.
 pub(super) fn run(seed: u64, nodes: u64) -> [&'static str; 2] {
-    let mut chance = StdRng::seed_from_u64(seed);
-    [Site::roll_back, Site::copy].map(|fault| fault(&mut Site::start(chance.random(), nodes)))
+    let mut rng = StdRng::seed_from_u64(seed);
+    [Site::roll_back, Site::copy].map(|fault| fault(&mut Site::start(rng.random(), nodes)))
 }
 
 impl Site {
@@ -114,7 +114,7 @@ impl Site {
         let path = directory.path().to_owned();
         let mut site = Self {
             sim: builder.build(),
-            chance: StdRng::seed_from_u64(seed),
+            rng: StdRng::seed_from_u64(seed),
             nodes,
             machines: BTreeMap::new(),
             killed: KilledHosts::default(),
@@ -160,7 +160,7 @@ impl Site {
             .filter(|id| !rolled_back.contains(id))
             .collect();
         let states = [Intact::Reachable, Intact::Stopped, Intact::Partitioned];
-        let intact = *states.choose(&mut self.chance).unwrap();
+        let intact = *states.choose(&mut self.rng).unwrap();
         self.note(&format!(
             "rolling back {rolled_back:?}; the others are {intact:?}"
         ));
@@ -178,7 +178,7 @@ impl Site {
             self.run_some_ms(0..300);
         }
         if intact != Intact::Reachable {
-            self.load.is_heavy.set(self.chance.random_bool(0.2));
+            self.load.is_heavy.set(self.rng.random_bool(0.2));
             self.run_some_ms(0..2_500);
             self.load.is_heavy.set(false);
             self.between(&rolled_back, &others, Sim::repair);
@@ -201,7 +201,7 @@ impl Site {
             repeated.is_none(),
             "I1: an intact node has mark {known}, but {repeated:?}",
         );
-        self.check_no_exit(&others);
+        self.check_no_exit(&others, "I7: a rollback");
         if intact == Intact::Reachable && rolled_back.len() < others.len() {
             self.check_healthy();
         }
@@ -234,21 +234,21 @@ impl Site {
     fn copy(&mut self) -> &'static str {
         let originals: Vec<u64> = (1..=self.nodes).collect();
         let copied = self.run_and_copy_disks();
-        if self.chance.random_bool(0.15) {
+        if self.rng.random_bool(0.15) {
             return self.move_all(&originals);
         }
         let copies: Vec<u64> = copied.iter().map(|id| id + COPY).collect();
         self.between(&copies, &originals, Sim::partition);
         copies.iter().for_each(|id| self.restart(*id));
-        if self.nodes / 2 < copies.len() as u64 && self.chance.random_bool(0.5) {
+        if self.nodes / 2 < copies.len() as u64 && self.rng.random_bool(0.5) {
             // An idle original has nothing that conflicts with the commits of the copies.
             let count = self.load.count.get();
             self.load
                 .count
-                .set(if self.chance.random() { 0 } else { count });
+                .set(if self.rng.random() { 0 } else { count });
             self.run_ms(MOVE_MS);
         }
-        let paused = self.chance.random_range(1..=self.nodes);
+        let paused = self.rng.random_range(1..=self.nodes);
         self.note(&format!(
             "copies of {copied:?} reach the originals, and node {paused} pauses"
         ));
@@ -265,7 +265,7 @@ impl Site {
         self.load.count.set(1);
         self.run_ms(1_500);
 
-        self.check_no_exit(&originals);
+        self.check_no_exit(&originals, "I12: a copy");
         self.check_healthy();
         for (id, node) in self.board.running() {
             let membership = node.applied_membership().unwrap_or_default();
@@ -274,7 +274,7 @@ impl Site {
             check!(
                 self,
                 membership.nodes().all(is_original),
-                "I12: node {id} has {membership:?}",
+                "I12: a copy replaced a member at node {id}: {membership:?}",
             );
         }
         let has_commits = self
@@ -304,15 +304,15 @@ impl Site {
     fn run_and_copy_disks(&mut self) -> Vec<u64> {
         const STEPS: u64 = 20;
         // Little can be checked if all nodes are rolled back, so that case is rare.
-        let most = self.nodes - u64::from(self.chance.random_bool(0.7));
-        let count = usize::try_from(self.chance.random_range(1..=most)).unwrap();
-        let chosen = (1..=self.nodes).choose_multiple(&mut self.chance, count);
-        let (together, first) = (self.chance.random(), self.chance.random_range(0..STEPS));
+        let most = self.nodes - u64::from(self.rng.random_bool(0.7));
+        let count = usize::try_from(self.rng.random_range(1..=most)).unwrap();
+        let chosen = (1..=self.nodes).choose_multiple(&mut self.rng, count);
+        let (together, first) = (self.rng.random(), self.rng.random_range(0..STEPS));
         let mut draw = || {
             if together {
                 first
             } else {
-                self.chance.random_range(0..STEPS)
+                self.rng.random_range(0..STEPS)
             }
         };
         let moments: Vec<(u64, u64)> = chosen.iter().map(|id| (*id, draw())).collect();
@@ -322,11 +322,7 @@ impl Site {
                 self.machines[&(id + COPY)].copy_disk_from(&self.machines[id]);
                 self.note(&format!("copied the disk of node {id}"));
             }
-            if let Some(leader) = self
-                .board
-                .leader()
-                .filter(|_| self.chance.random_bool(0.08))
-            {
+            if let Some(leader) = self.board.leader().filter(|_| self.rng.random_bool(0.08)) {
                 self.stop(leader);
                 self.restart(leader);
             }
@@ -358,7 +354,7 @@ impl Site {
     }
 
     fn run_some_ms(&mut self, range: std::ops::Range<u64>) {
-        let millis = self.chance.random_range(range);
+        let millis = self.rng.random_range(range);
         self.run_ms(millis);
     }
 
@@ -443,7 +439,7 @@ impl Site {
         check!(self, overlap.is_none(), "I1: {overlap:?}");
     }
 
-    fn check_no_exit(&self, nodes: &[u64]) {
+    fn check_no_exit(&self, nodes: &[u64], cause: &str) {
         let exit = self
             .board
             .seen()
@@ -451,7 +447,11 @@ impl Site {
             .iter()
             .find(|exit| nodes.contains(&exit.node))
             .cloned();
-        check!(self, exit.is_none(), "I7: {exit:?}");
+        check!(
+            self,
+            exit.is_none(),
+            "{cause} made an intact node exit: {exit:?}"
+        );
     }
 
     fn note(&self, what: &str) {

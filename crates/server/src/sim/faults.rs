@@ -97,42 +97,42 @@ pub(super) struct ScheduledFault {
 }
 
 /// Draws the faults of a run, sorted by start time.
-pub(super) fn draw(chance: &mut StdRng, nodes: u64, length: Duration) -> Vec<ScheduledFault> {
+pub(super) fn draw(rng: &mut StdRng, nodes: u64, length: Duration) -> Vec<ScheduledFault> {
     let mut steps = Vec::new();
-    let mut begins = Duration::from_millis(chance.random_range(500..1_500));
+    let mut begins = Duration::from_millis(rng.random_range(500..1_500));
     while begins < length {
-        let lasts = Duration::from_millis(chance.random_range(50..1_500));
+        let lasts = Duration::from_millis(rng.random_range(50..1_500));
         steps.push(ScheduledFault {
             begins,
             ends: (begins + lasts).min(length),
-            fault: fault(chance, nodes),
+            fault: fault(rng, nodes),
         });
-        begins += Duration::from_millis(chance.random_range(100..1_200));
+        begins += Duration::from_millis(rng.random_range(100..1_200));
     }
     // Every run has one delay of each scope, in different halves of the run.
     let mut scopes = [Scope::OneFlow, Scope::Replies];
-    scopes.shuffle(chance);
+    scopes.shuffle(rng);
     for (scope, half) in scopes.into_iter().zip([Duration::ZERO, length / 2]) {
         let earliest = half + Duration::from_millis(700);
-        let begins = chance.random_range(earliest..half + length / 2 - delay::LENGTH);
+        let begins = rng.random_range(earliest..half + length / 2 - delay::LENGTH);
         let ends = begins + delay::LENGTH;
         // Other faults usually prevent the election that makes delayed replies dangerous.
-        if scope == Scope::Replies && chance.random_bool(0.6) {
+        if scope == Scope::Replies && rng.random_bool(0.6) {
             clear(&mut steps, begins - Duration::from_millis(500)..ends);
         }
         steps.push(ScheduledFault {
             begins,
             ends,
-            fault: Fault::Delay(Target::Leader, scope, chance.random()),
+            fault: Fault::Delay(Target::Leader, scope, rng.random()),
         });
     }
     // At most one machine loses its store, because the guarantees depend on a majority of intact
     // stores.
-    if chance.random_bool(0.3) {
+    if rng.random_bool(0.3) {
         steps.push(ScheduledFault {
             begins: length * 2 / 3,
             ends: length,
-            fault: Fault::LoseStore(chance.random_range(1..=nodes)),
+            fault: Fault::LoseStore(rng.random_range(1..=nodes)),
         });
     }
     steps.sort_by_key(|step| step.begins);
@@ -147,27 +147,27 @@ fn clear(steps: &mut Vec<ScheduledFault>, period: Range<Duration>) {
     }
 }
 
-fn fault(chance: &mut StdRng, nodes: u64) -> Fault {
-    let node = Target::Node(chance.random_range(1..=nodes));
-    let who = *[Target::Leader, node].choose(chance).unwrap();
-    match chance.random_range(0..20) {
+fn fault(rng: &mut StdRng, nodes: u64) -> Fault {
+    let node = Target::Node(rng.random_range(1..=nodes));
+    let who = *[Target::Leader, node].choose(rng).unwrap();
+    match rng.random_range(0..20) {
         0 | 1 => Fault::PowerCut(who),
         2 => Fault::PowerCutAll,
-        3..6 => Fault::PowerCutDuringWrite(who, chance.random_range(0..6)),
+        3..6 => Fault::PowerCutDuringWrite(who, rng.random_range(0..6)),
         6..9 => {
             // Step 1 writes the vote. Uncommitted entries then take two steps to move to the
             // database and two to be truncated, and step 6 removes them. A node that needs no
             // truncation steps removes them in step 4. A cut is most dangerous at the vote and
             // right after the truncation.
-            let steps = *[0, 4, chance.random_range(0..8)].choose(chance).unwrap();
-            let cut = chance.random_bool(0.5).then_some(steps);
+            let steps = *[0, 4, rng.random_range(0..8)].choose(rng).unwrap();
+            let cut = rng.random_bool(0.5).then_some(steps);
             Fault::Isolate(who, cut)
         }
         9 => Fault::Mute(who),
-        10 => Fault::Split(chance.random_range(1..nodes)),
+        10 => Fault::Split(rng.random_range(1..nodes)),
         11..14 => Fault::Hold(who),
-        14 => Fault::Lossy(chance.random_range(1..10)),
-        15..17 => Fault::SlowDisk(who, chance.random_range(20..400)),
+        14 => Fault::Lossy(rng.random_range(1..10)),
+        15..17 => Fault::SlowDisk(who, rng.random_range(20..400)),
         _ => Fault::LeaderTransfer,
     }
 }

@@ -48,26 +48,26 @@ fn one_seed_holds() {
 /// `HIGHWATER_TEST_SIM_SEEDS` sets the number of seeds, and `HIGHWATER_TEST_SIM_FIRST` the first
 /// seed. `HIGHWATER_TEST_SIM_NODES` fixes the cluster size, which the seed chooses otherwise.
 #[test]
-fn many_seeds_hold() {
+fn many_seeds_hold_and_determine_their_traces() {
     let first = processes::setting("FIRST").unwrap_or(1);
-    let seeds = processes::setting("SEEDS").unwrap_or(8);
-    let seeds: Vec<_> = (first..first + seeds).map(|seed| (seed, None)).collect();
-    let ended = processes::run_all(&seeds);
+    let count = processes::setting("SEEDS").unwrap_or(8);
+    let seeds: Vec<_> = (first..first + count).chain([first]).collect();
 
+    let mut ended = processes::in_parallel(&seeds, |seed| processes::run_seed(*seed, None));
+
+    let repeated = ended.pop().unwrap().trace;
     let broken: Vec<String> = ended
         .iter()
-        .filter(|ended| !ended.holds)
-        .map(|ended| format!("seed {}:\n{}\n{}", ended.seed, ended.trace, ended.stderr))
+        .filter(|run| !run.outcome.success)
+        .map(|run| format!("seed {}:\n{}\n{}", run.seed, run.trace, run.outcome.stderr))
         .collect();
     assert!(broken.is_empty(), "{}", broken.join("\n\n"));
+    assert!(repeated.contains("granted"));
+    assert!(
+        repeated == ended[0].trace,
+        "{repeated}\n\n{}",
+        ended[0].trace
+    );
+    assert!(ended[1..].iter().all(|run| run.trace != repeated));
     processes::tally(&ended);
-}
-
-#[test]
-fn trace_is_determined_by_seed() {
-    let traces = [7, 7, 8].map(|seed| processes::run_one(seed).trace);
-
-    assert!(traces[0].contains("granted"));
-    assert!(traces[0] == traces[1], "{}\n\n{}", traces[0], traces[1]);
-    assert_ne!(traces[0], traces[2]);
 }

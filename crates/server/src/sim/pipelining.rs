@@ -169,7 +169,8 @@ impl Cluster {
         });
         let mut ids: Vec<u64> = ids.collect();
         ids.sort_unstable();
-        assert_eq!(ids, Vec::from_iter(2..=1 + clients * LEASES));
+        let expected = Vec::from_iter(2..=1 + clients * LEASES);
+        assert_eq!(ids, expected, "each lease must be applied once");
     }
 }
 

@@ -19,27 +19,34 @@ use crate::injected_bugs::{Bug, INJECTED_BUG_VARIABLE};
 const OUTPUT_DIR: &str = "HIGHWATER_TEST_SIM_OUTPUT";
 const SEED: &str = "HIGHWATER_TEST_SIM_SEED";
 
-/// The result of running one seed.
-#[derive(Debug, Clone)]
-pub(super) struct SeedResult {
-    pub(super) seed: u64,
-    pub(super) bug: Option<Bug>,
-    pub(super) holds: bool,
-    pub(super) stats: RunStats,
+/// The result of a test that ran in a child process.
+#[derive(Debug)]
+pub(super) struct Outcome {
+    /// Whether the test passed without a panic. On a simulated machine a panic stops only its task,
+    /// whereas a real node would exit.
+    pub(super) success: bool,
     /// The child's standard error, which explains a failure.
     pub(super) stderr: String,
-    pub(super) trace: String,
 }
 
-impl SeedResult {
+impl Outcome {
     /// Returns the failure reason in one line.
     pub(super) fn reason(&self) -> &str {
         let mut lines = self.stderr.lines();
         // The panic message follows this line.
         lines.find(|line| line.contains("panicked at"));
-        let reason = lines.find(|line| !line.starts_with("seed "));
+        let reason = lines.find(|line| !line.starts_with("seed ") || !line.ends_with(':'));
         reason.unwrap_or("no panic message")
     }
+}
+
+/// The result of running one seed.
+#[derive(Debug)]
+pub(super) struct SeedResult {
+    pub(super) seed: u64,
+    pub(super) outcome: Outcome,
+    pub(super) stats: RunStats,
+    pub(super) trace: String,
 }
 
 /// The statistics of one run.
@@ -78,52 +85,51 @@ pub(super) fn write_results(run: &Run) {
     )
     .unwrap();
     fs::write(
-        Path::new(&directory).join("told"),
+        Path::new(&directory).join("stats"),
         serde_json::to_string(&stats).unwrap(),
     )
     .unwrap();
 }
 
-/// Runs one seed.
-pub(super) fn run_one(seed: u64) -> SeedResult {
+/// Runs one seed, with an optional injected bug.
+pub(super) fn run_seed(seed: u64, bug: Option<Bug>) -> SeedResult {
     let directory = tempfile::tempdir().unwrap();
-    run_with(&library(directory.path()), seed, None)
+    let mut command = command("sim::one_seed_holds", bug);
+    command
+        .env("LD_PRELOAD", library(directory.path()))
+        .env(SEED, seed.to_string())
+        .env(OUTPUT_DIR, directory.path());
+    let outcome = run_in(&mut command);
+    let read = |name| fs::read_to_string(directory.path().join(name)).unwrap_or_default();
+    SeedResult {
+        seed,
+        outcome,
+        stats: serde_json::from_str(&read("stats")).unwrap_or_default(),
+        trace: read("trace"),
+    }
 }
 
-/// Runs seeds in parallel, one per CPU, each with an optional injected bug.
-pub(super) fn run_all(seeds: &[(u64, Option<Bug>)]) -> Vec<SeedResult> {
-    let directory = tempfile::tempdir().unwrap();
-    let library = library(directory.path());
-    let (left, ended) = (Mutex::new(seeds.iter()), Mutex::new(Vec::new()));
+/// Runs one job per CPU at a time, and returns the results in the order of the jobs.
+pub(super) fn in_parallel<T: Sync, R: Send>(jobs: &[T], run: impl Fn(&T) -> R + Sync) -> Vec<R> {
+    let left = Mutex::new(jobs.iter().enumerate());
+    let next = || left.lock().unwrap().next();
+    let results = Mutex::new(BTreeMap::new());
     thread::scope(|scope| {
         for _ in 0..thread::available_parallelism().map_or(1, NonZero::get) {
             scope.spawn(|| {
-                while let Some((seed, bug)) = next(&left) {
-                    let one = run_with(&library, seed, bug);
-                    ended.lock().unwrap().push(one);
+                while let Some((position, job)) = next() {
+                    let result = run(job);
+                    results.lock().unwrap().insert(position, result);
                 }
             });
         }
     });
-    let mut ended = ended.into_inner().unwrap();
-    ended.sort_by_key(|ended| ended.seed);
-    ended
+    results.into_inner().unwrap().into_values().collect()
 }
 
-fn next<T: Copy>(left: &Mutex<std::slice::Iter<'_, T>>) -> Option<T> {
-    left.lock().unwrap().next().copied()
-}
-
-/// The result of a test that ran in a child process.
-#[derive(Debug)]
-pub(super) struct Outcome {
-    pub(super) success: bool,
-    stderr: String,
-}
-
-/// Runs another test of this binary in a child process, with an optional injected bug.
-pub(super) fn run_test(test: &str, bug: Option<Bug>) -> Outcome {
-    run_in(&mut command(test, bug))
+/// Runs another test of this binary in a child process, with an injected bug.
+pub(super) fn run_test(test: &str, bug: Bug) -> Outcome {
+    run_in(&mut command(test, Some(bug)))
 }
 
 /// Runs the calling test again in a child process with seeded randomness, which executes `body`.
@@ -141,7 +147,7 @@ pub(super) fn run_seeded(body: impl FnOnce()) {
         .env(SEED, "1")
         .env(CHILD, "1");
     let Outcome { success, stderr } = run_in(&mut command);
-    assert!(success && !stderr.contains("panicked at"), "{stderr}");
+    assert!(success, "{stderr}");
 }
 
 fn command(test: &str, bug: Option<Bug>) -> Command {
@@ -162,30 +168,10 @@ fn run_in(command: &mut Command) -> Outcome {
         stdout.contains("running 1 test\n"),
         "{command:?} ran no test: {output:?}"
     );
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     Outcome {
-        success: output.status.success(),
-        stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
-    }
-}
-
-fn run_with(library: &Path, seed: u64, bug: Option<Bug>) -> SeedResult {
-    let directory = tempfile::tempdir().unwrap();
-    let mut command = command("sim::one_seed_holds", bug);
-    command
-        .env("LD_PRELOAD", library)
-        .env(SEED, seed.to_string())
-        .env(OUTPUT_DIR, directory.path());
-    let Outcome { success, stderr } = run_in(&mut command);
-    let stats = fs::read_to_string(directory.path().join("told")).unwrap_or_default();
-    SeedResult {
-        seed,
-        bug,
-        // On a simulated machine a panic stops only its task, whereas a real node would exit. Count
-        // it as a failure.
-        holds: success && !stderr.contains("panicked at"),
-        stats: serde_json::from_str(&stats).unwrap_or_default(),
+        success: output.status.success() && !stderr.contains("panicked at"),
         stderr,
-        trace: fs::read_to_string(directory.path().join("trace")).unwrap_or_default(),
     }
 }
 

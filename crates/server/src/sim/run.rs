@@ -11,6 +11,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use turmoil::Sim;
 
+use super::bugs;
 use super::delay::{Delay, Scope};
 use super::disks::MachineDisk;
 use super::faults::{self, Fault, ScheduledFault, Target};
@@ -27,6 +28,8 @@ const LENGTH: Duration = Duration::from_secs(6);
 /// worker its whole deadline, and a lost connection takes 1 second to detect.
 const RECOVERY_TIME_MAX: Duration = Duration::from_secs(30);
 const SAMPLE_TICKS: u32 = 20;
+/// The interval at which a run with an injected bug checks whether it can stop early.
+const SYMPTOM_TICKS: u32 = 1_000;
 /// How long a machine stays off after a power cut during a write.
 const OFF_TIME: Duration = Duration::from_millis(300);
 /// Every seed that is a multiple of this runs on a slow network, and must recover on slow disks.
@@ -63,8 +66,8 @@ pub(super) struct Isolation {
 /// Runs a seed.
 pub(super) fn run(seed: u64) -> Run {
     let directory = memory_directory();
-    let mut chance = StdRng::seed_from_u64(seed);
-    let nodes = if chance.random_bool(0.75) { 3 } else { 5 };
+    let mut rng = StdRng::seed_from_u64(seed);
+    let nodes = if rng.random_bool(0.75) { 3 } else { 5 };
     let nodes = setting("NODES").unwrap_or(nodes);
     let mut builder = turmoil::Builder::new();
     builder
@@ -73,7 +76,7 @@ pub(super) fn run(seed: u64) -> Run {
         .tick_duration(TICK)
         .simulation_duration(LENGTH + RECOVERY_TIME_MAX * 2)
         .min_message_latency(Duration::ZERO)
-        .max_message_latency(Duration::from_millis(chance.random_range(1..15)))
+        .max_message_latency(Duration::from_millis(rng.random_range(1..15)))
         .repair_rate(0.05)
         .tcp_capacity(4_096)
         .enable_random_order();
@@ -102,8 +105,8 @@ pub(super) fn run(seed: u64) -> Run {
     } else if seed % 4 == 2 {
         world.set_round_trip(REGIONAL_ROUND_TRIP);
     }
-    world.add_workers(&mut chance, nodes);
-    let steps = faults::draw(&mut chance, nodes, LENGTH);
+    world.add_workers(&mut rng, nodes);
+    let steps = faults::draw(&mut rng, nodes, LENGTH);
     let unfinished = world.run_schedule(&steps).err();
     // Drop the Raft handles before their runtimes.
     let seen = world.board.take();
@@ -166,7 +169,7 @@ impl Simulation {
         }
     }
 
-    fn add_workers(&mut self, chance: &mut StdRng, nodes: u64) {
+    fn add_workers(&mut self, rng: &mut StdRng, nodes: u64) {
         // The workers and the prober.
         let at_work = Rc::new(Cell::new(WORKERS + 1));
         let worker = |name: &str, seed| Worker {
@@ -178,7 +181,7 @@ impl Simulation {
             at_work: Rc::clone(&at_work),
         };
         for number in 1..=WORKERS {
-            let worker = worker(&format!("worker-{number}"), chance.random());
+            let worker = worker(&format!("worker-{number}"), rng.random());
             self.sim.client(worker.name.clone(), worker.run());
         }
         let probes = worker(PROBER, 0).probe(Rc::clone(&self.probing));
@@ -198,6 +201,10 @@ impl Simulation {
             let now = self.sim.elapsed();
             if tick.is_multiple_of(SAMPLE_TICKS) {
                 self.board.sample_nodes(now);
+            }
+            let is_due = tick.is_multiple_of(SYMPTOM_TICKS) && 0 < tick && now <= LENGTH;
+            if is_due && bugs::has_shown_symptom(&self.board.seen()) {
+                return Err("the run stopped at the symptom of the injected bug".to_owned());
             }
             self.handle_exits();
             for (_, node) in self

@@ -60,27 +60,27 @@ pub(super) fn sequences() -> impl Iterator<Item = SequenceName> {
 impl Worker {
     /// Leases and reads until the stop flag is set.
     pub(super) async fn run(self) -> turmoil::Result {
-        let mut chance = StdRng::seed_from_u64(self.seed);
+        let mut rng = StdRng::seed_from_u64(self.seed);
         let client = client(1..=self.nodes);
         // Wait roughly as long as the cluster takes to bootstrap.
-        wait_ms(chance.random_range(100..200)).await;
+        wait_ms(rng.random_range(100..200)).await;
         let mut used: Vec<(SequenceName, RangeCount, IdempotencyKey)> = Vec::new();
         while !self.stop.get() {
-            let name = SEQUENCES.choose(&mut chance).unwrap();
+            let name = SEQUENCES.choose(&mut rng).unwrap();
             let sequence: SequenceName = name.parse().unwrap();
-            let count = RangeCount::try_from(chance.random_range(1..=COUNT_MAX)).unwrap();
-            match chance.random_range(0..10) {
-                0 if *name == CACHED => self.advance(&mut chance, &client, &sequence).await,
-                1 if *name == CACHED => alter_cache(&mut chance, &client, &sequence).await,
+            let count = RangeCount::try_from(rng.random_range(1..=COUNT_MAX)).unwrap();
+            match rng.random_range(0..10) {
+                0 if *name == CACHED => self.advance(&mut rng, &client, &sequence).await,
+                1 if *name == CACHED => alter_cache(&mut rng, &client, &sequence).await,
                 0 => self.read(&client, &sequence).await,
                 1 if !used.is_empty() => {
-                    let pause = chance.random_range(0..KEY_REUSE_DELAY_MAX_MS);
+                    let pause = rng.random_range(0..KEY_REUSE_DELAY_MAX_MS);
                     let (sequence, count, key) = used.swap_remove(0);
                     wait_ms(pause).await;
                     self.lease(&client, &sequence, count, Some(&key)).await;
                 }
                 2 | 3 => {
-                    let node = chance.random_range(1..=self.nodes);
+                    let node = rng.random_range(1..=self.nodes);
                     self.lease_without_retry(node, &sequence, count, DEADLINE)
                         .await;
                 }
@@ -98,7 +98,7 @@ impl Worker {
                     self.lease(&client, &sequence, count, None).await;
                 }
             }
-            wait_ms(chance.random_range(0..20)).await;
+            wait_ms(rng.random_range(0..20)).await;
         }
         self.at_work.set(self.at_work.get() - 1);
         Ok(())
@@ -242,12 +242,12 @@ impl Worker {
     }
 
     /// Advances the sequence to a random value near its high-water mark, and records the outcome.
-    async fn advance(&self, chance: &mut StdRng, client: &Client, sequence: &SequenceName) {
+    async fn advance(&self, rng: &mut StdRng, client: &Client, sequence: &SequenceName) {
         let Ok(body) = client.show_sequence(sequence).await else {
             return;
         };
         let mark = body.high.and_then(Number::get).unwrap_or_default();
-        let to = (mark + chance.random_range(0..ADVANCE_MAX)).saturating_sub(ADVANCE_MAX / 2);
+        let to = (mark + rng.random_range(0..ADVANCE_MAX)).saturating_sub(ADVANCE_MAX / 2);
         let sent_ns = now_ns();
         let number = |number: Number| number.get().unwrap();
         let outcome = match client.advance(sequence, to).await {
@@ -290,8 +290,8 @@ fn mark(sequence: &SequenceName, body: &SequenceBody) -> Mark {
 }
 
 /// Sets a random cache size and ignores the outcome.
-async fn alter_cache(chance: &mut StdRng, client: &Client, sequence: &SequenceName) {
-    let cache = *CACHES.choose(chance).unwrap();
+async fn alter_cache(rng: &mut StdRng, client: &Client, sequence: &SequenceName) {
+    let cache = *CACHES.choose(rng).unwrap();
     let body = AlterBody {
         cache: Some(Number::from(cache)),
         ..AlterBody::default()

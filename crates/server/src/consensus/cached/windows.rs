@@ -577,7 +577,7 @@ mod tests {
     fn expect_wait(attempt: TakeResult) -> watch::Receiver<ReservationResult> {
         match attempt {
             TakeResult::Wait(result) => result,
-            other => panic!("{other:?}"),
+            other => panic!("expected a wait for a reservation, got {other:?}"),
         }
     }
 

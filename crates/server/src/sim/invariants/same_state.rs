@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::CheckedRun;
+use crate::sim::observer::Observations;
 
-pub(super) fn violations(CheckedRun { run, .. }: &CheckedRun<'_>) -> Vec<String> {
+pub(super) fn violations(seen: &Observations) -> Vec<String> {
     let mut states = BTreeMap::new();
-    let differ = run.seen.applied.iter().find_map(|applied| {
+    let differ = seen.applied.iter().find_map(|applied| {
         let first = *states.entry(applied.index).or_insert(*applied);
         (first.hash != applied.hash).then(|| {
             format!(

@@ -1,5 +1,7 @@
 //! Tests of the writer: when it fsyncs, in which order, and how it handles a failed fsync.
 
+use std::pin::pin;
+
 use futures::StreamExt;
 use openraft::RaftLogReader;
 use openraft::entry::RaftEntry;
@@ -67,6 +69,23 @@ async fn append_is_acknowledged_only_when_durable() {
     flushed.await.unwrap().unwrap();
     assert_eq!(disk.steps(), [IoStep::Group { operations: 1 }]);
     drop(guard);
+}
+
+#[tokio::test]
+async fn vote_is_acknowledged_only_when_durable() {
+    let disk = Disk::default();
+    let (_guard, mut store) = new_store_with(disk.io_hook());
+    let vote = vote(1);
+    disk.hold();
+    let mut saved = pin!(store.log.save_vote(&vote));
+
+    let queued = futures::poll!(&mut saved);
+    wait_until("the vote is about to be written", || disk.is_blocked()).await;
+    let is_pending = queued.is_pending() && futures::poll!(&mut saved).is_pending();
+    disk.release();
+
+    assert!(is_pending, "I7: the vote is not durable yet");
+    saved.await.unwrap();
 }
 
 #[tokio::test]
@@ -141,7 +160,11 @@ async fn truncation_writes_slots_before_removing_records() {
     let steps = disk.steps();
     let checkpoint_steps = [IoStep::Superblock; 3];
     assert_eq!(syncs(&steps[..1]).len(), 1, "the journal is empty");
-    assert_eq!(steps[1..4], checkpoint_steps, "a checkpoint follows");
+    assert_eq!(
+        steps[1..4],
+        checkpoint_steps,
+        "the slots must be written first"
+    );
     let syncs = syncs(&steps[4..]);
     assert_eq!(syncs.len(), steps.len() - 4);
     assert_eq!(syncs.iter().map(|sync| sync.0).sum::<usize>(), 900);

@@ -119,7 +119,8 @@ fn entry_without_a_time_grants_nothing() {
     ] {
         assert_eq!(
             run(&mut table, None, command),
-            Err(TimeRefusal::NoClock.into())
+            Err(TimeRefusal::NoClock.into()),
+            "a grant needs a time"
         );
     }
 }
