@@ -12,6 +12,7 @@ use tempfile::TempDir;
 
 use crate::commands::basics::{CliOutput, highwater};
 use crate::storage::restore::{back_up_directory, run_restore};
+use crate::support::cluster::FAST_ELECTIONS;
 use crate::support::node::{Node, lease_photos, os_args, wait_until, with_args};
 use crate::support::process::http_client;
 
@@ -504,7 +505,7 @@ async fn init_has_no_effect_while_the_nodes_with_data_are_down() {
     pods.start(0);
     pods.wait_for_log(0, "waiting to learn whether a --join node belongs")
         .await;
-    (1..3).for_each(|pod| pods.start(pod));
+    (1..3).for_each(|pod| pods.start_with(pod, &[FAST_ELECTIONS]));
 
     assert_eq!(pods.wait_for_voters(3).await[0], 4);
     assert_eq!(pods.lease(0).await, 4);

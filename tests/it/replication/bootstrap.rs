@@ -134,6 +134,8 @@ async fn wiped_first_node_of_a_grown_cluster_never_grants_and_can_be_replaced() 
 
     // The recovery steps in the message work.
     let _others = [2, 3].map(|at| site.spawn(at, site.serve(at, &["--join", &site.url(1)])));
+    // The new node would delay their election, because it accepts their dials without replying.
+    wait_until_ready(&site.dir(2)).await;
     fs::remove_dir_all(site.dir(1)).unwrap();
     let _new = site.start(1, &["--join", &site.url(2)]).await;
     let replaced = site.cli(2, "member replace 1");
