@@ -69,9 +69,15 @@ pub(super) fn open_with(path: &Path, io_hook: IoHook) -> Result<Store, StoreErro
     Store::open_with(&DataDir::open(path)?, FeatureLevel::LATEST, io_hook)
 }
 
+/// Creates a directory for a copy, in memory if possible. Some tests open hundreds of copies, and
+/// would spend most of their time in fsyncs.
+pub(super) fn copy_directory() -> TempDir {
+    tempfile::tempdir_in("/dev/shm").unwrap_or_else(|_| tempfile::tempdir().unwrap())
+}
+
 /// Copies the directory as it is now, which is what a killed process would leave behind.
 pub(super) fn copy_of(path: &Path) -> TempDir {
-    let copy = tempfile::tempdir().unwrap();
+    let copy = copy_directory();
     copy_into(path, copy.path());
     copy
 }

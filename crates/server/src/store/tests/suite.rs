@@ -17,7 +17,8 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
     }
 }
 
-#[tokio::test]
+// The suite sleeps after each purge. The paused clock skips those sleeps.
+#[tokio::test(start_paused = true)]
 async fn store_passes_openraft_suite() {
     Suite::test_all(Builder).await.unwrap();
 }

@@ -36,7 +36,7 @@ enum Cut {
 fn cut(path: &Path, cut: Cut) -> TempDir {
     let database = fs::read(path.join("sled/db")).unwrap();
     let length = database.len();
-    let copy = tempfile::tempdir().unwrap();
+    let copy = copy_directory();
     for name in ["identity", "superblock", "sled/conf"] {
         let to = copy.path().join(name);
         fs::create_dir_all(to.parent().unwrap()).unwrap();
