@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use highwater::chaos::{ClusterSize, LocalCluster, Program};
+use highwater::chaos::{ClusterSize, HarnessError, LocalCluster, Program};
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -108,7 +108,9 @@ impl RecordedCluster {
         }
         self.cluster.start_all().unwrap();
         let verdict = match self.cluster.all_ready(WAIT_TIMEOUT).await {
-            Err(error) => Verdict::Refused(error.to_string()),
+            Err(error) if is_refusal(&error) => Verdict::Refused(error.to_string()),
+            Err(error @ HarnessError::Died { .. }) => Verdict::Crashed(error.to_string()),
+            Err(error) => Verdict::Hung(error.to_string()),
             Ok(()) => {
                 let owed = self.history.expected_at(at_ns);
                 let url = self.cluster.urls().choose(random).unwrap().clone();
@@ -143,6 +145,12 @@ impl RecordedCluster {
         }
         fs::remove_dir_all(made).unwrap();
     }
+}
+
+/// Returns whether a node exited with an error message, as opposed to a panic or a signal.
+fn is_refusal(error: &HarnessError) -> bool {
+    matches!(error, HarnessError::Died { status, last_line, .. }
+        if status.code() == Some(1) && !last_line.contains("internal error"))
 }
 
 /// Returns a wrapper that runs the binary under the recorder while the recorder library exists.

@@ -151,7 +151,7 @@ struct Survival<'a> {
     /// The change that [`Loss::Tail`], [`Loss::Head`] and [`Loss::One`] refer to.
     pivot: Moment,
     /// The survival probability of a change or block, if they are lost independently.
-    chance: f64,
+    probability: f64,
     trace: &'a Trace,
     random: &'a mut StdRng,
 }
@@ -172,7 +172,7 @@ impl<'a> Survival<'a> {
         Self {
             loss,
             pivot: pivot.unwrap_or_default(),
-            chance: *[0.1, 0.5, 0.9].choose(random).unwrap(),
+            probability: *[0.1, 0.5, 0.9].choose(random).unwrap(),
             trace: disk.trace,
             random,
         }
@@ -222,9 +222,9 @@ impl<'a> Survival<'a> {
                 kept.write(*offset, &live.read(*offset..torn));
             }
             SurvivingPart::Blocks(size) => {
-                let (chance, random) = (self.chance, &mut *self.random);
+                let (probability, random) = (self.probability, &mut *self.random);
                 copy_blocks(kept, live, *offset..end, size, || {
-                    random.random_bool(chance)
+                    random.random_bool(probability)
                 });
             }
         }
@@ -238,7 +238,7 @@ impl<'a> Survival<'a> {
             Loss::Tail => moment < self.pivot,
             Loss::Head => self.pivot <= moment,
             Loss::One => moment != self.pivot,
-            Loss::Scattered => self.random.random_bool(self.chance),
+            Loss::Scattered => self.random.random_bool(self.probability),
             Loss::Pages => return SurvivingPart::Blocks(PAGE),
             Loss::Sectors => return SurvivingPart::Blocks(SECTOR),
         };

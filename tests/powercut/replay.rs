@@ -30,6 +30,13 @@ pub(crate) enum Verdict {
     Hung(String),
 }
 
+impl Verdict {
+    /// Returns whether the result shows lost data. A crash or a timeout may have any cause.
+    pub(crate) fn shows_loss(&self) -> bool {
+        matches!(self, Self::WrongState(_) | Self::Refused(_))
+    }
+}
+
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -80,6 +87,11 @@ impl Tally {
     pub(crate) fn add(&mut self, other: Self) {
         self.images += other.images;
         self.faults.extend(other.faults);
+    }
+
+    /// Returns whether the verdict of any fault satisfies `wanted`.
+    pub(crate) fn has(&self, wanted: fn(&Verdict) -> bool) -> bool {
+        self.faults.iter().any(|fault| wanted(&fault.verdict))
     }
 }
 

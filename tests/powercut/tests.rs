@@ -205,7 +205,7 @@ async fn acknowledged_state_survives_power_cuts_and_every_fsync_is_needed() {
 
     for (omission, expected) in omission_symptoms() {
         let mut tally = Tally::default();
-        while tally.faults.is_empty() && tally.images < POWER_CUTS_TO_DETECT {
+        while !tally.has(Verdict::shows_loss) && tally.images < POWER_CUTS_TO_DETECT {
             tally.add(
                 recorded
                     .cut(POWER_CUTS_PER_BATCH, omission, &mut random)
@@ -221,8 +221,8 @@ async fn acknowledged_state_survives_power_cuts_and_every_fsync_is_needed() {
             assert!(is_expected, "{omission:?} omitted: {fault}");
         }
         assert!(
-            !tally.faults.is_empty(),
-            "{omission:?} was omitted, but none of {images} images has a fault"
+            tally.has(Verdict::shows_loss),
+            "{omission:?} was omitted, but none of {images} images lost data"
         );
     }
 }
@@ -293,11 +293,19 @@ async fn cluster_wide_power_cut_loses_data_without_fsync() {
     let mut random = seeded();
 
     for _ in 0..POWER_CUTS_TO_DETECT {
-        if cluster.cut(Omission::Everything, &mut random).await != Verdict::Recovered {
+        let verdict = cluster.cut(Omission::Everything, &mut random).await;
+        println!("{verdict}");
+        if verdict.shows_loss() {
             return;
         }
     }
     panic!("{POWER_CUTS_TO_DETECT} power cuts lost no unsynced data");
+}
+
+/// Returns whether the result shows that sled lost data. The child process panics on a corrupt
+/// record, so a crash counts too.
+fn shows_sled_loss(verdict: &Verdict) -> bool {
+    verdict.shows_loss() || matches!(verdict, Verdict::Crashed(_))
 }
 
 async fn cut_sled(broken: BrokenRule, wanted: usize, random: &mut StdRng) -> Tally {
@@ -310,7 +318,7 @@ async fn cut_sled(broken: BrokenRule, wanted: usize, random: &mut StdRng) -> Tal
         scratch: scratch.path(),
     };
     let mut tally = Tally::default();
-    while tally.images < wanted && (broken == BrokenRule::None || tally.faults.is_empty()) {
+    while tally.images < wanted && (broken == BrokenRule::None || !tally.has(shows_sled_loss)) {
         for file_system in FileSystem::ALL {
             let cuts = cuts(replay.trace, POWER_CUTS_PER_BATCH, random);
             let checked = replay.run(file_system, &cuts, random, |root, at_ns| {
@@ -343,7 +351,7 @@ async fn sled_loses_data_only_if_a_sync_rule_is_broken() {
             println!("  {fault}");
         }
         assert!(
-            !tally.faults.is_empty(),
+            tally.has(shows_sled_loss),
             "{broken:?} was injected, but no fault was found"
         );
     }
