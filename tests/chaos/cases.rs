@@ -2,9 +2,9 @@
 //! links and lost responses.
 
 use std::num::NonZeroU64;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use highwater::chaos::{ClusterSize, Connection, Flow, FlowFault, HarnessError, Network};
+use highwater::chaos::{ClusterSize, Connection, Flow, FlowFault, Network};
 use highwater::wire::GrantBody;
 use tokio::time::sleep;
 
@@ -12,14 +12,14 @@ use crate::lease_load::{self, LeaseLoad};
 use crate::support::files::copy_tree;
 use crate::support::recorded_load::RecordedLoad;
 use crate::support::settings::setting;
-use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
+use crate::support::timeouts::WAIT_TIMEOUT;
 use crate::test_cluster::{TestCluster, start_proxy, wait_until_not_ready};
 
 // A leader that does not know it was deposed must not write its stale high-water mark back at
 // shutdown.
 #[tokio::test(flavor = "multi_thread")]
 async fn deposed_leader_shutdown_does_not_roll_back_the_mark() {
-    let mut fixture = TestCluster::new().await;
+    let mut fixture = TestCluster::with_elections().await;
     let leader = fixture.leader().await;
     let at_it = LeaseLoad::start(&[fixture.url(leader)], 4);
     at_it.wait_until_granted(100).await;
@@ -70,7 +70,7 @@ async fn node_that_leads_right_after_restart_grants_no_duplicates() {
 // A node loses and regains leadership while it receives requests.
 #[tokio::test(flavor = "multi_thread")]
 async fn values_increase_when_leadership_moves_away_and_back() {
-    let mut fixture = TestCluster::stable().await;
+    let mut fixture = TestCluster::new().await;
     let first = fixture.leader().await;
     let second = first % 3 + 1;
     let client = fixture.client();
@@ -120,13 +120,11 @@ async fn leader_connected_to_one_follower_does_not_block_election() {
 // A follower rejoins after every restart, and no other node needs a restart.
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_rejoins_after_repeated_restarts() {
-    let mut fixture = TestCluster::new().await;
-    let leader = fixture.leader().await;
-    let follower = leader % 3 + 1;
-    let term = fixture.client().cluster().await.unwrap().term;
+    let mut fixture = TestCluster::without_elections("FAILOVER_RESTARTS").await;
+    let follower = fixture.leader().await % 3 + 1;
+    let leadership = fixture.leadership().await;
     let load = LeaseLoad::start(&fixture.cluster.urls_without(follower), 2);
-    let restarts = setting("FAILOVER_RESTARTS");
-    for round in 0..restarts.unwrap_or(4) {
+    for round in 0..setting("FAILOVER_RESTARTS").unwrap_or(4) {
         if round % 2 == 0 {
             fixture.cluster.kill(&[follower]).await.unwrap();
         } else {
@@ -141,11 +139,7 @@ async fn follower_rejoins_after_repeated_restarts() {
     }
 
     let taken = load.stop().await;
-    // Check this only in scripted runs: a busy machine can cause an unrelated election.
-    if restarts.is_some() {
-        let shown = fixture.client().cluster().await.unwrap();
-        assert_eq!((shown.leader, shown.term), (Some(leader), term));
-    }
+    assert_eq!(fixture.leadership().await, leadership);
     fixture.check(lease_load::values(&taken)).await;
 }
 
@@ -180,7 +174,7 @@ async fn lost_response_without_key_leaves_gap_but_no_duplicate() {
 // must not block later ones.
 #[tokio::test(flavor = "multi_thread")]
 async fn abandoned_requests_without_quorum_do_not_block_later_ones() {
-    let mut fixture = TestCluster::new().await;
+    let mut fixture = TestCluster::with_elections().await;
     let ids = fixture.cluster.ids();
     let leader = fixture.leader().await;
     let followers: Vec<u64> = ids.into_iter().filter(|id| *id != leader).collect();
@@ -233,23 +227,11 @@ async fn dropped_peer_connections_cause_no_errors_or_gaps() {
     fixture.check(lease_load::values(&taken)).await;
 }
 
-/// Waits until a node exits on its own and returns its last line of output.
-async fn wait_for_node_exit(fixture: &mut TestCluster) -> String {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        if let Err(HarnessError::Died { last_line, .. }) = fixture.cluster.check_alive() {
-            return last_line;
-        }
-        assert!(Instant::now() < deadline, "no node has exited");
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
 // The node lacks entries that it had acknowledged. openraft treats this as fatal on the leader, so
 // it could crash one leader after another.
 #[tokio::test(flavor = "multi_thread")]
 async fn rolled_back_node_is_rejected_without_crashing_others() {
-    let mut fixture = TestCluster::stable().await;
+    let mut fixture = TestCluster::new().await;
     let leader = fixture.leader().await;
     let rolled_back = leader % 3 + 1;
     let data = fixture.cluster.data_dir(rolled_back).unwrap().to_owned();
@@ -276,7 +258,7 @@ async fn rolled_back_node_is_rejected_without_crashing_others() {
     fixture.cluster.start_all().unwrap();
     // The cluster distinguishes the node from one that merely lags. It exits, and the other nodes
     // are unaffected.
-    let output = wait_for_node_exit(&mut fixture).await;
+    let output = fixture.wait_for_exit().await;
     let expected = format!("node {rolled_back} is using an older copy of its data directory");
     assert!(output.contains(&expected), "{output}");
     others.wait_until_granted(500).await;

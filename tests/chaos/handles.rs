@@ -1,9 +1,10 @@
 //! Tests the client library's sequence handles while leaders are killed: no errors, no duplicates,
 //! and increasing values for each worker.
 //!
-//! `HIGHWATER_TEST_HANDLES_SECONDS` sets the duration. `HIGHWATER_TEST_HANDLES_WAITS` limits how
-//! often workers may find their buffers empty once ranges have reached full size.
-//! `scripts/failover` runs for 2 minutes and allows no such waits.
+//! The default run kills leaders while ranges are small, so that refills are frequent, and does not
+//! limit waits. `HIGHWATER_TEST_HANDLES_SECONDS` sets the duration of a long run.
+//! `HIGHWATER_TEST_HANDLES_WAITS` limits how often its workers may find their buffers empty once
+//! ranges have reached full size. `scripts/long failover` runs for 2 minutes and allows no such waits.
 
 use std::time::Duration;
 
@@ -19,8 +20,10 @@ use crate::test_cluster::TestCluster;
 const WORKERS: usize = 64;
 /// The interval at which each worker takes a value.
 const TAKE_INTERVAL: Duration = Duration::from_millis(2);
-/// The interval between leader kills.
-const KILL_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of leader kills in the default run, and the seconds between them.
+const SHORT_RUN: (u64, u64) = (2, 3);
+/// The seconds between leader kills in a long run.
+const LONG_KILL_INTERVAL: u64 = 5;
 
 /// The time by which ranges have doubled from 100 values to 10 seconds' worth.
 const GROWN_AFTER: Duration = Duration::from_secs(15);
@@ -57,9 +60,12 @@ async fn work(photos: Sequence, stop: CancellationToken) -> Result<WorkerResult,
 
 #[tokio::test(flavor = "multi_thread")]
 async fn handles_return_unique_increasing_ids_across_leader_kills() {
-    let seconds = setting("HANDLES_SECONDS").unwrap_or(12);
-    let mut fixture = TestCluster::new().await;
-    let mut kills = 0;
+    let (kills, kill_interval) = match setting::<u64>("HANDLES_SECONDS") {
+        Some(seconds) => (seconds.div_ceil(LONG_KILL_INTERVAL), LONG_KILL_INTERVAL),
+        None => SHORT_RUN,
+    };
+    let kill_interval = Duration::from_secs(kill_interval);
+    let mut fixture = TestCluster::with_elections().await;
     let stop = CancellationToken::new();
     let mut workers = JoinSet::new();
     for _ in 0..WORKERS {
@@ -68,24 +74,25 @@ async fn handles_return_unique_increasing_ids_across_leader_kills() {
         workers.spawn(work(photos, stop.clone()));
     }
 
-    let until = Instant::now() + Duration::from_secs(seconds);
-    let mut next = Instant::now() + KILL_INTERVAL / 2;
-    while next < until {
+    let started = Instant::now();
+    let mut next = started + kill_interval / 2;
+    for _ in 0..kills {
         sleep_until(next).await;
         let leader = fixture.leader().await;
         fixture.cluster.kill(&[leader]).await.unwrap();
-        kills += 1;
         fixture.cluster.leader(WAIT_TIMEOUT).await.unwrap();
         fixture.cluster.start_all().unwrap();
         fixture.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
-        next = (next + KILL_INTERVAL).max(Instant::now());
+        next = (next + kill_interval).max(Instant::now());
     }
     stop.cancel();
+    let has_grown = GROWN_AFTER < started.elapsed();
 
     let (mut all, mut growing, mut grown) = (Vec::new(), 0, 0);
     while let Some(got) = workers.join_next().await {
         let got = got.unwrap().expect("no worker gets an error");
         let rises = got.ids.is_sorted_by(|one, next| one < next);
+        assert!(!got.ids.is_empty(), "each worker must get ids");
         assert!(rises, "each worker's ids must increase");
         growing += got.waits_growing;
         grown += got.waits_grown;
@@ -103,6 +110,8 @@ async fn handles_return_unique_increasing_ids_across_leader_kills() {
     println!(
         "{count} ids to {WORKERS} workers, {kills} leaders killed, {growing} waits while ranges grew and {grown} later"
     );
-    let allowed = setting("HANDLES_WAITS").unwrap_or(u64::MAX);
-    assert!(grown <= allowed, "an outage was noticed {grown} times");
+    if let Some(allowed) = setting::<u64>("HANDLES_WAITS") {
+        assert!(has_grown, "the run ended before ranges reached full size");
+        assert!(grown <= allowed, "an outage was noticed {grown} times");
+    }
 }

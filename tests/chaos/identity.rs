@@ -7,12 +7,12 @@ use std::time::Instant;
 
 use highwater::chaos::{ClaimedPort, Connection};
 use tokio::process::Command;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::lease_load::{self, LeaseLoad};
 use crate::support::files::copy_tree;
 use crate::support::settings::program;
-use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
+use crate::support::timeouts::WAIT_TIMEOUT;
 use crate::test_cluster::{TestCluster, wait_until_ready};
 
 /// Starts a second process with this node id on other ports. Waits for it to exit and returns its
@@ -59,7 +59,7 @@ async fn wait_until_clone_is_detected(fixture: &mut TestCluster, original: u64) 
         if reported.contains(&format!("node {original} is running twice: node ")) {
             return;
         }
-        // A busy machine may have caused an election since the copy was made.
+        // The node may have acknowledged another entry since the copy was made.
         let older = "is using an older copy of its data directory, or two copies are in use";
         assert!(reported.contains(older), "{reported}");
         assert!(Instant::now() < deadline, "{reported}");
@@ -114,21 +114,11 @@ async fn empty_directory_with_id_of_running_node_is_rejected() {
     fixture.check(lease_load::values(&taken)).await;
 }
 
-/// Waits until the node exits on its own and returns its log.
-async fn wait_for_exit(fixture: &mut TestCluster, node: u64) -> String {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while fixture.cluster.check_alive().is_ok() {
-        assert!(Instant::now() < deadline, "node {node} is still running");
-        sleep(POLL_INTERVAL).await;
-    }
-    fixture.log_of(node)
-}
-
 // Two of three nodes acknowledged some entries. One of them loses its data while the other is down.
 // The wiped node must not form a majority with the third node, which never had the entries.
 #[tokio::test(flavor = "multi_thread")]
 async fn wiped_node_forms_no_majority_with_lagging_node() {
-    let mut fixture = TestCluster::new().await;
+    let mut fixture = TestCluster::with_elections().await;
     let lagging = fixture.leader().await % 3 + 1;
     let forgets = lagging % 3 + 1;
     let away = forgets % 3 + 1;
@@ -140,7 +130,7 @@ async fn wiped_node_forms_no_majority_with_lagging_node() {
     std::fs::remove_dir_all(fixture.cluster.data_dir(forgets).unwrap()).unwrap();
 
     fixture.cluster.start(&[forgets, lagging]).unwrap();
-    let output = wait_for_exit(&mut fixture, forgets).await;
+    let output = fixture.wait_for_exit().await;
     let asked = async {
         let mut connection = Connection::open(&fixture.url(lagging)).await.unwrap();
         let path = "/v1/sequences/p/leases?timeout=1s";

@@ -1,16 +1,18 @@
 //! Tests a table with many sequences: grants continue during snapshots, and a node restarts
 //! quickly.
 //!
-//! The default table is small. `scripts/snapshots` uses a million sequences and prints the cost.
+//! The default table is small. `scripts/long snapshots` uses a million sequences and prints the
+//! cost.
 
 use std::time::{Duration, Instant};
 
-use highwater::chaos::{ClusterSize, ProcessUse};
+use highwater::chaos::ProcessUse;
 use tokio::time::sleep;
 
 use crate::lease_load::{self, LeaseLoad};
 use crate::snapshots::{SnapshotFiles, create_sequences};
-use crate::support::settings::setting;
+use crate::support::settings::{program, setting};
+use crate::support::stable_leader::with_stable_leader;
 use crate::support::timeouts::WAIT_TIMEOUT;
 use crate::test_cluster::{TestCluster, wait_until_ready};
 
@@ -18,7 +20,7 @@ use crate::test_cluster::{TestCluster, wait_until_ready};
 /// table's limit minus 1.
 const SEQUENCES: usize = 20_000;
 /// The default number of entries between snapshots. `HIGHWATER_TEST_LARGE_INTERVAL` overrides it.
-const INTERVAL: u64 = 500;
+const INTERVAL: u64 = 200;
 /// The number of snapshots to observe.
 const SNAPSHOTS: u64 = 3;
 /// The number of concurrent workers.
@@ -82,7 +84,7 @@ pub(crate) fn print_memory(fixture: &TestCluster) {
 async fn large_table_is_snapshotted_under_load_and_survives_restart() {
     let interval = setting("LARGE_INTERVAL").unwrap_or(INTERVAL).to_string();
     let settings = ["--auto-create", "--snapshot-entries", &interval];
-    let mut fixture = TestCluster::with_network_and(ClusterSize::Three, &settings).await;
+    let mut fixture = TestCluster::with_program(with_stable_leader(program()), &settings).await;
     let sequences = setting("LARGE_SEQUENCES").unwrap_or(SEQUENCES);
     let begun = Instant::now();
     create_sequences(&fixture.url(1), sequences).await;

@@ -1,17 +1,15 @@
 //! Tests that a cluster with default settings forms, keeps its leader and fails over on a slow
 //! network and with slow disks.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use highwater::chaos::{
     ClusterSize, DiskAction, DiskFault, FaultyDisk, FlowFault, LocalCluster, Program,
     compile_faults,
 };
-use tokio::time::sleep;
 
 use crate::support::recorded_load::RecordedLoad;
-use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
-use crate::test_cluster::TestCluster;
+use crate::test_cluster::{TestCluster, wait_until};
 
 const ROUND_TRIP: Duration = Duration::from_millis(200);
 const SLOW_FSYNC: DiskFault<'_> = DiskFault {
@@ -49,14 +47,8 @@ async fn start(round_trip: Duration) -> (TestCluster, FaultyDisk) {
 
 /// Waits until every node has extended its timeouts.
 async fn wait_until_adapted(fixture: &TestCluster) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while !(1..=3).all(|node| fixture.log_of(node).contains(WARNING)) {
-        assert!(
-            Instant::now() < deadline,
-            "a node did not warn about the latency"
-        );
-        sleep(POLL_INTERVAL).await;
-    }
+    let has_warned = |node| fixture.log_of(node).contains(WARNING);
+    wait_until("every node warns", async || (1..=3).all(has_warned)).await;
 }
 
 /// Runs `work` on a distant cluster and checks that it causes no election. Returns the cluster and

@@ -1,7 +1,7 @@
 //! Tests leadership transfer on request, and that a failed transfer causes no client errors.
 
 use std::num::NonZeroU64;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use highwater::chaos::{ClusterSize, Connection, FlowFault, RawAnswer};
 use serde_json::{Value, json};
@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use crate::lease_load::{self, LeaseLoad};
 use crate::support::recorded_load::RecordedLoad;
 use crate::support::settings::setting;
-use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
-use crate::test_cluster::TestCluster;
+use crate::support::timeouts::WAIT_TIMEOUT;
+use crate::test_cluster::{TestCluster, wait_until};
 
 /// Requests a leadership transfer at the node with this URL.
 async fn transfer(url: &str, body: &Value) -> (RawAnswer, Value) {
@@ -25,7 +25,7 @@ async fn transfer(url: &str, body: &Value) -> (RawAnswer, Value) {
 // Values keep increasing while leadership rotates through the nodes.
 #[tokio::test(flavor = "multi_thread")]
 async fn transfer_under_load_moves_leadership_to_the_target() {
-    let mut fixture = TestCluster::stable().await;
+    let mut fixture = TestCluster::new().await;
     fixture.create_cached().await;
     let urls = fixture.cluster.urls();
     let (load, of_cached) = (
@@ -62,7 +62,7 @@ async fn transfer_under_load_moves_leadership_to_the_target() {
 // Highwater's leader must continue.
 #[tokio::test(flavor = "multi_thread")]
 async fn transfer_to_unresponsive_node_keeps_the_leader() {
-    let mut fixture = TestCluster::stable().await;
+    let mut fixture = TestCluster::new().await;
     let leader = fixture.leader().await;
     let stopped = leader % 3 + 1;
     let url = fixture.url(leader);
@@ -128,19 +128,13 @@ async fn transfer_to_lagging_voter_keeps_cluster_available() {
 }
 
 async fn wait_until_leader_is(fixture: &mut TestCluster, node: u64) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while fixture.leader().await != node {
-        assert!(
-            Instant::now() < deadline,
-            "node {node} did not become the leader"
-        );
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let what = format!("node {node} is the leader");
+    wait_until(&what, async || fixture.leader().await == node).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_moves_to_the_running_node_with_the_highest_priority() {
-    let mut fixture = TestCluster::new().await;
+    let mut fixture = TestCluster::with_elections().await;
     let load = RecordedLoad::at_each(&fixture, 1);
     let lowest = fixture.leader().await;
     let (middle, highest) = (lowest % 3 + 1, (lowest + 1) % 3 + 1);

@@ -7,11 +7,10 @@ use std::time::{Duration, Instant};
 
 use highwater_history::{RangeSet, ResponseLog};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::raw_client::{LeaseRequest, Outcome, RawClient};
-use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
+use crate::test_cluster::wait_until;
 
 /// The result of one lease.
 #[derive(Debug, Clone, Copy)]
@@ -90,14 +89,7 @@ impl LeaseLoad {
 
     pub(crate) async fn wait_until_granted(&self, more: u64) {
         let enough = self.granted() + more;
-        let grown = async {
-            while self.granted() < enough {
-                sleep(POLL_INTERVAL).await;
-            }
-        };
-        timeout(WAIT_TIMEOUT, grown)
-            .await
-            .expect("grants have stalled");
+        wait_until("more ids are granted", async || enough <= self.granted()).await;
     }
 
     /// Stops the clients and returns all their grants.

@@ -15,6 +15,7 @@ use tokio::process::Command;
 use crate::members::{wait_a_moment, wait_until_done, wait_until_moved};
 use crate::support::recorded_load::RecordedLoad;
 use crate::support::settings::{program, setting};
+use crate::support::stable_leader::with_stable_leader;
 use crate::support::timeouts::WAIT_TIMEOUT;
 use crate::test_cluster::{TestCluster, wait_until_not_ready};
 
@@ -35,18 +36,16 @@ async fn dead_learner_is_not_promoted_even_if_caught_up() {
     fixture.all_ready().await;
     fixture.wait_for_convergence().await;
     fixture.cluster.kill(&[node]).await.unwrap();
-    let client = client_of(fixture.cluster.urls_without(node));
 
-    let error = client.members().promote(node).await.unwrap_err();
+    let reason = fixture.rejected_promotion(node).await;
 
-    let what = format!("node {node} cannot become a voter yet: it is unreachable");
-    assert!(error.to_string().contains(&what), "{error}");
+    assert!(reason.starts_with("it is unreachable"), "{reason}");
     assert_eq!(fixture.role(node).await, Some(MemberRole::Learner));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn member_reconnects_after_it_and_the_leader_change_address() {
-    let mut fixture = TestCluster::new().await;
+    let mut fixture = TestCluster::with_elections().await;
     let (leader, node) = (fixture.add_voter().await, fixture.add_voter().await);
     fixture.all_ready().await;
     fixture.cluster.freeze(node, WAIT_TIMEOUT).await.unwrap();
@@ -68,7 +67,7 @@ async fn member_reconnects_after_it_and_the_leader_change_address() {
 // so neither can become leader, and it knows neither new address.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_reconnect_after_swapping_addresses() {
-    let mut fixture = TestCluster::new().await;
+    let mut fixture = TestCluster::with_elections().await;
     let watched = RecordedLoad::at_each(&fixture, 1);
     watched.wait_until_granted(20).await;
     let third = fixture.leader().await;
@@ -94,7 +93,7 @@ async fn members_reconnect_after_swapping_addresses() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn learner_removed_while_paused_exits_on_resume() {
-    let mut fixture = TestCluster::stable().await;
+    let mut fixture = TestCluster::new().await;
     let node = fixture.cluster.join(WAIT_TIMEOUT).await.unwrap();
     fixture.all_ready().await;
     fixture.cluster.freeze(node, WAIT_TIMEOUT).await.unwrap();
@@ -124,7 +123,9 @@ async fn has_voted_for_a_leader(data_dir: &Path) -> bool {
 // in ever higher terms.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_removed_while_partitioned_exits_without_starting_a_term() {
-    let mut fixture = TestCluster::with_network(ClusterSize::Three).await;
+    // An election in progress at the time of the partition would leave an uncommitted vote.
+    let stable = with_stable_leader(program());
+    let mut fixture = TestCluster::with_network_and(ClusterSize::Three, stable, &[]).await;
     let watched = RecordedLoad::at_each(&fixture, 1);
     watched.wait_until_granted(20).await;
     // Use a follower. A partitioned leader would still consider itself leader.
@@ -176,8 +177,8 @@ async fn concurrent_membership_changes_persist_across_node_failures() {
     let seed = setting("MEMBER_SEED").unwrap_or(SEED);
     let rounds = setting("MEMBER_ROUNDS").unwrap_or(ROUNDS);
     eprintln!("seed {seed}");
-    let mut chance = StdRng::seed_from_u64(seed);
-    let mut fixture = TestCluster::new().await;
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut fixture = TestCluster::with_elections().await;
     let changed = [
         fixture.cluster.join(WAIT_TIMEOUT).await.unwrap(),
         fixture.cluster.join(WAIT_TIMEOUT).await.unwrap(),
@@ -197,10 +198,10 @@ async fn concurrent_membership_changes_persist_across_node_failures() {
                 .await
                 .unwrap();
             for _ in 0..8 {
-                wait_a_moment(&mut chance).await;
+                wait_a_moment(&mut rng).await;
             }
             fixture.cluster.thaw(stands_still).unwrap();
-            let dies = *fixture.cluster.ids().choose(&mut chance).unwrap();
+            let dies = *fixture.cluster.ids().choose(&mut rng).unwrap();
             fixture.cluster.kill(&[dies]).await.unwrap();
             fixture.cluster.start(&[dies]).unwrap();
             fixture.all_ready().await;

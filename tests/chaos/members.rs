@@ -6,8 +6,9 @@
 use std::time::{Duration, Instant};
 
 use highwater::RangeCount;
+use highwater::chaos::Connection;
 use highwater::client::{Client, ClientError, Members};
-use highwater::wire::{MemberBody, MemberRole};
+use highwater::wire::{MemberBody, MemberRole, Problem};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
@@ -37,22 +38,9 @@ pub(crate) async fn wait_until_done(
     }
 }
 
-/// Retries a promotion that cannot succeed until the cluster rejects it because of the node. On a
-/// busy machine an attempt may time out instead.
-async fn wait_until_rejected(client: &Client, node: u64) {
-    let what = format!("node {node} cannot become a voter yet: ");
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        match client.members().promote(node).await.unwrap_err() {
-            error @ ClientError::Unavailable { .. } if error.to_string().contains(&what) => return,
-            error => assert!(Instant::now() < deadline, "{error}"),
-        }
-    }
-}
-
 /// Sleeps for a random time, so that the next fault lands in the middle of a membership change.
-pub(crate) async fn wait_a_moment(chance: &mut StdRng) {
-    sleep(Duration::from_millis(chance.random_range(0..60))).await;
+pub(crate) async fn wait_a_moment(rng: &mut StdRng) {
+    sleep(Duration::from_millis(rng.random_range(0..60))).await;
 }
 
 impl TestCluster {
@@ -73,6 +61,20 @@ impl TestCluster {
         found.map(|member| member.role)
     }
 
+    /// Requests a promotion that the leader must reject because of the node, and returns the reason.
+    /// The client library would retry it until its deadline.
+    pub(crate) async fn rejected_promotion(&mut self, node: u64) -> String {
+        let leader = self.leader().await;
+        let mut connection = Connection::open(&self.url(leader)).await.unwrap();
+        let path = format!("/v1/cluster/members/{node}/promote?timeout=2s");
+        let response = connection.ask("POST", &path, "").await.unwrap();
+        let problem: Problem = serde_json::from_slice(&response.body).unwrap();
+        assert_eq!((problem.status, &*problem.code), (503, "not_caught_up"));
+        let what = format!("node {node} cannot become a voter yet: ");
+        let reason = problem.detail.strip_prefix(&what);
+        reason.expect(&problem.detail).to_owned()
+    }
+
     /// Adds a voter and returns its id.
     pub(crate) async fn add_voter(&mut self) -> u64 {
         let node = self.cluster.join(WAIT_TIMEOUT).await.unwrap();
@@ -84,13 +86,13 @@ impl TestCluster {
     /// Performs a membership change while a random node is killed and restarted.
     async fn change_members_during_kill(
         &mut self,
-        chance: &mut StdRng,
+        rng: &mut StdRng,
         ask: impl AsyncFn(Members<'_>) -> Result<bool, ClientError>,
     ) {
-        let victim = *self.cluster.ids().choose(chance).unwrap();
+        let victim = *self.cluster.ids().choose(rng).unwrap();
         let client = self.client();
         let fire = async {
-            wait_a_moment(chance).await;
+            wait_a_moment(rng).await;
             self.cluster.kill(&[victim]).await.unwrap();
             self.cluster.start(&[victim]).unwrap();
         };
@@ -124,8 +126,8 @@ impl TestCluster {
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_grows_and_shrinks_while_nodes_are_killed() {
     let seed = setting("MEMBER_SEED").unwrap_or(SEED);
-    let mut chance = StdRng::seed_from_u64(seed);
-    let mut fixture = TestCluster::new().await;
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut fixture = TestCluster::with_elections().await;
     let watched = RecordedLoad::at_each(&fixture, 1);
 
     for round in 0..setting("MEMBER_ROUNDS").unwrap_or(ROUNDS) {
@@ -135,23 +137,21 @@ async fn cluster_grows_and_shrinks_while_nodes_are_killed() {
         );
         for _ in 0..2 {
             watched.wait_until_granted(20).await;
-            let victim = *fixture.cluster.ids().choose(&mut chance).unwrap();
+            let victim = *fixture.cluster.ids().choose(&mut rng).unwrap();
             fixture.cluster.kill(&[victim]).await.unwrap();
             let node = fixture.cluster.join(WAIT_TIMEOUT).await.unwrap();
             fixture.cluster.start(&[victim]).unwrap();
             fixture
-                .change_members_during_kill(&mut chance, async |members| {
-                    members.promote(node).await
-                })
+                .change_members_during_kill(&mut rng, async |members| members.promote(node).await)
                 .await;
             watched.add(format!("at-{node}"), node, &[fixture.url(node)]);
         }
         fixture.all_ready().await;
         for _ in 0..2 {
             watched.wait_until_granted(20).await;
-            let node = *fixture.cluster.ids().choose(&mut chance).unwrap();
+            let node = *fixture.cluster.ids().choose(&mut rng).unwrap();
             fixture
-                .change_members_during_kill(&mut chance, async |members| members.remove(node).await)
+                .change_members_during_kill(&mut rng, async |members| members.remove(node).await)
                 .await;
             fixture.expect_removed_exit(node).await;
         }
@@ -165,7 +165,7 @@ async fn cluster_grows_and_shrinks_while_nodes_are_killed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn learner_is_promoted_only_after_catching_up() {
-    let mut fixture = TestCluster::stable().await;
+    let mut fixture = TestCluster::new().await;
     let node = fixture.cluster.join(WAIT_TIMEOUT).await.unwrap();
     fixture.all_ready().await;
     assert_eq!(fixture.role(node).await, Some(MemberRole::Learner));
@@ -179,7 +179,7 @@ async fn learner_is_promoted_only_after_catching_up() {
         client.lease(&p(), RangeCount::ONE).await.unwrap();
     }
 
-    wait_until_rejected(&client, node).await;
+    fixture.rejected_promotion(node).await;
 
     assert_eq!(fixture.role(node).await, Some(MemberRole::Learner));
     fixture.cluster.thaw(node).unwrap();
@@ -193,7 +193,7 @@ async fn learner_is_promoted_only_after_catching_up() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn change_that_risks_quorum_is_rejected_with_counts() {
-    let mut fixture = TestCluster::stable().await;
+    let mut fixture = TestCluster::new().await;
     let leader = fixture.leader().await;
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     let (silent, other) = (others[0], others[1]);
@@ -240,7 +240,7 @@ async fn change_that_risks_quorum_is_rejected_with_counts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replaced_node_exits_when_restarted() {
-    let mut fixture = TestCluster::stable().await;
+    let mut fixture = TestCluster::new().await;
     let watched = RecordedLoad::at_each(&fixture, 1);
     watched.wait_until_granted(20).await;
     let dead = fixture.leader().await;
@@ -264,7 +264,7 @@ async fn replaced_node_exits_when_restarted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_or_leader_reconnects_after_address_change() {
-    let mut fixture = TestCluster::new().await;
+    let mut fixture = TestCluster::with_elections().await;
     let node = fixture.add_voter().await;
     for leads in [false, true] {
         if leads {

@@ -160,8 +160,8 @@ async fn leader_that_cannot_receive_is_replaced() {
     partitions.check().await;
 }
 
-// The follower requests votes but never receives the responses. The other nodes must keep their
-// leader.
+// The follower requests votes but never receives the responses. The other nodes must keep
+// granting.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_way_partition_of_follower_does_not_disrupt_majority() {
     let mut partitions = Partitions::start(ClusterSize::Three).await;

@@ -3,17 +3,16 @@
 use std::ffi::OsStr;
 use std::path::Path;
 use std::process::Stdio;
-use std::time::Instant;
 
 use highwater::client::Client;
 use highwater::wire::Number;
 use tokio::process::{Child, Command};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::support::recorded_load::RecordedLoad;
 use crate::support::settings::program;
-use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
-use crate::test_cluster::{TestCluster, p};
+use crate::support::timeouts::WAIT_TIMEOUT;
+use crate::test_cluster::{TestCluster, p, wait_until};
 
 /// Returns a command that runs the binary with these arguments.
 fn highwater<S: AsRef<OsStr>>(arguments: &[S]) -> Command {
@@ -36,18 +35,10 @@ async fn wait_for_node(data_dir: &Path) -> (Child, String) {
     command.args(["--peer-listen", "127.0.0.1:0", "--data-dir"]);
     let command = command.arg(data_dir).stderr(Stdio::null());
     let node = command.spawn().unwrap();
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        if let Ok(text) = std::fs::read_to_string(data_dir.join("ready.json")) {
-            let ready: serde_json::Value = serde_json::from_str(&text).unwrap();
-            return (node, format!("http://{}", ready["api"].as_str().unwrap()));
-        }
-        assert!(
-            Instant::now() < deadline,
-            "the restored node does not start"
-        );
-        sleep(POLL_INTERVAL).await;
-    }
+    let file = data_dir.join("ready.json");
+    wait_until("the restored node starts", async || file.exists()).await;
+    let ready: serde_json::Value = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
+    (node, format!("http://{}", ready["api"].as_str().unwrap()))
 }
 
 #[tokio::test]

@@ -170,7 +170,7 @@ fn run_fails_if_a_selected_protocol_grants_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn target_mode_checks_external_cluster_and_cleans_up() {
-    let mut fixture = TestCluster::new().await;
+    let mut fixture = TestCluster::with_elections().await;
     let urls = fixture.cluster.urls().join(",");
     let target = ["--target".to_owned(), urls];
     for sequence in [&[][..], &["--sequence".to_owned(), "p".to_owned()]] {

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use crate::lease_load::{self, LeaseLoad};
 use crate::support::recorded_load::RecordedLoad;
-use crate::support::settings::setting;
+use crate::support::settings::{program, setting};
 use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
 use crate::test_cluster::TestCluster;
 
@@ -28,7 +28,7 @@ const ARRIVING_MIN: Duration = Duration::from_millis(300);
 
 /// Starts a cluster with `count` sequences. Each adds about 80 bytes to a snapshot.
 async fn cluster_with_sequences(count: usize) -> TestCluster {
-    let fixture = TestCluster::with_network_and(ClusterSize::Three, &SETTINGS).await;
+    let fixture = TestCluster::with_network_and(ClusterSize::Three, program(), &SETTINGS).await;
     create_sequences(&fixture.url(1), count).await;
     fixture
 }
@@ -119,7 +119,8 @@ async fn lagging_follower_catches_up_by_snapshot_over_slow_link() {
 // transfer must still complete.
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_catches_up_on_large_entries_over_slow_link() {
-    let mut fixture = TestCluster::with_network_and(ClusterSize::Three, &["--auto-create"]).await;
+    let mut fixture =
+        TestCluster::with_network_and(ClusterSize::Three, program(), &["--auto-create"]).await;
     let leader = fixture.leader().await;
     let behind = leader % 3 + 1;
     fixture.cluster.kill(&[behind]).await.unwrap();

@@ -3,7 +3,9 @@
 
 use std::time::{Duration, Instant};
 
-use highwater::chaos::{ClusterSize, Connection, LocalCluster, Network, Program, Proxy};
+use highwater::chaos::{
+    ClusterSize, Connection, HarnessError, LocalCluster, Network, Program, Proxy,
+};
 use highwater::client::{Client, Spread};
 use highwater::history::{Line, read_history};
 use highwater::wire::{CreateBody, Number};
@@ -12,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::convergence::wait_until_converged;
 use crate::support::recorded_load::RecordedLoad;
-use crate::support::settings::program;
+use crate::support::settings::{program, setting};
 use crate::support::stable_leader::with_stable_leader;
 use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
 
@@ -23,19 +25,29 @@ pub(crate) struct TestCluster {
 }
 
 impl TestCluster {
-    /// Starts three nodes. On a busy machine, their leader may change at any time.
-    pub(crate) async fn new() -> Self {
-        Self::with(&[]).await
-    }
-
     /// Starts three nodes [with a stable leader](with_stable_leader).
-    pub(crate) async fn stable() -> Self {
+    pub(crate) async fn new() -> Self {
         Self::with_program(with_stable_leader(program()), &[]).await
     }
 
-    /// Starts three nodes and calls [`Self::create_cached`].
+    /// Starts three nodes with the default timeouts, for a test of failovers. The test must tolerate
+    /// an election at any moment, because a busy machine causes them.
+    pub(crate) async fn with_elections() -> Self {
+        Self::with(&[]).await
+    }
+
+    /// Starts three nodes for a test that must cause no election. A long run, which sets `variable`,
+    /// has an idle machine and uses the default timeouts. Any other run has a stable leader.
+    pub(crate) async fn without_elections(variable: &str) -> Self {
+        match setting::<String>(variable) {
+            Some(_) => Self::with_elections().await,
+            None => Self::new().await,
+        }
+    }
+
+    /// Calls [`Self::with_elections`] and [`Self::create_cached`].
     pub(crate) async fn with_cached() -> Self {
-        let fixture = Self::new().await;
+        let fixture = Self::with_elections().await;
         fixture.create_cached().await;
         fixture
     }
@@ -51,7 +63,7 @@ impl TestCluster {
         created.unwrap();
     }
 
-    /// Starts three nodes with these options.
+    /// Starts three nodes with the default timeouts and these options.
     pub(crate) async fn with(settings: &[&str]) -> Self {
         Self::with_program(program(), settings).await
     }
@@ -65,15 +77,20 @@ impl TestCluster {
         Self::start(cluster, directory).await
     }
 
-    /// Starts a cluster whose peer network supports fault injection.
+    /// Starts a cluster with the default timeouts, whose peer network supports fault injection.
     pub(crate) async fn with_network(size: ClusterSize) -> Self {
-        Self::with_network_and(size, &[]).await
+        Self::with_network_and(size, program(), &[]).await
     }
 
-    /// Starts a cluster with these options and a peer network that supports fault injection.
-    pub(crate) async fn with_network_and(size: ClusterSize, settings: &[&str]) -> Self {
+    /// Starts a cluster with this binary, these options and a peer network that supports fault
+    /// injection.
+    pub(crate) async fn with_network_and(
+        size: ClusterSize,
+        program: Program,
+        settings: &[&str],
+    ) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let cluster = LocalCluster::create_with_network(directory.path(), size, program()).await;
+        let cluster = LocalCluster::create_with_network(directory.path(), size, program).await;
         let mut cluster = cluster.unwrap();
         cluster.serve_with(settings);
         Self::start(cluster, directory).await
@@ -110,6 +127,25 @@ impl TestCluster {
 
     pub(crate) async fn leader(&mut self) -> u64 {
         self.cluster.leader(WAIT_TIMEOUT).await.unwrap()
+    }
+
+    /// Returns the current term and leader.
+    pub(crate) async fn leadership(&self) -> (u64, Option<u64>) {
+        let shown = self.client().cluster().await.unwrap();
+        (shown.term, shown.leader)
+    }
+
+    /// Waits until a node exits on its own, and returns its last line of output.
+    pub(crate) async fn wait_for_exit(&mut self) -> String {
+        let mut line = None;
+        wait_until("a node exits", async || {
+            if let Err(HarnessError::Died { last_line, .. }) = self.cluster.check_alive() {
+                line = Some(last_line);
+            }
+            line.is_some()
+        })
+        .await;
+        line.unwrap()
     }
 
     /// Transfers leadership to `node`. Retries, because a transfer fails if the node lags or the
@@ -298,14 +334,18 @@ pub(crate) async fn wait_until_ready(url: &str) {
 
 /// Waits until the node reports that it is not ready.
 pub(crate) async fn wait_until_not_ready(url: &str) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
+    wait_until(&format!("{url} is not ready"), async || {
         let mut connection = Connection::open(url).await.unwrap();
-        let answer = connection.ask("GET", "/readyz", "").await.unwrap();
-        if answer.status == 503 {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{url} is still ready");
+        connection.ask("GET", "/readyz", "").await.unwrap().status == 503
+    })
+    .await;
+}
+
+/// Polls until `holds` returns `true`. Panics with `what` on timeout.
+pub(crate) async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while !holds().await {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         sleep(POLL_INTERVAL).await;
     }
 }

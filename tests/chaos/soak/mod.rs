@@ -2,7 +2,8 @@
 //! their logs. It checks every value. Memory, disk and log size must level off, all nodes must
 //! reach the same state, and a restart must be fast.
 //!
-//! The default run is short. `scripts/soak` runs 10 million grants against the release binary.
+//! The default run is short. `scripts/long soak` runs 10 million grants against the release
+//! binary.
 
 mod load;
 mod samples;
@@ -22,7 +23,7 @@ use tokio::time::{sleep, timeout};
 use self::load::Load;
 use self::samples::{NodeSample, Sample, levels_off, series, snapshots, table};
 use crate::support::settings::{program, setting};
-use crate::test_cluster::wait_for_convergence;
+use crate::test_cluster::{wait_for_convergence, wait_until};
 
 /// A timeout longer than any single step takes on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -31,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Grants in a short run. `HIGHWATER_TEST_SOAK_GRANTS` overrides it.
 const GRANTS: u64 = 60_000;
 /// The snapshot interval of a short run, small enough that every node takes several snapshots.
-const SNAPSHOT_ENTRIES: &str = "500";
+const SNAPSHOT_ENTRIES: u64 = 500;
 /// The numbers of workers that send single leases and batched leases.
 const SINGLE_WORKERS: usize = 6;
 const BATCH_WORKERS: usize = 3;
@@ -42,7 +43,8 @@ const SAMPLES: u64 = 60;
 /// The minimum number of snapshots needed to check that resource usage levels off.
 const LEVEL_SNAPSHOTS_MIN: usize = 6;
 
-/// Resource limits per node, for a run of any length.
+/// Resource limits per node, for a run of any length. A short run writes too little to reach those
+/// of the disk and the log.
 const MEMORY_MAX: u64 = 384 * 1024 * 1024;
 const DISK_MAX: u64 = 768 * 1024 * 1024;
 /// A snapshot is due after 10,000 entries or at most 16 MiB, and 1,000 entries are kept. The
@@ -137,6 +139,16 @@ async fn check_marks(url: &str, load: &Load) {
         missing <= unknown,
         "{missing} ids are missing, and {unknown} have an unknown outcome"
     );
+}
+
+/// Waits until no node's log is longer than 2 snapshot intervals of a short run.
+async fn wait_until_purged(url: &str) {
+    let is_short = |entries| entries <= 2 * SNAPSHOT_ENTRIES;
+    wait_until("every log is purged", async || {
+        let mut members = shown(url).await.members.into_iter();
+        members.all(|member| member.log_entries.is_some_and(is_short))
+    })
+    .await;
 }
 
 /// Shuts down all nodes gracefully and restarts them. Returns the time until they are ready.
@@ -269,7 +281,7 @@ async fn memory_disk_and_log_level_off_and_every_value_is_granted_once() {
     let mut cluster =
         LocalCluster::create(directory.path(), ClusterSize::Three, program()).unwrap();
     if asked.is_none() {
-        cluster.serve_with(&["--snapshot-entries", SNAPSHOT_ENTRIES]);
+        cluster.serve_with(&["--snapshot-entries", &SNAPSHOT_ENTRIES.to_string()]);
     }
     cluster.start_all().unwrap();
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
@@ -292,6 +304,9 @@ async fn memory_disk_and_log_level_off_and_every_value_is_granted_once() {
 
     let seconds = begun.elapsed().as_secs_f64();
     wait_for_convergence(&client, WAIT_TIMEOUT).await;
+    if asked.is_none() {
+        wait_until_purged(&url).await;
+    }
     check_marks(&url, &load).await;
     let before = sequences(&url).await;
     let restart = restart(&mut cluster).await;
