@@ -3,13 +3,14 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
 use std::time::Instant;
 
 use highwater::chaos::{ClusterSize, LocalCluster, Program};
 use highwater::client::{Client, IdempotencyKey, Run, Spread};
 use highwater::history::{GapRule, Verdict};
 use highwater::wire::{AlterBody, ImportBody};
-use highwater::{RangeCount, SequenceName, TokenSecret};
+use highwater::{RangeCount, SequenceName, TimeLayout, TokenSecret};
 use highwater_harness::RecordedRun;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -119,6 +120,33 @@ async fn send_level_4_commands(admin: &Client, name: &str) {
     assert_eq!(rejected.problem().unwrap().code, "retired");
 }
 
+/// Creates a time-based sequence under a new name, and leases from it.
+async fn send_level_5_commands(admin: &Client, name: &str) {
+    let sequence: SequenceName = format!("{name}-time").parse().unwrap();
+    let changes = admin.changes(Run::Real).with_time(TimeLayout::JS);
+    let settings = body(json!({}));
+    changes.create_sequence(&sequence, &settings).await.unwrap();
+    lease(admin, &sequence, None).await;
+    lease(admin, &sequence, Some(&IdempotencyKey::random())).await;
+}
+
+/// Waits until the node reports the version of `program`, which shows that it runs that binary.
+async fn wait_until_node_runs(admin: &Client, node: u64, program: &Program) {
+    let printed = Command::new(&program.path).arg("--version").output();
+    let printed = String::from_utf8(printed.unwrap().stdout).unwrap();
+    let expected = printed.trim().strip_prefix("highwater ").unwrap();
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    loop {
+        let members = admin.cluster().await.unwrap().members;
+        let member = members.iter().find(|member| member.id == node).unwrap();
+        if member.version.as_deref() == Some(expected) {
+            return;
+        }
+        assert!(Instant::now() < deadline, "not {expected}: {member:#?}");
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
 /// Waits until a member reports the highest feature level that it supports, and returns that level.
 async fn wait_for_supported_level(admin: &Client) -> u32 {
     let deadline = Instant::now() + WAIT_TIMEOUT;
@@ -192,7 +220,7 @@ async fn upgrade_and_roll_back(old_options: &[&str]) {
         ("upgrade", program(), &[][..]),
         ("rollback", older(), old_options),
     ] {
-        configure(&mut fixture, version, options);
+        configure(&mut fixture, version.clone(), options);
         for node in 1..=3 {
             eprintln!("{direction} of node {node}");
             start_workers(&run, &worker);
@@ -204,6 +232,7 @@ async fn upgrade_and_roll_back(old_options: &[&str]) {
             assert!(exits.iter().all(std::process::ExitStatus::success));
             wait_until_log_is_purged(&admin, node).await;
             fixture.restart().await;
+            wait_until_node_runs(&admin, node, &version).await;
             // While the cluster is mixed, these two nodes run different versions.
             for leader in [node, 3] {
                 wait_until_leader_is(&admin, leader).await;
@@ -211,6 +240,9 @@ async fn upgrade_and_roll_back(old_options: &[&str]) {
                 send_level_2_commands(&admin, &name).await;
                 if 4 <= level {
                     send_level_4_commands(&admin, &name).await;
+                }
+                if 5 <= level {
+                    send_level_5_commands(&admin, &name).await;
                 }
             }
             run.stop_workers().await.unwrap();
