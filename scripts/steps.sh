@@ -248,8 +248,36 @@ listed_tests() {
     echo "($(grep -vE '^(#|$)' ".config/$1-tests.txt" | paste -s -d '|'))"
 }
 
+# print_times REPORT: prints the modules and the tests of a JUnit report that took longest.
+print_times() {
+    local times
+    times=$(sed -n 's/.*<testcase name="\([^"]*\)" classname="\([^"]*\)".* time="\([^"]*\)".*/\3 \2 \1/p' "$1")
+    printf '\nSlowest modules:\n'
+    awk '{ sub(/(::)?[^:]*$/, "", $3); sum[$2 " " $3] += $1 } END { for (name in sum) print sum[name], name }' \
+        <<<"$times" | print_slowest
+    printf '\nSlowest tests:\n'
+    print_slowest <<<"$times"
+}
+
+# Prints the 20 input lines that start with the most seconds.
+print_slowest() {
+    LC_ALL=C sort -rn | LC_ALL=C awk 'NR <= 20 { printf "%7.1f s  %s %s\n", $1, $2, $3 }'
+}
+
 # run_tests FILTERSET [NAME…]: fails if no test matches.
 run_tests() {
+    local report=target/nextest/ci/junit.xml code=0
+    rm -f "$report"
     # Backtraces would bury the failure messages in a long log.
-    RUST_BACKTRACE=${RUST_BACKTRACE:-0} cargo nextest run --locked --profile ci --filterset "$@"
+    RUST_BACKTRACE=${RUST_BACKTRACE:-0} cargo nextest run --locked --profile ci --filterset "$@" || code=$?
+    if [[ -f $report ]] && ((code == 0)); then
+        print_times "$report"
+    fi
+    return "$code"
+}
+
+# run_waiting_tests FILTERSET: runs more tests at a time than there are cores, for tests that spend
+# most of their time waiting for nodes.
+run_waiting_tests() {
+    run_tests "$1" --test-threads "$(($(nproc) + 2))"
 }

@@ -353,10 +353,7 @@ async fn retired_sequence_rejects_leases_and_resumes_when_recreated() {
     let again = send("DELETE", &photos, "", &[]).await;
     let shown = send("GET", &photos, "", &[]).await;
 
-    assert_eq!(
-        (retired.status, again.status, shown.status),
-        (200, 200, 200)
-    );
+    assert_eq!([retired.status, again.status, shown.status], [200; 3]);
     let body = retired.json();
     assert_eq!(
         (&body["retired"], &body["high"], &body["index"]),
