@@ -7,7 +7,8 @@ use super::timeouts::STABLE_LEADER;
 /// Returns `program` with an election timeout of 2 s. The leader then changes only if it exits,
 /// transfers leadership or is silent for 4 s, instead of the default 240 ms.
 ///
-/// A single node and the failover after a leader exits take no longer. These events do:
+/// The longer timeout does not delay a single node's start or the failover after a leader exits. It
+/// delays these events:
 ///
 /// - A node takes 4 s to notice a lost quorum or a frozen leader.
 /// - A leader that gets SIGTERM waits 4 s for a successor if no other voter is running.

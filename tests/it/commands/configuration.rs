@@ -216,7 +216,6 @@ async fn every_setting_is_a_flag_a_variable_and_a_key() {
         scratch.write("node.toml", format!("{key} = \"?\""));
 
         // Each source must either reject the value or show it.
-
         for output in [
             scratch.run(&format!("config {flag} ?"), &[]).await,
             scratch.run("config", &[(&variable, "?")]).await,

@@ -134,7 +134,7 @@ fn documented_output_matches_only_with_its_literal_parts() {
 }
 
 /// Waits until every running node reports all running nodes as reachable at their current addresses,
-/// with the same applied index. A reader of the page is slow enough to see only that state.
+/// with the same applied index. The documented output assumes that state.
 async fn wait_until_settled(nodes: &mut [(PathBuf, Node)]) {
     wait_for(async || {
         let mut running = Vec::new();
