@@ -42,6 +42,16 @@ Examples:
 Requests wait for the new leader instead of failing. You do not need to run this
 before stopping a node: a leader transfers leadership on SIGTERM.";
 
+const FORCE_QUORUM_EXAMPLES: &str = "\
+Examples:
+  highwater cluster force-quorum
+
+A restored cluster grants ids only once a majority of the hosts in its cluster
+file or --join list has joined, because two restores would grant the same ids.
+Run this only if too few hosts are left, and the others will stay off. It fails
+while a listed host runs another cluster. It does not repair a cluster that has
+lost its quorum: that needs highwater restore.";
+
 const FINISH_RESTORE_EXAMPLES: &str = "\
 Examples:
   highwater cluster finish-restore
@@ -83,6 +93,12 @@ enum ClusterCommand {
         #[command(flatten)]
         connect: Connect,
     },
+    /// Let a restored cluster grant without most of its hosts
+    #[command(after_help = FORCE_QUORUM_EXAMPLES)]
+    ForceQuorum {
+        #[command(flatten)]
+        connect: Connect,
+    },
     /// Declare that all sequences are accounted for after a restore
     #[command(after_help = FINISH_RESTORE_EXAMPLES)]
     FinishRestore {
@@ -100,15 +116,16 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
             connect,
         } => {
             let status = block_on(connect.client()?.cluster_status())??;
+            let health = Health::of(&status.cluster).with_restore_wait(&status);
             if *check {
-                let health = Health::of(&status.cluster).with_restore(status.restore.as_ref());
+                let health = health.with_restore(status.restore.as_ref());
                 let health = health.with_tls(&status);
                 output.data(health.text(), &health)?;
                 return Ok(health.exit());
             }
             let Some(node) = *can_stop else {
                 let restore = status.restore.as_ref().map(restore_text);
-                let text = text(&status.cluster) + &restore.unwrap_or_default();
+                let text = text(&status.cluster, &health) + &restore.unwrap_or_default();
                 output.data(text, &status)?;
                 return Ok(Exit::Ok);
             };
@@ -121,6 +138,15 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
             let transferred = block_on(connect.client()?.transfer_leader(*to))??;
             let text = format!("node {} is the leader", transferred.leader);
             output.data(text, &transferred)?;
+        }
+        ClusterCommand::ForceQuorum { connect } => {
+            let forced = block_on(connect.client()?.force_quorum())??;
+            let text = if forced.changed {
+                "the restored cluster now grants ids; reset each other host before you start it"
+            } else {
+                "no restored cluster is waiting for its hosts (unchanged)"
+            };
+            output.data(text, &forced)?;
         }
         ClusterCommand::FinishRestore { connect } => {
             let finished = block_on(connect.client()?.finish_restore())??;
@@ -168,7 +194,7 @@ fn finished_text(finished: &FinishedRestoreBody) -> String {
     )
 }
 
-fn text(cluster: &ClusterBody) -> String {
+fn text(cluster: &ClusterBody, health: &Health) -> String {
     let ClusterBody {
         cluster: id,
         epoch,
@@ -182,7 +208,6 @@ fn text(cluster: &ClusterBody) -> String {
     let leader = leader.map_or_else(|| "no leader".to_owned(), |id| format!("leader {id}"));
     let mut text =
         format!("cluster {id}, epoch {epoch}, {leader}, term {term}, reported by node {node}\n");
-    let health = Health::of(cluster);
     if let Some(losses) = tolerates_loss_of.filter(|_| health.is_serving()) {
         text.push_str(&format!("voter failures tolerated: {losses}\n"));
     }
@@ -286,7 +311,7 @@ mod tests {
         };
 
         assert_eq!(
-            text(&cluster),
+            text(&cluster, &Health::of(&cluster)),
             "cluster c, epoch 1, no leader, term 3, reported by node 2\n\
              unavailable: the cluster has no leader\n\
              feature level 1 in use; node 1 has not reported a level\n\

@@ -90,6 +90,15 @@ impl Health {
         Self { health, problems }
     }
 
+    /// Adds the reason why a restored cluster grants no ids yet.
+    pub(super) fn with_restore_wait(mut self, status: &ClusterStatusBody) -> Self {
+        if let Some(wait) = &status.restore_wait {
+            self.problems.insert(0, wait.clone());
+            self.health = State::Unavailable;
+        }
+        self
+    }
+
     /// Adds a restore that the operator has not finished.
     pub(super) fn with_restore(mut self, restore: Option<&RestoreBody>) -> Self {
         if restore.is_some_and(|restore| restore.pending) {

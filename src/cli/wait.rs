@@ -81,10 +81,11 @@ impl Args {
         let until = Instant::now() + within;
         loop {
             let next = Instant::now() + POLL_INTERVAL;
-            let timeout_error = match client.cluster().await {
-                Ok(cluster) => {
-                    let readiness = Readiness::of(&cluster);
-                    let Some(missing) = self.condition.missing(&readiness) else {
+            let timeout_error = match client.cluster_status().await {
+                Ok(status) => {
+                    let readiness = Readiness::of(&status.cluster);
+                    let Some(missing) = status.restore_wait.or(self.condition.missing(&readiness))
+                    else {
                         return Ok(readiness);
                     };
                     CliError::NotReady { within, missing }

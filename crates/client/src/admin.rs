@@ -1,8 +1,9 @@
-//! Requests that only the CLI sends.
+//! Requests that only the CLI and the nodes send.
 
 use highwater_common::sequence::TokenName;
 use highwater_common::wire::{
-    ClusterStatusBody, FinishedRestoreBody, SequenceLimitBody, SetSequenceLimitBody,
+    ClusterStatusBody, FinishedRestoreBody, ForcedQuorumBody, ProblemFacts, SequenceLimitBody,
+    SetSequenceLimitBody,
 };
 use reqwest::Method;
 
@@ -14,6 +15,25 @@ impl Client {
     #[doc(hidden)]
     pub async fn cluster_status(&self) -> Result<ClusterStatusBody, ClientError> {
         let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None);
+        self.call(request).await?.parse_body(Some)
+    }
+
+    /// Requests [`Client::cluster_status`] once, and stores the facts of an error response.
+    #[doc(hidden)]
+    pub async fn probe_cluster_status(
+        &self,
+        facts: &mut ProblemFacts,
+    ) -> Result<ClusterStatusBody, ClientError> {
+        let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None);
+        let response = self.call_with_facts(request.without_retries(), facts);
+        response.await?.parse_body(Some)
+    }
+
+    /// Lets a restored cluster grant ids without a majority of its listed hosts.
+    #[doc(hidden)]
+    pub async fn force_quorum(&self) -> Result<ForcedQuorumBody, ClientError> {
+        let path = "/v1/cluster/force-quorum".to_owned();
+        let request = Request::new(Method::POST, path, Effect::Idempotent);
         self.call(request).await?.parse_body(Some)
     }
 

@@ -87,6 +87,7 @@ pub(crate) struct Request {
     node_timeout: Option<Duration>,
     /// The count of a lease that the caller can retry with fewer ids.
     shrinkable: Option<RangeCount>,
+    is_retried: bool,
 }
 
 impl Request {
@@ -101,6 +102,7 @@ impl Request {
             response_mode: ResponseMode::Buffered,
             node_timeout: None,
             shrinkable: None,
+            is_retried: true,
         }
     }
 
@@ -130,6 +132,12 @@ impl Request {
     /// Limits how long the node waits for its peers. The client still waits for the whole attempt.
     pub(crate) fn with_node_timeout(mut self, timeout: Duration) -> Self {
         self.node_timeout = Some(timeout);
+        self
+    }
+
+    /// Makes the first failed attempt end the call.
+    pub(crate) fn without_retries(mut self) -> Self {
+        self.is_retried = false;
         self
     }
 
@@ -265,6 +273,9 @@ impl Client {
                     retry_after
                 }
             };
+            if !request.is_retried {
+                return Err(self.final_error(history, candidate, request.effect));
+            }
             rotation.record_failure(candidate, retry_after);
             sleep_until(shared.retries.reserve(Instant::now()).min(latest)).await;
         }

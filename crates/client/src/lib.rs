@@ -40,9 +40,7 @@ pub use fake::{FakeCluster, FakeFault};
 pub use fence::FenceReason;
 pub use grant::{Created, Grant};
 pub use highwater_common::trust::TrustError;
-pub use highwater_common::wire::{
-    IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey, IdempotencyKeyError, ProblemFacts,
-};
+pub use highwater_common::wire::{IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey, IdempotencyKeyError};
 pub use members::Members;
 pub use nodes::NodeUrl;
 pub use reads::{Consistency, ListQuery, Reads};
@@ -282,17 +280,8 @@ impl Client {
     /// # Errors
     /// [`ClientError::Unavailable`] if no node responds.
     pub async fn cluster(&self) -> Result<ClusterBody, ClientError> {
-        self.cluster_with_facts(&mut ProblemFacts::default()).await
-    }
-
-    /// Returns the result of [`Client::cluster`], and stores the facts of the last error response.
-    #[doc(hidden)]
-    pub async fn cluster_with_facts(
-        &self,
-        facts: &mut ProblemFacts,
-    ) -> Result<ClusterBody, ClientError> {
         let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None);
-        self.call_with_facts(request, facts).await?.parse_body(Some)
+        self.call(request).await?.parse_body(Some)
     }
 }
 

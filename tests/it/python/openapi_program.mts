@@ -100,6 +100,7 @@ async function checkCluster(): Promise<void> {
   assert.equal((await ok(node.POST("/v1/cluster/transfer-leader", { body: { to: 1 } }))).leader, 1);
   const member = { params: { path: { id: 1 } } };
   assert.equal((await ok(node.POST("/v1/cluster/members/{id}/promote", member))).changed, false);
+  assert.equal((await ok(node.POST("/v1/cluster/force-quorum"))).changed, false);
   assert.equal((await ok(node.POST("/v1/cluster/finish-restore"))).changed, false);
   assert((await ok(node.GET("/v1/cluster/history"))).samples.every((sample) => sample.age_ms >= 0));
   assert((await ok(node.GET("/v1/backup", { parseAs: "arrayBuffer" }))).byteLength > 0);

@@ -143,6 +143,7 @@ class NodeApi(Generated):
     def check_status(self):
         self.assertEqual(self.call("show_cluster").leader, 1)
         self.assertIs(self.call("list_members").members[0].role, self.models.MemberRole.LEADER)
+        self.assertFalse(self.call("force_quorum").changed)
         self.assertFalse(self.call("finish_restore").changed)
         self.assertIsInstance(self.call("show_load_history").samples, list)
         self.assertTrue(self.call("backup").payload.read())

@@ -537,13 +537,42 @@ async fn old_nodes_exit_when_they_return_after_a_restore() {
     let restored = run_restore(&backup, &pods.data(2), &["--advance-by", "100"]);
     assert_eq!(restored.exit, 0, "{}", restored.err);
     pods.start(2);
-    pods.wait_for_response(2, "/readyz", "ok").await;
+    pods.wait_for_log(2, "needs a majority").await;
+    let forced = highwater(&["cluster", "force-quorum", "--url", &pods.url(2)]);
+    assert_eq!(forced.exit, 0, "{}", forced.err);
 
     (0..2).for_each(|pod| pods.start(pod));
 
     for pod in 0..2 {
         let log = pods.take(pod).wait_until_failed().await;
-        assert!(log.contains("belong to the restored cluster"), "{log}");
+        assert!(log.contains("runs the restored cluster"), "{log}");
     }
     assert!(100 < pods.lease(2).await);
+}
+
+// The Helm chart lists 3 pods even if it runs 5, so two restores could each gain an unlisted pod.
+#[tokio::test]
+async fn unlisted_node_neither_completes_a_restored_cluster_nor_grants_for_it() {
+    let mut pods = Pods::cluster(1).await;
+    assert_eq!(pods.lease(0).await, 1);
+    pods.take(0).kill().await;
+    let backup = pods.directory.path().join("backup");
+    back_up_directory(&pods.data(0), &backup);
+    assert_eq!(
+        run_restore(&backup, &pods.data(1), &["--no-advance"]).exit,
+        0
+    );
+    pods.listed = 3;
+
+    pods.start(1);
+    pods.start(3);
+
+    pods.wait_for_log(3, "node started").await;
+    for pod in [3, 1] {
+        let leased = highwater(&["lease", "photos", "--timeout=2s", "--url", &pods.url(pod)]);
+        assert_eq!(leased.out, "");
+    }
+    assert_eq!(pods.roles(1).await, (vec![1], vec![]));
+    pods.start(2);
+    assert_eq!(pods.lease(3).await, 4);
 }

@@ -134,8 +134,6 @@ async fn wiped_first_node_of_a_grown_cluster_never_grants_and_can_be_replaced() 
 
     // The recovery steps in the message work.
     let _others = [2, 3].map(|at| site.spawn(at, site.serve(at, &["--join", &site.url(1)])));
-    // The new node would delay their election, because it accepts their dials without replying.
-    wait_until_ready(&site.dir(2)).await;
     fs::remove_dir_all(site.dir(1)).unwrap();
     let _new = site.start(1, &["--join", &site.url(2)]).await;
     let replaced = site.cli(2, "member replace 1");
@@ -434,12 +432,8 @@ async fn first_node_of_a_grown_cluster_restarts_when_join_names_another_cluster(
 
     let first = site.start(1, &["--join", &site.url(3)]).await;
 
-    first
-        .wait_until_logged(
-            "ignoring --join because its nodes belong to another cluster",
-            1,
-        )
-        .await;
+    let warning = "ignoring a listed host that runs another cluster";
+    wait_until(warning, async || first.log().contains(warning)).await;
     assert_eq!(lease_photos(&[site.url(1)]).await.cluster(), id);
 }
 

@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use crate::storage::restore::{back_up_directory, run_restore};
-use crate::support::cluster::send;
+use crate::support::cluster::{WAIT_TIMEOUT, send};
 use crate::support::node::{
     Node, lease_photos, serve_args, serve_args_on_ports, start_on_ports, wait_until,
     wait_until_ready, with_args,
@@ -154,18 +154,20 @@ async fn member_restarts_and_warns_when_join_names_another_cluster() {
 
     let member = join(&other_url);
 
-    let warning = "ignoring --join because its nodes belong to another cluster";
-    member.wait_until_logged(warning, 1).await;
+    let warning = "ignoring a listed host that runs another cluster";
+    wait_until(warning, async || member.log().contains(warning)).await;
     let url = wait_until_ready(&path.join("2")).await;
     assert_eq!(lease_photos(&[url]).await.cluster(), own);
     assert!(member.terminate().await.success());
 }
 
 #[tokio::test]
-async fn old_member_exits_when_join_names_the_restored_cluster() {
+async fn old_member_exits_only_if_the_restored_cluster_has_the_address_of_a_member() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
-    let (first, first_url, old) = start_single_node(path, "first").await;
+    let ports = ClaimedPort::claim(2).unwrap();
+    let first = start_on_ports(&ports, &path.join("first.log"), &path.join("first"));
+    let first_url = wait_until_ready(&path.join("first")).await;
     let member = start_joiner(path, "2", &first_url);
     wait_until_ready(&path.join("2")).await;
     assert!(member.terminate().await.success());
@@ -173,14 +175,41 @@ async fn old_member_exits_when_join_names_the_restored_cluster() {
     let backup = path.join("backup");
     back_up_directory(&path.join("first"), &backup);
     run_restore(&backup, &path.join("restored"), &["--no-advance"]);
-    let (_restored, restored_url, new) = start_single_node(path, "restored").await;
 
-    let error = start_joiner(path, "2", &restored_url)
+    let (elsewhere, url, new) = start_single_node(path, "restored").await;
+    let member = start_joiner(path, "2", &url);
+    let warning = "ignoring a listed host that runs another cluster";
+    wait_until(warning, async || member.log().contains(warning)).await;
+    assert!(member.terminate().await.success());
+    elsewhere.terminate().await;
+
+    let _in_place = start_on_ports(&ports, &path.join("restored.log"), &path.join("restored"));
+    let error = start_joiner(path, "2", &first_url)
         .wait_until_failed()
         .await;
-
-    let expected = format!(
-        "this data directory belongs to cluster {old}, but other nodes belong to the restored cluster {new}"
-    );
+    let expected = format!("{} runs the restored cluster {new}", ports[0].address());
     assert!(error.contains(&expected), "{error}");
+}
+
+#[tokio::test]
+async fn node_without_an_id_closes_peer_connections() {
+    for mode in [&[][..], &["--auto-join"]] {
+        let directory = tempfile::tempdir().unwrap();
+        let ports = ClaimedPort::claim(3).unwrap();
+        let arguments = serve_args_on_ports(&ports, &directory.path().join("data"));
+        let arguments = with_args(arguments, &["--join", &ports[2].address().to_string()]);
+        let node = Node::start(&directory.path().join("log"), with_args(arguments, mode));
+        wait_until("the node waits", async || {
+            node.log().contains("waiting for")
+        })
+        .await;
+
+        let mut peer = TcpStream::connect(ports[1].address()).await.unwrap();
+
+        let read = tokio::time::timeout(WAIT_TIMEOUT, peer.read_u8()).await;
+        assert_eq!(
+            read.unwrap().unwrap_err().kind(),
+            io::ErrorKind::UnexpectedEof
+        );
+    }
 }

@@ -20,7 +20,7 @@ use crate::support::node::{Node, serve_args, wait_until, wait_until_ready, with_
 /// Every route: its required permission, method, path template and a request body.
 /// `route_permissions_match_expected_table` fails if a route is missing here or requires a
 /// different permission.
-const ROUTES: [(&str, &str, &str, &str); 35] = [
+const ROUTES: [(&str, &str, &str, &str); 36] = [
     ("ReadSequence", "GET", "/v1/sequences/{name}", ""),
     ("Admin", "PUT", "/v1/sequences/{name}", ""),
     (
@@ -54,6 +54,7 @@ const ROUTES: [(&str, &str, &str, &str); 35] = [
     ("Backup", "GET", "/v1/backup", ""),
     ("Token", "GET", "/v1/cluster", ""),
     ("Admin", "POST", "/v1/cluster/transfer-leader", ""),
+    ("Admin", "POST", "/v1/cluster/force-quorum", ""),
     ("Admin", "POST", "/v1/cluster/finish-restore", ""),
     ("Token", "GET", "/v1/cluster/members", ""),
     (

@@ -444,7 +444,14 @@ async fn separately_restored_nodes_do_not_form_one_cluster() {
     let mut nodes = Vec::new();
     let mut urls = Vec::new();
     for (place, file) in ["cluster.toml", "other.toml"].into_iter().enumerate() {
-        let arguments = member_args(&at(file), 1, &directories[place]);
+        // A start without a list of hosts ends the wait for them.
+        let unlisted = start_on_ports(ports[place], &at("log"), &directories[place]);
+        let url = wait_until_ready(&directories[place]).await;
+        let status = send("GET", &format!("{url}/v1/cluster"), "", &[]).await;
+        unlisted.terminate().await;
+        let mut arguments = member_args(&at(file), 1, &directories[place]);
+        // Without the id, the node that was restored first would exit.
+        arguments.extend(os_args(&["--cluster-id", &status.field("cluster")]));
         nodes.push(Node::start(&at(&format!("log-{place}")), arguments));
         let url = wait_until_ready(&directories[place]).await;
         let shown = send("GET", &format!("{url}/v1/cluster"), "", &[])

@@ -4,7 +4,9 @@ mod node_list;
 mod stub;
 
 use highwater_common::sequence::RangeCount;
-use highwater_common::wire::{MemberBody, MemberRole, Number, Problem, ProblemOutcome};
+use highwater_common::wire::{
+    MemberBody, MemberRole, Number, Problem, ProblemFacts, ProblemOutcome,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -133,8 +135,9 @@ async fn facts_are_those_of_the_last_error_response() {
         let stub = Stub::start(replies).await;
         let client = client_for(&[&stub]);
         let mut facts = ProblemFacts::default();
+        let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None);
 
-        client.cluster_with_facts(&mut facts).await.unwrap_err();
+        assert!(client.call_with_facts(request, &mut facts).await.is_err());
 
         assert_eq!(facts.waiting_for_cluster, is_waiting);
     }

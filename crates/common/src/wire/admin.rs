@@ -20,6 +20,9 @@ pub struct ClusterStatusBody {
     /// Present if a restore affects sequences that are created from now on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreBody>,
+    /// The reason why a restored cluster grants no ids yet, and the fix. Omitted once it grants.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore_wait: Option<String>,
     /// The reachable members to which the responding node cannot open a new peer connection.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peer_tls_failures: Vec<PeerTlsFailureBody>,
@@ -60,6 +63,14 @@ pub struct FinishedRestoreBody {
     pub unused_floors: u64,
     /// The names of the first 100 such sequences.
     pub unused_floor_names: Vec<SequenceName>,
+}
+
+/// The response to `POST /v1/cluster/force-quorum`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-util", derive(schemars::JsonSchema))]
+pub struct ForcedQuorumBody {
+    /// Whether this request ended the wait. False if the cluster was not waiting for its hosts.
+    pub changed: bool,
 }
 
 /// The request body of `PUT /v1/tokens/{name}/sequence-limit`.

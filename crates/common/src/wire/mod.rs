@@ -21,8 +21,8 @@ mod status;
 mod token;
 
 pub use admin::{
-    ClusterStatusBody, FinishedRestoreBody, PeerTlsFailureBody, RestoreBody, SequenceLimitBody,
-    SetSequenceLimitBody,
+    ClusterStatusBody, FinishedRestoreBody, ForcedQuorumBody, PeerTlsFailureBody, RestoreBody,
+    SequenceLimitBody, SetSequenceLimitBody,
 };
 pub use agent::{DiscardedBody, NextBody, ReadyBody, RemainingBody};
 pub use cluster::{

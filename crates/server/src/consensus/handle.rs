@@ -218,6 +218,24 @@ impl RaftHandle {
         (*metrics.membership_config).clone()
     }
 
+    /// Returns the other members, or none if Raft has stopped. It queries the Raft core, because
+    /// the metrics may not show a membership that has just been loaded or applied.
+    pub(crate) async fn other_members(&self) -> Vec<(NodeId, Member)> {
+        let own = self.node();
+        let members = self.raft.with_raft_state(move |state| {
+            let members = state.membership_state.effective().nodes();
+            let others = members.filter(|(id, _)| **id != own);
+            others.map(|(id, member)| (*id, member.clone())).collect()
+        });
+        members.await.unwrap_or_default()
+    }
+
+    /// Returns whether this node has peers, and no connection to one of them is down.
+    pub(crate) fn reaches_all_peers(&self) -> bool {
+        let peers = self.peers.reachability();
+        !peers.is_empty() && peers.iter().all(|(_, is_up)| *is_up)
+    }
+
     /// Returns the membership if it is committed and applied to the table.
     pub(crate) fn applied_membership(&self) -> Option<StoredMembership> {
         let membership = self.membership();

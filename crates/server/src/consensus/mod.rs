@@ -68,16 +68,16 @@ use std::sync::Arc;
 
 use openraft::Raft;
 
-pub(crate) use bootstrap::cluster_id_check::{ListedNodes, cluster_mismatch};
 pub(crate) use bootstrap::initial_members::{InitialMembers, MemberAddresses};
 pub(crate) use bootstrap::{
-    FormationError, form, initialize, member_count, warn_about_non_members,
+    FormationError, form, identify, initialize, wait_for_membership, warn_about_non_members,
 };
 pub(crate) use feature_level::LevelError;
 pub(crate) use handle::{Leader, left_ms};
 pub(crate) use inbound::Inbound;
 pub(crate) use leadership::transfer::LeaderTransferError;
 pub(crate) use membership::MemberError;
+pub(crate) use membership::restore_gate::{RestoreQuorum, RestoreWait};
 pub(crate) use monitor::divergence::DivergenceError;
 pub(crate) use monitor::progress::Progress;
 pub(crate) use peer::comparison::{Comparer, HistoryConflict};

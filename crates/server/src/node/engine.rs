@@ -22,7 +22,8 @@ use crate::service::headroom::HeadroomMonitor;
 use crate::service::quota::Quotas;
 use crate::service::{Components, Service};
 use crate::store::{
-    DataDir, Disk, FailureReceiver, FormationRecord, RateTracker, SnapshotInbox, Store, StoreClosed,
+    BootstrapState, DataDir, Disk, FailureReceiver, FormationRecord, RateTracker, SnapshotInbox,
+    Store, StoreClosed,
 };
 use crate::tasks::Tasks;
 use crate::telemetry::audit::{Audit, GrantLog};
@@ -85,6 +86,7 @@ pub(crate) struct Engine {
     pub(crate) plan: InitialMembers,
     pub(crate) record: FormationRecord,
     pub(crate) dir: DataDir,
+    pub(crate) bootstrap_state: Option<BootstrapState>,
     /// The time within which a running peer dials this node, or zero if no peer can know its address.
     pub(crate) redial_time: Duration,
     pub(crate) exposure: Exposure,
@@ -123,6 +125,9 @@ impl Engine {
         let peers = Peers::new(local, timing, self.tasks.clone(), self.peer_auth.clone());
         let retention = Retention::from_interval(self.config.snapshot_interval);
         let consensus = Consensus::build(store.raft, peers, timing, retention, metrics).await?;
+        if self.bootstrap_state == Some(BootstrapState::Restored) {
+            consensus.membership.restore_gate.close();
+        }
         let service = self.spawn_tasks(&consensus, store.snapshots, store.last_log_id, inbound);
         Ok((consensus, service))
     }
@@ -216,7 +221,9 @@ impl Engine {
             }
             tracing::info!("recovered");
             recovered.send_replace(true);
-            consensus::warn_about_non_members(&consensus, &plan).await;
+            if consensus.membership.restore_gate.check().is_ok() {
+                consensus::warn_about_non_members(&consensus, &plan).await;
+            }
         });
         receiver
     }

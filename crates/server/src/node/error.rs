@@ -257,11 +257,6 @@ mod tests {
         }],
         FormationError::NotInRecord { .. } => [FormationError::NotInRecord { node: node(4), cluster: own() }],
         FormationError::TwoClusters { .. } => [FormationError::TwoClusters { one: own(), other: other() }],
-        FormationError::OtherCluster { .. } => [FormationError::OtherCluster {
-            node: node(1),
-            own: own(),
-            other: other(),
-        }],
         // Store errors have their own samples.
         FormationError::Store(_) => [],
         FormationError::Initialize { .. } => [FormationError::Initialize { reason: "REASON".to_owned() }],
@@ -355,8 +350,9 @@ mod tests {
         ],
         ServerError::Join(_) => [
             ServerError::Join(JoinError::Refused { reason: "REASON".to_owned() }),
-            ServerError::Join(JoinError::NeverJoined { own: own(), other: other().to_string() }),
-            ServerError::Join(JoinError::Superseded { own: own(), other: other().to_string() }),
+            ServerError::Join(JoinError::NeverJoined { own: own(), other: other(), address: "192.0.2.1:7101".parse().unwrap() }),
+            ServerError::Join(JoinError::Superseded { own: own(), other: other(), address: "192.0.2.1:7101".parse().unwrap() }),
+            ServerError::Join(JoinError::OtherFile { node: node(1), own: own(), other: other() }),
             ServerError::Join(JoinError::OtherCluster { pinned: own(), other: other().to_string() }),
             ServerError::Join(JoinError::InvalidResponse { reason: "REASON".to_owned() })
         ],

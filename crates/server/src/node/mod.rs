@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::check::check;
 use self::engine::{Engine, EngineStore};
 pub use self::error::ServerError;
-use self::startup::{JoinProgress, Joiner, Lobby, Probation, StartMode};
+use self::startup::{HostCheck, JoinProgress, Joiner, Lobby, Probation, StartMode};
 use crate::config::{Config, ConfigError};
 use crate::consensus::{Consensus, InitialMembers};
 use crate::frontend::net::accept::Shutdown;
@@ -177,6 +177,7 @@ struct Node {
 struct Started {
     consensus: Consensus,
     plan: InitialMembers,
+    record: FormationRecord,
     joiner: Option<Joiner>,
 }
 
@@ -287,7 +288,7 @@ impl Node {
         self.failed = Some(failed);
         self.closed = Some(closed);
         let started = self
-            .engine(plan.clone(), record.clone(), self.redial_time()?)
+            .engine(plan.clone(), record.clone())?
             .start(store, &inbound)
             .await;
         let (consensus, service) = started
@@ -295,15 +296,18 @@ impl Node {
         if let Some(addresses) = self.sockets.sentinel_addresses(&self.config.protocols) {
             consensus.monitor.set_sentinel_addresses(addresses);
         }
-        let joiner = self.joiner(record, &consensus);
+        HostCheck::new(self, &record)
+            .before_serving(&consensus)
+            .await?;
+        let joiner = self.joiner(record.clone(), &consensus);
         if let Some(joiner) = &joiner {
-            joiner.check_before_serving().await?;
             joiner.spawn_tasks(&self.tasks, &self.stopping);
         }
         self.service.send_replace(Some(Arc::new(service)));
         Ok(Started {
             consensus,
             plan,
+            record,
             joiner,
         })
     }
@@ -312,16 +316,16 @@ impl Node {
         &self,
         mut plan: InitialMembers,
         record: FormationRecord,
-        redial_time: Duration,
-    ) -> Engine {
+    ) -> Result<Engine, ServerError> {
         // The engine announces this entry. The advertised addresses override the cluster file.
         let own = self.sockets.advertised_addresses();
         plan.members.insert(plan.node, own);
-        Engine {
+        Ok(Engine {
             plan,
             record,
             dir: self.dir.clone(),
-            redial_time,
+            bootstrap_state: self.dir.bootstrap_state()?,
+            redial_time: self.redial_time()?,
             exposure: self.sockets.exposure(),
             peer_auth: self.peer_auth.clone(),
             config: (&self.config).into(),
@@ -331,7 +335,7 @@ impl Node {
             audit: self.audit.clone(),
             events: self.events.clone(),
             grant_log: self.grant_log.clone(),
-        }
+        })
     }
 
     /// Initializes the first membership of a new cluster, then waits for a fatal error. Examples
@@ -341,6 +345,7 @@ impl Node {
         let Started {
             consensus,
             plan,
+            record,
             joiner,
         } = started;
         let failed = self.failed.take();
@@ -357,16 +362,16 @@ impl Node {
                 None => std::future::pending().await,
             }
         };
-        let record = self.dir.identity().formation.as_ref();
+        let host_check = HostCheck::new(self, record);
         let refused = async {
-            match crate::consensus::initialize(consensus, plan, record).await {
-                Ok(()) => crate::consensus::cluster_mismatch(plan, record).await,
-                Err(refused) => refused,
+            match crate::consensus::initialize(consensus, plan, Some(record)).await {
+                Ok(()) => host_check.wait_for_failure(consensus).await,
+                Err(refused) => refused.into(),
             }
         };
-        let join_failure = async {
+        let removed = async {
             match joiner {
-                Some(joiner) => joiner.wait_for_failure().await,
+                Some(joiner) => joiner.wait_for_removal().await,
                 None => std::future::pending().await,
             }
         };
@@ -376,8 +381,8 @@ impl Node {
             biased;
             failure = failed => ServerError::store(self.dir.path(), failure),
             reason = consensus.wait_for_stop() => ServerError::RaftStopped { reason },
-            refused = refused => refused.into(),
-            error = join_failure => error,
+            refused = refused => refused,
+            removed = removed => Box::new(removed).into(),
             lost = lost => lost.into(),
             conflict = self.probation.wait_for_conflict(&self.dir, stop_granting) => conflict.into(),
             diverged = consensus.monitor.poll_members() => diverged.into(),

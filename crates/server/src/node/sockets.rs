@@ -36,6 +36,23 @@ pub(super) struct BoundSocket {
 }
 
 impl Sockets {
+    /// Runs `work`, and closes all peer connections meanwhile. A node without an id cannot complete
+    /// a handshake, and the peers of its predecessor wait for the result before they first vote.
+    pub(super) async fn reject_peers_during<T>(
+        &self,
+        work: impl Future<Output = T>,
+    ) -> Result<T, ServerError> {
+        let listener = self.peers.listener()?;
+        let reject = async {
+            while listener.accept().await.is_ok() {}
+            std::future::pending().await
+        };
+        tokio::select! {
+            result = work => Ok(result),
+            never = reject => never,
+        }
+    }
+
     /// Binds the configured addresses.
     pub(super) fn bind(config: &Config) -> Result<Self, ServerError> {
         // Validate all addresses before binding any.

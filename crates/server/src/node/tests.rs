@@ -62,6 +62,7 @@ impl Fixture {
             plan: plan.clone(),
             record: record.clone(),
             dir: data.clone(),
+            bootstrap_state: None,
             redial_time: Duration::ZERO,
             exposure: Exposure::Secure,
             config: EngineConfig {

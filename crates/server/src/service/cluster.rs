@@ -6,12 +6,14 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use futures::future::join;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::error::unexpected_outcome;
 use super::{Caller, Permission, RequestContext, Service, ServiceError, ServiceHandle, now_ms};
 use crate::batcher::SubmitError;
-use crate::consensus::{ClusterView, Comparer as _, MemberChange, MemberChangeOutcome};
+use crate::consensus::{
+    ClusterView, Comparer as _, MemberChange, MemberChangeOutcome, RestoreWait,
+};
 use crate::store::{Backup, DiskState};
 use crate::table::{Command, FeatureLevel, NodeInfo, Outcome, RestoreSteps};
 use crate::telemetry::metrics::Load;
@@ -33,6 +35,7 @@ pub(crate) struct ClusterStatus {
     pub(crate) view: ClusterView,
     /// The reachable members with which a new TLS handshake fails, and the reasons.
     pub(crate) tls_failures: BTreeMap<NodeId, String>,
+    pub(crate) restore_wait: Option<RestoreWait>,
 }
 
 /// The reason why a node should not receive requests.
@@ -108,6 +111,7 @@ impl ServiceHandle {
             level: service.consensus.tables().level(),
             view,
             tls_failures,
+            restore_wait: service.consensus.membership.restore_gate.check().err(),
         })
     }
 
@@ -206,6 +210,19 @@ impl Service {
             .transfer
             .request_leader_transfer(to, context.deadline);
         Ok(leader.await?)
+    }
+
+    /// Lets a restored cluster grant without a majority of its hosts. Returns whether it was
+    /// waiting for them.
+    pub(crate) async fn force_quorum(
+        &self,
+        context: RequestContext<'_>,
+    ) -> Result<bool, ServiceError> {
+        self.authorize_change(context).await?;
+        let forced = self.consensus.membership.restore_gate.force();
+        let forced = timeout_at(context.deadline, forced).await;
+        let forced = forced.map_err(|_elapsed| SubmitError::TimedOut)?;
+        Ok(forced.map_err(Box::new)?)
     }
 
     /// Records that every sequence of the old cluster is accounted for. Returns whether a restore

@@ -88,9 +88,17 @@ impl ServiceHandle {
         service.ok_or_else(|| self.absence.borrow().clone())
     }
 
-    /// Returns the service, or `Starting` until the table is recovered. Fails permanently after a
-    /// history conflict.
+    /// Returns the service if this node may serve clients.
     pub(crate) fn service(&self) -> Result<Arc<Service>, ServiceError> {
+        let service = self.recovered()?;
+        let gate = &service.consensus.membership.restore_gate;
+        gate.check().map_err(Box::new)?;
+        Ok(service)
+    }
+
+    /// Returns the service, or `Starting` until the table is recovered. Fails permanently after a
+    /// history conflict. Only the requests that a restored cluster waits for use this directly.
+    pub(crate) fn recovered(&self) -> Result<Arc<Service>, ServiceError> {
         let service = self.running()?;
         service.check_history()?;
         let recovered = *service.recovered.borrow();

@@ -160,6 +160,7 @@ impl Machine {
             plan: plan.clone(),
             record: record.clone(),
             dir: dir.clone(),
+            bootstrap_state: None,
             redial_time: Duration::ZERO,
             exposure: Exposure::Secure,
             config: EngineConfig {
@@ -207,7 +208,7 @@ async fn wait_for_exit_reason(
 ) -> String {
     let refused = async {
         match consensus::initialize(&consensus, plan, Some(record)).await {
-            Ok(()) => consensus::cluster_mismatch(plan, Some(record)).await,
+            Ok(()) => std::future::pending().await,
             Err(refused) => refused,
         }
     };

@@ -1,6 +1,159 @@
 //! Tests the guards of `highwater reset` and of a restore in place.
 
 use super::*;
+use crate::commands::basics::{CliOutput, highwater};
+use crate::storage::backup::take_backup;
+use crate::storage::restore::run_restore;
+use crate::support::node::start_on_ports;
+
+const IGNORED: &str = "ignoring a listed host that runs another cluster";
+
+impl Site {
+    /// Starts a cluster, grants id 1, and takes a backup.
+    async fn with_backup() -> Self {
+        let mut site = Self::new();
+        site.start(&ALL).await;
+        site.lease(1, 1).await;
+        take_backup(&site.url(1), &site.path("backup"));
+        site
+    }
+
+    fn restore(&self, directory: impl ToString) {
+        let restored = run_restore(
+            &self.path("backup"),
+            &self.path(directory),
+            &["--no-advance"],
+        );
+        assert_eq!(restored.exit, 0, "{}", restored.err);
+    }
+
+    async fn stop_and_reset(&mut self, ids: &[u64]) {
+        self.stop(ids).await;
+        for id in ids {
+            assert!(self.run(&["reset"], *id).await.status.success());
+        }
+    }
+
+    fn cli(&self, id: u64, command: &str) -> CliOutput {
+        let command = format!("{command} --url {}", self.url(id));
+        highwater(&command.split(' ').collect::<Vec<_>>())
+    }
+
+    async fn wait_for_log(&self, id: u64, text: &str) {
+        wait_until(text, async || self.running[&id].log().contains(text)).await;
+    }
+
+    /// Waits until a restored node reports this reason, and asserts that it does not serve.
+    async fn assert_waits(&self, id: u64, reason: &str) {
+        let lease = format!("{}/v1/sequences/photos/leases", self.url(id));
+        wait_until(reason, async || {
+            let response = send("POST", &lease, r#"{"count":1}"#, &[]).await;
+            assert_eq!(response.status, 503, "{}", response.text);
+            response.field("detail").contains(reason)
+        })
+        .await;
+        let ready = send("GET", &format!("{}/readyz", self.url(id)), "", &[]).await;
+        assert_eq!(ready.status, 503);
+        assert_eq!(self.cli(id, "cluster status --check").exit, 8);
+    }
+}
+
+#[tokio::test]
+async fn restore_on_every_host_grants_nothing_until_all_but_one_are_reset() {
+    let mut site = Site::with_backup().await;
+    site.stop_and_reset(&ALL).await;
+    ALL.into_iter().for_each(|id| site.restore(id));
+
+    site.start(&[1]).await;
+    site.assert_waits(1, "majority of its 3 listed hosts, but has only 1")
+        .await;
+    site.start(&[2, 3]).await;
+
+    for id in ALL {
+        site.assert_waits(id, "a backup was also restored at").await;
+    }
+    let force = format!("{}/v1/cluster/force-quorum", site.url(1));
+    assert_eq!(send("POST", &force, "", &[]).await.status, 503);
+    site.stop_and_reset(&[2, 3]).await;
+    // The rejected request has no later effect.
+    site.assert_waits(1, "but has only 1").await;
+    site.start(&[2]).await;
+    assert_eq!(site.lease(2, 1).await.first(), 2);
+}
+
+#[tokio::test]
+async fn last_host_grants_after_force_quorum_and_ignores_a_second_restore() {
+    let mut site = Site::with_backup().await;
+    site.stop_and_reset(&ALL).await;
+    site.restore(1);
+    site.start(&[1]).await;
+    site.stop(&[1]).await;
+    site.start(&[1]).await;
+    site.assert_waits(1, "but has only 1").await;
+    assert_ne!(site.cli(1, "wait --ready --timeout 1s").exit, 0);
+
+    assert!(
+        site.cli(1, "cluster force-quorum")
+            .out
+            .contains("now grants ids")
+    );
+
+    assert_eq!(site.lease(1, 1).await.first(), 2);
+    site.stop(&[1]).await;
+    site.restore(2);
+    site.start(&[2]).await;
+    site.start(&[1]).await;
+    site.assert_waits(2, "runs another cluster").await;
+    assert_eq!(site.lease(1, 1).await.first(), 3);
+    assert!(
+        site.cli(1, "cluster force-quorum")
+            .out
+            .contains("(unchanged)")
+    );
+}
+
+#[tokio::test]
+async fn restore_on_one_member_does_not_stop_the_running_quorum() {
+    let mut site = Site::with_backup().await;
+    site.stop_and_reset(&[3]).await;
+    site.restore(3);
+
+    site.start(&[3]).await;
+
+    site.assert_waits(3, "runs another cluster").await;
+    for id in [1, 2] {
+        site.wait_for_log(id, IGNORED).await;
+    }
+    assert_eq!(site.lease(1, 1).await.first(), 2);
+    // The advice of the restored node works.
+    site.stop_and_reset(&[3]).await;
+    site.start(&[3]).await;
+    assert_eq!(site.lease(3, 1).await.first(), 3);
+}
+
+#[tokio::test]
+async fn rehearsal_on_a_removed_host_stops_no_member_and_gains_none() {
+    let mut site = Site::with_backup().await;
+    site.client(1).members().remove(3).await.unwrap();
+    site.running.remove(&3).unwrap().wait_until_failed().await;
+    assert_eq!(site.lease(1, 1).await.first(), 2);
+    site.restore("rehearsal");
+    let data = site.path("rehearsal");
+    let _rehearsal = start_on_ports(&site.ports[4..], &site.path("rehearsal.log"), &data);
+    wait_until_ready(&data).await;
+
+    site.stop(&[1, 2]).await;
+    site.start(&[1, 2]).await;
+
+    site.wait_for_log(1, IGNORED).await;
+    assert_eq!(site.lease(1, 1).await.first(), 3);
+    site.stop_and_reset(&[2]).await;
+    let log = site.spawn(2).wait_until_failed().await;
+    assert!(
+        log.contains(&site.url(3)) && !log.contains("admitted"),
+        "{log}"
+    );
+}
 
 #[tokio::test]
 async fn nodes_that_missed_the_reset_exit_instead_of_reviving_the_old_cluster() {
@@ -10,9 +163,12 @@ async fn nodes_that_missed_the_reset_exit_instead_of_reviving_the_old_cluster() 
 
     for node in [2, 3].map(|id| site.spawn(id)) {
         let log = node.wait_until_failed().await;
-        assert!(log.contains("belong to the restored cluster"), "{log}");
+        let cause = format!("{} runs the restored cluster", site.addresses(1)[0]);
+        assert!(log.contains(&cause), "{log}");
     }
 
+    assert!(site.run(&["reset"], 2).await.status.success());
+    site.start(&[2]).await;
     assert_eq!(site.lease(1, 1).await.first(), last + 1);
 }
 

@@ -19,23 +19,21 @@
 //! (no regression of vote or log, I7; peer identity, I12). No decision is ever based on an empty
 //! log.
 
-pub(super) mod cluster_id_check;
 pub(super) mod initial_members;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use openraft::errors::{InitializeError, RaftError};
 use tokio::sync::watch;
 
-use self::cluster_id_check::ClusterIdCheck;
 use self::initial_members::InitialMembers;
 use super::handle::RaftHandle;
 use super::peer::probe::{Probe, ProbeError, ProbeReply, probe};
+use crate::security::PeerAuth;
 use crate::store::{DataDir, FormationRecord, Identity, StoreError};
-use crate::types::{ClusterId, Incarnation, Member, NodeId};
+use crate::types::{Address, ClusterId, Incarnation, Member, NodeId};
 
 /// Timeout of each probe. A member that does not reply in time is probed again.
 /// Test: `probe_times_out`.
@@ -105,19 +103,6 @@ pub enum FormationError {
         /// The conflicting cluster.
         other: ClusterId,
     },
-    /// Too many of the nodes in the cluster file belong to a different cluster than the directory.
-    #[error(
-        "this data directory belongs to cluster {own}, but the nodes in the cluster file belong \
-         to cluster {other}: start node {node} with the matching data directory or cluster file"
-    )]
-    OtherCluster {
-        /// This node.
-        node: NodeId,
-        /// The cluster of the directory.
-        own: ClusterId,
-        /// The cluster that the other nodes report.
-        other: ClusterId,
-    },
     /// The record could not be stored.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -141,21 +126,11 @@ pub(crate) async fn form(
     report_missing: impl Fn(String),
 ) -> Result<FormationRecord, FormationError> {
     if let Some(record) = &dir.identity().formation {
-        let record = own(record, initial.node)?;
-        return match cluster_id_check::check_at_startup(
-            initial,
-            dir.identity().incarnation,
-            &record,
-        )
-        .await
-        {
-            ClusterIdCheck::Mismatch(refused) => Err(refused),
-            ClusterIdCheck::Match | ClusterIdCheck::Unknown => Ok(record),
-        };
+        return own(record, initial.node);
     }
     let mut wait_log = WaitLog::default();
     loop {
-        let replies = probe_all(initial, dir.identity().incarnation, PROBE_TIMEOUT).await;
+        let replies = probe_all(initial, dir.identity().incarnation).await;
         let own_incarnation = dir.identity().incarnation;
         let reported = reported_record(initial, own_incarnation, &replies)?;
         let record = match reported {
@@ -212,37 +187,26 @@ pub(crate) async fn initialize(
     }
 }
 
-/// Waits until Raft has a membership, and returns the number of voters and learners.
-pub(crate) async fn member_count(handle: &RaftHandle) -> usize {
+/// Waits until Raft has a membership.
+pub(crate) async fn wait_for_membership(handle: &RaftHandle) {
     let mut changes = handle.changes();
-    loop {
-        let count = handle.membership().nodes().count();
-        if count != 0 {
-            return count;
-        }
+    while handle.membership().nodes().next().is_none() {
         handle.wait_for_change(&mut changes).await;
     }
 }
 
-/// Logs a warning if the cluster file lists nodes that are not members. Call it once the
-/// membership is known.
-///
-/// Listing a node does not make it a member, and a restored node serves alone regardless of its
-/// cluster file.
+/// Logs a warning if the cluster file lists nodes that are not members. Listing a node does not
+/// make it a member.
 pub(crate) async fn warn_about_non_members(handle: &RaftHandle, initial: &InitialMembers) {
-    // Ask the Raft core. Its metrics may not show a membership that has just been applied.
-    let membership =
-        (handle.raft()).with_raft_state(|state| Arc::clone(state.membership_state.effective()));
-    let Ok(membership) = membership.await else {
-        return;
-    };
+    wait_for_membership(handle).await;
+    let members = handle.other_members().await;
     let others = initial
         .members
         .iter()
         .filter(|(id, _)| **id != initial.node);
     // A host that was reset is a member under another id.
     let outsiders = others.filter(|(id, listed)| {
-        let mut members = membership.nodes();
+        let mut members = members.iter();
         !members.any(|(known, member)| known == *id || member.peer == listed.peer)
     });
     let outsiders: Vec<String> = outsiders.map(|(id, _)| id.to_string()).collect();
@@ -270,23 +234,33 @@ fn own(record: &FormationRecord, requested: NodeId) -> Result<FormationRecord, F
     Ok(record.clone())
 }
 
-pub(super) type Replies = BTreeMap<NodeId, ProbeReply>;
+type Replies = BTreeMap<NodeId, ProbeReply>;
 
-/// Probes all other members concurrently. Omits those that fail or do not reply in time.
-pub(super) async fn probe_all(
-    initial: &InitialMembers,
-    incarnation: Incarnation,
-    within: Duration,
-) -> Replies {
-    let results = probe_each(initial, incarnation, within).await;
-    results.into_iter().flatten().collect()
+/// Returns the formation record of the node at a peer address, even if its id is not `expected`.
+pub(crate) async fn identify(
+    peer_auth: &PeerAuth,
+    peer: &Address,
+    expected: NodeId,
+) -> Option<FormationRecord> {
+    let send = |to| {
+        // A node rejects a probe from its own id, and no node has id 0.
+        let request = Probe {
+            from: 0.into(),
+            to,
+            incarnation: Incarnation::from_bits(0),
+            file_hash: [0; 32],
+        };
+        probe(peer_auth, peer, request, PROBE_TIMEOUT)
+    };
+    let reply = match send(expected).await {
+        Err(ProbeError::Refused { other_node, .. }) => send(other_node?).await,
+        reply => reply,
+    };
+    reply.ok()?.record
 }
 
-async fn probe_each(
-    initial: &InitialMembers,
-    incarnation: Incarnation,
-    within: Duration,
-) -> Vec<Result<(NodeId, ProbeReply), ProbeError>> {
+/// Probes all other members concurrently. Omits those that fail or do not reply in time.
+async fn probe_all(initial: &InitialMembers, incarnation: Incarnation) -> Replies {
     let file_hash = initial.file_hash();
     let others = initial
         .members
@@ -299,10 +273,10 @@ async fn probe_each(
             incarnation,
             file_hash,
         };
-        let reply = probe(&initial.peer_auth, &member.peer, request, within);
-        Ok((*id, reply.await?))
+        let reply = probe(&initial.peer_auth, &member.peer, request, PROBE_TIMEOUT);
+        Some((*id, reply.await.ok()?))
     });
-    join_all(requested).await
+    join_all(requested).await.into_iter().flatten().collect()
 }
 
 /// Returns the record that the other members report, adapted for this node to adopt. Fails if the
@@ -395,7 +369,7 @@ async fn all_have_adopted(
     own: Incarnation,
     wait_log: &mut WaitLog,
 ) -> bool {
-    let replies = probe_all(initial, own, PROBE_TIMEOUT).await;
+    let replies = probe_all(initial, own).await;
     let others = record.members.keys().filter(|id| **id != record.node);
     let lacking = others.filter_map(|id| match replies.get(id) {
         None => Some((*id, UNREACHABLE_BEFORE_INIT)),
@@ -446,8 +420,27 @@ impl WaitLog {
 
 #[cfg(test)]
 mod tests {
-    use super::cluster_id_check::testing::initial;
+    use super::initial_members::MemberAddresses;
     use super::*;
+
+    /// Returns a three-node cluster file as configured on `node`.
+    fn initial(node: u64) -> InitialMembers {
+        let member = |id: u64| {
+            let address = |port: u64| format!("127.0.0.1:{port}").parse().unwrap();
+            (
+                NodeId::from(id),
+                MemberAddresses {
+                    api: address(7100 + id),
+                    peer: address(7200 + id),
+                },
+            )
+        };
+        InitialMembers {
+            node: node.into(),
+            members: (1..=3).map(member).collect(),
+            peer_auth: PeerAuth::default(),
+        }
+    }
 
     fn reply(node: u64, incarnation: Incarnation, record: Option<FormationRecord>) -> ProbeReply {
         ProbeReply {

@@ -17,6 +17,7 @@
 mod announcer;
 mod plan;
 mod reconciler;
+pub(super) mod restore_gate;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -29,6 +30,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use self::plan::{Action, ClusterState, FormerVoters};
+use self::restore_gate::RestoreGate;
 use super::forward::{LeaderError, call_leader};
 use super::handle::RaftHandle;
 use super::leadership::LeaderTransfer;
@@ -66,6 +68,7 @@ pub(crate) struct MembershipManager {
     lock: Semaphore,
     /// Limits the warnings about addresses, whose causes last.
     warnings: Mutex<LogThrottle>,
+    pub(crate) restore_gate: RestoreGate,
 }
 
 impl MembershipManager {
@@ -82,6 +85,7 @@ impl MembershipManager {
             monitor,
             lock: Semaphore::new(1),
             warnings: Mutex::default(),
+            restore_gate: RestoreGate::default(),
         }
     }
 

@@ -36,6 +36,9 @@ impl MembershipManager {
     }
 
     pub(super) async fn reconcile_once(&self) {
+        if self.restore_gate.check().is_err() {
+            return;
+        }
         // Until the membership is applied, a node that the table lists as admitted may already have
         // joined and been removed.
         let Some(membership) = self.handle.applied_membership() else {

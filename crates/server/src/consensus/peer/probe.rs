@@ -56,8 +56,8 @@ pub(crate) enum ProbeError {
         /// The probed address.
         peer: Address,
         reason: String,
-        /// Whether a node with another id replied.
-        is_other_node: bool,
+        /// The id of the node that replied, if it is not the expected one.
+        other_node: Option<NodeId>,
     },
 }
 
@@ -82,10 +82,10 @@ pub(crate) async fn probe(
     let refused = |error: HandshakeError| ProbeError::Refused {
         peer: peer.clone(),
         reason: error.to_string(),
-        is_other_node: matches!(
-            error,
-            HandshakeError::Refused(PeerRefusal::OtherNode { .. })
-        ),
+        other_node: match error {
+            HandshakeError::Refused(PeerRefusal::OtherNode { remote, .. }) => Some(remote),
+            _ => None,
+        },
     };
     match result {
         Ok((_, HelloReply::Probed(reply))) => Ok(reply),

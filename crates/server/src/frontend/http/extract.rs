@@ -98,6 +98,11 @@ impl<S: Send + Sync, Q: DeserializeOwned> FromRequestParts<S> for Options<Q> {
 pub(super) trait WriteOptions {
     /// Returns the requested timeout.
     fn timeout(&self) -> Timeout;
+
+    /// Returns the service, if this node accepts such a request now.
+    fn service(api: &Api) -> Result<Arc<Service>, ApiError> {
+        Ok(api.service()?)
+    }
 }
 
 /// A fully read request that changes state. Every such handler takes one.
@@ -123,7 +128,7 @@ where
         let (mut parts, body) = request.into_parts();
         let Options(options) = Options::<Q>::from_request_parts(&mut parts, api).await?;
         let deadline = options.timeout().deadline();
-        let service = api.service()?;
+        let service = Q::service(api)?;
         let (caller, permission) = api.access()?;
         let mut caller = caller.clone();
         if permission == Permission::Admin {

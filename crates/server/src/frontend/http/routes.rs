@@ -70,7 +70,7 @@ impl Route {
 
 // Keep one route per line: an integration test parses these lines and checks each permission.
 #[rustfmt::skip]
-pub(super) fn all() -> [Route; 35] {
+pub(super) fn all() -> [Route; 36] {
     [
         route(Permission::ReadSequence, GET, "/v1/sequences/{name}", reads::show),
         route(Permission::Admin, PUT, "/v1/sequences/{name}", sequences::create),
@@ -85,6 +85,7 @@ pub(super) fn all() -> [Route; 35] {
         route(Permission::Backup, GET, "/v1/backup", backup::download),
         route(Permission::Token, GET, "/v1/cluster", cluster::show),
         route(Permission::Admin, POST, "/v1/cluster/transfer-leader", cluster::transfer_leader),
+        route(Permission::Admin, POST, "/v1/cluster/force-quorum", restore::force_quorum),
         route(Permission::Admin, POST, "/v1/cluster/finish-restore", restore::finish),
         route(Permission::Token, GET, "/v1/cluster/members", members::list),
         route(Permission::Admin, POST, "/v1/cluster/members", members::admit),

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use highwater_client::BuildError;
 
 use crate::store::ForeignDial;
-use crate::types::ClusterId;
+use crate::types::{Address, ClusterId, NodeId};
 
 /// Why a node must not run from its data directory.
 #[derive(Debug, thiserror::Error)]
@@ -79,26 +79,43 @@ pub enum JoinError {
     },
     /// The directory holds a one-node cluster of its own, probably from a start without `--join`.
     #[error(
-        "this data directory contains the single-node cluster {own}, but the --join nodes belong \
-         to cluster {other}; to join them, use an empty data directory; to keep this cluster, \
-         remove --join"
+        "this data directory contains the single-node cluster {own}, but the --join node {address} \
+         belongs to cluster {other}; to keep this cluster, remove --join; to join the other one, \
+         use an empty data directory"
     )]
     NeverJoined {
         /// The directory's cluster.
         own: ClusterId,
         /// The cluster that responded.
-        other: String,
+        other: ClusterId,
+        address: Address,
     },
-    /// A `--join` or `--cluster` node belongs to a cluster that was restored after this directory's.
+    /// A member's host runs a cluster that was restored after this directory's.
     #[error(
-        "this data directory belongs to cluster {own}, but other nodes belong to the restored \
-         cluster {other}; both would grant the same ids, so run highwater reset to join them"
+        "this data directory belongs to cluster {own}, but {address} runs the restored cluster \
+         {other}, and both would grant the same ids; if that restore is a rehearsal or a mistake, \
+         stop the node at {address} and start this one again; only if it has replaced this \
+         cluster, run highwater reset here to join it"
     )]
     Superseded {
         /// The directory's cluster.
         own: ClusterId,
         /// The cluster that responded.
-        other: String,
+        other: ClusterId,
+        address: Address,
+    },
+    /// Too many of the nodes in the cluster file belong to a different cluster than the directory.
+    #[error(
+        "this data directory belongs to cluster {own}, but the nodes in the cluster file belong \
+         to cluster {other}: start node {node} with the matching data directory or cluster file"
+    )]
+    OtherFile {
+        /// This node.
+        node: NodeId,
+        /// The directory's cluster.
+        own: ClusterId,
+        /// The cluster that responded.
+        other: ClusterId,
     },
     /// The `--join` nodes are not in the pinned cluster.
     #[error(

@@ -45,7 +45,7 @@ async fn reachable_address(own: &Address, targets: &[Address]) -> Option<Address
     found
 }
 
-fn url_address(url: &str) -> Option<Address> {
+pub(super) fn url_address(url: &str) -> Option<Address> {
     let uri: http::Uri = url.parse::<NodeUrl>().ok()?.to_string().parse().ok()?;
     let default_port = match uri.scheme_str() {
         Some("https") => 443,
@@ -61,7 +61,7 @@ impl Joiner {
     /// A node that joined with a wrong address never received the log, so it knows neither its own
     /// entry nor where the other members are now. It reads both from the `--join` nodes.
     pub(super) fn announce_until_reached(&self, tasks: &Tasks) {
-        // The same error stops the node in `wait_for_failure`.
+        // The URLs and the CA certificates were validated with the configuration.
         let Ok(client) = client(&self.config, self.token.as_ref()) else {
             return;
         };
@@ -74,7 +74,7 @@ impl Joiner {
         };
         tasks.spawn(async move {
             tokio::select! {
-                _count = crate::consensus::member_count(&announcer.consensus) => {}
+                () = crate::consensus::wait_for_membership(&announcer.consensus) => {}
                 () = announcer.run() => {}
             }
         });

@@ -6,6 +6,7 @@
 //!
 //! - `rules`: the decisions, as pure functions. The other modules gather their inputs.
 //! - `probation`: a new cluster's node listens for the peers of an older cluster.
+//! - `host_check`, `survey`: which cluster runs on each listed host.
 //! - `join`, `join_addresses`: `--join`.
 //! - `auto_join`: `--auto-join`, which also applies to a directory that was reset.
 //!
@@ -16,10 +17,12 @@
 
 mod auto_join;
 mod error;
+mod host_check;
 mod join;
 mod join_addresses;
 mod probation;
 mod rules;
+mod survey;
 
 use std::path::{self, Path, PathBuf};
 use std::time::Duration;
@@ -29,6 +32,7 @@ use tokio::time::Instant;
 
 pub(super) use self::auto_join::{JoinProgress, Lobby};
 pub(super) use self::error::{BootstrapError, JoinError};
+pub(super) use self::host_check::HostCheck;
 pub(super) use self::join::Joiner;
 use self::join_addresses::wait_for_addresses;
 pub(super) use self::probation::Probation;
@@ -137,7 +141,8 @@ impl Node {
         };
         let client =
             join::client(join_config, self.admin_token.as_ref()).map_err(JoinError::from)?;
-        let record = join::request_admission(&client, own, &self.config).await?;
+        let admission = join::request_admission(&client, own, &self.config);
+        let record = self.sockets.reject_peers_during(admission).await??;
         let plan = self.single_member_plan(record.node);
         self.dir.adopt(record)?;
         identity.send_replace(self.dir.identity().clone());
@@ -165,6 +170,7 @@ impl Node {
         let report = |missing| drop(self.absence.send_replace(ServiceError::Forming(missing)));
         let record = consensus::form(&mut self.dir, plan, identity, report).await?;
         self.absence.send_replace(ServiceError::Starting);
+        HostCheck::new(self, &record).before_opening().await?;
         self.probation.update(&self.config, &self.dir)?;
         // The time starts here because the writes above block the thread that accepts peers.
         let deadline = Instant::now() + self.redial_time()?;
@@ -188,18 +194,11 @@ impl Node {
         ))
     }
 
-    /// Returns the `Joiner` of a node that runs with `--join` or `--cluster`.
+    /// Returns the `Joiner` of a node that runs with `--join`, or was reset.
     pub(super) fn joiner(&self, record: FormationRecord, consensus: &Consensus) -> Option<Joiner> {
-        let (ClusterMode::Join(config) | ClusterMode::Formation { join: config, .. }) =
-            &self.config.mode
-        else {
-            return None;
-        };
         Some(Joiner {
-            config: config.clone(),
-            listed: self.config.join().is_none().then(|| self.configured_plan()),
+            config: self.config.join()?.clone(),
             token: self.admin_token.clone(),
-            is_pinned: self.config.bootstrap.cluster_id.is_some(),
             record,
             addresses: self.sockets.advertised_addresses(),
             consensus: consensus.clone(),

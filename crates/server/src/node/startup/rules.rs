@@ -3,42 +3,60 @@
 //!
 //! Invariant: a node that lost its data does not start a new cluster unnoticed, and a cluster does
 //! not serve alongside its restored successor. Either would repeat ids (uniqueness, I1).
+//!
+//! Invariant: a host that is listed, but is no longer a member, stops no node. Operators do not
+//! update the lists when they remove a member, and may use its machine for anything.
 
 #[cfg(test)]
 mod tests;
 
-use std::cmp::Ordering;
+use std::collections::BTreeSet;
 
 use super::{BootstrapError, JoinError, absolute};
 use crate::config::{BootstrapGuard, ClusterMode, Config};
-use crate::store::BootstrapState;
-use crate::types::ClusterId;
+use crate::consensus::{RestoreQuorum, RestoreWait};
+use crate::store::{BootstrapState, FormationRecord};
+use crate::types::{Address, ClusterId, Member, NodeId};
 
-/// Who manages the membership of a node that runs with `--join`.
+/// Whether this process has begun to serve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum JoinMode {
-    /// The operator.
-    Manual,
-    /// The node itself (`--auto-join`).
-    Automatic,
+pub(super) enum Stage {
+    Starting,
+    Serving,
 }
 
 /// The cluster in this node's data directory.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub(super) struct OwnCluster {
     pub(super) id: ClusterId,
     pub(super) epoch: u64,
-    /// Whether `--cluster-id` names this cluster.
-    pub(super) is_pinned: bool,
-    /// Whether this node created the cluster and is its only member.
-    pub(super) is_alone: bool,
+    /// The other current members.
+    pub(super) peers: Vec<(NodeId, Member)>,
+    /// Whether this node created the cluster, and no node has ever joined it.
+    pub(super) was_always_alone: bool,
 }
 
-/// The cluster that a `--join` node reports.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct OtherCluster<'a> {
-    pub(super) id: &'a str,
-    pub(super) epoch: u64,
+/// The node that runs on a host in the cluster file or the `--join` list.
+#[derive(Debug)]
+pub(super) struct Host {
+    pub(super) api: Address,
+    pub(super) peer: Option<Address>,
+    pub(super) cluster: ClusterId,
+    pub(super) node: NodeId,
+    /// The epoch of its cluster, if the API has reported it.
+    pub(super) epoch: Option<u64>,
+    /// Whether its cluster was restored and has not begun to grant.
+    pub(super) is_waiting: bool,
+}
+
+impl Host {
+    fn has_address_of(&self, member: &Member) -> bool {
+        self.api == member.api || self.peer.as_ref() == Some(&member.peer)
+    }
+
+    fn is_among(&self, members: &[(NodeId, Member)]) -> bool {
+        members.iter().any(|(_, it)| self.has_address_of(it))
+    }
 }
 
 /// Applies the guards to a directory with this cluster and bootstrap state.
@@ -87,6 +105,8 @@ pub(super) fn next_state(
     match (cluster, found) {
         (None, _) if config.join().is_some() => None,
         (None, Some(BootstrapState::Allowed)) => found,
+        // A node that lists no hosts has none to wait for.
+        (Some(_), Some(BootstrapState::Restored)) => found.filter(|_| 0 < listed_count(config)),
         // The operator has confirmed that this is the intended cluster.
         (Some(_), _) if config.bootstrap.cluster_id.is_some() => None,
         // The original directory was copied back over the new one.
@@ -107,27 +127,101 @@ pub(super) fn check_pinned(pinned: Option<ClusterId>, found: &str) -> Result<(),
     }
 }
 
-/// Returns the reason why a node with data must stop, given the cluster of a `--join` node.
-pub(super) fn conflict(
+/// Fails if this node must stop because of a listed host that runs another cluster.
+pub(super) fn check_host(
+    config: &Config,
     own: &OwnCluster,
-    other: &OtherCluster<'_>,
-    mode: JoinMode,
-) -> Option<JoinError> {
-    if own.is_pinned || other.id == own.id.to_string() {
-        return None;
+    host: &Host,
+    stage: Stage,
+) -> Result<(), JoinError> {
+    let is_evidence = if host.is_among(&own.peers) {
+        // A restore that grants nothing may be a mistake, so it does not stop a running node. It
+        // only keeps the old cluster from being revived.
+        !host.is_waiting || stage == Stage::Starting
+    } else {
+        // Until a cluster has a second member, the list names its intended members.
+        own.was_always_alone && !host.is_waiting
+    };
+    let (true, None, Some(epoch)) = (is_evidence, config.bootstrap.cluster_id, host.epoch) else {
+        return Ok(());
+    };
+    // With `--auto-join` all nodes have the same list, so a restored node can meet its predecessor
+    // there. The predecessor stops itself.
+    let is_joiner = config
+        .join()
+        .is_some_and(|join| !join.is_automatic || own.epoch == epoch);
+    let (is_older, is_alone) = (own.epoch < epoch, own.was_always_alone);
+    let (own, other, address) = (own.id, host.cluster, host.api.clone());
+    // A node that lost its data starts at the first epoch, so it can never stop a member this way.
+    if is_older {
+        return Err(JoinError::Superseded {
+            own,
+            other,
+            address,
+        });
     }
-    let (age, is_alone) = (own.epoch.cmp(&other.epoch), own.is_alone);
-    let (own, other) = (own.id, other.id.to_owned());
-    match (age, mode) {
-        // A node that lost its data starts at the first epoch, so it can never stop a member this
-        // way.
-        (Ordering::Less, _) => Some(JoinError::Superseded { own, other }),
-        // The `--join` node may be the one that lost its data.
-        _ if !is_alone => None,
-        // All nodes have the same `--join` list, so a restored node can meet its predecessor there.
-        // The predecessor stops itself.
-        (Ordering::Greater, JoinMode::Automatic) => None,
-        // The node was meant to join, but was first started without `--join` or with `init`.
-        _ => Some(JoinError::NeverJoined { own, other }),
+    if is_alone && is_joiner {
+        return Err(JoinError::NeverJoined {
+            own,
+            other,
+            address,
+        });
+    }
+    Ok(())
+}
+
+/// Fails if the operator gave this node the wrong directory or cluster file: no other listed host
+/// is in its cluster, and at least half are in another. Fewer may be the misconfigured ones.
+pub(super) fn check_cluster_file(
+    config: &Config,
+    record: &FormationRecord,
+    peers: &[(NodeId, Member)],
+    hosts: &[Host],
+) -> Result<(), JoinError> {
+    let (same, mut others): (Vec<_>, Vec<_>) = hosts
+        .iter()
+        .partition(|host| host.cluster == record.cluster);
+    let was_member = |host: &Host| record.members.values().any(|it| host.has_address_of(it));
+    others.retain(|host| host.is_among(peers) || !was_member(host));
+    let is_outnumbered = same.len() == 1 && listed_count(config) <= 2 * others.len();
+    match others.first() {
+        Some(host) if is_outnumbered && config.join().is_none() => Err(JoinError::OtherFile {
+            node: record.node,
+            own: record.cluster,
+            other: host.cluster,
+        }),
+        _ => Ok(()),
+    }
+}
+
+/// Fails while the restored cluster `own` must not begin to grant. Only listed hosts count, because
+/// two majorities overlap only if they come from the same list.
+pub(super) fn check_restore(
+    config: &Config,
+    own: ClusterId,
+    hosts: &[Host],
+    quorum: RestoreQuorum,
+) -> Result<(), RestoreWait> {
+    let others = hosts.iter().filter(|host| host.cluster != own);
+    // A cluster that may have granted ids is reported first, because it must not be reset.
+    match others.min_by_key(|host| (host.is_waiting, host.api.as_str())) {
+        Some(host) if host.is_waiting => return Err(RestoreWait::SecondRestore(host.api.clone())),
+        Some(host) => return Err(RestoreWait::OtherCluster(host.api.clone())),
+        None => {}
+    }
+    // Several URLs may lead to one node.
+    let joined: BTreeSet<NodeId> = hosts.iter().map(|host| host.node).collect();
+    let (joined, listed) = (joined.len(), listed_count(config));
+    if quorum == RestoreQuorum::Majority && 2 * joined <= listed {
+        return Err(RestoreWait::Minority { joined, listed });
+    }
+    Ok(())
+}
+
+fn listed_count(config: &Config) -> usize {
+    match &config.mode {
+        ClusterMode::Standalone => 0,
+        ClusterMode::Formation { members, .. } => members.len(),
+        ClusterMode::Join(join) => join.urls.len(),
     }
 }

@@ -241,7 +241,7 @@ impl ServiceHandle {
         let Some(credential) = admin.cloned().or_else(known) else {
             // The token may be newer than this node's table. If the node lags, return a retryable
             // error so that the client tries another node.
-            let has_caught_up = self.service()?.consensus.membership.has_caught_up();
+            let has_caught_up = self.recovered()?.consensus.membership.has_caught_up();
             return Err(if has_caught_up {
                 ServiceError::Unauthenticated
             } else {

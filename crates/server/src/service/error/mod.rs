@@ -12,7 +12,9 @@ use highwater_common::wire::{ProblemCode, ProblemFacts, ProblemOutcome, facts, h
 use super::purge::UnsafePurge;
 use super::quota::QuotaError;
 use crate::batcher::SubmitError;
-use crate::consensus::{HistoryConflict, LeaderTransferError, LevelError, MemberError, ReadError};
+use crate::consensus::{
+    HistoryConflict, LeaderTransferError, LevelError, MemberError, ReadError, RestoreWait,
+};
 use crate::table::{Refusal, UNAUTHENTICATED, UnsupportedLevel};
 use crate::types::Incarnation;
 
@@ -55,6 +57,8 @@ pub(crate) enum ServiceError {
     Initializing(Incarnation),
     #[error(transparent)]
     HistoryConflict(#[from] Box<HistoryConflict>),
+    #[error(transparent)]
+    RestoreWait(#[from] Box<RestoreWait>),
     #[error(transparent)]
     Submit(#[from] SubmitError),
     #[error(transparent)]
@@ -165,6 +169,7 @@ impl ServiceError {
                 "a new cluster needs all of its nodes once; start them with the same cluster file",
             ),
             Self::HistoryConflict(conflict) => kind(ProblemCode::NoLeader, conflict.advice()),
+            Self::RestoreWait(wait) => kind(ProblemCode::Starting, wait.advice()),
             Self::Submit(error) => submit_kind(*error),
             Self::Read(error) => read_kind(error),
             Self::LeaderTransfer(error) => cluster::leader_transfer_kind(error),

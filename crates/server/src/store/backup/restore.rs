@@ -18,6 +18,7 @@ use super::Backup;
 use super::raise::{RaiseError, RaisePolicy};
 use super::salvage::salvage;
 use crate::formats::{LogIdFormat, VoteFormat};
+use crate::store::BootstrapState;
 use crate::store::db::{Database, MetaKey, WriteBatch};
 use crate::store::disk::identity::{self, DataDir, FormationRecord, Identity, StoreState};
 use crate::store::disk::reset::{latest_started_copy, was_reset};
@@ -119,6 +120,7 @@ pub fn restore(
         incarnation,
     };
     create_store(&Paths::of(path), owner, backup.last, &table, &members)?;
+    BootstrapState::Restored.write(path)?;
 
     let file = path.join(identity::FILE_NAME);
     let identity = Identity {

@@ -1,5 +1,5 @@
-//! The `bootstrap` file, which exists only while a data directory starts a new cluster and for a
-//! short time afterwards.
+//! The `bootstrap` file, which exists only while a data directory starts a new or restored cluster
+//! and for a short time afterwards.
 //!
 //! It is separate from the identity file so that release 0.1.0 can still open the directory.
 
@@ -31,6 +31,9 @@ pub(crate) enum BootstrapState {
     Probation,
     /// An older cluster dialed this node during probation.
     Conflict(ForeignDial),
+    /// `highwater restore` created the cluster, which has not granted yet. Releases 0.2.0 and 0.3.0
+    /// read this as probation.
+    Restored,
 }
 
 /// A connection from a member of another cluster that expected a different data directory at this
@@ -43,6 +46,15 @@ pub struct ForeignDial {
     pub(crate) from: NodeId,
     /// The member that the caller expected.
     pub(crate) to: NodeId,
+}
+
+impl BootstrapState {
+    /// Durably stores the state in a locked data directory.
+    pub(crate) fn write(self, directory: &Path) -> Result<(), StoreError> {
+        let file = directory.join(FILE_NAME);
+        durable_file::replace(&file, &frame::seal(MAGIC, &codec::encode(&self)))
+            .map_err(StoreError::io("write", &file))
+    }
 }
 
 impl DataDir {
@@ -74,9 +86,7 @@ impl DataDir {
     ) -> Result<(), StoreError> {
         let file = self.path().join(FILE_NAME);
         match state {
-            Some(state) => {
-                durable_file::replace(&file, &frame::seal(MAGIC, &codec::encode(&state)))
-            }
+            Some(state) => return state.write(self.path()),
             None => fs::remove_file(&file).and_then(|()| durable_file::sync_directory(self.path())),
         }
         .map_err(StoreError::io("write", &file))

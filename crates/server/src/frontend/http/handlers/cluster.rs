@@ -49,11 +49,14 @@ pub(crate) async fn show(
             reason: reason.clone(),
         });
     let peer_tls_failures = failures.collect();
+    let restore_wait = status.restore_wait.as_ref();
+    let restore_wait = restore_wait.map(|wait| format!("{wait}; {}", wait.advice()));
     let cluster = describe(status);
     let restore = api.handle().with_restore_steps(restore::describe).flatten();
     Ok(Json(ClusterStatusBody {
         cluster,
         restore,
+        restore_wait,
         peer_tls_failures,
     }))
 }

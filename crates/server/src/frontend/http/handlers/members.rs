@@ -11,6 +11,7 @@ use highwater_common::wire::{
 };
 
 use super::cluster::{StatusOptions, describe};
+use super::restore::FormationOptions;
 use crate::config::AddressFault;
 use crate::frontend::http::Api;
 use crate::frontend::http::error::ApiError;
@@ -48,7 +49,7 @@ pub(crate) async fn list(
 /// Assigns an id to a joining node.
 pub(crate) async fn admit(
     headers: HeaderMap,
-    write: WriteRequest<StatusOptions, Object<AdmitBody>>,
+    write: WriteRequest<FormationOptions, Object<AdmitBody>>,
 ) -> Result<Json<AdmittedBody>, ApiError> {
     write.reject_idempotency_key()?;
     let AdmitBody { api, peer, .. } = &write.body.0;

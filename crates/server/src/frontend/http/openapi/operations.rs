@@ -188,6 +188,12 @@ fn cluster() -> Vec<Operation> {
             .request_body(RequestBody::Optional(typed!(TransferBody)))
             .responses(200, ResponseBody::Json(typed!(TransferredBody)))
             .errors(&[UnknownVoter, NoSuccessor, TimedOut]),
+        Operation::new(POST, "/v1/cluster/force-quorum", "forceQuorum")
+            .summary("Let a restored cluster grant without a majority of its hosts")
+            .details("The request fails while a listed host runs another cluster.")
+            .options(&["timeout"])
+            .responses(200, ResponseBody::Json(typed!(ForcedQuorumBody)))
+            .errors(&[TimedOut]),
         Operation::new(POST, "/v1/cluster/finish-restore", "finishRestore")
             .summary("Finish a restore")
             .details("Sequences created afterwards are no longer advanced by the restore.")

@@ -25,6 +25,9 @@ function voting({ members }) {
 
 // Returns the reason why the cluster cannot grant ids, or "" if it can.
 export function outage(cluster) {
+    if (cluster.restore_wait) {
+        return `Leases fail: ${cluster.restore_wait}.`;
+    }
     const { voters, silent, stalled, quorum, isLost } = voting(cluster);
     if (isLost && 0 < stalled.length) {
         return `Quorum lost: ${silent.length + stalled.length} of ${voters.length} voters have a stalled disk or are unreachable. `
@@ -38,6 +41,9 @@ export function outage(cluster) {
 }
 
 export function health(cluster) {
+    if (cluster.restore_wait) {
+        return ["bad", "Waiting for hosts"];
+    }
     if (outage(cluster)) {
         return ["bad", voting(cluster).isLost ? "Quorum lost" : "No leader"];
     }

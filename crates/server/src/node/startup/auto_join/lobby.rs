@@ -12,7 +12,6 @@ use highwater_common::wire::{ClusterBody, MemberRole};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::survey::{Report, Survey};
 use crate::config::{Config, JoinConfig};
 use crate::consensus::{self, InitialMembers, LogThrottle};
 use crate::frontend::net::accept::Shutdown;
@@ -21,6 +20,7 @@ use crate::node::listeners::ApiServer;
 use crate::node::sockets::Sockets;
 use crate::node::startup::join::RETRY_INTERVAL;
 use crate::node::startup::join_addresses::wait_for_addresses;
+use crate::node::startup::survey::{Report, Survey};
 use crate::node::{DRAIN_TIMEOUT_FAILED, ServerError, startup, supervisor};
 use crate::security::{ApiTls, PeerAuth};
 use crate::service::{ServiceError, ServiceHandle};
@@ -163,7 +163,7 @@ impl Lobby<'_> {
             let objection = survey.find(|target, report| match report {
                 Report::Member(status) => Some(format!(
                     "{} belongs to cluster {}",
-                    target.url, status.cluster
+                    target.url, status.cluster.cluster
                 )),
                 Report::Starting(message) if message != own_intent => {
                     Some(format!("{} responded: {message}", target.url))
@@ -241,13 +241,13 @@ impl Lobby<'_> {
             pending().await
         };
         let result = tokio::select! {
-            result = work => result,
+            result = self.sockets.reject_peers_during(work) => result,
             never = watchdog => never,
         };
         events.close();
         shutdown.begin(DRAIN_TIMEOUT_FAILED);
         tasks.finish().await;
-        Ok(result)
+        result
     }
 }
 
@@ -258,11 +258,13 @@ async fn wait_for_cluster(survey: &Survey, throttle: &mut LogThrottle) -> Cluste
         let mut unreachable = None;
         let found = survey.find(|target, report| {
             let known = match report {
-                Report::Member(status) if has_quorum(&status) => return Some(*status),
+                Report::Member(status) if has_quorum(&status.cluster) => {
+                    return Some(status.cluster);
+                }
                 Report::Member(status) => format!(
                     "cluster {} at {} has no quorum; start its voters, or restore a backup if \
                      most of them have lost their data",
-                    status.cluster, target.url
+                    status.cluster.cluster, target.url
                 ),
                 Report::Unclear(reason) => reason,
                 Report::Unreachable(error) => {

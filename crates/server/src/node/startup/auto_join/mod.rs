@@ -3,7 +3,6 @@
 //! - `lobby`: a node without data waits for a cluster, for `highwater init` or for a restore.
 //! - `promotion`: a node that has joined becomes a voter and replaces its predecessors.
 //! - `removal`: a removed node prepares to join again.
-//! - `survey`: what each `--join` node reports about itself.
 //!
 //! Invariant: a node starts a cluster only with the permission of `highwater init`, and only if it
 //! is one of the `--join` nodes and all the others report that they have no data (uniqueness, I1).
@@ -11,8 +10,6 @@
 mod lobby;
 mod promotion;
 mod removal;
-mod survey;
 
 pub(in crate::node) use self::lobby::Lobby;
 pub(in crate::node) use self::promotion::JoinProgress;
-pub(super) use self::survey::{Report, Survey};

@@ -6,9 +6,9 @@ use highwater_client::ClientError;
 use highwater_common::wire::ProblemCode;
 use tokio::time::sleep;
 
-use super::survey::{Report, Survey};
 use crate::consensus::RejectedByPeer;
 use crate::node::startup::join::{Joiner, RETRY_INTERVAL};
+use crate::node::startup::survey::{Report, Survey};
 use crate::node::{Node, ServerError, supervisor};
 use crate::store::FormationRecord;
 use crate::types::NodeId;
@@ -52,13 +52,13 @@ impl Node {
 impl Joiner {
     /// Resolves if a `--join` node proves that this `--auto-join` node was removed. The peers cannot
     /// report that if this node never received the log, or if all that it knows were replaced.
-    pub(in crate::node::startup) async fn wait_for_removal(
-        &self,
-        survey: &Survey,
-    ) -> RejectedByPeer {
+    pub(in crate::node) async fn wait_for_removal(&self) -> RejectedByPeer {
+        let Ok(survey) = Survey::new(&self.config, self.token.as_ref()) else {
+            return pending().await;
+        };
         sleep(RETRY_INTERVAL).await;
-        while !self.progress.confirmed.is_cancelled() {
-            if let Some(reported_by) = prove_removal(survey, &self.record).await {
+        while self.config.is_automatic && !self.progress.confirmed.is_cancelled() {
+            if let Some(reported_by) = prove_removal(&survey, &self.record).await {
                 let node = self.record.node;
                 return RejectedByPeer::Removed { node, reported_by };
             }
@@ -71,15 +71,15 @@ impl Joiner {
 /// Returns a member of this node's cluster that confirms the removal.
 async fn prove_removal(survey: &Survey, record: &FormationRecord) -> Option<NodeId> {
     let node = record.node.get();
-    let found = survey.find(|target, report| match report {
-        Report::Member(status)
-            if status.cluster == record.cluster.to_string()
-                && status.leader.is_some()
-                && status.members.iter().all(|member| member.id != node) =>
-        {
-            Some((target, status.node))
-        }
-        _ => None,
+    let found = survey.find(|target, report| {
+        let Report::Member(status) = report else {
+            return None;
+        };
+        let status = status.cluster;
+        let lacks_node = status.cluster == record.cluster.to_string()
+            && status.leader.is_some()
+            && status.members.iter().all(|member| member.id != node);
+        lacks_node.then_some((target, status.node))
     });
     let (target, reported_by) = found.await?;
     // The list may be stale, or this node may not have been added yet. The leader checks a

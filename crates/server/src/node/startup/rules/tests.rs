@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use self::Directory::{Alone, Empty, Member};
-use self::File::{Absent, DialedByOther, DialedByOwn, Init, Probation};
-use self::Meets::{Nobody, Predecessor, Same, Successor, Unrelated};
+use self::File::{Absent, DialedByOther, DialedByOwn, Init, Probation, Restored};
+use self::Meets::{Nobody, Outsider, Predecessor, Same, Successor, Unrelated, Waiting};
 use self::Outcome::{Exits, Runs};
 use super::*;
-use crate::config::JoinConfig;
+use crate::config::{JoinConfig, MemberConfig};
 use crate::store::ForeignDial;
+use crate::types::{self, Incarnation};
 
 /// The cluster in the data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,9 +29,10 @@ enum File {
     DialedByOther,
     /// The original directory was copied back after its cluster had dialed.
     DialedByOwn,
+    Restored,
 }
 
-/// The cluster that a `--join` node reports.
+/// The cluster on a listed host, which has the address of a member if there is one.
 #[derive(Debug, Clone, Copy)]
 enum Meets {
     Nobody,
@@ -41,6 +43,10 @@ enum Meets {
     Unrelated,
     /// Another cluster with a higher epoch.
     Successor,
+    /// A successor that has not begun to grant.
+    Waiting(Stage),
+    /// A successor on a host that is not a member.
+    Outsider,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,17 +91,26 @@ const CASES: &[(&str, Directory, File, Meets, Outcome)] = &[
     ("--cluster-id=own",             Alone,  DialedByOther, Nobody,      Runs(Absent)),
     ("",                             Member, DialedByOwn,   Nobody,      Runs(Absent)),
     // A member stops only for its restored successor.
-    ("--join",                       Member, Absent,        Same,        Runs(Absent)),
-    ("--auto-join",                  Member, Absent,        Same,        Runs(Absent)),
     ("--join",                       Member, Absent,        Predecessor, Runs(Absent)),
     ("--auto-join",                  Member, Absent,        Predecessor, Runs(Absent)),
     ("--join",                       Member, Absent,        Unrelated,   Runs(Absent)),
     ("--auto-join",                  Member, Absent,        Unrelated,   Runs(Absent)),
     ("--join",                       Member, Absent,        Successor,   Exits("Superseded")),
     ("--auto-join",                  Member, Absent,        Successor,   Exits("Superseded")),
+    ("--cluster",                    Member, Absent,        Successor,   Exits("Superseded")),
+    // It does not stop for a host that was removed.
+    ("--cluster",                    Member, Absent,        Outsider,    Runs(Absent)),
+    ("--join",                       Member, Absent,        Outsider,    Runs(Absent)),
+    ("--auto-join",                  Member, Absent,        Outsider,    Runs(Absent)),
+    // A restore that grants nothing only keeps the old members from starting.
+    ("--cluster",                    Member, Absent,        Waiting(Stage::Starting), Exits("Superseded")),
+    ("--cluster",                    Member, Absent,        Waiting(Stage::Serving),  Runs(Absent)),
+    ("--auto-join",                  Alone,  Absent,        Waiting(Stage::Starting), Runs(Absent)),
+    // A restored node waits if it lists hosts.
+    ("",                             Alone,  Restored,      Nobody,      Runs(Absent)),
+    ("--auto-join",                  Alone,  Restored,      Nobody,      Runs(Restored)),
+    ("--auto-join --cluster-id=own", Alone,  Restored,      Nobody,      Runs(Restored)),
     // A single node also stops for an unrelated cluster.
-    ("--join",                       Alone,  Absent,        Same,        Runs(Absent)),
-    ("--auto-join",                  Alone,  Absent,        Same,        Runs(Absent)),
     ("--join",                       Alone,  Absent,        Unrelated,   Exits("NeverJoined")),
     ("--auto-join",                  Alone,  Absent,        Unrelated,   Exits("NeverJoined")),
     ("--join",                       Alone,  Absent,        Successor,   Exits("Superseded")),
@@ -116,7 +131,35 @@ struct Fixture {
     other: ClusterId,
 }
 
+fn member(id: u64) -> (NodeId, types::Member) {
+    let member = types::Member {
+        api: format!("host-{id}:7101").parse().unwrap(),
+        peer: format!("host-{id}:7201").parse().unwrap(),
+        incarnation: Incarnation::generate(),
+    };
+    (id.into(), member)
+}
+
+fn host(id: u64, cluster: ClusterId) -> Host {
+    let (node, member) = member(id);
+    Host {
+        api: member.api,
+        peer: Some(member.peer),
+        cluster,
+        node,
+        epoch: None,
+        is_waiting: false,
+    }
+}
+
 impl Fixture {
+    fn new() -> Self {
+        Self {
+            own: ClusterId::generate(),
+            other: ClusterId::generate(),
+        }
+    }
+
     fn config(&self, options: &str) -> Config {
         let address = |text: &str| text.parse().unwrap();
         let (api, peer) = (address("127.0.0.1:7101"), address("127.0.0.1:7201"));
@@ -124,7 +167,18 @@ impl Fixture {
         for option in options.split_whitespace() {
             match option {
                 "--cluster" => {
-                    let (node, members) = (1.into(), BTreeMap::new());
+                    let listed = |(id, member): (NodeId, types::Member)| {
+                        let (api, peer, protocols) = (member.api, member.peer, BTreeMap::new());
+                        (
+                            id,
+                            MemberConfig {
+                                api,
+                                peer,
+                                protocols,
+                            },
+                        )
+                    };
+                    let (node, members) = (1.into(), [1, 2, 3].map(member).map(listed).into());
                     config.mode = ClusterMode::Formation {
                         node,
                         members,
@@ -133,7 +187,7 @@ impl Fixture {
                 }
                 "--join" | "--auto-join" => {
                     config.mode = ClusterMode::Join(JoinConfig {
-                        urls: Vec::new(),
+                        urls: vec![String::new(); 3],
                         ca_file: None,
                         is_automatic: option == "--auto-join",
                     });
@@ -155,6 +209,7 @@ impl Fixture {
             Absent => None,
             Init => Some(BootstrapState::Allowed),
             Probation => Some(BootstrapState::Probation),
+            Restored => Some(BootstrapState::Restored),
             DialedByOther => Some(dialed_by(self.other)),
             DialedByOwn => Some(dialed_by(self.own)),
         }
@@ -171,26 +226,35 @@ impl Fixture {
         let cluster = (directory != Empty).then_some(self.own);
         check(config, cluster, self.state(file)).map_err(|error| format!("{error:?}"))?;
         let next = next_state(config, cluster, self.state(file));
-        let (id, epoch) = match meets {
+        let (host, epoch) = match meets {
             Nobody => return Ok(next),
-            Same => (self.own.to_string(), 2),
-            Predecessor => (self.other.to_string(), 1),
-            Unrelated => (self.other.to_string(), 2),
-            Successor => (self.other.to_string(), 3),
+            Same => (host(2, self.own), 2),
+            Predecessor => (host(2, self.other), 1),
+            Unrelated => (host(2, self.other), 2),
+            Successor | Waiting(_) => (host(2, self.other), 3),
+            Outsider => (host(3, self.other), 3),
         };
-        let pinned = config.bootstrap.cluster_id;
+        let (is_waiting, stage) = match meets {
+            Waiting(stage) => (true, stage),
+            _ => (false, Stage::Starting),
+        };
+        let host = Host {
+            epoch: Some(epoch),
+            is_waiting,
+            ..host
+        };
         let own = OwnCluster {
             id: self.own,
             epoch: 2,
-            is_pinned: pinned.is_some(),
-            is_alone: directory == Alone,
+            peers: (directory == Member)
+                .then(|| member(2))
+                .into_iter()
+                .collect(),
+            was_always_alone: directory == Alone,
         };
-        let mode = config
-            .auto_join()
-            .map_or(JoinMode::Manual, |_| JoinMode::Automatic);
         let error = match directory {
-            Empty => check_pinned(pinned, &id).err(),
-            Alone | Member => conflict(&own, &OtherCluster { id: &id, epoch }, mode),
+            Empty => check_pinned(config.bootstrap.cluster_id, &host.cluster.to_string()).err(),
+            Alone | Member => check_host(config, &own, &host, stage).err(),
         };
         error.map_or(Ok(next), |error| Err(format!("{error:?}")))
     }
@@ -198,10 +262,7 @@ impl Fixture {
 
 #[test]
 fn each_startup_case_has_the_outcome_in_the_table() {
-    let fixture = Fixture {
-        own: ClusterId::generate(),
-        other: ClusterId::generate(),
-    };
+    let fixture = Fixture::new();
     for case @ &(options, directory, file, meets, expected) in CASES {
         let found = fixture.start(&fixture.config(options), directory, file, meets);
 
@@ -211,4 +272,51 @@ fn each_startup_case_has_the_outcome_in_the_table() {
         };
         assert!(is_expected, "{case:?}: {found:?}");
     }
+}
+
+#[test]
+fn cluster_file_is_rejected_if_most_hosts_run_another_cluster_and_were_not_removed() {
+    let fixture @ Fixture { own, other } = Fixture::new();
+    let is_rejected = |initial: [u64; 3], current: [u64; 2], found: &[ClusterId]| {
+        let record = FormationRecord {
+            cluster: own,
+            node: 1.into(),
+            members: initial.map(member).into(),
+        };
+        let hosts: Vec<_> = (1..).zip(found).map(|(id, it)| host(id, *it)).collect();
+        let config = fixture.config("--cluster");
+        check_cluster_file(&config, &record, &current.map(member), &hosts).is_err()
+    };
+
+    assert!(is_rejected([1, 2, 3], [2, 3], &[own, other, other]));
+    assert!(is_rejected([7, 8, 9], [8, 9], &[own, other, other]));
+    assert!(!is_rejected([1, 2, 3], [4, 5], &[own, other, other]));
+    assert!(!is_rejected([1, 2, 3], [2, 3], &[own, other]));
+    assert!(!is_rejected([1, 2, 3], [2, 3], &[own, other, own]));
+}
+
+#[test]
+fn restored_cluster_needs_a_majority_of_distinct_hosts_and_no_other_cluster() {
+    use RestoreQuorum::{Forced, Majority};
+    let fixture @ Fixture { own, other } = Fixture::new();
+    let config = fixture.config("--auto-join");
+    let check = |hosts: &[Host], quorum| check_restore(&config, own, hosts, quorum);
+    let waiting = Host {
+        is_waiting: true,
+        ..host(2, other)
+    };
+
+    assert_eq!(check(&[host(1, own), host(2, own)], Majority), Ok(()));
+    assert_eq!(check(&[host(1, own)], Forced), Ok(()));
+    assert_eq!(
+        check(&[host(1, own), host(1, own)], Majority),
+        Err(RestoreWait::Minority {
+            joined: 1,
+            listed: 3
+        })
+    );
+    assert_eq!(
+        check(&[host(1, own), waiting, host(3, other)], Forced),
+        Err(RestoreWait::OtherCluster(member(3).1.api))
+    );
 }

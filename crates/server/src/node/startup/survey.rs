@@ -4,7 +4,7 @@
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use highwater_client::{Client, ClientError, SetbackReason};
 use highwater_common::secrets::TokenSecret;
-use highwater_common::wire::{ClusterBody, ProblemCode, ProblemFacts};
+use highwater_common::wire::{ClusterStatusBody, ProblemCode, ProblemFacts};
 
 use crate::config::JoinConfig;
 use crate::node::startup::JoinError;
@@ -12,13 +12,13 @@ use crate::node::startup::join::client;
 
 /// What one `--join` node reports about itself.
 #[derive(Debug)]
-pub(in crate::node::startup) enum Report {
+pub(super) enum Report {
     /// The node is running and has no data.
     Vacant,
     /// The node is starting with data, or is about to create or join a cluster. Holds its message.
     Starting(String),
     /// The node serves this cluster, with or without a quorum.
-    Member(Box<ClusterBody>),
+    Member(Box<ClusterStatusBody>),
     /// No connection could be made, for this reason. The node may have data.
     Unreachable(String),
     /// The response shows none of these, for this reason.
@@ -27,7 +27,7 @@ pub(in crate::node::startup) enum Report {
 
 /// One `--join` node.
 #[derive(Debug)]
-pub(in crate::node::startup) struct Target {
+pub(super) struct Target {
     pub(super) url: String,
     pub(super) client: Client,
 }
@@ -35,7 +35,7 @@ pub(in crate::node::startup) struct Target {
 impl Target {
     async fn query(&self) -> Report {
         let mut facts = ProblemFacts::default();
-        let error = match self.client.cluster_with_facts(&mut facts).await {
+        let error = match self.client.probe_cluster_status(&mut facts).await {
             Ok(status) => return Report::Member(Box::new(status)),
             Err(error) => error,
         };
@@ -60,13 +60,10 @@ impl Target {
 
 /// The `--join` nodes.
 #[derive(Debug)]
-pub(in crate::node::startup) struct Survey(Vec<Target>);
+pub(super) struct Survey(Vec<Target>);
 
 impl Survey {
-    pub(in crate::node::startup) fn new(
-        all: &JoinConfig,
-        token: Option<&TokenSecret>,
-    ) -> Result<Self, JoinError> {
+    pub(super) fn new(all: &JoinConfig, token: Option<&TokenSecret>) -> Result<Self, JoinError> {
         let mut targets = Vec::new();
         for url in &all.urls {
             let one = JoinConfig {
@@ -81,7 +78,7 @@ impl Survey {
 
     /// Queries all nodes concurrently, and returns the first report for which `select` returns a
     /// value.
-    pub(in crate::node::startup) async fn find<'a, T>(
+    pub(super) async fn find<'a, T>(
         &'a self,
         mut select: impl FnMut(&'a Target, Report) -> Option<T>,
     ) -> Option<T> {
