@@ -19,7 +19,8 @@ use crate::types::NodeId;
 /// How long every dial must find the member absent before its address is vacant. A copy cannot take
 /// the place of a member that restarts within this time.
 const VACANCY_DELAY: Duration = Duration::from_secs(5);
-/// The delay if the machine does not reply at all. It may be frozen or partitioned.
+/// The delay if dials get no reply. The member may be partitioned or paused. The kernel accepts
+/// connections for a paused process, so it looks like a proxy whose node has left.
 const SILENT_VACANCY_DELAY: Duration = Duration::from_secs(30);
 /// How long a node's first vote waits for a member that is still starting.
 const STARTUP_WAIT: Duration = Duration::from_secs(5);
@@ -35,8 +36,8 @@ pub(super) struct Occupant {
     pub(super) connected_at: Option<SocketAddr>,
     /// The time since which every dial has found the member absent.
     absent_since: Option<Instant>,
-    /// Whether the machine did not reply to the latest dial.
-    is_silent: bool,
+    /// The time since which every dial has found the member absent or has had no reply.
+    silent_since: Option<Instant>,
     /// The time from which a vote no longer waits for this member's history.
     dialed_at: Option<Instant>,
 }
@@ -48,14 +49,18 @@ impl Occupant {
             self.compares_histories = false;
         }
         self.absent_since = None;
+        self.silent_since = None;
         self.dialed_at = Some(Instant::now());
     }
 
     /// Records a failed dial.
     pub(super) fn record_failure(&mut self, error: &HandshakeError) {
         let now = Instant::now();
-        self.absent_since = shows_absence(error).then(|| self.absent_since.unwrap_or(now));
-        self.is_silent = matches!(error, HandshakeError::Unreachable(cause) if cause.kind() != io::ErrorKind::ConnectionRefused);
+        let presence = Presence::shown_by(error);
+        self.absent_since =
+            (presence == Presence::Absent).then(|| self.absent_since.unwrap_or(now));
+        self.silent_since =
+            (presence != Presence::Present).then(|| self.silent_since.unwrap_or(now));
         let is_starting = matches!(error, HandshakeError::Refused(PeerRefusal::Starting));
         let wait = if is_starting {
             STARTUP_WAIT
@@ -72,13 +77,9 @@ impl Occupant {
 
     /// Returns whether the member has left the address.
     pub(super) fn is_vacant(&self) -> bool {
-        let delay = if self.is_silent {
-            SILENT_VACANCY_DELAY
-        } else {
-            VACANCY_DELAY
-        };
-        self.absent_since
-            .is_some_and(|since| delay <= since.elapsed())
+        let elapsed = |since: Option<Instant>| since.map(|since| since.elapsed());
+        Some(VACANCY_DELAY) <= elapsed(self.absent_since)
+            || Some(SILENT_VACANCY_DELAY) <= elapsed(self.silent_since)
     }
 
     /// Checks whether `process`, which connects from `given`, may act as the member `node`.
@@ -103,25 +104,39 @@ impl Occupant {
     }
 }
 
-/// Returns whether a failed dial shows that the member is not at the address.
-fn shows_absence(error: &HandshakeError) -> bool {
-    match error {
-        HandshakeError::Refused(refusal) => matches!(
-            refusal,
-            PeerRefusal::NotFormed
+/// The evidence that a failed dial gives about the member at the address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Presence {
+    Present,
+    Unknown,
+    Absent,
+}
+
+impl Presence {
+    fn shown_by(error: &HandshakeError) -> Self {
+        match error {
+            HandshakeError::Unreachable(cause)
+                if cause.kind() == io::ErrorKind::ConnectionRefused =>
+            {
+                Self::Absent
+            }
+            HandshakeError::Unreachable(_) | HandshakeError::TimedOut => Self::Unknown,
+            HandshakeError::Refused(
+                PeerRefusal::NotFormed
                 | PeerRefusal::OtherCluster { .. }
                 | PeerRefusal::OtherNode { .. }
                 | PeerRefusal::SameNode { .. }
-                | PeerRefusal::OtherIncarnation { .. }
-        ),
-        // The kernel accepts connections for a paused process, which then does not reply.
-        HandshakeError::TimedOut | HandshakeError::Conflict(_) | HandshakeError::Outgrown => false,
-        HandshakeError::Unreachable(_)
-        | HandshakeError::Auth(_)
-        | HandshakeError::Connection(_)
-        | HandshakeError::Foreign
-        | HandshakeError::Layout(_)
-        | HandshakeError::Unexpected => true,
+                | PeerRefusal::OtherIncarnation { .. },
+            )
+            | HandshakeError::Auth(_)
+            | HandshakeError::Connection(_)
+            | HandshakeError::Foreign
+            | HandshakeError::Layout(_)
+            | HandshakeError::Unexpected => Self::Absent,
+            HandshakeError::Refused(_) | HandshakeError::Conflict(_) | HandshakeError::Outgrown => {
+                Self::Present
+            }
+        }
     }
 }
 
@@ -170,13 +185,30 @@ mod tests {
         };
 
         assert!(!admit_after(refused(), VACANCY_DELAY / 2).await);
-        assert!(!admit_after(HandshakeError::TimedOut, VACANCY_DELAY * 100).await);
+        // The member hangs, and is then restarted.
+        assert!(!admit_after(HandshakeError::TimedOut, VACANCY_DELAY * 2).await);
+        assert!(!admit_after(refused(), VACANCY_DELAY / 2).await);
         assert!(!admit_after(PeerRefusal::Starting.into(), VACANCY_DELAY * 100).await);
         assert!(!admit_after(refused(), VACANCY_DELAY / 2).await);
         assert!(admit_after(refused(), VACANCY_DELAY / 2).await);
         let silent = || HandshakeError::Unreachable(io::ErrorKind::TimedOut.into());
         assert!(!admit_after(silent(), VACANCY_DELAY).await);
         assert!(admit_after(silent(), SILENT_VACANCY_DELAY).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn address_that_accepts_connections_but_never_replies_becomes_vacant() {
+        let (mut occupant, second) = (Occupant::default(), Duration::from_secs(1));
+        for _ in 0..SILENT_VACANCY_DELAY.as_secs() {
+            occupant.record_failure(&HandshakeError::TimedOut);
+            assert!(!occupant.is_vacant());
+            advance(second).await;
+        }
+        assert_eq!(admit(&occupant, COPY), Ok(()));
+
+        // The member was only paused.
+        occupant.record_process(MEMBER);
+        assert!(!occupant.is_vacant());
     }
 
     #[tokio::test(start_paused = true)]
