@@ -158,6 +158,17 @@ tests:
           {labels: '{alertname="HighwaterVersionSkew"}', value: 1},
           {labels: '{alertname="HighwaterCertificateEnds"}', value: 1}]}
 
+  - name: a halt is reported until the node runs again without it
+    interval: 1m
+    input_series:
+      - {series: 'highwater_halted{job="ids", instance="a"}', values: '0x4 1x4 stale _x9 0x5'}
+      - {series: 'up{job="ids", instance="a"}', values: '1x9 0x9 1x5'}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertname="HighwaterHalted", alertstate="firing"})', eval_time: 4m, exp_samples: []}
+      - {expr: 'count(ALERTS{alertname="HighwaterHalted", alertstate="firing"})', eval_time: 5m, exp_samples: [{labels: '{}', value: 1}]}
+      - {expr: 'count(ALERTS{alertname="HighwaterHalted", alertstate="firing"})', eval_time: 19m, exp_samples: [{labels: '{}', value: 1}]}
+      - {expr: 'count(ALERTS{alertname="HighwaterHalted", alertstate="firing"})', eval_time: 21m, exp_samples: []}
+
   - name: a CA expires before the certificate that it issued
     interval: 1m
     input_series:

@@ -28,6 +28,18 @@ groups:
         annotations:
           summary: "{{ $labels.job }} cannot grant ids: no leader has a quorum"
           runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwaternoleader'
+      - alert: HighwaterHalted
+        expr: |
+          highwater_halted == 1
+          or (
+            max without (alertname, alertstate, severity) (ALERTS{alertname="HighwaterHalted", alertstate="firing"})
+            and on (job, instance) up
+            unless on (job, instance) highwater_halted == 0
+          )
+        labels: {severity: critical}
+        annotations:
+          summary: "Highwater node {{ $labels.instance }} has halted because of a history conflict: ids may have been granted twice"
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwaterhalted'
       - alert: HighwaterNodeDown
         expr: up == 0 and on (job) job:highwater:known
         for: 1m

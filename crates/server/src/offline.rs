@@ -7,3 +7,4 @@ pub use crate::store::{
     Inspection, LowEstimates, MarkGrowth, MarkView, RaisePolicy, RestoreError, RestoreSummary,
     Verdict, VoteView, init, inspect, reset, restore, salvage, was_reset,
 };
+pub use crate::telemetry::audit::GrantLine;

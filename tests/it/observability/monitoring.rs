@@ -21,9 +21,10 @@ const ALERTS: &str = include_str!("../../../cluster/deploy/prometheus/alerts.yml
 const DASHBOARD: &str = include_str!("../../../cluster/deploy/grafana/highwater.json");
 
 /// Thresholds that a short test of one correct build cannot reach: 5,000 entries of lag, two
-/// versions, a diverged replica, a wrong clock and a mark from minutes ago. `alerts.test.yml` checks
-/// the real values.
-const LOWERED_THRESHOLDS: [(&str, &str); 6] = [
+/// versions, a diverged replica, a halt, a wrong clock and a mark from minutes ago.
+/// `alerts.test.yml` checks the real values.
+const LOWERED_THRESHOLDS: [(&str, &str); 7] = [
+    ("halted == 1", "halted >= 0"),
     ("offset_seconds) > 0.5", "offset_seconds) >= 0"),
     ("lower offset 45s", "lower offset 5s"),
     ("[1d] offset 2m", "[1d] offset 10s"),
@@ -63,8 +64,9 @@ async fn wait_until_firing(prometheus: &Prometheus, condition: &str, job: &str, 
 async fn wait_until_healthy(prometheus: &Prometheus, job: &str) {
     let serving = format!(r#"job:highwater:serving{{job="{job}"}}"#);
     let critical = format!(r#"ALERTS{{job="{job}", severity="critical"}}"#);
-    // With its lowered threshold, this alert always fires.
-    let critical = format!("({critical} unless {})", firing(job, "StateDiffers"));
+    // With their lowered thresholds, these alerts always fire.
+    let [differs, halted] = ["StateDiffers", "Halted"].map(|alert| firing(job, alert));
+    let critical = format!("({critical} unless {differs} unless {halted})");
     let down = format!(r#"up{{job="{job}"}} == 0"#);
     let healthy = format!("{serving} unless on () ({critical} or {down})");
     prometheus.wait_for(&healthy).await;

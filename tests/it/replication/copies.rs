@@ -143,7 +143,18 @@ impl Site {
             wait_for_readyz(&self.url(*id), 503, "history conflict\n").await;
             let file = self.path(id).join("history-conflict");
             wait_until("the conflict is recorded", async || file.exists()).await;
+            assert!(self.reports_halt(*id).await);
         }
+    }
+
+    /// Returns the value of a node's `highwater_halted` metric.
+    async fn reports_halt(&self, id: u64) -> bool {
+        let response = http_client()
+            .get(format!("{}/metrics", self.url(id)))
+            .send();
+        let text = response.await.unwrap().text().await.unwrap();
+        let (_, value) = text.split_once("\nhighwater_halted ").expect(&text);
+        value.starts_with('1')
     }
 
     /// Returns the mark in a stopped node's directory, as an operator would find it.

@@ -3,6 +3,14 @@
 //! If all disks are rolled back together, the members agree with each other. A grant log on other
 //! storage still shows what they lost.
 //!
+//! Only verified evidence halts the cluster: a line with a valid checksum, or 2 different grants
+//! without one. A single line without a checksum may be corrupt, so it stops only this node's
+//! clients from leasing.
+//!
+//! A copy of the cluster writes valid lines too, and they halt the original. They cannot be
+//! excluded: a cluster that moved, granted ids and was then started from its old disks has the
+//! same files.
+//!
 //! Invariant: a grant is logged only after its entry is committed, so a linearizable read of an
 //! intact cluster reflects every logged grant.
 
@@ -21,24 +29,17 @@ impl Consensus {
     /// this node may serve.
     pub(crate) async fn check_grants(&self, grants: &[LoggedGrant]) -> bool {
         loop {
-            match self.find_lost_grant(grants).await {
-                Ok(None) => return true,
-                Ok(Some(conflict)) => {
-                    self.history.halt(&conflict);
-                    return false;
-                }
+            match self.try_check_grants(grants).await {
+                Ok(may_serve) => return may_serve,
                 Err(ReadError::Stopped) => return false,
                 Err(ReadError::NoLeader | ReadError::Overloaded) => {}
             }
         }
     }
 
-    async fn find_lost_grant(
-        &self,
-        grants: &[LoggedGrant],
-    ) -> Result<Option<HistoryConflict>, ReadError> {
+    async fn try_check_grants(&self, grants: &[LoggedGrant]) -> Result<bool, ReadError> {
         if grants.is_empty() {
-            return Ok(None);
+            return Ok(true);
         }
         self.reads
             .linearize(Instant::now() + RETRY_INTERVAL)
@@ -47,22 +48,39 @@ impl Consensus {
         let log = self.raft().with_raft_state(|state| state.log_ids.clone());
         let log = log.await.map_err(|_stopped| ReadError::Stopped)?;
         let mark = |grant: &LoggedGrant| table.get(&grant.sequence).and_then(|found| found.high);
-        let is_above_mark = |grant: &&LoggedGrant| {
+        let is_above_mark = |grant: &LoggedGrant| {
             mark(grant) < Some(grant.last) && !table.is_purged(&grant.sequence)
         };
         // Other nodes may have granted past the mark since the rollback.
-        let lacks_entry = |grant: &&LoggedGrant| {
+        let lacks_entry = |grant: &LoggedGrant| {
             let entry = log.get(grant.index);
             applied.is_none_or(|applied| applied.index() < grant.index)
                 || entry.is_some_and(|entry| entry.committed_leader_id().term != grant.term)
         };
-        let lost = grants.iter().find(is_above_mark);
-        let lost = lost.or_else(|| grants.iter().find(lacks_entry));
-        Ok(lost.map(|grant| HistoryConflict::LostGrant {
-            node: self.node(),
-            sequence: grant.sequence.clone(),
-            last: grant.last,
-            mark: mark(grant),
-        }))
+        let is_lost = |grant: &&LoggedGrant| is_above_mark(grant) || lacks_entry(grant);
+        let lost: Vec<_> = grants.iter().filter(is_lost).collect();
+        let Some(grant) = lost
+            .iter()
+            .find(|grant| is_above_mark(grant))
+            .or(lost.first())
+        else {
+            return Ok(true);
+        };
+        let (node, sequence, last) = (self.node(), grant.sequence.clone(), grant.last);
+        if grant.is_verified || 1 < lost.len() {
+            self.history.halt(&HistoryConflict::LostGrant {
+                node,
+                sequence,
+                last,
+                mark: mark(grant),
+            });
+        } else {
+            self.history.halt_alone(HistoryConflict::UnverifiedGrant {
+                node,
+                sequence,
+                last,
+            });
+        }
+        Ok(false)
     }
 }

@@ -21,10 +21,12 @@
 //! the rolled-back nodes would keep granting.
 //!
 //! Invariant: a node halts only on its own grant log, or on the word of a process that it has
-//! dialed at a member's address. A copy elsewhere dials the original, so it halts only itself.
+//! dialed at a member's address. A copy elsewhere dials the original, so it halts only itself. A
+//! removed node can halt a member that has not learned of the removal, but the others do not follow.
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -33,14 +35,14 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::entry::RaftEntry as _;
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::handle::{Leader, RaftHandle};
 use super::peer::comparison::{
     self, CommitPoint, Comparer, Comparison, HistoryConflict, NodeHistory, Verdict,
 };
 use super::peer::handler::Snapshot;
-use super::peer::handshake::{self, HandshakeError, PeerHello, Purpose};
+use super::peer::handshake::{self, HandshakeError, PeerHello, PeerRefusal, Purpose};
 use super::peer::log_throttle::LogThrottle;
 use super::peer::messages::ReadIndexReply;
 use super::peer::rollback_guard::{BootInfo, RejectedByPeer};
@@ -63,6 +65,8 @@ pub(crate) struct HistoryCheck {
     digests: LogDigests,
     /// The conflict because of which this node has halted.
     conflict: watch::Sender<Option<HistoryConflict>>,
+    /// The unverified conflict because of which this node rejects clients.
+    unverified: OnceLock<HistoryConflict>,
     /// The latest entry that a member has reported as committed.
     reported_commit: Mutex<Option<LogId>>,
     /// Set once every voter has been dialed, so that only the first election can wait for that.
@@ -77,6 +81,7 @@ impl HistoryCheck {
             reads,
             digests,
             conflict: watch::Sender::new(None),
+            unverified: OnceLock::new(),
             reported_commit: Mutex::default(),
             has_dialed: AtomicBool::new(false),
             warnings: Mutex::default(),
@@ -95,14 +100,19 @@ impl HistoryCheck {
         }
     }
 
-    /// Replies to the comparison that a process requests as node `from`.
-    pub(super) async fn serve_comparison(&self, from: NodeId, other: CommitPoint) -> Comparison {
+    /// Replies to the comparison that the process at `at` requests as node `from`.
+    pub(super) async fn serve_comparison(
+        &self,
+        from: NodeId,
+        at: SocketAddr,
+        other: CommitPoint,
+    ) -> Comparison {
         let verdict = self.assess(from, other).await;
         match &verdict {
             // This node cannot dial a node that joined after the copy was made, so it has to
             // trust the caller. It dials every node that it knows.
             Verdict::Outgrown if self.handle.membership().get_node(&from).is_none() => {
-                self.exit_as_outgrown(from);
+                self.exit_as_outgrown(from, at);
             }
             Verdict::Conflict(error) if self.conflict().is_none() && self.is_due(from) => {
                 tracing::warn!(peer = %from, %error, "peer rejected");
@@ -200,22 +210,31 @@ impl HistoryCheck {
     ) -> Result<BootInfo, HandshakeError> {
         let (peer, peers) = (hello.to.node, self.handle.peers());
         let socket = handshake::connect(address, peers.limits()).await?;
-        let exchange = async {
-            let own = self.commit_point().await;
-            let reply = comparison::request(socket, peers.peer_auth(), address, hello, own).await?;
-            Ok::<_, HandshakeError>((self.assess(peer, reply.commit_point).await, reply))
-        };
-        let exchange = timeout(peers.limits().handshake * 2, exchange).await;
-        let (verdict, reply) = exchange.map_err(|_elapsed| HandshakeError::TimedOut)??;
+        let (at, deadline) = (socket.peer, Instant::now() + peers.limits().handshake * 2);
+        // A stall of this node's disk must not count toward the vacancy of the peer's address.
+        let stalled = |_elapsed| PeerRefusal::Starting;
+        let own = timeout_at(deadline, self.commit_point())
+            .await
+            .map_err(stalled)?;
+        let request = comparison::request(socket, peers.peer_auth(), address, hello, own);
+        let reply = timeout_at(deadline, request).await;
+        let reply = reply.map_err(|_elapsed| HandshakeError::TimedOut)??;
+        let verdict = timeout_at(deadline, self.assess(peer, reply.commit_point)).await;
+        let verdict = verdict.map_err(stalled)?;
         // A single rolled-back node must not stop the others, so `Outgrown` takes precedence.
         match (verdict, reply.verdict) {
             (Verdict::Outgrown, _) => {
-                self.exit_as_outgrown(peer);
+                self.exit_as_outgrown(peer, at);
                 Err(HandshakeError::Outgrown)
             }
             (_, Verdict::Outgrown) => Err(HandshakeError::Outgrown),
-            (_, Verdict::Conflict(conflict)) | (Verdict::Conflict(conflict), _) => {
+            (_, Verdict::Conflict(conflict)) | (Verdict::Conflict(conflict), _)
+                if self.is_among_members(&conflict) =>
+            {
                 self.halt(&conflict);
+                Err(conflict.into())
+            }
+            (_, Verdict::Conflict(conflict)) | (Verdict::Conflict(conflict), _) => {
                 Err(conflict.into())
             }
             (Verdict::Consistent, Verdict::Consistent) => {
@@ -224,6 +243,12 @@ impl HistoryCheck {
                 Ok(reply.boot_info)
             }
         }
+    }
+
+    /// Returns false if the conflict rests on the data of a removed node.
+    fn is_among_members(&self, conflict: &HistoryConflict) -> bool {
+        let mut witnesses = conflict.witnesses().into_iter();
+        !witnesses.any(|node| self.handle.has_left(node))
     }
 
     async fn commit_point(&self) -> CommitPoint {
@@ -346,17 +371,30 @@ impl HistoryCheck {
             let is_first = known.is_none();
             if is_first {
                 *known = Some(conflict.clone());
-                let error = format!("{conflict}; {}", conflict.advice());
-                tracing::error!(error, "this node grants no more ids");
+                log_halt(conflict);
             }
             is_first
         });
     }
 
-    fn exit_as_outgrown(&self, reported_by: NodeId) {
+    /// Makes this process reject clients. It keeps voting, because the quorum may depend on it.
+    pub(super) fn halt_alone(&self, conflict: HistoryConflict) {
+        log_halt(self.unverified.get_or_init(|| conflict));
+    }
+
+    /// Returns the conflict because of which this node rejects clients, whether verified or not.
+    pub(crate) fn halt_reason(&self) -> Option<HistoryConflict> {
+        self.conflict().or_else(|| self.unverified.get().cloned())
+    }
+
+    fn exit_as_outgrown(&self, reported_by: NodeId, at: SocketAddr) {
         let node = self.handle.node();
         let rollback_guard = self.handle.peers().rollback_guard();
-        rollback_guard.reject(RejectedByPeer::Outgrown { node, reported_by });
+        rollback_guard.reject(RejectedByPeer::Outgrown {
+            node,
+            reported_by,
+            at,
+        });
     }
 
     fn is_due(&self, peer: NodeId) -> bool {
@@ -377,6 +415,11 @@ impl Comparer for HistoryCheck {
     ) -> BoxFuture<'a, Result<BootInfo, HandshakeError>> {
         Box::pin(self.compare(address, hello))
     }
+}
+
+fn log_halt(conflict: &HistoryConflict) {
+    let error = format!("{conflict}; {}", conflict.advice());
+    tracing::error!(error, "this node grants no more ids");
 }
 
 /// Returns whether one log can contain both entries. In a log, ids rise with the index.

@@ -150,8 +150,8 @@ impl PeerService for Inbound {
         })
     }
 
-    async fn compare(&self, from: NodeId, other: CommitPoint) -> Comparison {
-        self.history.serve_comparison(from, other).await
+    async fn compare(&self, from: NodeId, at: SocketAddr, other: CommitPoint) -> Comparison {
+        self.history.serve_comparison(from, at, other).await
     }
 
     async fn wait_for_halt(&self) {

@@ -80,7 +80,7 @@ pub(crate) use membership::MemberError;
 pub(crate) use membership::restore_gate::{RestoreQuorum, RestoreWait};
 pub(crate) use monitor::divergence::DivergenceError;
 pub(crate) use monitor::progress::Progress;
-pub(crate) use peer::comparison::{Comparer, HistoryConflict};
+pub(crate) use peer::comparison::HistoryConflict;
 pub(crate) use peer::foreign_dials::{ForeignDials, redial_time};
 pub(crate) use peer::handler::ForwardedBatch;
 pub(crate) use peer::listener::Listener;

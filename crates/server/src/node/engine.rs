@@ -199,7 +199,7 @@ impl Engine {
         let (grant_log, cluster) = (self.grant_log.clone(), self.record.cluster);
         let dialed_by = Instant::now() + self.redial_time;
         self.tasks.spawn(async move {
-            let grants = grant_log.highest_grants(cluster).await;
+            let grants = grant_log.recent_grants(cluster).await;
             // This fails only if Raft has stopped, and then the process exits.
             if consensus
                 .reads

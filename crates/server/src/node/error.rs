@@ -372,7 +372,7 @@ mod tests {
                 running: "192.0.2.1:40000".parse().unwrap(),
                 given: "192.0.2.9:40000".parse().unwrap(),
             })),
-            ServerError::RejectedByPeer(Box::new(RejectedByPeer::Outgrown { node: node(1), reported_by: node(2) })),
+            ServerError::RejectedByPeer(Box::new(RejectedByPeer::Outgrown { node: node(1), reported_by: node(2), at: ([192, 0, 2, 9], 40_000).into() })),
             ServerError::RejectedByPeer(Box::new(RejectedByPeer::Removed { node: node(3), reported_by: node(1) }))
         ],
         ServerError::Diverged(_) => [ServerError::Diverged(DivergenceError {

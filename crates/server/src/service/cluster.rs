@@ -11,9 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use super::error::unexpected_outcome;
 use super::{Caller, Permission, RequestContext, Service, ServiceError, ServiceHandle, now_ms};
 use crate::batcher::SubmitError;
-use crate::consensus::{
-    ClusterView, Comparer as _, MemberChange, MemberChangeOutcome, RestoreWait,
-};
+use crate::consensus::{ClusterView, MemberChange, MemberChangeOutcome, RestoreWait};
 use crate::store::{Backup, DiskState};
 use crate::table::{Command, FeatureLevel, NodeInfo, Outcome, RestoreSteps};
 use crate::telemetry::metrics::Load;
@@ -151,7 +149,7 @@ impl ServiceHandle {
 impl Service {
     /// Fails if this node has halted because of a history conflict.
     pub(super) fn check_history(&self) -> Result<(), ServiceError> {
-        let conflict = self.consensus.history.conflict();
+        let conflict = self.consensus.history.halt_reason();
         conflict.map_or(Ok(()), |conflict| Err(Box::new(conflict).into()))
     }
 

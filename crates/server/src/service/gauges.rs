@@ -53,6 +53,11 @@ fn add_raft_gauges(gauges: &mut GaugeSet, consensus: Option<&Consensus>) {
         consensus.map(|consensus| consensus.has_leader_contact()),
     );
     gauges.add(
+        "halted",
+        "1 if this node grants no ids because of a history conflict, otherwise 0",
+        consensus.map(|consensus| consensus.history.halt_reason().is_some()),
+    );
+    gauges.add(
         "leads",
         "1 if this node is the leader, otherwise 0",
         progress.map(|progress| progress.is_leader),

@@ -19,7 +19,6 @@ use super::machine::{KilledHosts, Machine, name};
 use super::observer::{Observer, now, wait_ms};
 use super::run::memory_directory;
 use super::workers;
-use crate::consensus::Comparer as _;
 use crate::types::{Member, NodeId};
 
 /// The names under which the results of these runs are counted.
@@ -214,7 +213,7 @@ impl Site {
         running.retain(|_, node| node.tables().applied().is_some());
         let halted = running
             .iter()
-            .filter(|(_, node)| node.history.conflict().is_some());
+            .filter(|(_, node)| node.history.halt_reason().is_some());
         let (halted, running) = (halted.count() as u64, running.len() as u64);
         if 0 < halted {
             check!(self, halted == running, "only some nodes halted");
@@ -421,7 +420,7 @@ impl Site {
         for (id, node) in self.board.running() {
             check!(
                 self,
-                node.history.conflict().is_none(),
+                node.history.halt_reason().is_none(),
                 "I10: node {id} halted",
             );
         }

@@ -22,8 +22,10 @@ pub(crate) const RECOVERY_ADVICE: &str =
     "put back the data directory exactly as the node left it, or replace the node with a new one";
 
 /// The advice for a history conflict.
-pub(crate) const CONFLICT_ADVICE: &str = "stop all nodes, back up each data directory with \
-    highwater backup --from-dir, and restore a new cluster above the highest marks";
+pub(crate) const CONFLICT_ADVICE: &str = "if that data came from a copy of the cluster and no disk \
+    was rolled back, follow \"Clear a mistaken halt\" in the troubleshooting guide; otherwise stop \
+    all nodes, back up each with highwater backup --from-dir, and restore a new cluster with \
+    --floors GRANT_LOG for each grant log";
 
 /// An error opening a data directory or its store. A failed open repairs nothing, although sled
 /// writes its own bookkeeping when it opens.
@@ -96,13 +98,12 @@ pub enum StoreError {
         path: PathBuf,
     },
     /// The node has found that members committed different histories.
-    #[error(
-        "{path} records a history conflict: data directories were rolled back or copied, and this \
-         cluster would grant ids twice; {CONFLICT_ADVICE}"
-    )]
+    #[error("{path} records a history conflict: {evidence}; {CONFLICT_ADVICE}")]
     HistoryConflict {
         /// The file that records the conflict.
         path: PathBuf,
+        /// The recorded description, which names the nodes.
+        evidence: String,
     },
     /// `highwater reset` has set this data aside, or was interrupted.
     #[error(

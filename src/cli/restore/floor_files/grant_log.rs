@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Read};
 
 use highwater_common::sequence::SequenceName;
-use serde::Deserialize;
+use highwater_server::offline::GrantLine;
 
 use crate::cli::error::CliError;
 use crate::cli::input::Input;
@@ -15,19 +15,15 @@ const RECORD_START: &str = "{\"at\":";
 /// Maximum number of bytes that are read as one line.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
 
-#[derive(Deserialize)]
-struct Record {
-    sequence: Option<SequenceName>,
-    last: Option<u64>,
-    missing: Option<u64>,
-}
-
 #[derive(Default)]
 struct Summary {
     highest: BTreeMap<SequenceName, u64>,
     /// The number of requests that the nodes did not log.
     missing: u64,
     torn_lines: u64,
+    corrupt_lines: u64,
+    /// The number of grants without a checksum.
+    unverified: u64,
 }
 
 /// Returns whether `head` is the start of a grant log, whose first line may be torn.
@@ -47,6 +43,7 @@ pub(super) fn read(input: Input, output: &Output) -> Result<BTreeMap<SequenceNam
     };
     for (count, what) in [
         (summary.torn_lines, "torn or invalid lines"),
+        (summary.corrupt_lines, "corrupt lines that were skipped"),
         (summary.missing, "requests that were not logged"),
     ] {
         if 0 < count {
@@ -54,6 +51,12 @@ pub(super) fn read(input: Input, output: &Output) -> Result<BTreeMap<SequenceNam
                 "{name}: warning: {what}: {count}; their ids may be above the floors"
             ));
         }
+    }
+    if 0 < summary.unverified {
+        output.note(format_args!(
+            "{name}: warning: lines without a checksum: {}; check that the floors are plausible",
+            summary.unverified
+        ));
     }
     if summary.highest.is_empty() {
         output.note(format_args!("{name}: warning: the log has no grants"));
@@ -78,6 +81,9 @@ impl Summary {
 
     fn add_line(&mut self, line: &str) {
         if let Some(record) = parse(line) {
+            // A corrupt field name leaves valid JSON.
+            let is_grant = record.sequence.is_some() && record.last.is_some();
+            self.torn_lines += u64::from(!is_grant && record.missing.is_none());
             self.add(record);
         } else if !line.is_empty() {
             self.torn_lines += 1;
@@ -88,21 +94,25 @@ impl Summary {
         }
     }
 
-    fn add(&mut self, record: Record) {
+    fn add(&mut self, record: GrantLine) {
         self.missing = self.missing.saturating_add(record.missing.unwrap_or(0));
-        if let Some((name, last)) = record.sequence.zip(record.last) {
+        let has_checksum = record.has_checksum();
+        if record.is_corrupt() {
+            self.corrupt_lines += 1;
+        } else if let Some((name, last)) = record.sequence.zip(record.last) {
+            self.unverified += u64::from(!has_checksum);
             let highest = self.highest.entry(name).or_default();
             *highest = last.max(*highest);
         }
     }
 }
 
-fn parse(text: &str) -> Option<Record> {
+fn parse(text: &str) -> Option<GrantLine> {
     serde_json::from_str(text).ok()
 }
 
 /// Parses the text after [`RECORD_START`], without its last field if that is cut off.
-fn parse_fragment(text: &str) -> Option<Record> {
+fn parse_fragment(text: &str) -> Option<GrantLine> {
     parse(&format!("{RECORD_START}{text}")).or_else(|| {
         let (fields, _) = text.rsplit_once(',')?;
         parse(&format!("{RECORD_START}{fields}}}"))
@@ -112,6 +122,24 @@ fn parse_fragment(text: &str) -> Option<Record> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn flipped_bit_never_changes_a_floor_and_never_drops_one_silently() {
+        let line = br#"{"at":"t","sequence":"p","last":500,"index":7,"cluster":"c","term":2,"checksum":2900786948}"#;
+        let intact = Summary::read(&line[..]).unwrap().highest;
+        assert_eq!(intact.len(), 1);
+
+        for bit in 0..line.len() * 8 {
+            let mut line = *line;
+            line[bit / 8] ^= 1 << (bit % 8);
+
+            let summary = Summary::read(&line[..]).unwrap();
+
+            let warns = 0 < summary.torn_lines + summary.corrupt_lines;
+            let is_skipped = summary.highest.is_empty() && warns;
+            assert!(summary.highest == intact || is_skipped, "bit {bit}");
+        }
+    }
 
     #[test]
     fn record_torn_at_any_byte_hides_no_other_record() {
@@ -133,7 +161,7 @@ mod tests {
             };
             assert_eq!(highest("a"), torn.contains("615,").then_some(u64::MAX));
             assert_eq!(highest("b"), Some(9));
-            assert_eq!((summary.torn_lines, summary.missing), (1, 4));
+            assert_eq!((summary.torn_lines, summary.missing), (2, 4));
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Tests the detection of a rollback through a grant log.
 
 use super::*;
+use crate::docs::pages::{examples, read_section, run};
 
 /// Returns a stopped cluster whose disks are all rolled back from mark 1100 to mark 100. Only node 1
 /// has a grant log.
@@ -106,7 +107,9 @@ async fn grant_log_does_not_halt_an_intact_or_a_new_cluster() {
     site.lease(3, 1).await;
     for command in [
         "sequence create cached --cache 1000",
+        "lease cached --key k",
         "lease cached",
+        "lease cached --key k",
         "sequence create again",
         "lease again",
         "sequence retire again",
@@ -138,4 +141,94 @@ async fn grant_log_does_not_halt_an_intact_or_a_new_cluster() {
     }
     site.start(&ALL).await;
     site.assert_serves_above(0).await;
+}
+
+/// Returns a running cluster without node 3, whose log shows 300 for a grant that ended at 100.
+async fn with_flipped_bit() -> Site {
+    let mut site = Site::new();
+    site.logging = vec![3];
+    site.start(&ALL).await;
+    site.lease(3, 100).await;
+    site.stop(&[3]).await;
+    replace_in(&site.path("3.grants"), r#""last":1"#, r#""last":3"#);
+    site
+}
+
+fn replace_in(file: &std::path::Path, old: &str, new: &str) {
+    fs::write(file, fs::read_to_string(file).unwrap().replace(old, new)).unwrap();
+}
+
+#[tokio::test]
+async fn flipped_bit_in_a_grant_log_halts_no_node_and_is_not_a_floor() {
+    let mut site = with_flipped_bit().await;
+
+    site.start(&[3]).await;
+
+    wait_until_ready(&site.path(3)).await;
+    site.assert_serves_above(100).await;
+    assert!(site.running[&3].log().contains("ignoring corrupt lines"));
+    let preview =
+        "highwater backup saved && highwater restore saved --data-dir new --floors 3.grants";
+    let (_, warnings) = run(site.directory.path(), &site.url(1), preview);
+    assert!(
+        warnings.contains("corrupt lines that were skipped: 1;"),
+        "{warnings}"
+    );
+}
+
+#[tokio::test]
+async fn single_line_without_a_checksum_halts_only_its_node_which_keeps_voting() {
+    let mut site = with_flipped_bit().await;
+    replace_in(&site.path("3.grants"), "checksum", "ignored");
+
+    site.start(&[3]).await;
+
+    wait_for_readyz(&site.url(3), 503, "history conflict\n").await;
+    site.stop(&[2]).await;
+    assert_eq!(site.lease(1, 1).await.first(), 101);
+    assert!(site.reports_halt(3).await && !site.reports_halt(1).await);
+    assert!(site.running[&3].log().contains("move that grant log aside"));
+    site.stop(&[3]).await;
+    fs::rename(site.path("3.grants"), site.path("aside")).unwrap();
+    site.start(&[2, 3]).await;
+    site.assert_serves_above(101).await;
+}
+
+#[tokio::test]
+async fn several_lines_without_a_checksum_halt_all_rolled_back_nodes() {
+    let mut site = rolled_back_with_grant_log(&ALL).await;
+    replace_in(&site.path("1.grants"), "checksum", "ignored");
+
+    site.start(&ALL).await;
+
+    assert_reports_lost_grant(&site, &ALL, 100).await;
+}
+
+// A copy of the cluster that writes to a member's grant log leaves the same files as a rollback.
+#[tokio::test]
+async fn runbook_clears_a_halt_that_one_line_from_a_copy_caused() {
+    let mut site = rolled_back_with_grant_log(&ALL).await;
+    let lines = fs::read_to_string(site.path("1.grants")).unwrap();
+    fs::write(site.path("1.grants"), lines.lines().last().unwrap()).unwrap();
+    site.start(&ALL).await;
+    site.wait_until_halted(&ALL).await;
+
+    site.stop(&ALL).await;
+    let log = site.spawn(2).wait_until_failed().await;
+    let (error, heading) = (log.lines().last().unwrap(), "Clear a mistaken halt");
+    assert!(
+        error.contains("grant log of node 1") && error.contains(heading),
+        "{log}"
+    );
+    let steps = examples(read_section("docs/operate/troubleshoot.md", heading));
+    assert_eq!(steps.len(), 2);
+    for (step, ids) in steps.iter().zip([&[1][..], &ALL]) {
+        for id in ids {
+            let command = format!("DIR={id} GRANT_LOG={id}.grants; {}", step.command);
+            assert_eq!(run(site.directory.path(), "", &command).1, "");
+        }
+    }
+    site.start(&ALL).await;
+
+    site.assert_serves_above(100).await;
 }

@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 
 use super::Monitor;
 use crate::consensus::peer::messages::{ClusterView, NodeStatus};
-use crate::store::CONFLICT_ADVICE;
 use crate::table::StateHash;
 use crate::types::{LogId, NodeId};
 
@@ -19,9 +18,9 @@ use crate::types::{LogId, NodeId};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "node {node} has diverged from the other replicas (I8): after entry {index} its state hash \
-     is {own}, but a majority of nodes have {peer_hash}. If data directories were rolled back \
-     or copied, {CONFLICT_ADVICE}. Otherwise the cause is faulty memory or a faulty binary: restart \
-     the node, and replace the machine if this happens again"
+     is {own}, but a majority of nodes have {peer_hash}. If no disk was rolled back or copied, the \
+     cause is faulty memory or a faulty binary: restart node {node}, and replace the machine if \
+     this happens again. Otherwise follow \"History conflict\" in the troubleshooting guide"
 )]
 pub struct DivergenceError {
     /// This node.

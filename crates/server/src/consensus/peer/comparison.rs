@@ -74,17 +74,38 @@ pub(crate) enum HistoryConflict {
         last: u64,
         mark: Option<u64>,
     },
+    /// A single line without a checksum has a grant that the cluster lacks. This variant is never
+    /// sent to a peer.
+    #[error(
+        "possible history conflict: the grant log of node {node} shows that {sequence} granted ids \
+         up to {last}, and the cluster lacks that grant, but the line has no checksum and may be \
+         corrupt"
+    )]
+    UnverifiedGrant {
+        node: NodeId,
+        sequence: SequenceName,
+        last: u64,
+    },
 }
 
 impl HistoryConflict {
     /// Returns the recovery steps.
     pub(crate) const fn advice(&self) -> &'static str {
         match self {
-            Self::Members(_) => CONFLICT_ADVICE,
-            Self::LostGrant { .. } => {
-                "stop all nodes, and run highwater restore with --floors GRANT_LOG for the grant \
-                 log of each node"
+            Self::Members(_) | Self::LostGrant { .. } => CONFLICT_ADVICE,
+            Self::UnverifiedGrant { .. } => {
+                "if no disk was rolled back, move that grant log aside and restart the node; \
+                 otherwise stop all nodes, and restore a new cluster with --floors GRANT_LOG for \
+                 each grant log"
             }
+        }
+    }
+
+    /// Returns the nodes whose data is the evidence.
+    pub(crate) fn witnesses(&self) -> Vec<NodeId> {
+        match self {
+            Self::Members(sides) => sides.iter().map(|side| side.node).collect(),
+            Self::LostGrant { node, .. } | Self::UnverifiedGrant { node, .. } => vec![*node],
         }
     }
 }

@@ -66,10 +66,11 @@ pub(crate) trait PeerService: Clone + Send + Sync + 'static {
         Ok(())
     }
 
-    /// Compares this node's committed history with that of the node `from`.
+    /// Compares this node's committed history with that of the node `from`, which dials from `at`.
     fn compare(
         &self,
         _from: NodeId,
+        _at: SocketAddr,
         _other: CommitPoint,
     ) -> impl Future<Output = Comparison> + Send {
         ready(Comparison {

@@ -178,12 +178,11 @@ impl<S: PeerService> PeerAcceptor<S> {
                 // Reply even if the disk is slow. The dialer would take a closed connection for an
                 // older release, and connect without a comparison.
                 Ok(service) => {
-                    timeout(self.limits.connect, service.compare(hello.from.node, other))
-                        .await
-                        .map_or(
-                            HelloReply::Refused(PeerRefusal::Starting),
-                            HelloReply::Compared,
-                        )
+                    let compared = service.compare(hello.from.node, connection.peer, other);
+                    timeout(self.limits.connect, compared).await.map_or(
+                        HelloReply::Refused(PeerRefusal::Starting),
+                        HelloReply::Compared,
+                    )
                 }
                 Err(refusal) => self.refuse(&hello, refusal),
             },

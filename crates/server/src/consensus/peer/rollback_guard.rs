@@ -122,17 +122,21 @@ pub enum RejectedByPeer {
     /// The data directory is a copy from the time when this node was the only voter.
     #[error(
         "node {node} is using an older copy of its data directory: in this copy it is the only \
-         voter, but node {reported_by} has a later membership; {RECOVERY_ADVICE}"
+         voter, but node {reported_by} at {at} has a later membership; if that node has joined a \
+         copy of this cluster, stop it and restart this node; otherwise {RECOVERY_ADVICE}"
     )]
     Outgrown {
         /// This node.
         node: NodeId,
         /// The peer that has the later membership.
         reported_by: NodeId,
+        /// The address of that peer, which this node may not have on record.
+        at: SocketAddr,
     },
     /// The node has been removed from the cluster.
     #[error(
-        "node {node} was removed from its cluster (reported by node {reported_by}): to reuse \
+        "node {node} was removed from its cluster (reported by node {reported_by}): check with \
+         highwater member list, and restart this node if it is still a member; otherwise, to reuse \
          this machine, start it with an empty data directory and --join, which gives it a new \
          node id"
     )]
@@ -603,6 +607,48 @@ mod tests {
              process at 127.0.0.1:2000 uses the same data directory or a copy of it; leave this \
              process stopped, or stop the other one and move its data directory here"
         );
+    }
+
+    #[test]
+    fn only_a_rollback_or_removal_of_this_node_is_immediately_fatal() {
+        let promised = DurablePosition::default();
+        let (known, given) = (incarnation(5), incarnation(1));
+        let (remote, local) = (fixed(0xc2), fixed(0xc1));
+        for (refusal, is_fatal) in [
+            (
+                PeerRefusal::RolledBack {
+                    node: id(1),
+                    promised,
+                },
+                true,
+            ),
+            (
+                PeerRefusal::RolledBack {
+                    node: id(2),
+                    promised,
+                },
+                false,
+            ),
+            (PeerRefusal::Removed { node: id(1) }, true),
+            (PeerRefusal::Removed { node: id(2) }, false),
+            (
+                PeerRefusal::OtherIncarnation {
+                    node: id(1),
+                    known,
+                    given,
+                },
+                false,
+            ),
+            (PeerRefusal::OtherCluster { remote, local }, false),
+            (PeerRefusal::SameNode { node: id(1) }, false),
+        ] {
+            let rollback_guard = RollbackGuard::default();
+
+            rollback_guard.record_refusal(&hello(), refusal, Timing::default().into());
+
+            let rejection = rollback_guard.wait_for_rejection().now_or_never();
+            assert_eq!(rejection.is_some(), is_fatal, "{refusal}");
+        }
     }
 
     #[test]

@@ -12,6 +12,7 @@ mod installs;
 mod levels;
 mod members;
 mod memory;
+mod outsiders;
 mod refusals;
 mod snapshots;
 mod stored;

@@ -1,6 +1,7 @@
 //! The `history-conflict` file, which keeps a node from starting after it has found that members
 //! committed different histories. A restart must not resume the grants (uniqueness, I1).
 
+use std::fs;
 use std::path::Path;
 
 use super::durable_file;
@@ -22,7 +23,11 @@ impl DataDir {
 pub(crate) fn check_none(directory: &Path) -> Result<(), StoreError> {
     let path = directory.join(FILE_NAME);
     if path.try_exists().map_err(StoreError::io("read", &path))? {
-        return Err(StoreError::HistoryConflict { path });
+        let text = fs::read_to_string(&path).unwrap_or_else(|error| error.to_string());
+        // The advice follows the first semicolon, and may be that of an earlier release.
+        let evidence = text.split([';', '\n']).next().unwrap_or_default();
+        let evidence = evidence.trim_start_matches("history conflict: ").to_owned();
+        return Err(StoreError::HistoryConflict { path, evidence });
     }
     Ok(())
 }

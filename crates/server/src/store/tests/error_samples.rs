@@ -70,6 +70,7 @@ samples! {
     }],
     StoreError::HistoryConflict { .. } => [StoreError::HistoryConflict {
         path: path("DIR/history-conflict"),
+        evidence: "REASON".to_owned(),
     }],
     StoreError::SetAside { .. } => [StoreError::SetAside { path: path("DIR") }],
     StoreError::WasReset { .. } => [StoreError::WasReset { path: path("DIR") }],

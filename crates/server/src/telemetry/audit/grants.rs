@@ -13,6 +13,7 @@ use serde::Serialize;
 
 use super::event::json_line;
 use super::file::RotatingFile;
+use super::grant_line::checksum;
 use super::grant_tail::{self, LoggedGrant};
 use super::queue::{LogRecord, Queue};
 use crate::host;
@@ -91,12 +92,12 @@ impl GrantLog {
         Ok(Self(Some(Arc::new(OpenLog { path, queue }))))
     }
 
-    /// Returns the highest recent grant of each sequence of `cluster`.
-    pub(crate) async fn highest_grants(&self, cluster: ClusterId) -> Vec<LoggedGrant> {
+    /// Returns the grants of `cluster` at the end of the log.
+    pub(crate) async fn recent_grants(&self, cluster: ClusterId) -> Vec<LoggedGrant> {
         let Some(log) = self.0.clone() else {
             return Vec::new();
         };
-        let read = host::blocking(move || grant_tail::highest_grants(&log.path, cluster));
+        let read = host::blocking(move || grant_tail::recent_grants(&log.path, cluster));
         // After a panic the process exits.
         read.await.unwrap_or_default()
     }
@@ -148,6 +149,7 @@ impl LogRecord for GrantRecord {
             asked: &'a Requester,
             cluster: &'a str,
             term: u64,
+            checksum: u32,
         }
 
         let asked = &self.requester;
@@ -162,6 +164,7 @@ impl LogRecord for GrantRecord {
                         asked,
                         cluster,
                         term,
+                        checksum: checksum(cluster, &given.sequence, given.last, term, given.index),
                     },
                 )
             })
@@ -221,6 +224,33 @@ mod tests {
             (&20.into(), &"r".into())
         );
         assert!(lines[0]["at"].as_str().unwrap().ends_with('Z'));
+    }
+
+    #[test]
+    fn no_flipped_bit_is_read_back_as_another_grant() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, record) = (directory.path().join("grants"), record(1));
+        let read = |bytes: &[u8]| {
+            std::fs::write(&path, bytes).unwrap();
+            grant_tail::recent_grants(&path, record.cluster)
+        };
+        let intact = record.lines(SystemTime::now()).unwrap().into_bytes();
+        let written = read(&intact);
+        assert_eq!(written.len(), 2);
+
+        for at in 0..intact.len() {
+            let versions = (0..8).flat_map(|bit| {
+                let mut bytes = intact.clone();
+                bytes[at] ^= 1 << bit;
+                bytes.push(b'\n');
+                bytes
+            });
+            for mut grant in read(&versions.collect::<Vec<_>>()) {
+                // A flip in the name of the checksum field leaves a true grant without a checksum.
+                grant.is_verified = true;
+                assert!(written.contains(&grant), "byte {at}: {grant:?}");
+            }
+        }
     }
 
     #[test]

@@ -8,6 +8,7 @@
 
 mod event;
 mod file;
+mod grant_line;
 mod grant_tail;
 mod grants;
 mod queue;
@@ -23,6 +24,7 @@ pub use self::event::Event;
 pub(crate) use self::event::RequestRecord;
 use self::event::json_line;
 use self::file::RotatingFile;
+pub use self::grant_line::GrantLine;
 pub(crate) use self::grant_tail::LoggedGrant;
 pub(crate) use self::grants::{GrantLog, GrantRecord, GrantedRange, Requester};
 use self::queue::{LogRecord, Queue};
