@@ -57,7 +57,8 @@ Examples:
   highwater cluster finish-restore
 
 A restored cluster advances every new sequence, because the old cluster may have
-used that name after the backup. Run this once all those sequences exist again.
+used that name after the backup. Run this once all those sequences exist again,
+and you have redone each import, advance and alteration that the backup lacks.
 New sequences then begin at their start value. This cannot be undone.";
 
 #[derive(Debug, clap::Args)]

@@ -53,9 +53,10 @@ hints! {
             "if all clients accept ids as JSON strings, raise max_value past 2^53 - 1 with "
             ["PATCH /v1/sequences/NAME?allow_string_ids=true"
             => "`highwater sequence alter NAME --column int8 --allow-string-ids`"];
-        FINISH_RESTORE = "use a larger max_value; if the name has no floor, you can instead use "
+        FINISH_RESTORE = "use a larger max_value; if the name has no floor, you can instead stop its \
+            workers, restore all other sequences, use "
             ["POST /v1/cluster/finish-restore" => "`highwater cluster finish-restore`"]
-            " and then import its last id";
+            " and then import the highest id that was ever leased";
         LIST_TOKENS = ["GET /v1/tokens" => "`highwater token list`"] " lists the tokens";
         USE_TOKEN_NAME = "use the token's name in the path, not its secret; "
             ["GET /v1/tokens" => "`highwater token list`"] " lists the names";
