@@ -39,7 +39,7 @@ pub(super) struct Input {
 impl Input {
     pub(super) fn open(path: &Path) -> Result<Self, CliError> {
         let name = display_name(path);
-        let (size, mut rest): (_, Box<dyn Read>) = if path == Path::new("-") {
+        let (size, rest): (_, Box<dyn Read>) = if path == Path::new("-") {
             (0, Box::new(io::stdin()))
         } else {
             let file = File::open(path).map_err(|source| CliError::Open {
@@ -51,6 +51,10 @@ impl Input {
                 Box::new(file),
             )
         };
+        Self::new(name, size, rest)
+    }
+
+    pub(super) fn new(name: String, size: u64, mut rest: Box<dyn Read>) -> Result<Self, CliError> {
         let mut head = Vec::new();
         match rest
             .by_ref()

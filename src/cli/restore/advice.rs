@@ -3,10 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use highwater_common::clock::unix_ms;
 use highwater_common::sequence::SequenceName;
-use highwater_server::offline::{AdvanceEstimator, Backup};
-use highwater_server::table::Skip;
+use highwater_server::offline::AdvanceEstimator;
+use highwater_server::table::{Skip, Table as Sequences};
 use serde::Serialize;
 
 use super::source::Backups;
@@ -28,7 +27,7 @@ pub(super) struct Advice {
     age_is_lower_bound: bool,
     /// The period over which rates were measured, or `None` if the backup has no rates.
     window_seconds: Option<u64>,
-    /// The backup that the rates come from, unless it is this one.
+    /// The most recent backup with rates, unless it is the most recent of all.
     rates_from: Option<String>,
     /// One value for `--advance-by`. It must suit the smallest sequence, so it can be far below the
     /// suggestion for a large one.
@@ -38,7 +37,7 @@ pub(super) struct Advice {
     has_time_based: bool,
 }
 
-/// A sequence as it would be restored without an advance, and its suggested advance.
+/// A sequence as it would be restored, and its suggested advance.
 #[derive(Debug, Serialize)]
 struct AdviceRow {
     #[serde(flatten)]
@@ -47,37 +46,29 @@ struct AdviceRow {
 }
 
 impl Advice {
-    pub(super) fn of(backups: &Backups) -> Self {
-        let (base, rates) = (&backups.base, backups.rate_source());
-        Self {
-            rates_from: (rates.source != base.source).then(|| rates.source.clone()),
-            ..Self::new(&base.backup, &rates.backup, unix_ms())
-        }
-    }
-
-    fn new(backup: &Backup, rates: &Backup, now_ms: u64) -> Self {
-        let estimator = AdvanceEstimator { rates, now_ms };
-        let rows = backup.table.iter().map(|(name, sequence)| {
-            let suggested_advance = estimator.suggested(name, &sequence);
-            AdviceRow {
-                row: Row::of(name, &sequence, sequence.high),
-                suggested_advance,
-            }
+    /// Builds the preview. `raised` is the table after the restore, if the operator has chosen one.
+    pub(super) fn of(backups: &Backups, raised: Option<&Sequences>) -> Self {
+        let (backup, estimator, now_ms) = (&backups.merged, backups.estimator(), backups.now_ms);
+        let pairs = (backup.table.iter()).zip(raised.unwrap_or(&backup.table).iter());
+        let rows = pairs.map(|((name, sequence), (_, raised))| AdviceRow {
+            row: Row::of(name, &raised, sequence.high, now_ms),
+            suggested_advance: estimator.suggested(name, &sequence),
         });
         let sequences: Vec<AdviceRow> = rows.collect();
-        let window_ms = rates.growth.window_ms;
+        let windows = estimator.backups.iter().map(|it| it.growth.window_ms);
+        let rates = windows.zip(&backups.summaries).find(|(ms, _)| 0 < *ms);
+        let lacks_rates = backup.growth.window_ms == 0;
         Self {
             cluster: backup.cluster.to_string(),
             epoch: backup.table.header().epoch,
             index: backup.last.map(|last| last.index()),
             taken_ms: backup.taken_ms,
-            age_seconds: backup
-                .age_ms(now_ms)
-                .filter(|_| backup.taken_ms != 0)
-                .map(|age_ms| age_ms / 1_000),
-            age_is_lower_bound: backup.growth.window_ms == 0,
-            window_seconds: (0 < window_ms).then_some(window_ms / 1_000),
-            rates_from: None,
+            age_seconds: backup.age_ms(now_ms).map(|age_ms| age_ms / 1_000),
+            age_is_lower_bound: lacks_rates,
+            window_seconds: rates.map(|(window_ms, _)| window_ms / 1_000),
+            rates_from: rates
+                .filter(|_| lacks_rates)
+                .map(|(_, part)| part.source.clone()),
             suggested_advance: estimator.common_advance(&backup.table),
             sequences,
             has_time_based: (backup.table.iter()).any(|(_, sequence)| sequence.time.is_some()),
@@ -114,20 +105,15 @@ impl Advice {
             None if self.taken_ms == 0 => "with data of unknown age".to_owned(),
             None => "with a timestamp ahead of this machine's clock".to_owned(),
         };
-        let rates_age = match &self.rates_from {
-            Some(source) => format!("the age of {source}"),
-            None => "the backup's age".to_owned(),
-        };
         let rates = match self.window_seconds {
-            Some(window) => format!(
-                "or, if larger,\n{} times {rates_age} multiplied by the grant rate in the {} before it",
+            Some(_) => format!(
+                "or, if larger,\n{} times any backup's age multiplied by the grant rate before it",
                 AdvanceEstimator::SAFETY_FACTOR,
-                format_age(window)
             ),
             None => "because the backup has no rates".to_owned(),
         };
         let time_based = if self.has_time_based {
-            "\nA time-based sequence needs no advance unless it is ahead of the clock."
+            "\nA time-based sequence continues at this machine's clock. If it was ahead, it skips at least 1 hour."
         } else {
             ""
         };
@@ -135,7 +121,7 @@ impl Advice {
             "backup of cluster {cluster}, epoch {epoch}, up to log entry {index}, {taken}\n\n\
              {table}{more}\n\
              Ids granted after that entry are not in the backup. --advance-suggested applies the last column.\n\
-             It is an estimate: {percent}% of each sequence's remaining ids, {rates}.{time_based}",
+             It is an estimate: {percent}% of each counter's remaining ids, {rates}.{time_based}",
             percent = Skip::PERCENT,
             more = more(self.sequences.len()),
         )
@@ -143,7 +129,7 @@ impl Advice {
 }
 
 /// Formats a duration in its two largest units.
-fn format_age(seconds: u64) -> String {
+pub(super) fn format_age(seconds: u64) -> String {
     let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
     match (days, hours, minutes) {
         (0, 0, 0) => format!("{seconds} s"),
@@ -156,8 +142,8 @@ fn format_age(seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use highwater_common::sequence::{RangeCount, Settings};
-    use highwater_server::offline::MarkGrowth;
-    use highwater_server::table::{Sequence, Table as Sequences};
+    use highwater_server::offline::{Backup, MarkGrowth};
+    use highwater_server::table::Sequence;
     use highwater_server::types::ClusterId;
 
     use super::super::source::Part;
@@ -194,6 +180,16 @@ mod tests {
         }
     }
 
+    fn advice_at(now_ms: u64, backups: &[&Backup]) -> Advice {
+        let parts = backups.iter().zip(1..).map(|(&backup, number)| Part {
+            source: format!("file {number}"),
+            backup: backup.clone(),
+        });
+        let mut backups = Backups::merge(parts.collect(), Vec::new()).unwrap();
+        backups.now_ms = now_ms;
+        Advice::of(&backups, None)
+    }
+
     #[test]
     fn text_shows_contents_age_and_suggested_advance() {
         let known = backup();
@@ -201,7 +197,7 @@ mod tests {
             growth: MarkGrowth::default(),
             ..backup()
         };
-        let advice = Advice::new(&known, &known, known.taken_ms + 65 * 60 * 1_000);
+        let advice = advice_at(known.taken_ms + 65 * 60 * 1_000, &[&known]);
 
         assert_eq!(advice.suggested_advance, 195_000);
         assert_eq!(
@@ -211,10 +207,10 @@ mod tests {
              busy      1000            1001  no       195000\n\
              idle      1000            1001  no       99900\n\n\
              Ids granted after that entry are not in the backup. --advance-suggested applies the last column.\n\
-             It is an estimate: 10% of each sequence's remaining ids, or, if larger,\n\
-             10 times the backup's age multiplied by the grant rate in the 1 min 40 s before it."
+             It is an estimate: 10% of each counter's remaining ids, or, if larger,\n\
+             10 times any backup's age multiplied by the grant rate before it."
         );
-        let text = Advice::new(&unknown, &unknown, unknown.taken_ms - 1).text();
+        let text = advice_at(unknown.taken_ms - 1, &[&unknown]).text();
         assert!(
             text.contains(", with a timestamp ahead of this machine's clock\n"),
             "{text}"
@@ -223,21 +219,6 @@ mod tests {
             text.ends_with("remaining ids, because the backup has no rates."),
             "{text}"
         );
-    }
-
-    #[test]
-    fn backup_without_rates_uses_those_of_an_older_one() {
-        let part = |source: &str, growth| Part {
-            source: source.to_owned(),
-            backup: Backup { growth, ..backup() },
-        };
-        let advice = Advice::of(&Backups {
-            base: part("directory", MarkGrowth::default()),
-            others: vec![part("hourly", backup().growth)],
-        });
-
-        assert!(advice.text().contains("10 times the age of hourly"));
-        assert!(99_900 < advice.estimates()[&name("busy")]);
     }
 
     #[test]

@@ -6,10 +6,9 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use highwater_common::clock::unix_ms;
 use highwater_common::sequence::{IdForm, SequenceName, source};
 use highwater_common::wire::Number;
-use highwater_server::offline::{AdvanceEstimator, Backup, Evidence, RaisePolicy};
+use highwater_server::offline::{Backup, Evidence, RaisePolicy};
 use highwater_server::table::{Sequence, Skip, Table};
 use serde::Serialize;
 
@@ -23,8 +22,6 @@ use crate::cli::output;
 pub(super) enum Kind {
     /// `--floor` or a list. Every other kind is evidence.
     Exact,
-    /// A backup that is concatenated with the restored one.
-    ConcatenatedBackup,
     Backup,
     Directory,
     GrantLog,
@@ -38,8 +35,6 @@ struct Highest {
     value: u64,
     kind: Kind,
     source: Rc<str>,
-    /// Whether the operator chose any of the sequence's sources as floors.
-    is_chosen: bool,
 }
 
 /// The floors of one restore.
@@ -61,25 +56,17 @@ pub(super) struct FloorRow {
 }
 
 impl<'a> Floors<'a> {
-    /// Starts with the marks of the other backups that exceed those of the base.
     pub(super) fn new(backups: &'a Backups) -> Self {
-        let mut floors = Self {
+        Self {
             backups,
             exact: BTreeMap::new(),
             evidence: BTreeMap::new(),
-        };
-        let table = floors.table();
-        for other in &backups.others {
-            let higher = marks(&other.backup.table)
-                .filter(|(name, high)| table.get(name).and_then(|own| own.high) < Some(*high));
-            floors.add(Kind::ConcatenatedBackup, &other.source, higher);
         }
-        floors
     }
 
     /// Returns the backup that is restored.
     pub(super) fn base(&self) -> &'a Backup {
-        &self.backups.base.backup
+        &self.backups.merged
     }
 
     fn table(&self) -> &'a Table {
@@ -93,7 +80,6 @@ impl<'a> Floors<'a> {
         values: impl IntoIterator<Item = (SequenceName, u64)>,
     ) {
         let (table, source) = (self.table(), Rc::<str>::from(source));
-        let is_chosen = kind != Kind::ConcatenatedBackup;
         let floors = if kind == Kind::Exact {
             &mut self.exact
         } else {
@@ -101,33 +87,32 @@ impl<'a> Floors<'a> {
         };
         for (name, value) in values {
             for name in other_spelling(table, &name).into_iter().chain([name]) {
-                let new = |is_chosen| Highest {
-                    value,
-                    kind,
-                    source: Rc::clone(&source),
-                    is_chosen,
-                };
-                let highest = floors.entry(name).or_insert_with(|| new(is_chosen));
-                highest.is_chosen |= is_chosen;
-                if highest.value < value {
-                    *highest = new(highest.is_chosen);
+                if floors
+                    .get(&name)
+                    .is_none_or(|highest| highest.value < value)
+                {
+                    let source = Rc::clone(&source);
+                    floors.insert(
+                        name,
+                        Highest {
+                            value,
+                            kind,
+                            source,
+                        },
+                    );
                 }
             }
         }
     }
 
-    /// Returns whether the operator gave any floor.
-    pub(super) fn has_chosen(&self) -> bool {
-        !self.exact.is_empty() || self.evidence.values().any(|floor| floor.is_chosen)
+    pub(super) fn is_empty(&self) -> bool {
+        self.exact.is_empty() && self.evidence.is_empty()
     }
 
     /// Returns the policy for these floors and the advance `by`. Without that advance, the margin of
     /// evidence is the suggested advance of the raised mark.
     pub(super) fn policy(&self, by: Option<u64>) -> RaisePolicy {
-        let estimator = AdvanceEstimator {
-            rates: &self.backups.rate_source().backup,
-            now_ms: unix_ms(),
-        };
+        let estimator = self.backups.estimator();
         let evidence = self.evidence.iter().map(|(name, floor)| {
             let suggested = self.table().get(name).map(|sequence| {
                 let high = sequence.high.max(Some(floor.value));
@@ -136,7 +121,6 @@ impl<'a> Floors<'a> {
             let evidence = Evidence {
                 value: floor.value,
                 margin: by.or(suggested).map_or(Skip::Percent, Skip::Distance),
-                is_chosen: floor.is_chosen,
             };
             (name.clone(), evidence)
         });
@@ -147,6 +131,7 @@ impl<'a> Floors<'a> {
                 .map(|(name, floor)| (name.clone(), floor.value))
                 .collect(),
             evidence: evidence.collect(),
+            now_ms: self.backups.now_ms,
             ..RaisePolicy::default()
         }
     }

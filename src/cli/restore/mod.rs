@@ -5,6 +5,7 @@
 //! is stopped.
 
 mod advice;
+mod archive;
 mod floor_files;
 mod floor_option;
 mod floors;
@@ -16,7 +17,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use highwater_server::config::{API_LISTEN_DEFAULT, ConfigError, PEER_LISTEN_DEFAULT};
-use highwater_server::offline::{Backup, RaisePolicy, RestoreSummary, restore};
+use highwater_server::offline::{RaisePolicy, RestoreError, RestoreSummary, restore};
 use highwater_server::telemetry::audit::{AuditFile, Event};
 use highwater_server::types::Address;
 use rustix::process::getuid;
@@ -26,7 +27,7 @@ use self::advice::Advice;
 use self::floor_option::Floor;
 use self::floors::{FloorRow, Floors, Kind};
 use self::report::{HEADING, Report, Row, more};
-use self::source::{Backups, PartSummary};
+use self::source::{Backups, Files, PartSummary};
 use self::warnings::Warnings;
 use super::diagnostic::Diagnostic;
 use super::error::{CliError, Exit};
@@ -36,23 +37,25 @@ use super::serve::address;
 
 const EXAMPLES: &str = "\
 Examples:
-  highwater restore photos.backup --data-dir ./restored
-                                     # preview only; restores nothing
-  highwater restore photos.backup --data-dir ./restored \\
+  highwater restore *.backup --data-dir ./restored \\
+      --advance-suggested --dry-run
+  highwater restore *.backup --data-dir ./restored \\
       --advance-suggested --old-cluster-is-stopped
-  highwater restore photos.backup --data-dir ./restored \\
-      --floor photos=5120000 --floors grants.log --old-cluster-is-stopped
-  zcat photos.gz | highwater restore - --data-dir ./restored \\
-      --advance-suggested --old-cluster-is-stopped
+  tar cf - *.backup grants.log | ssh HOST highwater restore - \\
+      --data-dir ./restored --advance-suggested --floors grants.log --dry-run
   highwater serve --data-dir ./restored --require-init
 
-FILE can hold concatenated backups. The most recent one is restored, with the
-highest marks of all of them.
+A FILE holds one backup, concatenated backups or a tar archive. --floors can
+name a file in that archive. The backups are merged: the result has every
+sequence, purge and token revocation, and the highest marks and rates.
 
 The backup lacks the ids granted after it, so every sequence must be raised: by
---advance-suggested (an estimate), by --advance-by, or to a --floor such as the
-highest id in your tables. If a sequence has an advance and a floor, the higher
-result applies. Use --no-advance only if nothing was granted after the backup.
+--advance-suggested (an estimate), by --advance-by, or to a --floor. If a
+sequence has an advance and a floor, the higher result applies. Use --no-advance
+only if nothing was granted after the backup.
+
+A floor must cover every id that was ever leased. The highest id in your tables
+is too low, because workers hold ids that they have not stored yet.
 
 The backup also lacks the sequences created after it. The restored cluster
 advances every new sequence until you run highwater cluster finish-restore.
@@ -67,7 +70,7 @@ advance is added to them, by default the suggested one. For formats and limits,
 see docs/reference/file-formats.md.
 
 Exit codes:
-  0  The backup was restored
+  0  The backup was restored, or --dry-run printed the preview
   1  The backup is corrupt, truncated or from a later version
   2  An option is missing, an advance or floor is invalid, or you declined
   4  DIR is not empty";
@@ -80,9 +83,9 @@ const FLOORS_LOGGED_MAX: usize = 1_000;
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
-    /// Backup file to restore, or - for standard input
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
+    /// Backup files to restore, or - for standard input
+    #[arg(value_name = "FILE", required = true)]
+    files: Vec<PathBuf>,
     /// Data directory to create; must be missing, empty or prepared by highwater reset
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
@@ -95,10 +98,11 @@ pub(super) struct Args {
     /// Raise every sequence by this distance, even beyond its max_value
     #[arg(long, value_name = "N")]
     advance_by: Option<u64>,
-    /// Raise each sequence by its suggested advance: at least 10% of its remaining ids
+    /// Raise each sequence by its suggested advance: at least 10% of a counter's remaining ids
     #[arg(long, conflicts_with = "advance_by")]
     advance_suggested: bool,
-    /// Raise a sequence at least to this value, even if it is not in the backup; may be repeated
+    /// Raise a sequence at least to this value, which must cover every leased id, even if the
+    /// sequence is not in the backup; may be repeated
     #[arg(long = "floor", value_name = "NAME=VALUE")]
     floors: Vec<Floor>,
     /// Read floors from a list, grant log, Prometheus result, backup, data directory or dump; -
@@ -108,13 +112,16 @@ pub(super) struct Args {
     /// Keep the marks of the backup; safe only if the old cluster granted no ids after it
     #[arg(long, conflicts_with_all = ["advance_by", "advance_suggested", "floors", "floor_files"])]
     no_advance: bool,
-    /// Do not advance new sequences; safe only if every sequence of the old cluster is in the
-    /// backup or has a floor
+    /// Do not advance new sequences; safe only if every sequence that was created, imported,
+    /// advanced or altered after the backup has a floor
     #[arg(long)]
     all_sequences_known: bool,
     /// Confirm that every node of the old cluster is stopped and will never start again
     #[arg(long)]
     old_cluster_is_stopped: bool,
+    /// Show the backups, the next ids and the warnings, and restore nothing
+    #[arg(long)]
+    dry_run: bool,
     /// Do not ask for confirmation if an estimate may be too low
     #[arg(long)]
     yes: bool,
@@ -124,55 +131,50 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
-    let inputs = args.floor_files.iter().chain([&args.file]);
+    let inputs = args.floor_files.iter().chain(&args.files);
     if 1 < inputs.filter(|path| *path == Path::new("-")).count() {
         return Err(CliError::usage(
             "two inputs cannot both come from standard input; name a file for the backup or --floors",
         ));
     }
-    let backups = Backups::read(&args.file)?;
-    let backup = &backups.base.backup;
-    let floors = args.read_floors(&backups, output)?;
+    let files = Files::read(&args.files, &args.floor_files)?;
+    let backups = &Backups::merge(files.parts, files.empty)?;
+    let floors = args.read_floors(backups, files.floors, output)?;
     let raise = &RaisePolicy {
-        estimates: (args.advance_suggested).then(|| Advice::of(&backups).estimates()),
+        estimates: (args.advance_suggested).then(|| Advice::of(backups, None).estimates()),
         all_sequences_known: args.all_sequences_known,
         ..floors.policy(args.no_advance.then_some(0).or(args.advance_by))
     };
     let sources = Sources {
-        backups: backups.summaries(),
+        backups: backups.summaries.clone(),
         floors: floors.rows(raise),
     };
-    let is_decided = raise.by.is_some() || args.advance_suggested || floors.has_chosen();
-    if !is_decided || !args.old_cluster_is_stopped {
+    let is_decided = raise.by.is_some() || args.advance_suggested || !floors.is_empty();
+    if !is_decided || !args.old_cluster_is_stopped || args.dry_run {
         let decision = is_decided.then_some(raise);
-        let (advice, floors) = (Advice::of(&backups), floors::text(&sources.floors));
-        let text = format!("{}{}\n{floors}", backups.text(), advice.text());
-        let warnings = decision.and_then(|raise| predict(backup, raise));
-        let preview = Preview {
-            advice,
-            sources,
-            warnings,
-        };
-        output.data(text.trim_end(), &preview)?;
-        if let Some(warnings) = preview.warnings {
-            warnings.print(output);
+        preview(backups, decision, sources, output)?;
+        if !is_decided || !args.dry_run {
+            return Err(args.undecided(decision));
         }
-        return Err(args.undecided(decision));
+        raise
+            .apply(&backups.merged.table)
+            .map_err(RestoreError::from)?;
+        return Ok(Exit::Ok);
     }
     let addresses = (
         advertisable_address(&args.listen, API_LISTEN_DEFAULT)?,
         advertisable_address(&args.peer_listen, PEER_LISTEN_DEFAULT)?,
     );
     if !args.yes && confirmation::has_terminal() {
-        confirm_estimates(backup, raise, output)?;
+        confirm_estimates(backups, raise, output)?;
     }
     // Open the audit log first, so that an unwritable log fails before anything is restored.
     let mut log = match &args.audit_log {
         Some(path) => Some((path, AuditFile::open(path).map_err(write_error(path))?)),
         None => None,
     };
-    let restored = restore(&args.data_dir, backup, raise, addresses)?;
-    let report = Report::new(&args, backup, &restored, raise, sources);
+    let restored = restore(&args.data_dir, &backups.merged, raise, addresses)?;
+    let report = Report::new(&args, backups, &restored, raise, sources);
     output.data(backups.text() + &report.text(&args), &report)?;
     report.warnings.print(output);
     if let Some((path, log)) = &mut log {
@@ -182,30 +184,56 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
     Ok(Exit::Ok)
 }
 
-/// Verifies the backups in a file, and prints the one that would be restored.
+/// Verifies the backups in a file, and prints their merged content.
 pub(super) fn describe(file: &Path, output: &Output) -> Result<Exit, CliError> {
-    let backups = Backups::read(file)?;
-    let advice = Advice::of(&backups);
+    let files = Files::read(&[file.to_path_buf()], &[])?;
+    let backups = Backups::merge(files.parts, files.empty)?;
+    let advice = Advice::of(&backups, None);
     output.data(backups.text() + &advice.text(), &advice)?;
     Ok(Exit::Ok)
 }
 
-/// Returns the warnings that this restore would cause, or `None` if it would fail.
-fn predict(backup: &Backup, raise: &RaisePolicy) -> Option<Warnings> {
-    let raised = raise.apply(&backup.table).ok()?;
-    Some(Warnings::new(&backup.table, &raised, raise))
+/// Prints the backups and, if `raise` covers every sequence, the result of restoring them.
+fn preview(
+    backups: &Backups,
+    raise: Option<&RaisePolicy>,
+    sources: Sources,
+    output: &Output,
+) -> Result<(), CliError> {
+    let raised = raise.and_then(|raise| raise.apply(&backups.merged.table).ok());
+    let advice = Advice::of(backups, raised.as_ref());
+    let next = match raised {
+        Some(_) => {
+            "Each sequence will continue at NEXT. This is final: a mark can never be lowered."
+        }
+        None => "NEXT does not include an advance or a floor yet.",
+    };
+    let floors = floors::text(&sources.floors);
+    let text = format!("{}{}\n{floors}\n{next}", backups.text(), advice.text());
+    let warnings = (raised.zip(raise)).map(|(table, raise)| Warnings::new(backups, &table, raise));
+    let preview = Preview {
+        advice,
+        sources,
+        warnings,
+    };
+    output.data(text, &preview)?;
+    if let Some(warnings) = preview.warnings {
+        warnings.print(output);
+    }
+    Ok(())
 }
 
 /// Fails if an estimate may be too low and the user declines.
 fn confirm_estimates(
-    backup: &Backup,
+    backups: &Backups,
     raise: &RaisePolicy,
     output: &Output,
 ) -> Result<(), CliError> {
-    let warnings = predict(backup, raise);
-    let Some(warnings) = warnings.filter(|warnings| !warnings.low_estimates.is_empty()) else {
+    let raised = raise.apply(&backups.merged.table);
+    let warnings = Warnings::new(backups, &raised.map_err(RestoreError::from)?, raise);
+    if warnings.low_estimates.is_empty() {
         return Ok(());
-    };
+    }
     warnings.print_text(output);
     confirmation::ask(
         "without these floors, the restored cluster may grant ids twice",
@@ -219,13 +247,19 @@ impl Args {
     fn read_floors<'a>(
         &self,
         backups: &'a Backups,
+        unpacked: Vec<(PathBuf, Vec<u8>)>,
         output: &Output,
     ) -> Result<Floors<'a>, CliError> {
         let mut floors = Floors::new(backups);
         let options = (self.floors.iter()).map(|floor| (floor.name.clone(), floor.value));
         floors.add(Kind::Exact, "--floor", options);
         for path in &self.floor_files {
-            floor_files::read(path, &mut floors, output)?;
+            if unpacked.iter().all(|(name, _)| name != path) {
+                floor_files::read(path, None, &mut floors, output)?;
+            }
+        }
+        for (path, bytes) in unpacked {
+            floor_files::read(&path, Some(bytes), &mut floors, output)?;
         }
         Ok(floors)
     }
@@ -235,7 +269,7 @@ impl Args {
         let floors = raise.highest_floors();
         Event::Restored {
             uid: getuid().as_raw(),
-            backup: self.file.display().to_string(),
+            backup: warnings::list(self.files.iter().map(|file| file.display())),
             cluster: restored.cluster.to_string(),
             epoch: restored.table.header().epoch,
             advance_by: raise.by,
@@ -250,7 +284,7 @@ impl Args {
             --floor NAME=VALUE or --floors FILE; --no-advance only if no ids were granted after \
             the backup)";
         let stopped = "that the old cluster is stopped (--old-cluster-is-stopped)";
-        let missing = match (raise, self.old_cluster_is_stopped) {
+        let missing = match (raise, self.old_cluster_is_stopped || self.dry_run) {
             (None, false) => format!("{how_far}, and {stopped}"),
             (None, true) => how_far.to_owned(),
             (Some(_), _) => stopped.to_owned(),
@@ -279,12 +313,12 @@ fn advertisable_address(given: &Option<Address>, default: &str) -> Result<Addres
 /// The inputs of a restore.
 #[derive(Debug, Serialize)]
 struct Sources {
-    /// The restored backup, followed by those that are concatenated with it.
+    /// The backups, most recent first.
     backups: Vec<PartSummary>,
     floors: Vec<FloorRow>,
 }
 
-/// The output of a restore that lacks a decision.
+/// The output of a dry run, or of a restore that lacks a decision.
 #[derive(Debug, Serialize)]
 struct Preview {
     #[serde(flatten)]

@@ -1,12 +1,12 @@
 //! The output of a completed restore.
 
-use highwater_common::clock::unix_ms;
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::Number;
-use highwater_server::offline::{Backup, RaisePolicy, RestoreSummary, was_reset};
+use highwater_server::offline::{RaisePolicy, RestoreSummary, was_reset};
 use highwater_server::table::Sequence;
 use serde::Serialize;
 
+use super::source::Backups;
 use super::warnings::Warnings;
 use super::{Args, SHOWN_MAX, Sources, floors};
 use crate::cli::output::{Table, or_dash, quote};
@@ -42,15 +42,18 @@ pub(super) const HEADING: [&str; 4] = ["SEQUENCE", "LAST IN BACKUP", "NEXT", "RE
 
 impl Row {
     /// Builds the row for a sequence whose high-water mark in the backup is `high`.
-    pub(super) fn of(name: &SequenceName, sequence: &Sequence, high: Option<u64>) -> Self {
+    pub(super) fn of(
+        name: &SequenceName,
+        sequence: &Sequence,
+        high: Option<u64>,
+        now_ms: u64,
+    ) -> Self {
         let settings = &sequence.settings;
         let number = |value| Number::new(value, settings.id_form());
         Self {
             sequence: name.clone(),
             high: high.map(number),
-            next: settings
-                .next_above(sequence.position(unix_ms()))
-                .map(number),
+            next: settings.next_above(sequence.position(now_ms)).map(number),
             retired: sequence.retired,
         }
     }
@@ -69,14 +72,18 @@ impl Row {
 impl Report {
     pub(super) fn new(
         args: &Args,
-        backup: &Backup,
+        backups: &Backups,
         restored: &RestoreSummary,
         raise: &RaisePolicy,
         sources: Sources,
     ) -> Self {
         let row = |(name, sequence)| {
-            let before = backup.table.get(name).and_then(|before| before.high);
-            Row::of(name, &sequence, before)
+            let before = backups
+                .merged
+                .table
+                .get(name)
+                .and_then(|before| before.high);
+            Row::of(name, &sequence, before, raise.now_ms)
         };
         Self {
             cluster: restored.cluster.to_string(),
@@ -85,7 +92,7 @@ impl Report {
             sequences: restored.table.iter().map(row).collect(),
             pending: !restored.table.restore_steps().pending().is_empty(),
             sources,
-            warnings: Warnings::new(&backup.table, &restored.table, raise),
+            warnings: Warnings::new(backups, &restored.table, raise),
         }
     }
 

@@ -1,20 +1,24 @@
-//! Reads concatenated backups from a file or a pipe, and chooses the one to restore.
+//! Reads backups from files, pipes and archives, and merges them.
 
 use std::cmp::Reverse;
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use highwater_server::offline::Backup;
+use highwater_common::clock::unix_ms;
+use highwater_server::offline::{AdvanceEstimator, Backup, BackupError};
+use highwater_server::table::MergeConflicts;
 use serde::Serialize;
 
+use super::advice::format_age;
+use super::archive;
 use crate::cli::diagnostic::Diagnostic;
 use crate::cli::error::CliError;
 use crate::cli::input::display_name;
-use crate::cli::output::or_dash;
+use crate::cli::output::{Table, or_dash};
 
-/// Maximum size of one backup. A backup of 1,000,000 sequences with the longest names is less than
-/// half as large.
+/// Maximum size of one backup or archive. A backup of 1,000,000 sequences with the longest names is
+/// less than half as large.
 const BACKUP_BYTES_MAX: u64 = 1 << 30;
 
 /// One backup of an input.
@@ -24,100 +28,169 @@ pub(super) struct Part {
     pub(super) backup: Backup,
 }
 
-/// The backups of one input.
+/// The content of the input files.
+#[derive(Default)]
+pub(super) struct Files {
+    pub(super) parts: Vec<Part>,
+    /// The names of the empty files, which `reset --backup` writes for a lost disk.
+    pub(super) empty: Vec<String>,
+    /// The files in archives that `--floors` names.
+    pub(super) floors: Vec<(PathBuf, Vec<u8>)>,
+}
+
+/// The backups of one restore.
 pub(super) struct Backups {
-    /// The most recent backup, which is restored.
-    pub(super) base: Part,
-    /// The other backups, most recent first.
-    pub(super) others: Vec<Part>,
+    /// The most recent backup, with the merged table of all.
+    pub(super) merged: Backup,
+    pub(super) conflicts: MergeConflicts,
+    /// A description of each backup, most recent first.
+    pub(super) summaries: Vec<PartSummary>,
+    /// The Unix time of the restore.
+    pub(super) now_ms: u64,
+    all: Vec<Backup>,
+    empty: Vec<String>,
 }
 
 /// A backup in the preview or the report.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, Serialize)]
 pub(super) struct PartSummary {
-    source: String,
+    pub(super) source: String,
     cluster: String,
     epoch: u64,
     index: Option<u64>,
+    age_seconds: Option<u64>,
+    age_is_lower_bound: bool,
+}
+
+impl Files {
+    /// Reads and verifies the backups at `paths`. The path `-` is standard input.
+    pub(super) fn read(paths: &[PathBuf], floor_files: &[PathBuf]) -> Result<Self, CliError> {
+        let mut files = Self::default();
+        for path in paths {
+            let name = display_name(path);
+            let mut input = open(path)?;
+            let failed = |source| BackupError::unreadable(Path::new(&name), source);
+            let mut head = Vec::new();
+            let mut start = input.by_ref().take(archive::BLOCK_BYTES);
+            start.read_to_end(&mut head).map_err(failed)?;
+            let input = head.as_slice().chain(input);
+            if Backup::has_signature(&head) || !archive::is_archive(&head) {
+                files.add(name, &head, input)?;
+                continue;
+            }
+            for (path, bytes) in archive::unpack(input, BACKUP_BYTES_MAX).map_err(failed)? {
+                if floor_files.contains(&path) {
+                    files.floors.push((path, bytes));
+                } else {
+                    files.add(path.display().to_string(), &bytes, bytes.as_slice())?;
+                }
+            }
+        }
+        Ok(files)
+    }
+
+    /// Adds the backups in `input`, which starts with `head`.
+    fn add(&mut self, name: String, head: &[u8], input: impl Read) -> Result<(), CliError> {
+        match head {
+            [] => self.empty.push(name),
+            _ => self.parts.extend(read_parts(input, &name)?),
+        }
+        Ok(())
+    }
+}
+
+fn open(path: &Path) -> Result<Box<dyn Read>, CliError> {
+    if path != Path::new("-") {
+        let name = display_name(path);
+        let file = File::open(path).map_err(|source| CliError::Open { name, source })?;
+        Ok(Box::new(file))
+    } else if io::stdin().is_terminal() {
+        Err(CliError::usage(
+            "cannot read a backup from a terminal; redirect standard input, or name a file",
+        ))
+    } else {
+        Ok(Box::new(io::stdin()))
+    }
 }
 
 impl Backups {
-    /// Reads and verifies the backups at `path`. The path `-` is standard input.
-    pub(super) fn read(path: &Path) -> Result<Self, CliError> {
-        let name = display_name(path);
-        let mut others = if path != Path::new("-") {
-            match File::open(path) {
-                Ok(file) => read_parts(file, &name)?,
-                Err(source) => return Err(CliError::Open { name, source }),
-            }
-        } else if io::stdin().is_terminal() {
-            return Err(CliError::usage(
-                "cannot read a backup from a terminal; redirect standard input, or name a file",
-            ));
-        } else {
-            read_parts(io::stdin(), &name)?
-        };
-        others.sort_by_key(|Part { backup, .. }| Reverse((recency(backup), backup.last)));
-        for (one, other) in others.iter().zip(others.iter().skip(1)) {
-            check_comparable(&one.summary(), &other.summary())?;
+    /// Merges the backups. Fails if there is none, or if two clusters have the same epoch.
+    pub(super) fn merge(mut parts: Vec<Part>, empty: Vec<String>) -> Result<Self, CliError> {
+        let now_ms = unix_ms();
+        parts.sort_by_key(|Part { backup, .. }| Reverse((recency(backup), backup.last)));
+        let summaries: Vec<_> = parts.iter().map(|part| part.summary(now_ms)).collect();
+        for (one, other) in summaries.iter().zip(summaries.iter().skip(1)) {
+            check_comparable(one, other)?;
         }
-        // `read_parts` rejects an input without backups.
-        let base = others.remove(0);
-        Ok(Self { base, others })
-    }
-
-    fn iter(&self) -> impl Iterator<Item = &Part> {
-        [&self.base].into_iter().chain(&self.others)
-    }
-
-    /// Returns the cluster's most recent backup with grant rates, or else the base. A backup of a
-    /// data directory has no rates, and adding one must not discard those of another backup.
-    pub(super) fn rate_source(&self) -> &Part {
-        let has_rates = |Part { backup, .. }: &&Part| {
-            backup.cluster == self.base.backup.cluster && 0 < backup.growth.window_ms
+        let all: Vec<_> = parts.into_iter().map(|part| part.backup).collect();
+        let Some((base, others)) = all.split_first() else {
+            let name = empty.first().map_or("the archive", String::as_str);
+            return Err(BackupError::empty(Path::new(name)).into());
         };
-        self.iter().find(has_rates).unwrap_or(&self.base)
+        let others: Vec<_> = others.iter().map(|backup| &backup.table).collect();
+        let (table, conflicts) = base.table.merge(&others);
+        let merged = Backup {
+            table,
+            growth: base.growth.clone(),
+            ..*base
+        };
+        Ok(Self {
+            merged,
+            conflicts,
+            summaries,
+            now_ms,
+            all,
+            empty,
+        })
     }
 
-    /// Describes each backup, starting with the base.
-    pub(super) fn summaries(&self) -> Vec<PartSummary> {
-        self.iter().map(Part::summary).collect()
+    pub(super) fn estimator(&self) -> AdvanceEstimator<'_> {
+        AdvanceEstimator {
+            backups: &self.all,
+            now_ms: self.now_ms,
+        }
     }
 
-    /// Returns a paragraph that names the base, or nothing if there is only one backup.
+    /// Returns a paragraph that lists the files, or nothing if there is only one backup.
     pub(super) fn text(&self) -> String {
-        if self.others.is_empty() {
+        if self.summaries.len() + self.empty.len() == 1 {
             return String::new();
         }
-        let PartSummary {
-            source,
-            cluster,
-            epoch,
-            index,
-        } = self.base.summary();
-        let mut others = self.others.iter().map(Part::summary);
-        let warning = others.find(|other| other.cluster != cluster).map(|other| {
-            format!(
-                "warning: {} is of cluster {}; check that {cluster} is its successor, not a clone\n",
-                other.source, other.cluster
-            )
-        });
-        let warning = warning.unwrap_or_default();
-        format!(
-            "using the most recent backup, {source}: cluster {cluster}, epoch {epoch}, up to log entry {}\n{warning}\n",
-            or_dash(index)
-        )
+        let mut table = Table::new().row(["FILE", "AGE", "EPOCH", "LOG ENTRY"]);
+        let (cluster, mut notes) = (self.merged.cluster.to_string(), String::new());
+        for part in &self.summaries {
+            let bound = if part.age_is_lower_bound {
+                "at least "
+            } else {
+                ""
+            };
+            let age = (part.age_seconds).map(|age| format!("{bound}{}", format_age(age)));
+            let (source, epoch) = (part.source.clone(), part.epoch.to_string());
+            table = table.row([source, or_dash(age), epoch, or_dash(part.index)]);
+            if part.cluster != cluster {
+                notes += &format!(
+                    "warning: {} is of cluster {}; check that {cluster} is its successor, not a clone\n",
+                    part.source, part.cluster
+                );
+            }
+        }
+        for name in &self.empty {
+            table = table.row([name.as_str(), "empty file", "-", "-"]);
+        }
+        format!("{table}{notes}\n")
     }
 }
 
 impl Part {
-    fn summary(&self) -> PartSummary {
+    fn summary(&self, now_ms: u64) -> PartSummary {
         let (epoch, index) = recency(&self.backup);
         PartSummary {
             source: self.source.clone(),
             cluster: self.backup.cluster.to_string(),
             epoch,
             index,
+            age_seconds: self.backup.age_ms(now_ms).map(|age_ms| age_ms / 1_000),
+            age_is_lower_bound: self.backup.growth.window_ms == 0,
         }
     }
 }
@@ -138,7 +211,7 @@ pub(super) fn read_parts(input: impl Read, name: &str) -> Result<Vec<Part>, CliE
 
 /// Returns the epoch and the log index. The term does not show which backup is more recent, because
 /// a majority that was rolled back elects a leader with a higher term.
-pub(super) fn recency(backup: &Backup) -> (u64, Option<u64>) {
+fn recency(backup: &Backup) -> (u64, Option<u64>) {
     (
         backup.table.header().epoch,
         backup.last.map(|last| last.index()),

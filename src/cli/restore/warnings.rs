@@ -1,12 +1,12 @@
 //! Warnings about the results of a restore that need the operator's attention. Each warning lists
 //! every affected sequence.
 
-use highwater_common::clock::unix_ms;
 use highwater_common::sequence::{SequenceName, source};
 use highwater_server::offline::{LowEstimates, RaisePolicy};
-use highwater_server::table::{Sequence, Table};
+use highwater_server::table::{MergeConflicts, Sequence, Table};
 use serde::Serialize;
 
+use super::source::Backups;
 use crate::cli::output::{Format, Output};
 
 #[derive(Debug, Serialize)]
@@ -20,12 +20,14 @@ pub(super) struct Warnings {
     unknown_floors: Vec<SequenceName>,
     #[serde(flatten)]
     pub(super) low_estimates: LowEstimates,
+    #[serde(flatten)]
+    conflicts: MergeConflicts,
 }
 
 impl Warnings {
-    /// Compares the table of the backup with the raised one.
-    pub(super) fn new(before: &Table, after: &Table, raise: &RaisePolicy) -> Self {
-        let now_ms = unix_ms();
+    /// Compares the merged table of the backups with the raised one.
+    pub(super) fn new(backups: &Backups, after: &Table, raise: &RaisePolicy) -> Self {
+        let (before, now_ms) = (&backups.merged.table, raise.now_ms);
         let has_ids = |sequence: &Sequence| sequence.settings.next_above(sequence.high).is_some();
         let exhausted = before.iter().filter(|(name, sequence)| {
             has_ids(sequence) && after.get(name).is_some_and(|raised| !has_ids(&raised))
@@ -41,6 +43,7 @@ impl Warnings {
             exhausted: exhausted.map(|(name, _)| name.clone()).collect(),
             unknown_floors: unknown.collect(),
             low_estimates: LowEstimates::new(before, raise, now_ms),
+            conflicts: backups.conflicts.clone(),
         }
     }
 
@@ -54,17 +57,12 @@ impl Warnings {
 
     /// Prints them to standard error, whatever the output format.
     pub(super) fn print_text(&self, output: &Output) {
-        let list = |names: &[SequenceName]| {
-            let names: Vec<&str> = names.iter().map(SequenceName::as_str).collect();
-            names.join(", ")
-        };
         let prefixes = self.low_estimates.prefixes.iter();
-        let prefixes: Vec<String> = prefixes.map(|prefix| format!("{prefix}*")).collect();
         for (names, problem, advice) in [
             (
                 list(&self.exhausted),
                 "this restore exhausts",
-                "restore into another directory with a smaller advance, or raise max_value above the new mark if the id type allows it",
+                "raise max_value above the new mark if the id type allows it; a smaller advance is safe only if it covers every id leased since the backup",
             ),
             (
                 list(&self.ahead),
@@ -79,12 +77,22 @@ impl Warnings {
             (
                 list(&self.low_estimates.sequences),
                 "the old cluster may have granted more than the suggested advance of",
-                "ids may repeat: restore with a --floor for each of them",
+                "ids may repeat: restore with a --floor for each of them that covers every id ever leased, including those that workers still hold",
             ),
             (
-                prefixes.join(", "),
+                list(prefixes.map(|prefix| format!("{prefix}*"))),
                 "the estimate may be too low for sequences created after the backup under",
-                "ids may repeat: restore with a --floor for each such sequence, and with --all-sequences-known if there are no others",
+                "ids may repeat: restore with a --floor for each such sequence that covers every id ever leased, including those that workers still hold",
+            ),
+            (
+                list(&self.conflicts.differing_sequences),
+                "the backups differ in the settings, retirement or purge of",
+                "a purge takes precedence, and then the backup with the highest mark; check each sequence before its workers connect",
+            ),
+            (
+                list(&self.conflicts.revoked_tokens),
+                "one of the backups may have revoked or rotated these tokens",
+                "their old secrets are not restored; create or rotate those that you still need",
             ),
         ] {
             if !names.is_empty() {
@@ -92,4 +100,10 @@ impl Warnings {
             }
         }
     }
+}
+
+/// Joins names with commas.
+pub(super) fn list(names: impl IntoIterator<Item = impl ToString>) -> String {
+    let names: Vec<_> = names.into_iter().map(|name| name.to_string()).collect();
+    names.join(", ")
 }

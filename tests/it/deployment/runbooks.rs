@@ -61,7 +61,7 @@ async fn no_id_repeats_after_lost_and_rolled_back_disks() {
         return;
     }
     let afterwards = section(read_page(BACKUP), "### After the restore").len();
-    assert!(section(read_page(BACKUP), "## Restore").len() - afterwards <= 4);
+    assert!(section(read_page(BACKUP), "## Restore").len() - afterwards <= 5);
     let mut site = Site::deploy();
     site.sh("~/production/cli sequence create orders");
     let directory = tempfile::tempdir().unwrap();

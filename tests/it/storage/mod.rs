@@ -10,5 +10,6 @@ pub(crate) mod inspect;
 pub(crate) mod restore;
 mod restore_advance;
 mod restore_floors;
+mod restore_merge;
 mod sync_errors;
 mod time_based;

@@ -88,9 +88,10 @@ async fn restore_requires_advance_and_stop_confirmation() {
             lines[2],
             "SEQUENCE  LAST IN BACKUP  NEXT  RETIRED  SUGGESTED ADVANCE"
         );
+        let next = if choices.contains(&"5") { 9 } else { 4 };
         assert_eq!(
             lines[3],
-            "photos    3               4     no       900719925474099"
+            format!("photos    3               {next}     no       900719925474099")
         );
         assert!(
             lines[6].starts_with("It is an estimate: 10% of"),

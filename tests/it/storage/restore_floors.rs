@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use highwater_server::offline::Backup;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -44,7 +45,7 @@ async fn lost_cluster() -> TempDir {
 
 /// Runs a script in which `restore` creates the directory `restored`. Returns the standard output
 /// and the standard error.
-fn shell(directory: &Path, script: &str, exit: i32) -> (String, String) {
+pub(super) fn shell(directory: &Path, script: &str, exit: i32) -> (String, String) {
     let prelude = r#"rm -rf restored
         restore() { "$hw" restore --data-dir restored --old-cluster-is-stopped --yes "$@"; }"#;
     let output = Command::new("bash")
@@ -59,35 +60,33 @@ fn shell(directory: &Path, script: &str, exit: i32) -> (String, String) {
     (out, err)
 }
 
-fn report(directory: &Path, script: &str) -> Value {
+pub(super) fn report(directory: &Path, script: &str) -> Value {
     serde_json::from_str(&shell(directory, &format!("{script} --json"), 0).0).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn most_recent_backup_is_restored_and_the_others_are_evidence() {
+async fn several_backups_give_every_sequence_its_highest_mark() {
     let guard = lost_cluster().await;
     let directory = guard.path();
 
     let (text, _) = shell(directory, "cat old new old | restore - --no-advance", 0);
-    assert!(text.contains("backup, standard input (2 of 3): "), "{text}");
+    assert!(text.contains("ENTRY\nstandard input (2 of 3) "), "{text}");
     let exact = report(
         directory,
         "cat old new | restore - --floor p=501 --floor late=0",
     );
     assert_eq!(exact["sequences"][1]["next"], 502);
+    // A floor below the mark cannot cover every leased id.
+    assert_eq!(exact["low_estimates"], json!(["late"]));
 
-    // This backup has a higher epoch and lower marks.
-    shell(directory, "restore old --no-advance", 0);
+    // This backup has a higher epoch and a lower mark, and only a floor for `late`.
+    shell(directory, "restore old --floor p=10 --floor late=300", 0);
     back_up_directory(&directory.join("restored"), &directory.join("later"));
     let raised = report(directory, "cat new later > all; restore all --advance-by 7");
     assert_eq!(raised["backups"][0]["source"], "all (2 of 2)");
-    assert_eq!(raised["sequences"][0]["next"], 508);
-    assert_eq!(raised["unknown_floors"], json!(["late"]));
-    let (preview, error) = shell(directory, "restore all", 2);
-    assert!(
-        preview.contains("500    50       all (1 of 2)"),
-        "{preview}"
-    );
+    assert_eq!(raised["sequences"][0]["next"], 308);
+    assert_eq!(raised["sequences"][1]["next"], 508);
+    let (_, error) = shell(directory, "restore all", 2);
     assert!(error.contains("specify how far"), "{error}");
     let (_, error) = shell(directory, "restore all --floor late=1", 2);
     assert!(error.contains("mark for sequence p;"), "{error}");
@@ -111,6 +110,20 @@ async fn empty_corrupt_and_unrelated_backups_restore_nothing() {
             "backup 2: the backup is corrupt",
         ),
         ("cat old new; echo", 1, "corrupt or truncated"),
+        ("tar cf - empty", 1, "empty: the input is empty"),
+        (
+            "head -c -1 old >cut; tar cf - new cut",
+            1,
+            "cut: the backup is corrupt",
+        ),
+        ("tar cf - old grants", 1, "grants: not a Highwater backup"),
+        ("tar cf - old new | head -c 1024", 1, "archive is truncated"),
+        ("tar cf - old; cat new", 1, "other data follows"),
+        (
+            "ln -s new link; tar cf - old link",
+            1,
+            "link is not a regular file",
+        ),
         ("cat old unrelated new", 2, "(2 of 3) is of cluster"),
     ] {
         let script = format!("({input}) | restore - --no-advance");
@@ -127,6 +140,51 @@ async fn floor_applies_to_the_spelling_that_exists() {
 
     assert_eq!(report["sequences"][0]["next"], 701);
     assert_eq!(report["unknown_floors"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn preview_names_each_file_and_shows_the_ids_that_the_restore_gives() {
+    let guard = lost_cluster().await;
+    let pack = ">lost; echo p,700 >list; tar cf archive old new lost list; mv list moved";
+    shell(guard.path(), pack, 0);
+
+    for files in ["- --floors list <archive", "old new lost --floors moved"] {
+        let restore = format!("restore {files} --advance-by 7");
+        let (text, _) = shell(guard.path(), &format!("{restore} --dry-run"), 0);
+
+        assert!(!guard.path().join("restored").exists());
+        for part in [
+            "\nnew   at least ",
+            "\nold   at least ",
+            "\nlost  empty",
+            " 208 ",
+            " 701 ",
+            "final",
+        ] {
+            assert!(text.contains(part), "{part}: {text}");
+        }
+        let rows = &report(guard.path(), &restore)["sequences"];
+        assert_eq!([&rows[0]["next"], &rows[1]["next"]], [208, 701]);
+    }
+    shell(guard.path(), "restore new --floor p=700 --dry-run", 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_backup_does_not_hide_the_rate_of_a_busy_one() {
+    let guard = lost_cluster().await;
+    for (name, rise) in [("old", 1_000), ("new", 0)] {
+        let path = guard.path().join(name);
+        let mut backup = Backup::from_bytes(&fs::read(&path).unwrap(), &path).unwrap();
+        backup.taken_ms -= 60_000;
+        backup.growth.window_ms = 60_000;
+        backup.growth.by_name.insert("p".parse().unwrap(), rise);
+        backup.write(fs::File::create(path).unwrap()).unwrap();
+    }
+
+    let report = report(guard.path(), r#"cat old new >all; "$hw" inspect all"#);
+
+    let advance = report["sequences"][1]["suggested_advance"].as_u64();
+    assert!(Some(10_000) <= advance, "{report}");
 }
 
 const VECTOR: &str = r#"{"status":"success","data":{"resultType":"vector","result":[

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::backup::take_backup;
 use super::restore::run_restore;
-use crate::commands::basics::highwater;
+use crate::commands::basics::{highwater, highwater_with_stdin};
 use crate::support::cluster::{FAST_ELECTIONS, WAIT_TIMEOUT, three_nodes};
 use crate::support::files::copy_tree;
 use crate::support::node::{Node, serve_args, wait_until, wait_until_ready};
@@ -23,6 +23,7 @@ const NODES: [u64; 3] = [1, 2, 3];
 const SEQUENCES: [&str; 2] = ["counter", "time"];
 /// About 250 ms of ids. A few such leases put the mark as far past the clock as load can.
 const LARGE: RangeCount = RangeCount::constant(1_000_000);
+const HOUR_OF_IDS: u64 = 3_600_000 << 12;
 
 fn now_ms() -> u64 {
     let since_1970 = SystemTime::UNIX_EPOCH.elapsed().unwrap();
@@ -206,6 +207,7 @@ async fn restore_advances_and_warns_about_a_time_based_sequence_only_if_it_is_ah
         .map(|output| serde_json::from_str::<Value>(&output.out).unwrap());
     let advances = column(&preview, "suggested_advance");
     assert_eq!(advances.map(|advance| 0 < advance), [true, true, false]);
+    assert_eq!(advances[0], HOUR_OF_IDS);
     let (high, next) = (column(&suggested, "high"), column(&suggested, "next"));
     assert_eq!(next[0], high[0] + advances[0] + 1);
     assert!(started_ms <= TimeLayout::JS.unix_ms(next[2]), "{suggested}");
@@ -213,4 +215,46 @@ async fn restore_advances_and_warns_about_a_time_based_sequence_only_if_it_is_ah
     assert_eq!(too_far["ahead"], json!(["ahead", "time"]));
     let warning = "these time-based sequences are ahead of the clock: ahead\n";
     assert!(unraised.err.contains(warning), "{}", unraised.err);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_stores_its_time_and_no_redone_change_skips_years() {
+    let guard = tempfile::tempdir().unwrap();
+    let file = backup_with_sequence_ahead(guard.path()).await;
+    let data_dir = guard.path().join("restored");
+    let restored = run_restore(&file, &data_dir, &["--advance-suggested", "--json"]);
+    let _node = Node::start(&guard.path().join("restored.log"), serve_args(&data_dir));
+    let url = wait_until_ready(&data_dir).await;
+    let sequence = |command: &str, input: &str| {
+        let command = format!("sequence {command} --json --url {url}");
+        highwater_with_stdin(&command.split(' ').collect::<Vec<_>>(), input)
+    };
+    let parse = |text: &str| serde_json::from_str::<Value>(text).unwrap();
+    let mark = || {
+        parse(&sequence("show time", "").out)["high"]
+            .as_u64()
+            .unwrap()
+    };
+    assert_eq!(parse(&restored.out)["sequences"][2]["next"], mark() + 1);
+
+    let target = mark() + HOUR_OF_IDS;
+    for _ in 0..2 {
+        let list = format!("sequence,at_least\ncounter,5\ntime,{target}\nnew,5\n");
+        let imported = parse(&sequence("import -", &list).out);
+        assert_eq!(imported["sequences"][1]["high"], target + HOUR_OF_IDS);
+        assert_eq!(imported["sequences"][2]["high"], 900_719_925_474_104_u64);
+    }
+    sequence(&format!("advance time {}", target + 1), "");
+    assert_eq!(mark(), target + 1 + HOUR_OF_IDS);
+
+    let widen = |name| {
+        sequence(
+            &format!("alter {name} --column bigint --allow-string-ids"),
+            "",
+        )
+    };
+    assert!(widen("time").err.contains("years ahead"));
+    assert_eq!(sequence("alter time --max-lease 5", "").exit, 0);
+    assert_eq!(sequence("create punctual --time js", "").exit, 0);
+    assert_eq!(widen("punctual").exit, 0);
 }

@@ -2,12 +2,13 @@
 //! `admin` scope and supports a dry run.
 
 use highwater_common::sequence::{IdForm, SequenceName, Settings, TimeLayout};
-use highwater_common::wire::IdempotencyKey;
+use highwater_common::wire::{IdempotencyKey, ProblemOutcome};
 use serde::Deserialize;
 
 use super::error::unexpected_outcome;
 use super::idempotency::KeyText;
 use super::{Execution, RequestContext, Service, ServiceError};
+use crate::batcher::SubmitError;
 use crate::table::{
     Changes, Command, ImportOutcome, ImportParts, KeyedReply, Outcome, RedoError, Refusal,
     Sequence, Table,
@@ -208,9 +209,59 @@ impl Service {
         })
     }
 
-    /// Imports the high-water marks of external counters in one commit. Returns one result per
-    /// part, in order.
+    /// Imports the high-water marks of external counters. Returns one result per part, in order.
+    ///
+    /// That takes one commit. While a restore is pending, each time-based sequence takes another.
     pub(crate) async fn import(
+        &self,
+        context: RequestContext<'_>,
+        parts: ImportParts,
+        dry_run: DryRun,
+    ) -> Result<Vec<ImportOutcome>, ServiceError> {
+        if !self.may_have_restore_steps() {
+            return self.import_together(context, parts, dry_run).await;
+        }
+        self.authorize_change(context).await?;
+        let (table, _) = self.table_for_write(context.deadline).await?;
+        let together = parts.iter().filter(|part| !table.imports_by_advance(part));
+        let mut outcomes = match together.cloned().collect::<Vec<_>>().try_into() {
+            Ok(together) => self.import_together(context, together, dry_run).await?,
+            Err(_) => Vec::new(),
+        };
+        for (position, part) in parts.iter().enumerate() {
+            if !table.imports_by_advance(part) {
+                continue;
+            }
+            let (sequence, to) = (part.sequence.clone(), part.at_least);
+            let advanced = self.execute(context, Command::Advance { sequence, to }, dry_run);
+            let is_partly_applied = dry_run == DryRun::No && !outcomes.is_empty();
+            let outcome = match advanced.await {
+                Ok(Outcome::Advanced {
+                    previous,
+                    high,
+                    id_form,
+                }) => ImportOutcome::Done {
+                    fresh: false,
+                    previous,
+                    high,
+                    id_form,
+                },
+                Ok(_) => return Err(unexpected_outcome()),
+                Err(ServiceError::Refused(refusal)) => ImportOutcome::Refused(refusal),
+                // The error must not claim that the request changed nothing (I5).
+                Err(error)
+                    if is_partly_applied && error.outcome() == ProblemOutcome::NotApplied =>
+                {
+                    return Err(SubmitError::TimedOut.into());
+                }
+                Err(error) => return Err(error),
+            };
+            outcomes.insert(position, outcome);
+        }
+        Ok(outcomes)
+    }
+
+    async fn import_together(
         &self,
         context: RequestContext<'_>,
         parts: ImportParts,
@@ -257,19 +308,20 @@ impl Service {
         table.dry_run(command, self.consensus.clock.estimate())
     }
 
-    /// Adjusts or rejects a change while a restore is pending. Otherwise returns it unchanged.
+    /// Returns whether a restore may be pending or have unused floors. Only a cluster's first
+    /// snapshot adds those, so a stale table can rule them out, unless it has applied nothing.
+    fn may_have_restore_steps(&self) -> bool {
+        let (table, last) = self.consensus.tables().table_at();
+        last.is_none() || !table.restore_steps().is_empty()
+    }
+
+    /// Adjusts or rejects a change that a restore affects. Otherwise returns it unchanged.
     async fn prepare_redo(
         &self,
         command: Command,
         context: RequestContext<'_>,
     ) -> Result<Command, ServiceError> {
-        // A restore is pending from the cluster's first snapshot on, and never becomes pending
-        // again. A stale table therefore suffices to rule it out, unless it has applied nothing.
-        let may_be_pending = {
-            let (table, last) = self.consensus.tables().table_at();
-            last.is_none() || !table.restore_steps().pending().is_empty()
-        };
-        if !may_be_pending {
+        if !self.may_have_restore_steps() {
             return Ok(command);
         }
         let (table, _) = self.table_for_write(context.deadline).await?;
@@ -278,6 +330,7 @@ impl Service {
             .map_err(|error| match error {
                 RedoError::Refused(refusal) => ServiceError::Refused(refusal),
                 RedoError::Widens { max_value } => ServiceError::RecreatedWider { max_value },
+                RedoError::SkipsYears => ServiceError::SkipsYears,
             })
     }
 }

@@ -44,7 +44,7 @@ pub(crate) use state::{
     NodeInfo, Position, RESULTS_MAX, RedoError, Reservable, RestoreStep, RestoreSteps, Session,
     StoredReply, StoredResult, TableHeader, Token, TokenChange, TokenId, Tokens,
 };
-pub use state::{Sequence, Skip, Table, TokenHash};
+pub use state::{MergeConflicts, Sequence, Skip, Table, TokenHash};
 pub(crate) use state_hash::StateHash;
 pub(crate) use window::{Reservation, Window};
 

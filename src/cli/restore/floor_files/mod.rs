@@ -3,26 +3,37 @@
 mod grant_log;
 mod prometheus;
 
+use std::io::Cursor;
 use std::path::Path;
 
 use highwater_server::offline::{Backup, salvage};
 
 use super::floors::{Floors, Kind, marks};
-use super::source::{Part, read_parts, recency};
+use super::source::{Part, read_parts};
 use crate::cli::error::CliError;
 use crate::cli::input::{Input, display_name};
 use crate::cli::mark_files::read_floors;
 use crate::cli::output::Output;
 use crate::marks::dump;
 
-/// Adds the floors in a file or a data directory, and prints any warnings.
-pub(super) fn read(path: &Path, floors: &mut Floors<'_>, output: &Output) -> Result<(), CliError> {
-    if path != Path::new("-") && path.is_dir() {
+/// Adds the floors in a file or a data directory, and prints any warnings. `unpacked` is the content
+/// of a file from an archive.
+pub(super) fn read(
+    path: &Path,
+    unpacked: Option<Vec<u8>>,
+    floors: &mut Floors<'_>,
+    output: &Output,
+) -> Result<(), CliError> {
+    if unpacked.is_none() && path != Path::new("-") && path.is_dir() {
         let (source, backup) = (display_name(path), salvage(path)?);
         add_backup(Kind::Directory, &Part { source, backup }, floors, output);
         return Ok(());
     }
-    let result = Input::open(path).and_then(|input| read_file(input, floors, output));
+    let input = match unpacked {
+        Some(bytes) => Input::new(display_name(path), 0, Box::new(Cursor::new(bytes))),
+        None => Input::open(path),
+    };
+    let result = input.and_then(|input| read_file(input, floors, output));
     result.map_err(|error| match error {
         // `restore` reports every unreadable floors file with the code `cannot_open`.
         CliError::Read { name, source } => CliError::Open { name, source },
@@ -75,10 +86,10 @@ fn add_backup(kind: Kind, part: &Part, floors: &mut Floors<'_>, output: &Output)
             "{source}: warning: these marks are from another cluster, {}",
             backup.cluster
         ));
-    } else if recency(floors.base()) < recency(backup) {
+    } else {
         output.note(format_args!(
-            "{source}: warning: this is more recent than the backup, but only its marks are used; \
-             restore from it to keep its sequences, settings and tokens"
+            "{source}: warning: --floors uses only its marks; restore it together with the other \
+             backups to keep its sequences, purges and token revocations"
         ));
     }
     floors.add(kind, source, marks(&backup.table));

@@ -158,12 +158,12 @@ async fn assert_waiting(release: &Release, empty: &[u64]) {
     }
 }
 
-/// Loses volumes, and restores from the remaining ones and `backups` with the page's commands.
+/// Loses volumes, and restores from the remaining ones and `backup` with the page's commands.
 async fn lose_and_restore(
     release: &mut Release,
     load: &RecordedLoad,
     lost: &[u64],
-    mut backups: Vec<u8>,
+    backup: Vec<u8>,
 ) {
     eprintln!("lose volumes {lost:?}");
     release.lose_volumes(lost).await;
@@ -171,18 +171,32 @@ async fn lose_and_restore(
     load.stop_workers().await;
     let reset = "reset --data-dir /data --backup";
     let restore = "restore - --data-dir /data --advance-suggested --old-cluster-is-stopped";
+    let preview = "restore - --data-dir /data --advance-suggested --dry-run";
+    let pack = "tar cf - *.backup";
     let page = read_page("docs/operate/kubernetes.md");
-    assert!(page.contains(reset) && page.contains(restore));
+    assert!(
+        [reset, pack, preview, restore]
+            .iter()
+            .all(|command| page.contains(command))
+    );
 
     release.recreate_pods("maintenance=true").await;
+    let directory = release.machine.directory.clone();
+    fs::write(directory.join("latest.backup"), backup).unwrap();
     for ordinal in 0..3 {
-        backups.extend(succeed(exec(release, ordinal, reset)).await);
+        let backup = succeed(exec(release, ordinal, reset)).await;
+        fs::write(directory.join(format!("ids-{ordinal}.backup")), backup).unwrap();
     }
-    let file = release.machine.directory.join("all.backup");
-    fs::write(&file, backups).unwrap();
-    let mut restore = exec(release, 0, restore);
-    restore.stdin(File::open(file).unwrap());
-    succeed(restore).await;
+    let mut tar = Command::new("sh");
+    tar.args(["-c", pack]).current_dir(&directory);
+    let archive = directory.join("backups.tar");
+    fs::write(&archive, tar.output().await.unwrap().stdout).unwrap();
+    for command in [preview, restore] {
+        let mut command = exec(release, 0, command);
+        command.stdin(File::open(&archive).unwrap());
+        let printed = String::from_utf8(succeed(command).await).unwrap();
+        assert!(printed.contains("ids-2.backup"), "{printed}");
+    }
     release.recreate_pods("maintenance=false").await;
 
     load.add(format!("after-{}", lost.len()), 1, &release.urls());

@@ -184,7 +184,14 @@ impl Fixture {
         let _node = Node::start(&self.path("restored.log"), arguments);
         let url = wait_until_ready(data_dir.as_ref()).await;
 
-        self.assert_state(&url, expected).await;
+        // A restore raises a time-based mark to the clock. The leases show that it did not fall.
+        let mut unchanged = expected.clone();
+        for sequence in unchanged["sequences"].as_array_mut().unwrap() {
+            if sequence["time"].is_object() {
+                sequence.as_object_mut().unwrap().remove("high");
+            }
+        }
+        self.assert_state(&url, &unchanged).await;
         self.assert_leases_continue(&url, expected).await;
     }
 }

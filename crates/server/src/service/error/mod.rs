@@ -39,6 +39,10 @@ pub(crate) enum ServiceError {
          with a max_value above {max_value}"
     )]
     RecreatedWider { max_value: u64 },
+    #[error(
+        "the sequence is ahead of the clock, and after a restore this change would put it years ahead"
+    )]
+    SkipsYears,
     #[error(transparent)]
     UnsafePurge(#[from] UnsafePurge),
     /// An error in one element of a list of leases or sequences. If it is a list of leases, none
@@ -159,6 +163,11 @@ impl ServiceError {
             Self::ExhaustedAsNumbers(_) => kind(ProblemCode::Exhausted, hint::WIDEN_EXHAUSTED),
             Self::MixedAutoCreate => kind(ProblemCode::UnknownSequence, hint::CREATE_SEPARATELY),
             Self::RecreatedWider { .. } => kind(ProblemCode::Retired, hint::RECREATE_THEN_WIDEN),
+            Self::SkipsYears => kind(
+                ProblemCode::InvalidBody,
+                "keep its workers stopped, and retry when the clock has passed every id that was \
+                 ever leased from it",
+            ),
             Self::UnsafePurge(error) => kind(ProblemCode::InvalidBody, error.hint()),
             Self::At { error, .. } => error.kind(),
             Self::Starting | Self::NoCluster | Self::Initializing(_) => {

@@ -6,11 +6,11 @@ use highwater_common::sequence::{SequenceName, Settings};
 use super::Backup;
 use crate::table::{Sequence, Skip, Table};
 
-/// The source of suggested advances: the grant rates of a backup, and the time of the restore.
+/// The source of suggested advances: the grant rates of the backups, and the time of the restore.
 #[derive(Debug, Clone, Copy)]
 pub struct AdvanceEstimator<'a> {
-    /// The backup whose rates and age apply. It may be older than the restored one.
-    pub rates: &'a Backup,
+    /// The backups, most recent first.
+    pub backups: &'a [Backup],
     /// The Unix time in milliseconds.
     pub now_ms: u64,
 }
@@ -19,41 +19,53 @@ impl AdvanceEstimator<'_> {
     /// Safety factor on rate × age. Rates change, and skipped values cost nothing.
     pub const SAFETY_FACTOR: u128 = 10;
 
-    /// Returns the larger of the rate estimate and a percentage of the remaining ids. Returns 0 if
-    /// the sequence follows the clock, which then passes every id that the old cluster granted.
+    /// Returns the larger of the rate estimate and the sequence's margin. Returns 0 if the sequence
+    /// follows the clock, which then passes every id that the old cluster granted.
     pub fn suggested(&self, name: &SequenceName, sequence: &Sequence) -> u64 {
-        if sequence.follows_clock(self.now_ms) {
+        let Some(layout) = sequence.time else {
+            return self.rate_estimate(name).max(sequence.margin());
+        };
+        // A mark that was ahead in its backup kept rising, even if the clock has passed it since.
+        let has_mark = |backup: &&Backup| backup.table.get(name).as_ref() == Some(sequence);
+        let source = self.backups.iter().find(has_mark);
+        let age_ms = source.and_then(|it| it.age_ms(self.now_ms)).unwrap_or(0);
+        if sequence.follows_clock(self.now_ms - age_ms) {
             return 0;
         }
-        let percent = Skip::Percent.distance(&sequence.settings, sequence.high);
-        self.rate_estimate(name).max(percent)
+        // The measured growth includes jumps to the clock, which can span years.
+        let elapsed = age_ms.saturating_mul(1 << layout.shift());
+        self.rate_estimate(name).min(elapsed).max(sequence.margin())
     }
 
     /// Returns one advance for all sequences. It covers every sequence's rate estimate and largest
-    /// lease, and the percentage of the smallest sequence.
+    /// lease, and the smallest margin.
     pub fn common_advance(&self, table: &Table) -> u64 {
         let mut needed = 0;
         // New sequences with default settings must remain possible.
         let mut affordable = Skip::Percent.distance(&Settings::default(), None);
-        for (name, Sequence { settings, high, .. }) in table.iter() {
+        for (name, sequence) in table.iter() {
+            let settings = sequence.settings;
             let lease =
                 u64::from(settings.max_lease().get()).saturating_mul(settings.increment().get());
-            needed = self.rate_estimate(name).max(lease).max(needed);
-            affordable = Skip::Percent.distance(&settings, high).min(affordable);
+            let estimate = self
+                .rate_estimate(name)
+                .min(self.suggested(name, &sequence));
+            needed = estimate.max(lease).max(needed);
+            affordable = sequence.margin().min(affordable);
         }
         needed.max(affordable)
     }
 
-    /// Returns rate × age × `SAFETY_FACTOR`.
+    /// Returns the highest rate × age × `SAFETY_FACTOR` of any backup.
     fn rate_estimate(&self, name: &SequenceName) -> u64 {
-        let growth = &self.rates.growth;
-        let rise = growth.by_name.get(name).copied().unwrap_or_default();
-        let age_ms = self.rates.age_ms(self.now_ms).unwrap_or_default();
-        let since = u128::from(rise)
-            .saturating_mul(age_ms.into())
-            .saturating_mul(Self::SAFETY_FACTOR)
-            .div_ceil(growth.window_ms.max(1).into());
-        u64::try_from(since).unwrap_or(u64::MAX)
+        let estimates = self.backups.iter().filter_map(|backup| {
+            let since = u128::from(*backup.growth.by_name.get(name)?)
+                .saturating_mul(backup.age_ms(self.now_ms)?.into())
+                .saturating_mul(Self::SAFETY_FACTOR)
+                .div_ceil(backup.growth.window_ms.max(1).into());
+            Some(u64::try_from(since).unwrap_or(u64::MAX))
+        });
+        estimates.max().unwrap_or(0)
     }
 }
 
@@ -102,7 +114,7 @@ mod tests {
     fn suggestion_is_the_larger_of_the_rate_estimate_and_a_share_of_the_remaining_ids() {
         let rates = &backup();
         let at_age = |seconds: u64| AdvanceEstimator {
-            rates,
+            backups: std::slice::from_ref(rates),
             now_ms: rates.taken_ms + seconds * 1_000,
         };
         let suggested = |seconds| -> Vec<u64> {
@@ -125,7 +137,7 @@ mod tests {
         };
         backup.table.restore(name("large"), large);
         let estimator = AdvanceEstimator {
-            rates: &backup,
+            backups: std::slice::from_ref(&backup),
             now_ms: 0,
         };
 

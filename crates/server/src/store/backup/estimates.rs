@@ -20,7 +20,7 @@ const DEMAND_IDS_MAX: u64 = 100_000_000_000_000;
 /// The names whose estimate may be lower than what the old cluster granted after the backup.
 #[derive(Debug, Default, Serialize)]
 pub struct LowEstimates {
-    /// Sequences in the backup that have no exact floor, or evidence above it.
+    /// Sequences in the backup that have no exact floor, or a mark or evidence above it.
     #[serde(rename = "low_estimates")]
     pub sequences: Vec<SequenceName>,
     /// Prefixes of sequences that may have been created after the backup.
@@ -41,7 +41,7 @@ impl LowEstimates {
             let key = sibling_key(name, &settings);
             let shared = key.and_then(|key| demands.get(&key).copied());
             let needed = shared.unwrap_or_else(|| demand(&settings, high));
-            let estimate = raise.estimated_advance(name, &settings);
+            let estimate = raise.estimated_advance(name, &settings, high);
             if estimate.is_some_and(|estimate| estimate <= needed) {
                 low.sequences.push(name.clone());
             }

@@ -69,9 +69,12 @@ struct HeaderFormat {
 }
 
 impl Backup {
-    /// Returns the backup's age at the Unix time `now_ms`, or `None` if its timestamp is later.
+    /// Returns the backup's age at the Unix time `now_ms`, or `None` if its timestamp is later or
+    /// unknown.
     pub fn age_ms(&self, now_ms: u64) -> Option<u64> {
-        now_ms.checked_sub(self.taken_ms)
+        now_ms
+            .checked_sub(self.taken_ms)
+            .filter(|_| self.taken_ms != 0)
     }
 
     /// Writes the backup, encoding one piece at a time to limit memory use.

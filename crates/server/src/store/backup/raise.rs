@@ -22,6 +22,9 @@ pub struct RaisePolicy {
     pub evidence: BTreeMap<SequenceName, Evidence>,
     /// The operator declares that every sequence created after the backup has a floor.
     pub all_sequences_known: bool,
+    /// The Unix time of the restore. Time-based marks rise to it, because the restored nodes' clocks
+    /// may be behind.
+    pub now_ms: u64,
 }
 
 /// A value that a sequence is known to have reached. The old cluster may have granted more.
@@ -31,8 +34,6 @@ pub struct Evidence {
     pub value: u64,
     /// The advance from the value, or from the mark if that is higher.
     pub margin: Skip,
-    /// Whether the operator gave it as a floor. If not, the sequence needs another instruction.
-    pub is_chosen: bool,
 }
 
 impl Evidence {
@@ -69,14 +70,15 @@ impl RaisePolicy {
             let floor = self.floors.get(name).copied();
             let by = self.advance(name);
             let evidence = self.evidence.get(name);
-            if floor.is_none() && by.is_none() && !evidence.is_some_and(|found| found.is_chosen) {
+            if floor.is_none() && by.is_none() && evidence.is_none() {
                 return Err(RaiseError::Undecided { name: name.clone() });
             }
             let skip = by.map_or(Skip::NONE, Skip::Distance);
             let raise = |high, step: RestoreStep| step.raise(&sequence.settings, high);
             let steps = evidence.into_iter().flat_map(|found| found.steps(floor));
             let high = raise(sequence.high, RestoreStep { skip, floor })
-                .max(steps.fold(sequence.high, raise));
+                .max(steps.fold(sequence.high, raise))
+                .max(sequence.position(self.now_ms));
             assert!(
                 sequence.high <= high,
                 "I1: the high-water mark of {name} would decrease"
@@ -94,17 +96,18 @@ impl RaisePolicy {
     }
 
     /// Returns the estimate that a sequence in the backup relies on. It relies on none if the
-    /// operator gave the advance, or a floor that no evidence exceeds.
+    /// operator gave the advance, or a floor that covers `high`, the highest known mark.
     pub(super) fn estimated_advance(
         &self,
         name: &SequenceName,
         settings: &Settings,
+        high: Option<u64>,
     ) -> Option<u64> {
         match (self.evidence.get(name), self.floors.get(name)) {
             _ if self.by.is_some() => None,
-            (Some(found), Some(floor)) if found.value <= *floor => None,
+            (_, Some(floor)) if high <= Some(*floor) => None,
             (Some(found), _) => Some(found.margin.distance(settings, Some(found.value))),
-            (None, Some(_)) => None,
+            (None, Some(_)) => self.advance(name).or(Some(0)),
             (None, None) => self.advance(name),
         }
     }

@@ -37,6 +37,20 @@ pub struct BackupError {
     fault: Fault,
 }
 
+impl BackupError {
+    /// Returns the error for an input that cannot be read.
+    pub fn unreadable(path: &Path, source: io::Error) -> Self {
+        let (path, fault) = (path.to_path_buf(), Fault::Read(source));
+        Self { path, fault }
+    }
+
+    /// Returns the error for an input without backups.
+    pub fn empty(path: &Path) -> Self {
+        let (path, fault) = (path.to_path_buf(), Fault::Empty);
+        Self { path, fault }
+    }
+}
+
 /// The cause of a [`BackupError`].
 #[derive(Debug, thiserror::Error)]
 enum Fault {

@@ -19,6 +19,7 @@ mod apply;
 mod column;
 mod key_queue;
 mod keys;
+mod merge;
 mod name_map;
 mod name_shares;
 mod nodes;
@@ -52,6 +53,7 @@ use crate::injected_bugs::Bug;
 pub(crate) use keys::{
     GRANTS_MAX as KEY_GRANTS_MAX, Keys, RETENTION_MIN_MS as KEY_RETENTION_MIN_MS, StoredReply,
 };
+pub use merge::MergeConflicts;
 pub(crate) use name_map::NameMap;
 pub(crate) use name_shares::NameShare;
 pub(crate) use nodes::{KnownNode, NodeInfo};

@@ -17,6 +17,10 @@
 //! settings are unknown. For an advance, the node that receives the request raises the target
 //! before it proposes, so that all releases apply the log alike.
 //!
+//! A percentage would put a time-based sequence years ahead, so its estimate is a span of time
+//! ([`Sequence::margin`]). Applying the log still uses the percentage, as earlier releases do. The
+//! node therefore replaces or rejects each command for which the two differ.
+//!
 //! These types are stored with a positional codec: changing the order or type of a field or variant
 //! changes the format.
 
@@ -27,7 +31,11 @@ use serde::{Deserialize, Serialize};
 use super::sequence::Advance;
 use super::{NameRange, Sequence, Table};
 use crate::table::state_hash::Part;
-use crate::table::{Command, FeatureLevel, Outcome, Refusal};
+use crate::table::{Command, FeatureLevel, ImportPart, Outcome, Refusal};
+
+/// The estimated advance of a time-based sequence that is ahead of the clock. With the smallest
+/// shift, it covers 4 hours at 1,000,000 ids per second.
+const TIME_MARGIN_MS: u64 = 60 * 60 * 1_000;
 
 /// How far a restore advances a sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,6 +118,8 @@ pub(crate) enum RedoError {
     Widens {
         max_value: u64,
     },
+    /// The command would advance a time-based sequence by a percentage.
+    SkipsYears,
 }
 
 /// One step per restore, oldest first: a restored cluster can be backed up and restored again.
@@ -211,6 +221,14 @@ impl Table {
         raised.unwrap_or(position)
     }
 
+    /// Returns whether this part of an import must be proposed as an advance, because an import
+    /// could skip a percentage of a time-based sequence.
+    pub(crate) fn imports_by_advance(&self, part: &ImportPart) -> bool {
+        let found = self.get(&part.sequence);
+        (self.restore_steps.pending.iter()).any(|step| step.skip == Skip::Percent)
+            && found.is_some_and(|it| it.is_time_based() && part.matches_settings(&it.settings))
+    }
+
     /// Returns the command to propose in place of `command` while a restore is pending.
     ///
     /// Applying an advance adds no margin, and neither does re-creating a sequence with a higher
@@ -231,10 +249,12 @@ impl Table {
                 Outcome::Advanced { .. },
             ) => {
                 if let Some(mut found) = self.get(sequence) {
-                    let advanced = found.advance_after_restore(steps, *to, now);
+                    let (skip, floor) = (Skip::NONE, found.redo(steps, Some(*to), unix_ms));
+                    let step = RestoreStep { skip, floor };
+                    let advanced = found.advance_after_restore(&[step], *to, now);
                     advanced.map_err(RedoError::Refused)?;
                     // The floor exceeds `max_value` only if the mark already does.
-                    *to = (self.floor_after(sequence, *to, now)).min(found.settings.max_value());
+                    *to = floor.unwrap_or(*to).min(found.settings.max_value());
                 }
             }
             (Command::Create { sequence: name, .. }, Outcome::Created { sequence, .. }) => {
@@ -248,6 +268,18 @@ impl Table {
                     }
                 }
             }
+            (
+                Command::CreateTimeBased { sequence: name, .. }
+                | Command::MakeTimeBased { sequence: name, .. }
+                | Command::Alter { sequence: name, .. }
+                | Command::Widen { sequence: name, .. },
+                Outcome::Created { sequence, .. } | Outcome::Altered { sequence },
+            ) if sequence.time.is_some() => {
+                let needed = sequence.redo(self.restore_steps.for_name(name), None, unix_ms);
+                if needed.max(self.get(name).and_then(|found| found.high)) < sequence.high {
+                    return Err(RedoError::SkipsYears);
+                }
+            }
             _ => {}
         }
         Ok(command)
@@ -255,6 +287,33 @@ impl Table {
 }
 
 impl Sequence {
+    /// Returns the estimated advance of a sequence that does not follow the clock, if its rate is
+    /// unknown.
+    pub(crate) fn margin(&self) -> u64 {
+        match self.time {
+            Some(layout) => TIME_MARGIN_MS << layout.shift(),
+            None => Skip::Percent.distance(&self.settings, self.high),
+        }
+    }
+
+    /// Returns the mark that these restores give `position`, with [`Self::margin`] as the estimate.
+    pub(super) fn redo(
+        &self,
+        steps: &[RestoreStep],
+        position: Option<u64>,
+        unix_ms: u64,
+    ) -> Option<u64> {
+        steps.iter().fold(position, |high, step| {
+            let moved = Self { high, ..*self };
+            let skip = match step.skip {
+                Skip::Percent if moved.follows_clock(unix_ms) => Skip::NONE,
+                Skip::Percent => Skip::Distance(moved.margin()),
+                distance => distance,
+            };
+            RestoreStep { skip, ..*step }.raise(&self.settings, high)
+        })
+    }
+
     /// Advances to `position`, and then past the ids that the old cluster may have granted from
     /// there. A failure changes nothing.
     pub(super) fn advance_after_restore(

@@ -328,18 +328,24 @@ fn pending_restore_adds_its_margin_only_to_a_position_ahead_of_the_clock() {
     let step = |skip, floor| RestoreStep { skip, floor };
     let margin = |position| Skip::Percent.distance(&settings(1, 1, 100), Some(position));
     let (past, ahead) = (JS.floor(NOW - 1), JS.floor(NOW + 60_000));
-    for (position, expected) in [(past, past), (ahead, ahead + margin(ahead))] {
+    for (position, proposed, expected) in [
+        (past, past, past),
+        (ahead, ahead + (3_600_000 << 12), ahead + margin(ahead)),
+    ] {
         let mut redone = table_with(settings(1, 1, 100));
         redone.push_restore_step(None, step(Skip::Percent, None));
         assert_eq!(
             redone.prepare_redo(advance(position), NOW),
-            Ok(advance(expected))
+            Ok(advance(proposed))
         );
 
         // The backup lacks the sequence, and a grant log gives a lower bound.
         let mut created = Table::default();
         created.push_restore_step(Some(&name()), step(Skip::NONE, Some(position)));
         created.push_restore_step(Some(&name()), step(Skip::Percent, None));
+        let prepared = created.prepare_redo(create(settings(1, 1, 100), JS), NOW);
+        assert_eq!(prepared.is_ok(), position == past);
+        // An earlier release may propose the command anyway.
         run(&mut created, NOW, create(settings(1, 1, 100), JS)).unwrap();
         assert_eq!(created.get(&name()).unwrap().high, Some(expected));
     }
