@@ -100,14 +100,15 @@ impl CliError {
             similar => format!("did you mean {similar}?"),
         });
         let what = clap_message(&error);
-        let (text, instead) = match (question, usage) {
-            (Some(question), _) => (format!("{what}; {question}"), question + " Otherwise "),
-            (None, Some(usage)) => {
+        let (text, instead) = match (error.get(ContextKind::Custom), question, usage) {
+            (Some(advice), ..) => (format!("{what}; {advice}"), format!("{advice}; ")),
+            (None, Some(question), _) => (format!("{what}; {question}"), question + " Otherwise "),
+            (None, None, Some(usage)) => {
                 let usage = collapse_whitespace(&usage.to_string());
                 let usage = usage.trim_start_matches("Usage: ");
                 (what.clone(), format!("usage: {usage}; "))
             }
-            (None, None) => (what.clone(), String::new()),
+            (None, None, None) => (what.clone(), String::new()),
         };
         Self::Usage {
             text,

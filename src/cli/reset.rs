@@ -6,8 +6,10 @@ use highwater_server::offline::{InspectError, reset};
 use serde_json::json;
 
 use super::backup;
+use super::diagnostic::Diagnostic;
 use super::error::{CliError, Exit};
 use super::output::{Format, Output};
+use super::sequence::confirmation;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -20,7 +22,10 @@ machines. The data moves to DIR/reset/N, where no node can start from it.
 The node keeps its configuration. It joins the nodes in its cluster file or
 --join list under a new id, and manages its membership as with --auto-join.
 
-Exit codes: 0 reset, 1 DIR is in use or not writable, or the backup failed";
+On a terminal, the command asks for confirmation.
+
+Exit codes: 0 reset, 1 DIR is in use or not writable, or the backup failed,
+2 you declined";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -31,14 +36,28 @@ pub(super) struct Args {
     /// Write a backup of the data that was last set aside, if any, to standard output
     #[arg(long)]
     backup: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     if args.backup {
         backup::reject_terminal()?;
     }
-    let copy = reset(&args.data_dir).map_err(InspectError::from)?;
     let data_dir = args.data_dir.display().to_string();
+    if !args.yes && confirmation::has_terminal() {
+        confirmation::ask(
+            format_args!(
+                "This sets aside all sequences and tokens in {data_dir}.\n\
+                 The node can then start only by joining a running cluster, or after a restore."
+            ),
+            Diagnostic::new(format!("{data_dir} was not reset"))
+                .hint("reply y, or pass --yes to skip the confirmation"),
+            output,
+        )?;
+    }
+    let copy = reset(&args.data_dir).map_err(InspectError::from)?;
     let old_data = copy.as_ref().map(|copy| copy.display().to_string());
     let text = match &old_data {
         Some(copy) => format!("{data_dir} is reset; its old data is in {copy}"),

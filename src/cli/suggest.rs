@@ -8,11 +8,34 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 /// Words that other programs use, each with its subcommand. They are suggested but not accepted.
 const SYNONYMS: [(&str, &str); 2] = [("start", "serve"), ("run", "serve")];
 
+/// Subcommands that discard data, remove a node or a token, start a new cluster or end the protection
+/// of a restore. Users tend to run a suggestion without reading its help, so these are never guessed.
+const DESTRUCTIVE: [&str; 11] = [
+    "finish-restore",
+    "init",
+    "prune",
+    "purge",
+    "remove",
+    "replace",
+    "reset",
+    "restore",
+    "retire",
+    "revoke",
+    "rotate",
+];
+
+/// The hint for an attempt to reset a sequence.
+const NO_SEQUENCE_RESET: &str = "a sequence cannot restart, because it would repeat ids; to number \
+    new data from the start, use `highwater sequence create` with a new name, and to skip ahead, \
+    use `highwater sequence advance`";
+
 /// The length from which the start of a name is taken as its abbreviation.
 const ABBREVIATION_CHARS_MIN: usize = 3;
 
-/// Replaces clap's suggestions if `error` reports an unknown subcommand.
+/// Replaces clap's suggestions if `error` reports an unknown subcommand. Any other advice is
+/// attached as [`ContextKind::Custom`].
 pub(super) fn subcommands(root: &Command, mut error: clap::Error) -> clap::Error {
+    error.remove(ContextKind::SuggestedSubcommand);
     let (ErrorKind::InvalidSubcommand, Some(word), Some(usage)) = (
         error.kind(),
         error.get(ContextKind::InvalidSubcommand),
@@ -25,9 +48,12 @@ pub(super) fn subcommands(root: &Command, mut error: clap::Error) -> clap::Error
     let parent = usage.split_whitespace().fold(root, |command, name| {
         command.find_subcommand(name).unwrap_or(command)
     });
-    let best = best_matches(root, parent, &word.to_string().to_lowercase());
-    error.remove(ContextKind::SuggestedSubcommand);
-    if !best.is_empty() {
+    let word = word.to_string().to_lowercase();
+    let best = best_matches(root, parent, &word);
+    if parent.get_name() == "sequence" && matches!(word.as_str(), "reset" | "restart") {
+        let advice = ContextValue::String(NO_SEQUENCE_RESET.to_owned());
+        error.insert(ContextKind::Custom, advice);
+    } else if !best.is_empty() {
         error.insert(
             ContextKind::SuggestedSubcommand,
             ContextValue::Strings(best),
@@ -39,7 +65,8 @@ pub(super) fn subcommands(root: &Command, mut error: clap::Error) -> clap::Error
 /// Returns the subcommands that match `word` best. For equally close matches, a child of `parent`
 /// takes precedence over a grandchild, and a grandchild over a top-level subcommand.
 ///
-/// Other groups are not searched: `token delete` must not suggest retiring a sequence.
+/// Other groups are not searched: `token delete` must not suggest retiring a sequence. A destructive
+/// subcommand is returned only if `word` is its exact name or alias and its group was omitted.
 fn best_matches(root: &Command, parent: &Command, word: &str) -> Vec<String> {
     let mut candidates = Vec::new();
     for child in visible(parent) {
@@ -48,14 +75,17 @@ fn best_matches(root: &Command, parent: &Command, word: &str) -> Vec<String> {
         candidates.extend(visible(child).map(|it| (1, format!("{name} {}", it.get_name()), it)));
     }
     candidates.extend(visible(root).map(|it| (2, format!("highwater {}", it.get_name()), it)));
-    let rank = |(precedence, path, command)| {
+    let rank = |(precedence, path, command): (u8, String, &Command)| {
         let distances = names(command).filter_map(|name| distance(word, name));
-        Some(((distances.min()?, precedence), path))
+        let rank = (distances.min()?, precedence);
+        let lacks_only_group = rank == (0, 1);
+        let is_safe = lacks_only_group || !DESTRUCTIVE.contains(&command.get_name());
+        Some((rank, is_safe.then_some(path)))
     };
     let ranked: Vec<_> = candidates.into_iter().filter_map(rank).collect();
     let best = ranked.iter().map(|(rank, _)| *rank).min();
     let matches = ranked.into_iter().filter(|(rank, _)| Some(*rank) == best);
-    matches.map(|(_, path)| path).collect()
+    matches.filter_map(|(_, path)| path).collect()
 }
 
 fn visible(command: &Command) -> impl Iterator<Item = &Command> {

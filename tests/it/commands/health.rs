@@ -1,5 +1,5 @@
 //! Tests what the status commands report about an unhealthy cluster, and the confirmation of a large
-//! advance or a widening.
+//! advance, a widening or a reset.
 
 use highwater::RangeCount;
 use highwater::chaos::{DiskAction, DiskFault};
@@ -209,5 +209,32 @@ async fn widening_asks_for_confirmation_only_on_a_terminal() {
         assert_eq!(status.code(), Some(exit), "{arguments}: {}", screen.lines);
         let sequence = send("GET", &format!("{url}/v1/sequences/p"), "", &[]).await;
         assert_eq!(sequence.json()["next"], next, "{arguments}");
+    }
+}
+
+#[test]
+fn reset_asks_for_confirmation_only_on_a_terminal() {
+    let program = crate::support::settings::program().path;
+    for (options, reply, exit) in [
+        ("", Some("\n"), 2),
+        ("", Some("y\n"), 0),
+        ("--yes", None, 0),
+        ("< /dev/null", None, 0),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let data_dir = directory.path().join("data");
+        let path = data_dir.to_str().unwrap();
+        assert_eq!(highwater(&["init", "--data-dir", path]).exit, 0);
+
+        let command = format!("{} reset --data-dir {path} {options}", program.display());
+        let mut terminal = Terminal::run(&command, &[]);
+        if let Some(reply) = reply {
+            terminal.wait_for("the question", |screen| screen.lines.find("[y/N]"));
+            terminal.press(reply);
+        }
+        let (status, screen) = terminal.ended();
+
+        assert_eq!(status.code(), Some(exit), "{options}: {}", screen.lines);
+        assert_eq!(data_dir.join("reset").exists(), exit == 0, "{options}");
     }
 }

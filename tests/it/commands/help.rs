@@ -86,3 +86,33 @@ fn unknown_subcommand_suggests_nothing_unrelated() {
         assert_eq!(suggestion(line), None, "{line}");
     }
 }
+
+#[test]
+fn destructive_subcommand_is_never_guessed() {
+    for line in [
+        "rest",
+        "reste",
+        "help resett",
+        "int",
+        "cluster init",
+        "token reset",
+        "sequence restore",
+        "sequence retrie",
+        "member remvoe",
+        "prge",
+    ] {
+        assert_eq!(suggestion(line), None, "{line}");
+    }
+}
+
+#[test]
+fn sequence_reset_names_the_alternatives() {
+    for format in [&[][..], &["--json"]] {
+        let output = highwater(&[format, &["sequence", "reset", "photos"]].concat());
+
+        assert_eq!(output.exit, 2);
+        let mentions = ["sequence create", "sequence advance", "highwater reset"]
+            .map(|command| output.err.contains(command));
+        assert_eq!(mentions, [true, true, false], "{}", output.err);
+    }
+}
