@@ -13,10 +13,11 @@ use tokio::time::sleep;
 use crate::support::recorded_load::RecordedLoad;
 use crate::support::settings::program;
 use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
-use crate::test_cluster::TestCluster;
+use crate::test_cluster::{TestCluster, wait_until};
 
 const YEAR_SECONDS: i32 = 365 * 24 * 60 * 60;
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+const JUMP_WARNING: &str = "cluster time jumped";
 
 fn real_ms() -> u64 {
     let since_1970 = SystemTime::UNIX_EPOCH.elapsed().unwrap();
@@ -169,4 +170,31 @@ async fn time_based_ids_stay_unique_and_ordered_when_all_clocks_are_wrong() {
     nodes.lead_and_kill(3, check).await;
 
     nodes.check_history().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn jump_is_logged_only_if_a_majority_of_the_clocks_jumps() {
+    let nodes = SkewedCluster::start().await;
+    nodes.load.stop_workers().await;
+    // A follower reports its offset only after a poll, from which it measures the jump.
+    for node in 1..=3 {
+        nodes.wait_for_offset(node, ..).await;
+    }
+    let count = |text: &str| {
+        let logs = [1, 2, 3].map(|node| nodes.fixture.log_of(node));
+        logs.concat().matches(text).count()
+    };
+
+    nodes.step(1, YEAR_SECONDS).await;
+    nodes.fixture.wait_for_transfer_to(2).await;
+    nodes.assert_ids_follow_real_time().await;
+    assert_eq!(count(JUMP_WARNING), 0);
+
+    for node in [2, 3] {
+        nodes.clock(node).set((-YEAR_SECONDS).into()).unwrap();
+    }
+    for warning in [JUMP_WARNING, "sequence is ahead of cluster time"] {
+        wait_until(warning, async || 0 < count(warning)).await;
+    }
+    assert!(count(JUMP_WARNING) <= 3, "each node logs the jump once");
 }

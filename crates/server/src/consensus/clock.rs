@@ -2,7 +2,7 @@
 //!
 //! A minority of wrong clocks can therefore neither move a time-based sequence into the future nor
 //! hold it back. While such a sequence exists, every node polls the voters, so a new leader already
-//! knows the time.
+//! knows the time. Each node also logs a warning if cluster time jumps.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -14,6 +14,7 @@ use highwater_common::sync::IgnorePoison as _;
 use tokio::time::{Instant, sleep_until};
 
 use super::handle::RaftHandle;
+use super::peer::log_throttle::LogThrottle;
 use super::peer::messages::{Call, Reply};
 use crate::host;
 #[cfg(test)]
@@ -29,6 +30,9 @@ const READING_AGE_MAX: Duration = Duration::from_secs(10);
 /// How closely the clocks of a majority must agree for the other voters' replies not to matter.
 /// Test: `clocks_that_disagree_wait_for_the_other_voters`.
 const AGREEMENT_MS: u64 = 100;
+/// The smallest jump of cluster time, or lead of a sequence over it, that is logged. Slow replies, a
+/// burst of leases and a routine NTP step together stay below it.
+pub(crate) const CLOCK_WARNING_MS: u64 = 5_000;
 
 /// The component that tracks cluster time.
 #[derive(Debug)]
@@ -62,6 +66,38 @@ impl Reading {
             None => VoterTime::Unreachable,
             Some(unix_ms) => VoterTime::UnixMs(unix_ms.saturating_add(age_ms)),
         }
+    }
+}
+
+/// A value of cluster time, and the instants between which it was read. The process may have been
+/// paused between them.
+#[derive(Debug, Clone, Copy)]
+struct Sample {
+    before: Instant,
+    unix_ms: u64,
+    after: Instant,
+}
+
+/// A detector of changes in cluster time that the monotonic clock does not explain.
+#[derive(Debug, Default)]
+struct JumpDetector {
+    last: Option<Sample>,
+    throttle: LogThrottle,
+}
+
+impl JumpDetector {
+    /// Records a sample. Returns the direction and size of a jump, if one should be logged.
+    fn observe(&mut self, sample: Sample) -> Option<(&'static str, Duration)> {
+        let last = self.last.replace(sample)?;
+        let [then, now] = [last.unix_ms, sample.unix_ms].map(Duration::from_millis);
+        let earliest = then + sample.before.duration_since(last.after);
+        let latest = then + sample.after.duration_since(last.before);
+        let (direction, size) = match now.checked_sub(latest) {
+            Some(size) => ("forward", size),
+            None => ("backward", earliest.saturating_sub(now)),
+        };
+        let is_jump = Duration::from_millis(CLOCK_WARNING_MS) <= size;
+        (is_jump && self.throttle.is_due(direction, sample.after)).then_some((direction, size))
     }
 }
 
@@ -104,15 +140,33 @@ impl ClusterClock {
         self.now()
     }
 
-    /// Keeps the readings current while a time-based sequence exists.
+    /// Keeps the readings current and warns of jumps while a time-based sequence exists.
     pub(crate) async fn run(self: Arc<Self>) {
+        let mut jumps = JumpDetector::default();
         loop {
             let next = Instant::now() + POLL_INTERVAL;
             if self.handle.tables().with_table(Table::needs_clock) {
                 self.poll(next).count().await;
+                if let Some((direction, size)) = self.sample().and_then(|it| jumps.observe(it)) {
+                    tracing::warn!(
+                        direction,
+                        seconds = size.as_secs(),
+                        "cluster time jumped; compare the clock of every node with a trusted one"
+                    );
+                }
+            } else {
+                jumps.last = None;
             }
             sleep_until(next).await;
         }
+    }
+
+    fn sample(&self) -> Option<Sample> {
+        Some(Sample {
+            before: Instant::now(),
+            unix_ms: self.now()?,
+            after: Instant::now(),
+        })
     }
 
     /// Returns a query to each other voter, which stores the reply.
@@ -126,14 +180,15 @@ impl ClusterClock {
         let peers = peers.filter_map(|id| Some((id, membership.get_node(&id)?.clone())));
         let queries = peers.map(|(id, member)| async move {
             let reply = self.handle.call(id, &member, Call::Clock, deadline).await;
+            let received = Instant::now();
             let unix_ms = match reply {
-                Ok(Reply::Clock { unix_ms }) => Some(unix_ms),
+                // A reply that arrived while this process was paused would set the time back.
+                Ok(Reply::Clock { unix_ms }) if received <= deadline => Some(unix_ms),
                 _ => None,
             };
             let mut readings = self.readings.lock().ignore_poison();
             let known = readings.get(&id).map(|reading| reading.current());
             if unix_ms.is_some() || !matches!(known, Some(VoterTime::UnixMs(_))) {
-                let received = Instant::now();
                 readings.insert(id, Reading { unix_ms, received });
             }
         });
@@ -174,6 +229,34 @@ mod tests {
         assert_eq!(reading.current(), UnixMs(10_004));
         tokio::time::advance(millisecond).await;
         assert_eq!(reading.current(), Pending);
+    }
+
+    #[test]
+    fn only_large_jumps_are_reported_and_once_per_minute_and_direction() {
+        let (mut jumps, start) = (JumpDetector::default(), Instant::now());
+        // All times are in seconds.
+        for (event, before, time, after, expected) in [
+            ("start", 0, 1_000, 0, None),
+            ("small step forward", 1, 1_005, 1, None),
+            ("small step backward", 2, 1_002, 2, None),
+            ("pause between samples", 100, 1_100, 100, None),
+            ("pause before the read", 101, 1_200, 200, None),
+            ("pause after the read", 201, 1_201, 300, None),
+            ("resumption", 301, 1_301, 301, None),
+            ("jump", 302, 1_307, 302, Some(("forward", 5))),
+            ("correction", 303, 1_303, 303, Some(("backward", 5))),
+            ("repeated jump", 304, 2_304, 304, None),
+            ("steady offset", 400, 2_400, 400, None),
+            ("later jump", 401, 2_501, 401, Some(("forward", 100))),
+        ] {
+            let jump = jumps.observe(Sample {
+                before: start + Duration::from_secs(before),
+                unix_ms: time * 1_000,
+                after: start + Duration::from_secs(after),
+            });
+            let jump = jump.map(|(direction, size)| (direction, size.as_secs()));
+            assert_eq!(jump, expected, "{event}");
+        }
     }
 
     #[test]

@@ -1,11 +1,11 @@
 //! Sequence headroom: how many values remain and when they will run out. It feeds sequence
-//! responses, metrics and the leader's exhaustion warnings.
+//! responses, metrics and the leader's warnings.
 //!
 //! Usage rates come from the store's `RateTracker`. The scan of all sequences runs on demand and is
 //! cached, because scanning a million sequences takes a large fraction of a second.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use highwater_common::sequence::{SequenceName, TimeLayout};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use crate::consensus::Consensus;
+use crate::consensus::{CLOCK_WARNING_MS, Consensus};
 use crate::host;
 use crate::store::{RateTracker, Rates};
 use crate::table::{Sequence, Table};
@@ -235,11 +235,12 @@ impl HeadroomMonitor {
         overview
     }
 
-    /// Warns of sequences that near exhaustion or have a usage spike. Runs until the node stops,
-    /// but warns only while it is the leader.
+    /// Warns of sequences that near exhaustion, have a usage spike or are ahead of cluster time.
+    /// Runs until the node stops, but warns only while it is the leader.
     pub(crate) async fn run_warnings(self, events: Events) {
         let mut warned = BTreeMap::new();
         let mut spikes = Vec::new();
+        let mut ahead = BTreeSet::new();
         loop {
             sleep(WARN_INTERVAL).await;
             if self.consensus.leadership().is_none() {
@@ -248,6 +249,23 @@ impl HeadroomMonitor {
             let overview = self.overview().await;
             warned = warn_of_exhaustion(&overview, &warned, &events);
             spikes = self.warn_of_spikes(&spikes, &events);
+            self.warn_of_leads(&overview, &mut ahead);
+        }
+    }
+
+    /// Logs at most one line, because a wrong clock puts many sequences ahead together.
+    fn warn_of_leads(&self, overview: &Overview, warned: &mut BTreeSet<SequenceName>) {
+        // The table is read before the time, so a pause between the two cannot look like a lead.
+        let table = self.consensus.tables().table();
+        if let Some(now_ms) = self.consensus.clock.now()
+            && let Some((ahead_ms, name)) = largest_new_lead(overview, &table, now_ms, warned)
+        {
+            tracing::warn!(
+                sequence = %name,
+                ahead_ms,
+                "time-based sequence is ahead of cluster time, so its ids contain no valid time; \
+                 check the clocks and the other time-based sequences"
+            );
         }
     }
 
@@ -268,6 +286,27 @@ impl HeadroomMonitor {
         }
         spikes.iter().map(|one| one.sequence.clone()).collect()
     }
+}
+
+/// Adds the reported sequences that are far ahead of `now_ms` to `warned`, and returns the largest
+/// lead among the added ones. A sequence stays in `warned` until it follows the clock again.
+fn largest_new_lead<'a>(
+    overview: &'a Overview,
+    table: &Table,
+    now_ms: u64,
+    warned: &mut BTreeSet<SequenceName>,
+) -> Option<(u64, &'a SequenceName)> {
+    // The overview's own leads may be relative to this node's clock.
+    let lead = |name: &SequenceName| {
+        let sequence = table.get(name).filter(|sequence| !sequence.retired)?;
+        Some(sequence.time?.lead_ms(sequence.high, now_ms))
+    };
+    warned.retain(|name| Some(TimeLayout::AHEAD_MS) <= lead(name));
+    let added = overview.reported.keys().filter_map(|name| {
+        let lead_ms = lead(name).filter(|lead_ms| CLOCK_WARNING_MS <= *lead_ms)?;
+        warned.insert(name.clone()).then_some((lead_ms, name))
+    });
+    added.max()
 }
 
 /// Warns of each threshold newly reached since `warned`. Returns the threshold that each sequence
@@ -325,8 +364,6 @@ fn whole(number: f64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use highwater_common::sequence::{RangeCount, Settings};
 
     use super::*;
@@ -363,6 +400,34 @@ mod tests {
                 (headroom.is_near_exhaustion(), headroom.warning()),
                 expected
             );
+        }
+    }
+
+    #[test]
+    fn large_lead_is_reported_once_until_the_clock_catches_up() {
+        let layout = TimeLayout::new(0, 12).unwrap();
+        let mut table = Table::default();
+        table.restore("counter".parse().unwrap(), used(50));
+        for (name, mark_ms) in [("far", 100_000), ("near", 90_000)] {
+            let sequence = Sequence {
+                settings: Settings::new(1, 1, 1 << 50, RangeCount::ONE).unwrap(),
+                time: Some(layout),
+                ..used(layout.floor(mark_ms))
+            };
+            table.restore(name.parse().unwrap(), sequence);
+        }
+        let (overview, mut warned) = (Overview::of(&table, None, 0), BTreeSet::new());
+
+        for (event, now_ms, expected) in [
+            ("idle period", 900_000, None),
+            ("burst and a small step", 96_000, None),
+            ("large step", 10_000, Some("far")),
+            ("still ahead", 20_000, None),
+            ("one has caught up", 96_000, None),
+            ("another large step", 10_000, Some("near")),
+        ] {
+            let lead = largest_new_lead(&overview, &table, now_ms, &mut warned);
+            assert_eq!(lead.map(|(_, name)| name.as_str()), expected, "{event}");
         }
     }
 
