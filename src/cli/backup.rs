@@ -28,10 +28,10 @@ Examples:
   highwater backup last.backup --from-dir ./data/2
                                               recover after losing the quorum
 
-A backup contains every sequence's settings and high-water mark, the tokens and
-the feature level, from one point in time after the request. It does not cover
-later grants, so `highwater restore` must raise the marks. With --from-dir the
-node must be stopped. Its directory is verified as at startup, and not modified.
+A backup contains the tokens and every sequence's settings and high-water mark,
+from one point in time after the request. It does not cover later grants, so
+`highwater restore` must raise the marks. With --from-dir the node must be
+stopped. Its directory is verified as at startup, and not modified.
 
 With -, nothing is written until the whole backup is verified, and the summary
 goes to standard error. Use `set -o pipefail` to see a failure in a pipeline.

@@ -43,8 +43,8 @@ Examples:
   highwater token create web --scope lease:visits --ids-per-second 1000
 
 Scopes: read (everything except backups and tokens), lease:NAME, lease:PREFIX*,
-backup (requires feature level 4) and admin. The secret goes to standard output
-or --out. The cluster stores only its hash, so the secret cannot be shown again.";
+backup and admin. The secret goes to standard output or --out. The cluster
+stores only its hash, so the secret cannot be shown again.";
 const LIST_EXAMPLES: &str = "\
 Examples:
   highwater token list
@@ -65,7 +65,7 @@ Examples:
   highwater token sequence-limit worker-7 500000
 
 The limit applies to sequences that leases create under --auto-create, and not
-to admin tokens. The default is 100000. Setting it requires feature level 3.";
+to admin tokens. The default is 100000.";
 const REVOKE_EXAMPLES: &str = "\
 Examples:
   highwater token revoke worker-7

@@ -74,6 +74,9 @@ def write_cluster(highwater: Highwater) -> dict[str, Any]:
     highwater.json("token generate --out admin.token")
     highwater.env["HIGHWATER_TOKEN_FILE"] = "admin.token"
     first = f"{AUTH} {RULES}"
+    # The cluster forms at level 1, so that each level is raised by its first use.
+    with cluster.running(*[f"{AUTH} --feature-level-max 1"] * 3):
+        pass
     # The backups of levels 1 and 2 hold snapshots of versions 4 and 5.
     with cluster.running(f"{first} {SNAPSHOT_OFTEN}", *[f"{AUTH} {SNAPSHOT_OFTEN}"] * 2):
         cluster.write_all_kinds("v6", "admin.token")
@@ -124,7 +127,7 @@ def write_pending_restore(highwater: Highwater, reads: list[str]) -> dict[str, A
 
 
 def write_single_node(highwater: Highwater) -> dict[str, Any]:
-    """Writes the directory of a default node: feature level 1, no snapshot, no authentication, a graceful shutdown."""
+    """Writes the directory of a default node: no snapshot, no authentication, a graceful shutdown."""
     node = Cluster(highwater)
     with node.running_alone("--data-dir single"):
         node.write_all_kinds("single", None)

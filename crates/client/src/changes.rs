@@ -46,7 +46,7 @@ impl<'a> Changes<'a> {
     }
 
     /// Makes the sequence that this value creates, alters or widens time-based: its ids then skip
-    /// ahead to the clock. Every node must support feature level 5.
+    /// ahead to the clock.
     #[must_use]
     pub fn with_time(self, layout: impl Into<Option<TimeLayout>>) -> Self {
         Self {
@@ -111,8 +111,8 @@ impl<'a> Changes<'a> {
     /// ids stay valid.
     ///
     /// # Errors
-    /// Any [`ClientError`]. Widening fails unless every node supports feature level 4.
-    /// [`ClientError::outcome`] reports whether the change may have been applied.
+    /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the change may have been
+    /// applied.
     pub async fn widen_sequence(
         self,
         sequence: &SequenceName,
@@ -180,9 +180,8 @@ impl<'a> Changes<'a> {
     /// stay valid.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] if the range may include names that are still in use, or unless
-    /// every node supports feature level 4. For any error, [`ClientError::outcome`] reports whether
-    /// the change may have been applied.
+    /// [`ClientError::Refused`] if the range may include names that are still in use. For any
+    /// error, [`ClientError::outcome`] reports whether the change may have been applied.
     pub async fn purge_sequences(self, names: &PurgeBody) -> Result<PurgedBody, ClientError> {
         let request = self.request(Method::POST, "/v1/purges".to_owned());
         let response = self.client.call(request.with_body(names)).await?;

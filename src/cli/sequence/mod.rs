@@ -64,10 +64,9 @@ The other settings do not change, except that --time may lower the lease limit.
 The command fails with exit code 4 if the new maximum is below an id that was
 already granted, or if it lowers the maximum past 2^53 - 1.
 
-Raising the maximum past 2^53 - 1 permanently turns the ids into JSON strings,
-and requires feature level 4. Without --allow-string-ids, the command asks for
-confirmation on a terminal (exit code 2 if you decline), and otherwise fails
-with exit code 4.";
+Raising the maximum past 2^53 - 1 permanently turns the ids into JSON strings.
+Without --allow-string-ids, the command asks for confirmation on a terminal
+(exit code 2 if you decline), and otherwise fails with exit code 4.";
 const ADVANCE_EXAMPLES: &str = "\
 Examples:
   highwater sequence advance photos 5000     # the next id is 5001

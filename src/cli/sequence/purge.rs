@@ -19,7 +19,7 @@ Examples:
 
 The sequences are removed whether or not they are retired, and no name in the
 range can ever be used again. Names are compared byte by byte, so the date must
-start with the year. A purge requires feature level 4.
+start with the year.
 
 Without --yes, the command asks for confirmation on a terminal, and otherwise
 fails with exit code 2. If it is interrupted, run it again.";

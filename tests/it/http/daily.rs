@@ -11,14 +11,16 @@ use crate::support::cluster::{
     HttpResponse, client, follower_url, send, three_nodes, wait_for_convergence,
 };
 use crate::support::manual::read_page;
-use crate::support::node::{Node, serve_args, wait_until_ready, with_args};
+use crate::support::node::{Node, form_at_level_1, serve_args, wait_until_ready, with_args};
 
 const RULES: &str = "order:* max_value=99999 expire=ignore,order:eu:* start=500,fast:* cache=100";
 const PURGE: &str = r#"{"prefix":"order:","before":"order:20260101"}"#;
 
+/// Starts an upgraded node, whose feature level shows whether a request has raised it.
 async fn start() -> (Node, String, TempDir) {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
+    form_at_level_1(&data).await;
     let arguments = with_args(serve_args(&data), &["--auto-create-prefix", RULES]);
     let node = Node::start(&directory.path().join("log"), arguments);
     (node, wait_until_ready(&data).await, directory)

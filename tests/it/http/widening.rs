@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::support::cluster::{
     HttpResponse, client, follower_url, send, three_nodes, wait_for_convergence,
 };
-use crate::support::node::{Node, serve_args, wait_until_ready};
+use crate::support::node::{Node, form_at_level_1, serve_args, wait_until_ready};
 
 const INT8: &str = r#"{"column":"int8"}"#;
 const WIDEN_P: &str = "sequences/p?allow_string_ids=true";
@@ -24,6 +24,7 @@ async fn level(url: &str) -> Value {
 async fn only_a_confirmed_widening_changes_the_form_and_raises_the_level() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
+    form_at_level_1(&data).await;
     let _node = Node::start(&directory.path().join("log"), serve_args(&data));
     let url = wait_until_ready(&data).await;
     request(&url, "PUT", "sequences/p", r#"{"column":"int4"}"#).await;

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::support::cluster::{FAST_ELECTIONS, WAIT_TIMEOUT, program, three_nodes_with};
 use crate::support::node::{
-    Node, highwater_command, serve_args, wait_until, wait_until_ready, with_args,
+    Node, form_at_level_1, highwater_command, serve_args, wait_until, wait_until_ready, with_args,
 };
 
 /// The arguments that enable every protocol on a free port.
@@ -56,6 +56,13 @@ impl Server {
     /// Starts a node without TLS and tokens.
     pub(crate) async fn start(arguments: &[&str]) -> Self {
         Self::start_in(tempfile::tempdir().unwrap(), "http", arguments).await
+    }
+
+    /// Starts a node whose cluster was formed at feature level 1.
+    pub(crate) async fn start_upgraded() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        form_at_level_1(&directory.path().join("data")).await;
+        Self::start_in(directory, "http", &[]).await
     }
 
     /// Starts a node with TLS and tokens. Its directory has `ca.crt`, `admin.token`, and the logs

@@ -304,7 +304,7 @@ async fn join_request_with_a_wildcard_records_a_usable_address() {
     let [api, peer] = [0, 1].map(|at| ports[at].address().port());
     let admit = async |peer: &str, headers: &[&str]| {
         let api = format!("0.0.0.0:{api}");
-        let body = json!({"incarnation": "7".repeat(32), "api": api, "peer": peer});
+        let body = json!({"incarnation": "7".repeat(32), "api": api, "peer": peer, "feature_level_max": 5});
         let url = format!("{url}/v1/cluster/members");
         send("POST", &url, &body.to_string(), headers).await
     };

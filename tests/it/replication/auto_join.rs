@@ -48,6 +48,8 @@ impl Pods {
         assert_eq!(pods.init(0).exit, 0);
         (0..count).for_each(|pod| pods.start(pod));
         pods.wait_for_voters(count).await;
+        let status = pods.get(0, "/v1/cluster").await.unwrap();
+        assert!(status.contains(r#""feature_level":5"#), "{status}");
         pods
     }
 
@@ -279,7 +281,7 @@ async fn node_that_lost_its_data_replaces_its_predecessors() {
         "incarnation": format!("{:032x}", 7),
         "api": pods.ports[0].address().to_string(),
         "peer": pods.peer(0),
-        "feature_level_max": 2,
+        "feature_level_max": 5,
     });
     let client = highwater::client::Client::builder().nodes([pods.url(1)]);
     let (client, learner) = (

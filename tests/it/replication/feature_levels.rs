@@ -3,19 +3,19 @@
 
 use std::path::Path;
 
-use highwater::chaos::{ClaimedPort, LocalCluster};
+use highwater::chaos::{ClaimedPort, ClusterSize, LocalCluster};
 use serde_json::{Value, json};
 
 use crate::commands::basics::highwater;
 use crate::docs::pages::{assert_prints, run_page};
 use crate::support::cluster::{
-    HttpResponse, WAIT_TIMEOUT, create_sequence, send, three_nodes, wait_for_convergence,
-    wait_for_node_exit,
+    HttpResponse, WAIT_TIMEOUT, bootstrap, create_sequence, program, send, three_nodes,
+    wait_for_convergence, wait_for_node_exit,
 };
 use crate::support::manual::read_page;
 use crate::support::node::{
-    Node, cluster_file, highwater_command, member_args, run_to_exit, serve_args, wait_until,
-    wait_until_ready, with_args,
+    Node, cluster_file, form_at_level_1, highwater_command, member_args, run_to_exit, serve_args,
+    wait_until, wait_until_ready, with_args,
 };
 
 /// Flags that limit a node to feature level 1, like an older binary.
@@ -61,8 +61,26 @@ async fn wait_for_supported_levels(cluster: &mut LocalCluster, levels: Value) {
     .await;
 }
 
-/// Asserts that an import at `url` is rejected with this reason and changes nothing.
-async fn assert_import_rejected(url: &str, reason: &str) {
+/// Forms a cluster in which node 3 supports only the levels up to `level_max`.
+async fn cluster_with_older_node(directory: &Path, level_max: &str) -> LocalCluster {
+    let mut cluster = LocalCluster::create(directory, ClusterSize::Three, program()).unwrap();
+    cluster.serve_with(&["--feature-level-max", level_max]);
+    cluster.start(&[3]).unwrap();
+    cluster.serve_with(&[]);
+    bootstrap(&mut cluster).await;
+    cluster
+}
+
+/// Returns a cluster at level 1 whose nodes support every level.
+async fn upgraded_cluster(directory: &Path) -> LocalCluster {
+    let mut cluster = cluster_with_older_node(directory, "1").await;
+    restart_with(&mut cluster, 3, &[]).await;
+    wait_for_supported_levels(&mut cluster, json!([5, 5, 5])).await;
+    cluster
+}
+
+/// Asserts that an import at `url` is rejected with this reason and advice, and changes nothing.
+async fn assert_import_rejected(url: &str, reason: &str, advice: &str) {
     let refused = import(url).await;
     assert_eq!(refused.status, 503, "{}", refused.text);
     assert_eq!(refused.field("code"), "upgrade_unfinished");
@@ -71,25 +89,60 @@ async fn assert_import_rejected(url: &str, reason: &str) {
     assert_eq!(refused.field("retryable"), "true");
     assert!(refused.headers.contains_key("retry-after"));
     assert!(refused.field("hint").contains("GET /v1/cluster"));
+    assert!(refused.field("hint").contains(advice), "{}", refused.text);
     let nothing = send("GET", &format!("{url}/v1/sequences/imported"), "", &[]).await;
     assert_eq!(nothing.status, 404, "I5");
     assert_eq!(cluster_status(url).await["feature_level"], 1);
 }
 
 #[tokio::test]
-async fn level_rises_once_all_members_support_it_and_blocks_downgrade() {
+async fn new_cluster_is_at_the_highest_level_once_it_is_ready() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
+    let urls = cluster.urls();
+
+    cluster.kill(&[3]).await.unwrap();
+
+    for url in &urls[..2] {
+        assert_eq!(cluster_status(url).await["feature_level"], 5);
+        assert_eq!(import(url).await.status, 200);
+    }
+}
+
+#[tokio::test]
+async fn empty_cluster_keeps_its_level_after_an_upgrade_and_a_restore() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
+    form_at_level_1(&path.join("old")).await;
+
+    let old = Node::start(&path.join("old.log"), serve_args(&path.join("old")));
+    let url = wait_until_ready(&path.join("old")).await;
+    assert_eq!(cluster_status(&url).await["feature_level"], 1);
+
+    assert_prints(path, &url, "highwater backup b > report", "");
+    old.kill().await;
+    let restore =
+        "highwater restore b --data-dir new --no-advance --old-cluster-is-stopped > report";
+    assert_prints(path, &url, restore, "");
+    let _new = Node::start(&path.join("new.log"), serve_args(&path.join("new")));
+    let url = wait_until_ready(&path.join("new")).await;
+    assert_eq!(cluster_status(&url).await["feature_level"], 1);
+}
+
+#[tokio::test]
+async fn level_rises_once_all_members_support_it_and_blocks_downgrade() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = cluster_with_older_node(directory.path(), "1").await;
     create_sequence(&cluster, "p").await;
     let urls = cluster.urls();
     let lease = format!("{}/v1/sequences/p/leases", urls[0]);
-    restart_with(&mut cluster, 3, &LEVEL_1_FLAGS).await;
     wait_for_supported_levels(&mut cluster, json!([5, 5, 1])).await;
 
     for url in &urls {
         assert_import_rejected(
             url,
             "feature level 2 is required, but node 3 supports only up to level 1",
+            "finish the upgrade",
         )
         .await;
     }
@@ -149,7 +202,7 @@ async fn level_rises_once_all_members_support_it_and_blocks_downgrade() {
 #[tokio::test]
 async fn purge_is_rejected_until_all_members_support_level_4() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = cluster_with_older_node(directory.path(), "3").await;
     for name in ["d20251231", "d20260101"] {
         create_sequence(&cluster, name).await;
     }
@@ -157,12 +210,11 @@ async fn purge_is_rejected_until_all_members_support_level_4() {
     let range = r#"{"prefix":"d","before":"d20260101"}"#;
     let purge = async || send("POST", &format!("{url}/v1/purges?timeout=20s"), range, &[]).await;
     let old = format!("{url}/v1/sequences/d20251231");
-    restart_with(&mut cluster, 3, &["--feature-level-max", "3"]).await;
     wait_for_supported_levels(&mut cluster, json!([5, 5, 3])).await;
 
     assert_eq!(purge().await.field("code"), "upgrade_unfinished");
     assert_eq!(send("GET", &old, "", &[]).await.status, 200, "I5");
-    assert_eq!(cluster_status(&url).await["feature_level"], 1);
+    assert_eq!(cluster_status(&url).await["feature_level"], 3);
 
     restart_with(&mut cluster, 3, &[]).await;
     wait_for_supported_levels(&mut cluster, json!([5, 5, 5])).await;
@@ -174,7 +226,7 @@ async fn purge_is_rejected_until_all_members_support_level_4() {
 #[tokio::test]
 async fn unreachable_member_blocks_level_raise() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
+    let mut cluster = upgraded_cluster(directory.path()).await;
     let urls = cluster.urls();
     cluster.kill(&[2]).await.unwrap();
 
@@ -182,6 +234,7 @@ async fn unreachable_member_blocks_level_raise() {
         assert_import_rejected(
             url,
             "feature level 2 is required, but node 2 is unreachable",
+            "start or remove the unreachable",
         )
         .await;
     }
@@ -196,8 +249,7 @@ async fn unreachable_member_blocks_level_raise() {
 #[tokio::test]
 async fn concurrent_imports_raise_level_during_leadership_transfer() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
-    wait_for_supported_levels(&mut cluster, json!([5, 5, 5])).await;
+    let cluster = upgraded_cluster(directory.path()).await;
     let urls = cluster.urls();
     let transfer = format!("{}/v1/cluster/transfer-leader", urls[0]);
 
@@ -224,6 +276,7 @@ async fn concurrent_imports_raise_level_during_leadership_transfer() {
 async fn joiner_below_cluster_level_is_rejected_and_gets_no_id() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
+    form_at_level_1(&path.join("1")).await;
     let _first = Node::start(&path.join("1.log"), serve_args(&path.join("1")));
     let url = wait_until_ready(&path.join("1")).await;
     assert_eq!(import(&url).await.status, 200);
@@ -264,6 +317,7 @@ async fn joiner_below_cluster_level_is_rejected_and_gets_no_id() {
 async fn a_restored_cluster_is_at_the_level_of_its_backup() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
+    form_at_level_1(&path.join("old")).await;
     let old = Node::start(&path.join("old.log"), serve_args(&path.join("old")));
     let url = wait_until_ready(&path.join("old")).await;
     assert_eq!(import(&url).await.status, 200);
@@ -316,6 +370,7 @@ async fn feature_level_max_follows_config_precedence() {
             json!([level]),
             "{flags:?} {environment:?}"
         );
+        assert_eq!(cluster_status(&url).await["feature_level"], level);
         drop(child);
     }
 }

@@ -105,7 +105,8 @@ async fn invalid_membership_requests_are_rejected() {
     let cluster = three_nodes(directory.path()).await;
     let url = format!("{}/v1/cluster/members", cluster.urls()[0]);
     let node = |incarnation: &str, api: &str, peer: &str| {
-        json!({ "incarnation": incarnation, "api": api, "peer": peer }).to_string()
+        json!({ "incarnation": incarnation, "api": api, "peer": peer, "feature_level_max": 5 })
+            .to_string()
     };
     let id = |number: u128| format!("{number:032x}");
     for (method, path, body, status, code) in [
@@ -196,6 +197,7 @@ async fn removing_never_started_node_frees_its_slot() {
     let admit = async |incarnation: u128| {
         let node = json!({
             "incarnation": format!("{incarnation:032x}"),
+            "feature_level_max": 5,
             "api": "127.0.0.1:9",
             "peer": "127.0.0.1:9",
         });

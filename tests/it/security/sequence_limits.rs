@@ -120,7 +120,8 @@ async fn token_at_its_limit_creates_nothing_until_an_admin_raises_the_limit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn auto_create_and_rejected_limits_keep_a_small_cluster_at_level_2() {
-    let server = Server::new(&[]).await;
+    let mut server = Server::new(&["--feature-level-max", "2"]).await;
+    server.restart(&[]).await;
 
     assert_eq!(server.lease("a", 0..250).await.status, 201);
     let path = "/v1/tokens/typo/sequence-limit";

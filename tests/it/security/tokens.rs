@@ -113,6 +113,25 @@ impl AuthCluster {
         Self::start_from(directory, cluster.unwrap()).await
     }
 
+    /// Forms the cluster while node 3 supports only feature level 1, and restarts that node with `level_max`.
+    async fn start_upgraded(level_max: &str) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("admin.token");
+        let start_node_3 = |cluster: &mut LocalCluster, level: &str| {
+            let file = file.to_str().unwrap();
+            cluster.serve_with(&["--admin-token-file", file, "--feature-level-max", level]);
+            cluster.start(&[3]).unwrap();
+        };
+        let mut cluster =
+            LocalCluster::create(directory.path(), ClusterSize::Three, program()).unwrap();
+        start_node_3(&mut cluster, "1");
+        let mut guarded = Self::start_from(directory, cluster).await;
+        guarded.cluster.kill(&[3]).await.unwrap();
+        start_node_3(&mut guarded.cluster, level_max);
+        guarded.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+        guarded
+    }
+
     async fn start_from(directory: tempfile::TempDir, mut cluster: LocalCluster) -> Self {
         let file = directory.path().join("admin.token");
         cluster.serve_with(&["--admin-token-file", file.to_str().unwrap()]);
@@ -359,14 +378,7 @@ async fn backup_token_takes_a_backup_and_is_denied_every_other_scope() {
 
 #[tokio::test]
 async fn member_at_level_3_blocks_backup_tokens_and_widening() {
-    let mut guarded = AuthCluster::start().await;
-    let file = guarded.directory.path().join("admin.token");
-    let admin = ["--admin-token-file", file.to_str().unwrap()];
-    guarded.cluster.kill(&[3]).await.unwrap();
-    let capped = [admin, ["--feature-level-max", "3"]].concat();
-    guarded.cluster.serve_with(&capped);
-    guarded.cluster.start(&[3]).unwrap();
-    guarded.cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    let guarded = AuthCluster::start_upgraded("3").await;
     let before = guarded.wait_for_convergence().await;
     let token = json!({"hash": hash(&TokenSecret::generate()), "scopes": ["read", "backup"]});
     let token = token.to_string();
@@ -399,7 +411,7 @@ async fn member_at_level_3_blocks_backup_tokens_and_widening() {
 
 #[tokio::test]
 async fn rejected_backup_token_does_not_raise_the_level() {
-    let guarded = AuthCluster::start().await;
+    let guarded = AuthCluster::start_upgraded("4").await;
     guarded.create_token("b", &["read"], None).await;
     let body = json!({"hash": hash(&TokenSecret::generate()), "scopes": ["backup"]}).to_string();
 

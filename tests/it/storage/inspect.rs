@@ -61,11 +61,11 @@ async fn reports_every_part_of_intact_directory() {
         reported["vote"],
         json!({"term": 1, "node": 1, "committed": true})
     );
-    // The membership, the leader's first entry, the session, the creation and the grant.
-    assert_eq!(reported["log"]["records"], 5);
+    // The membership, the leader's first entry, the level, the session, the creation and the grant.
+    assert_eq!(reported["log"]["records"], 6);
     assert_eq!(
         reported["log"]["last"],
-        json!({"index": 4, "term": 1, "node": 1})
+        json!({"index": 5, "term": 1, "node": 1})
     );
     assert_eq!(reported["superblock"]["last"], reported["log"]["last"]);
     for nothing in ["snapshot", "table"] {
@@ -92,12 +92,12 @@ async fn reports_every_part_of_intact_directory() {
              incarnation          {incarnation}\n\
              initial member       1, API {api}, peer {peer}\n\
              vote                 term 1 for node 1, granted by a quorum\n\
-             log                  0 (term 0, node 1) to 4 (term 1, node 1), 5 records\n\
+             log                  0 (term 0, node 1) to 5 (term 1, node 1), 6 records\n\
              log purged to        -\n\
              log committed to     {committed} (term 1, node 1)\n\
              snapshot             -\n\
              superblock vote      term 1 for node 1, granted by a quorum\n\
-             superblock log       4 (term 1, node 1)\n\
+             superblock log       5 (term 1, node 1)\n\
              superblock purge     -\n\
              superblock snapshot  -\n\
              \n\
@@ -212,7 +212,7 @@ async fn reports_same_error_as_failed_start() {
     assert_eq!(reported["superblock"], Value::Null);
     assert_eq!(reported["unreadable"][0]["part"], "superblock");
     // The intact parts are still reported.
-    assert_eq!(reported["log"]["records"], 5);
+    assert_eq!(reported["log"]["records"], 6);
     let reason = reported["reason"].as_str().unwrap();
     assert!(
         text.starts_with(&format!("refused: {reason}\n\ncluster ")),

@@ -80,7 +80,7 @@ async fn restore_requires_advance_and_stop_confirmation() {
         );
         let lines: Vec<&str> = output.out.lines().collect();
         let first = format!(
-            "backup of cluster {}, epoch 1, up to log entry 4, ",
+            "backup of cluster {}, epoch 1, up to log entry 5, ",
             cluster.as_str().unwrap()
         );
         assert!(lines[0].starts_with(&first), "{}", output.out);

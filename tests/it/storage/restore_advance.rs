@@ -9,7 +9,9 @@ use super::backup::take_backup;
 use super::restore::run_restore;
 use crate::commands::basics::{CliOutput, highwater};
 use crate::support::cluster::{send, wait_for_convergence};
-use crate::support::node::{Node, serve_args, wait_until, wait_until_ready, with_args};
+use crate::support::node::{
+    Node, form_at_level_1, serve_args, wait_until, wait_until_ready, with_args,
+};
 use crate::support::terminal::Terminal;
 
 const MILLION: [&str; 2] = ["--advance-by", "1000000"];
@@ -25,8 +27,12 @@ struct Drill {
 impl Drill {
     /// Starts a node, runs these commands and takes a backup.
     async fn with_backup_after(commands: &[&str]) -> Self {
+        Self::with_backup_in(tempfile::tempdir().unwrap(), commands).await
+    }
+
+    async fn with_backup_in(directory: tempfile::TempDir, commands: &[&str]) -> Self {
         let mut drill = Self {
-            directory: tempfile::tempdir().unwrap(),
+            directory,
             node: None,
             url: String::new(),
             restores: 0,
@@ -300,7 +306,6 @@ async fn widening_to_int8_skips_ids_in_a_pending_restore_and_is_backed_up() {
     drill.back_up();
     drill.restore(&["--no-advance"]).await;
     assert_eq!(drill.json("lease p")["first"], (next + 1).to_string());
-    assert_eq!(drill.json("cluster status")["feature_level"], 4);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -549,7 +554,9 @@ async fn low_estimates_need_confirmation_on_a_terminal() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_with_all_sequences_known_keeps_the_feature_level() {
-    let mut drill = Drill::with_backup_after(&["lease photos"]).await;
+    let directory = tempfile::tempdir().unwrap();
+    form_at_level_1(&directory.path().join("data-0")).await;
+    let mut drill = Drill::with_backup_in(directory, &["lease photos"]).await;
 
     drill
         .restore(&["--advance-by", "100", "--all-sequences-known"])

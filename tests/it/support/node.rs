@@ -216,6 +216,15 @@ pub(crate) async fn wait_until_ready(data_dir: &Path) -> String {
     url.unwrap()
 }
 
+/// Forms an empty one-node cluster at feature level 1, as an older release does, and stops it. The next
+/// start on `data_dir` is like an upgrade.
+pub(crate) async fn form_at_level_1(data_dir: &Path) {
+    let arguments = with_args(serve_args(data_dir), &["--feature-level-max", "1"]);
+    let node = Node::start(&data_dir.with_extension("old.log"), arguments);
+    wait_until_ready(data_dir).await;
+    assert!(node.terminate().await.success());
+}
+
 /// Creates `photos` if necessary and leases three values from it.
 pub(crate) async fn lease_photos(urls: &[String]) -> Grant {
     let client = Client::builder().nodes(urls).deadline(WAIT_TIMEOUT);

@@ -195,7 +195,7 @@ impl fmt::Display for Scope {
 pub enum AnyScope {
     /// A scope that every release supports.
     Basic(Scope),
-    /// Allows taking backups. Written as `backup`. Requires feature level 4.
+    /// Allows taking backups. Written as `backup`.
     Backup,
 }
 

@@ -89,8 +89,7 @@ pub struct SetSequenceLimitBody {
 pub struct SequenceLimitBody {
     /// The token's name.
     pub name: TokenName,
-    /// The number of sequences that the token has created since the cluster reached feature level
-    /// 3.
+    /// The number of sequences that count toward the token's limit.
     pub created: u64,
     /// The maximum number of sequences that the token may create.
     pub limit: u64,

@@ -94,6 +94,9 @@ hints! {
             ["GET /v1/cluster" => "`highwater cluster status`"] " shows its lag";
         START_VOTERS = "start or replace the unreachable voters first; "
             ["GET /v1/cluster" => "`highwater cluster status`"] " shows them";
+        START_NODES = "the first use of this feature needs every node, so start or remove the \
+            unreachable ones, then retry; "
+            ["GET /v1/cluster" => "`highwater cluster status`"] " shows them";
         REMOVE_NODE = "remove an unused node with "
             ["DELETE /v1/cluster/members/ID" => "`highwater member remove ID`"];
         FINISH_UPGRADE = "finish the upgrade, then retry; "
@@ -234,6 +237,7 @@ mod tests {
             (WAIT_FOR_VOTER, "GET /v1/cluster"),
             (WAIT_FOR_CATCH_UP, "GET /v1/cluster"),
             (START_VOTERS, "GET /v1/cluster"),
+            (START_NODES, "GET /v1/cluster"),
             (REMOVE_NODE, "DELETE /v1/cluster/members/ID"),
             (FINISH_UPGRADE, "GET /v1/cluster"),
             (MATCH_VERSION, "GET /v1/cluster"),

@@ -4,25 +4,35 @@
 //! nothing: if it succeeds, the caller raises the level with an ordinary command. A node that joins
 //! later, or is downgraded between the check and the command, stops when it applies that command if
 //! it lacks the level.
+//!
+//! A new cluster has no version to roll back to, so its leader raises the level as far as the members
+//! allow before it proposes anything else. The log alone shows whether a cluster is new, so this
+//! step survives a crash or a leader change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::time::{Instant, sleep};
+use openraft::impls::ProgressResponder;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::forward::{LeaderError, call_leader};
 use super::handle::RaftHandle;
 use super::peer::messages::{Call, LeaderReply, LevelRefusal, LevelReply, ReadIndexReply, Reply};
 use super::read::Reads;
-use crate::table::FeatureLevel;
-use crate::types::{LogId, Member, NodeId};
+use crate::codec;
+use crate::table::{Batch, Command, FeatureLevel, Table};
+use crate::types::{Leadership, LogId, Member, NodeId, Proposal};
 
 /// Maximum time for querying the nodes' feature levels. A node that has not responded is assumed to
 /// lack the level.
 /// Test: `level_check_passes_once_every_node_supports_the_level`.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum time for which a new cluster waits for its members' feature levels. A member may still be
+/// opening its store. If one has not responded, the cluster starts at the first level.
+/// Test: `new_cluster_with_an_unreachable_member_starts_at_the_first_level`.
+const FORMATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The failure of a feature level check.
 pub(crate) type LevelError = LeaderError<LevelRefusal>;
@@ -78,31 +88,83 @@ impl LevelCheck {
         // Use at most half of the remaining time. An unresponsive node consumes all of that, and
         // the caller still has to act on the result.
         let until = Instant::now() + (left / 2).min(STATUS_TIMEOUT);
-        let ReadIndexReply::Confirmed { read } = self.reads.read_index(until).await else {
+        // `NotLeader` makes the caller wait and retry.
+        let Some(nodes) = self.confirmed_nodes(until).await else {
             return LeaderReply::NotLeader;
         };
-        // A new leader may not have applied the admission of a node yet.
-        let applied = self.reads.await_applied(LogId::from(read).index(), until);
-        if applied.await.is_err() {
-            return LeaderReply::NotLeader;
-        }
-        // A membership change is in progress. `NotLeader` makes the caller wait and retry.
-        let Some(membership) = self.handle.applied_membership() else {
-            return LeaderReply::NotLeader;
-        };
-        // If a node is both admitted and a member, its addresses in the membership take precedence.
-        let mut nodes = self.handle.admitted_nodes();
-        nodes.extend(membership.nodes().map(|(id, member)| (*id, member.clone())));
-        let queries = nodes.iter().map(async |(id, member)| {
-            let known = self.query_level_max(*id, member, until).await;
-            (*id, known)
-        });
-        let known = join_all(queries).await.into_iter();
-        let lacking: BTreeMap<_, _> = known.filter(|(_, known)| *known < Some(level)).collect();
+        let mut lacking = self.query_levels(&nodes, until).await;
+        lacking.retain(|_, known| *known < Some(level));
         if lacking.is_empty() {
             return LeaderReply::Done(());
         }
         LeaderReply::Refused(LevelRefusal { level, lacking })
+    }
+
+    /// Waits until the cluster has its initial level, and sets it if this node leads a new cluster.
+    /// This node must propose nothing else in the meantime.
+    pub(crate) async fn settle_initial_level(&self) {
+        let is_new = || self.handle.tables().with_table(Table::is_new);
+        let deadline = || Instant::now() + FORMATION_TIMEOUT;
+        let mut changes = self.handle.changes();
+        while is_new() {
+            // After a restart, any table can look new until the log is applied.
+            if let Some(leadership) = self.handle.leadership()
+                && let Some(nodes) = self.confirmed_nodes(deadline()).await
+                && is_new()
+            {
+                let levels = self.query_levels(&nodes, deadline()).await;
+                match levels.into_values().min().flatten() {
+                    None | Some(FeatureLevel::FIRST) => return,
+                    Some(level) => self.propose_level(level, leadership).await,
+                }
+            }
+            if is_new() {
+                self.handle.wait_for_change(&mut changes).await;
+            }
+        }
+    }
+
+    /// Proposes to raise the level, and waits for the result. The table shows whether it has risen.
+    async fn propose_level(&self, to: FeatureLevel, leadership: Leadership) {
+        let batch = Batch::without_session(Command::RaiseLevel { to });
+        let proposal = Proposal {
+            elapsed_ms: 0,
+            batches: [codec::encode(&batch).into()].into_iter().collect(),
+        };
+        let (responder, result) = ProgressResponder::complete_only();
+        let write = self.handle.raft().write(proposal).with_leader(leadership);
+        if write.responder(responder).await.is_ok() {
+            drop(timeout(self.handle.timing().election_max(), result).await);
+        }
+    }
+
+    /// Returns the members and the admitted nodes once this node has applied all committed entries.
+    /// Returns `None` if it is not the leader, or during a membership change.
+    async fn confirmed_nodes(&self, deadline: Instant) -> Option<BTreeMap<NodeId, Member>> {
+        let ReadIndexReply::Confirmed { read } = self.reads.read_index(deadline).await else {
+            return None;
+        };
+        // A new leader may not have applied the admission of a node yet.
+        let index = LogId::from(read).index();
+        self.reads.await_applied(index, deadline).await.ok()?;
+        let membership = self.handle.applied_membership()?;
+        // If a node is both admitted and a member, its addresses in the membership take precedence.
+        let mut nodes = self.handle.admitted_nodes();
+        nodes.extend(membership.nodes().map(|(id, member)| (*id, member.clone())));
+        Some(nodes)
+    }
+
+    /// Returns the highest level that each node supports, or `None` for an unreachable node.
+    async fn query_levels(
+        &self,
+        nodes: &BTreeMap<NodeId, Member>,
+        deadline: Instant,
+    ) -> BTreeMap<NodeId, Option<FeatureLevel>> {
+        let queries = nodes.iter().map(async |(id, member)| {
+            let known = self.query_level_max(*id, member, deadline).await;
+            (*id, known)
+        });
+        join_all(queries).await.into_iter().collect()
     }
 
     async fn query_level_max(

@@ -126,6 +126,17 @@ impl Proposer {
         }
     }
 
+    /// Rejects all batches until `start` resolves, and then runs. Their senders retry them.
+    pub(crate) async fn run_after(mut self, start: impl Future<Output = ()>) {
+        let mut start = pin!(start);
+        while let Either::Right((Some(forwarded), _)) =
+            select(start.as_mut(), pin!(self.queue.recv())).await
+        {
+            answer(forwarded, not_leader(&self.handle));
+        }
+        self.run().await;
+    }
+
     /// Proposes entries until every sender of the queue is dropped, and then waits for the entries
     /// in flight.
     pub(crate) async fn run(mut self) {

@@ -141,8 +141,10 @@ impl Engine {
         inbound: &watch::Sender<Option<Inbound>>,
     ) -> Service {
         let (proposals, queue) = Proposer::queue();
+        let proposer = Proposer::new(consensus.clone(), queue);
+        let levels = Arc::clone(&consensus.levels);
         self.tasks
-            .spawn(Proposer::new(consensus.clone(), queue).run());
+            .spawn(async move { proposer.run_after(levels.settle_initial_level()).await });
         let (batcher, handle) = Batcher::new(consensus.clone(), proposals.clone());
         self.tasks.spawn(batcher.run());
         let (relay, cached) = Relay::new(consensus.clone());

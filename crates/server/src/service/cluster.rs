@@ -13,7 +13,7 @@ use super::{Caller, Permission, RequestContext, Service, ServiceError, ServiceHa
 use crate::batcher::SubmitError;
 use crate::consensus::{ClusterView, MemberChange, MemberChangeOutcome, RestoreWait};
 use crate::store::{Backup, DiskState};
-use crate::table::{Command, FeatureLevel, NodeInfo, Outcome, RestoreSteps};
+use crate::table::{Command, FeatureLevel, NodeInfo, Outcome, RestoreSteps, Table};
 use crate::telemetry::metrics::Load;
 use crate::types::{ClusterId, NodeId, OtherSentinel};
 
@@ -77,6 +77,10 @@ impl ServiceHandle {
             _ if !service.consensus.has_leader_contact() => Err(NotReady::NoLeader),
             DiskState::Full => Err(NotReady::DiskFull),
             DiskState::Fit if !service.batcher.has_session() => Err(NotReady::Starting),
+            // A follower can get its session before it has applied the initial feature level.
+            DiskState::Fit if service.consensus.tables().with_table(Table::is_new) => {
+                Err(NotReady::Starting)
+            }
             DiskState::Fit => self
                 .promotion
                 .as_ref()

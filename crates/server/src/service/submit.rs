@@ -2,8 +2,8 @@
 //!
 //! `Service::submit` attaches the caller's token to a lease, so that the state machine can reject
 //! it after a revocation. If a command needs a higher feature level than the cluster has enabled,
-//! it raises the level first. Levels are raised on first use and not at startup, so a downgrade
-//! stays possible until a new feature is used.
+//! it raises the level first. An upgrade alone does not raise it, so a downgrade stays possible
+//! until a new feature is used.
 
 use tokio::time::Instant;
 

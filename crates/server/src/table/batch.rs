@@ -71,12 +71,17 @@ pub(crate) struct Batch {
 impl Batch {
     /// Returns the batch that sets the time of its entry.
     pub(crate) fn clock(unix_ms: u64) -> Self {
+        Self::without_session(Command::Clock { unix_ms })
+    }
+
+    /// Returns a batch that is applied each time it is proposed.
+    pub(crate) fn without_session(command: Command) -> Self {
         Self {
             session: SessionId::NONE,
             number: 0,
             ack: 0,
             hash: BatchHash([0; 16]),
-            commands: vec![Command::Clock { unix_ms }],
+            commands: vec![command],
         }
     }
 }

@@ -120,3 +120,15 @@ async fn level_check_is_retried_at_the_next_leader() {
         .map(|lost| (lost.get(), None));
     assert_eq!(check.await, refused(lost.chain([(4, None)])));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_cluster_with_an_unreachable_member_starts_at_the_first_level() {
+    let cluster = cluster(3).await;
+    let mut nodes = cluster.start(Retention::default()).await;
+    nodes.remove(2).stop().await;
+    let leader = &stored_leader(&nodes).await.consensus;
+
+    leader.levels.settle_initial_level().await;
+
+    assert_eq!(leader.tables().level(), FeatureLevel::FIRST);
+}

@@ -66,6 +66,9 @@ pub(super) fn level_kind(error: &LevelError) -> Kind {
         // Checking level support changes nothing, so a check without a response counts as not
         // applied.
         LevelError::NoLeader | LevelError::Unknown { .. } => no_leader(),
+        LevelError::Refused(refusal) if refusal.lacking.values().all(Option::is_none) => {
+            kind(ProblemCode::UpgradeUnfinished, hint::START_NODES)
+        }
         LevelError::Refused(_) => kind(ProblemCode::UpgradeUnfinished, hint::FINISH_UPGRADE),
     }
 }

@@ -179,6 +179,12 @@ impl Table {
         self.header
     }
 
+    /// Returns whether the cluster was not restored and has applied no command. In every release, a
+    /// node opens a session before it reports ready or submits any other command.
+    pub(crate) fn is_new(&self) -> bool {
+        self.header == TableHeader::default() && self.sessions.len() == 0
+    }
+
     /// Returns the sequence with this name.
     pub fn get(&self, name: &SequenceName) -> Option<Sequence> {
         self.sequences.get(name)
