@@ -10,8 +10,9 @@ const SYNONYMS: [(&str, &str); 2] = [("start", "serve"), ("run", "serve")];
 
 /// Subcommands that discard data, remove a node or a token, start a new cluster or end the protection
 /// of a restore. Users tend to run a suggestion without reading its help, so these are never guessed.
-const DESTRUCTIVE: [&str; 11] = [
+const DESTRUCTIVE: [&str; 12] = [
     "finish-restore",
+    "force-quorum",
     "init",
     "prune",
     "purge",

@@ -218,7 +218,8 @@ impl Client {
         loop {
             let candidate = rotation.next();
             let latest = deadline - NODE_TIMEOUT_MIN * 2;
-            if latest <= candidate.not_before.max(Instant::now()) {
+            let may_send = request.is_retried || history.attempts == 0;
+            if !may_send || latest <= candidate.not_before.max(Instant::now()) {
                 shared.check.repeat_if_provisional();
                 return Err(self.final_error(history, candidate, request.effect));
             }
@@ -273,9 +274,6 @@ impl Client {
                     retry_after
                 }
             };
-            if !request.is_retried {
-                return Err(self.final_error(history, candidate, request.effect));
-            }
             rotation.record_failure(candidate, retry_after);
             sleep_until(shared.retries.reserve(Instant::now()).min(latest)).await;
         }

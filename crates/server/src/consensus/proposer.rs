@@ -128,11 +128,9 @@ impl Proposer {
 
     /// Rejects all batches until `start` resolves, and then runs. Their senders retry them.
     pub(crate) async fn run_after(mut self, start: impl Future<Output = ()>) {
-        let mut start = pin!(start);
-        while let Either::Right((Some(forwarded), _)) =
-            select(start.as_mut(), pin!(self.queue.recv())).await
-        {
-            answer(forwarded, not_leader(&self.handle));
+        let (mut start, queue) = (pin!(start), &mut self.queue);
+        while let Either::Right((Some(batch), _)) = select(&mut start, pin!(queue.recv())).await {
+            answer(batch, not_leader(&self.handle));
         }
         self.run().await;
     }

@@ -41,7 +41,7 @@ const FOUND_BY_SEED: [(Bug, Option<u64>, &str); 18] = [
     (Bug::WindowsKept, None, OUT_OF_ORDER),
     (Bug::StaleAcknowledgement, Some(1), STALE_READ),
     (Bug::HistoryNotCompared, Some(3), "I7: a rollback made"),
-    (Bug::CopyAccepted, Some(3), "I12: a copy made"),
+    (Bug::CopyAccepted, Some(3), "I12: a copy"),
 ];
 
 /// The test that detects each bug, and the symptom. Only rare seeds detect the first 5 bugs, and no

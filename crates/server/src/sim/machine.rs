@@ -208,7 +208,7 @@ async fn wait_for_exit_reason(
 ) -> String {
     let refused = async {
         match consensus::initialize(&consensus, plan, Some(record)).await {
-            Ok(()) => std::future::pending().await,
+            Ok(()) => pending().await,
             Err(refused) => refused,
         }
     };

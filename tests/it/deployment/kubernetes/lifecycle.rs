@@ -10,7 +10,7 @@ use super::release::Release;
 use crate::deployment::runbooks::finish_with_gaps;
 use crate::support::manual::read_page;
 use crate::support::namespaces::enter;
-use crate::support::node::run_to_exit;
+use crate::support::node::{run_to_exit, wait_until};
 use crate::support::recorded_load::RecordedLoad;
 
 /// Builds a `highwater` command that runs in a pod. Single spaces separate the arguments.
@@ -197,8 +197,36 @@ async fn lose_and_restore(
         let printed = String::from_utf8(succeed(command).await).unwrap();
         assert!(printed.contains("ids-2.backup"), "{printed}");
     }
+    if lost.len() == 3 {
+        eprintln!("restore into every pod by mistake");
+        for ordinal in 1..3 {
+            let mut command = exec(release, ordinal, restore);
+            command.stdin(File::open(&archive).unwrap());
+            succeed(command).await;
+        }
+        release.recreate_pods("maintenance=false").await;
+        assert_restored_pods_wait(release).await;
+        release.recreate_pods("maintenance=true").await;
+        for ordinal in 1..3 {
+            succeed(exec(release, ordinal, reset)).await;
+        }
+    }
     release.recreate_pods("maintenance=false").await;
 
     load.add(format!("after-{}", lost.len()), 1, &release.urls());
     wait_for_grants(release, load).await;
+}
+
+/// Waits until each pod has found another restore, and asserts that it is not ready.
+async fn assert_restored_pods_wait(release: &Release) {
+    for (ordinal, pod) in &release.pods {
+        let url = format!("https://ids-{ordinal}.ids-nodes.prod.svc.cluster.test:7101");
+        let check = format!("cluster status --check --url {url}");
+        wait_until("the pod reports another restore", async || {
+            let output = run_to_exit(exec(release, *ordinal, &check)).await;
+            String::from_utf8_lossy(&output.stdout).contains("a backup was also restored")
+        })
+        .await;
+        assert!(!pod.passes("readinessProbe").await, "{ordinal}");
+    }
 }
