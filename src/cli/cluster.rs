@@ -145,7 +145,8 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
             let text = if forced.changed {
                 "the restored cluster now grants ids; reset each other host before you start it"
             } else {
-                "no restored cluster is waiting for its hosts (unchanged)"
+                "no restored cluster is waiting for its hosts (unchanged); to repair a lost \
+                 quorum, start the missing nodes or restore the cluster"
             };
             output.data(text, &forced)?;
         }

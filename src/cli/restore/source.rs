@@ -81,6 +81,12 @@ impl Files {
             for (path, bytes) in archive::unpack(input, BACKUP_BYTES_MAX).map_err(failed)? {
                 if floor_files.contains(&path) {
                     files.floors.push((path, bytes));
+                } else if !bytes.is_empty() && !Backup::has_signature(&bytes) {
+                    let name = path.display();
+                    return Err(CliError::usage(&format!(
+                        "{name} is not a backup, or its header is corrupt; if it holds floors, add \
+                         --floors {name}"
+                    )));
                 } else {
                     files.add(path.display().to_string(), &bytes, bytes.as_slice())?;
                 }

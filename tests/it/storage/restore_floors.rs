@@ -116,7 +116,7 @@ async fn empty_corrupt_and_unrelated_backups_restore_nothing() {
             1,
             "cut: the backup is corrupt",
         ),
-        ("tar cf - old grants", 1, "grants: not a Highwater backup"),
+        ("tar cf - old grants", 2, "add --floors grants"),
         ("tar cf - old new | head -c 1024", 1, "archive is truncated"),
         ("tar cf - old; cat new", 1, "other data follows"),
         (

@@ -125,7 +125,10 @@ impl Engine {
         let peers = Peers::new(local, timing, self.tasks.clone(), self.peer_auth.clone());
         let retention = Retention::from_interval(self.config.snapshot_interval);
         let consensus = Consensus::build(store.raft, peers, timing, retention, metrics).await?;
-        if self.bootstrap_state == Some(BootstrapState::Restored) {
+        if self
+            .bootstrap_state
+            .is_some_and(BootstrapState::is_unused_restore)
+        {
             consensus.membership.restore_gate.close();
         }
         let service = self.spawn_tasks(&consensus, store.snapshots, store.last_log_id, inbound);

@@ -332,6 +332,9 @@ mod tests {
         ServerError::Bootstrap(BootstrapError::NotInitialized { .. }) => [
             BootstrapError::NotInitialized { path: "DIR".into() }.into()
         ],
+        ServerError::Bootstrap(BootstrapError::Outdated { .. }) => [
+            BootstrapError::Outdated { path: "DIR".into(), rival: format!("{} at 192.0.2.1:7101", other()) }.into()
+        ],
         ServerError::Bootstrap(BootstrapError::NoCluster { .. }) => [
             BootstrapError::NoCluster { path: "DIR".into(), pinned: own() }.into()
         ],

@@ -224,7 +224,7 @@ impl Service {
         let forced = self.consensus.membership.restore_gate.force();
         let forced = timeout_at(context.deadline, forced).await;
         let forced = forced.map_err(|_elapsed| SubmitError::TimedOut)?;
-        Ok(forced.map_err(Box::new)?)
+        forced.map_err(|wait| ServiceError::NotForced(Box::new(wait)))
     }
 
     /// Records that every sequence of the old cluster is accounted for. Returns whether a restore

@@ -25,7 +25,7 @@ pub(crate) const RECOVERY_ADVICE: &str =
 pub(crate) const CONFLICT_ADVICE: &str = "if that data came from a copy of the cluster and no disk \
     was rolled back, follow \"Clear a mistaken halt\" in the troubleshooting guide; otherwise stop \
     all nodes, back up each with highwater backup --from-dir, and restore a new cluster from all \
-    of them, with --advance-suggested and with --floors GRANT_LOG for each grant log";
+    of them, with --advance-suggested and with --floors GRANT_LOG for each nonempty grant log";
 
 /// An error opening a data directory or its store. A failed open repairs nothing, although sled
 /// writes its own bookkeeping when it opens.

@@ -73,7 +73,7 @@ async fn restore_on_every_host_grants_nothing_until_all_but_one_are_reset() {
         site.assert_waits(id, "a backup was also restored at").await;
     }
     let force = format!("{}/v1/cluster/force-quorum", site.url(1));
-    assert_eq!(send("POST", &force, "", &[]).await.status, 503);
+    assert_eq!(send("POST", &force, "", &[]).await.status, 409);
     site.stop_and_reset(&[2, 3]).await;
     // The rejected request has no later effect.
     site.assert_waits(1, "but has only 1").await;
@@ -82,7 +82,7 @@ async fn restore_on_every_host_grants_nothing_until_all_but_one_are_reset() {
 }
 
 #[tokio::test]
-async fn last_host_grants_after_force_quorum_and_ignores_a_second_restore() {
+async fn last_host_grants_after_force_quorum_and_a_second_restore_never_does() {
     let mut site = Site::with_backup().await;
     site.stop_and_reset(&ALL).await;
     site.restore(1);
@@ -103,13 +103,19 @@ async fn last_host_grants_after_force_quorum_and_ignores_a_second_restore() {
     site.restore(2);
     site.start(&[2]).await;
     site.start(&[1]).await;
-    site.assert_waits(2, "runs another cluster").await;
+    let log = site.running.remove(&2).unwrap().wait_until_failed().await;
+    let cause = format!("at {} was restored too", site.addresses(1)[0]);
+    assert!(log.contains(&cause), "{log}");
     assert_eq!(site.lease(1, 1).await.first(), 3);
     assert!(
         site.cli(1, "cluster force-quorum")
             .out
             .contains("(unchanged)")
     );
+    // Otherwise host 3 could give the second restore a majority.
+    site.stop(&[1]).await;
+    let log = site.spawn(2).wait_until_failed().await;
+    assert!(log.contains("holds a restore that must not grant"), "{log}");
 }
 
 #[tokio::test]
@@ -124,6 +130,8 @@ async fn restore_on_one_member_does_not_stop_the_running_quorum() {
     for id in [1, 2] {
         site.wait_for_log(id, IGNORED).await;
     }
+    site.stop(&[2]).await;
+    site.start(&[2]).await;
     assert_eq!(site.lease(1, 1).await.first(), 2);
     // The advice of the restored node works.
     site.stop_and_reset(&[3]).await;
@@ -173,7 +181,7 @@ async fn nodes_that_missed_the_reset_exit_instead_of_reviving_the_old_cluster() 
 }
 
 #[tokio::test]
-async fn backup_is_not_restored_again_after_the_restored_node_has_run() {
+async fn backup_is_not_restored_again_after_the_restored_node_has_granted() {
     let (mut site, ..) = Site::with_older_copy().await;
     site.restore_in_place(&[1]).await;
     let file = site.path("all.backup");
@@ -183,9 +191,13 @@ async fn backup_is_not_restored_again_after_the_restored_node_has_run() {
         "--no-advance",
         "--old-cluster-is-stopped",
     ];
-    site.run(&["reset"], 1).await;
+    // The node only waits for its hosts.
+    site.start(&[1]).await;
+    site.stop_and_reset(&[1]).await;
     assert!(site.run(&again, 1).await.status.success());
     site.start(&[1]).await;
+    assert_eq!(site.cli(1, "cluster force-quorum").exit, 0);
+    site.lease(1, 1).await;
     site.stop(&[1]).await;
     site.run(&["reset"], 1).await;
 

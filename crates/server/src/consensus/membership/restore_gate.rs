@@ -34,13 +34,13 @@ impl RestoreWait {
                  are permanently lost, run highwater cluster force-quorum"
             }
             Self::SecondRestore(_) => {
-                "keep one restored node running; on every other host, stop the node, run \
-                 highwater reset and start it again"
+                "keep this node running, and stop all the others; then run highwater reset on \
+                 each of them, and start it again"
             }
             Self::OtherCluster(_) => {
                 "if that cluster is unrelated, remove its address from --join or the cluster \
-                 file; if it is in use, stop this node, and run highwater reset here to join it; \
-                 to replace it, stop all nodes and repeat the restore, with its data too"
+                 file; if you forgot to stop it, stop all nodes and repeat the whole restore; if \
+                 it is healthy, stop this node and run highwater reset here to join it"
             }
         }
     }

@@ -96,7 +96,7 @@ impl HistoryConflict {
             Self::UnverifiedGrant { .. } => {
                 "if no disk was rolled back, move that grant log aside and restart the node; \
                  otherwise stop all nodes, and restore a new cluster with --advance-suggested and \
-                 with --floors GRANT_LOG for each grant log"
+                 with --floors GRANT_LOG for each nonempty grant log"
             }
         }
     }

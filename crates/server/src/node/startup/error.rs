@@ -47,6 +47,19 @@ pub enum BootstrapError {
         /// The configured cluster.
         pinned: ClusterId,
     },
+    /// Another restored cluster began to grant while this one waited for its hosts.
+    #[error(
+        "{} holds a restore that must not grant ids, because cluster {rival} was restored too and \
+         may have granted the same ones; if that cluster is a rehearsal, stop it, and then reset \
+         this node and restore again; if applications use it, run highwater reset here to join it",
+        path.display()
+    )]
+    Outdated {
+        /// The data directory.
+        path: PathBuf,
+        /// The other cluster's id, and its address if this process found it.
+        rival: String,
+    },
     /// Another cluster dialed this node during probation.
     #[error(
         "this node has probably lost its data and would grant duplicate ids: it created the new \

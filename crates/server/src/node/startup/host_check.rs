@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::join_addresses::url_address;
 use super::rules::{self, Host, OwnCluster, Stage};
 use super::survey::{Report, Survey};
+use super::{BootstrapError, absolute};
 use crate::config::ClusterMode;
 use crate::consensus::{self, Consensus, LogThrottle};
 use crate::host;
@@ -47,7 +48,8 @@ impl<'a> HostCheck<'a> {
     /// Rejects the directory of an unrelated cluster before anything is written to it.
     pub(super) async fn before_opening(&self) -> Result<(), ServerError> {
         let Node { config, dir, .. } = self.node;
-        if self.lists_unknown_hosts() && dir.bootstrap_state()? != Some(BootstrapState::Restored) {
+        let state = dir.bootstrap_state()?;
+        if self.lists_unknown_hosts() && !state.is_some_and(BootstrapState::is_unused_restore) {
             rules::check_cluster_file(config, self.record, &[], &self.probe_peers().await)?;
         }
         Ok(())
@@ -69,7 +71,7 @@ impl<'a> HostCheck<'a> {
     /// Lets a restored node grant once enough hosts have joined. Resolves if this node must stop.
     pub(in crate::node) async fn wait_for_failure(&self, consensus: &Consensus) -> ServerError {
         if let Err(error) = self.wait_for_majority(consensus).await {
-            return error.into();
+            return error;
         }
         let mut throttle = LogThrottle::default();
         loop {
@@ -86,11 +88,17 @@ impl<'a> HostCheck<'a> {
     async fn check(
         &self,
         consensus: &Consensus,
-        stage: Stage,
+        mut stage: Stage,
         throttle: &mut LogThrottle,
     ) -> Result<(), ServerError> {
         let (config, record) = (&self.node.config, self.record);
         let hosts = self.find_hosts().await;
+        if hosts
+            .iter()
+            .any(|it| it.cluster == record.cluster && it.epoch.is_some())
+        {
+            stage = Stage::Serving;
+        }
         for host in hosts.iter().filter(|host| host.cluster != record.cluster) {
             let table = consensus.tables().table();
             let peers = consensus.other_members().await;
@@ -111,18 +119,29 @@ impl<'a> HostCheck<'a> {
         Ok(())
     }
 
-    async fn wait_for_majority(&self, consensus: &Consensus) -> Result<(), StoreError> {
+    async fn wait_for_majority(&self, consensus: &Consensus) -> Result<(), ServerError> {
+        let Some(BootstrapState::Restored { backup_epoch }) = self.node.dir.bootstrap_state()?
+        else {
+            return Ok(());
+        };
         let (gate, config) = (&consensus.membership.restore_gate, &self.node.config);
         let mut throttle = LogThrottle::default();
         while gate.check().is_err() {
             let quorum = gate.quorum();
             let hosts = self.find_hosts().await;
+            // This is stored, because the other cluster's hosts could be reset and then join this one.
+            let mut others = hosts.iter().filter(|it| it.cluster != self.record.cluster);
+            if let Some(host) = others.find(|it| !it.is_waiting && Some(backup_epoch) < it.epoch) {
+                self.store(Some(BootstrapState::Outdated(host.cluster)))
+                    .await?;
+                let path = absolute(&config.data_dir);
+                let rival = format!("{} at {}", host.cluster, host.api);
+                return Err(BootstrapError::Outdated { path, rival }.into());
+            }
             let result = rules::check_restore(config, self.record.cluster, &hosts, quorum);
             match &result {
                 Ok(()) => {
-                    let dir = self.node.dir.clone();
-                    let stored = host::blocking(move || dir.set_bootstrap_state(None)).await;
-                    stored.map_err(StoreError::io("write", &config.data_dir))??;
+                    self.store(None).await?;
                     tracing::info!("the restored cluster begins to grant ids");
                 }
                 Err(wait) if throttle.is_due(&wait.to_string(), Instant::now()) => {
@@ -134,6 +153,12 @@ impl<'a> HostCheck<'a> {
             sleep(RESTORE_INTERVAL).await;
         }
         Ok(())
+    }
+
+    async fn store(&self, state: Option<BootstrapState>) -> Result<(), StoreError> {
+        let dir = self.node.dir.clone();
+        let stored = host::blocking(move || dir.set_bootstrap_state(state)).await;
+        stored.map_err(StoreError::io("write", self.node.dir.path()))?
     }
 
     /// Returns whether the directory's record lacks at least half of the hosts in the cluster file.

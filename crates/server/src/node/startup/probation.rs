@@ -44,7 +44,7 @@ impl Probation {
         if next != found {
             dir.set_bootstrap_state(next)?;
         }
-        self.is_active = next.is_some_and(|state| state != BootstrapState::Restored);
+        self.is_active = next.is_some_and(|state| !state.is_unused_restore());
         Ok(())
     }
 

@@ -18,7 +18,7 @@ use crate::consensus::{RestoreQuorum, RestoreWait};
 use crate::store::{BootstrapState, FormationRecord};
 use crate::types::{Address, ClusterId, Member, NodeId};
 
-/// Whether this process has begun to serve.
+/// Whether this node, or a listed host of its cluster, has begun to serve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     Starting,
@@ -79,6 +79,10 @@ pub(super) fn check(
         (Some(own), None, Some(BootstrapState::Conflict(dial))) if dial.cluster != own => {
             Err(BootstrapError::Conflict { path, own, dial })
         }
+        (Some(_), _, Some(BootstrapState::Outdated(other))) => {
+            let rival = other.to_string();
+            Err(BootstrapError::Outdated { path, rival })
+        }
         (Some(_), ..) => Ok(()),
         // Joining never starts a cluster.
         (None, ..) if config.join().is_some() => Ok(()),
@@ -106,7 +110,9 @@ pub(super) fn next_state(
         (None, _) if config.join().is_some() => None,
         (None, Some(BootstrapState::Allowed)) => found,
         // A node that lists no hosts has none to wait for.
-        (Some(_), Some(BootstrapState::Restored)) => found.filter(|_| 0 < listed_count(config)),
+        (Some(_), Some(BootstrapState::Restored { .. })) => {
+            found.filter(|_| 0 < listed_count(config))
+        }
         // The operator has confirmed that this is the intended cluster.
         (Some(_), _) if config.bootstrap.cluster_id.is_some() => None,
         // The original directory was copied back over the new one.
@@ -135,7 +141,7 @@ pub(super) fn check_host(
     stage: Stage,
 ) -> Result<(), JoinError> {
     let is_evidence = if host.is_among(&own.peers) {
-        // A restore that grants nothing may be a mistake, so it does not stop a running node. It
+        // A restore that grants nothing may be a mistake, so it does not stop a running cluster. It
         // only keeps the old cluster from being revived.
         !host.is_waiting || stage == Stage::Starting
     } else {

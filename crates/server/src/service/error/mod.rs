@@ -63,6 +63,8 @@ pub(crate) enum ServiceError {
     HistoryConflict(#[from] Box<HistoryConflict>),
     #[error(transparent)]
     RestoreWait(#[from] Box<RestoreWait>),
+    #[error("cannot force a quorum: {0}")]
+    NotForced(Box<RestoreWait>),
     #[error(transparent)]
     Submit(#[from] SubmitError),
     #[error(transparent)]
@@ -179,6 +181,7 @@ impl ServiceError {
             ),
             Self::HistoryConflict(conflict) => kind(ProblemCode::NoLeader, conflict.advice()),
             Self::RestoreWait(wait) => kind(ProblemCode::Starting, wait.advice()),
+            Self::NotForced(wait) => kind(ProblemCode::ClusterMismatch, wait.advice()),
             Self::Submit(error) => submit_kind(*error),
             Self::Read(error) => read_kind(error),
             Self::LeaderTransfer(error) => cluster::leader_transfer_kind(error),

@@ -91,14 +91,15 @@ pub fn restore(
     raise: &RaisePolicy,
     (api, peer): (Address, Address),
 ) -> Result<RestoreSummary, RestoreError> {
-    let epoch = next_epoch(backup.table.header().epoch, SystemTime::now());
+    let backup_epoch = backup.table.header().epoch;
+    let epoch = next_epoch(backup_epoch, SystemTime::now());
     let mut table = raise.apply(&backup.table.restored(epoch))?;
     let _lock = directory::create_and_lock(path)?;
     clear_if_empty(path)?;
     // Restoring one backup twice would grant the same ids twice (uniqueness, I1).
     if let Some(path) = latest_started_copy(path)
         && let Ok(found) = salvage(&path)
-        && backup.table.header().epoch < found.table.header().epoch
+        && backup_epoch < found.table.header().epoch
     {
         return Err(RestoreError::Outdated { path });
     }
@@ -120,7 +121,7 @@ pub fn restore(
         incarnation,
     };
     create_store(&Paths::of(path), owner, backup.last, &table, &members)?;
-    BootstrapState::Restored.write(path)?;
+    BootstrapState::Restored { backup_epoch }.write(path)?;
 
     let file = path.join(identity::FILE_NAME);
     let identity = Identity {

@@ -32,8 +32,13 @@ pub(crate) enum BootstrapState {
     /// An older cluster dialed this node during probation.
     Conflict(ForeignDial),
     /// `highwater restore` created the cluster, which has not granted yet. Releases 0.2.0 and 0.3.0
-    /// read this as probation.
-    Restored,
+    /// read this and the next state as probation.
+    Restored {
+        /// The epoch of the most recent backup.
+        backup_epoch: u64,
+    },
+    /// This other cluster was restored after the backup too, and began to grant first.
+    Outdated(ClusterId),
 }
 
 /// A connection from a member of another cluster that expected a different data directory at this
@@ -49,6 +54,22 @@ pub struct ForeignDial {
 }
 
 impl BootstrapState {
+    /// Returns whether the directory was restored and has granted no ids.
+    pub(crate) const fn is_unused_restore(self) -> bool {
+        matches!(self, Self::Restored { .. } | Self::Outdated(_))
+    }
+
+    /// Reads the state of a directory. A corrupt file is treated as probation: it allows no new
+    /// cluster, and a conflict is detected again.
+    pub(super) fn read(directory: &Path) -> Result<Option<Self>, StoreError> {
+        let file = directory.join(FILE_NAME);
+        match fs::read(&file) {
+            Ok(bytes) => Ok(Some(decode(&bytes).unwrap_or(Self::Probation))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(StoreError::io("read", &file)(error)),
+        }
+    }
+
     /// Durably stores the state in a locked data directory.
     pub(crate) fn write(self, directory: &Path) -> Result<(), StoreError> {
         let file = directory.join(FILE_NAME);
@@ -68,15 +89,8 @@ impl DataDir {
             && reset::check_not_set_aside(path).is_ok()
     }
 
-    /// Reads the bootstrap state. A corrupt file is treated as probation: it allows nothing, and a
-    /// conflict is detected again.
     pub(crate) fn bootstrap_state(&self) -> Result<Option<BootstrapState>, StoreError> {
-        let file = self.path().join(FILE_NAME);
-        match fs::read(&file) {
-            Ok(bytes) => Ok(Some(decode(&bytes).unwrap_or(BootstrapState::Probation))),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(StoreError::io("read", &file)(error)),
-        }
+        BootstrapState::read(self.path())
     }
 
     /// Durably replaces the bootstrap state. `None` removes the file.

@@ -9,6 +9,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::bootstrap_state::BootstrapState;
 use super::identity::{self, DataDir};
 use super::removal::{self, ignore_missing, move_files};
 use super::{conflict, directory, durable_file};
@@ -64,9 +65,14 @@ fn set_aside(path: &Path) -> io::Result<Option<PathBuf>> {
     latest_copy(path, identity::has_store)
 }
 
-/// Returns the latest copy on which a node has run.
+/// Returns the latest copy from which a node may have granted ids.
 pub(crate) fn latest_started_copy(path: &Path) -> Option<PathBuf> {
-    latest_copy(path, |copy| copy.join(removal::READY_NAME).exists()).ok()?
+    let has_served = |copy: &Path| {
+        let state = BootstrapState::read(copy).ok().flatten();
+        copy.join(removal::READY_NAME).exists()
+            && !state.is_some_and(BootstrapState::is_unused_restore)
+    };
+    latest_copy(path, has_served).ok()?
 }
 
 fn latest_copy(path: &Path, is_wanted: fn(&Path) -> bool) -> io::Result<Option<PathBuf>> {

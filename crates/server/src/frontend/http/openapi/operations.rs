@@ -193,7 +193,7 @@ fn cluster() -> Vec<Operation> {
             .details("The request fails while a listed host runs another cluster.")
             .options(&["timeout"])
             .responses(200, ResponseBody::Json(typed!(ForcedQuorumBody)))
-            .errors(&[TimedOut]),
+            .errors(&[ClusterMismatch, TimedOut]),
         Operation::new(POST, "/v1/cluster/finish-restore", "finishRestore")
             .summary("Finish a restore")
             .details("Sequences created afterwards are no longer advanced by the restore.")

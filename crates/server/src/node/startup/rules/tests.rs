@@ -209,7 +209,7 @@ impl Fixture {
             Absent => None,
             Init => Some(BootstrapState::Allowed),
             Probation => Some(BootstrapState::Probation),
-            Restored => Some(BootstrapState::Restored),
+            Restored => Some(BootstrapState::Restored { backup_epoch: 1 }),
             DialedByOther => Some(dialed_by(self.other)),
             DialedByOwn => Some(dialed_by(self.own)),
         }
