@@ -10,6 +10,7 @@ mod cluster;
 mod connection;
 #[expect(missing_docs, reason = "used only by the `highwater` command")]
 mod demo;
+mod dialer;
 mod error;
 mod flow;
 mod network;

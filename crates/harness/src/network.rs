@@ -7,14 +7,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Instant;
 
 use highwater_common::sync::IgnorePoison as _;
 use tokio::task::{JoinSet, spawn_blocking};
 
+use crate::HarnessError;
+use crate::dialer::dialer_of;
 use crate::flow::{Flow, FlowFault};
 use crate::proxy::{Link, accept, listen};
-use crate::{HarnessError, process};
 
 /// The links between all nodes. Dropping it closes them.
 ///
@@ -59,33 +59,25 @@ impl Flows {
     }
 }
 
-/// The process id of each node, and the machine's sockets.
+/// The process id of each node.
 #[derive(Debug, Clone, Default)]
-struct Callers {
-    pids: Arc<Mutex<BTreeMap<u64, u32>>>,
-    sockets: Arc<tokio::sync::Mutex<process::SocketTable>>,
-}
+struct Callers(Arc<Mutex<BTreeMap<u64, u32>>>);
 
 impl Callers {
     fn set(&self, node: u64, pid: u32) {
         self.lock().insert(node, pid);
     }
 
-    /// Returns the node that dialed this connection. Runs on a blocking thread, because the lookup
-    /// is slow on a machine with many connections. Lookups run one at a time. Otherwise they
-    /// would starve the nodes, whose connections would time out and cause more lookups.
+    /// Returns the node that dialed this connection.
     async fn identify(&self, connection: (SocketAddr, SocketAddr)) -> Option<u64> {
-        let accepted = Instant::now();
-        let mut sockets = Arc::clone(&self.sockets).lock_owned().await;
         let pids = self.lock().clone();
-        let lookup =
-            spawn_blocking(move || process::dialer_of(sockets.after(accepted), connection, &pids));
+        let lookup = spawn_blocking(move || dialer_of(connection, &pids));
         lookup.await.ok()?
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, u32>> {
         // No code panics while holding this lock.
-        self.pids.lock().ignore_poison()
+        self.0.lock().ignore_poison()
     }
 }
 

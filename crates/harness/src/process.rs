@@ -1,11 +1,8 @@
-//! Process inspection through `/proc`: resource usage, stopped threads and socket ownership.
+//! Process inspection through `/proc`: resource usage and stopped threads.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
-use std::time::Instant;
 
 /// A snapshot of a process's resource usage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -83,98 +80,9 @@ pub(crate) fn is_frozen(pid: u32) -> io::Result<bool> {
     Ok(true)
 }
 
-/// The machine's TCP sockets. Reading them takes tens of milliseconds if there are thousands, so
-/// one read serves all connections that were accepted before it began.
-#[derive(Debug, Default)]
-pub(crate) struct SocketTable {
-    read_at: Option<Instant>,
-    text: String,
-}
-
-impl SocketTable {
-    /// Returns the contents of `/proc/net/tcp` as of a time after `time`.
-    pub(crate) fn after(&mut self, time: Instant) -> &str {
-        if self.read_at <= Some(time) {
-            self.read_at = Some(Instant::now());
-            self.text = fs::read_to_string("/proc/net/tcp").unwrap_or_default();
-        }
-        &self.text
-    }
-}
-
-/// Returns the node whose process dialed this TCP connection, given as (source, destination), if
-/// any did. `table` comes from [`SocketTable::after`].
-pub(crate) fn dialer_of(
-    table: &str,
-    connection: (SocketAddr, SocketAddr),
-    pids: &BTreeMap<u64, u32>,
-) -> Option<u64> {
-    let socket = format!("socket:[{}]", inode_of(table, connection)?);
-    let owns = |pid: u32| {
-        let files = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
-        // Skip descriptors that are closed during the scan.
-        let mut targets = files.filter_map(|file| fs::read_link(file.ok()?.path()).ok());
-        Some(targets.any(|target| target.as_os_str() == socket.as_str()))
-    };
-    let mut nodes = pids.iter();
-    nodes
-        .find(|(_, pid)| owns(**pid) == Some(true))
-        .map(|(node, _)| *node)
-}
-
-/// Finds the socket's inode in the contents of `/proc/net/tcp` (see proc(5)). Matches both
-/// addresses, because one local port can have several connections.
-fn inode_of(table: &str, (from, to): (SocketAddr, SocketAddr)) -> Option<&str> {
-    let endpoints = format!(
-        " {} {} ",
-        format_proc_address(from)?,
-        format_proc_address(to)?
-    );
-    let (_, columns) = table.split_once(&endpoints)?;
-    // A socket that its process has closed has inode 0.
-    let inode = columns.split_whitespace().nth(6);
-    inode.filter(|inode| *inode != "0")
-}
-
-/// Formats an address as in `/proc/net/tcp`: hexadecimal, with the IP address in native byte order.
-fn format_proc_address(address: SocketAddr) -> Option<String> {
-    let IpAddr::V4(ip) = address.ip() else {
-        return None;
-    };
-    let ip = u32::from_ne_bytes(ip.octets());
-    Some(format!("{ip:08X}:{:04X}", address.port()))
-}
-
 #[cfg(test)]
 mod tests {
-    use std::net::{TcpListener, TcpStream};
-
     use super::*;
-
-    #[test]
-    fn finds_process_that_dialed_connection() {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
-        let dialed = TcpStream::connect(address).unwrap();
-        let (_accepted, caller) = listener.accept().unwrap();
-        let this = std::process::id();
-        let mut sleeper = std::process::Command::new("sleep")
-            .arg("600")
-            .spawn()
-            .unwrap();
-        let mut table = SocketTable::default();
-        let mut dialer = |pids: &[(u64, u32)]| {
-            let pids = pids.iter().copied().collect();
-            dialer_of(table.after(Instant::now()), (caller, address), &pids)
-        };
-
-        assert_eq!(dialer(&[(1, sleeper.id()), (2, this)]), Some(2));
-        assert_eq!(dialer(&[(1, sleeper.id()), (2, u32::MAX)]), None);
-        drop(dialed);
-        assert_eq!(dialer(&[(2, this)]), None);
-        sleeper.kill().unwrap();
-        sleeper.wait().unwrap();
-    }
 
     #[test]
     fn running_process_is_not_frozen() {
