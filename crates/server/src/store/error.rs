@@ -75,6 +75,13 @@ pub enum StoreError {
         path: PathBuf,
         cause: FrameError,
     },
+    /// The `bootstrap` file is corrupt.
+    #[error(
+        "{path} is corrupt, so this node cannot tell whether it may grant ids; if its cluster is \
+         a restore that has not granted yet, run highwater reset and restore again; otherwise \
+         {RECOVERY_ADVICE}"
+    )]
+    BootstrapCorrupt { path: PathBuf },
     /// The directory has already adopted a different formation record.
     #[error(
         "this data directory already belongs to node {node} of cluster {cluster}; use a separate \

@@ -119,6 +119,23 @@ async fn last_host_grants_after_force_quorum_and_a_second_restore_never_does() {
 }
 
 #[tokio::test]
+async fn corrupt_bootstrap_file_does_not_end_the_wait_of_a_restore() {
+    let mut site = Site::with_backup().await;
+    site.stop_and_reset(&ALL).await;
+    site.restore(1);
+    std::fs::write(site.path(1).join("bootstrap"), "").unwrap();
+
+    let log = site.spawn(1).wait_until_failed().await;
+
+    assert!(log.contains("bootstrap is corrupt"), "{log}");
+    // The advice works.
+    assert!(site.run(&["reset"], 1).await.status.success());
+    site.restore(1);
+    site.start(&[1]).await;
+    site.assert_waits(1, "but has only 1").await;
+}
+
+#[tokio::test]
 async fn restore_on_one_member_does_not_stop_the_running_quorum() {
     let mut site = Site::with_backup().await;
     site.stop_and_reset(&[3]).await;

@@ -4,8 +4,8 @@
 //! Invariant: a node that lost its data does not start a new cluster unnoticed, and a cluster does
 //! not serve alongside its restored successor. Either would repeat ids (uniqueness, I1).
 //!
-//! Invariant: a host that is listed, but is no longer a member, stops no node. Operators do not
-//! update the lists when they remove a member, and may use its machine for anything.
+//! A listed host that is no longer a member is ignored. Operators do not update the lists when they
+//! remove a member, and may use its machine for anything. `check_cluster_file` has one exception.
 
 #[cfg(test)]
 mod tests;
@@ -178,6 +178,9 @@ pub(super) fn check_host(
 
 /// Fails if the operator gave this node the wrong directory or cluster file: no other listed host
 /// is in its cluster, and at least half are in another. Fewer may be the misconfigured ones.
+///
+/// A directory records only its initial and current members, so a host that was added to the file
+/// later still counts after its removal.
 pub(super) fn check_cluster_file(
     config: &Config,
     record: &FormationRecord,

@@ -18,8 +18,8 @@ use crate::types::{ClusterId, NodeId};
 pub(super) const FILE_NAME: &str = "bootstrap";
 /// The last byte is the format version.
 const MAGIC: &[u8] = b"HWboots\x01";
-/// Larger than the encoding of any state. A larger file puts the node on probation.
-/// Test: `bootstrap_state_round_trips_and_a_corrupt_file_means_probation`.
+/// Larger than the encoding of any state. A larger file is corrupt.
+/// Test: `bootstrap_state_round_trips_and_a_corrupt_file_is_an_error`.
 const BYTES_MAX: usize = 256;
 
 /// The content of the file. The encoding is positional: append variants, never reorder them.
@@ -59,12 +59,14 @@ impl BootstrapState {
         matches!(self, Self::Restored { .. } | Self::Outdated(_))
     }
 
-    /// Reads the state of a directory. A corrupt file is treated as probation: it allows no new
-    /// cluster, and a conflict is detected again.
+    /// Reads the state of a directory. A corrupt file is an error, because most states forbid
+    /// grants.
     pub(super) fn read(directory: &Path) -> Result<Option<Self>, StoreError> {
         let file = directory.join(FILE_NAME);
         match fs::read(&file) {
-            Ok(bytes) => Ok(Some(decode(&bytes).unwrap_or(Self::Probation))),
+            Ok(bytes) => decode(&bytes)
+                .map(Some)
+                .ok_or(StoreError::BootstrapCorrupt { path: file }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(StoreError::io("read", &file)(error)),
         }
@@ -117,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bootstrap_state_round_trips_and_a_corrupt_file_means_probation() {
+    fn bootstrap_state_round_trips_and_a_corrupt_file_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
         let dir = DataDir::open(directory.path()).unwrap();
         let conflict = BootstrapState::Conflict(ForeignDial {
@@ -132,8 +134,8 @@ mod tests {
         }
         for corrupt in [Vec::new(), frame::seal(MAGIC, &[0; BYTES_MAX + 1])] {
             fs::write(directory.path().join(FILE_NAME), corrupt).unwrap();
-            let state = dir.bootstrap_state().unwrap();
-            assert_eq!(state, Some(BootstrapState::Probation));
+            let state = dir.bootstrap_state();
+            assert!(matches!(state, Err(StoreError::BootstrapCorrupt { .. })));
         }
     }
 }

@@ -60,6 +60,9 @@ samples! {
         path: path("DIR/identity"),
         cause: FrameError::Checksum,
     }],
+    StoreError::BootstrapCorrupt { .. } => [StoreError::BootstrapCorrupt {
+        path: path("DIR/bootstrap"),
+    }],
     StoreError::AlreadyInCluster { .. } => [StoreError::AlreadyInCluster {
         node: NodeId::from(1),
         cluster: "CLUSTER".to_owned(),
