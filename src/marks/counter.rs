@@ -20,7 +20,7 @@ pub(super) enum Meaning {
 }
 
 /// A counter as its system describes it.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Counter {
     pub(super) name: String,
     pub(super) position: Option<(Meaning, i128)>,
@@ -29,12 +29,14 @@ pub(super) struct Counter {
     pub(super) remainder: Option<i128>,
     pub(super) limit: Option<i128>,
     pub(super) cycles: bool,
+    /// The highest id in the rows of a dump, or 0.
+    pub(super) stored: u64,
 }
 
 /// The reason why a counter cannot be imported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub(super) enum Unusable {
-    #[error("sequences without a position, as in a dump with --schema-only")]
+    #[error("sequences without a position, as in a dump with --table or --schema-only")]
     NoPosition,
     #[error("sequences without a last_value, which may be unused, restarted or not readable")]
     NoLastValue,
@@ -51,10 +53,11 @@ pub(super) enum Unusable {
 impl Unusable {
     pub(super) fn fix(self) -> &'static str {
         match self {
-            Self::NoPosition | Self::NoRows => "dump the schema and the data together",
+            Self::NoPosition | Self::NoRows => "dump the whole schema and the data together",
             Self::NoLastValue => "import the output of pg_dump, which has every position",
             Self::NoAutoIncrement => {
-                "import the unedited output of mysqldump, or create an unused counter yourself"
+                "import the unedited output of mysqldump or an export with the auto-increment \
+                 values, or create an unused counter yourself"
             }
             Self::Unsupported => "keep a descending or cycling sequence in its database",
             Self::Name => {
@@ -73,7 +76,24 @@ impl Counter {
             positions.max_by_key(|(meaning, value)| (*value, *meaning == Meaning::Last));
     }
 
-    /// Returns an entry whose mark covers every id that the counter may have handed out.
+    /// Applies the limit of the narrowest column. A column that a shared counter has outgrown no
+    /// longer gets ids from it, so it must not exhaust the counter for the wider ones.
+    pub(super) fn narrow(&mut self, limits: impl Iterator<Item = u64> + Clone) {
+        let reached = self
+            .position
+            .map_or(0, |(_, value)| value)
+            .max(self.stored.into());
+        let limits = limits.map(i128::from);
+        let narrowest = limits.clone().filter(|limit| reached <= *limit).min();
+        self.limit = self
+            .limit
+            .into_iter()
+            .chain(narrowest.or(limits.max()))
+            .min();
+    }
+
+    /// Returns an entry whose mark covers the stored ids, and every id that the counter may have
+    /// handed out.
     pub(super) fn entry(&self, origin: Origin) -> Result<Entry, Unusable> {
         // MariaDB's increment 0 stands for a server setting, whose default is 1.
         let increment = self.increment.filter(|step| *step != 0).unwrap_or(1);
@@ -86,8 +106,15 @@ impl Counter {
             (Meaning::Next, value) => (value.saturating_sub(1), value),
             (Meaning::Last, value) => (value.saturating_add(increment - 1), value),
         };
-        let mark = mark.max(0);
         let start = in_step.saturating_sub(1).rem_euclid(increment) + 1;
+        let stored = i128::from(self.stored);
+        let (mut mark, mut behind) = (mark.max(0), None);
+        if mark < stored {
+            behind = Some(Warning::Behind(sequence.clone(), mark, self.stored));
+            // Round up to a value of the sequence, because an application may use the whole block
+            // below the next value, as Hibernate's pooled optimizer does.
+            mark = stored.saturating_add((start - stored).rem_euclid(increment));
+        }
         // Ids become JSON strings above the default limit, so it stays unless they have reached it.
         let default = i128::from(NUMBER_SAFE_MAX);
         let limit = if mark < default {
@@ -117,7 +144,7 @@ impl Counter {
             sequence,
             body,
             origin,
-            warnings: wide.into_iter().chain(unnamed).collect(),
+            warnings: wide.into_iter().chain(unnamed).chain(behind).collect(),
         })
     }
 }

@@ -15,8 +15,16 @@ impl Read for Trickle<'_> {
     }
 }
 
-/// Reads the bytes in every format. A dump must give one result however its bytes arrive.
+/// Reads the bytes as a file, and as the values of a row.
 pub(crate) fn marks(bytes: &[u8]) {
+    file(bytes);
+    if let Some((id, data)) = bytes.split_first_chunk() {
+        rows(u64::from_le_bytes(*id), data);
+    }
+}
+
+/// Reads the bytes in every format. A dump must give one result however its bytes arrive.
+pub(super) fn file(bytes: &[u8]) {
     let list = || List::new("f", Purpose::Marks, Vec::new());
     let text = String::from_utf8_lossy(bytes).replace('\0', "");
     if dump::detect(&text).is_none() {
@@ -30,4 +38,56 @@ pub(crate) fn marks(bytes: &[u8]) {
         };
         assert_eq!(read(&mut { bytes }), read(&mut Trickle(bytes)));
     }
+}
+
+/// Stores `id` between two copies of `data`, in each format of rows. The mark must be that id.
+pub(super) fn rows(id: u64, data: &[u8]) {
+    let standard = escape(data, &[(b'\'', "''")]);
+    let escaped = escape(data, &[(b'\'', "\\'"), (b'\\', "\\\\")]);
+    let copied = escape(data, &[(b'\n', "\\n"), (b'\t', "\\t"), (b'\\', "\\\\")]);
+    for (dialect, data, rows) in [
+        (
+            Dialect::Postgres,
+            &copied,
+            "COPY t (b, id, a) FROM stdin;\n?\tID\t?\n?\t0\t9\n\\.\n",
+        ),
+        (
+            Dialect::Postgres,
+            &standard,
+            "INSERT INTO t VALUES ('?', ID, '?'), (9, 0, '?');",
+        ),
+        (
+            Dialect::Postgres,
+            &escaped,
+            "INSERT INTO t (a, b, id) VALUES (E'?', E'?', ID);",
+        ),
+        (
+            Dialect::Mysql,
+            &escaped,
+            "INSERT INTO t VALUES (9,0,'?'),(_binary '?','ID','?');",
+        ),
+    ] {
+        let text = format!(
+            "CREATE SEQUENCE s; SELECT setval(s, 0);
+             CREATE TABLE t (a text, id numeric DEFAULT nextval(s), b text) ENGINE=x; {}",
+            rows.replace("ID", &id.to_string())
+        );
+        let parts: Vec<&[u8]> = text.split('?').map(str::as_bytes).collect();
+        let bytes = parts.join(data.as_slice());
+        let mut list = List::new("f", Purpose::Marks, Vec::new());
+        assert!(dump::read(&mut Trickle(&bytes), dialect, &mut list).is_ok());
+        let (marks, warnings) = list.finish().unwrap_or_default();
+        let marks: Vec<_> = marks.iter().map(|mark| mark.body.at_least.get()).collect();
+        assert_eq!(marks, [Some(id)], "{rows}");
+        assert!(!warnings.concat().contains("not checked"), "{rows}");
+    }
+}
+
+/// Replaces each listed byte with its escape sequence.
+pub(super) fn escape(data: &[u8], escapes: &[(u8, &str)]) -> Vec<u8> {
+    let escaped = |byte: &u8| match escapes.iter().find(|(other, _)| other == byte) {
+        Some((_, text)) => text.as_bytes().to_vec(),
+        None => vec![*byte],
+    };
+    data.iter().flat_map(escaped).collect()
 }

@@ -89,8 +89,25 @@ pub(super) enum Warning {
         Excerpt(.0)
     )]
     UnreadTable(String),
+    #[error("the counter {0} is at {1}, but a row has the id {2}; the mark covers that row")]
+    Behind(SequenceName, i128, u64),
     #[error("{0}")]
     Caveat(&'static str),
+}
+
+/// A warning that can apply to hundreds of tables or counters, so one line names them together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub(super) enum Doubt {
+    #[error("stored ids are not checked, because the dump ties no column to these counters")]
+    NoColumn,
+    #[error("stored ids are not checked, because the dump has no rows for these counters")]
+    NoRows,
+    #[error("some stored ids are not checked, because they cannot be read for these counters")]
+    UnreadIds,
+    #[error("these counters have no position, so their floors cover only the stored ids")]
+    NoPosition,
+    #[error("these tables may hold counters of the application, which are only read from a list")]
+    OwnCounters,
 }
 
 /// The first error, the number of errors, and the first warnings of each kind.
@@ -101,6 +118,8 @@ pub(super) struct Report {
     is_aborted: bool,
     /// For each reason, the first line and the names of the counters that cannot be imported.
     unusable: BTreeMap<Unusable, (usize, Vec<String>)>,
+    /// For each doubt, the first line, the first names and the number of further names.
+    doubts: BTreeMap<Doubt, (usize, Vec<String>, usize)>,
     warnings: Vec<(usize, Warning)>,
     counts: Vec<(Discriminant<Warning>, usize)>,
 }
@@ -126,6 +145,16 @@ impl Report {
             ..ERRORS_MAX => names.push(format!("{name:?}")),
             ERRORS_MAX => names.push("and more".to_owned()),
             _ => {}
+        }
+    }
+
+    /// Adds a table or a counter to the warning for `doubt`.
+    pub(super) fn doubt(&mut self, line: usize, name: &str, doubt: Doubt) {
+        let (_, names, more) = self.doubts.entry(doubt).or_insert((line, Vec::new(), 0));
+        if names.len() < WARNINGS_MAX {
+            names.push(format!("{name:?}"));
+        } else {
+            *more += 1;
         }
     }
 
@@ -183,6 +212,13 @@ impl Report {
         let mut lines: Vec<String> = (self.warnings.iter())
             .map(|(line, warning)| format!("{file}:{line}: warning: {warning}"))
             .collect();
+        for (doubt, (line, mut names, more)) in self.doubts {
+            names.extend((0 < more).then(|| format!("and {more} more")));
+            lines.push(format!(
+                "{file}:{line}: warning: {doubt}: {}",
+                names.join(", ")
+            ));
+        }
         let counts = self.counts.iter();
         let omitted: usize = counts.map(|(_, n)| n.saturating_sub(WARNINGS_MAX)).sum();
         if 0 < omitted {

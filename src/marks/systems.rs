@@ -250,6 +250,7 @@ impl System {
             remainder: integer(Field::Start)?,
             limit: limits.into_iter().flatten().min(),
             cycles: text(Field::Cycle).is_some_and(|text| !text.starts_with(['f', 'F', '0'])),
+            stored: 0,
             name,
         })
     }

@@ -6,6 +6,7 @@ use highwater_server::sql::Dialect;
 
 use super::super::columns;
 
+const RESTORE_MODE: &str = "SET SQL_MODE=@OLD_SQL_MODE";
 /// The texts that open a dump, each with the text that shows that it is complete.
 const FRAMES: [(&str, &str); 5] = [
     (
@@ -18,7 +19,7 @@ const FRAMES: [(&str, &str); 5] = [
     ),
     ("-- MySQL dump", "-- Dump completed"),
     ("-- MariaDB dump", "-- Dump completed"),
-    ("SET @OLD_SQL_MODE=", "SET SQL_MODE=@OLD_SQL_MODE"),
+    ("SET @OLD_SQL_MODE=", RESTORE_MODE),
 ];
 /// The first words of a dump that has no opening comment.
 const OPENINGS: [&str; 14] = [
@@ -58,7 +59,8 @@ pub(crate) fn detect(head: &str) -> Option<Dialect> {
     }
     let head = head.to_ascii_lowercase();
     let mut lines = head.lines().map(str::trim);
-    let first = lines.find(|line| !line.is_empty() && !line.starts_with("--"))?;
+    let first =
+        lines.find(|line| !line.is_empty() && !line.starts_with("--") && !line.starts_with('#'))?;
     // A list can start with a title, or with the statements that a client has echoed.
     let is_sql = OPENINGS.iter().any(|opening| first.starts_with(opening))
         && head.contains(';')
@@ -78,7 +80,11 @@ pub(super) struct Frames(BTreeMap<&'static str, usize>);
 
 impl Frames {
     /// Notes a statement or a comment.
-    pub(super) fn observe(&mut self, text: &str) {
+    pub(super) fn observe(&mut self, mut text: &str) {
+        // HeidiSQL restores the mode with a fallback.
+        if text.starts_with("SET SQL_MODE=IFNULL(@OLD_SQL_MODE") {
+            text = RESTORE_MODE;
+        }
         if let Some((_, close)) = FRAMES.iter().find(|(_, close)| text.starts_with(close)) {
             let count = self.0.entry(close).or_default();
             *count = count.saturating_sub(1);

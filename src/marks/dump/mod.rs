@@ -1,12 +1,14 @@
-//! Reads the counters in the plain output of `pg_dump`, `pg_dumpall`, `mysqldump` and
-//! `mariadb-dump`.
+//! Reads the counters and the stored ids in a plain SQL dump of PostgreSQL, MySQL or MariaDB.
 //!
-//! Memory grows with the number of tables and sequences, but not with their data. A counter whose
-//! position the dump lacks is reported, and never assumed to be unused.
+//! Memory grows with the number of tables, columns and sequences, but not with their data. A
+//! counter whose position the dump lacks is reported, and never assumed to be unused.
 
 mod framing;
 mod objects;
+mod rows;
 mod scanner;
+mod schema;
+mod summary;
 mod syntax;
 #[cfg(test)]
 mod tests;
@@ -18,10 +20,10 @@ use highwater_server::sql::{Cursor, Dialect, Tokens};
 
 use self::framing::Frames;
 pub(crate) use self::framing::detect;
-use self::objects::{Kind, Object, Objects};
+use self::objects::{Kind, Objects};
+use self::rows::Rows;
 use self::scanner::{Scanner, TEXT_BYTES_MAX};
 use super::columns::Field;
-use super::counter::Meaning;
 use super::entry::{self, Cell};
 use super::report::{Excerpt, Problem, Warning};
 use super::systems::TABLES;
@@ -41,6 +43,7 @@ pub(crate) fn read(source: &mut dyn Read, dialect: Dialect, list: &mut List<'_>)
         frames: Frames::default(),
         database: None,
         is_in_function: false,
+        insert_head: None,
     };
     while !dump.list.report.is_aborted()
         && let Some(text) = dump.scanner.statement()
@@ -50,7 +53,7 @@ pub(crate) fn read(source: &mut dyn Read, dialect: Dialect, list: &mut List<'_>)
             && !dump.scanner.is_truncated
         {
             dump.list.report.abort(line, problem);
-        } else if dump.list.entries_max < dump.objects.count() {
+        } else if dump.list.entries_max < dump.objects.all.len() {
             dump.list.report.abort(line, too_many_entries());
         }
     }
@@ -71,6 +74,8 @@ struct Dump<'a, 'b> {
     database: Option<String>,
     /// Whether the statements are the body of a function, after `BEGIN ATOMIC`.
     is_in_function: bool,
+    /// The table and the column list of the latest `INSERT`, which a dump can repeat for every row.
+    insert_head: Option<(usize, String)>,
 }
 
 impl Dump<'_, '_> {
@@ -119,12 +124,17 @@ impl Dump<'_, '_> {
         } else if cursor.eat("copy") {
             self.copy(cursor)
         } else if cursor.eat_any(&["create or replace", "create"]) {
-            self.create(cursor)?
+            self.create(cursor)
+        } else if cursor.eat_any(&["drop table if exists", "drop table"]) {
+            // A placeholder for a view needs no options.
+            if let Some(table) = self.objects.existing(&mut cursor) {
+                table.lacks_options &= table.has_data;
+            }
+            Some(())
         } else if cursor.eat("alter table") {
-            self.alter_table(cursor)
+            self.objects.alter_table(cursor, self.dialect)
         } else if cursor.eat("alter sequence") {
-            (self.objects.at(&mut cursor))
-                .and_then(|found| syntax::options(cursor, &mut found.counter))
+            self.objects.alter_sequence(cursor)
         } else if cursor.eat_any(&["select", "do"])
             && syntax::find(&mut cursor, "setval (").is_some()
         {
@@ -140,72 +150,23 @@ impl Dump<'_, '_> {
     }
 
     /// Like the other handlers, returns `None` if it does not understand the statement.
-    fn create(&mut self, mut cursor: Cursor<'_>) -> Result<Option<()>, Problem> {
+    fn create(&mut self, mut cursor: Cursor<'_>) -> Option<()> {
         cursor.eat("unlogged");
         if cursor.eat("sequence") {
-            let sequence = self.objects.define(&mut cursor, Kind::Sequence);
-            return Ok(sequence.and_then(|found| syntax::options(cursor, &mut found.counter)));
-        }
-        if !cursor.eat("table") {
+            self.objects.define(&mut { cursor }, Kind::Sequence)?;
+            self.objects.alter_sequence(cursor)
+        } else if cursor.eat("domain") {
+            self.objects.create_domain(cursor)
+        } else if cursor.eat("table") {
+            self.objects.create_table(cursor, self.dialect)?;
+            let names = self.objects.at(&mut { cursor })?.names();
+            self.identify(cursor, &names)
+        } else {
             self.is_in_function = self.dialect == Dialect::Postgres
                 && syntax::find(&mut cursor, "begin atomic").is_some()
                 && !cursor.eat("end");
-            return Ok(Some(()));
+            Some(())
         }
-        let understood = self.create_table(&mut cursor);
-        if understood.is_some() && self.dialect == Dialect::Mysql && cursor.is_done() {
-            let why = "the tables have no options, so AUTO_INCREMENT= is missing";
-            let fix = "dump without --skip-opt, --skip-create-options and --compatible";
-            return Err(Problem::new(why, fix));
-        }
-        Ok(understood)
-    }
-
-    /// Leaves the cursor before the table's options.
-    fn create_table(&mut self, cursor: &mut Cursor<'_>) -> Option<()> {
-        let (at_name, is_postgres) = (*cursor, self.dialect == Dialect::Postgres);
-        let table = self.objects.define(cursor, Kind::Table)?;
-        if is_postgres && !{ *cursor }.eat("(") {
-            return Some(());
-        }
-        let definitions = syntax::list(cursor, syntax::definition)?;
-        let mut names = Vec::new();
-        for column in definitions.into_iter().flatten() {
-            if column.is_auto_increment {
-                (table.kind, table.counter.limit) = (Kind::AutoIncrement, column.limit);
-            }
-            table.has_integers |= !column.is_auto_increment && column.limit.is_some();
-            table.width += 1;
-            let narrow = column
-                .limit
-                .filter(|limit| is_postgres && *limit <= i32::MAX.into());
-            table
-                .limits
-                .extend(narrow.map(|limit| (column.name.clone(), limit)));
-            names.push(column.name);
-        }
-        auto_increment(*cursor, table);
-        self.identify(at_name, &names)
-    }
-
-    fn alter_table(&mut self, mut cursor: Cursor<'_>) -> Option<()> {
-        let table = self.objects.at(&mut cursor)?;
-        auto_increment(cursor, table);
-        let column = cursor
-            .eat("alter column")
-            .then(|| cursor.identifier())
-            .flatten();
-        let limit = table
-            .limits
-            .iter()
-            .find(|(name, _)| Some(name) == column.as_ref());
-        let limit = limit.map(|(_, limit)| *limit);
-        if syntax::find(&mut cursor, "as identity ( sequence name").is_some() {
-            let counter = &mut self.objects.define(&mut cursor, Kind::Sequence)?.counter;
-            counter.limit = limit;
-            syntax::options(cursor, counter)?;
-        }
-        Some(())
     }
 
     /// Records whether the table at the cursor is a counter table, given its columns.
@@ -228,7 +189,7 @@ impl Dump<'_, '_> {
         let Some(table) = found.and_then(|()| self.objects.at(&mut cursor)) else {
             return Ok(None);
         };
-        table.has_rows = true;
+        table.has_data = true;
         let is_new = table.kind == Kind::Undefined;
         if is_new && dialect == Dialect::Mysql {
             let why = format!(
@@ -238,22 +199,41 @@ impl Dump<'_, '_> {
             return Err(Problem::new(why, "dump without --no-create-info"));
         } else if is_new {
             table.kind = Kind::Table;
-        } else if dialect == Dialect::Mysql && table.may_be_one_counter() {
-            // `AUTO_INCREMENT=` may only number the row, so the mark must cover the row's values too.
-            while let Some(text) = self.scanner.row() {
-                let values = items(&text, dialect, syntax::value).unwrap_or_default();
-                for value in values.iter().filter_map(|value| value.parse().ok()) {
-                    table.counter.raise(Meaning::Last, value);
-                }
-            }
-            return Ok(Some(()));
         } else if table.layout.is_none() {
-            return Ok(Some(()));
+            let index = table.index;
+            return Ok(self.stored_ids(index, cursor));
         }
+        table.rows += 1;
         Ok(self.rows(at_name, is_new.then(Vec::new), cursor))
     }
 
-    /// Reads the rest of an `INSERT`. `names` are the columns, unless they are already known.
+    /// Reads the rest of an `INSERT` into an ordinary table.
+    fn stored_ids(&mut self, index: usize, rest: Cursor<'_>) -> Option<()> {
+        let table = self.objects.all.get_mut(index)?;
+        let head = if rest.is_done() {
+            self.scanner.row()?
+        } else {
+            rest.text().to_owned()
+        };
+        let keyword = head.trim_end().rsplit([' ', '\t', '\n', ')']).next()?;
+        let has_values = keyword.eq_ignore_ascii_case("values");
+        let head = (index, head);
+        if self.insert_head.as_ref() != Some(&head) {
+            let names = items(&head.1, self.dialect, syntax::name);
+            (names.is_some() == rest.is_done()).then_some(())?;
+            table.set_order(names.as_deref());
+            self.insert_head = Some(head);
+        }
+        if has_values {
+            self.scanner.insert_rows(&mut Rows::new(table));
+        } else {
+            table.rows += 1;
+        }
+        Some(())
+    }
+
+    /// Reads the rest of an `INSERT` into what may be a counter table. `names` are the columns,
+    /// unless they are already known.
     fn rows(
         &mut self,
         at_name: Cursor<'_>,
@@ -277,20 +257,23 @@ impl Dump<'_, '_> {
 
     fn copy(&mut self, mut cursor: Cursor<'_>) -> Option<()> {
         let at_name = cursor;
-        self.objects.at(&mut cursor)?.has_rows = true;
-        let names = syntax::list(&mut cursor, syntax::name).unwrap_or_default();
+        self.objects.at(&mut cursor)?.has_data = true;
+        let names = syntax::list(&mut cursor, syntax::name);
         cursor.expect("from stdin")?;
-        self.identify(at_name, &names)?;
-        let is_counter = self.objects.at(&mut { at_name })?.layout.is_some();
+        self.identify(at_name, names.as_deref().unwrap_or_default())?;
         self.scanner.line(0);
-        // Four bytes tell the line `\.` from the lines that only start like it.
-        while let Some(text) = self
-            .scanner
-            .line(if is_counter { TEXT_BYTES_MAX } else { 4 })
-        {
+        let table = self.objects.at(&mut { at_name })?;
+        if table.layout.is_some() {
+            table.rows += 1;
+        } else {
+            self.insert_head = None;
+            table.set_order(names.as_deref());
+            self.scanner.copy_rows(&mut Rows::new(table));
+        }
+        while let Some(text) = self.scanner.line(TEXT_BYTES_MAX) {
             if text == "\\." {
                 return Some(());
-            } else if is_counter && !self.list.report.is_aborted() {
+            } else if !self.list.report.is_aborted() {
                 (text.len() < TEXT_BYTES_MAX - 1).then_some(())?;
                 self.row(
                     at_name,
@@ -331,13 +314,17 @@ impl Dump<'_, '_> {
 
     /// Adds the counters of all tables and sequences, if the dump is complete.
     fn finish(self) {
-        if self.frames.are_closed() && !self.scanner.is_truncated && !self.is_in_function {
-            return self.objects.add_to(self.list, self.dialect);
+        if !self.frames.are_closed() || self.scanner.is_truncated || self.is_in_function {
+            let why = "the dump is truncated: its last statement or its closing lines are missing";
+            let fix = "dump again, and check that the dump program succeeds";
+            (self.list.report).abort(self.scanner.start, Problem::new(why, fix));
+        } else if let Some(table) = self.objects.all.iter().find(|table| table.lacks_options) {
+            let why = "the tables have no options, so AUTO_INCREMENT= is missing";
+            let fix = "dump without --skip-opt, --skip-create-options and --compatible";
+            self.list.report.abort(table.line, Problem::new(why, fix));
+        } else {
+            summary::add(&self.objects.all, self.list);
         }
-        let why = "the dump is truncated: its last statement or its closing lines are missing";
-        let fix = "dump again, and check that the dump program succeeds";
-        let problem = Problem::new(why, fix);
-        self.list.report.abort(self.scanner.start, problem);
     }
 }
 
@@ -350,14 +337,4 @@ fn items(
     let tokens = Tokens::parse(text, dialect)?;
     let mut cursor = tokens.statements().next()?;
     syntax::list(&mut cursor, convert)
-}
-
-/// Applies the table option `AUTO_INCREMENT=`.
-fn auto_increment(mut cursor: Cursor<'_>, table: &mut Object) {
-    if let Some(next) =
-        syntax::find(&mut cursor, "auto_increment =").and_then(|()| cursor.integer())
-    {
-        table.kind = Kind::AutoIncrement;
-        table.counter.raise(Meaning::Next, next);
-    }
 }

@@ -2,19 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use highwater_server::sql::{Cursor, Dialect};
+use highwater_server::sql::Cursor;
 
 use super::super::columns::Column;
-use super::super::counter::{Counter, Meaning, Unusable};
-use super::super::report::Warning;
+use super::super::counter::Counter;
 use super::super::systems::System;
-use super::super::{List, Origin};
 
-const NO_DEFINITIONS: &str = "the dump does not define its sequences, as with --data-only, so a \
-    new sequence gets increment 1; if the source has a larger one, ids can repeat: retire such a \
-    sequence, create it with its increment, and import a dump with the schema";
-const OWN_ROWS: &str = "counters that an application keeps in rows of its own tables are not read; \
-    import them as a list (see docs/guide/migrate.md)";
+/// Maximum number of columns of a table, as in MySQL. A dump with more is rejected.
+/// Test: `table_with_too_many_columns_is_rejected`.
+pub(super) const COLUMNS_MAX: usize = 4096;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -24,42 +20,101 @@ pub(super) enum Kind {
     Sequence,
     Table,
     AutoIncrement,
+    Domain,
 }
 
-/// A table or a sequence.
+/// What generates the values of a column.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Source {
+    #[default]
+    None,
+    /// The counter of the object with this index.
+    Counter(usize),
+    /// A default such as `nextval('s') * 1000`, whose results are not the values of a counter.
+    Expression,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct TableColumn {
+    pub(super) name: String,
+    /// The highest integer that the type can store.
+    pub(super) limit: Option<u64>,
+    pub(super) source: Source,
+    /// The highest integer in the rows, or 0.
+    pub(super) highest: u64,
+    /// The number of rows that `highest` covers.
+    pub(super) rows_read: u64,
+}
+
+/// A table, a sequence or a domain.
 #[derive(Debug, Default)]
 pub(super) struct Object {
+    pub(super) index: usize,
     pub(super) line: usize,
     pub(super) kind: Kind,
+    /// Whether the dump refers to the object as a sequence, which it need not define.
+    pub(super) is_counter: bool,
     pub(super) counter: Counter,
     /// The system and the columns of a table whose rows are counters.
     pub(super) layout: Option<(&'static System, Vec<Column>)>,
-    pub(super) has_rows: bool,
-    /// Whether a table has an integer column other than its `AUTO_INCREMENT` column.
-    pub(super) has_integers: bool,
-    /// The number of columns of a table.
+    /// Whether a MySQL table has no options, so that `AUTO_INCREMENT=` may be missing.
+    pub(super) lacks_options: bool,
+    pub(super) columns: Vec<TableColumn>,
+    /// The number of columns whose position `CREATE TABLE` gives.
     pub(super) width: usize,
-    /// The limits of the columns that could narrow a PostgreSQL identity.
-    pub(super) limits: Vec<(String, i128)>,
+    /// The indexes of the tables that this one inherits from, or is a partition of.
+    pub(super) parents: Vec<usize>,
+    pub(super) is_partition: bool,
+    /// Whether the dump has an `INSERT` or a `COPY` for the table, even an empty one.
+    pub(super) has_data: bool,
+    /// The number of rows. A statement whose ids are not read adds 1.
+    pub(super) rows: u64,
+    /// The column of each value in a row of the latest `INSERT` or `COPY`.
+    pub(super) order: Vec<Option<usize>>,
 }
 
 impl Object {
-    /// Returns whether the rows could be counters of the application's own design.
-    pub(super) fn may_hold_counters(&self) -> bool {
-        self.has_rows && self.has_integers && self.layout.is_none()
+    pub(super) fn names(&self) -> Vec<String> {
+        self.columns
+            .iter()
+            .map(|column| column.name.clone())
+            .collect()
     }
 
-    /// Returns whether this could be a table with one counter, which a listener names after the table.
-    pub(super) fn may_be_one_counter(&self) -> bool {
-        self.may_hold_counters()
-            && self.width <= 3
-            && self.counter.position == Some((Meaning::Next, 2))
+    pub(super) fn position(&self, name: &str) -> Option<usize> {
+        self.columns.iter().position(|column| column.name == name)
+    }
+
+    /// Returns the column with this name, and adds it if it is new.
+    pub(super) fn column(&mut self, name: &str) -> Option<&mut TableColumn> {
+        let index = self.position(name).unwrap_or(self.columns.len());
+        if index == self.columns.len() && index < COLUMNS_MAX {
+            self.columns.push(TableColumn {
+                name: name.to_owned(),
+                ..TableColumn::default()
+            });
+        }
+        self.columns.get_mut(index)
+    }
+
+    /// Prepares for rows with these columns, or else with those of `CREATE TABLE`.
+    pub(super) fn set_order(&mut self, names: Option<&[String]>) {
+        self.order = match names {
+            Some(names) => names.iter().map(|name| self.position(name)).collect(),
+            None => (0..self.width).map(Some).collect(),
+        };
+    }
+
+    /// Records that a column uses this sequence.
+    pub(super) fn use_as_source(&mut self) -> Source {
+        self.is_counter = true;
+        Source::Counter(self.index)
     }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Objects {
-    all: Vec<Object>,
+    pub(super) all: Vec<Object>,
     /// The index of the latest object with each name. Several databases can use one name.
     latest: BTreeMap<String, usize>,
     /// The schema of unqualified names, unless it is `public`. Old versions of `pg_dump` set it.
@@ -69,10 +124,6 @@ pub(super) struct Objects {
 }
 
 impl Objects {
-    pub(super) fn count(&self) -> usize {
-        self.all.len()
-    }
-
     /// Consumes a name, and returns its object.
     pub(super) fn at(&mut self, cursor: &mut Cursor<'_>) -> Option<&mut Object> {
         cursor.eat_any(&["if not exists", "if exists"]);
@@ -94,6 +145,7 @@ impl Objects {
         }
         let index = *self.latest.entry(name).or_insert_with_key(|name| {
             let mut object = Object {
+                index: self.all.len(),
                 line: self.line,
                 ..Object::default()
             };
@@ -116,39 +168,8 @@ impl Objects {
         Some(object)
     }
 
-    /// Adds the counter of each object to `list`, or reports why it has none.
-    pub(super) fn add_to(self, list: &mut List<'_>, dialect: Dialect) {
-        // MySQL omits `AUTO_INCREMENT=1`, but some tools remove the option from every table.
-        let has_options = (self.all.iter())
-            .any(|table| table.kind == Kind::AutoIncrement && table.counter.position.is_some());
-        if self.all.iter().any(Object::may_hold_counters) && dialect == Dialect::Mysql {
-            list.report.warn_once(1, Warning::Caveat(OWN_ROWS));
-        }
-        for mut object in self.all {
-            let (line, counter) = (object.line, &mut object.counter);
-            match (object.kind, counter.position) {
-                _ if object.layout.is_some() && object.has_rows => {}
-                _ if object.layout.is_some() => list.omit(line, &counter.name, Unusable::NoRows),
-                (Kind::Undefined | Kind::Table, None) => {}
-                (Kind::Undefined, Some((meaning, _))) => {
-                    list.report.warn_once(line, Warning::Caveat(NO_DEFINITIONS));
-                    let is_last = meaning == Meaning::Last && counter.increment.is_none();
-                    let origin = if is_last {
-                        Origin::LastValue
-                    } else {
-                        Origin::Counter
-                    };
-                    list.add_counter(line, counter, origin);
-                }
-                (Kind::AutoIncrement, None) if object.has_rows || !has_options => {
-                    list.omit(line, &counter.name, Unusable::NoAutoIncrement);
-                }
-                (Kind::AutoIncrement, None) => {
-                    counter.raise(Meaning::Next, 1);
-                    list.add_counter(line, counter, Origin::Counter);
-                }
-                _ => list.add_counter(line, counter, Origin::Counter),
-            }
-        }
+    /// Consumes a name, and returns its object if the dump has mentioned it.
+    pub(super) fn existing(&mut self, cursor: &mut Cursor<'_>) -> Option<&mut Object> {
+        self.all.get_mut(*self.latest.get(&cursor.object_name()?)?)
     }
 }

@@ -8,6 +8,8 @@ use std::io::{self, ErrorKind, Read};
 
 use highwater_server::sql::Dialect;
 
+use super::rows::Rows;
+
 /// Maximum number of bytes that are kept of a statement, a row or a line.
 pub(super) const TEXT_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of bytes that are kept of a string. A name is much shorter.
@@ -101,6 +103,49 @@ impl<'a> Scanner<'a> {
     pub(super) fn row(&mut self) -> Option<String> {
         self.start = self.line;
         std::mem::take(&mut self.has_rows).then(|| self.code(Until::Row, TEXT_BYTES_MAX))?
+    }
+
+    /// Passes the rows of an `INSERT` to `rows`. It stops before `ON CONFLICT` or `ON DUPLICATE`.
+    /// Any other text may hide rows, so it adds a row that is not read.
+    pub(super) fn insert_rows(&mut self, rows: &mut Rows<'_>) {
+        while self.has_rows && !self.ahead().is_empty() {
+            let stop = rows.values(self.ahead());
+            self.consume(stop.unwrap_or(self.unread.len()), 0);
+            let (Some(_), &[byte, ref rest @ ..]) = (stop, self.ahead()) else {
+                continue;
+            };
+            if matches!(byte, b'\'' | b'"' | b'`') {
+                rows.string(byte, rest.get(..LOOKAHEAD_BYTES - 1).unwrap_or(rest));
+                self.quoted(byte, 0);
+            } else if matches!(byte, b';' | b'A'..) {
+                if rows.depth != 0 || byte != b';' && !self.is_at("on ") {
+                    rows.table.rows += 1;
+                }
+                return;
+            } else if byte == b'$'
+                && self.dialect == Dialect::Postgres
+                && !is_word(self.previous[1])
+            {
+                rows.push(byte);
+                self.dollar_quoted();
+            } else if !self.comment() {
+                rows.push(byte);
+                self.consume(1, 0);
+            }
+        }
+    }
+
+    /// Passes the lines of a `COPY` to `rows`, and stops before the line `\.`.
+    pub(super) fn copy_rows(&mut self, rows: &mut Rows<'_>) {
+        loop {
+            let is_line_start = self.previous[1] == b'\n';
+            let count = match self.ahead() {
+                [] => return,
+                [b'\\', b'.', ..] if is_line_start => return,
+                ahead => rows.copy(ahead).unwrap_or(ahead.len()),
+            };
+            self.consume(count, 0);
+        }
     }
 
     /// Consumes the rest of the line, and returns at most `limit` bytes of it.

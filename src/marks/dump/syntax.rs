@@ -1,18 +1,9 @@
 //! Parses the parts of statements that describe a counter, and passes over the rest.
 
 use highwater_common::wire::ColumnType;
-use highwater_server::sql::{Cursor, Token, regclass};
+use highwater_server::sql::{Cursor, Dialect, Token, regclass};
 
 use super::super::counter::{Counter, Meaning};
-
-/// A column definition.
-#[derive(Debug)]
-pub(super) struct Definition {
-    pub(super) name: String,
-    /// The highest value of an integer type.
-    pub(super) limit: Option<i128>,
-    pub(super) is_auto_increment: bool,
-}
 
 /// Consumes one item of a comma-separated list, but not the comma or parenthesis after it. Returns
 /// a cursor at each of its tokens outside parentheses.
@@ -23,8 +14,8 @@ pub(super) fn item<'a>(cursor: &mut Cursor<'a>) -> Vec<Cursor<'a>> {
         match after.token() {
             None => return places,
             Some(Token::Symbol(',' | ')')) if depth == 0 => return places,
-            Some(Token::Symbol('(')) => depth += 1,
-            Some(Token::Symbol(')')) => depth -= 1,
+            Some(Token::Symbol('(' | '[')) => depth += 1,
+            Some(Token::Symbol(')' | ']')) => depth = depth.saturating_sub(1),
             Some(_) if depth == 0 => places.push(*cursor),
             Some(_) => {}
         }
@@ -64,34 +55,69 @@ pub(super) fn value(item: &[Cursor<'_>]) -> String {
     }
 }
 
-/// Parses an item of `CREATE TABLE`. Returns `None` for a key or a constraint.
-pub(super) fn definition(item: &[Cursor<'_>]) -> Option<Definition> {
-    let others = [
-        "primary",
-        "unique",
-        "constraint",
-        "check",
-        "foreign",
-        "fulltext",
-        "spatial",
-    ];
-    let mut first = *item.first()?;
-    let is_key = { first }.eat_any(&["key", "index"]) && first.text().starts_with(['K', 'I']);
-    if is_key || first.eat_any(&others) {
-        return None;
-    }
-    let has = |pattern| item.iter().skip(1).any(|place| { *place }.eat(pattern));
-    let sign = if has("unsigned") { " unsigned" } else { "" };
-    Some(Definition {
-        name: name(item),
-        limit: limit(&(name(item.get(1..)?) + sign)),
-        is_auto_increment: has("auto_increment"),
-    })
+/// Returns the name of a column and a cursor at its type, or `None` for a key or a constraint.
+pub(super) fn column<'a>(item: &[Cursor<'a>], dialect: Dialect) -> Option<(String, Cursor<'a>)> {
+    let mut cursor = *item.first()?;
+    let is_key = cursor.eat_any(&["primary", "unique", "constraint", "check", "foreign", "not"])
+        || cursor.eat_any(&["period for", "vector key", "exclude using", "like"])
+        || dialect == Dialect::Mysql && cursor.eat_any(&["key", "index", "fulltext", "spatial"]);
+    let name = cursor.identifier().filter(|_| !is_key)?;
+    cursor.eat_any(&["type", "set data type"]);
+    Some((name, cursor))
 }
 
-fn limit(kind: &str) -> Option<i128> {
-    let limit = kind.parse::<ColumnType>().ok()?.limit(None);
-    limit.ok().map(i128::from)
+/// Returns a cursor just after `pattern` in a column's definition.
+pub(super) fn after<'a>(item: &[Cursor<'a>], pattern: &str) -> Option<Cursor<'a>> {
+    let mut places = item.iter().skip(1).copied();
+    places.find_map(|mut place| place.eat(pattern).then_some(place))
+}
+
+/// Returns the highest integer that the type at the cursor can store.
+pub(super) fn limit(mut cursor: Cursor<'_>) -> Option<u64> {
+    if cursor.eat_any(&["numeric (", "decimal ("]) {
+        let digits = u32::try_from(cursor.integer()?).ok()?;
+        return cursor
+            .eat_any(&[")", ", 0 )"])
+            .then_some(10_u64.checked_pow(digits)? - 1);
+    }
+    let kind = cursor.identifier()?;
+    list(&mut cursor, |_display_width| ());
+    let sign = if cursor.eat("unsigned") {
+        " unsigned"
+    } else {
+        ""
+    };
+    (kind + sign).parse::<ColumnType>().ok()?.limit(None).ok()
+}
+
+/// Returns the table, as it is written, and the column after `OWNED BY`.
+pub(super) fn owner(mut cursor: Cursor<'_>) -> Option<(&str, String)> {
+    find(&mut cursor, "owned by")?;
+    let (start, mut owner) = (cursor, None);
+    cursor.identifier()?;
+    while let (table, true) = (start.text_until(cursor), cursor.eat(".")) {
+        owner = Some((table, cursor.identifier()?));
+    }
+    owner
+}
+
+/// Consumes the name of the function `nextval`, which `--quote-all-identifiers` quotes.
+pub(super) fn eat_nextval(cursor: &mut Cursor<'_>) -> bool {
+    cursor.eat("pg_catalog .");
+    let is_quoted = |token: &Token<'_>| matches!(token, Token::Quoted(name) if name == "nextval");
+    cursor.eat("nextval (")
+        || cursor
+            .token_if(|token| is_quoted(token).then_some(()))
+            .is_some()
+}
+
+/// Consumes the name of a sequence in a call of `nextval` or `setval`.
+pub(super) fn sequence(cursor: &mut Cursor<'_>) -> Option<String> {
+    let quoted = cursor.token_if(|token| match token {
+        Token::Text(text) => regclass(text),
+        _ => None,
+    });
+    quoted.or_else(|| cursor.object_name())
 }
 
 /// Returns whether text such as `pg_dump: warning` precedes a statement, which it would hide.
@@ -121,8 +147,7 @@ pub(super) fn options(mut cursor: Cursor<'_>, counter: &mut Counter) -> Option<(
         } else if cursor.eat("maxvalue") {
             counter.limit = Some(number(&mut cursor)?);
         } else if cursor.eat("as") {
-            let kind = cursor.identifier()?;
-            counter.limit = counter.limit.or(limit(&kind));
+            counter.limit = counter.limit.or(limit(cursor).map(i128::from));
         } else if cursor.eat("restart") {
             counter.raise(Meaning::Next, number(&mut cursor)?);
         } else if cursor.eat("cycle") {
@@ -136,11 +161,7 @@ pub(super) fn options(mut cursor: Cursor<'_>, counter: &mut Counter) -> Option<(
 
 /// Parses the arguments of `setval`, after the opening parenthesis.
 pub(super) fn setval(mut cursor: Cursor<'_>) -> Option<(String, Meaning, i128)> {
-    let quoted = cursor.token_if(|token| match token {
-        Token::Text(text) => regclass(text),
-        _ => None,
-    });
-    let name = quoted.or_else(|| cursor.object_name())?;
+    let name = sequence(&mut cursor)?;
     cursor.eat(": : regclass");
     cursor.expect(",")?;
     let value = cursor.integer()?;

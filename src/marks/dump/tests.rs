@@ -2,12 +2,15 @@
 
 use proptest::prelude::*;
 
-use super::super::fuzzing::{self, Trickle};
+use super::super::fuzzing::{self, Trickle, escape};
 use super::super::tests::describe;
 use super::super::{Mark, Purpose};
+use super::objects::COLUMNS_MAX;
 use super::*;
 
 const POSTGRES: &str = include_str!("../../../fuzz/corpus/marks/pg_dump");
+const POSTGRES_ROWS: &str = include_str!("../../../fuzz/corpus/marks/pg_dump_rows");
+const GUI: &str = include_str!("../../../fuzz/corpus/marks/gui_export");
 const MYSQL: &str = include_str!("../../../fuzz/corpus/marks/mysqldump");
 
 fn parse(dialect: Dialect, mut source: impl Read) -> Result<(Vec<Mark>, Vec<String>), String> {
@@ -22,6 +25,11 @@ fn outcome(text: &str) -> String {
         Ok((marks, warnings)) => describe(&marks) + &warnings.concat(),
         Err(error) => error,
     }
+}
+
+/// Returns the entries without the warnings.
+fn entries(text: &str) -> String {
+    describe(&parse(detect(text).unwrap(), text.as_bytes()).unwrap().0)
 }
 
 #[test]
@@ -47,12 +55,11 @@ fn dumps_give_their_counters_and_nothing_from_data_or_function_bodies() {
         (
             "CREATE TABLE `t` (`id` int) ENGINE=InnoDB; INSERT INTO `t` VALUES (1);
              ALTER TABLE `t` MODIFY `id` int AUTO_INCREMENT, AUTO_INCREMENT=7;",
-            "t=6f:1: warning: counters that an application keeps in rows of its own tables are not \
-             read; import them as a list (see docs/guide/migrate.md)",
+            "t=6<2147483647",
         ),
     ] {
-        assert_eq!(outcome(text), expected);
-        assert_eq!(outcome(&text.replace('\n', "\r\n")), expected);
+        assert_eq!(entries(text), expected);
+        assert_eq!(entries(&text.replace('\n', "\r\n")), expected);
     }
 }
 
@@ -61,6 +68,7 @@ fn dump_that_is_cut_anywhere_is_rejected() {
     for (text, opening, dialect) in [
         (POSTGRES, "\\restrict", Dialect::Postgres),
         (MYSQL, "/*!40101", Dialect::Mysql),
+        (GUI, "CREATE", Dialect::Mysql),
     ] {
         for end in text.find(opening).unwrap()..text.trim_end().len() {
             let error = parse(dialect, &text.as_bytes()[..end]).unwrap_err();
@@ -74,6 +82,16 @@ fn dump_that_is_cut_anywhere_is_rejected() {
 fn missing_position_is_reported_with_its_cause() {
     for (text, cause) in [
         ("CREATE SEQUENCE a;", "--schema-only: \"a\""),
+        (
+            "CREATE TABLE t (n text DEFAULT 'x' || nextval('a'));",
+            "--schema-only: \"a\"",
+        ),
+        ("ALTER SEQUENCE a OWNED BY t.id;", "--schema-only: \"a\""),
+        ("CREATE TABLE t (id serial);", "--schema-only: \"t_id_seq\""),
+        (
+            "ALTER TABLE `t` MODIFY `id` int AUTO_INCREMENT;",
+            "or edited: \"t\"",
+        ),
         ("CREATE SEQUENCE a CYCLE; SELECT setval('a', 1);", "cycle"),
         (
             "CREATE SEQUENCE a INCREMENT -1; SELECT setval('a', 1);",
@@ -134,7 +152,7 @@ fn data_and_counter_tables_can_be_longer_than_the_kept_text() {
          INSERT INTO `leaf` VALUES {rows}('last',7,'{long}');"
     );
 
-    assert!(outcome(&text).ends_with("a=1 last=7"));
+    assert!(entries(&text).ends_with("a=1 last=7"));
     assert!(
         outcome(&format!(
             "COPY t (a) FROM stdin;\n{long}\n\\.\nSELECT setval('a', 7);"
@@ -144,14 +162,148 @@ fn data_and_counter_tables_can_be_longer_than_the_kept_text() {
 }
 
 #[test]
-fn mark_of_a_narrow_table_with_one_row_covers_its_values() {
-    let text = "CREATE TABLE `c` (`id` int AUTO_INCREMENT, `n` bigint) AUTO_INCREMENT=2;
-        INSERT INTO `c` (`id`, `n`) VALUES (1,50002);";
+fn table_that_may_hold_a_counter_is_named_and_keeps_its_mark() {
+    let text = "CREATE TABLE `c` (`id` bigint AUTO_INCREMENT, `n` bigint) AUTO_INCREMENT=2;
+        CREATE TABLE `bills` (`shop` text, `last_id` int) ENGINE=x;
+        CREATE TABLE `likes` (`user_id` int, `post_id` int) ENGINE=x;
+        INSERT INTO `c` VALUES (1,50002);
+        INSERT INTO `bills` VALUES ('a',7),('b',8);
+        INSERT INTO `likes` VALUES (1,7),(2,8);";
 
-    let outcome = outcome(text);
+    assert_eq!(entries(text), "c=1");
+    assert!(outcome(text).ends_with("from a list: \"c\", \"bills\""));
+}
 
-    assert!(outcome.starts_with("c=50002"), "{outcome}");
-    assert!(outcome.contains("rows of its own tables"), "{outcome}");
+/// Returns a dump in which the sequence `s` is at 5 and belongs to the second column of `t`.
+fn with_owned_sequence(statements: &str) -> String {
+    format!(
+        "CREATE TABLE t (a text, id bigint); CREATE SEQUENCE s OWNED BY public.t.id;
+         SELECT setval('s', 5); {statements}"
+    )
+}
+
+#[test]
+fn higher_stored_id_raises_the_mark_with_a_warning() {
+    let blob = format!(
+        "INSERT INTO t VALUES (0x{}, 70);",
+        "f".repeat(TEXT_BYTES_MAX)
+    );
+    for rows in [
+        "COPY t (id, a) FROM stdin;\n70\t900\n\\N\t\n-900\tx\n\\.\n",
+        "COPY t FROM stdin;\r\n900\t70\r\n\\.\r\n",
+        "INSERT INTO t VALUES (900, 70.00), (900, -900), (900, NULL) ON CONFLICT (id) DO NOTHING;",
+        "INSERT INTO t VALUES (f(1, 900), 6), (ARRAY[1, 900], /* 9, */ '0070'), ($$,$$, 6);",
+        "INSERT INTO t VALUES (900, 6); INSERT INTO t (id, a) VALUES (70, 900);",
+        "INSERT INTO t VALUES (9, 6); COPY t (id) FROM stdin;\n\\.\nINSERT INTO t VALUES (9, 70);",
+        &blob,
+    ] {
+        assert_eq!(
+            outcome(&with_owned_sequence(rows)),
+            "s=70f:1: warning: the counter s is at 5, but a row has the id 70; the mark covers \
+             that row",
+            "{rows:.100}"
+        );
+    }
+    for rows in [
+        "INSERT INTO t VALUES (900, 5);",
+        "COPY t FROM stdin;\n\\.\n",
+    ] {
+        assert_eq!(outcome(&with_owned_sequence(rows)), "s=5");
+    }
+}
+
+#[test]
+fn stored_ids_that_are_not_checked_are_reported_and_never_guessed() {
+    for (rows, cause) in [
+        ("", "no rows"),
+        ("INSERT INTO t VALUES (900, 900, 900);", "cannot be read"),
+        ("INSERT INTO t VALUES (1, 9e3);", "cannot be read"),
+        (
+            "INSERT INTO t VALUES (1, 18446744073709551616);",
+            "cannot be read",
+        ),
+        ("INSERT INTO t (a) VALUES (900);", "cannot be read"),
+        ("INSERT INTO t SELECT f(1, 900);", "cannot be read"),
+        (
+            "INSERT INTO t VALUES (1, 1), warning (1, 900);",
+            "cannot be read",
+        ),
+        (
+            "ALTER TABLE t ALTER id SET DEFAULT snowflake(); INSERT INTO t VALUES (1, 900);",
+            "no column",
+        ),
+        (
+            "ALTER TABLE t ALTER id SET DEFAULT (nextval('s') * 9);",
+            "no column",
+        ),
+        (
+            "ALTER TABLE t ALTER id SET DEFAULT 9 * nextval('s');",
+            "no column",
+        ),
+    ] {
+        let outcome = outcome(&with_owned_sequence(rows));
+
+        assert!(
+            outcome.starts_with("s=5f") && outcome.ends_with("\"s\""),
+            "{outcome}"
+        );
+        assert!(outcome.contains(cause), "{rows}: {outcome}");
+    }
+}
+
+#[test]
+fn rows_of_partitions_and_child_tables_belong_to_the_counter_of_the_parent() {
+    let cycle = with_owned_sequence("ALTER TABLE t ATTACH PARTITION t DEFAULT;");
+
+    assert_eq!(
+        entries(POSTGRES_ROWS),
+        "events_id_seq=71<32767 north.ids=81@1+10 own=7000"
+    );
+    assert_eq!(entries(&cycle), "s=5");
+}
+
+#[test]
+fn limit_is_that_of_the_narrowest_column_that_the_counter_has_not_outgrown() {
+    for (kind, position, expected) in [
+        ("integer", 5, "s=5<2147483647"),
+        ("numeric(6,0)", 5, "s=5<999999"),
+        ("public.code", 5, "s=5<32767"),
+        ("smallint", 40_000, "s=40000"),
+    ] {
+        let text = with_owned_sequence(&format!(
+            "CREATE DOMAIN public.code AS smallint; SELECT setval('s', {position});
+             CREATE TABLE u (id {kind} DEFAULT nextval('s'::regclass) NOT NULL);"
+        ));
+
+        assert_eq!(entries(&text), expected);
+    }
+    let full = "CREATE TABLE `t` (`id` tinyint AUTO_INCREMENT) AUTO_INCREMENT=128;";
+    assert_eq!(entries(full), "t=127<127");
+}
+
+#[test]
+fn export_of_a_graphical_client_is_read() {
+    assert_eq!(entries(GUI), "boxes=70<16777215 lids=71<32767");
+}
+
+#[test]
+fn hundreds_of_tables_share_one_warning() {
+    let table = |n| format!("CREATE TABLE t{n} (id int AUTO_INCREMENT) AUTO_INCREMENT=5;");
+    let text: String = (0..300).map(table).collect();
+
+    let (_, warnings) = parse(Dialect::Mysql, text.as_bytes()).unwrap();
+
+    assert_eq!(warnings.len(), 1);
+    assert!(warnings[0].ends_with("\"t19\", and 280 more"));
+}
+
+#[test]
+fn table_with_too_many_columns_is_rejected() {
+    let columns: Vec<_> = (0..=COLUMNS_MAX).map(|n| format!("c{n} int")).collect();
+
+    let outcome = outcome(&format!("CREATE TABLE t ({});", columns.join(",")));
+
+    assert!(outcome.contains("not understood"), "{outcome}");
 }
 
 #[test]
@@ -192,6 +344,8 @@ fn data() -> impl Strategy<Value = Vec<u8>> {
         "\n",
         "\r",
         "\t",
+        ",",
+        "9",
         "(",
         ")",
         "$$",
@@ -211,15 +365,12 @@ fn data() -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec(piece, 0..40).prop_map(|pieces| pieces.concat())
 }
 
-fn escape(data: &[u8], escapes: &[(u8, &str)]) -> Vec<u8> {
-    let escaped = |byte: &u8| match escapes.iter().find(|(other, _)| other == byte) {
-        Some((_, text)) => text.as_bytes().to_vec(),
-        None => vec![*byte],
-    };
-    data.iter().flat_map(escaped).collect()
-}
-
 proptest! {
+    #[test]
+    fn mark_is_the_stored_id_whatever_surrounds_it(id: u64, shift in 0..64_u32, data in data()) {
+        fuzzing::rows(id >> shift, &data);
+    }
+
     #[test]
     fn data_never_changes_the_marks(data in data()) {
         let standard = escape(&data, &[(b'\'', "''")]);
@@ -244,11 +395,13 @@ proptest! {
     }
 
     #[test]
-    fn damaged_dump_gives_one_result_however_its_bytes_arrive(data in data(), at in 0..1000_usize) {
-        for text in [POSTGRES, MYSQL] {
-            let (before, after) = text.as_bytes().split_at(at);
-            fuzzing::marks(&[before, &data, after].concat());
-        }
+    fn damaged_dump_gives_one_result_however_its_bytes_arrive(
+        text in prop::sample::select(&[POSTGRES, POSTGRES_ROWS, MYSQL, GUI]),
+        data in data(),
+        at: prop::sample::Index,
+    ) {
+        let (before, after) = text.as_bytes().split_at(at.index(text.len()));
+        fuzzing::file(&[before, &data, after].concat());
     }
 
     #[test]

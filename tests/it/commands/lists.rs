@@ -143,6 +143,31 @@ async fn restore_reads_floors_from_a_utf16_spreadsheet() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn import_and_check_cover_the_ids_that_a_dump_stores() {
+    let directory = tempfile::tempdir().unwrap();
+    let data_dir = directory.path().join("data");
+    let node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
+    let url = wait_until_ready(&data_dir).await;
+    let run = |words: &str, stored: u64| {
+        let words: Vec<&str> = words.split(' ').chain(["--url", &url]).collect();
+        let dump = format!(
+            "CREATE SEQUENCE s INCREMENT 10; CREATE TABLE t (id int DEFAULT nextval('s'));
+             INSERT INTO t VALUES ({stored}); SELECT setval('s', 1);"
+        );
+        highwater_with_stdin(&words, &dump)
+    };
+
+    let imported = run("sequence import -", 495);
+
+    assert!(imported.err.contains("the id 495"), "{}", imported.err);
+    assert_eq!(run("sequence check -", 495).exit, 0);
+    assert_eq!(run("sequence check -", 511).exit, 10);
+    assert_eq!(highwater(&["next", "s", "--url", &url]).out, "511\n");
+    assert_eq!(run("sequence check -", 511).exit, 0);
+    assert!(node.terminate().await.success());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn oversized_lists_are_rejected_under_a_memory_cap() {
     let directory = tempfile::tempdir().unwrap();
     let backup = backup(directory.path()).await;

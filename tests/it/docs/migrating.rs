@@ -499,6 +499,8 @@ async fn postgres_dumps_and_exports_continue_with_the_next_id_of_the_source() {
         INSERT INTO "User" DEFAULT VALUES;
         CREATE SCHEMA north; CREATE SEQUENCE north.bills; SELECT setval('north.bills', 700, false);
         CREATE SEQUENCE ring CYCLE;
+        CREATE TABLE loaded (k int, g int GENERATED ALWAYS AS (k * 2) STORED, id serial) PARTITION BY LIST (k);
+        CREATE TABLE loaded_rest PARTITION OF loaded DEFAULT; INSERT INTO loaded (k, id) VALUES (900, 70);
         CREATE TABLE hibernate_sequences (sequence_name text, next_val bigint);
         INSERT INTO hibernate_sequences VALUES ('default', 100);
         CREATE FUNCTION f() RETURNS bigint LANGUAGE sql AS $f$ SELECT '$$'; SELECT setval('hilo', 9999) $f$;
@@ -510,6 +512,7 @@ async fn postgres_dumps_and_exports_continue_with_the_next_id_of_the_source() {
         ("orders_id_seq", "SELECT nextval('orders_id_seq')"),
         ("north.bills", "SELECT nextval('north.bills')"),
         ("default", "SELECT next_val + 1 FROM hibernate_sequences"),
+        ("loaded_id_seq", "SELECT max(id) + 1 FROM loaded"),
     ];
     let clients = psql(&server);
 
@@ -534,7 +537,10 @@ async fn postgres_dumps_and_exports_continue_with_the_next_id_of_the_source() {
             ("pg_dump --clean shop", &all),
             ("pg_dumpall --inserts --quote-all-identifiers", &all),
             ("pg_dump -Fc --column-inserts shop | pg_restore -f -", &all),
-            ("pg_dump --data-only -T hilo -T '\"User\"*' shop", &all[2..]),
+            (
+                "pg_dump --data-only -T hilo -T '\"User\"*' -T 'loaded*' shop",
+                &all[2..5],
+            ),
             (
                 "psql -X shop -c 'SELECT * FROM pg_sequences WHERE last_value > 0'",
                 &all[..3],
@@ -554,6 +560,8 @@ async fn mariadb_dumps_and_exports_continue_with_the_next_id_of_the_source() {
         CREATE TABLE unused (id int AUTO_INCREMENT PRIMARY KEY);
         CREATE TABLE tickets (id bigint unsigned AUTO_INCREMENT PRIMARY KEY) AUTO_INCREMENT=72157623227190423;
         CREATE SEQUENCE hilo INCREMENT 50 NOCACHE; DO NEXTVAL(hilo), NEXTVAL(hilo);
+        CREATE SEQUENCE behind; CREATE TABLE loaded (h int INVISIBLE DEFAULT 900, b blob, id int DEFAULT NEXTVAL(behind));
+        INSERT INTO loaded VALUES (0xff272c295c, 70);
         CREATE TABLE user_seq (id int, next_id bigint, cache bigint); INSERT INTO user_seq VALUES (0, 1001, 100);
         CREATE TABLE tiny_id_info (id int AUTO_INCREMENT PRIMARY KEY, biz_type text, max_id bigint, delta int, remainder int);
         INSERT INTO tiny_id_info VALUES (1, 'odd', 101, 2, 1), (2, 'even', 101, 2, 0);
@@ -571,6 +579,7 @@ async fn mariadb_dumps_and_exports_continue_with_the_next_id_of_the_source() {
         ("user_seq", "SELECT next_id FROM user_seq"),
         ("odd", "SELECT max_id + 2 FROM tiny_id_info WHERE id = 1"),
         ("even", "SELECT max_id + 1 FROM tiny_id_info WHERE id = 2"),
+        ("behind", "SELECT max(id) + 1 FROM loaded"),
     ];
     let clients = mysql(&[&server.socket]);
 
@@ -593,7 +602,7 @@ async fn mariadb_dumps_and_exports_continue_with_the_next_id_of_the_source() {
         ("mysqldump --compact --complete-insert --skip-extended-insert shop", &all),
         ("mysql -t -e \"SELECT * FROM information_schema.tables WHERE table_schema = 'shop' AND table_name != 'tiny_id_info'\"", &all[..3]),
         ("mysql shop -e \"SELECT 'hilo' AS sequence, t.* FROM hilo t\"", &all[3..4]),
-        ("mysql -t shop -e \"SELECT 'user_seq' AS sequence, t.* FROM user_seq t; SELECT * FROM tiny_id_info\"", &all[4..]),
+        ("mysql -t shop -e \"SELECT 'user_seq' AS sequence, t.* FROM user_seq t; SELECT * FROM tiny_id_info\"", &all[4..7]),
     ]).await;
 }
 

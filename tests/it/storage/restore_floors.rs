@@ -194,11 +194,18 @@ const DUMP: &str = "CREATE SEQUENCE public.p;
 CREATE SEQUENCE public.ring CYCLE;
 SELECT pg_catalog.setval('public.p', 500, true);
 ";
+/// A dump that has stored ids, but not the position of their counter.
+const ROWS: &str = "CREATE TABLE t (id int DEFAULT nextval('p')); INSERT INTO t VALUES (500);";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_kind_of_evidence_gets_the_same_margin_and_keeps_the_warning() {
     let guard = lost_cluster().await;
-    for (name, text) in [("vector", VECTOR), ("matrix", MATRIX), ("dump", DUMP)] {
+    for (name, text) in [
+        ("vector", VECTOR),
+        ("matrix", MATRIX),
+        ("dump", DUMP),
+        ("rows", ROWS),
+    ] {
         fs::write(guard.path().join(name), text).unwrap();
     }
 
@@ -209,6 +216,7 @@ async fn every_kind_of_evidence_gets_the_same_margin_and_keeps_the_warning() {
         ("vector", "prometheus"),
         ("matrix", "prometheus"),
         ("dump", "dump"),
+        ("rows", "dump"),
     ] {
         for (options, margin, next, low) in [
             ("", 50, 551, json!(["p"])),
