@@ -42,6 +42,11 @@ CREATE VIEW highwater.final_marks AS
 SELECT sequence, CASE WHEN stopped AND seqmax <= at_least THEN at_least END AS at_least, start, increment, max_value
 FROM highwater.plan LEFT JOIN pg_sequence ON seqrelid = source ORDER BY sequence;
 
+-- The end of each sequence's last block, without stored ids, for `highwater sequence check --margin`.
+CREATE VIEW highwater.counters AS
+SELECT sequence, coalesce(pg_sequence_last_value(source), seqstart)::numeric + seqincrement - 1 AS at_least
+FROM highwater.plan LEFT JOIN pg_sequence ON seqrelid = source ORDER BY sequence;
+
 CREATE PROCEDURE highwater.read_marks(stop boolean) LANGUAGE plpgsql AS $$
 DECLARE
   s record; col record; latest numeric; stored numeric; mark numeric; unsupported text;

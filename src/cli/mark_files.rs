@@ -39,16 +39,31 @@ pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum size of one file that is not a dump.
 const LIST_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
+/// Whether a command reads dumps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Dumps {
+    Accepted,
+    /// The command needs the positions of counters, and a dump's marks also cover its rows.
+    Rejected,
+}
+
 /// Reads and validates the files, prints any warnings, and returns the entries in order. It omits
 /// the counters named in `skip`.
 pub(super) fn read(
     files: &[PathBuf],
     skip: &[String],
+    dumps: Dumps,
     output: &Output,
 ) -> Result<Vec<Mark>, CliError> {
     let mut marks = Vec::new();
     for file in files {
         let input = Input::open(file)?;
+        if dumps == Dumps::Rejected && dump::detect(&input.head()).is_some() {
+            return Err(CliError::usage(
+                "a dump cannot show a margin, because its rows include Highwater's ids: export \
+                 only the counters, as in docs/guide/migrate.md",
+            ));
+        }
         let mut list = List::new(&input.name, Purpose::Marks, marks);
         list.skip = skip;
         marks = read_file(input, list, "invalid_list", output)?;

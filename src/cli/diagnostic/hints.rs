@@ -102,7 +102,7 @@ pub(in crate::cli) fn for_problem(problem: &Problem) -> &str {
 pub(in crate::cli) fn for_import(problem: &Problem) -> &str {
     match problem.code.as_str() {
         "sequence_exists" => {
-            "the mark was not raised; compare the settings with `highwater sequence show NAME`, and \
+            "compare the settings with `highwater sequence show NAME`, and \
              change them with `sequence alter`, or with `sequence retire` and `sequence create` for \
              start and increment; never lower an increment, because clients may use it as a block size"
         }

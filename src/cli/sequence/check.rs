@@ -1,19 +1,20 @@
 //! `highwater sequence check`: verifies that each sequence's high-water mark covers the ids that a
-//! database already holds.
+//! database already holds, or that a running counter is within its margin.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use highwater_client::{Client, ClientError, Run};
-use highwater_common::sequence::{IMPORT_PARTS_MAX, SequenceName};
-use highwater_common::wire::{ImportBody, ImportResult, Number, SequenceBody};
+use highwater_client::{Client, ClientError};
+use highwater_common::sequence::SequenceName;
+use highwater_common::wire::Number;
 use serde::Serialize;
 
 use super::super::args::{Connect, block_on};
 use super::super::error::{CliError, Exit};
-use super::super::mark_files::{FORMATS, read};
+use super::super::mark_files::{Dumps, FORMATS, read};
 use super::super::output::{Output, Table, or_dash};
-use super::targets::{resolve, without_settings};
+use super::existing::{self, is_covered};
+use super::margin::{self, Margin};
+use super::targets::resolve;
 use crate::marks::Mark;
 
 const EXAMPLES: &str = "\
@@ -21,10 +22,17 @@ Examples:
   highwater sequence check marks.csv
   psql --csv -c \"SELECT 'photos' AS sequence, max(id) AS at_least FROM photos\" |
     highwater sequence check -
+  highwater sequence check --margin counters.csv
 
 An id above its sequence's high-water mark could be granted again. The command
 lists such ids and any sequences that do not exist, then exits with code 10. It
-changes nothing and does not compare the settings in the list.";
+changes nothing and does not compare the settings in the list.
+
+After `sequence import --margin`, pass --margin and list the old counters' own
+values, not stored ids. The exit code is 10 if one has reached its sequence's
+start, where Highwater's ids begin.";
+
+const MARGIN_NOTE: &str = "note: to check an old counter that has a margin, pass --margin";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = format!("{EXAMPLES}\n\n{FORMATS}"))]
@@ -35,27 +43,23 @@ pub(super) struct Args {
     /// Leave out this counter or counter table; can be repeated
     #[arg(long, value_name = "NAME")]
     skip: Vec<String>,
+    /// Show how much of its margin each old counter has left
+    #[arg(long)]
+    margin: bool,
     #[command(flatten)]
     connect: Connect,
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
-    let marks = read(&args.files, &args.skip, output)?;
-    let client = args.connect.client()?;
-    let checked = marks.len();
-    let (marks, found) = block_on(async {
-        let marks = resolve(&client, marks, output).await?;
-        let found = possibly_uncovered(&client, &marks).await?;
-        Ok::<_, CliError>((marks, found))
-    })??;
-    let report = Report {
-        checked,
-        findings: marks
-            .iter()
-            .filter_map(|mark| finding(mark, found.get(&mark.sequence)?.as_ref()))
-            .collect(),
+    let dumps = if args.margin {
+        Dumps::Rejected
+    } else {
+        Dumps::Accepted
     };
-    output.data(report.text(), &report)?;
+    let marks = read(&args.files, &args.skip, dumps, output)?;
+    let client = args.connect.client()?;
+    let report = block_on(check(&client, marks, args, output))??;
+    output.data(margin::describe(&report.margins, report.text()), &report)?;
     Ok(if report.findings.is_empty() {
         Exit::Ok
     } else {
@@ -63,84 +67,77 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     })
 }
 
-/// Returns the sequences that may not cover their listed value, each with its current state or
-/// `None` if it does not exist.
-///
-/// A dry-run import checks the values in bulk: a value that would change nothing is covered. Only
-/// the other sequences are read individually.
-async fn possibly_uncovered(
+async fn check(
     client: &Client,
-    marks: &[Mark],
-) -> Result<BTreeMap<SequenceName, Option<SequenceBody>>, CliError> {
-    let mut found = BTreeMap::new();
-    for part in marks.chunks(IMPORT_PARTS_MAX) {
-        let body = |mark: &Mark| without_settings(&mark.sequence, mark.body.at_least);
-        let bodies: Vec<ImportBody> = part.iter().map(body).collect();
-        let results = client.changes(Run::Dry).import(&bodies).await?;
-        for (Mark { sequence, .. }, imported) in part.iter().zip(results) {
-            if imported.result != ImportResult::Unchanged && !found.contains_key(sequence) {
-                let current = match client.show_sequence(sequence).await {
-                    Ok(current) => Some(current),
-                    Err(ClientError::Refused { problem }) if problem.code == "unknown_sequence" => {
-                        None
-                    }
-                    // The name is purged, so it can grant nothing.
-                    Err(ClientError::Refused { problem }) if problem.code == "retired" => continue,
-                    Err(error) => return Err(CliError::for_sequence(sequence)(error)),
-                };
-                found.insert(sequence.clone(), current);
-            }
-        }
+    marks: Vec<Mark>,
+    args: &Args,
+    output: &Output,
+) -> Result<Report, CliError> {
+    let (checked, mut findings, mut margins) = (marks.len(), Vec::new(), Vec::new());
+    let marks = resolve(client, marks, output).await?;
+    let existing = existing::read(client, &marks).await?;
+    // Only a sequence that skips its first values can have a margin.
+    if !args.margin
+        && existing
+            .values()
+            .any(|it| it.increment.get() < it.start.get())
+    {
+        output.note(MARGIN_NOTE);
     }
-    Ok(found)
-}
-
-/// Returns a finding unless the sequence exists and covers the listed value.
-fn finding<'a>(mark: &'a Mark, found: Option<&SequenceBody>) -> Option<Finding<'a>> {
-    let Mark {
-        location,
-        sequence,
-        body,
-        ..
-    } = mark;
-    let finding = match found {
-        Some(found) if is_covered(body.at_least, found) => return None,
-        Some(_) => FindingKind::AboveHigh,
-        None => FindingKind::UnknownSequence,
-    };
-    Some(Finding {
-        file: &location.file,
-        line: location.line,
-        sequence,
-        at_least: body.at_least,
-        high: found.and_then(|found| found.high),
-        finding,
+    for mark in marks {
+        let found = existing.get(&mark.sequence);
+        let finding = match found {
+            Some(found) if args.margin => {
+                margins.push(Margin::below(found.start, &mark));
+                if mark.body.at_least.get() < found.start.get() {
+                    continue;
+                }
+                FindingKind::AboveLimit
+            }
+            Some(found) if is_covered(mark.body.at_least, found) => continue,
+            Some(_) => FindingKind::AboveHigh,
+            // A purged name can grant nothing, but its margin is unknown.
+            None if is_purged(client, &mark.sequence).await? && !args.margin => continue,
+            None => FindingKind::UnknownSequence,
+        };
+        findings.push(Finding {
+            file: mark.location.file.to_string(),
+            line: mark.location.line,
+            sequence: mark.sequence,
+            at_least: mark.body.at_least,
+            high: found.and_then(|found| found.high),
+            finding,
+        });
+    }
+    Ok(Report {
+        checked,
+        findings,
+        margins,
     })
 }
 
-/// Returns whether `value` is at or below the high-water mark. Before the first grant, the values
-/// below the next value are covered.
-fn is_covered(value: Number, found: &SequenceBody) -> bool {
-    let value = value.get();
-    match (found.high, found.next) {
-        (Some(high), _) => value <= high.get(),
-        (None, Some(next)) => value < next.get(),
-        (None, None) => false,
+async fn is_purged(client: &Client, name: &SequenceName) -> Result<bool, CliError> {
+    match client.show_sequence(name).await {
+        Err(ClientError::Refused { problem }) if problem.code == "retired" => Ok(true),
+        Err(ClientError::Refused { problem }) if problem.code == "unknown_sequence" => Ok(false),
+        shown => shown.map(|_| false).map_err(CliError::for_sequence(name)),
     }
 }
 
 #[derive(Debug, Serialize)]
-struct Report<'a> {
+struct Report {
     checked: usize,
-    findings: Vec<Finding<'a>>,
+    findings: Vec<Finding>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    margins: Vec<Margin>,
 }
 
-/// A value that its sequence does not cover.
+/// A value that fails the check.
 #[derive(Debug, Serialize)]
-struct Finding<'a> {
-    file: &'a str,
+struct Finding {
+    file: String,
     line: usize,
-    sequence: &'a SequenceName,
+    sequence: SequenceName,
     at_least: Number,
     high: Option<Number>,
     finding: FindingKind,
@@ -150,14 +147,20 @@ struct Finding<'a> {
 #[serde(rename_all = "snake_case")]
 enum FindingKind {
     AboveHigh,
+    AboveLimit,
     UnknownSequence,
 }
 
-impl Report<'_> {
+impl Report {
     fn text(&self) -> String {
-        let Self { checked, findings } = self;
+        let (checked, findings) = (self.checked, &self.findings);
         if findings.is_empty() {
-            return format!("{checked} checked: no value is above its sequence's mark");
+            let bound = if self.margins.is_empty() {
+                "sequence's mark"
+            } else {
+                "limit"
+            };
+            return format!("{checked} checked: no value is above its {bound}");
         }
         let heading = Table::new().row(["LINE", "SEQUENCE", "VALUE", "HIGH", "FINDING"]);
         let table = findings.iter().fold(heading, |table, finding| {
@@ -168,6 +171,7 @@ impl Report<'_> {
                 or_dash(finding.high),
                 match finding.finding {
                     FindingKind::AboveHigh => "above the mark".to_owned(),
+                    FindingKind::AboveLimit => "above the limit: stop the old counter".to_owned(),
                     FindingKind::UnknownSequence => "no such sequence".to_owned(),
                 },
             ])

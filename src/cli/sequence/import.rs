@@ -2,10 +2,12 @@
 //! have reached.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Instant;
 
 use highwater_client::{Changes, ClientError, Run};
+use highwater_common::clock;
 use highwater_common::sequence::IMPORT_PARTS_MAX;
 use highwater_common::wire::{ImportBody, ImportResult, ImportedBody};
 use serde::Serialize;
@@ -13,10 +15,12 @@ use serde::Serialize;
 use super::super::args::{Connect, block_on};
 use super::super::diagnostic::hints;
 use super::super::error::{CliError, Exit, problem_exit};
-use super::super::mark_files::{FORMATS, PROGRESS_INTERVAL, read};
-use super::super::output::{Format, Output};
+use super::super::mark_files::{Dumps, FORMATS, PROGRESS_INTERVAL, read};
+use super::super::output::{Format, Output, format_duration};
 use super::DRY_RUN_NOTE;
-use super::targets::resolve;
+use super::existing::{self, Existing, is_covered};
+use super::margin::{self, Margin};
+use super::targets::{resolve, without_settings};
 use crate::marks::{Mark, Origin};
 
 const EXAMPLES: &str = "\
@@ -24,20 +28,27 @@ Examples:
   highwater sequence import marks.csv
   highwater sequence import odd.csv even.csv --dry-run
   pg_dump shop | highwater sequence import -
+  highwater sequence import marks.csv --margin 1000000
 
-Stop the old counter before you export its marks. MAX(id) can be below an id
-that was already handed out; docs/guide/migrate.md has a safe export for each
-kind of counter.
+Stop the old counter before you export its marks, or leave it a --margin.
+MAX(id) can be below an id that was already handed out; docs/guide/migrate.md
+has a safe export for each kind of counter.
 
 The import creates missing sequences and raises each mark to at least the listed
 value. Marks never decrease, so you can safely repeat an interrupted import.
 
 If a file has an invalid line, nothing is imported (exit code 2). If a sequence
 is retired or exists with other settings, its line is rejected and the other
-lines are still imported (exit code 4).";
+lines are still imported (exit code 4). A sequence with other settings keeps
+them, but its mark is raised.";
 
 const STOP_WARNING: &str =
     "warning: ids will repeat unless the source was stopped before this export";
+const MARGIN_WARNING: &str = "warning: ids will repeat if an old counter passes its limit, as \
+    AUTO_INCREMENT does when its table stores a new id";
+
+/// The lead over this machine's clock that a fast clock is unlikely to explain.
+const SUSPICIOUS_LEAD_MS: u64 = 60_000;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = format!("{EXAMPLES}\n\n{FORMATS}"))]
@@ -48,6 +59,9 @@ pub(super) struct Args {
     /// Leave out this counter or counter table; can be repeated
     #[arg(long, value_name = "NAME")]
     skip: Vec<String>,
+    /// Start each sequence more than N above its mark, so that the old counter can keep running
+    #[arg(long, value_name = "N")]
+    margin: Option<NonZeroU64>,
     /// Show the result and the names that would be created, without changing anything
     #[arg(long)]
     dry_run: bool,
@@ -56,27 +70,45 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
-    let marks = read(&args.files, &args.skip, output)?;
-    if marks.iter().any(|mark| mark.origin != Origin::List) {
+    let marks = read(&args.files, &args.skip, Dumps::Accepted, output)?;
+    if args.margin.is_some() {
+        output.note(MARGIN_WARNING);
+    } else if marks.iter().any(|mark| mark.origin != Origin::List) {
         output.note(STOP_WARNING);
     }
     let client = args.connect.client()?;
     let run = if args.dry_run { Run::Dry } else { Run::Real };
     let first = marks.first().cloned();
+    let read_error = |error| import_error(first.as_slice(), run, 0, Box::new(error));
+    let mut margins = Vec::new();
     let (marks, results) = block_on(async {
-        let marks = resolve(&client, marks, output).await;
-        let marks =
-            marks.map_err(|error| import_error(first.as_slice(), run, 0, Box::new(error)))?;
+        let mut marks = resolve(&client, marks, output).await.map_err(read_error)?;
+        let existing = existing::read(&client, &marks).await.map_err(read_error)?;
         warn_of_repeated_names(&marks, output);
+        merge_new_names(&mut marks, &existing);
+        if let Some(size) = args.margin {
+            for mark in &mut marks {
+                let found = existing.get(&mark.sequence);
+                margins.push(margin::reserve(size.get(), mark, found)?);
+            }
+        }
         let results = import(client.changes(run), run, &marks, output).await?;
+        for (mark, imported) in marks.iter().zip(&results) {
+            if let Some(warning) = warning(mark, imported, &existing) {
+                output.note(format_args!("{}: warning: {warning}", mark.location));
+            }
+        }
         Ok::<_, CliError>((marks, results))
     })??;
     if run == Run::Dry {
         output.note(DRY_RUN_NOTE);
         list_new_names(&results, output);
     }
-    let report = Report::of(&marks, results);
-    output.data(report.text(), &report)?;
+    let mut report = Report::of(&marks, results);
+    if report.refused == 0 {
+        report.margins = margins;
+    }
+    output.data(margin::describe(&report.margins, report.text()), &report)?;
     Ok(report.exit())
 }
 
@@ -122,6 +154,48 @@ fn warn_of_repeated_names(marks: &[Mark], output: &Output) {
     }
 }
 
+/// Gives each entry of a new sequence the highest of their marks, and the first entry's range of ids
+/// by default. Whichever entries fail, none then creates the sequence below another's mark.
+fn merge_new_names(marks: &mut [Mark], existing: &Existing) {
+    let mut new: Vec<_> = marks.iter_mut().collect();
+    new.retain(|mark| !existing.contains_key(&mark.sequence));
+    new.sort_by(|a, b| a.sequence.cmp(&b.sequence));
+    for entries in new.chunk_by_mut(|a, b| a.sequence == b.sequence) {
+        let values = entries.iter().map(|mark| mark.body.at_least);
+        let highest = values.max_by_key(|value| value.get());
+        if let (Some(highest), [first, others @ ..]) = (highest, entries) {
+            first.body.at_least = highest;
+            for Mark { body, .. } in others {
+                body.at_least = highest;
+                body.start = body.start.or(first.body.start);
+                body.increment = body.increment.or(first.body.increment);
+                body.max_value = body.max_value.or(first.body.max_value);
+            }
+        }
+    }
+}
+
+/// Returns a warning if an active sequence stays below the mark, or moves far ahead of its clock.
+fn warning(mark: &Mark, imported: &ImportedBody, existing: &Existing) -> Option<String> {
+    let (name, at_least) = (&mark.sequence, mark.body.at_least);
+    let found = existing.get(name).filter(|found| !found.retired)?;
+    if is_covered(at_least, found) {
+        return None;
+    }
+    if imported.problem.is_some() && imported.high.is_none() {
+        return Some(format!(
+            "{name} is still below {at_least}; stop its clients until this line is imported"
+        ));
+    }
+    let layout = found.time?;
+    let lead_ms = layout.lead_ms(at_least.get(), clock::unix_ms());
+    let lead = format_duration(lead_ms / 1_000);
+    (SUSPICIOUS_LEAD_MS < lead_ms).then_some(format!(
+        "the mark of {name} is {lead} ahead of the clock; if the generator's layout is not \
+         {layout}, retire the sequence and create it again with the right --time"
+    ))
+}
+
 /// Imports the list in chunks of one commit each. Prints rejected lines immediately, because a
 /// later chunk may fail.
 async fn import(
@@ -135,9 +209,11 @@ async fn import(
     for part in marks.chunks(IMPORT_PARTS_MAX) {
         let bodies: Vec<ImportBody> = part.iter().map(|mark| mark.body.clone()).collect();
         let response = changes.import(&bodies).await;
-        let response =
-            response.map_err(|error| import_error(part, run, results.len(), Box::new(error)))?;
-        for (mark, answer) in part.iter().zip(&response) {
+        let failed = |part, error| import_error(part, run, results.len(), Box::new(error));
+        let mut response = response.map_err(|error| failed(part, error))?;
+        for (mark, answer) in part.iter().zip(&mut response) {
+            let raised = raise_despite_settings(changes, mark, answer).await;
+            raised.map_err(|error| failed(std::slice::from_ref(mark), error))?;
             if let Some(problem) = &answer.problem {
                 let Mark {
                     location, sequence, ..
@@ -157,6 +233,22 @@ async fn import(
         }
     }
     Ok(results)
+}
+
+/// Imports only the mark of a line that was rejected for its settings, because the sequence would
+/// otherwise keep granting the old counter's ids. The line stays rejected.
+async fn raise_despite_settings(
+    changes: Changes<'_>,
+    mark: &Mark,
+    line: &mut ImportedBody,
+) -> Result<(), ClientError> {
+    if matches!(&line.problem, Some(problem) if problem.code == "sequence_exists") {
+        let body = without_settings(&mark.sequence, mark.body.at_least);
+        for done in changes.import(&[body]).await? {
+            (line.changed, line.previous, line.high) = (done.changed, done.previous, done.high);
+        }
+    }
+    Ok(())
 }
 
 /// Builds the error for a failed chunk. It names the line that the cluster rejected, or else the
@@ -183,6 +275,8 @@ struct Report<'a> {
     refused: usize,
     changed: bool,
     sequences: Vec<Line<'a>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    margins: Vec<Margin>,
 }
 
 /// The result for one line.
@@ -217,6 +311,7 @@ impl<'a> Report<'a> {
                     answer,
                 })
                 .collect(),
+            margins: Vec::new(),
         }
     }
 

@@ -10,7 +10,7 @@ use super::basics::{highwater, highwater_with_stdin};
 use crate::support::node::{Node, populated_data_dir, serve_args, wait_until_ready};
 
 /// Creates a backup that contains the sequence `photos`, and returns its path.
-async fn backup(directory: &Path) -> String {
+pub(super) async fn backup(directory: &Path) -> String {
     let data_dir = populated_data_dir(directory, "data").await;
     let file = directory.join("photos.backup").display().to_string();
     let created = highwater(&["backup", &file, "--from-dir", data_dir.to_str().unwrap()]);
@@ -86,7 +86,7 @@ async fn mark_applies_to_each_existing_spelling_and_keeps_the_increment() {
     assert_eq!(run("sequence import -", data_only).exit, 0);
     let rejected = run("sequence import -", plain);
 
-    assert_eq!(imported.out, "4 created, 5 advanced, 0 unchanged\n");
+    assert_eq!(imported.out, "4 created, 4 advanced, 1 unchanged\n");
     assert!(
         imported.err.contains("public.a also applies to a"),
         "{}",

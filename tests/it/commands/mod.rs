@@ -8,6 +8,7 @@ mod golden;
 mod health;
 mod help;
 mod hints;
+mod imports;
 mod input_files;
 mod large_history;
 mod lists;

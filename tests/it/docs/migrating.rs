@@ -1,5 +1,7 @@
 //! Runs the recipes of docs/guide/migrate.md, as the page prints them, against real databases.
 
+mod margin;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -23,6 +25,7 @@ const TINY_ID: &str = "TinyId";
 const SNOWFLAKE: &str = "Snowflake generators";
 const REDIS: &str = "Redis INCR";
 const SEQUENCES: &str = "PostgreSQL sequences";
+const MARGIN: &str = "Migrate without stopping writers";
 const APPLICATION: &str = "Ids computed by the application";
 
 /// Each listener and its port on the page. The tests use free ports instead.
@@ -65,7 +68,10 @@ struct Recipe {
 
 impl Recipe {
     async fn start(heading: &str, clients: &str) -> Self {
-        let mut text = sections().remove(heading).unwrap();
+        Self::from_text(sections().remove(heading).unwrap(), clients).await
+    }
+
+    async fn from_text(mut text: String, clients: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/migrate");
         for link in text.split("](../../examples/migrate/").skip(1) {
@@ -211,6 +217,7 @@ fn every_recipe_is_tested() {
             APPLICATION,
             DUMP,
             LEAF,
+            MARGIN,
             AUTO_INCREMENT,
             TICKETS,
             SEQUENCES,
@@ -609,13 +616,16 @@ async fn mariadb_dumps_and_exports_continue_with_the_next_id_of_the_source() {
 /// Sets the counters of the Redis recipe, and returns the recipe.
 async fn redis_recipe(server: &Redis) -> Recipe {
     server.run("MSET id:photos 5000 id:albums 17").await;
+    Recipe::start(REDIS, &redis_cli(server)).await
+}
+
+fn redis_cli(server: &Redis) -> String {
     let socket = server.socket.display();
     // A command with a URL connects to Highwater. The name of a function cannot contain a hyphen.
-    let clients = format!(
+    format!(
         "redis() {{ [ \"$1\" = -u ] || set -- -s {socket} \"$@\"; redis-cli \"$@\"; }}
          alias redis-cli=redis"
-    );
-    Recipe::start(REDIS, &clients).await
+    )
 }
 
 #[tokio::test]
@@ -853,7 +863,7 @@ async fn snowflake_recipe_continues_above_generators_with_slow_and_fast_clocks()
     let directory = tempfile::tempdir().unwrap();
     let server = postgres(directory.path(), "postgres").await;
 
-    for clock in ["now() - interval '1 day'", "now() + interval '1 day'"] {
+    for clock in ["now() - interval '1 day'", "now() + interval '50 seconds'"] {
         // A Snowflake id of that millisecond, with the highest worker id and sequence number.
         let id = |clock: &str| {
             format!(

@@ -180,6 +180,10 @@ async fn marks_only_advance_and_rejections_name_their_line() {
             "{}: small: cannot advance to 11: max_value is 10 (above_max_value)",
             at(6)
         ),
+        format!(
+            "{}: warning: small is still below 11; stop its clients until this line is imported",
+            at(6)
+        ),
     ];
     let (hints, errors): (Vec<_>, Vec<_>) = partly
         .err
@@ -213,7 +217,7 @@ async fn marks_only_advance_and_rejections_name_their_line() {
         ]
     );
     assert_eq!(fixture.high("p").await, json!(60));
-    assert_eq!(fixture.high("odd").await, json!(501));
+    assert_eq!(fixture.high("odd").await, json!(601));
     assert_eq!(fixture.high("wide").await, json!("18446744073709551615"));
     assert_eq!(fixture.high("gone").await, json!(5));
     assert_eq!(fixture.high("small").await, json!(5));

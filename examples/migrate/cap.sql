@@ -1,0 +1,10 @@
+-- Caps each sequence in highwater.plan, so that its last block ends within its limit in margins.json, the output of
+-- `highwater sequence import --margin N --json`. Fails if a sequence has no limit there, or has already passed it.
+-- See docs/guide/migrate.md.
+\set ON_ERROR_STOP on
+\set report `cat margins.json`
+SET lock_timeout = '2s'; -- Calls to nextval queue behind a waiting ALTER SEQUENCE.
+SELECT CASE WHEN "limit" IS NULL THEN format('DO $$BEGIN RAISE %L; END$$', 'margins.json has no limit for ' || sequence)
+  ELSE format('ALTER SEQUENCE %s MAXVALUE %s', source, least(old_max_value, "limit" + 1 - seqincrement)) END
+FROM highwater.plan JOIN pg_sequence ON seqrelid = source
+LEFT JOIN json_to_recordset(:'report'::json -> 'margins') AS m (sequence text, "limit" numeric) USING (sequence) \gexec

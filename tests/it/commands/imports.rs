@@ -1,0 +1,197 @@
+//! Imports that leave a margin, fail in part, or are ahead of the clock.
+
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::basics::{CliOutput, highwater, highwater_with_stdin};
+use super::lists::backup;
+use crate::support::node::{Node, serve_args, wait_until_ready};
+
+struct Fixture {
+    url: String,
+    _node: Node,
+    _directory: TempDir,
+}
+
+impl Fixture {
+    async fn start() -> Self {
+        Self::start_after(async |_| {}).await
+    }
+
+    /// Starts a node on a data directory that `prepare` may create.
+    async fn start_after(prepare: impl AsyncFnOnce(&Path)) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let data_dir = directory.path().join("node");
+        prepare(&data_dir).await;
+        Self {
+            _node: Node::start(&directory.path().join("node.log"), serve_args(&data_dir)),
+            url: wait_until_ready(&data_dir).await,
+            _directory: directory,
+        }
+    }
+
+    #[track_caller]
+    fn run(&self, words: &str, input: &str, exit: i32) -> CliOutput {
+        let words: Vec<&str> = words.split(' ').chain(["--url", &self.url]).collect();
+        let output = highwater_with_stdin(&words, input);
+        assert_eq!(output.exit, exit, "{}{}", output.out, output.err);
+        output
+    }
+
+    fn next(&self, name: &str) -> u64 {
+        self.run(&format!("next {name}"), "", 0)
+            .out
+            .trim()
+            .parse()
+            .unwrap()
+    }
+}
+
+fn list(value: u64) -> String {
+    format!("sequence,at_least\np,{value}")
+}
+
+#[tokio::test]
+async fn margin_ends_at_the_first_id_whatever_the_mark() {
+    let node = Fixture::start().await;
+    let check = |value, exit| {
+        let output = node.run("sequence check - --margin --json", &list(value), exit);
+        serde_json::from_str::<Value>(&output.out).unwrap()
+    };
+    node.run("sequence import - --margin 100 --dry-run", &list(50), 0);
+    assert_eq!(check(50, 10)["findings"][0]["finding"], "unknown_sequence");
+
+    node.run("sequence import - --margin 100", &list(50), 0);
+
+    assert_eq!(node.run("lease p 500", "", 0).out, "151 650\n");
+    let margins = json!([{"sequence": "p", "at_least": 60, "limit": 150, "left": 90}]);
+    assert_eq!(check(60, 0)["margins"], margins);
+    assert_eq!(check(150, 0)["margins"][0]["left"], 0);
+    assert_eq!(check(151, 10)["findings"][0]["finding"], "above_limit");
+    let stored = node.run("sequence check -", &list(650), 0);
+    assert!(stored.err.contains("pass --margin"), "{}", stored.err);
+    let dump = "CREATE SEQUENCE p; SELECT setval('p', 60);";
+    let rejected = node.run("sequence check - --margin", dump, 2);
+    assert!(
+        rejected.err.contains("only the counters"),
+        "{}",
+        rejected.err
+    );
+}
+
+#[tokio::test]
+async fn margin_is_repeatable_but_cannot_grow() {
+    let node = Fixture::start().await;
+    node.run("sequence import - --margin 100", &list(50), 0);
+    assert_eq!(node.next("p"), 151);
+
+    node.run("sequence import - --margin 100", &list(50), 0);
+    node.run("sequence import - --margin 101", &list(50), 2);
+    let later = node.run("sequence import - --margin 100", &list(51), 2);
+
+    assert!(later.err.contains("granted ids from 151"), "{}", later.err);
+    assert_eq!(node.next("p"), 152);
+}
+
+#[tokio::test]
+async fn time_based_sequence_gets_a_margin_only_after_it_is_created_again() {
+    let node = Fixture::start().await;
+    node.run("sequence create p --time js", "", 0);
+
+    node.run("sequence import - --margin 100", &list(50), 2);
+
+    node.run("sequence retire p", "", 0);
+    node.run("sequence create p --start 151", "", 0);
+    node.run("sequence import - --margin 100", &list(50), 0);
+    assert_eq!(node.next("p"), 151);
+}
+
+#[tokio::test]
+async fn margin_keeps_the_stride_and_follows_the_highest_mark() {
+    let node = Fixture::start().await;
+    let marks = "sequence,at_least,start,increment\np,13,3,10\np,53,,";
+
+    for _ in 0..2 {
+        node.run("sequence import - --margin 105", marks, 0);
+    }
+    let out_of_step = "sequence,at_least,start\np,53,4";
+    node.run("sequence import - --margin 105", out_of_step, 4);
+
+    assert_eq!([node.next("p"), node.next("p")], [163, 173]);
+}
+
+#[tokio::test]
+async fn margin_takes_at_most_half_of_the_remaining_ids() {
+    let node = Fixture::start().await;
+    let marks = "sequence,at_least,column\nwide,5,\np,767,smallint";
+
+    for size in [0, 16_001, 32_000, u64::MAX] {
+        node.run(&format!("sequence import - --margin {size}"), marks, 2);
+    }
+
+    node.run("sequence show wide", "", 3);
+    node.run("sequence import - --margin 16000", marks, 0);
+    assert_eq!(node.next("p"), 16_768);
+}
+
+#[tokio::test]
+async fn partial_import_creates_no_sequence_below_a_listed_mark() {
+    let node = Fixture::start().await;
+    let rejected = "sequence,at_least,max_value\np,5,100\np,200,\nq,5,100\nq,50,999";
+    // The last line fails a later request than the one that creates its sequence.
+    let others = "other,1,\n".repeat(highwater::IMPORT_PARTS_MAX);
+    let interrupted = format!("sequence,at_least,cache\nr,5,\n{others}r,70,4294967296");
+
+    node.run("sequence import -", rejected, 4);
+    node.run("sequence import -", &interrupted, 2);
+
+    node.run("sequence show p", "", 3);
+    assert_eq!([node.next("q"), node.next("r")], [51, 71]);
+}
+
+#[tokio::test]
+async fn partial_import_covers_its_marks_while_a_restore_is_pending() {
+    let node = Fixture::start_after(async |data_dir| {
+        let backup = backup(data_dir.parent().unwrap()).await;
+        let target = format!("--data-dir={}", data_dir.display());
+        let stopped = "--old-cluster-is-stopped";
+        let restored = highwater(&["restore", &backup, &target, "--advance-by=1000", stopped]);
+        assert_eq!(restored.exit, 0, "{}", restored.err);
+    })
+    .await;
+    node.run("sequence create q --max-value 5000", "", 0);
+    // The restore's advance leaves no id above 4500, and `photos` has another maximum.
+    let marks = "sequence,at_least,max_value\np,5,5000\np,4500,5000\nq,4500,\nphotos,70000,99999";
+
+    let imported = node.run("sequence import -", marks, 5);
+
+    node.run("sequence show p", "", 3);
+    assert_eq!(node.next("photos"), 71_001);
+    assert!(
+        imported.err.contains("q is still below 4500"),
+        "{}",
+        imported.err
+    );
+    assert!(
+        !imported.err.contains("photos is still"),
+        "{}",
+        imported.err
+    );
+}
+
+#[tokio::test]
+async fn rehearsal_warns_of_a_mark_far_ahead_of_the_clock() {
+    let node = Fixture::start().await;
+    node.run("sequence create p --time snowflake", "", 0);
+    let now = UNIX_EPOCH.elapsed().unwrap().as_secs() * 1_000;
+    let warns = |elapsed_ms: u64| {
+        let output = node.run("sequence import - --dry-run", &list(elapsed_ms << 22), 0);
+        output.err.contains("ahead of the clock")
+    };
+
+    assert!(warns(now), "the generator counts from 1970");
+    assert!(!warns(now + 30_000 - 1_288_834_974_657));
+}
