@@ -194,3 +194,21 @@ async fn replayed_dump_sets_the_position_of_each_kind_of_sequence() {
     );
     database.stop_postgres().await;
 }
+
+/// Knex binds the limit of `first()`.
+#[tokio::test]
+async fn limit_can_be_a_parameter_if_it_keeps_the_row() {
+    let server = Server::start(&[]).await;
+    server.cli("sequence create ids").await;
+    let mut wire = Wire::highwater(&server).await;
+
+    for (limit, expected) in [("1", "D(1)"), ("0", "0A000"), ("10", "D(2)")] {
+        let messages = [
+            parse("", "select nextval('ids') limit $1", &[]),
+            bind("", "", 0, &[limit.as_bytes()]),
+            execute("", 0),
+        ];
+        let reply = wire.ask(&synced(&messages)).await;
+        assert!(reply.contains(expected), "{limit}: {reply}");
+    }
+}

@@ -133,6 +133,7 @@ impl Backend {
         select: &Select,
         parameters: &[Value],
     ) -> Result<Rows, Error> {
+        check_limit(select, parameters)?;
         let remaining = match &select.source {
             Source::OneRow => 1,
             Source::Series(bounds) => row_count(bounds, parameters)?,
@@ -318,6 +319,17 @@ impl Backend {
 /// Converts a mark or a setting. No id above the highest `bigint` is granted through this protocol.
 fn bigint(number: u64) -> Value {
     Value::Integer(number.try_into().unwrap_or(i64::MAX))
+}
+
+/// Fails unless the statement's `LIMIT` keeps its one row.
+fn check_limit(select: &Select, parameters: &[Value]) -> Result<(), Error> {
+    if let Some(limit) = &select.limit
+        && let Some(..=0) = resolve(limit, parameters)?.integer()?
+    {
+        let detail = "a LIMIT below 1 is not supported";
+        return Err(Error::new("0A000", detail, "use LIMIT 1"));
+    }
+    Ok(())
 }
 
 fn row_count([first, last]: &[Argument; 2], parameters: &[Value]) -> Result<u32, Error> {

@@ -255,7 +255,6 @@ mod tests {
             "SELECT nextval('s') FROM generate_series(1, 9, 2)",
             "SELECT nextval('s') FROM generate_series(1, 9) LIMIT 1",
             "SELECT nextval('s') FOR UPDATE",
-            "SELECT nextval('s') LIMIT 0",
             "SELECT nextval('s')::boolean",
             "SELECT last_value",
             "SELECT last_value FROM s FOR UPDATE",

@@ -18,6 +18,8 @@ const COLUMNS_MAX: usize = 32;
 pub(in crate::frontend::postgres) struct Select {
     pub(crate) columns: Vec<Column>,
     pub(crate) source: Source,
+    /// The `LIMIT` of a statement that returns one row.
+    pub(crate) limit: Option<Argument>,
     pub(crate) is_show: bool,
 }
 
@@ -82,8 +84,9 @@ impl Select {
         if !is_table_function && parser.cursor.eat("from") {
             source = parser.source()?;
         }
-        if !matches!(source, Source::Series(_)) {
-            parser.cursor.eat("limit 1");
+        let mut limit = None;
+        if !matches!(source, Source::Series(_)) && parser.cursor.eat("limit") {
+            limit = Some(parser.argument(INT8)?);
         }
         // A statement makes at most one change, so that an error states the outcome of all of it.
         let is_allowed = |column: &Column| match (&column.expression, &source) {
@@ -95,7 +98,10 @@ impl Select {
             _ => false,
         };
         let is_valid = columns.iter().all(is_allowed);
-        is_valid.then(|| Self::new(columns, source))
+        is_valid.then(|| Self {
+            limit,
+            ..Self::new(columns, source)
+        })
     }
 
     /// Returns the fixed reply to a whole statement, if it has one.
@@ -135,6 +141,7 @@ impl Select {
         Self {
             columns,
             source,
+            limit: None,
             is_show: false,
         }
     }
