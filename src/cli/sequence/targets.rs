@@ -1,8 +1,7 @@
 //! Decides which sequences the entries of a list stand for, given those that exist.
 //!
-//! `public.x` and `x` are one counter, and a listener may use either sequence. An entry therefore
-//! applies to each spelling that exists. A list also creates the name that it gives, because the HTTP
-//! API uses names exactly. A dump creates a sequence only if neither spelling exists.
+//! `public.x` and `x` are one counter, so an entry creates a sequence only if neither exists. If both
+//! are active, it applies to both, because the operator may keep either.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,12 +44,14 @@ pub(super) async fn resolve(
             continue;
         };
         let is_written = |target: &Target| target.sequence == mark.sequence;
-        let applies = |target: &&Target| target.state != State::Retired || is_written(target);
-        if mark.origin == Origin::List && !spellings.iter().any(is_written) {
-            let (sequence, state) = (mark.sequence.clone(), State::Planned);
-            spellings.push(Target { sequence, state });
+        // A retired sequence rejects the entry, unless the other spelling has replaced it.
+        if spellings
+            .iter()
+            .any(|target| target.state != State::Retired)
+        {
+            spellings.retain(|target| target.state != State::Retired);
         }
-        let targets: Vec<Target> = spellings.iter().filter(applies).cloned().collect();
+        let targets = spellings.clone();
         let has_written = targets.iter().any(is_written);
         for target in &targets {
             let mut mark = mark.clone();

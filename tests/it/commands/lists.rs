@@ -86,9 +86,9 @@ async fn mark_applies_to_each_existing_spelling_and_keeps_the_increment() {
     assert_eq!(run("sequence import -", data_only).exit, 0);
     let rejected = run("sequence import -", plain);
 
-    assert_eq!(imported.out, "4 created, 4 advanced, 1 unchanged\n");
+    assert_eq!(imported.out, "1 created, 4 advanced, 1 unchanged\n");
     assert!(
-        imported.err.contains("public.a also applies to a"),
+        imported.err.contains("public.a applies to a"),
         "{}",
         imported.err
     );
@@ -110,10 +110,17 @@ async fn mark_applies_to_each_existing_spelling_and_keeps_the_increment() {
         names.map(next),
         ["11", "21", "31", "31", "41", "51", "1101", "101"]
     );
-    assert_eq!(
-        ["public.a", "b", "d", "public.e"].map(next),
-        ["11", "21", "41", ""]
-    );
+    assert_eq!(["public.a", "b", "d", "public.e"].map(next), [""; 4]);
+    for (name, exit) in [("c", 0), ("a", 4)] {
+        run(&format!("sequence retire {name}"), "");
+        for written in [name, &format!("public.{name}")] {
+            let imported = run(
+                "sequence import -",
+                &format!("sequence,at_least\n{written},90"),
+            );
+            assert_eq!(imported.exit, exit, "{written}: {}", imported.err);
+        }
+    }
     assert!(node.terminate().await.success());
 }
 
