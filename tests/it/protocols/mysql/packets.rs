@@ -22,7 +22,7 @@ const RESET_CONNECTION: u8 = 0x1f;
 /// The body that executes statement 1 without parameters.
 const FIRST_STATEMENT: [u8; 9] = [1, 0, 0, 0, 0, 1, 0, 0, 0];
 
-struct Client(TcpStream);
+pub(super) struct Client(TcpStream);
 
 impl Client {
     async fn connect(server: &Server) -> Self {
@@ -37,7 +37,7 @@ impl Client {
         client
     }
 
-    async fn login(server: &Server) -> Self {
+    pub(super) async fn login(server: &Server) -> Self {
         let mut client = Self::connect(server).await;
         client.send_handshake().await;
         assert_eq!(client.receive().await[0], 0);
@@ -90,6 +90,15 @@ impl Client {
     async fn expect_closed(&mut self) {
         let read = timeout(WAIT_TIMEOUT, self.0.read(&mut [0])).await;
         assert_eq!(read.unwrap().unwrap(), 0);
+    }
+
+    /// Increments the row of table `t` with this key. Returns an id below 251, or the error's message.
+    pub(super) async fn increment(&mut self, key: &str) -> Result<u8, String> {
+        let update = format!("UPDATE t SET n = LAST_INSERT_ID(n + 1) WHERE k = {key}");
+        match &self.command(QUERY, update).await.receive().await[..] {
+            [0, 1, id, ..] => Ok(*id),
+            error => Err(String::from_utf8_lossy(&error[9..]).into_owned()),
+        }
     }
 
     /// Sends a `SELECT` of one column, and returns its row.
@@ -344,4 +353,32 @@ async fn lastval_remembers_the_256_most_recent_sequences() {
 
     assert_eq!(client.row("SELECT LASTVAL(s0)").await, [0xfb]);
     assert_eq!(client.row("SELECT LASTVAL(s1)").await, b"\x011");
+}
+
+#[tokio::test]
+async fn prepared_date_selects_the_same_row_as_its_literal() {
+    let server = Server::start(&["--auto-create-prefix", "t:*"]).await;
+    let mut client = Client::login(&server).await;
+    let update = "UPDATE t SET n = LAST_INSERT_ID(n + 1) WHERE day = ?";
+    client.command(PREPARE, update).await.expect_ok().await;
+    let _parameter_and_eof = (client.receive().await, client.receive().await);
+    let bound = |kind, time: &[u8]| {
+        let length = u8::try_from(4 + time.len()).unwrap();
+        [
+            &FIRST_STATEMENT[..],
+            &[0, 1, kind, 0, length, 0xea, 7, 3, 9],
+            time,
+        ]
+        .concat()
+    };
+
+    for body in [bound(0x0a, &[]), bound(0x07, &[0; 3]), bound(0x0c, &[0; 7])] {
+        client.command(EXECUTE, body).await.expect_ok().await;
+    }
+    for (time, error) in [(&[13, 0, 0][..], 1103), (&[0; 8], 1835)] {
+        client.command(EXECUTE, bound(0x0c, time)).await;
+        client.expect_error(error).await;
+    }
+
+    assert_eq!(client.increment("'2026-03-09'").await, Ok(4));
 }

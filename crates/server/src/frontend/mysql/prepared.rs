@@ -161,6 +161,8 @@ fn parameter(reader: &mut Reader<'_>, [code, flags]: [u8; 2]) -> Option<Value> {
         0x04 => return Some(Value::Text(f32::from_le_bytes(reader.array()?).to_string())),
         0x05 => return Some(Value::Text(f64::from_le_bytes(reader.array()?).to_string())),
         0x06 => return Some(Value::Null),
+        // `TIMESTAMP`, `DATE` and `DATETIME`. Some drivers send every date as a `DATETIME`.
+        0x07 | 0x0a | 0x0c => return date(reader.string()?).map(Value::Text),
         // Decimals, strings and blobs.
         0x00 | 0x0f | 0xf5..=0xfe => {
             return Some(Value::Text(
@@ -176,4 +178,17 @@ fn parameter(reader: &mut Reader<'_>, [code, flags]: [u8; 2]) -> Option<Value> {
     } else {
         number
     }))
+}
+
+/// Returns a binary date as its literal, which has a time only if it is not midnight.
+fn date(bytes: &[u8]) -> Option<String> {
+    // A client may omit trailing fields that are 0.
+    let mut fields = [0; 11];
+    fields.get_mut(..bytes.len())?.copy_from_slice(bytes);
+    let [low, high, month, day, time @ ..] = fields;
+    let date = format!("{:04}-{month:02}-{day:02}", u16::from_le_bytes([low, high]));
+    Some(match time {
+        [0, 0, 0, 0, 0, 0, 0] => date,
+        [hour, minute, second, ..] => format!("{date} {hour:02}:{minute:02}:{second:02}"),
+    })
 }
