@@ -24,6 +24,11 @@ pub(super) struct ProtocolOptions {
     /// Serve the MySQL protocol (ticket tables and sequences) at this address
     #[arg(long, value_name = "ADDR", env = "HIGHWATER_MYSQL_LISTEN", help_heading = PROTOCOLS)]
     mysql_listen: Option<Address>,
+    /// Tables whose counter rows use only the sequence table:key, and ignore sequences named after
+    /// the table or the key; import every row first
+    #[arg(long, value_name = "TABLE,…", env = "HIGHWATER_MYSQL_EXACT_ROWS", help_heading = PROTOCOLS,
+        value_delimiter = ',')]
+    mysql_exact_rows: Vec<String>,
     /// Serve the PostgreSQL protocol (nextval) at this address
     #[arg(long, value_name = "ADDR", env = "HIGHWATER_POSTGRES_LISTEN", help_heading = PROTOCOLS)]
     postgres_listen: Option<Address>,
@@ -69,6 +74,7 @@ impl ProtocolOptions {
         config.leaf_token_file = self.leaf_token_file;
         config.leaf_snowflake_sequence = self.leaf_snowflake_sequence;
         config.tinyid_segment_size = self.tinyid_segment_size;
+        config.mysql_exact_rows = self.mysql_exact_rows;
         config.segment_plain_http = self.segment_plain_http;
     }
 }

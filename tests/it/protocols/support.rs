@@ -245,3 +245,8 @@ pub(crate) fn transcript_clients(transcript: &str) -> impl Iterator<Item = (&str
         (lines.next().unwrap(), lines.collect())
     })
 }
+
+/// Returns the arguments of each `highwater` command that an error message quotes.
+pub(crate) fn suggested_commands(message: &str) -> impl Iterator<Item = &str> {
+    (message.split('`')).filter_map(|part| part.strip_prefix("highwater "))
+}

@@ -97,6 +97,8 @@ pub struct ProtocolConfig {
     /// Whether the Leaf and TinyId listeners use plain HTTP, on any address and even if the node has
     /// a certificate.
     pub segment_plain_http: bool,
+    /// The tables whose counter rows use only the sequence `table:key`.
+    pub mysql_exact_rows: Vec<String>,
 }
 
 impl ProtocolConfig {

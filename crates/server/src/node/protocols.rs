@@ -67,6 +67,7 @@ impl ApiServer<'_> {
                 error_log: ErrorLog::default(),
                 connections: connections.clone(),
                 tls: tls.map(|tls| TlsAcceptor::new(tls.for_protocol(protocol))),
+                exact_rows: self.config.protocols.mysql_exact_rows.clone(),
                 shutdown: self.shutdown.clone(),
             };
             self.serve_protocol(listener, socket)?;

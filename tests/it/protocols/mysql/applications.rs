@@ -77,32 +77,6 @@ async fn counter_row_has_one_sequence_per_table_and_key_unless_the_key_has_its_o
 }
 
 #[tokio::test]
-async fn counter_row_continues_above_every_sequence_that_may_hold_it() {
-    let server = Server::start(&["--auto-create-prefix", "t:*"]).await;
-    let marks = "sequence,at_least\nt:low,3\nlow,100\nt:high,200\nhigh,3\nt:Zed,300\nBeta,400\nt:beta,3\nt,500\n";
-    fs::write(server.path("marks.csv"), marks).unwrap();
-    server.cli("sequence import marks.csv").await;
-    let mut console = Console::open(&arguments(&server, None));
-
-    for (key, id) in [
-        ("'low'", 101),
-        ("'LOW'", 102),
-        ("'high'", 201),
-        ("'Zed'", 301),
-        ("'zed '", 302),
-        ("'beta'", 401),
-        ("1", 501),
-    ] {
-        let update = format!("UPDATE t SET n = LAST_INSERT_ID(n + 1) WHERE k = {key}");
-        assert_eq!(
-            console.run(&update).await,
-            format!("1 rows, id {id}"),
-            "{key}"
-        );
-    }
-}
-
-#[tokio::test]
 async fn node_without_a_quorum_rejects_logins_and_closes_connections_that_check_it() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes_with_fast_elections(directory.path()).await;

@@ -2,6 +2,7 @@
 
 mod applications;
 mod clients;
+mod counter_rows;
 mod differential;
 mod packets;
 

@@ -1,7 +1,7 @@
 //! The ways in which applications and frameworks name, start and increment a counter.
 
 use super::Wire;
-use crate::protocols::support::{Server, address, three_nodes};
+use crate::protocols::support::{Server, address, suggested_commands, three_nodes};
 use crate::support::timeouts::WAIT_TIMEOUT;
 
 const DAILY: [&str; 2] = ["--auto-create-prefix", "day:* max_value=9 expire=ignore"];
@@ -153,11 +153,18 @@ async fn every_way_to_start_a_counter_needs_the_lease_scope_and_gets_the_setting
 }
 
 #[tokio::test]
-async fn all_spellings_of_a_key_reach_the_sequence_with_the_highest_position() {
+async fn all_spellings_of_a_key_reach_one_sequence_and_fail_if_there_are_two() {
     let server = Server::start(&["--auto-create"]).await;
     let mut wire = connect(&server).await;
     for command in ["create public.carts --start 500", "create carts"] {
         server.cli(&format!("sequence {command}")).await;
+    }
+
+    // The first error retires one sequence, and the second advances the other.
+    for _ in 0..2 {
+        wire.send("INCR carts\r\n").await;
+        let error = wire.reply().await;
+        server.cli(suggested_commands(&error).next().unwrap()).await;
     }
 
     wire.expect(&[
@@ -173,5 +180,40 @@ async fn all_spellings_of_a_key_reach_the_sequence_with_the_highest_position() {
     .await;
 
     server.cli("lease carts").await;
-    wire.expect(&[("INCR carts", ":502")]).await;
+    wire.expect(&[("INCR carts", ":503")]).await;
+}
+
+#[tokio::test]
+async fn transaction_that_creates_both_spellings_returns_no_id() {
+    let server = Server::start(&["--auto-create"]).await;
+    let mut wire = connect(&server).await;
+
+    wire.expect(&[
+        ("MULTI", "+OK"),
+        ("INCR x", "+QUEUED"),
+        ("INCR public.x", "+QUEUED"),
+        ("EXEC", "-"),
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn name_conflict_shows_a_mark_only_to_a_token_that_may_read_it() {
+    let server = Server::start_with_tokens(&[]).await;
+    for command in ["create public.x --start 500", "retire public.x", "create x"] {
+        server.cli(&format!("sequence {command}")).await;
+    }
+    let mut wire = connect(&server).await;
+
+    for (name, scope, text) in [
+        ("a", "lease:y", "(denied,"),
+        ("b", "lease:x", "x <mark of public.x>`"),
+        ("c", "read", "x 499`"),
+    ] {
+        let token = server.create_token(name, &format!("--scope {scope}")).await;
+        wire.expect(&[(&format!("AUTH {token}"), "+OK")]).await;
+        wire.send("GET x\r\n").await;
+        let error = wire.reply().await;
+        assert!(error.contains(text), "{error}");
+    }
 }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use self::fixture::{Fixture, assert_fields, list, text};
 use crate::commands::basics::{highwater, highwater_with_stdin};
-use crate::protocols::support::address;
+use crate::protocols::support::{address, suggested_commands};
 use crate::support::namespaces::enter_private_network;
 use crate::support::node::{Node, run_to_exit, serve_args, wait_until, with_args};
 
@@ -193,14 +193,24 @@ async fn counter_rows_return_their_next_ids_under_each_name() {
             "invoices:*",
         ];
 
-        let _node = fixture.start_node("rows", &options).await;
+        let (_node, url) = fixture.start_node("rows", &options).await;
 
         let port = address(&fixture.path("rows"), "mysql").port().to_string();
         for row in list(&fixture.expected["rows"]) {
             let query = format!("{}; SELECT LAST_INSERT_ID()", text(&row["update"]));
-            let mut client = tokio::process::Command::new("mariadb");
-            client.args(["-h", "127.0.0.1", "-P", &port, "-N", "-e", &query]);
-            let output = run_to_exit(client).await;
+            let update = || {
+                let mut client = tokio::process::Command::new("mariadb");
+                client.args(["-h", "127.0.0.1", "-P", &port, "-N", "-e", &query]);
+                run_to_exit(client)
+            };
+            // The release has moved this row from its own sequence to one that was ahead.
+            if query.contains("keyahead") {
+                let error = String::from_utf8(update().await.stderr).unwrap();
+                let command = suggested_commands(&error).next().unwrap();
+                let words: Vec<_> = command.split(' ').chain(["--url", &url]).collect();
+                assert_eq!(highwater(&words).exit, 0, "{error}");
+            }
+            let output = update().await;
             let (id, error) = (
                 String::from_utf8_lossy(&output.stdout),
                 String::from_utf8_lossy(&output.stderr),

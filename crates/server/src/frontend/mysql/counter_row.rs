@@ -2,7 +2,7 @@
 
 use super::error::Error;
 use super::value::{Operand, Value, parenthesized};
-use crate::frontend::session::{Spellings, sequence_name};
+use crate::frontend::session::{ClientSession, Spellings, sequence_name};
 use crate::frontend::sql::Cursor;
 
 pub(super) const UPDATE_HINT: &str =
@@ -97,7 +97,11 @@ impl Increment {
     }
 
     /// Returns the names that the row's sequence may have.
-    pub(super) fn sequence(&self, parameters: &[Value]) -> Result<Spellings, Error> {
+    pub(super) fn sequence(
+        &self,
+        session: &ClientSession,
+        parameters: &[Value],
+    ) -> Result<Spellings, Error> {
         let table = &self.table;
         // A stub selects the table's only row, so the sequence is the one that `REPLACE` uses.
         let key = self
@@ -108,39 +112,35 @@ impl Increment {
             return Ok(sequence_name(table)?.into());
         };
         let key = key.resolve(parameters)?;
-        let names = match (key, key.integer()) {
-            // The row may be the table's only one.
+        // MySQL ignores letter case and trailing spaces.
+        let text = match key {
+            Value::Text(text) => text.trim_end_matches(' ').to_owned(),
+            Value::Integer(number) => number.to_string(),
+            Value::Null => String::new(),
+        };
+        let folded = text.to_ascii_lowercase();
+        let own = format!("{table}:{folded}");
+        let mut names = match (key, key.integer()) {
+            // '007' may be the row 7 of an integer column, and that row may be the table's only one.
             (_, Ok(number)) if !column.to_ascii_lowercase().contains("version") => {
                 vec![format!("{table}:{number}"), table.clone()]
             }
-            // MySQL ignores letter case and trailing spaces. One character would be a stub.
-            (Value::Text(text), Err(_)) if 1 < text.len() => {
-                let text = text.trim_end_matches(' ');
-                let folded = text.to_ascii_lowercase();
-                vec![
-                    format!("{table}:{folded}"),
-                    format!("{table}:{text}"),
-                    folded,
-                    text.to_owned(),
-                ]
+            // One character would be a stub.
+            (Value::Text(written), Err(_)) if 1 < written.len() => {
+                vec![own.clone(), format!("{table}:{text}"), folded, text]
             }
             _ => {
                 let detail = "the key must be a name of 2 or more characters, or a number that is not a version";
                 return Err(Error::unsupported(detail, UPDATE_HINT));
             }
         };
-        let mut others: Vec<_> = names
-            .iter()
-            .filter_map(|name| sequence_name(name).ok())
-            .collect();
-        others.dedup();
-        if others.is_empty() {
-            others.push(sequence_name(names.first().unwrap_or(table))?);
+        if session.has_exact_rows(table) {
+            names = vec![own.clone()];
         }
-        Ok(Spellings {
-            first: others.remove(0),
-            others,
-        })
+        let valid = names.iter().filter_map(|name| sequence_name(name).ok());
+        let row: Vec<_> = valid.collect();
+        let first = sequence_name(own).or_else(|invalid| row.first().cloned().ok_or(invalid))?;
+        Ok(Spellings { first, row })
     }
 }
 

@@ -99,7 +99,7 @@ impl State {
                 return Ok(self.written(range.count(), range.first()));
             }
             Statement::Increment(increment) => {
-                let sequence = increment.sequence(parameters)?;
+                let sequence = increment.sequence(session, parameters)?;
                 let range = lease(session, sequence, increment.count(parameters)?).await?;
                 return Ok(self.written(increment.affected_rows(), range.last()));
             }

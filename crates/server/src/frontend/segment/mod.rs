@@ -190,6 +190,7 @@ mod tests {
         client.write_all(request.as_bytes()).await.unwrap();
         let (_node, service) = watch::channel(None);
         let listener = Listener {
+            exact_rows: Vec::new(),
             protocol: Protocol::Tinyid,
             handle: ServiceHandle::new(Arc::default(), service, Metrics::default(), None),
             audience: Audience::All,

@@ -10,7 +10,7 @@ use highwater_common::sequence::{Range, RangeCount, SequenceName};
 use highwater_common::wire::ProblemCode;
 
 use super::{ClientSession, Failure, Request};
-use crate::service::{ChargedLease, Consistency, ServiceError, Spellings};
+use crate::service::{ChargedLease, Choice, Consistency, ServiceError, Spellings};
 use crate::table::{GrantPart, GrantParts, Refusal};
 
 /// The highest id that the clients of these protocols can represent.
@@ -92,6 +92,11 @@ impl Lease {
         Ok(range)
     }
 
+    fn part(&self, choice: &Choice) -> GrantPart {
+        let (sequence, count) = (choice.name.clone(), self.count);
+        GrantPart { sequence, count }
+    }
+
     /// Checks the range that was granted. The values of a rejected range stay unused, as a gap.
     fn check_granted(&self, range: Range) -> Result<Range, Failure> {
         self.check(range).map_err(Failure::after_lease)
@@ -128,20 +133,23 @@ impl ClientSession {
         for lease in leases {
             request.precheck(lease)?;
         }
-        let parts = leases
-            .iter()
-            .map(|lease| request.part(&lease.sequence, lease.count));
-        let parts = try_join_all(parts).await?;
+        let choices = try_join_all(leases.iter().map(|lease| request.choose(lease))).await?;
+        let chosen = leases.iter().zip(&choices);
+        let parts: Vec<_> = chosen
+            .clone()
+            .map(|(lease, choice)| lease.part(choice))
+            .collect();
         let parts = GrantParts::try_from(parts).map_err(|error| {
             let hint = "send fewer in one request";
             Failure::new(ProblemCode::InvalidCount, error.to_string(), hint)
         })?;
         let leased = request.service.lease_many(request.context(), parts, None);
-        let granted = Box::pin(leased).await?.granted.into_iter();
-        let checked = leases.iter().zip(granted);
-        checked
-            .map(|(lease, granted)| lease.check_granted(granted.grant.range))
-            .collect()
+        let mut confirmed = Vec::new();
+        for ((lease, choice), granted) in chosen.zip(Box::pin(leased).await?.granted) {
+            let range = lease.check_granted(granted.grant.range)?;
+            confirmed.push(request.confirm(lease, choice, range));
+        }
+        try_join_all(confirmed).await
     }
 
     /// Serves pipelined leases, which share commits but succeed or fail individually. Returns one
@@ -192,9 +200,11 @@ impl ClientSession {
 impl Request<'_> {
     async fn lease(&self, lease: &Lease) -> Result<Range, Failure> {
         self.precheck(lease)?;
-        let part = self.part(&lease.sequence, lease.count).await?;
-        let charged = self.service.charge_lease(&self.caller, part)?;
-        lease.check_granted(self.grant(charged).await?)
+        let choice = self.choose(lease).await?;
+        let charged = self
+            .service
+            .charge_lease(&self.caller, lease.part(&choice))?;
+        lease.check_granted(self.grant(lease, &choice, charged).await?)
     }
 
     async fn require_time_based(
@@ -232,17 +242,33 @@ impl Request<'_> {
         expected.map_or(Ok(()), |range| lease.check(range).map(drop))
     }
 
-    async fn part(&self, sequence: &Spellings, count: RangeCount) -> Result<GrantPart, Failure> {
-        let sequence = self.service.resolve(self.context(), sequence).await?;
-        Ok(GrantPart { sequence, count })
+    async fn choose(&self, lease: &Lease) -> Result<Choice, Failure> {
+        Ok(self
+            .service
+            .resolve(self.context(), &lease.sequence)
+            .await?)
     }
 
-    async fn grant(&self, lease: ChargedLease) -> Result<Range, Failure> {
-        let leased = self
-            .service
-            .lease_charged(self.context(), lease, None)
-            .await?;
-        Ok(leased.granted.grant.range)
+    async fn grant(
+        &self,
+        lease: &Lease,
+        choice: &Choice,
+        charged: ChargedLease,
+    ) -> Result<Range, Failure> {
+        let leased = self.service.lease_charged(self.context(), charged, None);
+        let range = leased.await?.granted.grant.range;
+        self.confirm(lease, choice, range).await
+    }
+
+    async fn confirm(
+        &self,
+        lease: &Lease,
+        choice: &Choice,
+        range: Range,
+    ) -> Result<Range, Failure> {
+        let (service, context) = (&self.service, self.context());
+        let result = service.confirm(context, &lease.sequence, choice, range);
+        (result.await.map(|()| range)).map_err(|error| Failure::from(error).after_lease())
     }
 }
 
@@ -263,8 +289,8 @@ impl Group<'_> {
         let Some(&(first, _)) = self.members.first() else {
             return;
         };
-        let sequence = match self.request.part(&first.sequence, first.count).await {
-            Ok(part) => part.sequence,
+        let choice = match self.request.choose(first).await {
+            Ok(choice) => choice,
             Err(failure) => return self.fail(&failure),
         };
         let Self {
@@ -273,18 +299,17 @@ impl Group<'_> {
         } = self;
         let mut charged = Vec::with_capacity(members.len());
         members.retain_mut(|(lease, result)| {
-            let part = GrantPart {
-                sequence: sequence.clone(),
-                count: lease.count,
-            };
-            match request.service.charge_lease(&request.caller, part) {
+            match request
+                .service
+                .charge_lease(&request.caller, lease.part(&choice))
+            {
                 Ok(lease) => charged.push(lease),
                 Err(error) => **result = Some(Err(error.into())),
             }
             result.is_none()
         });
         let whole = match ChargedLease::merge(&charged) {
-            Some(merged) => Some(request.grant(merged).await),
+            Some(merged) => Some(request.grant(first, &choice, merged).await),
             None => None,
         };
         let whole = whole.filter(|whole| !whole.as_ref().is_err_and(depends_on_count));
@@ -294,7 +319,7 @@ impl Group<'_> {
             let range = match &whole {
                 Some(Ok(whole)) => part_of(*whole, offset, count),
                 Some(Err(failure)) => Err(failure.clone()),
-                None => request.grant(charged).await,
+                None => request.grant(lease, &choice, charged).await,
             };
             offset += u64::from(count.get());
             *result = Some(range.and_then(|range| lease.check_granted(range)));

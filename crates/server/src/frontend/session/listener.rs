@@ -33,6 +33,8 @@ pub(crate) struct Listener {
     pub(crate) connections: Connections,
     /// Set if clients must use TLS.
     pub(crate) tls: Option<TlsAcceptor>,
+    /// The tables of `--mysql-exact-rows`.
+    pub(crate) exact_rows: Vec<String>,
     pub(crate) shutdown: Shutdown,
 }
 

@@ -67,7 +67,7 @@ impl Request<'_> {
 
     async fn resolve(&self, name: &SequenceName) -> Result<SequenceName, Failure> {
         let spellings = name.clone().into();
-        Ok(self.service.resolve(self.context(), &spellings).await?)
+        Ok(self.service.resolve(self.context(), &spellings).await?.name)
     }
 }
 
@@ -157,6 +157,12 @@ impl ClientSession {
     pub(crate) fn accepts_expiry(&self, name: &SequenceName) -> bool {
         let service = self.listener.handle.service();
         service.is_ok_and(|service| service.accepts_expiry(name))
+    }
+
+    /// Returns whether the operator has declared that this table's rows have only their own names.
+    pub(crate) fn has_exact_rows(&self, table: &str) -> bool {
+        let mut tables = self.listener.exact_rows.iter();
+        tables.any(|listed| listed.eq_ignore_ascii_case(table))
     }
 
     /// Records an error in the metrics and the log, and a denial in the audit log.

@@ -11,6 +11,7 @@ use highwater_common::wire::{ProblemCode, ProblemFacts, ProblemOutcome, facts, h
 
 use super::purge::UnsafePurge;
 use super::quota::QuotaError;
+use super::spellings::NameConflict;
 use crate::batcher::SubmitError;
 use crate::consensus::{
     HistoryConflict, LeaderTransferError, LevelError, MemberError, ReadError, RestoreWait,
@@ -45,6 +46,8 @@ pub(crate) enum ServiceError {
     SkipsYears,
     #[error(transparent)]
     UnsafePurge(#[from] UnsafePurge),
+    #[error(transparent)]
+    NameConflict(#[from] Box<NameConflict>),
     /// An error in one element of a list of leases or sequences. If it is a list of leases, none
     /// was granted.
     #[error("at position {position}: {error}")]
@@ -171,6 +174,10 @@ impl ServiceError {
                  ever leased from it",
             ),
             Self::UnsafePurge(error) => kind(ProblemCode::InvalidBody, error.hint()),
+            Self::NameConflict(_) => kind(
+                ProblemCode::InvalidName,
+                "to keep two counters apart instead, see docs/guide/protocols.md#name-conflicts",
+            ),
             Self::At { error, .. } => error.kind(),
             Self::Starting | Self::NoCluster | Self::Initializing(_) => {
                 kind(ProblemCode::Starting, hint::WAIT_UNTIL_READY)

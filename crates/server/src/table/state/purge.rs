@@ -53,6 +53,17 @@ impl Table {
         self.get(name).is_none() && !self.is_purged(name)
     }
 
+    /// Returns whether a sequence, a purged name or a name with a floor starts with `prefix`.
+    pub(crate) fn has_prefix(&self, prefix: &SequenceName) -> bool {
+        let purged = self.purged.get_next(prefix).map(|(from, _)| from);
+        let mut next = purged
+            .into_iter()
+            .chain(self.restore_steps.next_name(prefix));
+        self.page(Some(prefix), None).next().is_some()
+            || self.is_purged(prefix)
+            || next.any(|name| name.as_str().starts_with(prefix.as_str()))
+    }
+
     /// Returns whether every mark of `earlier` is at least as high here, or its name is purged. That
     /// holds for any later state of the same log.
     pub(crate) fn keeps_marks_of(&self, earlier: &Self) -> bool {
@@ -105,7 +116,9 @@ impl Table {
         self.forbid(from.clone(), before.clone());
         // The floor that a restore left for a forbidden name can never apply.
         let purged = NameRange { from, before };
-        while let Some(name) = self.restore_steps.first_name_in(&purged) {
+        while let Some(name) = self.restore_steps.next_name(&purged.from).cloned()
+            && purged.contains(&name)
+        {
             let Some(left) = budget.checked_sub(1) else {
                 return Ok(Outcome::Purged { complete: false });
             };

@@ -29,7 +29,7 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use super::sequence::Advance;
-use super::{NameRange, Sequence, Table};
+use super::{Sequence, Table};
 use crate::table::state_hash::Part;
 use crate::table::{Command, FeatureLevel, ImportPart, Outcome, Refusal};
 
@@ -152,10 +152,18 @@ impl RestoreSteps {
         self.named.keys()
     }
 
-    /// Returns the first name in the range that has a floor and does not exist yet.
-    pub(super) fn first_name_in(&self, names: &NameRange) -> Option<SequenceName> {
-        let (name, _) = self.named.get_next(&names.from)?;
-        names.contains(name).then(|| name.clone())
+    /// Returns the first name at or after `from` that has a floor and does not exist yet.
+    pub(super) fn next_name(&self, from: &SequenceName) -> Option<&SequenceName> {
+        self.named.get_next(from).map(|(name, _)| name)
+    }
+
+    /// Returns the highest floor of a name that does not exist yet.
+    pub(crate) fn floor(&self, name: &SequenceName) -> Option<u64> {
+        self.named
+            .get(name)?
+            .iter()
+            .filter_map(|step| step.floor)
+            .max()
     }
 
     /// Iterates over all steps, in the form that [`Table::push_restore_step`] takes.

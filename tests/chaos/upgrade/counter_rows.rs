@@ -1,0 +1,91 @@
+//! MySQL counter rows in a cluster that has nodes of both versions.
+
+use std::fs;
+use std::process::Command;
+
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+
+use super::{older, request, restart_with};
+use crate::support::settings::program;
+use crate::test_cluster::TestCluster;
+
+const OPTIONS: &[&str] = &["--mysql-listen=127.0.0.1:0", "--auto-create-prefix=t:*"];
+
+async fn receive(stream: &mut TcpStream) -> Vec<u8> {
+    let length = stream.read_u32_le().await.unwrap() & 0xff_ffff;
+    let mut payload = vec![0; length.try_into().unwrap()];
+    stream.read_exact(&mut payload).await.unwrap();
+    payload
+}
+
+/// Increments a row at this node. Returns an id below 251, or the error.
+async fn increment(fixture: &TestCluster, node: u64, key: &str) -> Result<u8, String> {
+    // A linearizable read brings the node's table up to date.
+    request(&fixture.url(node), "GET", "/v1/sequences", "").await;
+    let ready = fixture.cluster.data_dir(node).unwrap().join("ready.json");
+    let ready: Value = serde_json::from_slice(&fs::read(ready).unwrap()).unwrap();
+    let mut stream = TcpStream::connect(ready["mysql"].as_str().unwrap())
+        .await
+        .unwrap();
+    let login = [&[0, 0x82][..], &[0; 30], b"app\0\0"].concat();
+    let update = format!("\x03UPDATE t SET n = LAST_INSERT_ID(n + 1) WHERE k = '{key}'");
+    for (number, payload) in [(1, login), (0, update.into_bytes())] {
+        receive(&mut stream).await;
+        let packet = [&payload.len().to_le_bytes()[..3], &[number], &payload].concat();
+        stream.write_all(&packet).await.unwrap();
+    }
+    match &receive(&mut stream).await[..] {
+        [0, 1, id, ..] => Ok(*id),
+        error => Err(String::from_utf8_lossy(error).into_owned()),
+    }
+}
+
+async fn import(fixture: &TestCluster, name: &str, mark: u8) {
+    let body = json!([{ "sequence": name, "at_least": mark }]).to_string();
+    let (status, body) = request(&fixture.url(2), "POST", "/v1/sequences?timeout=30s", &body).await;
+    assert_eq!(status, 200, "{body}");
+}
+
+/// Checks that the upgraded node 1 and the older nodes continue a row from one sequence.
+async fn assert_continues(fixture: &TestCluster, key: &str, mark: u8) {
+    for (node, id) in [1, 2, 1, 3].into_iter().zip(mark + 1..) {
+        assert_eq!(
+            increment(fixture, node, key).await,
+            Ok(id),
+            "{key} at node {node}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn upgraded_node_uses_the_same_sequence_for_a_row_or_fails() {
+    let version = Command::new(older().path)
+        .arg("--version")
+        .output()
+        .unwrap()
+        .stdout;
+    // Release 0.1.0 has no MySQL listener.
+    if version.starts_with(b"highwater 0.1.") {
+        return;
+    }
+    let mut fixture = TestCluster::with_program(older(), OPTIONS).await;
+    import(&fixture, "Bare", 10).await;
+    assert_eq!(increment(&fixture, 1, "Bare").await, Ok(11));
+
+    restart_with(&mut fixture, 1, program(), OPTIONS).await;
+    fixture.all_ready().await;
+
+    assert_continues(&fixture, "Bare", 11).await;
+    import(&fixture, "t:bare", 3).await;
+    let error = increment(&fixture, 1, "Bare").await.unwrap_err();
+    assert!(error.contains("sequence advance t:bare 15`"), "{error}");
+    // Release 0.2.0 names a row only by its key.
+    if !version.starts_with(b"highwater 0.2.") {
+        import(&fixture, "t:bare", 15).await;
+        for (key, mark) in [("Bare", 15), ("new", 0), ("007", 0)] {
+            assert_continues(&fixture, key, mark).await;
+        }
+    }
+}
