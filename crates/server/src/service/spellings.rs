@@ -65,8 +65,8 @@ pub(crate) enum NameConflict {
         /// `None` if the caller may not read the other sequence.
         mark: Option<u64>,
     },
-    #[error("this counter moved to sequence {name} during the request; retry")]
-    Moved { name: SequenceName },
+    #[error("this counter's sequence changed during the request; retry")]
+    Changed,
 }
 
 fn creation(name: &SequenceName) -> String {
@@ -157,10 +157,10 @@ impl Choice {
             return self.behind(table, position);
         }
         let (now, conflict) = spellings.choose(table, |_| false);
-        if now.name == self.name {
+        if now.name == self.name && !table.is_purged(&now.name) {
             return conflict.or_else(|| now.behind(table, position));
         }
-        conflict.or(Some(NameConflict::Moved { name: now.name }))
+        conflict.or(Some(NameConflict::Changed))
     }
 }
 

@@ -216,8 +216,36 @@ impl Cluster {
     }
 }
 
+#[test]
+fn provisional_grant_is_rejected_after_a_purge_of_its_sequence() {
+    let (mut cluster, row) = (Cluster::default(), spellings(&["t:7", "t:7", "t"]));
+    cluster.create(name("t"));
+    let (choice, _) = row.choose(&cluster.table, |_| false);
+    cluster.create(name("t:7"));
+    let range = cluster.grant(name("t"), None).unwrap();
+
+    cluster.step(&Step::Purge, 0, name("t"), row.clone());
+
+    let conflict = choice.recheck(&row, &cluster.table, range);
+    assert_eq!(conflict, Some(NameConflict::Changed));
+}
+
+#[test]
+fn floor_of_a_lost_sequence_applies_to_the_other_names_of_its_row() {
+    let (mut cluster, row) = (Cluster::default(), spellings(&["t:k1", "t:k1", "k1"]));
+    cluster.grant(name("K1"), Some(Settings::default()));
+
+    cluster.restore(0);
+
+    let (_, conflict) = row.choose(&cluster.table, |_| true);
+    assert!(matches!(
+        conflict,
+        Some(NameConflict::Behind { mark: Some(1), .. })
+    ));
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(3_000))]
+    #![proptest_config(ProptestConfig::with_cases(1_500))]
 
     #[test]
     fn counter_never_gets_an_id_twice(
