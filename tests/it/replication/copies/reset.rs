@@ -123,7 +123,7 @@ async fn corrupt_bootstrap_file_does_not_end_the_wait_of_a_restore() {
     let mut site = Site::with_backup().await;
     site.stop_and_reset(&ALL).await;
     site.restore(1);
-    std::fs::write(site.path(1).join("bootstrap"), "").unwrap();
+    fs::write(site.path(1).join("bootstrap"), "").unwrap();
 
     let log = site.spawn(1).wait_until_failed().await;
 
