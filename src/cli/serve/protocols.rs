@@ -27,7 +27,7 @@ pub(super) struct ProtocolOptions {
     /// Tables whose counter rows use only the sequence table:key, and ignore sequences named after
     /// the table or the key; import every row first
     #[arg(long, value_name = "TABLE,…", env = "HIGHWATER_MYSQL_EXACT_ROWS", help_heading = PROTOCOLS,
-        value_delimiter = ',')]
+        value_delimiter = ',', value_parser = parse_table)]
     mysql_exact_rows: Vec<String>,
     /// Serve the PostgreSQL protocol (nextval) at this address
     #[arg(long, value_name = "ADDR", env = "HIGHWATER_POSTGRES_LISTEN", help_heading = PROTOCOLS)]
@@ -77,4 +77,12 @@ impl ProtocolOptions {
         config.mysql_exact_rows = self.mysql_exact_rows;
         config.segment_plain_http = self.segment_plain_http;
     }
+}
+
+/// Rejects a value that would match no statement, and so would silently have no effect.
+fn parse_table(text: &str) -> Result<String, &'static str> {
+    let is_plain = !text.contains(['.', ':', '*', '`', ' ']);
+    is_plain
+        .then(|| text.to_owned())
+        .ok_or("give only the table's name, without a database, quotes or a pattern")
 }

@@ -110,9 +110,13 @@ impl Spellings {
         // A purged name may have had any mark, so it takes precedence, and its leases fail.
         let purged = names.iter().find(|name| table.is_purged(name));
         // A floor shows that the row's own sequence existed before a restore.
-        let needs_own =
-            is_row && (another.is_some() || table.restore_steps().floor(first).is_some());
-        let name = (purged.or(needs_own.then_some(first)).or(one))
+        let has_own = is_active(table, first) || table.restore_steps().floor(first).is_some();
+        // For the key '007', this is the name of the row 7. For other keys, it is `first`.
+        let unpadded = self.row.first();
+        let own = (is_row && has_own)
+            .then_some(first)
+            .or(another.and(unpadded));
+        let name = (purged.or(own).or(one))
             .or_else(|| names.iter().find(|name| table.get(name).is_some()))
             .cloned()
             .or_else(|| self.listed().find(has_rule))
@@ -124,9 +128,13 @@ impl Spellings {
             is_provisional: !is_active(table, &name) || is_row && name != *first,
             name,
         };
-        let conflict = match another {
+        // Requests that spell the counter differently would use this sequence at the same time.
+        let rival = unpadded
+            .or(another)
+            .filter(|other| *other != first && is_active(table, other));
+        let conflict = match rival {
             _ if purged.is_some() => None,
-            Some(other) if !is_row => Some(NameConflict::BothActive {
+            Some(other) if is_active(table, first) => Some(NameConflict::BothActive {
                 name: first.clone(),
                 other: other.clone(),
             }),

@@ -18,7 +18,7 @@ async fn start(options: &[&str], marks: &str) -> (Server, Client) {
 
 #[tokio::test]
 async fn row_works_with_one_sequence_or_if_its_own_is_not_behind() {
-    let marks = "t:high,20 high,3 t:Zed,30 Bare,40 t:007,50 t:7,9 t:8,60";
+    let marks = "t:high,20 high,3 t:Zed,30 Bare,40 t:007,50 t:8,60";
     let (_server, mut client) = start(&[], marks).await;
 
     for (key, id) in [
@@ -26,7 +26,6 @@ async fn row_works_with_one_sequence_or_if_its_own_is_not_behind() {
         ("'zed '", 31),
         ("'BARE'", 41),
         ("'007'", 51),
-        ("7", 10),
         ("'08'", 61),
     ] {
         assert_eq!(client.increment(key).await, Ok(id), "{key}");
@@ -35,7 +34,7 @@ async fn row_works_with_one_sequence_or_if_its_own_is_not_behind() {
 
 #[tokio::test]
 async fn row_behind_another_of_its_names_fails_until_the_suggested_commands_run() {
-    let marks = "t:low,3 low,10 Two,20 TWO,5 t,30 t:1,17 t:007,35 t:7,40 cached,50";
+    let marks = "t:low,3 low,10 Two,20 TWO,5 t,30 t:1,17 t:8,9 cached,50";
     let (server, mut client) = start(&[], marks).await;
     server.cli("sequence create t:cached --cache 100").await;
     server.cli("lease t:cached").await;
@@ -44,7 +43,7 @@ async fn row_behind_another_of_its_names_fails_until_the_suggested_commands_run(
         ("'low'", 11),
         ("'two'", 21),
         ("1", 31),
-        ("'007'", 41),
+        ("'08'", 31),
         ("'cached'", 51),
     ] {
         let error = client.increment(key).await.unwrap_err();
@@ -73,6 +72,19 @@ async fn exact_rows_ignore_the_sequences_of_the_table_and_the_key() {
     ] {
         assert_eq!(client.increment(key).await, Ok(id), "{key}");
     }
+}
+
+#[tokio::test]
+async fn padded_key_and_its_number_do_not_use_two_sequences() {
+    let (server, mut client) = start(&[], "t:007,50 t:7,50").await;
+
+    let error = client.increment("'007'").await.unwrap_err();
+    for command in suggested_commands(&error) {
+        server.cli(command).await;
+    }
+
+    assert_eq!(client.increment("'007'").await, Ok(51));
+    client.increment("7").await.unwrap_err();
 }
 
 #[tokio::test]

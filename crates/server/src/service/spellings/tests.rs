@@ -158,7 +158,6 @@ impl Cluster {
                 to: mark.unwrap(),
             });
         }
-        assert_eq!(conflict(&self.table), None);
     }
 
     fn step(&mut self, step: &Step, pick: usize, sequence: SequenceName, counter: Spellings) {
@@ -210,7 +209,12 @@ impl Cluster {
                     assert!(self.stored.insert(range.first()), "{range} of {choice:?}");
                 }
             }
-            Step::Fix => self.fix(&counter),
+            Step::Fix => {
+                // Creating a padded key's sequence causes a second error.
+                self.fix(&counter);
+                self.fix(&counter);
+                assert_eq!(counter.choose(&self.table, |_| false).1, None);
+            }
             Step::Grant | Step::Confirm => {}
         }
     }
