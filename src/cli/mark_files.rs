@@ -60,8 +60,8 @@ pub(super) fn read(
         let input = Input::open(file)?;
         if dumps == Dumps::Rejected && dump::detect(&input.head()).is_some() {
             return Err(CliError::usage(
-                "a dump cannot show a margin, because its rows include Highwater's ids: export \
-                 only the counters, as in docs/guide/migrate.md",
+                "--margin does not accept a dump, whose rows and AUTO_INCREMENT values follow \
+                 Highwater's ids: export only the counters, as in docs/guide/migrate.md",
             ));
         }
         let mut list = List::new(&input.name, Purpose::Marks, marks);

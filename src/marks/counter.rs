@@ -38,6 +38,8 @@ pub(super) struct Counter {
 pub(super) enum Unusable {
     #[error("sequences without a position, as in a dump with --table or --schema-only")]
     NoPosition,
+    #[error("counters that a stored id at their limit would exhaust")]
+    StoredAtLimit,
     #[error("sequences without a last_value, which may be unused, restarted or not readable")]
     NoLastValue,
     #[error("tables without AUTO_INCREMENT=, which may be unused or edited")]
@@ -54,6 +56,9 @@ impl Unusable {
     pub(super) fn fix(self) -> &'static str {
         match self {
             Self::NoPosition | Self::NoRows => "dump the whole schema and the data together",
+            Self::StoredAtLimit => {
+                "import such a counter from a list, with a max_value below that id"
+            }
             Self::NoLastValue => "import the output of pg_dump, which has every position",
             Self::NoAutoIncrement => {
                 "import the unedited output of mysqldump or an export with the auto-increment \

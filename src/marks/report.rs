@@ -106,7 +106,10 @@ pub(super) enum Doubt {
     UnreadIds,
     #[error("these counters have no position, so their floors cover only the stored ids")]
     NoPosition,
-    #[error("these tables may hold counters of the application, which are only read from a list")]
+    #[error(
+        "if the rows of these tables are counters, their ids will repeat unless you --skip the \
+         table and import its rows as a list"
+    )]
     OwnCounters,
 }
 

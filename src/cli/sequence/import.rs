@@ -70,7 +70,8 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
-    let marks = read(&args.files, &args.skip, Dumps::Accepted, output)?;
+    let dumps = args.margin.map_or(Dumps::Accepted, |_| Dumps::Rejected);
+    let marks = read(&args.files, &args.skip, dumps, output)?;
     if args.margin.is_some() {
         output.note(MARGIN_WARNING);
     } else if marks.iter().any(|mark| mark.origin != Origin::List) {
@@ -175,11 +176,12 @@ fn merge_new_names(marks: &mut [Mark], existing: &Existing) {
     }
 }
 
-/// Returns a warning if an active sequence stays below the mark, or moves far ahead of its clock.
+/// Returns a warning if a name stays below the mark, or its sequence moves far ahead of the clock.
+/// A prefix rule can create a missing sequence, and an operator can revive a retired one.
 fn warning(mark: &Mark, imported: &ImportedBody, existing: &Existing) -> Option<String> {
     let (name, at_least) = (&mark.sequence, mark.body.at_least);
-    let found = existing.get(name).filter(|found| !found.retired)?;
-    if is_covered(at_least, found) {
+    let found = existing.get(name);
+    if found.is_some_and(|found| is_covered(at_least, found)) {
         return None;
     }
     if imported.problem.is_some() && imported.high.is_none() {
@@ -187,7 +189,7 @@ fn warning(mark: &Mark, imported: &ImportedBody, existing: &Existing) -> Option<
             "{name} is still below {at_least}; stop its clients until this line is imported"
         ));
     }
-    let layout = found.time?;
+    let layout = found?.time?;
     let lead_ms = layout.lead_ms(at_least.get(), clock::unix_ms());
     let lead = format_duration(lead_ms / 1_000);
     (SUSPICIOUS_LEAD_MS < lead_ms).then_some(format!(

@@ -13,9 +13,9 @@ use crate::cli::error::CliError;
 use crate::cli::output::{Table, or_dash};
 use crate::marks::Mark;
 
-const EXISTS_HINT: &str = "a margin cannot grow, so repeat an import with the same file and margin, \
-    and watch it with `highwater sequence check --margin`; if no client has used the sequence, \
-    retire it and create it again with a --start above the margin";
+const EXISTS_HINT: &str = "a margin cannot grow, so watch an existing one with `highwater sequence \
+    check --margin`; if no client has used the sequence, retire it, and create it again with the \
+    list's settings and a --start above";
 const TOO_LARGE_HINT: &str = "use a smaller margin for this sequence, or widen its column";
 
 /// An old counter's position in its margin.
@@ -52,8 +52,9 @@ pub(super) fn reserve(
     let (location, name, body) = (&mark.location, &mark.sequence, &mark.body);
     let end = value(body.at_least).saturating_add(size);
     let reject = |why: String, hint: &str| {
-        let what =
-            format!("{location}: {name} cannot get a margin up to {end}; nothing was imported");
+        let what = format!(
+            "{location}: {name} cannot leave the ids up to {end} unused; nothing was imported"
+        );
         let (code, diagnostic) = (
             "invalid_margin",
             Diagnostic::new(what).because(why).hint(hint),
@@ -63,7 +64,7 @@ pub(super) fn reserve(
     let start = if let Some(found) = found {
         if value(found.start) <= end {
             let why = format!("it exists, and may have granted ids from {}", found.start);
-            return reject(why, EXISTS_HINT);
+            return reject(why, &format!("{EXISTS_HINT} {end}"));
         }
         // The cluster rejects a listed start that is out of step with the sequence.
         let step = |start| value(start).checked_rem(value(found.increment));

@@ -2,7 +2,7 @@
 
 use std::iter::successors;
 
-use super::super::counter::{Meaning, Unusable};
+use super::super::counter::{Counter, Meaning, Unusable};
 use super::super::report::{Doubt, Warning};
 use super::super::{List, Origin, Purpose};
 use super::objects::{Kind, Object, Source, TableColumn};
@@ -52,6 +52,13 @@ pub(super) fn add(objects: &[Object], list: &mut List<'_>) {
                 list.report.doubt(line, &counter.name, Doubt::NoPosition);
                 counter.raise(Meaning::Last, counter.stored.into());
             }
+            // The row is probably a placeholder, and a mark cannot be lowered.
+            (_, Some((_, position)))
+                if list.purpose == Purpose::Marks && is_exhausted_by_rows(&counter, position) =>
+            {
+                list.omit(line, &counter.name, Unusable::StoredAtLimit);
+                continue;
+            }
             (Kind::Undefined | Kind::Table | Kind::Domain, None) if !object.is_counter => continue,
             (Kind::Undefined, Some((meaning, _))) => {
                 list.report.warn_once(line, Warning::Caveat(NO_DEFINITIONS));
@@ -78,6 +85,12 @@ pub(super) fn add(objects: &[Object], list: &mut List<'_>) {
             list.report.doubt(line, &counter.name, Doubt::NoRows);
         }
     }
+}
+
+fn is_exhausted_by_rows(counter: &Counter, position: i128) -> bool {
+    counter
+        .limit
+        .is_some_and(|limit| position < limit && limit <= counter.stored.into())
 }
 
 /// Returns, for each object, the columns that store its ids.

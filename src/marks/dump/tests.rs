@@ -282,6 +282,19 @@ fn limit_is_that_of_the_narrowest_column_that_the_counter_has_not_outgrown() {
 }
 
 #[test]
+fn row_at_the_limit_does_not_exhaust_a_counter() {
+    let dump = |id: u32| {
+        format!(
+            "CREATE SEQUENCE s; SELECT setval('s', 5);
+             CREATE TABLE t (id smallint DEFAULT nextval('s')); INSERT INTO t VALUES ({id});"
+        )
+    };
+
+    assert!(outcome(&dump(32_767)).contains("would exhaust"));
+    assert_eq!(entries(&dump(32_766)), "s=32766<32767");
+}
+
+#[test]
 fn export_of_a_graphical_client_is_read() {
     assert_eq!(entries(GUI), "boxes=70<16777215 lids=71<32767");
 }

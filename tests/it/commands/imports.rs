@@ -74,6 +74,7 @@ async fn margin_ends_at_the_first_id_whatever_the_mark() {
     let stored = node.run("sequence check -", &list(650), 0);
     assert!(stored.err.contains("pass --margin"), "{}", stored.err);
     let dump = "CREATE SEQUENCE p; SELECT setval('p', 60);";
+    node.run("sequence import - --margin 10", dump, 2);
     let rejected = node.run("sequence check - --margin", dump, 2);
     assert!(
         rejected.err.contains("only the counters"),
@@ -145,7 +146,8 @@ async fn partial_import_creates_no_sequence_below_a_listed_mark() {
     let others = "other,1,\n".repeat(highwater::IMPORT_PARTS_MAX);
     let interrupted = format!("sequence,at_least,cache\nr,5,\n{others}r,70,4294967296");
 
-    node.run("sequence import -", rejected, 4);
+    let errors = node.run("sequence import -", rejected, 4).err;
+    assert!(errors.contains("p is still below 200"), "{errors}");
     node.run("sequence import -", &interrupted, 2);
 
     node.run("sequence show p", "", 3);

@@ -181,6 +181,10 @@ async fn marks_only_advance_and_rejections_name_their_line() {
             at(6)
         ),
         format!(
+            "{}: warning: gone is still below 6; stop its clients until this line is imported",
+            at(5)
+        ),
+        format!(
             "{}: warning: small is still below 11; stop its clients until this line is imported",
             at(6)
         ),

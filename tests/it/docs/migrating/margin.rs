@@ -141,6 +141,7 @@ impl Rollout<'_> {
 
         let retire = format!("highwater sequence retire {sequence}");
         recipe.shell(&retire).await.unwrap();
+        recipe.check_margin().await.unwrap();
         let next = recipe.show(sequence, "next").await.to_string();
         let section = &sections()[MARGIN];
         let (_, row) = section
@@ -202,6 +203,9 @@ async fn postgres_writers_move_and_cap_keeps_blocks_within_the_limit() {
 
     let idle = planned_shop(&server).await;
     idle.assert_documented_output().await;
+    let repeat = "highwater sequence check --margin now.csv --json > margins.json &&
+        psql -Xq shop -f cap.sql";
+    idle.shell(repeat).await.unwrap();
     for name in ["pooled", "blocks"] {
         let exhaust = format!("SELECT max(nextval('{name}')) FROM generate_series(1, 40000)");
         let error = server.session("shop").finish(&exhaust).await.unwrap_err();
