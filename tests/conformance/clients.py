@@ -60,15 +60,15 @@ def rust(_directory):
     return ["env", "HIGHWATER_TEST_IS_DRIVER=1", binary, "--exact", test, "--nocapture", "--quiet"]
 
 
-CAPABILITIES = {"fork", "atomic_batches", "unsigned_ids"}
+CAPABILITIES = {"fork", "atomic_batches", "unsigned_ids", "variables"}
 CLIENTS = {
     "rust": Client(rust, {"fork", "unsigned_ids"}),
-    "agent": Client(python("agent.py"), {"unsigned_ids"}),
+    "agent": Client(python("agent.py"), {"unsigned_ids", "variables"}),
     "python_blocking": Client(python("python_blocking.py"), CAPABILITIES),
     "python_asyncio": Client(python("python_asyncio.py"), CAPABILITIES),
-    "node": Client(node, {"atomic_batches", "unsigned_ids"}),
-    "go": Client(go, {"atomic_batches", "unsigned_ids"}),
-    "java": Client(java, {"atomic_batches"}),
+    "node": Client(node, CAPABILITIES - {"fork"}),
+    "go": Client(go, CAPABILITIES - {"fork"}),
+    "java": Client(java, {"atomic_batches", "variables"}),
 }
 
 
@@ -76,7 +76,7 @@ class Driver:
     """A driver process, which the case's cleanup kills together with its children."""
 
     def __init__(self, case, command, log):
-        with log.open("w") as errors:
+        with log.open("a") as errors:
             pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": errors}
             self.process = subprocess.Popen([*DIES_WITH_TEST, *command], **pipes, text=True, start_new_session=True)
         self.replies = queue.SimpleQueue()

@@ -40,17 +40,18 @@ class Fault:
 class Network:
     """One proxy per node. They share one fault at a time."""
 
-    def __init__(self, case, addresses, kill_leader):
+    def __init__(self, case, addresses, kill_leader, host):
+        self.host = host
         self.lock = threading.Lock()
         self.kill_leader = kill_leader
         self.fault = None
-        self.leases = 0  # requests, whether or not they were forwarded
+        self.leases = []  # the key of each request, whether or not it was forwarded
         self.delivered = []  # the ranges in the responses that were passed on
         self.accepted = 0  # connections
         self.last_lease_connection = None  # the number of the connection that delivered the latest range
         self.problems = Counter()  # the nodes' error codes
         self.proxies = [Proxy(case, self, address) for address in addresses]
-        self.urls = [f"http://127.0.0.1:{proxy.port}{PREFIX}" for proxy in self.proxies]
+        self.urls = [f"http://{host}:{proxy.port}{PREFIX}" for proxy in self.proxies]
         case.addCleanup(lambda: self.fault and self.fault.healed.set())
 
     def inject(self, fault):
@@ -62,7 +63,7 @@ class Network:
             # Only the kernel sees the client's attempts, so make one here.
             for proxy in self.proxies:
                 with socket.socket() as probe:
-                    assert probe.connect_ex(("127.0.0.1", proxy.port)), "the proxy still accepts connections"
+                    assert probe.connect_ex((self.host, proxy.port)), "the proxy still accepts connections"
             fault.fired = 1
 
     def heal(self):
@@ -108,7 +109,7 @@ class Proxy:
         case.addCleanup(self.stop)
 
     def start(self):
-        self.listener = socket.create_server(("127.0.0.1", self.port))
+        self.listener = socket.create_server((self.network.host, self.port))
         self.acceptor = threading.Thread(target=self.accept, daemon=True)
         self.acceptor.start()
 
@@ -151,7 +152,8 @@ class Handler(BaseHTTPRequestHandler):
         request = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         route = self.path.partition("?")[0].rpartition("/")[2]
         with network.lock:
-            network.leases += route == "leases"
+            if route == "leases":
+                network.leases.append(self.headers["Idempotency-Key"])
         if fault := network.fire(REQUEST_FAULTS, proxy, route):
             if fault.kind == "hang":
                 fault.healed.wait()

@@ -39,7 +39,9 @@ class Scenario:
     sequence: dict = field(default_factory=dict)
     token: dict = field(default_factory=dict)
     deadline: str = "long"
-    pinned: bool = False
+    pinned: bool | str = False
+    max_age_ms: int | None = None
+    dns: str | None = None
 
     def __post_init__(self):
         assert set(self.needs) <= CAPABILITIES, f"{self.name} needs an unknown capability"

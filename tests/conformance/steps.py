@@ -4,6 +4,8 @@ import json
 import time
 from functools import cached_property
 
+import order
+import resolver
 from clients import Driver
 from cluster import Member
 from ledger import Ledger
@@ -39,12 +41,16 @@ class Run:
         self.cluster, self.restored, self.urls = cluster, None, cluster.urls
         self.token_file, self.log = self.directory / "token", self.directory / "driver.log"
         self.increment = int(scenario.sequence.get("increment", 1))
-        self.cli("sequence", "create", self.name, *flags(scenario.sequence))
-        token = {"scope": f"lease:{self.name}", **scenario.token}
-        self.cli("token", "create", self.name, "--out", self.token_file, *flags(token))
+        self.create()
         case.addCleanup(self.restart_killed_nodes)
-        self.network = Network(case, [member.api for member in cluster.members], lambda: cluster.leader().kill())
-        self.ledger = Ledger(self.network.delivered)
+        addresses, host = [member.api for member in cluster.members], resolver.ALIVE if scenario.dns else "127.0.0.1"
+        self.network = Network(case, addresses, lambda: cluster.leader().kill(), host)
+        self.ledger, self.calls = Ledger(self.network.delivered), []
+
+    def create(self):
+        self.cli("sequence", "create", self.name, *flags(self.scenario.sequence))
+        token = {"scope": f"lease:{self.name}", **self.scenario.token}
+        self.cli("token", "create", self.name, "--out", self.token_file, *flags(token))
 
     def cli(self, *arguments):
         return self.cluster.cli_at(self.urls, *arguments)
@@ -52,10 +58,26 @@ class Run:
     @cached_property
     def driver(self):
         """The driver, which starts at the first step that needs it."""
-        driver = Driver(self.case, self.command, self.log)
-        pinned = json.loads(self.cluster.cli("status", "--json"))["cluster"] if self.scenario.pinned else None
-        settings = {"deadline_ms": DEADLINES_MS[self.scenario.deadline], "token_file": str(self.token_file)}
-        reply = driver.call("open", urls=self.network.urls, sequence=self.name, cluster_id=pinned, **settings)
+        return self.start_driver()
+
+    @cached_property
+    def workers(self):
+        return [self.driver, self.start_driver(), self.start_driver()]
+
+    def start_driver(self):
+        scenario, command, urls = self.scenario, self.command, self.network.urls
+        pinned = json.loads(self.cluster.cli("status", "--json"))["cluster"] if scenario.pinned else None
+        if scenario.pinned == "variable":
+            command, pinned = ["env", f"HIGHWATER_CLUSTER_ID={pinned}", *command], None
+        if scenario.dns:
+            (proxy,) = self.network.proxies
+            command = [*resolver.Resolver(self.case, scenario.dns, proxy.port).wrapper, *command]
+            urls = [url.replace(resolver.ALIVE, resolver.NAME) for url in urls]
+        driver = Driver(self.case, command, self.log)
+        settings = {"deadline_ms": DEADLINES_MS[scenario.deadline], "token_file": str(self.token_file)}
+        if scenario.max_age_ms is not None:
+            settings["max_age_ms"] = scenario.max_age_ms
+        reply = driver.call("open", urls=urls, sequence=self.name, cluster_id=pinned, **settings)
         assert reply == {}, reply
         return driver
 
@@ -87,7 +109,7 @@ class Run:
         reply = self.driver.call("next", calls=calls, batch=batch, callers=callers)
         return {**reply, "ids": self.ledger.add_from_handle(reply["ids"])}
 
-    def do_next(self, count=1, first=None, above=None, batch=1, callers=1, error=None, eventually=False):
+    def do_next(self, count=1, first=None, above=None, batch=1, callers=1, error=None, eventually=False, says=None):
         assert count % (batch * callers) == 0, "count must be a multiple of batch times callers"
 
         def call():
@@ -95,7 +117,9 @@ class Run:
             assert not (error and reply["ids"]), f"expected {error}, got the id {reply['ids'][0]}"
             return reply
 
-        ids = self.expect(call, error, eventually)["ids"]
+        reply = self.expect(call, error, eventually)
+        assert not says or says in reply["error"]["text"].lower(), reply
+        ids = reply["ids"]
         assert error or len(ids) == count, f"got {len(ids)} ids"
         assert above is None or int(above) < ids[0], f"expected an id above {above}, got {ids[0]}"
         if first is not None:
@@ -106,14 +130,17 @@ class Run:
     def do_drain(self, error):
         self.expect(lambda: self.take(DRAIN_CALLS), error)
 
-    def do_lease(self, count, first=None, key=None, error=None):
+    def do_lease(self, count, first=None, key=None, error=None, attempts=None):
         key = key and f"{self.name}-{key}"
 
         def call():
-            before = self.network.leases
+            before = len(self.network.leases)
             reply = self.driver.call("lease", count=count, key=key)
-            if error == "unknown" and before < self.network.leases:
+            keys = self.network.leases[before:]
+            if error == "unknown" and keys:
                 assert error_name(reply) == "unknown", f"the lease was sent and not answered, but got {reply}"
+            sent = max(map(keys.count, keys), default=0)
+            assert sent <= (attempts or sent), f"the lease was sent {sent} times"
             return reply
 
         reply = self.expect(call, error)
@@ -121,6 +148,23 @@ class Run:
             lease = range(int(reply["first"]), int(reply["last"]) + 1, self.increment)
             self.ledger.add_lease(lease, key)
             assert len(lease) == count and (first is None or lease[0] == int(first)), f"got {lease}"
+
+    def do_order(self, age_ms, rounds=1, holds=True):
+        for _ in range(rounds):
+            for call in order.run(self.workers, age_ms / 1000):
+                self.ledger.add(call.ids)
+                self.calls.append(call)
+        found = order.violations(self.calls, age_ms / 1000)
+        assert holds == (not found), f"{len(found)} pairs of calls are out of order: {found[:1]}"
+
+    def do_idle(self, ms):
+        time.sleep(ms / 1000)
+
+    def do_granted(self, at_most):
+        assert len(set(self.network.delivered)) <= at_most, f"the client got {self.network.delivered}"
+
+    def do_restart(self):
+        self.driver = self.start_driver()
 
     def do_fork(self, count):
         (texts,) = self.expect(lambda: self.driver.call("fork", calls=count))["ids"]
@@ -167,6 +211,14 @@ class Run:
         node.start(*options[2:], *self.cluster.arguments)
         node.wait_until_ready()
         self.do_route("restored")
+
+    def do_replace(self):
+        self.restored = node = Member(self.case, 1, self.directory)
+        node.start("--listen", node.api, "--peer-listen", node.peer, *self.cluster.arguments)
+        node.wait_until_ready()
+        self.do_route("restored")
+        self.token_file.unlink()
+        self.create()
 
     def do_route(self, to):
         (node,) = {"original": self.cluster.members, "restored": [self.restored]}[to]
