@@ -13,7 +13,7 @@ from highwater._runtime import Task, run_blocking
 from highwater.testing import FakeCluster
 from test_highwater import PATIENCE
 
-MODULES = ("_buffer", "_base_sequence", "_blocking", "_sizing", "_supply")
+MODULES = ("_buffer", "_base_sequence", "_blocking", "_max_age", "_sizing", "_supply")
 TRACED = {os.path.join(os.path.dirname(highwater.__file__), f"{name}.py") for name in MODULES}
 START, INCREMENT, RANGE = 1000, 3, 10
 
@@ -83,6 +83,8 @@ OPERATIONS = {
 
 
 class Interrupts(unittest.TestCase):
+    max_age = None
+
     def setUp(self):
         self.client = FakeCluster().client(deadline=PATIENCE, range_max=RANGE)
         self.client._scheduler.create_task = InlineTask
@@ -107,7 +109,7 @@ class Interrupts(unittest.TestCase):
         """Returns False if `index` is past the end of the operation."""
         self.granted = []
         self.client._supplies.clear()  # or `discard` would also visit the uncollected buffers of earlier checks
-        photos = self.client._sequences["photos"] = highwater.Sequence(self.client, "photos")
+        photos = self.client._sequences["photos"] = highwater.Sequence(self.client, "photos", max_age=self.max_age)
         seen = [photos.next_id() for _ in range(taken_first)]
 
         was_signalled = run_with_signal(lambda: seen.extend(operation(photos)), index, lambda: handler(photos, seen))
@@ -133,6 +135,10 @@ class Interrupts(unittest.TestCase):
 
     def test_exception_at_any_bytecode_repeats_no_id_and_leaves_the_handle_usable(self):
         self.check_every_bytecode(interrupt, OPERATIONS)
+
+    def test_exception_at_any_bytecode_leaves_a_handle_with_max_age_usable(self):
+        self.max_age = PATIENCE
+        self.check_every_bytecode(interrupt, ("first call",))
 
     def test_reentrant_call_at_any_bytecode_repeats_no_id(self):
         self.check_every_bytecode(reenter, ("fast path", "within a range", "discard"))

@@ -63,7 +63,7 @@ class Applications(ServerCase):
         hung.other_faults[STATUS].append(hang)
         client = self.client(hung.address, self.server.address, self.node().address)
         self.addCleanup(hung.ended.set)
-        with mock.patch.object(highwater._http, "response_lost", lambda *_: gave_up.set()):
+        with mock.patch.object(highwater._http, "response_lost", lambda *_: gave_up.set() or mock.Mock()):
             self.assertEqual((client.lease("photos").first, gave_up.is_set()), (1, False))
 
     def test_closing_a_copy_leaves_the_original_and_its_ids(self):

@@ -21,7 +21,9 @@ from ._fence import Fence
 from ._fork import ForkDetector
 from ._http import HttpTransport
 from ._log import flush_deferred
+from ._max_age import parse_max_age
 from ._protocol import Failure, Request, Response, parse_grant, sequence_path
+from ._resolver import Resolver
 from ._results import AdvanceResult, SequenceInfo
 from ._router import Router
 from ._runtime import Scheduler, Task, Transport, now
@@ -50,6 +52,7 @@ class BaseClient(Generic[Handle]):
         cluster_id: Optional[str] = None,
         range_min: Optional[int] = None,
         range_max: Optional[int] = None,
+        max_age: Optional[float] = None,
     ) -> None:
         """Creates a client without connecting. Its first call raises `Fenced` if `nodes` spans several clusters.
 
@@ -61,9 +64,12 @@ class BaseClient(Generic[Handle]):
                 HIGHWATER_TOKEN_FILE, unless `token` is given.
             ca_file: A PEM file with the CA certificates for https:// nodes, which is read again when it changes. The
                 default is HIGHWATER_CA_CERT, or the system's trust store.
-            cluster_id: The only cluster that the client accepts, as `highwater cluster status` prints it.
+            cluster_id: The only cluster that the client accepts, as `highwater cluster status` prints it. The default
+                is HIGHWATER_CLUSTER_ID.
             range_min: The smallest range that a sequence handle leases. The default is 10.
             range_max: The largest range that a sequence handle leases. The default is 1,000,000.
+            max_age: A handle returns only ids whose lease was sent at most this many seconds before the call began.
+                With 0, ids are strictly ordered across all workers. The default is no limit.
         """
         listed = parse_nodes(nodes)
         if not _constants.DEADLINE_MIN <= deadline <= _constants.DEADLINE_MAX:
@@ -71,6 +77,7 @@ class BaseClient(Generic[Handle]):
             raise ValueError(f"deadline {deadline} s is out of range: {rule}")
         self.deadline = deadline
         self._bounds = Bounds(range_min, range_max).validated()
+        self._max_age = parse_max_age(max_age)
         self._fence = Fence(cluster_id)
         self._router = Router(self, listed, Token(token, token_file))
         self._discovery = Discovery(self, listed)
@@ -83,7 +90,8 @@ class BaseClient(Generic[Handle]):
         if any(node.startswith("https:") for node in listed):
             trust.context()  # reports an unusable file now
         self._scheduler = self._scheduler_type()
-        self._transport: Transport = HttpTransport(self._scheduler, trust)
+        resolver = Resolver(self._scheduler, lambda: self._router.nodes)
+        self._transport: Transport = HttpTransport(self._scheduler, trust, resolver)
         self._fork = ForkDetector(self._after_fork)
 
     def __repr__(self) -> str:
@@ -105,16 +113,26 @@ class BaseClient(Generic[Handle]):
     def _lock(self) -> threading.Lock:
         return self._fork.lock
 
-    def sequence(self, name: str, *, range_min: Optional[int] = None, range_max: Optional[int] = None) -> Handle:
+    def sequence(
+        self,
+        name: str,
+        *,
+        range_min: Optional[int] = None,
+        range_max: Optional[int] = None,
+        max_age: Optional[float] = None,
+    ) -> Handle:
         """Returns the handle that buffers the sequence's ids. It is the same one for each call until it is closed.
 
-        `range_min` and `range_max` override the client's bounds. They raise `ValueError` if the handle is already open
-        with other bounds.
+        The options override the client's, and `max_age=math.inf` removes its age limit. They raise `ValueError` if the
+        handle is already open with other values.
         """
         self._fork.check()
         handle = self._sequences.get(name)
         if handle is None or handle._closed:
-            handle = self._open(name, range_min, range_max)
+            handle = self._open(name, range_min, range_max, max_age)
+        if max_age is not None and parse_max_age(max_age) != handle._supply.max_age:
+            found = f"sequence {name} is already open with max_age={handle._supply.max_age}"
+            raise ValueError(f"{found}: pass the same max_age in every call, or close the handle first")
         if range_min is not None or range_max is not None:
             Bounds(range_min, range_max).validated()
             smallest, largest = handle._supply.bounds.resolve()
@@ -123,12 +141,12 @@ class BaseClient(Generic[Handle]):
                 raise ValueError(f"{found}: pass the same bounds or none, or close the handle first")
         return handle
 
-    def _open(self, name: str, range_min: int | None, range_max: int | None) -> Handle:
+    def _open(self, name: str, range_min: int | None, range_max: int | None, max_age: float | None) -> Handle:
         """Creates the handle, unless another thread has just done so."""
         with self._lock:
             handle = self._sequences.get(name)
             if handle is None or handle._closed:
-                handle = self._handle_type(self, name, range_min=range_min, range_max=range_max)
+                handle = self._handle_type(self, name, range_min=range_min, range_max=range_max, max_age=max_age)
                 handle._supply = self._shared_supplies.setdefault(name, handle._supply)
                 handle._supply.handles.add(handle)
                 self._sequences[name] = handle

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import math
 import operator
 from contextlib import suppress
 from typing import Any, NoReturn, Optional, TypeVar
 
 from . import _base_client, _constants
+from ._max_age import ExpiringSupply, parse_max_age
 from ._protocol import sequence_path
 from ._sizing import Bounds
 from ._supply import Supply
@@ -29,13 +31,16 @@ class BaseSequence:
         *,
         range_min: Optional[int] = None,
         range_max: Optional[int] = None,
+        max_age: Optional[float] = None,
     ) -> None:
         sequence_path(name)  # validates the name
         self.name = name
         self._client = client
         self._fork_marker = client._fork.marker
         self._closed = False
-        self._supply = Supply(name, Bounds(range_min, range_max).validated().with_defaults(client._bounds))
+        bounds = Bounds(range_min, range_max).validated().with_defaults(client._bounds)
+        max_age = parse_max_age(max_age, client._max_age)
+        self._supply: Supply = (Supply if max_age == math.inf else ExpiringSupply)(name, bounds, max_age)
         client._fork.check()
         client._supplies[id(self._supply)] = self._supply
 
@@ -56,7 +61,10 @@ class BaseSequence:
         raise TypeError("cannot pickle a Highwater Sequence: create a client in each process")
 
     def try_next_id(self) -> Optional[int]:
-        """Returns the next id without waiting. If the buffer is empty, it starts a refill and returns None."""
+        """Returns the next id without waiting. If the buffer is empty, it starts a refill and returns None.
+
+        With a `max_age` of 0, it never returns an id and starts no refill.
+        """
         value = self._take_fast()
         return self._supply.poll(self) if value is None else value
 

@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterator
 from itertools import chain, islice
 from typing import Any, TypeVar, cast
 
+from ._runtime import Instant
+
 _Method = TypeVar("_Method", bound=Callable[..., Any])
 _CLOSED_CURSOR = (0, 0, 0)
 
@@ -51,7 +53,7 @@ class Buffer:
     def __init__(self) -> None:
         self.position = 0
         self.lock: Any = threading.RLock()  # `threading.Condition` also relies on its `_is_owned`
-        self._ranges: deque[tuple[int, range]] = deque()  # each with the position of its first id
+        self._ranges: deque[tuple[int, range, Instant]] = deque()  # the first id's position, the ids and their expiry
         self._cursor = _CLOSED_CURSOR  # (stop, base, step): the id at a position below stop is base + position * step
 
     @property
@@ -59,13 +61,18 @@ class Buffer:
         """The number of unused ids."""
         if not self._ranges:
             return 0
-        start, ids = self._ranges[-1]
+        start, ids, _ = self._ranges[-1]
         return start + len(ids) - self.position
 
     @property
     def has_spare_range(self) -> bool:
         """Whether another range follows the one in use."""
         return bool(self._ranges) and self._ranges[-1][0] > self.position
+
+    @property
+    def next_expiry(self) -> float:
+        """The time at which the oldest range expires, or 0 if there is none."""
+        return self._ranges[0][2][0] if self._ranges else 0.0
 
     def take_fast(self) -> int | None:
         """Returns the next id if the cursor allows it. This is `locked`, written out for speed."""
@@ -94,9 +101,9 @@ class Buffer:
     def close_cursor(self) -> None:
         self._cursor = _CLOSED_CURSOR
 
-    def add(self, ids: range) -> None:
+    def add(self, ids: range, expires: Instant) -> None:
         self.close_cursor()
-        self._ranges.append((self.position + self.left, ids))
+        self._ranges.append((self.position + self.left, ids, expires))
 
     def take(self, count: int) -> list[int]:
         """Returns `count` ids, or none if there are fewer."""
@@ -106,6 +113,14 @@ class Buffer:
         self._advance(len(taken))
         return taken
 
+    def drop_expired(self, moment: Instant) -> int:
+        """Drops the ranges that expired before `moment`, and returns the number of their unused ids."""
+        before = self.position
+        while self._ranges and self._ranges[0][2] < moment:
+            start, ids, _ = self._ranges[0]
+            self._advance(max(start + len(ids) - self.position, 0))
+        return self.position - before
+
     def clear(self) -> list[range]:
         """Drops all ids and returns them."""
         unused = list(self._unused())
@@ -113,7 +128,7 @@ class Buffer:
         return unused
 
     def _unused(self) -> Iterator[range]:
-        return filter(None, (ids[max(self.position - start, 0) :] for start, ids in self._ranges))
+        return filter(None, (ids[max(self.position - start, 0) :] for start, ids, _ in self._ranges))
 
     def _advance(self, count: int) -> None:
         self.position += count

@@ -7,7 +7,7 @@ import re as _re
 
 DEADLINE_MIN = 0.05
 DEADLINE_MAX = 60.0
-# The timeout of a call's first attempt if there are several nodes. It doubles with each attempt.
+# The timeout of a call's first attempt. It doubles with each attempt.
 FIRST_SHARE = 1.0
 # A node's timeout is shorter than the attempt's by a margin, so that its error response arrives in time.
 NODE_TIMEOUT_MIN = 0.01

@@ -12,7 +12,7 @@ from . import Fenced, _constants
 from ._addresses import Endpoint, parse_node, scope
 from ._log import log
 from ._protocol import Failure, Request, Response, Result, timed_out
-from ._router import attempt_timeout, backoff, is_too_late, jitter
+from ._router import Deadline, backoff, jitter
 from ._runtime import Task, now
 
 if TYPE_CHECKING:
@@ -124,12 +124,13 @@ class Discovery:
         router, start = self._client._router, now()
         wait_until = start + min((until - start) / 2, _constants.CHECK_WAIT_MAX)
         survey = _Survey(self.listed, self._client._fence.pinned)
-        pending = survey.listed
+        pending, deadline = survey.listed, Deadline(until)
+        cause: Failure | None = None
         for rounds in itertools.count():
-            if is_too_late(now(), until):
+            if deadline.is_too_late(now()):
                 text = "the deadline expired before the nodes were checked"
-                raise Failure(text, hint="raise the deadline").to_error()
-            await self._probe_all(survey, pending, attempt_timeout(until - now(), rounds, len(survey.listed)))
+                raise (cause or Failure(text, hint="raise the deadline")).to_error()
+            await self._probe_all(survey, pending, deadline.attempt_timeout(now(), rounds))
             self._require_one_cluster(survey)
             busy = survey.busy
             if survey.accepted and (survey.is_conclusive or not busy):
@@ -144,8 +145,9 @@ class Discovery:
             resume = max(now() + pause, router.reserve_retry())
             if survey.accepted and resume >= wait_until:
                 break
-            if is_too_late(resume, until):
-                raise list((busy or survey.failed).values())[-1].to_error()
+            cause = deadline.explain(cause, list((busy or survey.failed).values())[-1])
+            if deadline.is_too_late(resume):
+                raise cause.to_error()
             await self._client._scheduler.sleep(max(resume - now(), 0.0))
             pending = list(retried)
         return survey
@@ -188,7 +190,7 @@ class Discovery:
                 probe.join_before_fork()
                 if probe.done() and not probe.was_interrupted():
                     survey.add(node, probes.pop(node).result())
-                elif (probe.was_interrupted() or not probe.can_be_awaited()) and not is_too_late(now(), until):
+                elif (probe.was_interrupted() or not probe.can_be_awaited()) and not Deadline(until).is_too_late(now()):
                     probes[node] = await self.start_probe(node, until - now())
                 elif now() >= until:
                     del probes[node]
@@ -200,7 +202,7 @@ class Discovery:
         """Returns a task that requests the node's cluster status. Concurrent callers share it."""
         client, router = self._client, self._client._router
         request = Request("GET", _STATUS_PATH, node_timeout_max=_constants.CHECK_SURVEY_MAX)
-        request = request._replace(connect_timeout_max=timeout / 2)  # leaves time for a second address of the node
+        request = request._replace(connect_timeout_max=timeout / 2)  # distinguishes a dead host from a slow node
 
         async def send() -> Result:
             token = router.token.value

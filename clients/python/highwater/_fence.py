@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import re
 import threading
 
 from . import Fenced, Grant
+
+_IF_REPLACED = "if the cluster was replaced on purpose, restart this process"
 
 
 class Fence:
@@ -16,8 +19,11 @@ class Fence:
     """
 
     def __init__(self, cluster_id: str | None) -> None:
+        self._setting = "HIGHWATER_CLUSTER_ID" if cluster_id is None else "cluster_id"
+        if cluster_id is None:
+            cluster_id = os.environ.get("HIGHWATER_CLUSTER_ID") or None
         if cluster_id is not None and not re.fullmatch(r"[0-9a-fA-F]{32}", cluster_id):
-            rule = "use the 32 hex digits from `highwater cluster status`"
+            rule = f"set {self._setting} to the 32 hex digits from `highwater cluster status`"
             raise ValueError(f"{cluster_id!r} is not a cluster id: {rule}")
         self.lock = threading.Lock()
         self.pinned = cluster_id and cluster_id.lower()
@@ -44,13 +50,14 @@ class Fence:
         """Returns why this client must not use the cluster, or None if it may."""
         seen_epoch, seen_cluster = self._latest or (epoch, cluster)
         if self.pinned not in (None, cluster):
-            fix = "check its nodes and its cluster_id"
+            fix = f"check the node list; {_IF_REPLACED} with the new id in {self._setting}"
             return f"this client is pinned to the cluster {self.pinned}, not {cluster}; {fix}"
         if epoch < seen_epoch:
-            cause = "the old cluster is still running after a restore"
-            return f"this client has seen epoch {seen_epoch}, so {cause}; stop it"
+            fix = f"check the node list, and stop an old cluster that is still running after a restore; {_IF_REPLACED}"
+            return f"this client has seen epoch {seen_epoch}, but cluster {cluster} is in epoch {epoch}; {fix}"
         if epoch == seen_epoch and cluster != seen_cluster:
-            return f"this client already uses cluster {seen_cluster}; list the nodes of only one cluster"
+            fix = f"check the node list; {_IF_REPLACED}"
+            return f"this client already uses cluster {seen_cluster}, not {cluster}; {fix}"
         return None
 
     def bind(self, node: str, epoch: int, cluster: str) -> None:
@@ -78,8 +85,9 @@ class Fence:
                 before_epoch = self._highest.get(grant.sequence, -1)
             floor = before_epoch if floor is None else max(floor, before_epoch)
             if grant.first <= floor:
-                cause = "a restore advanced the sequence too little"
-                error = Fenced(f"{rejected}: {floor} was already granted, so {cause}; advance it past all issued ids")
+                cause = "a restore advanced the sequence too little, or the nodes' disks were rolled back"
+                fix = "stop taking ids, advance it past all issued ids, and call discard() on each client"
+                error = Fenced(f"{rejected}: {floor} was already granted, so {cause}; {fix}")
                 error._repeats_ids = True
                 raise error
             self._latest = (grant.epoch, grant.cluster)

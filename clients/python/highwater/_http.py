@@ -12,6 +12,7 @@ import re
 import socket
 import ssl
 import weakref
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from email.message import Message
@@ -20,7 +21,8 @@ from . import _constants
 from ._addresses import Endpoint
 from ._credentials import TrustStore
 from ._protocol import Failure, Result, connect_failed, parse_response, response_lost
-from ._runtime import Attempt, Scheduler, T, now
+from ._resolver import Address, Resolver
+from ._runtime import Attempt, Scheduler, T, now, seconds_until
 
 _STATUS_LINE = re.compile(rb"HTTP/1\.([01]) ([1-9]\d\d)\b")
 
@@ -28,8 +30,9 @@ _STATUS_LINE = re.compile(rb"HTTP/1\.([01]) ([1-9]\d\d)\b")
 class HttpTransport:
     """Pools connections. Each change to the pool is atomic, so it needs no lock."""
 
-    def __init__(self, scheduler: Scheduler, trust: TrustStore) -> None:
-        self._scheduler, self._trust = scheduler, trust
+    def __init__(self, scheduler: Scheduler, trust: TrustStore, resolver: Resolver) -> None:
+        self._scheduler, self._trust, self._resolver = scheduler, trust, resolver
+        self._failed: deque[Address] = deque(maxlen=_constants.NODES_MAX)  # the latest failure comes last
         self._idle: list[Connection] = []
         self._in_use: set[Connection] = set()
 
@@ -39,22 +42,30 @@ class HttpTransport:
         connection = None if owner is None else _take_idle(pool, node, owner)
         was_sent = is_reusable = False
         try:
-            host, port, uses_tls, _ = Endpoint.of(node)
             is_new = connection is None
             if connection is None:
-                sock = await self._scheduler.connect(host, port, attempt.connect_timeout, until)
-                connection = Connection(self._scheduler, sock, node, owner)
+                connection = await self._connect(attempt, owner, until)
             if pid != os.getpid():  # a green thread survives a fork
                 return Failure(f"the process forked while it connected to {node}", False, hint="retry the call")
             self._in_use.add(connection)
             if is_new:
-                await connection.prepare(self._trust.context() if uses_tls else None, attempt.connect_timeout)
+                context = self._trust.context() if Endpoint.of(node).uses_tls else None
+                await connection.prepare(context, min(attempt.connect_timeout, until - now()))
+                attempt = attempt._replace(timeout=until - now())
+                if attempt.timeout <= 0:
+                    raise TimeoutError("timed out")
             was_sent = True
             result, is_reusable = await connection.exchange(attempt, until)
             return result
         except (OSError, EOFError, ValueError, http.client.HTTPException) as error:
+            if connection is not None:
+                self._failed.append(connection.address)
             if was_sent:
-                return response_lost(node, error)
+                failure = response_lost(node, error)
+                # Each idle connection to a frozen node would cost another attempt.
+                while owner is not None and failure.is_timeout and (idle := _take_idle(pool, node, owner)):
+                    idle.close()
+                return failure
             if isinstance(error, OSError):
                 return connect_failed(node, error)
             raise
@@ -67,11 +78,28 @@ class HttpTransport:
                 else:
                     connection.close()
 
+    async def _connect(self, attempt: Attempt, owner: object, until: float) -> Connection:
+        """Tries the node's addresses in turn, and those that have failed last."""
+        found = await self._resolver.resolve(attempt.node, attempt.timeout * 0.9)  # leaves time for the request
+        ranks = {address: rank for rank, address in enumerate(self._failed.copy())}
+        addresses = sorted(found, key=lambda address: ranks.get(address, -1))
+        failure = OSError("the host name has no address")
+        for address in addresses:
+            share = seconds_until(until) / (1 if address == addresses[-1] else 2)
+            try:
+                sock = await self._scheduler.connect(*address, min(attempt.connect_timeout, share))
+                return Connection(self._scheduler, sock, attempt.node, address, owner)
+            except OSError as error:
+                self._failed.append(address)
+                failure = error
+        raise failure
+
     def close_idle(self) -> None:
         idle, self._idle = self._idle, []
         _trim(idle, 0)
 
     def after_fork(self) -> None:
+        self._resolver.after_fork()
         self.close_idle()
         while self._in_use:
             self._in_use.pop().close()  # a green thread survives a fork and would read the parent's response
@@ -99,8 +127,8 @@ def _trim(pool: list[Connection], size: int) -> None:
 class Connection:
     """A socket to one node. TLS works on memory buffers, so it is the same for native, green and asyncio sockets."""
 
-    def __init__(self, scheduler: Scheduler, sock: socket.socket, node: str, owner: object) -> None:
-        self.node, self.owner = node, owner
+    def __init__(self, scheduler: Scheduler, sock: socket.socket, node: str, address: Address, owner: object) -> None:
+        self.node, self.address, self.owner = node, address, owner
         self.expires = 0.0  # while it is idle
         self._scheduler, self._sock, self._endpoint = scheduler, sock, Endpoint.of(node)
         self._tls: ssl.SSLObject | None = None

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import io
-import ipaddress
 import os
 import socket
 from collections.abc import Callable, Collection, Sequence
@@ -134,15 +133,19 @@ class LoopScheduler:
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
-    async def connect(self, host: str, port: int, timeout: float, until: float) -> socket.socket:
-        failure = OSError(f"{host} does not resolve to an address")
-        for family, kind, protocol, _, address in await _resolve(host, port, until):
-            try:
-                sock = socket.socket(family, kind, protocol)
-                return await _connect(sock, address, min(timeout, seconds_until(until)))
-            except OSError as error:
-                failure = error
-        raise failure
+    async def getaddrinfo(self, host: str, port: int) -> Sequence[Any]:
+        return await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+
+    async def connect(self, ip: str, port: int, timeout: float) -> socket.socket:
+        family, *_, address = socket.getaddrinfo(ip, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)[0]
+        sock = socket.socket(family)
+        try:
+            sock.setblocking(False)
+            await _within(timeout, lambda: asyncio.get_running_loop().sock_connect(sock, address))
+        except BaseException:
+            sock.close()
+            raise
+        return sock
 
     async def send(self, sock: socket.socket, data: bytes, until: float) -> None:
         await _within(seconds_until(until), lambda: asyncio.get_running_loop().sock_sendall(sock, data))
@@ -150,24 +153,3 @@ class LoopScheduler:
     async def receive(self, sock: socket.socket, until: float) -> bytes:
         loop = asyncio.get_running_loop()
         return await _within(seconds_until(until), lambda: loop.sock_recv(sock, io.DEFAULT_BUFFER_SIZE))
-
-
-async def _resolve(host: str, port: int, until: float) -> Sequence[tuple[int, int, int, str, Any]]:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        loop = asyncio.get_running_loop()
-        return await _within(seconds_until(until), lambda: loop.getaddrinfo(host, port, type=socket.SOCK_STREAM))
-    # An IP address needs no lookup, and so no thread.
-    return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
-
-
-async def _connect(sock: socket.socket, address: Any, timeout: float) -> socket.socket:
-    """Returns the connected socket, or closes it."""
-    try:
-        sock.setblocking(False)
-        await _within(timeout, lambda: asyncio.get_running_loop().sock_connect(sock, address))
-    except BaseException:
-        sock.close()
-        raise
-    return sock

@@ -59,6 +59,7 @@ class Failure(NamedTuple):
     problem: Mapping[str, Any] = {}
     status: int = 0  # set if the response did not come from a node
     hint: str = ""  # the fix, if there is no problem document to supply one
+    is_timeout: bool = False
 
     @property
     def is_busy(self) -> bool:
@@ -141,7 +142,7 @@ def quota_limit(problem: Mapping[str, Any], count: int) -> int:
 
 
 def timed_out(node: str) -> Failure:
-    return Failure(f"{node} did not respond in time", hint=TIMEOUT_HINT)
+    return Failure(f"{node} did not respond in time", hint=TIMEOUT_HINT, is_timeout=True)
 
 
 def response_lost(node: str, error: BaseException) -> Failure:
@@ -155,7 +156,10 @@ def response_lost(node: str, error: BaseException) -> Failure:
 def connect_failed(node: str, error: OSError) -> Failure:
     """Describes a failure to connect or to complete the TLS handshake."""
     reason = str(error) or type(error).__name__
-    return Failure(f"cannot connect to {node} ({reason})", unknown=False, hint=_connect_hint(error))
+    is_timeout = isinstance(error, (socket.timeout, TimeoutError))
+    hint = "check that the node's host is up and that no firewall blocks the port, or raise the deadline"
+    hint = hint if is_timeout else _connect_hint(error)
+    return Failure(f"cannot connect to {node} ({reason})", unknown=False, hint=hint, is_timeout=is_timeout)
 
 
 def _connect_hint(error: OSError) -> str:
@@ -166,10 +170,10 @@ def _connect_hint(error: OSError) -> str:
         if code in (62, 64):  # host name mismatch, IP address mismatch
             return "use a host that the node's certificate lists, or reissue the certificate for this host"
         return "pass the cluster's CA certificate as ca_file=, or set HIGHWATER_CA_CERT"
-    if isinstance(error, (socket.timeout, TimeoutError)):
-        return TIMEOUT_HINT
     if isinstance(error, ssl.SSLError):
         return "the TLS handshake failed: use http:// if the node runs without TLS"
+    if isinstance(error, socket.gaierror) and error.errno == socket.EAI_AGAIN:
+        return "the host name does not resolve at the moment: check this machine's DNS servers"
     if isinstance(error, socket.gaierror):
         return "the host name does not resolve: check its spelling and DNS"
     if isinstance(error, ConnectionRefusedError):

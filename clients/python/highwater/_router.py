@@ -31,15 +31,28 @@ def backoff(failures: int) -> float:
     return min(_constants.BACKOFF_FIRST * 2.0 ** min(failures, 10), _constants.BACKOFF_MAX)
 
 
-def attempt_timeout(time_left: float, attempts: int, nodes: int) -> float:
-    """Returns the timeout of the next attempt. It leaves time for the other nodes, if there are any."""
-    share = time_left if nodes == 1 else min(_constants.FIRST_SHARE * 2.0 ** min(attempts, 10), time_left / 2)
-    return min(share, _constants.DEADLINE_MAX)
+class Deadline:
+    """The time limit of a call, divided among its attempts. Even a single URL may lead to several nodes."""
 
+    def __init__(self, until: float) -> None:
+        self._until = until
+        self._shortest = min(max((until - now()) / 10, 0.02), 0.5)  # a shorter attempt is unlikely to succeed
 
-def is_too_late(start: float, until: float) -> bool:
-    """Whether an attempt that begins at `start` has too little time to succeed."""
-    return start >= until - 2 * _constants.NODE_TIMEOUT_MIN
+    def attempt_timeout(self, start: float, attempts: int) -> float:
+        """Returns the timeout of the attempt that begins at `start` and follows `attempts` others."""
+        left = self._until - start
+        share = min(_constants.FIRST_SHARE * 2.0 ** min(attempts, 10), left / 2, _constants.DEADLINE_MAX)
+        return left if left / 2 < self._shortest else share
+
+    def is_too_late(self, start: float) -> bool:
+        """Whether an attempt that begins at `start` has too little time to succeed."""
+        return self._until - start < max(2 * _constants.NODE_TIMEOUT_MIN, self._shortest / 5)
+
+    def explain(self, earlier: Failure | None, latest: Failure) -> Failure:
+        """Returns the failure to report. If the deadline cut the latest attempt short, it keeps the earlier cause."""
+        if earlier is None or earlier.is_timeout or not (latest.is_timeout and self.is_too_late(now())):
+            return latest
+        return earlier._replace(text=f"{earlier.text}, and then {latest.text}")
 
 
 class Router:
@@ -58,20 +71,21 @@ class Router:
         failures: Counter[str] = Counter()
         last = Failure("the deadline expired before a request was sent", hint="raise the deadline")
         unknown = unknown_attempts[-1] if unknown_attempts else None
+        deadline = Deadline(until)
         for attempts in itertools.count():
             node = min(not_before, key=not_before.__getitem__)
             # The first attempt on each node is not a retry.
             start = max(now(), not_before[node], self.reserve_retry() if failures[node] else 0.0)
-            if is_too_late(start, until):
+            if deadline.is_too_late(start):
                 break
             await self._client._scheduler.sleep(max(start - now(), 0.0))
             if request.is_abandoned and request.is_abandoned():
                 break
             token = self.token.value
-            result = await self.attempt(node, request, attempt_timeout(until - start, attempts, len(not_before)), token)
+            result = await self.attempt(node, request, deadline.attempt_timeout(start, attempts), token)
             if isinstance(result, Response):
                 return result
-            last = result
+            last = deadline.explain(last if attempts else None, result)
             if result.unknown:
                 unknown_attempts.append(result)
             log(logging.DEBUG, "%s %s failed: %s", request.method, request.path, result.text)
@@ -83,7 +97,7 @@ class Router:
                 raise self.rejection(result.problem, request.path)
             # An earlier attempt of a rejected write may have been applied, or may still be in transit.
             if result.unknown or result.final:
-                unknown = result
+                unknown = last
             if result.final:
                 break
             pause = backoff(failures[node]) if result.retry_after is None else result.retry_after

@@ -14,11 +14,12 @@ gevent and eventlet may patch the standard library at any time. Three rules keep
 
 from __future__ import annotations
 
+import itertools
 import socket
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from typing import Any, NamedTuple, Protocol, TypeVar
@@ -27,6 +28,10 @@ from ._protocol import Request, Result
 
 T = TypeVar("T")
 Work = Callable[[], Coroutine[Any, Any, T]]
+#: A time, and a serial number that orders the events within one tick of a coarse clock.
+Instant = tuple[float, int]
+
+_serials = itertools.count()
 
 #: In a native background thread of this package, `timer` is an unpatched lock that is never released.
 background = threading.local()
@@ -35,6 +40,10 @@ background = threading.local()
 def now() -> float:
     """The clock of all deadlines. freezegun stops `time.monotonic`, but not `time.clock_gettime`."""
     return time.clock_gettime(time.CLOCK_MONOTONIC) if hasattr(time, "clock_gettime") else time.monotonic()
+
+
+def instant(seconds_from_now: float = 0.0) -> Instant:
+    return now() + seconds_from_now, next(_serials)
 
 
 def seconds_until(until: float) -> float:
@@ -121,8 +130,10 @@ class Scheduler(Protocol):
 
     async def sleep(self, seconds: float) -> None: ...
 
-    async def connect(self, host: str, port: int, timeout: float, until: float) -> socket.socket:
-        """Like `socket.create_connection`: `timeout` applies to each address, and not to the name lookup."""
+    async def getaddrinfo(self, host: str, port: int) -> Sequence[Any]:
+        """Looks up the host's TCP addresses, with no timeout."""
+
+    async def connect(self, ip: str, port: int, timeout: float) -> socket.socket: ...
 
     async def send(self, sock: socket.socket, data: bytes, until: float) -> None: ...
 

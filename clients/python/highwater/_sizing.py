@@ -9,6 +9,8 @@ from . import _constants
 from ._runtime import now
 
 _LEASE_COUNT_MAX = 2**32 - 1
+#: A range should be used or replaced within this fraction of `max_age`.
+USABLE_AGE_PART = 0.8
 
 
 class Bounds(NamedTuple):
@@ -51,10 +53,10 @@ class Plan(NamedTuple):
 
 
 class Sizer:
-    """Aims for ranges that last `RANGE_SECONDS`. The size at most doubles or halves from one range to the next."""
+    """Aims for ranges that last `RANGE_SECONDS`, or less with a `max_age`. Each at most doubles or halves the size."""
 
-    def __init__(self, bounds: Bounds) -> None:
-        self._bounds = bounds
+    def __init__(self, bounds: Bounds, max_age: float) -> None:
+        self._bounds, self._usable_age = bounds, max_age * USABLE_AGE_PART
         self._size = _constants.RANGE_FIRST
         self._previous: Plan | None = None
         self._limit = (0, 0.0)  # the largest lease that the cluster allows, and when that knowledge expires
@@ -66,16 +68,17 @@ class Sizer:
         moment, size, rate = time.monotonic(), self._size, 0.0
         if self._previous is not None:
             rate = (used - self._previous.used) / max(moment - self._previous.time, 1e-6)
-            size = min(max(int(rate * _constants.RANGE_SECONDS), size // 2), size * 2)
+            size = min(max(int(rate * min(_constants.RANGE_SECONDS, self._usable_age)), size // 2), size * 2)
         smallest, largest = self._bounds.resolve()
         size = min(max(size, smallest), largest)
-        count = min(max(size, needed), largest)
+        count = min(max(size, needed) if self._usable_age else needed, largest)
         limit, expires = self._limit
         return Plan(min(count, limit) if now() < expires else count, size, rate, moment, used)
 
     def record(self, plan: Plan, granted: int) -> None:
         self._size, self._previous = min(plan.size, granted), plan
-        self.threshold = int(max(granted * _constants.AHEAD_PART, plan.rate * _constants.AHEAD_SECONDS))
+        lead_time = min(_constants.AHEAD_SECONDS, self._usable_age / 5)
+        self.threshold = int(max(granted * _constants.AHEAD_PART, plan.rate * lead_time))
 
     def limit(self, count: int) -> None:
         """Records the largest lease that the cluster allows. It takes precedence over the bounds."""

@@ -12,7 +12,7 @@ from ._buffer import Buffer, locked
 from ._log import flush_deferred, in_handler, log
 from ._protocol import TIMEOUT_HINT, quota_limit
 from ._router import jitter
-from ._runtime import Interrupted, Task, now
+from ._runtime import Instant, Interrupted, Task, instant, now
 from ._sizing import Bounds, Plan, Sizer
 
 if TYPE_CHECKING:
@@ -34,6 +34,22 @@ class _Step(NamedTuple):
     failure: Exception | None = None
 
 
+class Call:
+    """One caller's request for ids. Only a supply with a `max_age` queues calls and assigns ids to them."""
+
+    queue: dict[Call, None] | None = None
+    began: Instant
+    assigned: list[int]
+
+    def __init__(self, count: int, until: float) -> None:
+        self.count, self.until = count, until
+
+    def leave(self) -> None:
+        """Removes the call from its queue. It takes no lock, because the garbage collector may end a coroutine."""
+        if self.queue:
+            self.queue.pop(self, None)
+
+
 class Supply:
     """Serves ids from a buffer, which one background task at a time refills.
 
@@ -41,22 +57,24 @@ class Supply:
     A cancelled caller therefore loses no ids.
     """
 
-    def __init__(self, name: str, bounds: Bounds) -> None:
-        self.name, self.bounds = name, bounds
+    _buffer_type = Buffer
+
+    def __init__(self, name: str, bounds: Bounds, max_age: float) -> None:
+        self.name, self.bounds, self.max_age = name, bounds, max_age
         #: The open handles of a client and its copies.
         self.handles: weakref.WeakSet[BaseSequence] = weakref.WeakSet()
         self._warn_after = 0.0
         self.after_fork()
 
     def after_fork(self) -> None:
-        self.buffer = Buffer()
+        self.buffer = self._buffer_type()
         # The error of a refill that repeated ids, until a caller receives it. It stops refills: each rejected grant
         # raises the cluster's mark, so a silent retry would soon pass the fence with ids that other workers hold.
         self._unreported: Fenced | None = None
         self._reset_refills()
 
     def _reset_refills(self) -> None:
-        self._sizer = Sizer(self.bounds)
+        self._sizer = Sizer(self.bounds, self.max_age)
         self._refill: Task[None] | None = None
         self._refill_expires = self._refill_after = 0.0
         self._demand = 0  # the ids that callers of the current refill wait for
@@ -67,24 +85,28 @@ class Supply:
     def poll(self, handle: BaseSequence) -> int | None:
         """Returns a buffered id, or raises an error of the last refill that a retry would not fix."""
         flush_deferred()
-        step = self._run_step(handle, 1, waits=False)
-        if step.failure:
+        step = self._run_step(handle, Call(1, 0.0), waits=False)
+        # With a `max_age` of 0, a poll starts no refill, so it would repeat an outdated error indefinitely.
+        if step.failure and (self.max_age or step.failure is self._unreported):
             raise self._note_raised(step.failure).with_traceback(None)
         return step.taken[0] if step.taken else None
 
     async def take(self, handle: BaseSequence, count: int) -> list[int]:
         flush_deferred()
-        until, error = now() + handle._client.deadline, None
-        while error is None:
-            waits = now() < until  # the last step takes ids that arrived as the deadline expired
-            step = self._run_step(handle, count, waits)
-            if step.taken:
-                return step.taken
-            if waits:
-                error = step.failure or await _wait_for_refill(step, until)
-            else:
-                text = f"timed out waiting for ids of {self.name}; {TIMEOUT_HINT}"
-                error = step.failure or self._failure or Unavailable(text)
+        call, error = Call(count, now() + handle._client.deadline), None
+        try:
+            while error is None:
+                waits = now() < call.until  # the last step takes ids that arrived as the deadline expired
+                step = self._run_step(handle, call, waits)
+                if step.taken:
+                    return step.taken
+                if waits:
+                    error = step.failure or await _wait_for_refill(step, call.until)
+                else:
+                    text = f"timed out waiting for ids of {self.name}; {TIMEOUT_HINT}"
+                    error = step.failure or self._failure or Unavailable(text)
+        finally:
+            call.leave()
         flush_deferred()
         raise self._note_raised(error)
 
@@ -121,12 +143,12 @@ class Supply:
             self._unreported = None
         return error
 
-    def _run_step(self, handle: BaseSequence, count: int, waits: bool) -> _Step:
+    def _run_step(self, handle: BaseSequence, call: Call, waits: bool) -> _Step:
         """Tries to take ids, and starts the refill that this creates."""
         handle._client._fork.check()
         earlier = self._refill
         try:
-            step = self._step(handle, count, waits)
+            step = self._step(handle, call, waits)
             return step if step.created is None or self._start(handle._client, step.created) else _Step([])
         except BaseException:
             refill = self._refill
@@ -135,19 +157,28 @@ class Supply:
             raise
 
     @locked
-    def _step(self, handle: BaseSequence, count: int, waits: bool) -> _Step:
+    def _step(self, handle: BaseSequence, call: Call, waits: bool) -> _Step:
         if handle._closed:
             raise Closed(f"sequence {self.name} is closed: call Client.sequence() for a new handle")
-        taken = self.buffer.take(count)
+        taken = self._take(call, waits)
         if taken or not waits:
-            created, failure = self._refill_ahead(handle._client), self._unreported or self._failure
+            created, failure = self._refill_ahead(handle._client, call), self._unreported or self._failure
             return _Step(taken, created, failure=None if taken or isinstance(failure, MAY_PASS) else failure)
         if self._unreported:
             return _Step([], failure=self._unreported)
         joined = self._live_refill()
-        created = None if joined else self._create_refill(handle._client, count - self.buffer.left)
-        self._demand += count
+        created = None if joined else self._create_refill(handle._client, call.count - self.buffer.left)
+        self._demand += call.count
         return _Step([], created, joined)
+
+    def _take(self, call: Call, waits: bool) -> list[int]:
+        return self.buffer.take(call.count)
+
+    def _add(self, ids: range, expires: Instant) -> None:
+        self.buffer.add(ids, expires)
+
+    def _plan(self, needed: int) -> Plan:
+        return self._sizer.plan(self.buffer.position, max(needed, self._backlog))
 
     def _live_refill(self) -> Task[None] | None:
         """Returns the refill in flight, if the caller can wait for it."""
@@ -157,21 +188,25 @@ class Supply:
             return None
         return refill if refill.can_be_awaited() else None
 
-    def _refill_ahead(self, client: BaseClient[Any]) -> Task[None] | None:
+    def _refill_ahead(self, client: BaseClient[Any], call: Call) -> Task[None] | None:
         """Creates a refill if one is due, and opens the fast path until the next one may be. Requires the lock."""
         surplus = self.buffer.left - self._sizer.threshold
         if surplus > 0:
             self.buffer.open_cursor(min(surplus - 1, _FAST_PATH_IDS_MAX))
         elif self.buffer.has_spare_range or self._unreported or self._live_refill():
             self.buffer.open_cursor(_FAST_PATH_IDS_MAX)
-        elif now() >= self._refill_after and client._scheduler.is_available():
-            return self._create_refill(client, 0)
+        else:
+            return self._prefetch(client)
         return None
+
+    def _prefetch(self, client: BaseClient[Any]) -> Task[None] | None:
+        is_allowed = now() >= self._refill_after and client._scheduler.is_available()
+        return self._create_refill(client, 0) if is_allowed else None
 
     def _create_refill(self, client: BaseClient[Any], needed: int) -> Task[None]:
         """Requires the lock. The caller passes the result to `_start` after it has released the lock."""
         sizer, began = self._sizer, now()
-        plan = sizer.plan(self.buffer.position, max(needed, self._backlog))
+        plan, expires = self._plan(needed), instant(self.max_age)
         until = began + client.deadline * 0.9  # the refill gives up before its waiters do, so they receive its error
 
         async def run() -> None:
@@ -181,7 +216,7 @@ class Supply:
                 self._fail(client, refill, error, began)
                 return
             client._fork.check()
-            if self._record_grant(refill, plan, ids):
+            if self._record_grant(refill, plan, ids, expires):
                 log(logging.DEBUG, "leased %d ids of %s: %d to %d", len(ids), self.name, ids[0], ids[-1])
 
         refill: Task[None] = client._scheduler.create_task(run)
@@ -203,14 +238,14 @@ class Supply:
         return pid == os.getpid()
 
     @locked
-    def _record_grant(self, refill: Task[None], plan: Plan, ids: range) -> bool:
+    def _record_grant(self, refill: Task[None], plan: Plan, ids: range, expires: Instant) -> bool:
         """Returns False if the refill was discarded, replaced, or inherited from the parent process."""
         if self._refill is not refill:
             return False
         if self._unreported:  # a discarded refill has repeated ids while this one was in flight
             self._refill = None
             return False
-        self.buffer.add(ids)
+        self._add(ids, expires)
         self._sizer.record(plan, len(ids))
         self._backlog = self._demand - self.buffer.left
         self._refill = self._failure = None

@@ -8,8 +8,9 @@ import io
 import socket
 import threading
 import time
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import cast
+from typing import Any, cast
 
 from . import _constants
 from ._fork import is_uwsgi_master
@@ -79,23 +80,23 @@ class ThreadScheduler:
         # A green socket works only in the OS thread that created it.
         return socket.socket, threading.get_native_id() if is_green(socket.socket) else 0
 
-    async def connect(self, host: str, port: int, timeout: float, until: float) -> socket.socket:
-        if not must_bypass_patch():
-            return socket.create_connection((host, port), timeout)
+    async def getaddrinfo(self, host: str, port: int) -> Sequence[Any]:
         # gevent and eventlet do not patch the C module.
-        failure = OSError(f"{host} does not resolve to an address")
-        for family, kind, protocol, _, address in _socket.getaddrinfo(host, port, 0, socket.SOCK_STREAM):
-            sock = None
-            try:
-                sock = _socket.socket(family, kind, protocol)
-                sock.settimeout(timeout)
-                sock.connect(address)
-                return cast(socket.socket, sock)
-            except OSError as error:
-                failure = error
-                if sock is not None:
-                    sock.close()
-        raise failure
+        look_up = _socket.getaddrinfo if must_bypass_patch() else socket.getaddrinfo
+        return look_up(host, port, 0, socket.SOCK_STREAM)
+
+    async def connect(self, ip: str, port: int, timeout: float) -> socket.socket:
+        if not must_bypass_patch():
+            return socket.create_connection((ip, port), timeout)
+        family, kind, protocol, _, address = (await self.getaddrinfo(ip, port))[0]
+        sock = _socket.socket(family, kind, protocol)
+        try:
+            sock.settimeout(timeout)
+            sock.connect(address)
+        except OSError:
+            sock.close()
+            raise
+        return cast(socket.socket, sock)
 
     async def send(self, sock: socket.socket, data: bytes, until: float) -> None:
         sock.settimeout(seconds_until(until))

@@ -34,7 +34,7 @@ __all__ = [
 class Sequence(BaseSequence):
     """A handle that serves a sequence's ids from memory. `Client.sequence` returns it, and tasks can share it.
 
-    A cancelled call takes no ids, and the refill that it waited for continues.
+    A cancelled call takes no ids unless the handle has a `max_age`. The refill that it waited for continues.
     """
 
     _client: Client

@@ -43,6 +43,7 @@ _TYPES: dict[str, tuple[tuple[type, ...], str]] = {
     "CLUSTER_ID": ((str,), "a string"),
     "RANGE_MIN": ((int,), "an integer"),
     "RANGE_MAX": ((int,), "an integer"),
+    "MAX_AGE": ((int, float), "a number of seconds"),
     "CLIENT": ((Client,), "a highwater.Client"),
 }
 # Holds at most one client. `setdefault` needs no lock, which a fork could copy while it is held.
@@ -76,7 +77,7 @@ def _read_setting() -> dict[str, Any]:
 def _build_client(entries: dict[str, Any]) -> Client:
     try:
         return entries.get("CLIENT") or Client(**{key.lower(): value for key, value in entries.items()})
-    except (ValueError, OSError) as error:
+    except (TypeError, ValueError, OSError) as error:
         raise ImproperlyConfigured(f"settings.HIGHWATER or a HIGHWATER_* variable is invalid: {error}") from error
 
 

@@ -71,6 +71,8 @@ class FakeCluster:
     def _connect(self, client_type: type[_ClientType], options: dict[str, Any]) -> _ClientType:
         # A token keeps the client from reading HIGHWATER_TOKEN_FILE.
         connection: dict[str, Any] = {"nodes": "http://fake.invalid", "token": "unused", "token_file": None}
+        if options.get("cluster_id") is None:
+            connection["cluster_id"] = self.cluster_id  # overrides HIGHWATER_CLUSTER_ID
         client = client_type(**{**options, **connection})
         client._transport = _FakeTransport(self, client._scheduler)
         return client

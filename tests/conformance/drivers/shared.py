@@ -31,7 +31,8 @@ def describe_library_error(error):
 def merge(results):
     """Builds the reply to `next` from each caller's ids and error."""
     errors = [error for _, error in results if error]
-    return {"ids": [[str(id) for id in ids] for ids, _ in results], "error": errors[0] if errors else None}
+    reply = {"ids": [[str(id) for id in ids] for ids, _ in results]}
+    return {**reply, "error": errors[0]} if errors else reply
 
 
 def in_threads(callers, take):

@@ -115,7 +115,7 @@ async fn start_agent(directory: &Path, urls: &str, listens: [&str; 2]) -> (Child
 async fn python_page_prints_documented_output() {
     let page = read_page("docs/guide/python.md");
 
-    assert_eq!(Reader::new().await.follow(page), 6);
+    assert_eq!(Reader::new().await.follow(page), 7);
 }
 
 #[tokio::test]

@@ -244,6 +244,10 @@ class Configuration(test.TestCase, Case):
             self.assertEqual(Album.objects.create().id, 1)
             self.assertEqual(get_client().close(), {"albums": [range(2, 8)]})
 
+        with mock.patch.dict(os.environ, variables), self.settings(HIGHWATER={**setting, "MAX_AGE": 0}):
+            ids = [Album.objects.create().id, node.admin.lease("albums").first, Album.objects.create().id]
+            self.assertEqual((ids, get_client().close()), ([8, 9, 10], {"albums": []}))
+
     def test_fake_cluster_replaces_the_client_during_an_override(self):
         for start in (1000, 2000):
             client = FakeCluster().client()
@@ -259,6 +263,7 @@ class Configuration(test.TestCase, Case):
             ("http://127.0.0.1:1", "E001", "must be a dict, not str"),
             ({"URL": "http://127.0.0.1:1"}, "E001", "unknown key 'URL': use NODES, DEADLINE"),
             ({"DEADLINE": "5"}, "E001", "['DEADLINE'] must be a number of seconds, not str"),
+            ({"NODES": "127.0.0.1:1", "MAX_AGE": -1}, "W001", "max_age -1 is out of range"),
             ({"NODES": [7101]}, "E001", "each a string"),
             ({"CLIENT": FakeCluster()}, "E001", "must be a highwater.Client, not FakeCluster"),
             ({"CLIENT": client, "DEADLINE": 1}, "E001", "has CLIENT and other keys"),

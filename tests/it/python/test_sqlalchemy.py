@@ -142,6 +142,18 @@ class Defaults(Case):
         stored = session.scalars(sa.select(photo.id).order_by(photo.id)).all()
         self.assertEqual(stored, [0, FIRST, *range(FIRST + 2, last + 1)])
 
+    def test_max_age_of_zero_orders_rows_with_other_leases(self):
+        def check(session, change):
+            client = self.enterContext(FakeCluster().client(deadline=PATIENCE))
+            client.create_sequence("changes")
+            table = define_change(client.sequence("changes", max_age=0)).__table__
+            for _ in range(3):
+                session.execute(table.insert())
+                client.lease("changes")
+            self.assertEqual(session.scalars(sa.select(change.number).order_by(change.key)).all(), [1, 3, 5])
+
+        self.on_each_engine(check, databases="sqlite")
+
     def test_sync_engines(self):
         for url in self.urls:
             with self.subTest(url):

@@ -1,0 +1,81 @@
+"""Looks up host names in background tasks, so that a lookup can outlive the attempt that started it."""
+
+from __future__ import annotations
+
+import ipaddress
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+
+from ._addresses import Endpoint
+from ._runtime import Interrupted, Scheduler, Task, now
+
+Address = tuple[str, int]
+
+# For this many seconds, the result of a lookup is the fallback if the next one is slow.
+_FALLBACK_SECONDS = 10.0
+
+
+class Resolver:
+    """Runs one lookup at a time per node and event loop. Each change is atomic, so it needs no lock."""
+
+    def __init__(self, scheduler: Scheduler, nodes: Callable[[], list[str]]) -> None:
+        self._scheduler, self._nodes = scheduler, nodes
+        self._results: dict[str, tuple[float, list[Address]]] = {}  # each with its expiry
+        self.after_fork()
+
+    def after_fork(self) -> None:
+        self._lookups: dict[tuple[str, object], Task[list[Address]]] = {}
+
+    async def resolve(self, node: str, timeout: float) -> list[Address]:
+        """Returns the node's addresses, or raises `OSError`."""
+        if _is_numeric(node):
+            return [Endpoint.of(node)[:2]]
+        lookup = self._start(node)
+        if lookup is None:
+            return await self._look_up(node)
+        expires, fallback = self._results.get(node, (0.0, []))
+        has_fallback = now() < expires
+        await lookup.wait(timeout / 4 if has_fallback else timeout)
+        if lookup.done() and not lookup.was_interrupted():
+            return lookup.result()
+        if has_fallback:
+            return fallback
+        # The next attempts go to other nodes, and consecutive slow lookups would exceed the deadline.
+        for other in self._nodes():
+            if not _is_numeric(other):
+                self._start(other)
+        raise socket.gaierror(socket.EAI_AGAIN, "the DNS lookup timed out")
+
+    def _start(self, node: str) -> Task[list[Address]] | None:
+        """Returns the node's lookup in flight, or None if the caller cannot start a thread."""
+        lookups, owner = self._lookups, self._scheduler.socket_owner()
+        lookup = lookups.get((node, owner))
+        if lookup is not None or owner is None:
+            return lookup
+        created = self._scheduler.create_task(lambda: self._look_up(node))
+        created.add_done_callback(lambda _: lookups.pop((node, owner), None))
+        try:
+            lookup = lookups.setdefault((node, owner), created)
+            if lookup is created:
+                created.start("highwater-lookup")
+        except BaseException as error:
+            created.fail(Interrupted())
+            if isinstance(error, RuntimeError):
+                return None
+            raise
+        lookup.join_before_fork()
+        return lookup
+
+    async def _look_up(self, node: str) -> list[Address]:
+        found = await self._scheduler.getaddrinfo(*Endpoint.of(node)[:2])
+        # A link-local IPv6 address needs its scope id.
+        addresses = [(f"{ip}%{ipv6[1]}" if any(ipv6[1:]) else ip, port) for *_, (ip, port, *ipv6) in found]
+        self._results[node] = (now() + _FALLBACK_SECONDS, addresses)
+        return addresses
+
+
+def _is_numeric(node: str) -> bool:
+    with suppress(ValueError):
+        return bool(ipaddress.ip_address(Endpoint.of(node).host))
+    return False
