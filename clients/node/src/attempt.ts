@@ -4,11 +4,11 @@ import type { Token } from "./credentials.js";
 import { Closed, type Problem, Refused, Unavailable } from "./errors.js";
 import { type JsonObject, parseObject } from "./json.js";
 import type { Signal } from "./options.js";
-import { type HttpResponse, type NoResponse, TIMEOUT_HINT, type Transport } from "./transport.js";
+import { type HttpResponse, LOOKUP_HINT, type NoResponse, TIMEOUT_HINT, type Transport } from "./transport.js";
 
 /** The shortest timeout that a node accepts. */
 export const NODE_TIMEOUT_MIN_MS = 10;
-/** The time for the first attempt if there are several nodes. It doubles with each attempt. */
+/** The time for the first attempt. It doubles with each attempt. */
 const FIRST_BUDGET_MS = 1_000;
 /** The most time that the client allows for a response to arrive after the node's own timeout. */
 const MARGIN_MAX_MS = 250;
@@ -42,9 +42,17 @@ export interface Failure {
   readonly retryAfterMs?: number | undefined;
 }
 
-/** Returns the time for an attempt. With several nodes, at least half of the time remains for the others. */
-export function attemptBudget(nodeCount: number, earlierAttempts: number, leftMs: number): number {
-  return nodeCount === 1 ? leftMs : Math.min(FIRST_BUDGET_MS * 2 ** earlierAttempts, leftMs / 2);
+/** Returns the shortest useful attempt of a call that has `deadlineMs` in total. */
+export function shortestAttempt(deadlineMs: number): number {
+  return Math.min(Math.max(deadlineMs / 10, 2 * NODE_TIMEOUT_MIN_MS), FIRST_BUDGET_MS / 2);
+}
+
+/**
+ * Returns the time for an attempt. Half of the time remains for a retry, unless both halves would be too short. That
+ * also applies to a single URL, because a proxy may send the retry to another node.
+ */
+export function attemptBudget(earlierAttempts: number, leftMs: number, shortestMs: number): number {
+  return leftMs / 2 < shortestMs ? leftMs : Math.min(FIRST_BUDGET_MS * 2 ** earlierAttempts, leftMs / 2);
 }
 
 /** Returns how long to leave a node alone after a failure. */
@@ -54,7 +62,7 @@ export function backoff(failure: Failure, earlierFailures: number): number {
 
 /** Returns the failure to report. A node's own error explains most, and a timeout explains least. */
 export function moreInformative(earlier: Failure | undefined, later: Failure): Failure {
-  const rank = (failure: Failure) => (failure.problem ? 2 : failure.hint === TIMEOUT_HINT ? 0 : 1);
+  const rank = (failure: Failure) => (failure.problem ? 2 : [TIMEOUT_HINT, LOOKUP_HINT].includes(failure.hint) ? 0 : 1);
   return earlier && rank(earlier) > rank(later) ? earlier : later;
 }
 

@@ -9,6 +9,7 @@ import {
   NODE_TIMEOUT_MIN_MS,
   refused,
   type Sender,
+  shortestAttempt,
   type Success,
   unavailable,
 } from "./attempt.js";
@@ -73,9 +74,10 @@ export class Caller {
   }
 
   async #run<T>(call: Call<T>, until: number): Promise<T> {
+    const shortestMs = shortestAttempt(until - now());
     const release = await this.#admit(until);
     try {
-      return await this.#tryNodes(call, until, release);
+      return await this.#tryNodes(call, until, shortestMs, release);
     } finally {
       release();
     }
@@ -95,17 +97,17 @@ export class Caller {
     );
   }
 
-  async #tryNodes<T>(call: Call<T>, until: number, onFailure: () => void): Promise<T> {
+  async #tryNodes<T>(call: Call<T>, until: number, shortestMs: number, onFailure: () => void): Promise<T> {
     const candidates = this.#nodes.usable.map((node): Candidate => ({ node, failures: 0, notBefore: 0 }));
-    const latest = until - 2 * NODE_TIMEOUT_MIN_MS;
     let last: Failure | undefined;
     let unknown: Failure | undefined;
     for (let attempts = 0; !call.isAbandoned?.(); attempts++) {
+      const latest = until - Math.max(2 * NODE_TIMEOUT_MIN_MS, attempts > 0 ? shortestMs / 5 : 0);
       const candidate = candidates.reduce((best, other) => (other.notBefore < best.notBefore ? other : best));
       if (attempts > 0 && !(await this.#waitToRetry(candidate, latest))) break;
       if (call.signal?.aborted) throw call.signal.reason;
       if (now() >= latest || call.isAbandoned?.()) break;
-      const budgetMs = attemptBudget(candidates.length, attempts, until - now());
+      const budgetMs = attemptBudget(attempts, until - now(), shortestMs);
       call.onSend?.();
       const result = await this.#sender.attempt(candidate.node, call, budgetMs);
       // An aborted attempt is not a failure of the node.
@@ -115,7 +117,7 @@ export class Caller {
         return parse(call, candidate.node, result);
       }
       if (result.kind === "unknown" && call.method !== "GET") {
-        unknown = result;
+        unknown = moreInformative(unknown, result);
         call.onUnknown?.();
       }
       // After an unknown outcome, the earlier attempt may still be in flight and succeed.

@@ -2,15 +2,25 @@
 
 import { Agent, type ClientRequest, type IncomingMessage, request as httpRequest } from "node:http";
 import { Agent as TlsAgent, request as tlsRequest } from "node:https";
-import { Socket } from "node:net";
+import { type LookupFunction, Socket } from "node:net";
 import { TLSSocket } from "node:tls";
 
 import { onAbort } from "./cancel.js";
 import { onNetwork, setTimer } from "./clock.js";
 import type { CaFile } from "./credentials.js";
-import { type HttpRequest, type HttpResponse, type NoResponse, TIMEOUT_HINT, type Transport } from "./transport.js";
+import { Resolver } from "./resolver.js";
+import {
+  type HttpRequest,
+  type HttpResponse,
+  LOOKUP_HINT,
+  type NoResponse,
+  TIMEOUT_HINT,
+  type Transport,
+} from "./transport.js";
 
 const RESPONSE_BYTES_MAX = 1024 * 1024;
+/** With a longer limit for connecting, Node.js's default time per address of a name leaves room for the next one. */
+const SHORT_CONNECT_TIMEOUT_MS = 500;
 const POOL = {
   keepAlive: true,
   // Shorter than a node's idle timeout, because a request on a closing connection has an unknown outcome.
@@ -34,6 +44,7 @@ const CONNECT_HINTS: readonly (readonly [RegExp, string])[] = [
 export class HttpTransport implements Transport {
   readonly #caFile: CaFile | undefined;
   readonly #inFlight = new Set<ClientRequest>();
+  readonly #resolver = new Resolver();
   #pools: { readonly plain: Agent; readonly tls: TlsAgent } | undefined;
 
   constructor(caFile: CaFile | undefined) {
@@ -41,17 +52,26 @@ export class HttpTransport implements Transport {
   }
 
   send(request: HttpRequest): Promise<HttpResponse | NoResponse> {
-    const { method, headers, url } = request;
+    const { method, headers, url, connectTimeoutMs } = request;
     const { plain, tls } = (this.#pools ??= {
       plain: new Agent(POOL),
       // NODE_TLS_REJECT_UNAUTHORIZED=0 would otherwise disable verification against the CA file.
       tls: new TlsAgent(this.#caFile ? { ...POOL, rejectUnauthorized: true } : POOL),
     });
-    const outgoing = url.startsWith("https:")
-      ? tlsRequest(url, { method, headers, agent: tls, ca: this.#caFile?.certificates() })
-      : httpRequest(url, { method, headers, agent: plain });
+    let resolving: Promise<unknown> | undefined;
+    const lookup: LookupFunction = (host, hints, callback) => {
+      resolving = this.#resolver
+        .resolve(host, hints, () => outgoing.destroyed)
+        .then((result) => callback(...result))
+        .catch((error: Error) => outgoing.destroy(error));
+    };
+    const perAddressMs = connectTimeoutMs <= SHORT_CONNECT_TIMEOUT_MS ? Math.ceil(connectTimeoutMs / 2) : undefined;
+    const options = { method, headers, lookup, autoSelectFamilyAttemptTimeout: perAddressMs };
+    const outgoing: ClientRequest = url.startsWith("https:")
+      ? tlsRequest(url, { ...options, agent: tls, ca: this.#caFile?.certificates() })
+      : httpRequest(url, { ...options, agent: plain });
     this.#inFlight.add(outgoing);
-    return onNetwork(exchange(outgoing, request)).finally(() => this.#inFlight.delete(outgoing));
+    return onNetwork(exchange(outgoing, request, resolving)).finally(() => this.#inFlight.delete(outgoing));
   }
 
   reconnect(): void {
@@ -69,7 +89,12 @@ export class HttpTransport implements Transport {
   }
 }
 
-function exchange(outgoing: ClientRequest, request: HttpRequest): Promise<HttpResponse | NoResponse> {
+/** Completes a request. `resolving` is the DNS lookup of its connection, if it needs one. */
+function exchange(
+  outgoing: ClientRequest,
+  request: HttpRequest,
+  resolving: Promise<unknown> | undefined,
+): Promise<HttpResponse | NoResponse> {
   return new Promise((resolve) => {
     let sent = false;
     let isIntercepted = false;
@@ -91,7 +116,12 @@ function exchange(outgoing: ClientRequest, request: HttpRequest): Promise<HttpRe
     };
     const timeOut = (): void => {
       sent ||= isIntercepted;
-      fail("timed out", TIMEOUT_HINT);
+      if (resolving && !sent) fail("the DNS lookup timed out", LOOKUP_HINT);
+      else fail("timed out", TIMEOUT_HINT);
+    };
+    const limitConnecting = (): void => {
+      resolving = undefined;
+      if (!sent && !outgoing.destroyed) cancelConnectTimer = setTimer(request.connectTimeoutMs, timeOut);
     };
     const cancelTimer = setTimer(request.timeoutMs, timeOut);
     const unsubscribe = request.signal && onAbort(request.signal, () => fail("aborted", "retry the call"));
@@ -106,7 +136,7 @@ function exchange(outgoing: ClientRequest, request: HttpRequest): Promise<HttpRe
       isIntercepted = ![Socket.prototype, TLSSocket.prototype].includes(Object.getPrototypeOf(socket));
       if (socket.connecting) {
         socket.unref().once(outgoing.protocol === "https:" ? "secureConnect" : "connect", connected);
-        if (!isIntercepted) cancelConnectTimer = setTimer(request.connectTimeoutMs, timeOut);
+        if (!isIntercepted) void Promise.resolve(resolving).then(limitConnecting);
       } else if (!socket.destroyed) {
         connected();
       }

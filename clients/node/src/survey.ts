@@ -1,7 +1,15 @@
 // Queries all nodes concurrently for their cluster, and decides how long to wait for slow ones.
 
-import { backoff, type Failure, moreInformative, type Sender, type Success } from "./attempt.js";
-import { now, setTimer, sleep, withJitter } from "./clock.js";
+import {
+  attemptBudget,
+  backoff,
+  type Failure,
+  moreInformative,
+  type Sender,
+  shortestAttempt,
+  type Success,
+} from "./attempt.js";
+import { now, setTimer, withJitter } from "./clock.js";
 import type { ClusterIdentity } from "./fence.js";
 import { integerField, type JsonObject, stringField } from "./json.js";
 
@@ -64,6 +72,7 @@ export function survey(sender: Sender, nodes: readonly string[], pinned: string 
   // Most of the time must remain for the call itself.
   const waitMs = Math.min(WAIT_MAX_MS, (until - now()) / 3);
   const shortWaitMs = Math.min(WAIT_WITH_MAJORITY_MS, waitMs);
+  const shortestMs = shortestAttempt(until - now());
   const timers: (() => void)[] = [];
   let lastFailure: Failure | undefined;
   let isOver = false;
@@ -79,22 +88,34 @@ export function survey(sender: Sender, nodes: readonly string[], pinned: string 
       if (!reports.some(hasResponse ? ({ state }) => state === "slow" : isPending)) finish();
       else if (hasResponse) timers.push(setTimer(hasMajority(reports) ? shortWaitMs : waitMs, finish));
     };
-    const probe = async (node: string, index: number): Promise<void> => {
-      for (let failures = 0; ; failures++) {
-        // A probe outlasts the wait for slow nodes, so that a slow node is not mistaken for a stopped one.
-        const budgetMs = Math.min(WAIT_MAX_MS + 1_000, (until - now()) * 0.9);
-        const result = await sender.attempt(node, CLUSTER_REQUEST, budgetMs);
-        if (isOver) return;
+    const poll = (node: string, index: number): void => {
+      let attempts = 0;
+      let isSettled = false;
+      let cancelNext: (() => void) | undefined;
+      const probeAfter = (delayMs: number): void => {
+        cancelNext?.();
+        cancelNext = setTimer(delayMs, () => isSettled || probe().catch(reject));
+      };
+      const probe = async (): Promise<void> => {
+        // A probe outlasts the wait for slow nodes, so that a slow node is not mistaken for a stopped one. The next
+        // probe overlaps it, because a proxy may have sent this one to a frozen node.
+        const leftMs = until - now();
+        probeAfter(attemptBudget(attempts++, leftMs, shortestMs));
+        const result = await sender.attempt(node, CLUSTER_REQUEST, Math.min(WAIT_MAX_MS + 1_000, leftMs * 0.9));
+        if (isOver || isSettled) return;
         const report = toReport(node, result);
         reports[index] = report;
+        isSettled = !isPending(report);
+        if (result.kind !== "success" && !isSettled) {
+          lastFailure = moreInformative(lastFailure, result);
+          probeAfter(withJitter(backoff(result, attempts - 1)));
+        }
         review();
-        if (result.kind === "success" || !isPending(report)) return;
-        lastFailure = moreInformative(lastFailure, result);
-        await sleep(withJitter(backoff(result, failures)));
-        if (isOver) return;
-      }
+      };
+      timers.push(() => cancelNext?.());
+      probe().catch(reject);
     };
-    Promise.all(nodes.map(probe)).catch(reject);
+    nodes.forEach(poll);
     timers.push(setTimer(until - now(), finish));
   });
 }

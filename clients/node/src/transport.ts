@@ -8,6 +8,7 @@ export interface HttpRequest {
   readonly headers: Readonly<Record<string, string>>;
   readonly body: string | undefined;
   readonly timeoutMs: number;
+  /** The limit for connecting, which starts after the DNS lookup. */
   readonly connectTimeoutMs: number;
   readonly signal: Signal | undefined;
 }
@@ -39,3 +40,4 @@ export interface Transport {
 export const TRANSPORT = Symbol("transport");
 
 export const TIMEOUT_HINT = "check the node's load and the network path to it, or raise deadlineMs";
+export const LOOKUP_HINT = "check this machine's DNS servers, or raise deadlineMs";
