@@ -42,13 +42,18 @@ const DEFAULT_URL = "http://127.0.0.1:7101";
 const RANGE_OPTIONS = ["rangeMin", "rangeMax"];
 const CLIENT_OPTIONS = ["deadlineMs", "token", "tokenFile", "caFile", "clusterId", "onRefillError", ...RANGE_OPTIONS];
 
-function createSender(nodes: Nodes, options: ClientOptions & { [TRANSPORT]?: Transport }, deadlineMs: number): Sender {
+type InternalOptions = ClientOptions & { [TRANSPORT]?: Transport };
+
+/** Returns a variable unless it is empty. A test with a fake cluster must not depend on its environment. */
+function fromEnvironment(options: InternalOptions, name: string): string | undefined {
+  return options[TRANSPORT] ? undefined : process.env[name] || undefined;
+}
+
+function createSender(nodes: Nodes, options: InternalOptions, deadlineMs: number): Sender {
   const fake = options[TRANSPORT];
-  // A test with a fake cluster must not depend on the credentials of its environment.
-  const fromEnvironment = (name: string) => (fake ? undefined : process.env[name] || undefined);
-  const defaultTokenFile = options.token === undefined ? fromEnvironment("HIGHWATER_TOKEN_FILE") : undefined;
+  const defaultTokenFile = options.token === undefined ? fromEnvironment(options, "HIGHWATER_TOKEN_FILE") : undefined;
   const token = new Token(options.token, checkPath("tokenFile", options.tokenFile) ?? defaultTokenFile);
-  const caPath = checkPath("caFile", options.caFile) ?? fromEnvironment("HIGHWATER_CA_CERT");
+  const caPath = checkPath("caFile", options.caFile) ?? fromEnvironment(options, "HIGHWATER_CA_CERT");
   const usesTls = nodes.configured.some((node) => node.startsWith("https:"));
   const transport = fake ?? new HttpTransport(usesTls && caPath !== undefined ? new CaFile(caPath) : undefined);
   return new Sender(transport, token, deadlineMs);
@@ -70,7 +75,8 @@ export class Client {
   constructor(urls?: string | readonly string[], options: ClientOptions = {}) {
     const nodes = new Nodes(urls === undefined ? (process.env.HIGHWATER_URL ?? DEFAULT_URL) : urls);
     checkOptions(options, CLIENT_OPTIONS);
-    const { deadlineMs: deadline = 5_000, clusterId, onRefillError } = options;
+    const { deadlineMs: deadline = 5_000, onRefillError } = options;
+    const { clusterId = fromEnvironment(options, "HIGHWATER_CLUSTER_ID") } = options;
     const deadlineMs = checkDeadline(deadline);
     if (onRefillError !== undefined && typeof onRefillError !== "function") {
       throw new TypeError("onRefillError must be a function");

@@ -8,6 +8,7 @@ import type { Grant } from "./results.js";
 const SEQUENCES_MAX = 100_000;
 /** Lower than every id. */
 const NO_ID = -1n;
+const OTHER_CLUSTER_HINT = "check the node list, or restart this process if the cluster was replaced on purpose";
 
 export interface ClusterIdentity {
   readonly cluster: string;
@@ -58,13 +59,15 @@ export class Fence {
   conflict({ cluster, epoch }: ClusterIdentity): string | undefined {
     const current = this.#current ?? { cluster, epoch };
     if (this.pinned !== undefined && cluster !== this.pinned) {
-      return `this client is pinned to cluster ${this.pinned}, not ${cluster}; check its node URLs and its clusterId`;
+      const hint = `${OTHER_CLUSTER_HINT}, with the new id in clusterId or HIGHWATER_CLUSTER_ID`;
+      return `this client is pinned to cluster ${this.pinned}, not ${cluster}; ${hint}`;
     }
     if (epoch < current.epoch) {
-      return `this client has seen epoch ${current.epoch}, so an old cluster is still running after a restore; stop it`;
+      const hint = `if the old cluster is still running after a restore, stop it; otherwise ${OTHER_CLUSTER_HINT}`;
+      return `this client has seen epoch ${current.epoch}, and cluster ${cluster} has epoch ${epoch}; ${hint}`;
     }
     if (epoch === current.epoch && cluster !== current.cluster) {
-      return `this client already uses cluster ${current.cluster}; list the nodes of only one cluster`;
+      return `this client already uses cluster ${current.cluster}, not ${cluster}; ${OTHER_CLUSTER_HINT}`;
     }
     return undefined;
   }
@@ -92,8 +95,9 @@ export class Fence {
     const required = max(floor, highestWhenSent ?? NO_ID);
     if (first <= required) {
       history.floor = required;
-      const cause = "a restore advanced the sequence too little";
-      throw new RepeatedIds(message(`${required} was already granted, so ${cause}; advance it past all ids`));
+      const cause = "the cluster was rolled back, or restored with too small an advance";
+      const hint = "stop the workers, advance the sequence above every id that was ever granted, and call discard";
+      throw new RepeatedIds(message(`${required} was already granted, so ${cause}; ${hint}`));
     }
     this.#current = { cluster, epoch };
     this.#sequences.delete(sequence);

@@ -86,9 +86,11 @@ export class Leases {
       parse: (response: Success) => parseLease(response, name, count),
     };
     const { grant, isReplay } = await this.#caller.call(call, until).catch((error: unknown) => {
-      // A cluster never forgets a sequence, so this error comes from another cluster.
-      if (history && error instanceof Refused && error.code === "unknown_sequence") this.#topology.repeatCheck();
-      throw error;
+      if (!(history && error instanceof Refused && error.code === "unknown_sequence")) throw error;
+      // A cluster never forgets a sequence. The node's hint to create it would repeat a counter's ids.
+      this.#topology.repeatCheck();
+      const hint = "check the node list, or recover the sequence above every id that was ever granted";
+      throw new Refused(`sequence ${name} no longer exists, so the node is in another cluster; ${hint}`, error.problem);
     });
     // A grant from a restored or foreign cluster means that some nodes must be excluded.
     if (grant.cluster !== (this.#fence.cluster ?? grant.cluster)) this.#topology.repeatCheck();

@@ -22,7 +22,7 @@ export interface ClientOptions extends RangeOptions {
   tokenFile?: string | undefined;
   /** A PEM file with the trusted CA certificates, reread when it changes. Default: `HIGHWATER_CA_CERT`. */
   caFile?: string | undefined;
-  /** The only cluster to use, as `highwater cluster status` prints it. */
+  /** The only cluster to use, as `highwater cluster status` prints it. Default: `HIGHWATER_CLUSTER_ID`. */
   clusterId?: string | undefined;
   /** Receives the error of each failed refill that no waiting call receives. */
   onRefillError?: ((error: Error, refill: FailedRefill) => unknown) | undefined;
@@ -152,7 +152,7 @@ export function checkKey(key: unknown): string {
 }
 
 export function checkClusterId(id: unknown): string {
-  const hint = "use the 32 hex digits from `highwater cluster status`";
+  const hint = "set clusterId or HIGHWATER_CLUSTER_ID to the 32 hex digits from `highwater cluster status`";
   return checkText(id, /^[0-9a-f]{32}$/i, "cluster id", hint).toLowerCase();
 }
 

@@ -5,6 +5,7 @@ import { test } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 
 import { Fenced, Unavailable, UnknownOutcome } from "highwater-client";
+import { FakeCluster } from "highwater-client/testing";
 
 import { connect, inMemory, serve } from "./support.mjs";
 
@@ -89,7 +90,7 @@ test("a grant that contradicts an earlier one is fenced", async (t) => {
   const later = { ...GRANT, first: 2, last: 2 };
   for (const [earlier, grant, message] of [
     [GRANT, GRANT, /1 was already granted/],
-    [GRANT, { ...later, cluster: "b".repeat(32) }, /already uses cluster a{32}/],
+    [GRANT, { ...later, cluster: "b".repeat(32) }, /already uses cluster a{32}.*restart this process/],
   ]) {
     const { client } = await scripted(t, [201, earlier], [201, grant]);
     await client.lease("photos");
@@ -230,4 +231,25 @@ test("a change that is rejected after an unknown outcome is still unknown", asyn
 
     await assert.rejects(client[method]("photos", ...args), { outcome: "unknown", code: "denied" });
   }
+});
+
+test("the hint for a sequence that has disappeared is not to create it", async (t) => {
+  const missing = [404, problem("unknown_sequence", "not_applied", false)];
+  const { client } = await scripted(t, missing, [201, GRANT], missing);
+
+  await assert.rejects(client.lease("photos"), /sequence create photos/);
+  await client.lease("photos");
+  await assert.rejects(client.lease("photos"), { code: "unknown_sequence", message: /another cluster/ });
+});
+
+test("HIGHWATER_CLUSTER_ID pins a real client that has no clusterId", async (t) => {
+  const url = await serve(t, (_request, response) => response.end(JSON.stringify(GRANT)));
+  t.after(() => delete process.env.HIGHWATER_CLUSTER_ID);
+  process.env.HIGHWATER_CLUSTER_ID = RESTORED.cluster;
+
+  await assert.rejects(connect(t, url).lease("photos"), /Fenced: .* is pinned.*HIGHWATER_CLUSTER_ID/);
+  await connect(t, url, { clusterId: CLUSTER.cluster }).lease("photos");
+  await new FakeCluster().client().createSequence("photos");
+  process.env.HIGHWATER_CLUSTER_ID = "";
+  await connect(t, url).lease("photos");
 });

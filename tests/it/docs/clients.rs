@@ -127,7 +127,7 @@ async fn node_page_prints_documented_output() {
     let installed = run_to_exit(install).await;
     assert!(installed.status.success(), "{installed:?}");
 
-    assert_eq!(reader.follow(read_page("docs/guide/node.md")), 3);
+    assert_eq!(reader.follow(read_page("docs/guide/node.md")), 4);
 }
 
 #[tokio::test]
