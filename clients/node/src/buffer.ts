@@ -2,6 +2,13 @@
 
 import { IdRange } from "./results.js";
 
+/** The refill that leased a range. */
+export interface Origin {
+  readonly number: number;
+  /** The uptime from which the range is too old for a new call. */
+  readonly expires: number;
+}
+
 export class IdBuffer {
   /** The number of buffered ids. */
   size = 0;
@@ -11,15 +18,16 @@ export class IdBuffer {
   next = 0n;
   #increment = 1n;
   #leftInRange = 0;
-  #queued: IdRange[] = [];
+  #origin: Origin = { number: 0, expires: Infinity };
+  #queued: { readonly range: IdRange; readonly origin: Origin }[] = [];
 
   /** Whether another range follows the current one. */
   get hasSpare(): boolean {
     return this.#queued.length > 0;
   }
 
-  put(range: IdRange): void {
-    this.#queued.push(range);
+  put(range: IdRange, origin: Origin): void {
+    this.#queued.push({ range, origin });
     this.size += range.count;
     if (this.#leftInRange === 0) this.#openNextRange();
   }
@@ -34,9 +42,18 @@ export class IdBuffer {
     return id;
   }
 
+  /** Drops the ranges that had expired when a call began, except those of refills that began while it waited. */
+  dropExpired(began: number, refillsBefore: number): void {
+    while (this.size > 0 && began >= this.#origin.expires && this.#origin.number <= refillsBefore) {
+      this.size -= this.#leftInRange;
+      this.#leftInRange = 0;
+      this.#openNextRange();
+    }
+  }
+
   /** Empties the buffer and returns its ranges. */
   drain(): IdRange[] {
-    const ranges = this.#queued.map(({ first, count, increment }) => new IdRange(first, count, increment));
+    const ranges = this.#queued.map(({ range }) => new IdRange(range.first, range.count, range.increment));
     if (this.#leftInRange > 0) ranges.unshift(new IdRange(this.next, this.#leftInRange, this.#increment));
     this.#queued = [];
     this.size = 0;
@@ -45,8 +62,10 @@ export class IdBuffer {
   }
 
   #openNextRange(): void {
-    const range = this.#queued.shift();
-    if (!range) return;
+    const queued = this.#queued.shift();
+    if (!queued) return;
+    const { range, origin } = queued;
+    this.#origin = origin;
     this.next = range.first;
     this.#increment = range.increment;
     this.#leftInRange = range.count;

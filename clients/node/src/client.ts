@@ -39,7 +39,7 @@ import { Topology } from "./topology.js";
 import { TRANSPORT, type Transport } from "./transport.js";
 
 const DEFAULT_URL = "http://127.0.0.1:7101";
-const RANGE_OPTIONS = ["rangeMin", "rangeMax"];
+const RANGE_OPTIONS = ["rangeMin", "rangeMax", "maxAgeMs"];
 const CLIENT_OPTIONS = ["deadlineMs", "token", "tokenFile", "caFile", "clusterId", "onRefillError", ...RANGE_OPTIONS];
 
 type InternalOptions = ClientOptions & { [TRANSPORT]?: Transport };
@@ -100,7 +100,10 @@ export class Client {
     if (options !== undefined) checkOptions(options, RANGE_OPTIONS);
     const bounds = toBounds(options ?? {}, open?.supply.bounds ?? this.#bounds);
     if (open) {
-      const { min, max } = open.supply.bounds;
+      const { min, max, maxAgeMs } = open.supply.bounds;
+      if (maxAgeMs !== bounds.maxAgeMs) {
+        throw new RangeError(`sequence ${name} is already open with maxAgeMs ${maxAgeMs}: close it first`);
+      }
       if (min === bounds.min && max === bounds.max) return open.sequence;
       throw new RangeError(`sequence ${name} is already open with ranges of ${min} to ${max} ids: close it first`);
     }

@@ -5,12 +5,17 @@ import { inspect } from "node:util";
 /** An exact integer: a bigint, a safe integer, or decimal digits as database drivers return them. */
 export type Integer = bigint | number | string;
 
-/** Bounds on the size of buffered ranges. A limit set by the cluster takes precedence. */
+/** Bounds on the size and age of buffered ranges. A limit set by the cluster takes precedence. */
 export interface RangeOptions {
   /** The smallest range to lease. Default: 10. */
   rangeMin?: number | undefined;
   /** The largest range to lease. Default: 1,000,000. */
   rangeMax?: number | undefined;
+  /**
+   * A call returns only ids whose lease was sent at most this long before the call began. With 0, ids are in strict
+   * order across all workers. An outage that lasts longer reaches the caller. Default: `Infinity`.
+   */
+  maxAgeMs?: number | undefined;
 }
 
 export interface ClientOptions extends RangeOptions {
@@ -109,6 +114,12 @@ export function checkInteger(name: string, value: unknown, min: number, max: num
 
 export function checkDeadline(value: unknown): number {
   return Number(checkInteger("deadlineMs", value, 50, 60_000));
+}
+
+export function checkMaxAge(value: unknown): number {
+  if (typeof value !== "number") throw new TypeError(`maxAgeMs must be a number, not ${inspect(value)}`);
+  if (!(value >= 0)) throw new RangeError(`maxAgeMs ${value} is out of range: use 0 or more`);
+  return value;
 }
 
 /** Validates the values of a call's options, and throws the signal's reason if it is already aborted. */

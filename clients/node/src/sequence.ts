@@ -64,10 +64,11 @@ export class Sequence implements AsyncIterable<bigint> {
   /**
    * Returns the next id if one is available. Otherwise starts a refill and returns `undefined`, or throws if the last
    * refill was rejected or fenced. The refill needs the event loop, so do not call this in a busy loop.
+   * With a `maxAgeMs` of 0, no id is ever available without waiting.
    */
   tryNextId(): bigint | undefined {
     const supply = this.#supply;
-    if (!supply.has(1)) {
+    if (!supply.admit(1)) {
       supply.poll();
       return undefined;
     }
@@ -110,7 +111,7 @@ export class Sequence implements AsyncIterable<bigint> {
     const supply = this.#supply;
     try {
       const options = extra && trailingOptions(extra);
-      if (!supply.has(count)) return supply.wait(count, take, options ?? {});
+      if (!supply.admit(count)) return supply.wait(count, take, options ?? {});
       const result = take(supply.buffer);
       supply.refillIfLow();
       return Promise.resolve(result);

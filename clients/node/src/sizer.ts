@@ -1,11 +1,12 @@
 // Chooses the size of each range from the recent usage rate, and the point at which to lease the next one.
 
 import { uptime } from "./clock.js";
-import { checkCount, type RangeOptions } from "./options.js";
+import { checkCount, checkMaxAge, type RangeOptions } from "./options.js";
 
 const RANGE_DURATION_MS = 10_000;
-/** A refill starts when this much time or this fraction of a range is left, whichever comes first. */
-const REFILL_LEAD_MS = 2_000;
+/** A range is sized for this fraction of `maxAgeMs`. The rest is the time to lease the next one. */
+export const USABLE_AGE_FRACTION = 0.8;
+/** A refill starts when this fraction of a range's ids or of its planned duration is left, whichever comes first. */
 const REFILL_FRACTION = 0.2;
 const FIRST_SIZE = 100;
 /** How long a limit from the cluster applies. A larger lease then detects whether it was raised. */
@@ -14,18 +15,19 @@ const LIMIT_AGE_MAX_MS = 30_000;
 export interface Bounds {
   readonly min: number;
   readonly max: number;
+  readonly maxAgeMs: number;
 }
 
-export const DEFAULT_BOUNDS: Bounds = { min: 10, max: 1_000_000 };
+export const DEFAULT_BOUNDS: Bounds = { min: 10, max: 1_000_000, maxAgeMs: Infinity };
 
 /** Returns the bounds that `options` select. An omitted bound gives way to an explicit one. */
-export function toBounds({ rangeMin, rangeMax }: RangeOptions, defaults: Bounds): Bounds {
+export function toBounds({ rangeMin, rangeMax, maxAgeMs }: RangeOptions, defaults: Bounds): Bounds {
   const explicitMax = rangeMax === undefined ? undefined : checkCount("rangeMax", rangeMax);
   const explicitMin = rangeMin === undefined ? undefined : checkCount("rangeMin", rangeMin);
   const min = explicitMin ?? Math.min(defaults.min, explicitMax ?? Infinity);
   const max = explicitMax ?? Math.max(defaults.max, min);
   if (min > max) throw new RangeError(`rangeMin ${min} is above rangeMax ${max}`);
-  return { min, max };
+  return { min, max, maxAgeMs: maxAgeMs === undefined ? defaults.maxAgeMs : checkMaxAge(maxAgeMs) };
 }
 
 function clamp(value: number, min: number, max: number): number {
@@ -34,6 +36,7 @@ function clamp(value: number, min: number, max: number): number {
 
 export class Sizer {
   readonly #bounds: Bounds;
+  readonly #durationMs: number;
   #size = FIRST_SIZE;
   #idsPerMs = 0;
   /** The start of the current measurement, and the total number of ids used by then. */
@@ -42,6 +45,7 @@ export class Sizer {
 
   constructor(bounds: Bounds) {
     this.#bounds = bounds;
+    this.#durationMs = Math.min(RANGE_DURATION_MS, bounds.maxAgeMs * USABLE_AGE_FRACTION);
   }
 
   /** Adapts the size to the rate since the last measurement. `used` is the total number of ids used so far. */
@@ -50,7 +54,7 @@ export class Sizer {
     if (this.#mark) {
       this.#idsPerMs = (used - this.#mark.used) / Math.max(time - this.#mark.time, 0.001);
       // The size at most doubles, so that a burst is not mistaken for a sustained rate.
-      this.#size = Math.floor(clamp(this.#idsPerMs * RANGE_DURATION_MS, this.#size / 2, this.#size * 2));
+      this.#size = Math.floor(clamp(this.#idsPerMs * this.#durationMs, this.#size / 2, this.#size * 2));
     }
     this.#mark = { time, used };
     this.#size = this.count(0);
@@ -64,6 +68,7 @@ export class Sizer {
   /** Returns the number of ids to lease if waiting callers lack `missing` ids. */
   count(missing: number): number {
     const limit = uptime() < this.#limit.expires ? this.#limit.count : Infinity;
+    if (this.#bounds.maxAgeMs === 0) return Math.min(missing, this.#bounds.max, limit);
     return Math.min(clamp(Math.max(this.#size, missing), this.#bounds.min, this.#bounds.max), limit);
   }
 
@@ -75,6 +80,6 @@ export class Sizer {
 
   /** Returns the number of buffered ids at which to refill after a range of `count` ids. */
   lowWater(count: number): number {
-    return Math.floor(Math.max(count * REFILL_FRACTION, this.#idsPerMs * REFILL_LEAD_MS));
+    return Math.floor(Math.max(count, this.#idsPerMs * this.#durationMs) * REFILL_FRACTION);
   }
 }

@@ -2,6 +2,9 @@
 //
 // At most one refill is current. A discard replaces it, and the range of a replaced refill never enters the buffer.
 // While any caller waits, a refill is in flight.
+//
+// With `maxAgeMs`, only the first caller in line drops expired ranges. A later caller therefore cannot starve a batch
+// that needs several leases.
 
 import { inspect } from "node:util";
 
@@ -11,7 +14,7 @@ import { Closed, Fenced, isTransient, Refused, RepeatedIds, Unavailable } from "
 import type { Leases } from "./leases.js";
 import type { CallOptions, ClientOptions } from "./options.js";
 import type { IdRange } from "./results.js";
-import { type Bounds, Sizer } from "./sizer.js";
+import { type Bounds, Sizer, USABLE_AGE_FRACTION } from "./sizer.js";
 import { TIMEOUT_HINT } from "./transport.js";
 import { type Waiter, Waiters } from "./waiters.js";
 
@@ -28,8 +31,13 @@ export class Supply {
   readonly #deadlineMs: number;
   readonly #onError: ClientOptions["onRefillError"];
   readonly #waiters: Waiters;
+  readonly #limitsAge: boolean;
   #sizer: Sizer;
   #lowWater = 0;
+  /** The uptime when the latest call began. It stays 0 without `maxAgeMs`, so that a call reads no clock. */
+  #latestCall = 0;
+  /** The uptime from which a call begins a refill, because the newest range is about to expire. */
+  #renewAt = Infinity;
   /** The number of refills that have begun. It identifies the current one. */
   #refills = 0;
   #refill: Promise<void> | undefined;
@@ -48,6 +56,7 @@ export class Supply {
   constructor(name: string, bounds: Bounds, leases: Leases, deadlineMs: number, onError: ClientOptions["onRefillError"]) {
     this.name = name;
     this.bounds = bounds;
+    this.#limitsAge = bounds.maxAgeMs !== Infinity;
     this.#leases = leases;
     this.#deadlineMs = deadlineMs;
     this.#onError = onError;
@@ -62,23 +71,33 @@ export class Supply {
     return this.#closed;
   }
 
-  /** Returns whether a new caller may take `count` ids now. It must not overtake one that is waiting. */
-  has(count: number): boolean {
+  /** Begins a call, and returns whether it may take `count` ids now. It must not overtake one that is waiting. */
+  admit(count: number): boolean {
+    if (this.#limitsAge) {
+      this.#latestCall = uptime();
+      if (!this.#waiters.first) this.buffer.dropExpired(this.#latestCall, this.#refills);
+    }
     return this.buffer.size >= count && this.#waiters.demand === 0 && !this.#closed;
   }
 
-  /** Begins a refill if the buffer is low, unless one is in flight or has just failed. */
+  /** Begins a refill if the buffer is low or about to expire. */
   refillIfLow(): void {
-    if (this.buffer.size > this.#lowWater || this.#refill || this.buffer.hasSpare) return;
-    if (uptime() >= this.#refillAfter) this.#beginRefill();
+    const isLow = this.buffer.size <= this.#lowWater && !this.buffer.hasSpare;
+    if (isLow || (this.#limitsAge && this.#latestCall >= this.#renewAt)) this.#prefetch();
   }
 
-  /** Runs `take` when it is this caller's turn and the buffer has `count` ids. */
+  /** Begins a refill for later calls, unless one is in flight or has just failed. */
+  #prefetch(): void {
+    if (!this.#refill && this.bounds.maxAgeMs > 0 && uptime() >= this.#refillAfter) this.#beginRefill();
+  }
+
+  /** Runs `take` for the call that `admit` has just declined, when it is its turn and the buffer has `count` ids. */
   wait<T>(count: number, take: (buffer: IdBuffer) => T, { signal, deadlineMs }: CallOptions): Promise<T> {
     return new Promise((resolve, reject) => {
       this.checkOpen();
       const serve = () => resolve(take(this.buffer));
-      this.#waiters.push({ count, signal, refillsBefore: this.#refills, serve, reject }, deadlineMs);
+      const began = this.#latestCall;
+      this.#waiters.push({ count, signal, began, refillsBefore: this.#refills, serve, reject }, deadlineMs);
       if (!this.#refill) this.#beginRefill();
     });
   }
@@ -92,7 +111,7 @@ export class Supply {
     this.checkOpen();
     if (this.#unreported) throw this.#takeUnreported();
     const failure = isTransient(this.#failure) || this.#refill ? undefined : this.#failure;
-    this.refillIfLow();
+    this.#prefetch();
     if (failure) throw failure;
   }
 
@@ -142,7 +161,20 @@ export class Supply {
 
   #beginRefill(): void {
     if (this.#unreported) return this.#report(this.#unreported);
+    if (this.bounds.maxAgeMs > 0) return this.#lease();
+    // A call cannot use an earlier lease, so let the calls of this turn queue up and share one.
+    const refillsBefore = this.#refills;
+    this.#refill = Promise.resolve().then(() => {
+      if (refillsBefore !== this.#refills) return;
+      this.#refill = undefined;
+      if (this.#waiters.first) this.#lease();
+    });
+  }
+
+  #lease(): void {
     const number = ++this.#refills;
+    // Unlike the clock for deadlines, the uptime includes stalls of the event loop.
+    const sent = uptime();
     const sizer = this.#sizer;
     const isCurrent = () => number === this.#refills;
     // If a caller still waits, all buffered ids are reserved for its batch.
@@ -155,7 +187,7 @@ export class Supply {
       onLimit: (count) => sizer.limit(count),
     });
     this.#refill = lease.then(
-      (grant) => (isCurrent() ? this.#receive(grant) : undefined),
+      (grant) => (isCurrent() ? this.#receive(grant, sent) : undefined),
       (error: unknown) => {
         if (error instanceof RepeatedIds) this.#unreported = error;
         if (isCurrent()) {
@@ -169,17 +201,20 @@ export class Supply {
     );
   }
 
-  #receive(range: IdRange): void {
+  #receive(range: IdRange, sent: number): void {
     // A discarded refill has repeated ids while this one was in flight.
     if (this.#unreported) return this.#report(this.#unreported);
     const hadWaiters = this.#waiters.first !== undefined;
     this.#refill = undefined;
     this.forgetFailure();
-    this.buffer.put(range);
+    const expires = sent + this.bounds.maxAgeMs;
+    this.buffer.put(range, { number: this.#refills, expires });
     this.#lowWater = this.#sizer.lowWater(range.count);
+    this.#renewAt = sent + this.bounds.maxAgeMs * USABLE_AGE_FRACTION;
     this.#settle(() => undefined);
     if (this.#waiters.first) this.#beginRefill();
-    else if (hadWaiters) this.refillIfLow();
+    // If this range expired in flight, a prefetched one probably would too.
+    else if (hadWaiters && uptime() < expires) this.refillIfLow();
   }
 
   #fail(error: unknown): void {
@@ -201,6 +236,7 @@ export class Supply {
   #notify(error: unknown): void {
     const onError = this.#onError;
     if (!onError || this.#closed) return;
+    if (!this.#waiters.first) this.buffer.dropExpired(uptime(), this.#refills);
     const refill = { sequence: this.name, buffered: this.buffer.size };
     Promise.resolve()
       .then(() => onError(error as Error, refill))
@@ -221,6 +257,7 @@ export class Supply {
         waiter.reject(waiter.signal.reason);
         continue;
       }
+      this.buffer.dropExpired(waiter.began, waiter.refillsBefore);
       const canServe = waiter.count <= this.buffer.size && !this.#closed;
       const error = canServe ? undefined : errorFor(waiter);
       if (!canServe && !error) return;

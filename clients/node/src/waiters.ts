@@ -10,6 +10,8 @@ import type { Signal } from "./options.js";
 export interface Waiter {
   readonly count: number;
   readonly signal: Signal | undefined;
+  /** The uptime when the caller arrived, if the handle limits the age of ids. */
+  readonly began: number;
   /** The number of refills that had begun when the caller arrived. */
   readonly refillsBefore: number;
   /** Takes the ids from the buffer and resolves the call. */

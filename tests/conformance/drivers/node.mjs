@@ -26,10 +26,10 @@ async function take(calls, batch) {
 }
 
 const operations = {
-  open({ urls, sequence, deadline_ms: deadlineMs, token_file: tokenFile, cluster_id: clusterId }) {
+  open({ urls, sequence, deadline_ms: deadlineMs, token_file: tokenFile, cluster_id: clusterId, max_age_ms: maxAgeMs }) {
     client = new Client(urls, { deadlineMs, tokenFile, clusterId: clusterId ?? undefined });
     name = sequence;
-    handle = client.sequence(name);
+    handle = client.sequence(name, { maxAgeMs: maxAgeMs ?? undefined });
   },
   async next({ calls, batch, callers }) {
     const results = await Promise.all(Array.from({ length: callers }, () => take(calls, batch)));

@@ -1,0 +1,102 @@
+// The limit on the age of ids, on the fake cluster and with a clock that only the test advances.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { setImmediate as nextTurn } from "node:timers/promises";
+
+import { FakeCluster } from "highwater-client/testing";
+
+import { ids, PATIENCE_MS } from "./support.mjs";
+
+let time = Math.ceil(performance.now());
+
+/**
+ * @param {import("node:test").TestContext} t
+ * @param {number | undefined} maxAgeMs
+ * @param {import("highwater-client").SequenceSettings} settings
+ */
+async function open(t, maxAgeMs, settings = {}) {
+  const clock = t.mock.method(performance, "now", () => time).mock;
+  const cluster = new FakeCluster();
+  const client = cluster.client({ deadlineMs: PATIENCE_MS, maxAgeMs });
+  await client.createSequence("photos", settings);
+  return { clock, cluster, client, photos: client.sequence("photos") };
+}
+
+test("expired ids become a gap, also for a call that does not wait", async (t) => {
+  const { photos } = await open(t, 1_000);
+  await photos.nextId();
+
+  time += 1_000;
+  assert.equal(await photos.nextId(), 101n);
+  time += 1_000;
+  assert.equal(photos.tryNextId(), undefined);
+  await nextTurn();
+
+  // The range has shrunk, because dropped ids are not usage.
+  assert.equal(photos.tryNextId(), 151n);
+});
+
+test("a steady caller never waits, and leaves small gaps", async (t) => {
+  const { photos } = await open(t, 1_000);
+  let last = await photos.nextId();
+
+  for (let call = 0; call < 200; call++) {
+    time += 100;
+    last = photos.tryNextId();
+    assert.ok(last);
+    await nextTurn();
+  }
+
+  assert.ok(last < 500n, String(last));
+});
+
+test("a range that expires in flight serves only earlier calls, and causes no prefetch", async (t) => {
+  const { cluster, photos } = await open(t, 1_000);
+
+  const early = photos.nextId();
+  time += 1_000;
+  assert.deepEqual(await Promise.all([early, photos.nextId()]), [1n, 101n]);
+  const batch = photos.nextIds(500);
+  time += 1_000;
+  await batch;
+  await nextTurn();
+
+  assert.equal(cluster.leases, 3);
+});
+
+test("with 0, concurrent calls share one lease of exactly their ids", async (t) => {
+  const { cluster, client, photos } = await open(t, 0);
+
+  assert.deepEqual(await Promise.all([photos.nextId(), photos.nextIds(2)]), [1n, [2n, 3n]]);
+  assert.equal(photos.tryNextId(), undefined);
+  await nextTurn();
+
+  assert.deepEqual([cluster.leases, (await client.show("photos")).high], [1, 3n]);
+});
+
+test("later calls do not drop the ranges of a waiting batch", async (t) => {
+  const { cluster, photos } = await open(t, 0, { maxLease: 7 });
+  const batch = photos.nextIds(30);
+
+  for (let step = 0; step < 1_000 && cluster.leases < 5; step++) await photos.tryNextId();
+
+  assert.deepEqual(await batch, ids(1, 30));
+});
+
+test("a handle without a limit keeps its ids and reads no clock", async (t) => {
+  const { clock, photos } = await open(t, undefined);
+  await photos.nextId();
+  time += 1e9;
+  const readings = clock.callCount();
+
+  assert.deepEqual([photos.tryNextId(), clock.callCount()], [2n, readings]);
+});
+
+test("an invalid or conflicting limit is rejected", async (t) => {
+  const { client, photos } = await open(t, 1_000);
+
+  for (const maxAgeMs of [-1, NaN, null, "1s"]) assert.throws(() => client.sequence("a", { maxAgeMs }), /maxAgeMs/);
+  assert.throws(() => client.sequence("photos", { maxAgeMs: 0 }), /already open with maxAgeMs 1000/);
+  assert.equal(client.sequence("photos", { maxAgeMs: 1_000 }), photos);
+});
