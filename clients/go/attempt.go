@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 )
 
@@ -60,6 +61,7 @@ type failure struct {
 	status     int
 	problem    *problem
 	retryAfter time.Duration
+	cause      error
 }
 
 func (f *failure) code() string {
@@ -70,7 +72,7 @@ func (f *failure) code() string {
 }
 
 func (f *failure) toError(kind error) *Error {
-	return &Error{Code: f.code(), kind: kind, message: f.message + "; " + f.hint, problem: f.problem}
+	return &Error{Code: f.code(), kind: kind, message: f.message + "; " + f.hint, problem: f.problem, cause: f.cause}
 }
 
 // backoff returns how long to leave the node alone.
@@ -81,7 +83,8 @@ func (f *failure) backoff(earlierFailures int) time.Duration {
 // moreInformative returns the failure to report. A node's own error explains most, and a timeout
 // explains least.
 func moreInformative(earlier, later *failure) *failure {
-	if earlier != nil && later.problem == nil && (earlier.problem != nil || later.hint == timeoutHint) {
+	isTimeout := later.hint == timeoutHint || later.hint == lookupHint
+	if earlier != nil && later.problem == nil && (earlier.problem != nil || isTimeout) {
 		return earlier
 	}
 	return later
@@ -100,6 +103,17 @@ func nodeTimeout(r request, budget time.Duration) time.Duration {
 type sender struct {
 	transport transport
 	token     *reloadable[string]
+	// outage is the network failure of the latest attempt, or nil if that attempt got a response.
+	outage *atomic.Pointer[failure]
+}
+
+// timedOut returns the error for a call whose context ended while it waited for background work.
+func (s sender) timedOut(ctx context.Context, awaited string) *Error {
+	if failed := s.outage.Load(); failed != nil && ctx.Err() != context.Canceled {
+		err := newError(ErrUnavailable, "timed out waiting for %s: %s; %s", awaited, failed.message, failed.hint)
+		return err.causedBy(failed.cause).expired(ctx)
+	}
+	return timedOut(ctx, awaited)
 }
 
 func (s sender) attempt(ctx context.Context, node string, r request, budget time.Duration) (response, *failure) {
@@ -107,6 +121,9 @@ func (s sender) attempt(ctx context.Context, node string, r request, budget time
 	defer cancel()
 	secret := s.token.current()
 	received, failed := s.transport.send(ctx, node, r, secret)
+	if ctx.Err() != context.Canceled {
+		s.outage.Store(failed)
+	}
 	if failed == nil {
 		failed = classify(node, received)
 	}

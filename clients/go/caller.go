@@ -11,7 +11,7 @@ const (
 	// firstAttemptsMax makes further calls queue before they choose a node, so that a burst is not
 	// mistaken for a slow node.
 	firstAttemptsMax = 64
-	// firstBudget is the time for the first attempt if there are several nodes. It then doubles.
+	// firstBudget is the time for the first attempt. It then doubles.
 	firstBudget = time.Second
 	// retryInterval limits all calls of a client together to 50 retries per second. A call's first
 	// attempt on each node does not count.
@@ -45,8 +45,23 @@ type caller struct {
 	lastRetry time.Time
 }
 
+// shortestAttempt returns the shortest useful attempt of a call with the given timeout.
+func shortestAttempt(timeout time.Duration) time.Duration {
+	return clamp(timeout/10, 2*nodeTimeoutMin, firstBudget/2)
+}
+
+// attemptBudget leaves half of the time for a retry, unless both halves would be too short. That
+// also applies to a single URL, because a proxy may send the retry to another node.
+func attemptBudget(earlierAttempts int, left, shortest time.Duration) time.Duration {
+	if left/2 < shortest {
+		return left
+	}
+	return lesser(firstBudget<<lesser(earlierAttempts, 8), left/2)
+}
+
 // call runs the retry loop. The context must have a deadline.
 func (c *caller) call(ctx context.Context, call call) (response, *Error) {
+	shortest, needed := shortestAttempt(timeLeft(ctx)), 2*nodeTimeoutMin
 	if err := c.topology.ensureChecked(ctx); err != nil {
 		return response{}, err
 	}
@@ -66,14 +81,10 @@ func (c *caller) call(ctx context.Context, call call) (response, *Error) {
 	var last, unknown *failure
 	for attempts := 0; ; attempts++ {
 		next := earliest(candidates)
-		if !c.awaitTurn(ctx, next) || c.lifetime.Err() != nil || call.isAbandoned != nil && call.isAbandoned() {
+		if !c.awaitTurn(ctx, next, needed) || c.lifetime.Err() != nil || call.isAbandoned != nil && call.isAbandoned() {
 			return response{}, c.giveUp(ctx, last, unknown)
 		}
-		budget := timeLeft(ctx)
-		if len(candidates) > 1 {
-			// At least half of the time remains for the other nodes.
-			budget = lesser(firstBudget<<lesser(attempts, 8), budget/2)
-		}
+		budget := attemptBudget(attempts, timeLeft(ctx), shortest)
 		received, failed := c.sender.attempt(ctx, next.node, call.request, budget)
 		if failed == nil {
 			c.topology.noteSuccess(next.node)
@@ -82,7 +93,7 @@ func (c *caller) call(ctx context.Context, call call) (response, *Error) {
 		}
 		release()
 		if failed.kind == maybeApplied && call.method != http.MethodGet {
-			unknown = failed
+			unknown = moreInformative(unknown, failed)
 		}
 		yields := unknown == nil && call.yieldsTo != nil && call.yieldsTo(failed.problem, next.failures)
 		switch {
@@ -95,6 +106,7 @@ func (c *caller) call(ctx context.Context, call call) (response, *Error) {
 		last = moreInformative(last, failed)
 		next.notBefore = time.Now().Add(failed.backoff(next.failures))
 		next.failures++
+		needed = greater(needed, shortest/5)
 		if ctx.Err() != context.Canceled {
 			c.topology.nodes.demote(next.node)
 		}
@@ -111,10 +123,10 @@ func earliest(candidates []*candidate) *candidate {
 	return best
 }
 
-// awaitTurn waits for the node's backoff and the client's retry budget. It returns false if too
-// little time would remain for an attempt.
-func (c *caller) awaitTurn(ctx context.Context, next *candidate) bool {
-	spare := timeLeft(ctx) - 2*nodeTimeoutMin
+// awaitTurn waits for the node's backoff and the client's retry budget. It returns false if less
+// than the needed time would remain for an attempt.
+func (c *caller) awaitTurn(ctx context.Context, next *candidate, needed time.Duration) bool {
+	spare := timeLeft(ctx) - needed
 	if spare <= 0 || ctx.Err() != nil {
 		return false
 	}

@@ -54,7 +54,7 @@ func newClient(config Config, newTransport func(Config) (transport, *Error)) (*C
 	if c.bounds, err = defaultBounds.with(config.RangeMin, config.RangeMax); err != nil {
 		return nil, err
 	}
-	var s sender
+	s := sender{outage: new(atomic.Pointer[failure])}
 	if s.token, err = load(func() (string, *Error) { return readToken(config.Token, config.TokenFile) }); err != nil {
 		return nil, err
 	}

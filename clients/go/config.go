@@ -1,6 +1,7 @@
 package highwater
 
 import (
+	"crypto/tls"
 	"math"
 	"os"
 	"regexp"
@@ -48,7 +49,12 @@ type Config struct {
 	// OnRefillError receives the error of each refill that fails while no caller waits for it. It
 	// may run in several goroutines concurrently. The default writes to the standard logger.
 	OnRefillError func(sequence string, err error)
+	// TLSConfig configures connections to https:// URLs, for example with a client certificate. Its
+	// RootCAs, if set, replace HIGHWATER_CA_CERT. The client always uses HTTP/1.1 and at least TLS 1.2.
+	TLSConfig *tls.Config
 }
+
+func (c Config) hasRootCAs() bool { return c.TLSConfig != nil && c.TLSConfig.RootCAs != nil }
 
 // withEnvironment fills the unset fields from the environment variables.
 func (c Config) withEnvironment() Config {
@@ -62,7 +68,7 @@ func (c Config) withEnvironment() Config {
 	if c.Token == "" && c.TokenFile == "" {
 		c.TokenFile = os.Getenv("HIGHWATER_TOKEN_FILE")
 	}
-	if c.CAFile == "" {
+	if c.CAFile == "" && !c.hasRootCAs() {
 		c.CAFile = os.Getenv("HIGHWATER_CA_CERT")
 	}
 	return c
@@ -75,6 +81,9 @@ func (c Config) checked() (Config, *Error) {
 	}
 	if c.Timeout < timeoutMin || c.Timeout > timeoutMax {
 		return c, newError(ErrInvalid, "Timeout %v is out of range; use %v to %v", c.Timeout, timeoutMin, timeoutMax)
+	}
+	if c.CAFile != "" && c.hasRootCAs() {
+		return c, newError(ErrInvalid, "set either CAFile or TLSConfig.RootCAs, not both")
 	}
 	if c.ClusterID != "" && !clusterIDPattern.MatchString(c.ClusterID) {
 		const hint = "use the 32 hex digits from `highwater cluster status`"

@@ -47,6 +47,7 @@ type Error struct {
 	problem *problem
 	// repeatsIDs marks a grant that is not above the client's earlier grants.
 	repeatsIDs bool
+	isTimeout  bool
 }
 
 func newError(kind error, format string, arguments ...any) *Error {
@@ -55,10 +56,13 @@ func newError(kind error, format string, arguments ...any) *Error {
 
 func (e *Error) Error() string { return fmt.Sprintf("%v: %s", e.kind, e.message) }
 
-// Is reports whether target is the kind of this error, such as [ErrRefused].
-func (e *Error) Is(target error) bool { return target == e.kind }
+// Is reports whether target is the kind of this error, such as [ErrRefused]. A timeout also matches
+// [context.DeadlineExceeded].
+func (e *Error) Is(target error) bool {
+	return target == e.kind || e.isTimeout && target == context.DeadlineExceeded
+}
 
-// Unwrap returns the underlying error of a context or a file, if there is one.
+// Unwrap returns the underlying error of the network, a context or a file, if there is one.
 func (e *Error) Unwrap() error { return e.cause }
 
 // Outcome returns whether the request may have been applied.
@@ -81,11 +85,13 @@ func (e Error) causedBy(cause error) *Error {
 }
 
 // expired returns a copy of the error for a call that was canceled or has no time left.
-func (e *Error) expired(ctx context.Context) *Error {
-	if ctx.Err() == context.Canceled {
-		return e.causedBy(context.Canceled)
+func (e Error) expired(ctx context.Context) *Error {
+	if e.isTimeout = ctx.Err() != context.Canceled; !e.isTimeout {
+		e.cause = context.Canceled
+	} else if e.cause == nil {
+		e.cause = context.DeadlineExceeded
 	}
-	return e.causedBy(context.DeadlineExceeded)
+	return &e
 }
 
 func timedOut(ctx context.Context, awaited string) *Error {

@@ -77,7 +77,7 @@ func (s *Sequence) expire(ctx context.Context, entry *list.Element) {
 	if w.spans != nil || w.err != nil {
 		return
 	}
-	if w.err = timedOut(ctx, "ids of "+s.name); s.failure.isTransient() {
+	if w.err = s.client.caller.sender.timedOut(ctx, "ids of "+s.name); s.failure.isTransient() {
 		w.err = s.failure.expired(ctx)
 	}
 	s.release(entry)

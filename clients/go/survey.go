@@ -123,18 +123,22 @@ func (s sender) survey(ctx context.Context, nodes []string, pinned string) ([]re
 	}
 }
 
+// probeUntilSettled reports the result of each probe. The next probe overlaps a slow one, which a
+// proxy may have sent to a frozen node.
 func (s sender) probeUntilSettled(ctx context.Context, node string, updates chan<- report) {
-	for failures := 0; ; failures++ {
-		r := s.probe(ctx, node, lesser(probeBudget, timeLeft(ctx)*9/10))
-		if ctx.Err() != nil {
-			return
-		}
+	shortest, results, next := shortestAttempt(timeLeft(ctx)), make(chan report), time.After(0)
+	for attempts := 0; ctx.Err() == nil; {
 		select {
-		case updates <- r:
+		case <-next:
+			go func() { deliver(ctx, results, s.probe(ctx, node, lesser(probeBudget, timeLeft(ctx)*9/10))) }()
+			next = time.After(greater(attemptBudget(attempts, timeLeft(ctx), shortest), shortest))
+			attempts++
+		case r := <-results:
+			if ctx.Err() != nil || !deliver(ctx, updates, r) || !r.isPending() {
+				return
+			}
+			next = time.After(r.failure.backoff(attempts - 1))
 		case <-ctx.Done():
-		}
-		if !r.isPending() || !sleep(ctx, r.failure.backoff(failures)) {
-			return
 		}
 	}
 }

@@ -70,7 +70,7 @@ func (t *topology) ensureChecked(ctx context.Context) *Error {
 			if last != nil {
 				return last.expired(ctx)
 			}
-			return timedOut(ctx, "the nodes to report their cluster")
+			return t.sender.timedOut(ctx, "the nodes to report their cluster")
 		}
 	}
 	return clientClosed()

@@ -22,6 +22,7 @@ const (
 	// unknown outcome.
 	idleTimeout = 5 * time.Second
 	timeoutHint = "check the node's load and the network path to it, or raise the timeout"
+	lookupHint  = "check this machine's DNS servers, or raise the timeout"
 )
 
 type request struct {
@@ -52,7 +53,8 @@ type transport interface {
 // httpTransport speaks HTTP/1.1. It calls RoundTrip on its own http.Transport, so it follows no
 // redirect and ignores the proxy variables.
 type httpTransport struct {
-	dialer net.Dialer
+	dialer dialer
+	tls    *tls.Config
 	roots  *reloadable[*x509.CertPool]
 	pool   atomic.Pointer[http.Transport]
 }
@@ -63,17 +65,28 @@ func newHTTPTransport(config Config) (transport, *Error) {
 		path = ""
 	}
 	roots, err := load(func() (*x509.CertPool, *Error) { return readRoots(path) })
-	t := &httpTransport{dialer: net.Dialer{Timeout: lesser(connectTimeoutMax, config.Timeout/4)}, roots: roots}
+	t := &httpTransport{tls: new(tls.Config), roots: roots}
+	t.dialer = dialer{timeout: lesser(connectTimeoutMax, config.Timeout/4), lookupHost: net.DefaultResolver.LookupIPAddr}
+	if config.TLSConfig != nil {
+		t.tls = config.TLSConfig.Clone()
+	}
+	// A configuration that is shared with net/http may offer HTTP/2.
+	t.tls.NextProtos, t.tls.MinVersion = nil, greater(t.tls.MinVersion, tls.VersionTLS12)
 	t.pool.Store(t.newPool())
 	return t, err
 }
 
 func (t *httpTransport) newPool() *http.Transport {
 	return &http.Transport{
-		DialContext: t.dialer.DialContext,
-		DialTLSContext: func(ctx context.Context, network, address string) (net.Conn, error) {
-			config := &tls.Config{RootCAs: t.roots.reload(), MinVersion: tls.VersionTLS12}
-			return (&tls.Dialer{NetDialer: &t.dialer, Config: config}).DialContext(ctx, network, address)
+		DialContext: func(ctx context.Context, _, address string) (net.Conn, error) {
+			return t.dialer.dial(ctx, address, nil)
+		},
+		DialTLSContext: func(ctx context.Context, _, address string) (net.Conn, error) {
+			config := t.tls.Clone()
+			if config.RootCAs == nil {
+				config.RootCAs = t.roots.reload()
+			}
+			return t.dialer.dial(ctx, address, config)
 		},
 		DisableCompression:  true,
 		IdleConnTimeout:     idleTimeout,
@@ -85,18 +98,22 @@ func (t *httpTransport) newPool() *http.Transport {
 func (t *httpTransport) disconnect() { t.pool.Swap(t.newPool()).CloseIdleConnections() }
 
 func (t *httpTransport) send(ctx context.Context, node string, r request, secret string) (response, *failure) {
-	var connected atomic.Bool
-	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }}
+	var resolved, connected atomic.Bool
+	trace := &httptrace.ClientTrace{
+		ConnectStart: func(_, _ string) { resolved.Store(true) },
+		GotConn:      func(httptrace.GotConnInfo) { connected.Store(true) },
+	}
 	received, err := t.exchange(httptrace.WithClientTrace(ctx, trace), node, r, secret)
 	if err == nil {
 		return received, nil
 	}
-	if !connected.Load() {
-		message := fmt.Sprintf("cannot connect to %s (%v)", node, err)
-		return response{}, &failure{kind: notApplied, message: message, hint: hintFor(err)}
+	kind, format, hint := notApplied, "cannot connect to %s (%v)", hintFor(err)
+	if connected.Load() {
+		kind, format = maybeApplied, "%s sent no complete response (%v)"
+	} else if hint == timeoutHint && !resolved.Load() && hostIP(node) == nil {
+		format, hint = "the DNS lookup for %s timed out (%v)", lookupHint
 	}
-	message := fmt.Sprintf("%s sent no complete response (%v)", node, err)
-	return response{}, &failure{kind: maybeApplied, message: message, hint: hintFor(err)}
+	return response{}, &failure{kind: kind, message: fmt.Sprintf(format, node, err), hint: hint, cause: err}
 }
 
 func (t *httpTransport) exchange(ctx context.Context, node string, r request, secret string) (response, error) {
@@ -136,7 +153,7 @@ func hintFor(err error) string {
 	case errors.As(err, new(*net.DNSError)):
 		return "check the spelling of the host name, and DNS"
 	case errors.As(err, new(x509.UnknownAuthorityError)):
-		return "set CAFile or HIGHWATER_CA_CERT to the cluster's CA certificate"
+		return "set CAFile or HIGHWATER_CA_CERT to the cluster's CA certificate, or add it to TLSConfig.RootCAs if that is set"
 	case errors.As(err, new(x509.HostnameError)):
 		return "use a host that the node's certificate lists, or reissue the certificate for this host"
 	case errors.As(err, new(x509.CertificateInvalidError)):

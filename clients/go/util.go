@@ -9,7 +9,7 @@ import (
 // The module supports Go 1.19, which has neither min and max nor the package slices.
 
 type ordered interface {
-	~int | ~int64 | ~uint64 | ~float64
+	~int | ~int64 | ~uint16 | ~uint64 | ~float64
 }
 
 func lesser[T ordered](one, other T) T {
@@ -68,4 +68,14 @@ func sleep(ctx context.Context, delay time.Duration) bool {
 func timeLeft(ctx context.Context) time.Duration {
 	deadline, _ := ctx.Deadline()
 	return time.Until(deadline)
+}
+
+// deliver reports whether the channel accepted the value before the context ended.
+func deliver[T any](ctx context.Context, channel chan<- T, value T) bool {
+	select {
+	case channel <- value:
+		return true
+	case <-ctx.Done():
+		return false
+	}
 }
