@@ -145,6 +145,25 @@ func TestOnlyANewSequenceDropsTheBuffer(t *testing.T) {
 	equal(t, errorOf(photos.NextBatch(canceled(), 1)) != nil, true)
 }
 
+func TestVariablePinsARealClientWithoutAClusterID(t *testing.T) {
+	t.Setenv("HIGHWATER_CLUSTER_ID", strings.Repeat("b", 32))
+	node := scriptedNode(t, func(w http.ResponseWriter, _ *http.Request) { writeGrant(w, 1, 1) })
+	err := errorOf(open(t, New, Config{URLs: []string{node}}).Lease(background, "photos", 1))
+	equal(t, strings.Contains(fails(t, err, ErrFenced).Error(), "restart this process"), true)
+	equal(t, open(t, New, Config{ClusterID: FakeClusterID}).fence.pinned, FakeClusterID)
+	succeed(open(t, new(FakeCluster).NewClient, Config{}).CreateSequence(background, "photos"))
+}
+
+func TestSequenceThatDisappearedIsAttributedToAnotherCluster(t *testing.T) {
+	fake, client, _ := fakePhotos(t, Config{})
+	must(client.Lease(background, "photos", 1))
+	fake.sequences = nil
+	for name, existed := range map[string]bool{"photos": true, "albums": false} {
+		err := fails(t, errorOf(client.Lease(background, name, 1)), ErrRefused)
+		equal(t, strings.Contains(err.Error(), "another cluster"), existed)
+	}
+}
+
 func canceled() context.Context {
 	ctx, cancel := context.WithCancel(background)
 	cancel()

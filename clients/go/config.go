@@ -42,6 +42,7 @@ type Config struct {
 	// connection. The default is HIGHWATER_CA_CERT, or else the system's trust store.
 	CAFile string
 	// ClusterID pins the client to the cluster with the id that `highwater cluster status` prints.
+	// The default is HIGHWATER_CLUSTER_ID.
 	ClusterID string
 	// RangeMin and RangeMax bound the size of buffered ranges. The defaults are 10 and 1,000,000.
 	// A limit set by the cluster takes precedence.
@@ -71,6 +72,9 @@ func (c Config) withEnvironment() Config {
 	if c.CAFile == "" && !c.hasRootCAs() {
 		c.CAFile = os.Getenv("HIGHWATER_CA_CERT")
 	}
+	if c.ClusterID == "" {
+		c.ClusterID = os.Getenv("HIGHWATER_CLUSTER_ID")
+	}
 	return c
 }
 
@@ -86,7 +90,7 @@ func (c Config) checked() (Config, *Error) {
 		return c, newError(ErrInvalid, "set either CAFile or TLSConfig.RootCAs, not both")
 	}
 	if c.ClusterID != "" && !clusterIDPattern.MatchString(c.ClusterID) {
-		const hint = "use the 32 hex digits from `highwater cluster status`"
+		const hint = "set ClusterID or HIGHWATER_CLUSTER_ID to the 32 hex digits from `highwater cluster status`"
 		return c, newError(ErrInvalid, "%q is not a valid cluster id; %s", c.ClusterID, hint)
 	}
 	c.ClusterID = strings.ToLower(c.ClusterID)

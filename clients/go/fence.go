@@ -80,13 +80,16 @@ func (f *fence) allows(other identity) bool {
 
 // conflict returns why the client must not use a cluster, or "" if it may. It requires the lock.
 func (f *fence) conflict(other identity) string {
+	const hint = "check the node list, or restart this process if the cluster was replaced on purpose"
 	switch {
 	case f.pinned != "" && other.Cluster != f.pinned:
-		return fmt.Sprintf("this client is pinned to cluster %s, not %s; check URLs and ClusterID", f.pinned, other.Cluster)
+		const pinnedHint = hint + ", with the new id in ClusterID or HIGHWATER_CLUSTER_ID"
+		return fmt.Sprintf("this client is pinned to cluster %s, not %s; %s", f.pinned, other.Cluster, pinnedHint)
 	case other.Epoch < f.current.Epoch:
-		return fmt.Sprintf("this client has seen epoch %d, so an old cluster is still running; stop it", f.current.Epoch)
+		const epochHint = "if the old cluster is still running after a restore, stop it; otherwise " + hint
+		return fmt.Sprintf("this client has seen epoch %d, and the node has epoch %d; %s", f.current.Epoch, other.Epoch, epochHint)
 	case other.Epoch == f.current.Epoch && other.Cluster != f.current.Cluster:
-		return fmt.Sprintf("this client already uses cluster %s; list the nodes of only one cluster", f.current.Cluster)
+		return fmt.Sprintf("this client already uses cluster %s, not %s; %s", f.current.Cluster, other.Cluster, hint)
 	}
 	return ""
 }
@@ -129,8 +132,9 @@ func (f *fence) accept(grant Grant, highestWhenSent mark) *Error {
 	}
 	if required := past.floor.raisedTo(highestWhenSent); required.isSet && grant.First <= required.id {
 		past.floor = required
-		const cause = "a restore advanced the sequence too little; advance it past all ids"
-		err := reject(fmt.Sprintf("%d was already granted, so %s", required.id, cause))
+		const cause = "the cluster was rolled back, or restored with too small an advance"
+		const hint = "stop the workers, advance the sequence above every id that was ever granted, and call Discard"
+		err := reject(fmt.Sprintf("%d was already granted, so %s; %s", required.id, cause, hint))
 		err.repeatsIDs = true
 		return err
 	}

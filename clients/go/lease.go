@@ -63,9 +63,11 @@ func (c *Client) lease(ctx context.Context, name string, count uint64, rules cal
 	rules.body = fmt.Appendf(nil, `{"count":%d}`, count)
 	received, err := c.caller.call(ctx, rules)
 	if err != nil {
-		// A cluster never forgets a sequence, so this error comes from another cluster.
+		// A cluster never forgets a sequence. The node's hint to create it would repeat a counter's ids.
 		if past.highest.isSet && err.Code == "unknown_sequence" {
 			c.caller.topology.repeatCheck()
+			const hint = "check the node list, or recover the sequence above every id that was ever granted"
+			err.message = fmt.Sprintf("sequence %s no longer exists, so the node is in another cluster; %s", name, hint)
 		}
 		return Grant{}, err
 	}
