@@ -138,6 +138,7 @@ func (c *Client) leaseExactly(ctx context.Context, name string, count int, key s
 
 // CreateSequence creates a sequence. It also succeeds if the sequence exists with the same
 // settings. If the call may have recreated a retired sequence, the client drops its buffered ids.
+// Use it in setup programs and tests, not when an application starts.
 func (c *Client) CreateSequence(ctx context.Context, name string, settings ...Setting) error {
 	if err := checkName(name); err != nil {
 		return err

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import subprocess
 from collections import defaultdict
 from pathlib import Path
@@ -34,19 +35,39 @@ def build(directory, source):
     return directory / "app"
 
 
+def publish(directory: Path) -> dict[str, str]:
+    """Commits the client to a new repository. Returns an environment in which the guide's URL leads to it."""
+    repository, config = directory / "team/highwater.git", directory / "gitconfig"
+    shutil.copytree(SOURCE, repository / "clients/go")
+    config.write_text(
+        f'[url "{directory.as_uri()}/"]\ninsteadOf = https://git.example.com/\n'
+        '[protocol]\nallow = never\n[protocol "file"]\nallow = always\n'
+        "[user]\nname = Test\nemail = test@example.com\n"
+    )
+    environment = {**ENVIRONMENT, "GIT_CONFIG_GLOBAL": str(config), "GOMODCACHE": str(directory / "modules")}
+    environment["GOFLAGS"] += " -modcacherw"
+    run("sh", "-ec", "git init -b main; git add .; git commit -m 'Add the client'", cwd=repository, env=environment)
+    return environment
+
+
 class Package(Case):
     def test_suite_passes_under_the_race_detector(self):
         program = os.path.abspath(os.environ["HIGHWATER_TEST_PROGRAM"])
         environment = {**ENVIRONMENT, "HIGHWATER_TEST_PROGRAM": program}
         run("go", "test", "-race", "-tags=nodes", "-count=1", "-timeout=3m", cwd=SOURCE, env=environment)
 
-    def test_readme_example_prints_its_comments(self):
-        (url,) = Cluster(self, size=1).urls
-        example = readme_block("go").replace("http://127.0.0.1:7101", url)
+    def test_readme_example_installed_from_a_git_url_prints_its_comments(self) -> None:
+        cluster = Cluster(self, size=1)
+        cluster.cli("sequence", "create", "photos")
+        example = readme_block("go").replace("http://127.0.0.1:7101", cluster.urls[0])
+        app = self.directory()
+        (app / "main.go").write_text(example)
+        (install,) = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/guide/go.md").read_text(), re.DOTALL)
 
-        output = run(build(self.directory(), example))
+        run("sh", "-ec", f"go mod init app\n{install}go build -o app", cwd=app, env=publish(self.directory()))
 
-        self.assertEqual(output.splitlines(), re.findall(r" // (.*)", example))
+        self.assertEqual(run(app / "app").splitlines(), re.findall(r" // (.*)", example))
+        self.assertRegex((app / "go.mod").read_text(), r"clients/go v0\.0\.0-\d+-[0-9a-f]+")
 
     def test_version_and_licenses_equal_those_of_the_repository(self):
         version = run(os.environ["HIGHWATER_TEST_PROGRAM"], "--version").split()[1]
