@@ -1,11 +1,27 @@
 package highwater
 
-import "sync/atomic"
+import (
+	"sync/atomic"
+	"time"
+)
 
 // span is a run of ids with a constant step.
 type span struct{ first, increment, count uint64 }
 
 func (s span) at(index uint64) uint64 { return s.first + index*s.increment }
+
+// origin describes the refill that leased a range.
+type origin struct {
+	number uint64
+	// sent is a time before the first attempt of the lease.
+	sent time.Time
+}
+
+// leasedSpan is the unused part of a leased range.
+type leasedSpan struct {
+	span
+	origin
+}
 
 // lane is a prefix of the buffer from which goroutines take ids without a lock. A goroutine claims
 // an index by incrementing claims, and owns that id only if the index is below count.
@@ -13,21 +29,24 @@ type lane struct {
 	span
 	last   uint64
 	claims atomic.Uint64
+	// until is the time from which a timed lane must not be used.
+	until time.Time
 }
 
-// buffer holds the ids of one sequence in the order of their grants. Except for tryTake, its
-// methods require the handle's lock. Its fields are exact only while the lane is closed.
+// buffer holds the ids of one sequence in the order of their grants. Its methods require the
+// handle's lock. Its fields are exact only while the lane is closed.
 type buffer struct {
-	lane  atomic.Pointer[lane]
-	spans []span
-	size  uint64
+	// A handle with MaxAge uses timedLane, so that other handles need not check for a limit.
+	lane, timedLane atomic.Pointer[lane]
+	spans           []leasedSpan
+	size            uint64
 	// used is the total number of ids taken.
 	used uint64
 }
 
-// tryTake takes the next id from the lane, unless the lane has an id above ceiling.
-func (b *buffer) tryTake(ceiling uint64) (uint64, bool) {
-	if l := b.lane.Load(); l != nil && l.last <= ceiling {
+// tryTake takes the next id from the lane, unless the lane is nil or has an id above ceiling.
+func (l *lane) tryTake(ceiling uint64) (uint64, bool) {
+	if l != nil && l.last <= ceiling {
 		if index := l.claims.Add(1) - 1; index < l.count {
 			return l.at(index), true
 		}
@@ -35,23 +54,25 @@ func (b *buffer) tryTake(ceiling uint64) (uint64, bool) {
 	return 0, false
 }
 
-// openLane makes up to count ids available to tryTake.
-func (b *buffer) openLane(count uint64) {
-	if count > 0 && b.size > 0 {
-		ids := b.spans[0]
-		ids.count = lesser(ids.count, count)
-		b.lane.Store(&lane{span: ids, last: ids.at(ids.count - 1)})
-	}
+// newLane returns a lane with up to count ids. The buffer must not be empty.
+func (b *buffer) newLane(count uint64, until time.Time) *lane {
+	ids := b.spans[0].span
+	ids.count = lesser(ids.count, count)
+	return &lane{span: ids, last: ids.at(ids.count - 1), until: until}
 }
 
 // closeLane makes all later claims fail, and removes the claimed ids from the buffer.
 func (b *buffer) closeLane() {
-	if l := b.lane.Swap(nil); l != nil {
+	l := b.lane.Swap(nil)
+	if l == nil {
+		l = b.timedLane.Swap(nil)
+	}
+	if l != nil {
 		b.take(lesser(l.claims.Swap(l.count), l.count))
 	}
 }
 
-func (b *buffer) put(ids span) {
+func (b *buffer) put(ids leasedSpan) {
 	b.spans = append(b.spans, ids)
 	b.size += ids.count
 }
@@ -80,6 +101,14 @@ func (b *buffer) take(count uint64) []span {
 		}
 	}
 	return taken
+}
+
+// dropExpired drops the ranges that had expired when a call began, except those of refills that
+// began while it waited.
+func (b *buffer) dropExpired(maxAge time.Duration, began time.Time, refillsBefore uint64) {
+	for b.size > 0 && began.Sub(b.spans[0].sent) >= maxAge && b.spans[0].number <= refillsBefore {
+		b.spans, b.size = b.spans[1:], b.size-b.spans[0].count
+	}
 }
 
 func (b *buffer) clear() { b.spans, b.size = nil, 0 }

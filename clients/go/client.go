@@ -51,7 +51,7 @@ func newClient(config Config, newTransport func(Config) (transport, *Error)) (*C
 	}
 	config.URLs = nodes.configured
 	c := &Client{timeout: config.Timeout, onRefillError: config.OnRefillError, handles: map[string]*Sequence{}}
-	if c.bounds, err = defaultBounds.with(config.RangeMin, config.RangeMax); err != nil {
+	if c.bounds, err = defaultBounds.with(SequenceOptions{config.RangeMin, config.RangeMax, config.MaxAge}); err != nil {
 		return nil, err
 	}
 	s := sender{outage: new(atomic.Pointer[failure])}
@@ -79,13 +79,23 @@ func (c *Client) Sequence(name string) (*Sequence, error) { return c.SequenceSiz
 // SequenceSized is like [Client.Sequence], but overrides [Config.RangeMin] and [Config.RangeMax]
 // unless they are 0. It fails if the handle is already open with other bounds.
 func (c *Client) SequenceSized(name string, rangeMin, rangeMax int) (*Sequence, error) {
+	return c.SequenceWith(name, SequenceOptions{RangeMin: rangeMin, RangeMax: rangeMax})
+}
+
+// SequenceWith is like [Client.Sequence], but overrides the client's configuration. It fails if the
+// handle is already open with other options.
+func (c *Client) SequenceWith(name string, options SequenceOptions) (*Sequence, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.caller.lifetime.Err() != nil {
 		return nil, clientClosed()
 	}
 	if open := c.handles[name]; open != nil {
-		if wanted, err := open.bounds.with(rangeMin, rangeMax); err != nil || wanted != open.bounds {
+		if wanted, err := open.bounds.with(options); err != nil {
+			return nil, err
+		} else if wanted.maxAge != open.bounds.maxAge {
+			return nil, newError(ErrInvalid, "sequence %s is already open with another MaxAge; close it first", name)
+		} else if wanted != open.bounds {
 			const format = "sequence %s is already open with ranges of %d to %d ids; close it first"
 			return nil, newError(ErrInvalid, format, name, open.bounds.min, open.bounds.max)
 		}
@@ -94,7 +104,7 @@ func (c *Client) SequenceSized(name string, rangeMin, rangeMax int) (*Sequence, 
 	if err := checkName(name); err != nil {
 		return nil, err
 	}
-	wanted, err := c.bounds.with(rangeMin, rangeMax)
+	wanted, err := c.bounds.with(options)
 	if err != nil {
 		return nil, err
 	}

@@ -53,7 +53,20 @@ type Config struct {
 	// TLSConfig configures connections to https:// URLs, for example with a client certificate. Its
 	// RootCAs, if set, replace HIGHWATER_CA_CERT. The client always uses HTTP/1.1 and at least TLS 1.2.
 	TLSConfig *tls.Config
+	// MaxAge makes a call return only ids whose lease was sent at most this long before the call
+	// began. With 0, ids are in strict order across all workers. An outage that lasts longer reaches
+	// the caller. Set it with [Age]. The default is no limit.
+	MaxAge *time.Duration
 }
+
+// SequenceOptions overrides fields of [Config] for one handle. Every field is optional.
+type SequenceOptions struct {
+	RangeMin, RangeMax int
+	MaxAge             *time.Duration
+}
+
+// Age returns a value for [Config.MaxAge] or [SequenceOptions.MaxAge].
+func Age(limit time.Duration) *time.Duration { return &limit }
 
 func (c Config) hasRootCAs() bool { return c.TLSConfig != nil && c.TLSConfig.RootCAs != nil }
 

@@ -45,7 +45,7 @@ func (s *Sequence) Name() string { return s.name }
 
 // Next returns the next id. It fails with [ErrOverflow] if the id is above [math.MaxInt64].
 func (s *Sequence) Next(ctx context.Context) (int64, error) {
-	if id, ok := s.buffer.tryTake(math.MaxInt64); ok {
+	if id, ok := s.buffer.lane.Load().tryTake(math.MaxInt64); ok {
 		return int64(id), nil
 	}
 	return takeOne[int64](ctx, s, math.MaxInt64)
@@ -53,7 +53,7 @@ func (s *Sequence) Next(ctx context.Context) (int64, error) {
 
 // NextUint64 is like [Sequence.Next] for a sequence whose ids may not fit an int64.
 func (s *Sequence) NextUint64(ctx context.Context) (uint64, error) {
-	if id, ok := s.buffer.tryTake(math.MaxUint64); ok {
+	if id, ok := s.buffer.lane.Load().tryTake(math.MaxUint64); ok {
 		return id, nil
 	}
 	return takeOne[uint64](ctx, s, math.MaxUint64)
@@ -94,6 +94,11 @@ func (s *Sequence) closedError() *Error {
 }
 
 func takeOne[T int64 | uint64](ctx context.Context, s *Sequence, ceiling uint64) (T, error) {
+	if l := s.buffer.timedLane.Load(); l != nil && time.Until(l.until) > 0 {
+		if id, ok := l.tryTake(ceiling); ok {
+			return T(id), nil
+		}
+	}
 	spans, err := s.take(ctx, 1, ceiling)
 	if err != nil {
 		return 0, err

@@ -1,31 +1,49 @@
 package highwater
 
-import "time"
+import (
+	"math"
+	"time"
+)
 
 const (
 	rangeDuration  = 10 * time.Second
 	firstRangeSize = 100
-	// A refill starts when this much time or this fraction of a range is left.
-	refillLead     = 2 * time.Second
+	// A refill starts when this fraction of a range's ids or of its planned duration is left.
 	refillFraction = 0.2
 	// limitAgeMax is how long a limit applies. A larger lease then detects whether it was raised.
-	limitAgeMax = 30 * time.Second
+	limitAgeMax                = 30 * time.Second
+	unlimitedAge time.Duration = math.MaxInt64
 )
 
-type bounds struct{ min, max uint64 }
+type bounds struct {
+	min, max uint64
+	maxAge   time.Duration
+}
 
-var defaultBounds = bounds{10, 1_000_000}
+var defaultBounds = bounds{10, 1_000_000, unlimitedAge}
 
-// with replaces the bounds that are not 0. An omitted bound gives way to an explicit one.
-func (b bounds) with(low, high int) (bounds, *Error) {
+// usableAge returns the age at which a range is renewed. The rest is the time for the next lease.
+func (b bounds) usableAge() time.Duration { return b.maxAge - b.maxAge/5 }
+
+// rangeSeconds returns how long a range should last.
+func (b bounds) rangeSeconds() float64 { return lesser(rangeDuration, b.usableAge()).Seconds() }
+
+// with replaces the bounds that are set. An omitted bound gives way to an explicit one.
+func (b bounds) with(options SequenceOptions) (bounds, *Error) {
+	if options.MaxAge != nil {
+		if b.maxAge = *options.MaxAge; b.maxAge < 0 {
+			return b, newError(ErrInvalid, "MaxAge %v is negative; use 0 or more, or nil for no limit", b.maxAge)
+		}
+	}
+	low, high := options.RangeMin, options.RangeMax
 	if low < 0 || high < 0 || uint64(greater(low, high)) > leaseCountMax || high != 0 && low > high {
 		return b, newError(ErrInvalid, "%d to %d are not valid range sizes; use 1 to 2^32 - 1, the minimum first", low, high)
 	}
 	if low != 0 {
-		b = bounds{uint64(low), greater(b.max, uint64(low))}
+		b.min, b.max = uint64(low), greater(b.max, uint64(low))
 	}
 	if high != 0 {
-		b = bounds{lesser(b.min, uint64(high)), uint64(high)}
+		b.min, b.max = lesser(b.min, uint64(high)), uint64(high)
 	}
 	return b, nil
 }
@@ -47,11 +65,14 @@ func newSizer(b bounds) sizer { return sizer{bounds: b, size: firstRangeSize} }
 // next adapts the size to the rate since its last call, and returns the number of ids to lease.
 // used is the total usage so far, and missing is the number of ids that waiting callers lack.
 func (s *sizer) next(now time.Time, used, missing uint64) uint64 {
+	if s.bounds.maxAge == 0 {
+		return lesser(missing, s.fit(now, missing))
+	}
 	if !s.since.IsZero() {
 		elapsed := greater(now.Sub(s.since), time.Microsecond)
 		s.idsPerSecond = float64(used-lesser(used, s.usedBefore)) / elapsed.Seconds()
 		// The size at most doubles, so that a burst is not mistaken for a sustained rate.
-		s.size = uint64(clamp(s.idsPerSecond*rangeDuration.Seconds(), float64(s.size/2), float64(s.size*2)))
+		s.size = uint64(clamp(s.idsPerSecond*s.bounds.rangeSeconds(), float64(s.size/2), float64(s.size*2)))
 	}
 	s.since, s.usedBefore = now, used
 	s.size = s.fit(now, s.size)
@@ -76,5 +97,5 @@ func (s *sizer) setLimit(now time.Time, count uint64) {
 
 // lowWater returns the number of buffered ids at which to refill after a range of count ids.
 func (s *sizer) lowWater(count uint64) uint64 {
-	return uint64(greater(float64(count)*refillFraction, s.idsPerSecond*refillLead.Seconds()))
+	return uint64(greater(float64(count), s.idsPerSecond*s.bounds.rangeSeconds()) * refillFraction)
 }

@@ -4,10 +4,14 @@ package highwater
 //
 // At most one refill is current. A discard replaces it, and the range of a replaced refill never
 // enters the buffer. While any caller waits, a refill is in flight and the lane is closed.
+//
+// With MaxAge, only the first caller in line drops expired ranges. A later caller therefore cannot
+// starve a batch that needs several leases.
 
 import (
 	"container/list"
 	"context"
+	"runtime"
 	"time"
 )
 
@@ -17,6 +21,8 @@ const refillPause = time.Second
 // waiter is a blocked call. Its result is set under the lock, before done is closed.
 type waiter struct {
 	count, ceiling uint64
+	// began is the time of the call, if the handle has MaxAge.
+	began time.Time
 	// refillsBefore is the number of refills that had begun when the caller arrived.
 	refillsBefore uint64
 	done          chan struct{}
@@ -32,11 +38,11 @@ func (s *Sequence) lock() {
 // unlock opens the lane for the ids that callers can take before one of them must start a refill.
 func (s *Sequence) unlock() {
 	switch size := s.buffer.size; {
-	case s.demand > 0:
-	case !s.mayRefill():
-		s.buffer.openLane(size)
-	case size > s.lowWater:
-		s.buffer.openLane(size - s.lowWater - 1)
+	case s.demand > 0 || size == 0:
+	case !s.mayRefill() || len(s.buffer.spans) > 1:
+		s.openLane(size)
+	case size > s.lowWater+1:
+		s.openLane(size - s.lowWater - 1)
 	}
 	s.mu.Unlock()
 }
@@ -48,12 +54,18 @@ func (s *Sequence) take(ctx context.Context, count, ceiling uint64) ([]span, *Er
 		s.unlock()
 		return nil, s.closedError()
 	}
+	var began time.Time
+	if s.bounds.maxAge != unlimitedAge {
+		if began = time.Now(); s.demand == 0 {
+			s.buffer.dropExpired(s.bounds.maxAge, began, s.refills.Load())
+		}
+	}
 	if s.demand == 0 && count <= s.buffer.size {
 		defer s.unlock()
 		defer s.refillIfLow()
 		return s.takeBuffered(count, ceiling)
 	}
-	w := &waiter{count: count, ceiling: ceiling, refillsBefore: s.refills.Load(), done: make(chan struct{})}
+	w := &waiter{count: count, ceiling: ceiling, began: began, refillsBefore: s.refills.Load(), done: make(chan struct{})}
 	entry := s.waiters.PushBack(w)
 	s.demand += count
 	s.refillForWaiters()
@@ -96,13 +108,26 @@ func (s *Sequence) drop() {
 	s.refillForWaiters()
 }
 
+// gatherAndRefill lets the callers that are ready to run queue up and share one lease, because with
+// a MaxAge of 0 they could not use it later.
+func (s *Sequence) gatherAndRefill(refillsBefore uint64) {
+	runtime.Gosched()
+	s.lock()
+	defer s.unlock()
+	if refillsBefore == s.refills.Load() {
+		if s.isRefilling = false; s.demand > 0 {
+			s.beginRefill()
+		}
+	}
+}
+
 // refill leases a range without the lock.
-func (s *Sequence) refill(number, count uint64) {
+func (s *Sequence) refill(from origin, count uint64) {
 	// A refill ends before its callers time out, so that they receive its error.
 	ctx, cancel := context.WithTimeout(s.client.caller.lifetime, s.client.timeout*9/10)
 	defer cancel()
 	// A replaced refill stops retrying, but its response must still reach the fence.
-	isReplaced := func() bool { return number != s.refills.Load() }
+	isReplaced := func() bool { return from.number != s.refills.Load() }
 	grant, limit, err := s.client.leaseUpTo(ctx, s.name, count, isReplaced)
 
 	s.lock()
@@ -117,7 +142,7 @@ func (s *Sequence) refill(number, count uint64) {
 	// Client.Close cancels the refill, and then fails the waiting callers itself.
 	isLive := s.client.caller.lifetime.Err() == nil
 	if isLive && !isReplaced() {
-		s.finishRefill(grant, limit, err)
+		s.finishRefill(from, grant, limit, err)
 	}
 	s.unlock()
 	if isLive && isUnobserved {
@@ -127,7 +152,26 @@ func (s *Sequence) refill(number, count uint64) {
 
 // The remaining methods require the lock.
 
-func (s *Sequence) finishRefill(grant Grant, limit uint64, err *Error) {
+// openLane lets callers take up to count ids without the lock. With MaxAge, that ends when the ids
+// expire or a call must renew them.
+func (s *Sequence) openLane(count uint64) {
+	if s.bounds.maxAge == unlimitedAge {
+		s.buffer.lane.Store(s.buffer.newLane(count, time.Time{}))
+		return
+	}
+	until := s.buffer.spans[0].sent.Add(s.bounds.maxAge)
+	if s.mayRefill() && s.renewAt().Before(until) {
+		until = s.renewAt()
+	}
+	s.buffer.timedLane.Store(s.buffer.newLane(count, until))
+}
+
+// renewAt returns when the newest range is about to expire. The buffer must not be empty.
+func (s *Sequence) renewAt() time.Time {
+	return s.buffer.spans[len(s.buffer.spans)-1].sent.Add(s.bounds.usableAge())
+}
+
+func (s *Sequence) finishRefill(from origin, grant Grant, limit uint64, err *Error) {
 	s.isRefilling = false
 	if limit != 0 {
 		s.sizer.setLimit(time.Now(), limit)
@@ -151,9 +195,10 @@ func (s *Sequence) finishRefill(grant Grant, limit uint64, err *Error) {
 	default:
 		hadWaiters := s.demand > 0
 		s.forgetFailure()
-		s.buffer.put(span{grant.First, grant.Increment, grant.Count})
+		s.buffer.put(leasedSpan{span{grant.First, grant.Increment, grant.Count}, from})
 		s.lowWater = s.sizer.lowWater(grant.Count)
-		if s.settle(nil); hadWaiters && s.demand == 0 {
+		// If this range expired in flight, a prefetched one probably would too.
+		if s.settle(nil); hadWaiters && s.demand == 0 && time.Since(from.sent) < s.bounds.maxAge {
 			s.refillIfLow()
 		}
 	}
@@ -168,12 +213,13 @@ func (s *Sequence) abandonIDs() {
 
 func (s *Sequence) forgetFailure() { s.failure, s.refillAfter = nil, time.Time{} }
 
-func (s *Sequence) mayRefill() bool {
-	return !s.isRefilling && s.unreported == nil && len(s.buffer.spans) < 2
-}
+func (s *Sequence) mayRefill() bool { return !s.isRefilling && s.unreported == nil }
 
+// refillIfLow begins a refill if the buffer is low or about to expire.
 func (s *Sequence) refillIfLow() {
-	if s.buffer.size <= s.lowWater && s.mayRefill() && !time.Now().Before(s.refillAfter) {
+	isLow := s.buffer.size <= s.lowWater && len(s.buffer.spans) < 2
+	isDue := isLow || s.bounds.maxAge != unlimitedAge && time.Until(s.renewAt()) <= 0
+	if isDue && s.mayRefill() && !time.Now().Before(s.refillAfter) {
 		s.beginRefill()
 	}
 }
@@ -191,6 +237,11 @@ func (s *Sequence) refillForWaiters() {
 		})
 		return
 	}
+	if s.bounds.maxAge == 0 {
+		s.isRefilling = true
+		go s.gatherAndRefill(s.refills.Load())
+		return
+	}
 	s.beginRefill()
 }
 
@@ -198,7 +249,8 @@ func (s *Sequence) beginRefill() {
 	// If a caller waits, all buffered ids are reserved for its batch.
 	reserved := lesser(s.demand, s.buffer.size)
 	s.isRefilling = true
-	go s.refill(s.refills.Add(1), s.sizer.next(time.Now(), s.buffer.used+reserved, s.demand-reserved))
+	now := time.Now()
+	go s.refill(origin{s.refills.Add(1), now}, s.sizer.next(now, s.buffer.used+reserved, s.demand-reserved))
 }
 
 // settle serves callers in order. One that lacks ids fails with the result of errorFor. If the
@@ -206,6 +258,7 @@ func (s *Sequence) beginRefill() {
 func (s *Sequence) settle(errorFor func(*waiter) *Error) {
 	for entry := s.waiters.Front(); entry != nil; entry = s.waiters.Front() {
 		w := entry.Value.(*waiter)
+		s.buffer.dropExpired(s.bounds.maxAge, w.began, w.refillsBefore)
 		if w.count <= s.buffer.size {
 			w.spans, w.err = s.takeBuffered(w.count, w.ceiling)
 		} else if errorFor == nil {

@@ -29,6 +29,7 @@ type request struct {
 	Op, Sequence, Key            string
 	URLs                         []string
 	DeadlineMs                   int    `json:"deadline_ms"`
+	MaxAgeMs                     *int   `json:"max_age_ms"`
 	TokenFile                    string `json:"token_file"`
 	ClusterID                    string `json:"cluster_id"`
 	Callers, Calls, Batch, Count int
@@ -47,8 +48,12 @@ func (d *driver) open(r request) (err error) {
 	timeout := time.Duration(r.DeadlineMs) * time.Millisecond
 	d.cliOptions = []string{"--url", strings.Join(r.URLs, ","), "--token-file", r.TokenFile, "--timeout", timeout.String()}
 	d.client, err = highwater.New(highwater.Config{URLs: r.URLs, Timeout: timeout, TokenFile: r.TokenFile, ClusterID: r.ClusterID})
+	var options highwater.SequenceOptions
+	if r.MaxAgeMs != nil {
+		options.MaxAge = highwater.Age(time.Duration(*r.MaxAgeMs) * time.Millisecond)
+	}
 	if err == nil {
-		d.sequence, err = d.client.Sequence(r.Sequence)
+		d.sequence, err = d.client.SequenceWith(r.Sequence, options)
 	}
 	return err
 }
