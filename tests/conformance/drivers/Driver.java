@@ -71,7 +71,9 @@ public final class Driver {
         var builder = HighwaterClient.builder().nodes(urls).tokenFile(Path.of(tokenFile)).deadline(deadline);
         String clusterId = field(request, "cluster_id");
         client = (clusterId == null ? builder : builder.clusterId(clusterId)).build();
-        handle = client.sequence(field(request, "sequence"));
+        String name = field(request, "sequence");
+        handle = field(request, "max_age_ms") == null ? client.sequence(name)
+                : client.sequence(name, Duration.ofMillis(number(request, "max_age_ms")));
         cliOptions = List.of("--url", urls, "--token-file", tokenFile, "--timeout", deadline.toMillis() + "ms");
     }
 

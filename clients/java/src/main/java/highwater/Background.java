@@ -6,7 +6,7 @@ import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 
-/** The threads and the clock that all clients share. Times and durations in this package are in milliseconds. */
+/** The threads and the clock that all clients share. Times and durations are in milliseconds by default. */
 final class Background {
     /** Daemon threads that exit when idle, so a client needs no shutdown. */
     static final ExecutorService THREADS =
@@ -24,7 +24,11 @@ final class Background {
 
     /** Returns the monotonic time, which is never negative. */
     static long now() {
-        return (System.nanoTime() - ORIGIN) / 1_000_000;
+        return nanos() / 1_000_000;
+    }
+
+    static long nanos() {
+        return System.nanoTime() - ORIGIN;
     }
 
     /** Lengthens a delay by up to 25%, so that workers do not retry in step. */

@@ -8,6 +8,7 @@ import java.util.Locale;
 import java.util.Map;
 import java.util.Objects;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.LongSupplier;
 
 /**
  * A client of one cluster. It is safe for concurrent use, so one is enough for a process. It connects on its first
@@ -16,6 +17,8 @@ import java.util.concurrent.ConcurrentHashMap;
 public final class HighwaterClient implements AutoCloseable {
     private final long deadline;
     private final Bounds bounds;
+    private final MaxAge maxAge;
+    private final LongSupplier clock;
     private final Nodes nodes;
     private final Sender sender;
     private final Fence fence;
@@ -26,6 +29,8 @@ public final class HighwaterClient implements AutoCloseable {
     private HighwaterClient(Builder builder) {
         deadline = builder.deadline;
         bounds = builder.bounds;
+        maxAge = builder.maxAge;
+        clock = builder.clock;
         String url = builder.environment.getOrDefault("HIGHWATER_URL", "http://127.0.0.1:7101");
         nodes = new Nodes(builder.urls == null ? List.of(url) : builder.urls);
         boolean hasToken = builder.token != null || builder.tokenFile != null;
@@ -44,24 +49,40 @@ public final class HighwaterClient implements AutoCloseable {
         return new Builder(System.getenv(), null);
     }
 
-    /** Returns the handle for a sequence. Every call returns the same handle until it is closed. */
+    /**
+     * Returns the handle for a sequence. Every call returns the same handle until it is closed.
+     *
+     * @throws IllegalStateException if the handle is already open with a longer {@code maxAge} than the client's
+     */
     public Sequence sequence(String name) {
-        Sequence open = handles.get(Objects.requireNonNull(name, "sequence name"));
-        return open != null ? open : open(name, bounds);
+        return handle(name, null, null);
+    }
+
+    /**
+     * Returns the handle for a sequence, with its own {@linkplain Builder#maxAge limit on the age of ids}.
+     *
+     * @throws IllegalStateException if the handle is already open with another limit or without one
+     */
+    public Sequence sequence(String name, Duration maxAge) {
+        return handle(name, null, MaxAge.of(maxAge, clock));
     }
 
     /**
      * Returns the handle for a sequence, with its own bounds on the size of buffered ranges.
      *
-     * @throws IllegalStateException if the handle is already open with other bounds
+     * @throws IllegalStateException if the handle is already open with other bounds or a longer {@code maxAge}
      */
     public Sequence sequence(String name, int rangeMin, int rangeMax) {
-        var wanted = new Bounds(rangeMin, rangeMax);
-        Sequence handle = open(name, wanted);
-        if (!handle.supply.bounds.equals(wanted)) {
-            throw new IllegalStateException(name + " is already open with other range sizes: close it first");
-        }
-        return handle;
+        return handle(name, new Bounds(rangeMin, rangeMax), null);
+    }
+
+    /**
+     * Returns the handle for a sequence, with its own range sizes and its own limit on the age of ids.
+     *
+     * @throws IllegalStateException if the handle is already open with other settings
+     */
+    public Sequence sequence(String name, int rangeMin, int rangeMax, Duration maxAge) {
+        return handle(name, new Bounds(rangeMin, rangeMax), MaxAge.of(maxAge, clock));
     }
 
     /** Leases exactly {@code count} ids from the cluster, bypassing the buffer. */
@@ -127,10 +148,23 @@ public final class HighwaterClient implements AutoCloseable {
         handles.remove(handle.name(), handle);
     }
 
-    private synchronized Sequence open(String name, Bounds sizes) {
+    /** Returns the open handle or a new one. A null setting selects the client's default. */
+    private Sequence handle(String name, Bounds sizes, MaxAge age) {
+        Sequence open = handles.get(Objects.requireNonNull(name, "sequence name"));
+        Sequence handle = open != null ? open : open(name, sizes == null ? bounds : sizes, age == null ? maxAge : age);
+        if (sizes != null && !handle.supply.bounds.equals(sizes)) {
+            throw new IllegalStateException(name + " is already open with other range sizes: close it first");
+        }
+        if (age == null ? handle.supply.maxAge.nanos() > maxAge.nanos() : !handle.supply.maxAge.equals(age)) {
+            throw new IllegalStateException(name + " is already open with another maxAge: pass the same one each time");
+        }
+        return handle;
+    }
+
+    private synchronized Sequence open(String name, Bounds sizes, MaxAge age) {
         checkOpen();
         return handles.computeIfAbsent(Arguments.name(name),
-                absent -> new Sequence(this, new Supply(name, sizes, leases, deadline)));
+                absent -> new Sequence(this, new Supply(name, sizes, age, leases, deadline)));
     }
 
     private Grant checkedLease(String name, int count, String key) {
@@ -155,11 +189,14 @@ public final class HighwaterClient implements AutoCloseable {
 
     /** Configures a client. An invalid setting throws {@link IllegalArgumentException}, at the latest in build. */
     public static final class Builder {
+        /** The clock for the age of ids, which tests replace. */
+        LongSupplier clock = Background::nanos;
         private final Map<String, String> environment;
         private final Transport transport;
         private List<String> urls;
         private long deadline = 5_000;
         private Bounds bounds = Bounds.DEFAULT;
+        private MaxAge maxAge = MaxAge.UNLIMITED;
         private String token;
         private Path tokenFile;
         private Path caFile;
@@ -197,6 +234,15 @@ public final class HighwaterClient implements AutoCloseable {
         /** Bounds the size of buffered ranges. The default is 10 to 1,000,000. The cluster's limits take precedence. */
         public Builder rangeSize(int min, int max) {
             this.bounds = new Bounds(min, max);
+            return this;
+        }
+
+        /**
+         * Limits the age of the ids from all handles. A call returns ids only from leases that were first sent at most
+         * this long before it began, so a longer outage reaches the caller. The default is unlimited.
+         */
+        public Builder maxAge(Duration maxAge) {
+            this.maxAge = MaxAge.of(maxAge, clock);
             return this;
         }
 

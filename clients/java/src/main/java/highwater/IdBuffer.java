@@ -11,29 +11,41 @@ import java.util.concurrent.atomic.AtomicLong;
  * lock. All other methods need the owner's lock, and are valid only while no ids are shared.
  */
 final class IdBuffer {
-    private record Shared(long first, long increment, long count, AtomicLong taken) {}
+    /** {@code refill} is the number of the refill that leased the range. Times are on the clock of {@link MaxAge}. */
+    private record Range(Grant grant, long refill, long expires) {}
 
-    private final Queue<Grant> ranges = new ArrayDeque<>();
-    private final Shared none = new Shared(0, 0, 0, new AtomicLong());
+    private record Shared(long first, long increment, long count, long until, AtomicLong taken) {}
+
+    private final MaxAge maxAge;
+    private final Queue<Range> ranges = new ArrayDeque<>();
+    private final Shared none = new Shared(0, 0, 0, 0, new AtomicLong());
     private volatile Shared shared = none;
     /** The number of ids taken from the first range. */
     private long position;
     private long size;
     private long used;
 
+    IdBuffer(MaxAge maxAge) {
+        this.maxAge = maxAge;
+    }
+
     /** Returns the next shared id, or {@link Fence#NO_ID}. */
     long tryTake() {
         Shared ids = shared;
+        if (maxAge != MaxAge.UNLIMITED && maxAge.now() >= ids.until) {
+            return Fence.NO_ID;
+        }
         long index = ids.taken.getAndIncrement();
         return index < ids.count ? ids.first + index * ids.increment : Fence.NO_ID;
     }
 
-    /** Shares at most {@code max} ids of the first range. */
-    void share(long max) {
-        Grant range = ranges.peek();
-        long count = range == null ? 0 : Math.min(max, range.count() - position);
+    /** Shares at most {@code max} ids of the first range, until the given time or until that range expires. */
+    void share(long max, long until) {
+        Range range = ranges.peek();
+        long count = range == null ? 0 : Math.min(max, range.grant.count() - position);
         if (count > 0) {
-            shared = new Shared(next(), range.increment(), count, new AtomicLong());
+            long end = Math.min(until, range.expires);
+            shared = new Shared(next(), range.grant.increment(), count, end, new AtomicLong());
         }
     }
 
@@ -54,9 +66,20 @@ final class IdBuffer {
         return ids;
     }
 
-    void put(Grant range) {
-        ranges.add(range);
-        size += range.count();
+    void put(Grant grant, long refill, long sent) {
+        ranges.add(new Range(grant, refill, sent + maxAge.nanos()));
+        size += grant.count();
+    }
+
+    /**
+     * Drops the ranges that had expired when a call began. Those of later refills always qualify for that call, even
+     * if a coarse clock has not advanced. Dropped ids do not count as used.
+     */
+    void dropExpired(long began, long refillsBefore) {
+        while (!ranges.isEmpty() && ranges.element().expires <= began && ranges.element().refill <= refillsBefore) {
+            size -= ranges.remove().grant.count() - position;
+            position = 0;
+        }
     }
 
     void clear() {
@@ -80,14 +103,14 @@ final class IdBuffer {
     }
 
     private long next() {
-        return ranges.element().first() + position * ranges.element().increment();
+        return ranges.element().grant.first() + position * ranges.element().grant.increment();
     }
 
     private void consume(long count) {
         size -= count;
         used += count;
         position += count;
-        if (count > 0 && position == ranges.element().count()) {
+        if (count > 0 && position == ranges.element().grant.count()) {
             ranges.remove();
             position = 0;
         }

@@ -18,6 +18,9 @@ import java.util.function.Function;
  *
  * <p>At most one refill is current. A discard replaces it, and the range of a replaced refill never enters the buffer.
  * While any caller waits, a refill is in flight. All state changes run in {@link #update}, which never blocks on I/O.
+ *
+ * <p>A range is dropped only if it is too old for the first caller in the queue, so a batch keeps the ranges that were
+ * leased for it. There are no timers: only calls start refills.
  */
 final class Supply {
     private static final System.Logger LOG = System.getLogger("highwater");
@@ -27,6 +30,7 @@ final class Supply {
     private static final class Waiter {
         final int count;
         final CountDownLatch done = new CountDownLatch(1);
+        long began;
         long refillsBefore;
         long[] ids;
         HighwaterException error;
@@ -38,13 +42,17 @@ final class Supply {
 
     final String name;
     final Sizer.Bounds bounds;
-    final IdBuffer buffer = new IdBuffer();
+    final MaxAge maxAge;
+    final IdBuffer buffer;
     private final Leases leases;
     private final long deadline;
     private final ReentrantLock lock = new ReentrantLock();
     private final Queue<Waiter> waiters = new ArrayDeque<>();
     private Sizer sizer;
     private long lowWater;
+    /** When the current refill and that of the newest range started, on the clock of {@link #maxAge}. */
+    private long refillSent;
+    private long newestSent;
     /** The number of the current refill. Raising it abandons that refill. */
     private volatile long refills;
     private boolean isRefilling;
@@ -58,22 +66,25 @@ final class Supply {
     private Fenced unreported;
     private boolean closed;
 
-    Supply(String name, Sizer.Bounds bounds, Leases leases, long deadline) {
+    Supply(String name, Sizer.Bounds bounds, MaxAge maxAge, Leases leases, long deadline) {
         this.name = name;
         this.bounds = bounds;
+        this.maxAge = maxAge;
+        this.buffer = new IdBuffer(maxAge);
         this.leases = leases;
         this.deadline = deadline;
-        this.sizer = new Sizer(bounds);
+        this.sizer = new Sizer(bounds, maxAge);
     }
 
     /** Takes {@code count} ids or none, and waits for a refill if necessary. */
     long[] take(int count) {
         var waiter = new Waiter(count);
         update(() -> {
+            waiter.began = maxAge.now();
             waiter.refillsBefore = refills;
             waiters.add(waiter);
             serve(one -> closed ? closedError() : null);
-            refillIfLow();
+            refillIfDue();
         });
         try {
             // An interrupted thread still receives buffered ids.
@@ -95,7 +106,7 @@ final class Supply {
         update(() -> {
             reset();
             // Start small again, or frequent discards would double the range each time.
-            sizer = new Sizer(bounds);
+            sizer = new Sizer(bounds, maxAge);
             refillForWaiters();
         });
     }
@@ -115,7 +126,8 @@ final class Supply {
             buffer.unshare();
             change.run();
             if (waiters.isEmpty()) {
-                buffer.share(isRefilling || buffer.hasSpare() ? Long.MAX_VALUE : buffer.size() - lowWater - 1);
+                buffer.share(isRefilling || buffer.hasSpare() ? Long.MAX_VALUE : buffer.size() - lowWater - 1,
+                        isRefilling ? Long.MAX_VALUE : newestSent + maxAge.refillAge());
             }
         } finally {
             lock.unlock();
@@ -137,9 +149,11 @@ final class Supply {
         }
     }
 
-    private void refillIfLow() {
-        boolean isLow = buffer.size() <= lowWater && !buffer.hasSpare() && now() >= refillAfter;
-        if (isLow || !waiters.isEmpty()) {
+    private void refillIfDue() {
+        long age = maxAge.now() - newestSent;
+        boolean isDue = buffer.size() <= lowWater && !buffer.hasSpare() || age >= maxAge.refillAge();
+        // If the newest range has expired on arrival, a prefetched one would too.
+        if (!waiters.isEmpty() || isDue && age < maxAge.nanos() && now() >= refillAfter) {
             beginRefill();
         }
     }
@@ -162,6 +176,7 @@ final class Supply {
         sizer.measure(buffer.used() + (waiters.isEmpty() ? 0 : buffer.size()));
         int count = sizer.count(waiters.stream().mapToLong(waiter -> waiter.count).sum() - buffer.size());
         long number = ++refills;
+        refillSent = maxAge.now();
         Sizer current = sizer;
         // A refill ends before its callers' deadline, so that they receive its error instead of a plain timeout.
         long until = now() + deadline * 9 / 10;
@@ -202,11 +217,12 @@ final class Supply {
         }
         failure = null;
         refillAfter = 0;
-        buffer.put(grant);
+        newestSent = refillSent;
+        buffer.put(grant, number, refillSent);
         lowWater = sizer.lowWater(grant.count());
         if (!waiters.isEmpty()) {
             serve(waiter -> null);
-            refillIfLow();
+            refillIfDue();
         }
     }
 
@@ -249,6 +265,7 @@ final class Supply {
     /** Serves callers in order. One that lacks ids is rejected with its error, or stops the pass if that is null. */
     private void serve(Function<Waiter, HighwaterException> errorFor) {
         for (Waiter waiter; (waiter = waiters.peek()) != null;) {
+            buffer.dropExpired(waiter.began, waiter.refillsBefore);
             if (waiter.count <= buffer.size()) {
                 waiter.ids = buffer.take(waiter.count);
             } else if ((waiter.error = errorFor.apply(waiter)) == null) {
