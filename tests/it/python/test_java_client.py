@@ -142,6 +142,7 @@ class Frameworks(Case):
     def test_examples_store_the_ids_of_one_sequence(self):
         cluster, postgres, classes = Cluster(self, size=1), Postgres(self), self.directory()
         (url,) = cluster.urls
+        cluster.cli("sequence", "create", "photos")
         postgres.run("CREATE TABLE photo (id bigint PRIMARY KEY, title text NOT NULL)")
         port = forward_to(self, f"{postgres.host}/.s.PGSQL.5432")
         database = f"jdbc:postgresql://127.0.0.1:{port}/postgres?user=postgres"

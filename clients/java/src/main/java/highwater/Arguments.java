@@ -21,8 +21,8 @@ final class Arguments {
         return text(key, KEY, "idempotency key", "1 to 255 printable ASCII characters, without a space at either end");
     }
 
-    static String clusterId(String id) {
-        return text(id, CLUSTER_ID, "cluster id", "the 32 hex digits from `highwater cluster status`");
+    static String clusterId(String id, String source) {
+        return text(id, CLUSTER_ID, source, "the 32 hex digits from `highwater cluster status`");
     }
 
     static String timeLayout(String layout) {

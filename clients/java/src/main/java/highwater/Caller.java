@@ -20,8 +20,9 @@ final class Caller {
     private static final int FIRST_ATTEMPTS_MAX = 64;
     /** The limit for all calls of a client together. A call's first attempt on each node does not count. */
     private static final int RETRIES_PER_SECOND_MAX = 50;
-    /** The time for the first attempt if there are several nodes. It doubles with each attempt. */
+    /** The time for the first attempt. It doubles with each attempt. */
     private static final long FIRST_BUDGET = 1_000;
+    private static final long BUDGET_MIN = 2 * Sender.NODE_TIMEOUT_MIN;
 
     /** One request and the state of its attempts. */
     static final class Call {
@@ -31,7 +32,7 @@ final class Caller {
         BooleanSupplier isAbandoned = () -> false;
         /** Whether to treat a retryable error as a rejection, given the number of earlier failures on that node. */
         BiPredicate<Json, Integer> yieldsTo = (problem, earlierFailures) -> false;
-        /** The last attempt that may have been applied without a valid response, or null. */
+        /** The most informative attempt that may have been applied without a valid response, or null. */
         Reply unknown;
         private boolean holdsSlot;
 
@@ -54,13 +55,28 @@ final class Caller {
     private final Nodes nodes;
     private final Sender sender;
     private final Topology topology;
+    private final long deadline;
     private final Semaphore firstAttempts = new Semaphore(FIRST_ATTEMPTS_MAX, true);
     private long retrySlot = Long.MIN_VALUE;
 
-    Caller(Nodes nodes, Sender sender, Topology topology) {
+    Caller(Nodes nodes, Sender sender, Topology topology, long deadline) {
         this.nodes = nodes;
         this.sender = sender;
         this.topology = topology;
+        this.deadline = deadline;
+    }
+
+    /**
+     * Returns the time for an attempt. It leaves half of the time for retries, unless it would then be too short to
+     * succeed. This also applies to a single URL, which may lead to several nodes.
+     */
+    static long budget(int earlierAttempts, long left, long deadline) {
+        long budget = Math.min(FIRST_BUDGET << Math.min(earlierAttempts, 6), left / 2);
+        return budget < shortestBudget(deadline) ? left : budget;
+    }
+
+    private static long shortestBudget(long deadline) {
+        return Math.max(BUDGET_MIN, Math.min(deadline / 10, FIRST_BUDGET / 2));
     }
 
     /** Runs the call. {@code parse} throws {@link IllegalArgumentException} if the response is malformed. */
@@ -84,38 +100,37 @@ final class Caller {
         try {
             return parse.apply(reply);
         } catch (IllegalArgumentException malformed) {
-            String message = "a node returned an invalid response (" + malformed.getMessage() + ")";
+            String message = "a node returned an invalid response (" + malformed.getMessage()
+                    + "); check that the URL points to a node's API port";
             if (call.request.method().equals("GET")) {
-                throw new Unavailable(message + "; check that the URL points to a node's API port", null);
+                throw new Unavailable(message, null);
             }
             call.unknown = reply;
-            throw unknownOutcome(message, null);
+            throw unknownOutcome(message, null, null);
         }
     }
 
     private Reply tryNodes(Call call) {
         List<Candidate> candidates = nodes.usable().stream().map(Candidate::new).toList();
-        long latest = call.until - 2 * Sender.NODE_TIMEOUT_MIN;
         Reply last = null;
         for (int attempts = 0; !isStopped(call); attempts++) {
+            long latest = call.until - Math.max(BUDGET_MIN, attempts == 0 ? 0 : shortestBudget(deadline) / 5);
             Candidate candidate = Collections.min(candidates, Comparator.comparingLong(one -> one.notBefore));
             if (candidate.failures > 0 && !waitToRetry(candidate, latest) || now() >= latest || isStopped(call)) {
                 break;
             }
-            long left = call.until - now();
-            // With several nodes, at least half of the time remains for the others.
-            long budget = candidates.size() == 1 ? left : Math.min(FIRST_BUDGET << Math.min(attempts, 6), left / 2);
-            Reply reply = sender.attempt(candidate.node, call.request, budget);
+            Reply reply = sender.attempt(candidate.node, call.request, budget(attempts, call.until - now(), deadline));
             if (reply.kind() == Reply.Kind.SUCCESS) {
                 topology.noteSuccess(candidate.node);
                 return reply;
             }
             if (reply.kind() == Reply.Kind.UNKNOWN && !call.request.method().equals("GET")) {
-                call.unknown = reply;
+                call.unknown = reply.orMoreInformative(call.unknown);
             }
             if (reply.kind() == Reply.Kind.REJECTED) {
                 // After an unknown outcome, the earlier attempt may still be in flight and succeed.
-                throw call.unknown == null ? reply.refused() : unknownOutcome(reply.message(), reply.body());
+                throw call.unknown == null ? reply.refused()
+                        : unknownOutcome(reply.describe(), reply.body(), call.unknown.cause());
             }
             if (call.unknown == null && reply.body() != null && call.yieldsTo.test(reply.body(), candidate.failures)) {
                 throw reply.refused();
@@ -127,7 +142,11 @@ final class Caller {
         }
         topology.noteOutage();
         Reply unknown = call.unknown;
-        throw unknown == null ? Reply.unavailable(last) : unknownOutcome(unknown.message(), unknown.body());
+        if (unknown == null) {
+            throw Reply.unavailable(last);
+        }
+        String reason = last == unknown ? last.describe() : unknown.message() + ", and " + last.describe();
+        throw unknownOutcome(reason, unknown.body(), unknown.cause());
     }
 
     private boolean isStopped(Call call) {
@@ -156,8 +175,8 @@ final class Caller {
         return Background.sleep(Math.max(start - now(), 0));
     }
 
-    private static UnknownOutcome unknownOutcome(String reason, Json problem) {
+    private static UnknownOutcome unknownOutcome(String reason, Json problem, Throwable cause) {
         String advice = "; it is safe to retry, and at worst leaves a gap";
-        return new UnknownOutcome("the request may have been applied: " + reason + advice, problem);
+        return new UnknownOutcome("the request may have been applied: " + reason + advice, problem, cause);
     }
 }

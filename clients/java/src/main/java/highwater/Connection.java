@@ -8,21 +8,15 @@ import java.io.ByteArrayOutputStream;
 import java.io.EOFException;
 import java.io.IOException;
 import java.io.InputStream;
-import java.io.InterruptedIOException;
 import java.io.OutputStream;
-import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.Socket;
-import java.net.SocketTimeoutException;
-import java.net.UnknownHostException;
 import java.nio.ByteBuffer;
 import java.nio.channels.SocketChannel;
 import java.util.HashMap;
 import java.util.Locale;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ExecutionException;
-import java.util.concurrent.TimeoutException;
 import java.util.regex.Pattern;
 
 /** One HTTP/1.1 connection, which one thread uses at a time. A timer or an interrupt ends any I/O by closing it. */
@@ -31,51 +25,29 @@ final class Connection {
     private static final Pattern STATUS_LINE = Pattern.compile("HTTP/1\\.[01] \\d{3}( .*)?");
 
     final Node node;
+    final InetSocketAddress address;
     private final SocketChannel channel;
     private CompletableFuture<Void> timer = new CompletableFuture<>();
-    private InputStream input;
-    private OutputStream output;
+    private final InputStream input;
+    private final OutputStream output;
     private int bytesLeft;
 
-    private Connection(Node node) throws IOException {
+    /** Connects to one address of the node, and completes the TLS handshake. */
+    Connection(Node node, InetSocketAddress address, Trust trust, long connectTimeout, long until) throws IOException {
         this.node = node;
+        this.address = address;
         this.channel = SocketChannel.open();
-    }
-
-    /** Connects to the first address of the host that accepts, and completes the TLS handshake. */
-    static Connection open(Node node, Trust trust, long connectTimeout, long until) throws IOException {
-        IOException failure = null;
-        for (InetAddress address : resolve(node.host(), until)) {
-            var connection = new Connection(node);
-            try {
-                connection.closeAfter(until - Background.now());
-                Socket socket = connection.channel.socket();
-                socket.setTcpNoDelay(true);
-                socket.connect(new InetSocketAddress(address, node.port()), (int) connectTimeout);
-                socket = node.usesTls() ? trust.handshake(socket, node) : socket;
-                connection.input = new BufferedInputStream(socket.getInputStream());
-                connection.output = socket.getOutputStream();
-                return connection;
-            } catch (IOException error) {
-                connection.close();
-                failure = failure == null ? error : failure;
-            }
-        }
-        throw failure;
-    }
-
-    /** Resolves a name on another thread, because a lookup has no timeout and ignores interrupts. */
-    private static InetAddress[] resolve(String host, long until) throws IOException {
         try {
-            return Background.THREADS.submit(() -> InetAddress.getAllByName(host))
-                    .get(until - Background.now(), MILLISECONDS);
-        } catch (ExecutionException error) {
-            throw new UnknownHostException(error.getCause().getMessage());
-        } catch (TimeoutException error) {
-            throw new SocketTimeoutException();
-        } catch (InterruptedException interrupt) {
-            Thread.currentThread().interrupt();
-            throw new InterruptedIOException();
+            closeAfter(until - Background.now());
+            Socket socket = channel.socket();
+            socket.setTcpNoDelay(true);
+            socket.connect(address, (int) Math.max(connectTimeout, 1));
+            socket = node.usesTls() ? trust.handshake(socket, node) : socket;
+            input = new BufferedInputStream(socket.getInputStream());
+            output = socket.getOutputStream();
+        } catch (IOException error) {
+            close();
+            throw error;
         }
     }
 

@@ -2,6 +2,8 @@ package highwater;
 
 import highwater.Transport.NoResponse;
 import highwater.Transport.Response;
+import java.net.ConnectException;
+import java.net.SocketTimeoutException;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.Objects;
@@ -86,7 +88,10 @@ public final class FakeCluster {
                 return response;
             }
         }
-        throw new NoResponse(current != Fault.UNREACHABLE, "injected fault " + current, "call setFault(Fault.NONE)");
+        boolean sent = current != Fault.UNREACHABLE;
+        String reason = "injected fault " + current;
+        Exception cause = sent ? new SocketTimeoutException(reason) : new ConnectException(reason);
+        throw new NoResponse(sent, cause, "call setFault(Fault.NONE)");
     }
 
     private synchronized Response apply(String method, String name, Json body, String key) {

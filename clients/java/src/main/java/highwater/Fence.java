@@ -13,6 +13,8 @@ final class Fence {
     static final long NO_ID = -1;
     /** The most sequences that the fence remembers. It forgets the least recently used one first. */
     private static final int SEQUENCES_MAX = 100_000;
+    private static final String OTHER_CLUSTER_HINT =
+            "; check the node list, and if the cluster was replaced on purpose, restart this process";
 
     /** Even a replayed or concurrent grant must exceed {@code floor}. A restore or a duplicate grant raises it. */
     record History(String cluster, long highest, long floor, boolean cached) {
@@ -49,13 +51,15 @@ final class Fence {
     /** Returns why the client must not use this cluster, or null if it may. */
     synchronized String conflict(String cluster, long epoch) {
         if (pinned != null && !pinned.equals(cluster)) {
-            return "this client is pinned to cluster " + pinned + ", not " + cluster + "; check its URLs and clusterId";
+            return "this client is pinned to cluster " + pinned + ", not " + cluster + OTHER_CLUSTER_HINT
+                    + " with the new id in clusterId or HIGHWATER_CLUSTER_ID";
         }
         if (epoch < currentEpoch) {
-            return "this client has seen epoch " + currentEpoch + ", so an old cluster is still running; stop it";
+            return "this client has seen epoch " + currentEpoch + ", so cluster " + cluster
+                    + " is unrelated, or is an old cluster that must be stopped" + OTHER_CLUSTER_HINT;
         }
         if (epoch == currentEpoch && usesOtherThan(cluster)) {
-            return "this client already uses cluster " + currentCluster + "; list the nodes of only one cluster";
+            return "this client already uses cluster " + currentCluster + ", not " + cluster + OTHER_CLUSTER_HINT;
         }
         return null;
     }
@@ -91,7 +95,7 @@ final class Fence {
         if (grant.first() <= required) {
             sequences.replace(name, new History(old.cluster, old.highest, required, old.cached));
             throw fenced(grant, required + " was already granted, so a restore advanced the sequence too little; "
-                    + "advance it past all ids", true);
+                    + "stop taking ids, advance it above every id ever granted, and call discard on each client", true);
         }
         currentCluster = grant.cluster();
         currentEpoch = grant.epoch();

@@ -1,6 +1,7 @@
 package highwater;
 
 import highwater.Sizer.Bounds;
+import java.net.InetAddress;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.List;
@@ -9,6 +10,7 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.LongSupplier;
+import javax.net.ssl.SSLContext;
 
 /**
  * A client of one cluster. It is safe for concurrent use, so one is enough for a process. It connects on its first
@@ -35,12 +37,19 @@ public final class HighwaterClient implements AutoCloseable {
         nodes = new Nodes(builder.urls == null ? List.of(url) : builder.urls);
         boolean hasToken = builder.token != null || builder.tokenFile != null;
         var token = new Token(builder.token, hasToken ? builder.tokenFile : builder.path("HIGHWATER_TOKEN_FILE"));
+        if (builder.caFile != null && builder.sslContext != null) {
+            throw new IllegalArgumentException("set either caFile or sslContext, not both");
+        }
         Path caFile = builder.caFile == null ? builder.path("HIGHWATER_CA_CERT") : builder.caFile;
-        var trust = new Trust(nodes.configured.stream().anyMatch(Node::usesTls) ? caFile : null);
-        sender = new Sender(builder.transport == null ? new HttpTransport(trust, deadline) : builder.transport, token);
-        fence = new Fence(builder.clusterId);
+        boolean usesCaFile = builder.sslContext == null && nodes.configured.stream().anyMatch(Node::usesTls);
+        var trust = new Trust(usesCaFile ? caFile : null, builder.sslContext);
+        var network = new HttpTransport(trust, InetAddress::getAllByName, deadline);
+        sender = new Sender(builder.transport == null ? network : builder.transport, token);
+        String variable = builder.environment.getOrDefault("HIGHWATER_CLUSTER_ID", "");
+        fence = new Fence(builder.clusterId != null || variable.isEmpty() ? builder.clusterId
+                : Arguments.clusterId(variable, "HIGHWATER_CLUSTER_ID").toLowerCase(Locale.ROOT));
         var topology = new Topology(nodes, sender, fence, deadline, this::discardAll);
-        caller = new Caller(nodes, sender, topology);
+        caller = new Caller(nodes, sender, topology, deadline);
         leases = new Leases(caller, fence, topology);
     }
 
@@ -200,6 +209,7 @@ public final class HighwaterClient implements AutoCloseable {
         private String token;
         private Path tokenFile;
         private Path caFile;
+        private SSLContext sslContext;
         private String clusterId;
 
         /** A null {@code transport} selects the network. */
@@ -267,9 +277,21 @@ public final class HighwaterClient implements AutoCloseable {
             return this;
         }
 
-        /** Pins the client to the cluster with this id, as {@code highwater cluster status} prints it. */
+        /**
+         * Sets the TLS configuration for {@code https} URLs, such as a trust store or a client certificate. It replaces
+         * {@link #caFile} and {@code HIGHWATER_CA_CERT}. The client still enables host name verification.
+         */
+        public Builder sslContext(SSLContext context) {
+            this.sslContext = Objects.requireNonNull(context, "context");
+            return this;
+        }
+
+        /**
+         * Pins the client to the cluster with this id, as {@code highwater cluster status} prints it. The default is
+         * {@code HIGHWATER_CLUSTER_ID}.
+         */
         public Builder clusterId(String id) {
-            this.clusterId = Arguments.clusterId(id).toLowerCase(Locale.ROOT);
+            this.clusterId = Arguments.clusterId(id, "cluster id").toLowerCase(Locale.ROOT);
             return this;
         }
 

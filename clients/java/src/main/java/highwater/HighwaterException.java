@@ -2,7 +2,10 @@ package highwater;
 
 import java.util.Optional;
 
-/** A failed call. Invalid arguments throw {@link IllegalArgumentException} instead. */
+/**
+ * A failed call. After a network failure, {@link #getCause} returns that error. Invalid arguments throw
+ * {@link IllegalArgumentException} instead.
+ */
 public abstract sealed class HighwaterException extends RuntimeException implements Cloneable {
     private static final long serialVersionUID = 1;
 
@@ -19,8 +22,12 @@ public abstract sealed class HighwaterException extends RuntimeException impleme
     /** The node's error response, or null. */
     final transient Json problem;
 
-    private HighwaterException(String message, Outcome outcome, Json problem) {
-        super(message);
+    private HighwaterException(String message, Outcome outcome, Reply reply) {
+        this(message, outcome, reply == null ? null : reply.body(), reply == null ? null : reply.cause());
+    }
+
+    private HighwaterException(String message, Outcome outcome, Json problem, Throwable cause) {
+        super(message, cause);
         this.outcome = outcome;
         this.code = problem == null ? null : problem.text("code");
         this.problem = problem;
@@ -53,8 +60,8 @@ public abstract sealed class HighwaterException extends RuntimeException impleme
     public static final class Refused extends HighwaterException {
         private static final long serialVersionUID = 1;
 
-        Refused(String message, Json problem) {
-            super(message, Outcome.NOT_APPLIED, problem);
+        Refused(String message, Reply reply) {
+            super(message, Outcome.NOT_APPLIED, reply);
         }
     }
 
@@ -62,8 +69,8 @@ public abstract sealed class HighwaterException extends RuntimeException impleme
     public static final class Unavailable extends HighwaterException {
         private static final long serialVersionUID = 1;
 
-        Unavailable(String message, Json problem) {
-            super(message, Outcome.NOT_APPLIED, problem);
+        Unavailable(String message, Reply reply) {
+            super(message, Outcome.NOT_APPLIED, reply);
         }
     }
 
@@ -71,8 +78,8 @@ public abstract sealed class HighwaterException extends RuntimeException impleme
     public static final class UnknownOutcome extends HighwaterException {
         private static final long serialVersionUID = 1;
 
-        UnknownOutcome(String message, Json problem) {
-            super(message, Outcome.UNKNOWN, problem);
+        UnknownOutcome(String message, Json problem, Throwable cause) {
+            super(message, Outcome.UNKNOWN, problem, cause);
         }
     }
 

@@ -2,6 +2,7 @@ package highwater;
 
 import java.io.IOException;
 import java.net.ConnectException;
+import java.net.InetSocketAddress;
 import java.net.SocketTimeoutException;
 import java.net.UnknownHostException;
 import java.security.cert.CertificateException;
@@ -22,12 +23,14 @@ final class HttpTransport implements Transport {
     private static final long IDLE_TIME_MAX = 5_000;
 
     private final Trust trust;
+    private final Resolver resolver;
     private final long connectTimeout;
     /** The idle connections, the newest first. {@link #disconnect} replaces it. Guarded by {@code this}. */
     private Deque<Connection> pool = new ArrayDeque<>();
 
-    HttpTransport(Trust trust, long deadline) {
+    HttpTransport(Trust trust, Resolver.Dns dns, long deadline) {
         this.trust = trust;
+        this.resolver = new Resolver(dns);
         this.connectTimeout = Math.min(1_000, deadline / 4);
     }
 
@@ -37,24 +40,29 @@ final class HttpTransport implements Transport {
         long until = Background.now() + timeout;
         Deque<Connection> origin = currentPool();
         Connection connection = null;
+        boolean sent = false;
         try {
             connection = reuse(origin, node);
             if (connection == null) {
-                connection = Connection.open(node, trust, connectTimeout, until);
+                connection = connect(node, until);
             }
+            if (Background.now() >= until) {
+                throw new SocketTimeoutException("timed out");
+            }
+            sent = true;
             connection.closeAfter(until - Background.now());
             Response response = connection.exchange(method, target, headers, body);
+            resolver.noteResponse(connection.address);
             release(origin, connection);
             return response;
         } catch (IOException | IllegalArgumentException error) {
-            boolean sent = connection != null;
-            if (sent) {
-                connection.close();
+            if (connection != null) {
+                abandon(connection);
             }
-            if (error instanceof SocketTimeoutException || Background.now() >= until) {
-                throw new NoResponse(sent, "timed out", TIMEOUT_HINT);
-            }
-            throw new NoResponse(sent, error.toString(), hint(error));
+            // The timer ends I/O by closing the channel, so that error does not name the timeout.
+            boolean isClosedByTimer = Background.now() >= until && !(error instanceof SocketTimeoutException);
+            Exception cause = isClosedByTimer ? new SocketTimeoutException("timed out") : error;
+            throw new NoResponse(sent, cause, hint(cause));
         }
     }
 
@@ -62,6 +70,31 @@ final class HttpTransport implements Transport {
     public synchronized void disconnect() {
         pool.forEach(Connection::close);
         pool = new ArrayDeque<>();
+    }
+
+    /** Connects to the first address that accepts. Each address leaves half of the time to those after it. */
+    private Connection connect(Node node, long until) throws IOException {
+        var addresses = resolver.resolve(node, until).iterator();
+        IOException failure = null;
+        do {
+            InetSocketAddress address = addresses.next();
+            long share = (until - Background.now()) / (addresses.hasNext() ? 2 : 1);
+            resolver.noteAttempt(address);
+            try {
+                return new Connection(node, address, trust, Math.min(connectTimeout, share), until);
+            } catch (IOException error) {
+                resolver.noteFailure(address);
+                failure = failure == null || error instanceof SSLException ? error : failure;
+            }
+        } while (addresses.hasNext() && Background.now() < until);
+        throw failure;
+    }
+
+    /** Closes a failed connection and the idle ones to its address, each of which could waste another attempt. */
+    private synchronized void abandon(Connection failed) {
+        failed.close();
+        resolver.noteFailure(failed.address);
+        pool.stream().filter(idle -> idle.address.equals(failed.address)).forEach(Connection::close);
     }
 
     private synchronized Deque<Connection> currentPool() {
@@ -95,6 +128,9 @@ final class HttpTransport implements Transport {
     }
 
     private static String hint(Exception error) {
+        if (error instanceof SocketTimeoutException) {
+            return TIMEOUT_HINT;
+        }
         if (error instanceof ConnectException) {
             return "start the node, or correct the host and port";
         }
@@ -102,8 +138,11 @@ final class HttpTransport implements Transport {
             return "check the spelling of the host name, and DNS";
         }
         if (error instanceof SSLException && error.getCause() instanceof CertificateException) {
-            return "set caFile or HIGHWATER_CA_CERT to the cluster's CA certificate, and check that the node's "
-                    + "certificate is current and lists this host";
+            return "set caFile or HIGHWATER_CA_CERT to the cluster's CA certificate (with sslContext, add it there), "
+                    + "and check that the node's certificate is current and lists this host";
+        }
+        if (error instanceof SSLException) {
+            return "check that the port serves TLS, and set sslContext if a proxy requires a client certificate";
         }
         return "check that the node is running and that the URL has its API port and the right scheme";
     }

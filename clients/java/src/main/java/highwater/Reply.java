@@ -5,10 +5,11 @@ import highwater.HighwaterException.Unavailable;
 import java.util.Map;
 
 /**
- * The result of one attempt. The body is that of a success or of a node's error, and otherwise null. The status is 0
- * if there was no response.
+ * The result of one attempt. The body is that of a success or of a node's error, and otherwise null. If there was no
+ * response, the status is 0 and the cause is the network error.
  */
-record Reply(Kind kind, int status, Map<String, String> headers, Json body, String message, String hint) {
+record Reply(Kind kind, int status, Map<String, String> headers, Json body, String message, String hint,
+        Throwable cause) {
     /** {@code REJECTED} is final. The last two may be retried. */
     enum Kind { SUCCESS, REJECTED, NOT_APPLIED, UNKNOWN }
 
@@ -16,25 +17,26 @@ record Reply(Kind kind, int status, Map<String, String> headers, Json body, Stri
         int status = response.status();
         Json body = Json.parse(response.body());
         if (body != null && status < 300) {
-            return new Reply(Kind.SUCCESS, status, response.headers(), body, "", "");
+            return new Reply(Kind.SUCCESS, status, response.headers(), body, "", "", null);
         }
         if (body == null || body.text("code").isEmpty() || body.text("outcome").isEmpty()) {
             // A proxy may have forwarded the request, unless it redirected or rejected it.
             return new Reply(status >= 300 && status < 500 ? Kind.NOT_APPLIED : Kind.UNKNOWN, status,
                     response.headers(), null, node + " returned HTTP " + status + " without a Highwater response body",
-                    "check that the URL points to a node's API port, and check any proxy in between");
+                    "check that the URL points to a node's API port, and check any proxy in between", null);
         }
         Kind notApplied = body.isTrue("retryable") || status >= 500 ? Kind.NOT_APPLIED : Kind.REJECTED;
         String code = body.text("code");
         return new Reply(body.text("outcome").equals("not_applied") ? notApplied : Kind.UNKNOWN, status,
                 response.headers(), body, node + " returned " + code + ": " + body.text("detail"),
-                body.text("hint").isEmpty() ? "run `highwater errors " + code + "` for the fix" : body.text("hint"));
+                body.text("hint").isEmpty() ? "run `highwater errors " + code + "` for the fix" : body.text("hint"),
+                null);
     }
 
     static Reply of(Node node, Transport.NoResponse failure) {
         String summary = failure.sent ? node + " sent no complete response" : "cannot connect to " + node;
         return new Reply(failure.sent ? Kind.UNKNOWN : Kind.NOT_APPLIED, 0, Map.of(), null,
-                summary + " (" + failure.getMessage() + ")", failure.hint);
+                summary + " (" + failure.getMessage() + ")", failure.hint, failure.getCause());
     }
 
     /** Returns the error of a call that no node served. {@code last} is null if no attempt has ended. */
@@ -44,11 +46,15 @@ record Reply(Kind kind, int status, Map<String, String> headers, Json body, Stri
         }
         return last == null
                 ? new Unavailable("nothing was changed: timed out; " + Transport.TIMEOUT_HINT, null)
-                : new Unavailable("nothing was changed: " + last.message + "; " + last.hint, last.body);
+                : new Unavailable("nothing was changed: " + last.describe(), last);
     }
 
     Refused refused() {
-        return new Refused(message + "; " + hint, body);
+        return new Refused(describe(), this);
+    }
+
+    String describe() {
+        return message + "; " + hint;
     }
 
     boolean isUnauthenticated() {
@@ -68,6 +74,9 @@ record Reply(Kind kind, int status, Map<String, String> headers, Json body, Stri
     }
 
     private int rank() {
-        return body != null ? 2 : hint.equals(Transport.TIMEOUT_HINT) ? 0 : 1;
+        if (body != null) {
+            return body.text("code").equals("timed_out") ? 2 : 3;
+        }
+        return hint.equals(Transport.TIMEOUT_HINT) ? 0 : 1;
     }
 }

@@ -1,5 +1,6 @@
 package highwater;
 
+import java.net.SocketException;
 import java.util.HashMap;
 import java.util.Map;
 
@@ -45,7 +46,7 @@ final class Sender {
                 ? "this client has no token: set token, tokenFile or HIGHWATER_TOKEN_FILE"
                 : "check that the token belongs to this cluster and has not expired or been revoked";
         Reply.Kind kind = token.reload(secret) ? Reply.Kind.NOT_APPLIED : reply.kind();
-        return new Reply(kind, reply.status(), reply.headers(), reply.body(), reply.message(), hint);
+        return new Reply(kind, reply.status(), reply.headers(), reply.body(), reply.message(), hint, null);
     }
 
     /** Returns the id of the node at an address, or null. It sends no token, because another server may respond. */
@@ -56,7 +57,7 @@ final class Sender {
     private Reply send(Node node, Request request, String query, Map<String, String> headers, long budget) {
         try {
             if (closed) {
-                throw new Transport.NoResponse(false, "the client is closed", "create a new client");
+                throw new Transport.NoResponse(false, new SocketException("client closed"), "create a new client");
             }
             String target = request.path() + query;
             return Reply.of(node, transport.send(node, request.method(), target, headers, request.body(), budget));

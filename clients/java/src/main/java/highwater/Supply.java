@@ -10,6 +10,7 @@ import highwater.HighwaterException.UnknownOutcome;
 import java.util.ArrayDeque;
 import java.util.Queue;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Function;
 
@@ -194,13 +195,16 @@ final class Supply {
             error = expected;
         } catch (RuntimeException | Error unexpected) {
             // The handle would otherwise wait for this refill forever.
-            error = new UnknownOutcome("the refill failed: " + unexpected, null);
-            error.initCause(unexpected);
+            error = new UnknownOutcome("the refill failed: " + unexpected, null, unexpected);
         }
         HighwaterException cause = error;
-        boolean isCurrent = number == refills;
-        update(() -> fail(number, cause));
-        if (isCurrent) {
+        var isUnnoticed = new AtomicBoolean();
+        update(() -> {
+            // A waiting caller receives this error or the result of another refill.
+            isUnnoticed.set(number == refills && waiters.isEmpty());
+            fail(number, cause);
+        });
+        if (isUnnoticed.get()) {
             LOG.log(System.Logger.Level.WARNING, () -> "cannot refill sequence " + name + ": " + cause.getMessage());
         }
     }

@@ -7,6 +7,7 @@ import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
 import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
 
 /** Queries all nodes concurrently for their cluster, and decides how long to wait for slow ones. */
@@ -83,7 +84,12 @@ final class Survey {
         boolean hasUsable = false;
         Reply lastFailure = null;
         for (Report report; (report = arrivals.poll(end - now(), MILLISECONDS)) != null;) {
-            reports.set(nodes.indexOf(report.node()), report);
+            int index = nodes.indexOf(report.node());
+            // Probes of one URL may overlap, and a late failure must not replace a response.
+            if (!reports.get(index).isPending()) {
+                continue;
+            }
+            reports.set(index, report);
             if (report.isPending()) {
                 lastFailure = report.reply().orMoreInformative(lastFailure);
             } else {
@@ -102,13 +108,21 @@ final class Survey {
         return reports;
     }
 
+    /**
+     * Queries a node until it responds. A probe outlasts the wait for slow nodes, so that a slow node is not mistaken
+     * for a stopped one. The next probe still starts when a retry is due, because the URL may lead to another node.
+     */
     private void probe(Sender sender, Node node, long until) {
-        for (int failures = 0; !isOver && !sender.isClosed(); failures++) {
-            // A probe outlasts the wait for slow nodes, so that a slow node is not mistaken for a stopped one.
-            long budget = Math.min(WAIT_MAX + 1_000, (until - now()) * 9 / 10);
-            Report report = Report.of(node, sender.attempt(node, Sender.Request.CLUSTER, budget));
-            arrivals.add(report);
-            if (!report.isPending() || !Background.sleep(report.reply().backoff(failures))) {
+        long total = until - now();
+        for (int failures = 0; !isOver && !sender.isClosed() && now() < until; failures++) {
+            long left = until - now();
+            long budget = Math.min(WAIT_MAX + 1_000, left * 9 / 10);
+            Report report = CompletableFuture.supplyAsync(() -> {
+                Report result = Report.of(node, sender.attempt(node, Sender.Request.CLUSTER, budget));
+                arrivals.add(result);
+                return result;
+            }, Background.THREADS).completeOnTimeout(null, Caller.budget(failures, left, total), MILLISECONDS).join();
+            if (report != null && (!report.isPending() || !Background.sleep(report.reply().backoff(failures)))) {
                 return;
             }
         }

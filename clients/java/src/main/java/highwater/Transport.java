@@ -4,7 +4,7 @@ import java.util.Map;
 
 /** The interface between the client and the network, which the fake cluster replaces. */
 interface Transport {
-    String TIMEOUT_HINT = "check the node's load and the network path to it, or raise the deadline";
+    String TIMEOUT_HINT = "check the node's load, the network path to it and DNS, or raise the deadline";
 
     /** Sends the request at most once, and returns within {@code timeout} or after an interrupt. */
     Response send(Node node, String method, String target, Map<String, String> headers, String body, long timeout)
@@ -24,8 +24,8 @@ interface Transport {
         final boolean sent;
         final String hint;
 
-        NoResponse(boolean sent, String reason, String hint) {
-            super(reason);
+        NoResponse(boolean sent, Exception cause, String hint) {
+            super(cause);
             this.sent = sent;
             this.hint = hint;
         }

@@ -15,7 +15,7 @@ import javax.net.ssl.SSLSocket;
 import javax.net.ssl.SSLSocketFactory;
 import javax.net.ssl.TrustManagerFactory;
 
-/** Verifies nodes against a CA file, which may be replaced while the client runs, or the JVM's trust store. */
+/** Verifies nodes with a CA file, which may change while the client runs, or with an {@link SSLContext}. */
 final class Trust {
     private static final int FILE_BYTES_MAX = 1 << 20;
 
@@ -24,9 +24,10 @@ final class Trust {
     private final Path file;
     private volatile Loaded loaded;
 
-    /** A null {@code file} selects the JVM's trust store. */
-    Trust(Path file) {
+    /** At most one argument is set. Without either, the JVM's default context applies. */
+    Trust(Path file, SSLContext context) {
         this.file = file;
+        this.loaded = context == null ? null : new Loaded(null, context.getSocketFactory());
         try {
             reload();
         } catch (IOException | GeneralSecurityException error) {
@@ -40,7 +41,7 @@ final class Trust {
         } catch (IOException | GeneralSecurityException ignored) {
             // The file may be in the middle of a renewal. The next connection reads it again.
         }
-        var sockets = file == null ? (SSLSocketFactory) SSLSocketFactory.getDefault() : loaded.sockets();
+        var sockets = loaded == null ? (SSLSocketFactory) SSLSocketFactory.getDefault() : loaded.sockets();
         var socket = (SSLSocket) sockets.createSocket(plain, node.host().replaceAll("[\\[\\]]", ""), node.port(), true);
         SSLParameters parameters = socket.getSSLParameters();
         parameters.setEndpointIdentificationAlgorithm("HTTPS");

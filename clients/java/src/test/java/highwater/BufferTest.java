@@ -185,7 +185,7 @@ class BufferTest extends Support {
     }
 
     @Test
-    void failedBackgroundRefillIsLoggedAndRetriedBeforeTheBufferIsEmpty() throws Exception {
+    void failedRefillIsRetriedAndIsLoggedUnlessCallerWaits() throws Exception {
         var messages = new CopyOnWriteArrayList<String>();
         Logger logger = Logger.getLogger("highwater");
         logger.setFilter(entry -> !messages.add(entry.getLevel() + " " + entry.getMessage()));
@@ -193,12 +193,14 @@ class BufferTest extends Support {
         client.createSequence("few", SequenceSettings.defaults().withMaxValue(100_000));
         Sequence few = client.sequence("few", 100_000, 100_000);
 
+        assertThrows(Refused.class, client.sequence("absent")::nextId);
         few.nextIds(80_000);
 
         waitUntil(() -> {
             few.nextId();
             return messages.stream().filter(text -> text.matches("WARNING .* few: .*exhausted.*")).count() >= 2;
         });
+        assertTrue(messages.stream().noneMatch(text -> text.contains("absent")));
     }
 
     @Test

@@ -15,9 +15,12 @@ import java.io.InputStreamReader;
 import java.net.InetAddress;
 import java.net.ServerSocket;
 import java.net.Socket;
+import java.net.SocketTimeoutException;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 
@@ -28,7 +31,7 @@ class HttpTest extends Support {
             {"sequence":"photos","first":1,"last":1,"count":1,"increment":1,"cluster":"c","epoch":1,"term":1,
              "index":1,"future":{"field":[true]}}""";
 
-    private final HttpTransport transport = new HttpTransport(new Trust(null), PATIENCE.toMillis());
+    private HttpTransport transport = network();
     private ServerSocket listener;
     private Node node;
 
@@ -38,7 +41,7 @@ class HttpTest extends Support {
         listener.setSoTimeout((int) PATIENCE.toMillis());
         node = new Node(false, "127.0.0.1", listener.getLocalPort(), "");
         afterTest(listener);
-        afterTest(transport::disconnect);
+        afterTest(() -> transport.disconnect());
     }
 
     private Task<String> send(long timeout) {
@@ -136,6 +139,57 @@ class HttpTest extends Support {
         send();
 
         assertEquals(-1, socket.getInputStream().read());
+    }
+
+    @Test
+    void slowLookupServesTheNextAttemptButNoLaterConnection() throws Exception {
+        var lookups = new AtomicInteger();
+        var gate = new Semaphore(0);
+        transport = network(host -> {
+            lookups.incrementAndGet();
+            gate.acquire();
+            return InetAddress.getAllByName(host);
+        });
+        NoResponse timeout = failure(send(20));
+        assertFalse(timeout.sent);
+        assertMentions("DNS", assertInstanceOf(SocketTimeoutException.class, timeout.getCause()));
+
+        Task<String> call = send().awaitBlocked();
+        gate.release(1_000);
+        respond(accept(), OK);
+        call.result().get();
+        assertEquals(1, lookups.get());
+
+        transport.disconnect();
+        idleConnection();
+        assertEquals(2, lookups.get());
+    }
+
+    @Test
+    void newConnectionsAvoidAddressThatDoesNotRespond() throws Exception {
+        var frozen = new ServerSocket(node.port(), 50, InetAddress.getByName("127.0.0.2"));
+        afterTest(frozen);
+        transport = network(host -> new InetAddress[] {frozen.getInetAddress(), listener.getInetAddress()});
+        send();
+        afterTest(frozen.accept());
+
+        for (int round = 0; round < 2; round++) {
+            idleConnection();
+            transport.disconnect();
+        }
+    }
+
+    @Test
+    void failureClosesIdleConnectionsToItsAddress() throws Exception {
+        Task<String> call = send();
+        Socket busy = accept();
+        Socket idle = idleConnection();
+
+        busy.close();
+        failure(call);
+        send();
+
+        assertEquals(-1, idle.getInputStream().read());
     }
 
     private HighwaterClient clientThatReceives(String grant) {

@@ -10,6 +10,7 @@ import java.nio.file.Path;
 import java.nio.file.attribute.PosixFilePermissions;
 import java.time.Duration;
 import java.util.List;
+import java.util.Map;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.function.Executable;
 
@@ -36,6 +37,23 @@ class InputTest extends Support {
         assertInvalid(() -> builder().clusterId("production"));
 
         assertEquals(0, cluster.leases());
+    }
+
+    @Test
+    void clusterIdVariablePinsUnlessEmptyOrOverridden() {
+        String other = "a".repeat(32);
+
+        assertMentions("restart this process with the new id",
+                assertThrows(HighwaterException.Fenced.class, () -> open(withVariable(other)).lease("photos", 1)));
+        open(withVariable(other).clusterId(FakeCluster.CLUSTER_ID)).createSequence("photos");
+        open(withVariable("F".repeat(32))).createSequence("photos");
+        open(withVariable("")).createSequence("photos");
+        assertMentions("HIGHWATER_CLUSTER_ID", assertInvalid(withVariable("production")::build));
+    }
+
+    private static HighwaterClient.Builder withVariable(String clusterId) {
+        return new HighwaterClient.Builder(Map.of("HIGHWATER_CLUSTER_ID", clusterId), new FakeCluster()::send)
+                .deadline(PATIENCE);
     }
 
     @Test

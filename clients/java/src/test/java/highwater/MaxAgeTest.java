@@ -67,12 +67,11 @@ class MaxAgeTest extends Support {
     }
 
     @Test
-    void slowLeasesServeTheirBatchAndStartNoPrefetch() {
+    void slowLeasesServeOnlyTheirWaitingBatch() {
         duringLease = () -> millis.addAndGet(5_000);
         Sequence photos = client.sequence("photos", 10, 10, SECOND);
 
         assertArrayEquals(LongStream.rangeClosed(1, 29).toArray(), photos.nextIds(29));
-        millis.addAndGet(5_000);
         assertEquals(31, photos.nextId());
     }
 

@@ -9,14 +9,19 @@ import highwater.HighwaterException.Fenced;
 import highwater.HighwaterException.Overflow;
 import highwater.HighwaterException.Refused;
 import highwater.HighwaterException.Unavailable;
+import java.net.ConnectException;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.security.KeyStore;
+import java.security.cert.CertificateFactory;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.atomic.AtomicBoolean;
+import javax.net.ssl.SSLContext;
+import javax.net.ssl.TrustManagerFactory;
 import org.junit.jupiter.api.Test;
 
 /** Tests with real nodes. */
@@ -29,10 +34,10 @@ class NodesTest extends Support {
 
     /** Returns a builder whose client cannot reach {@code server} while {@code isDown} is set. */
     private static HighwaterClient.Builder partitioned(Server server, AtomicBoolean isDown) {
-        var network = new HttpTransport(new Trust(null), PATIENCE.toMillis());
+        HttpTransport network = network();
         return new HighwaterClient.Builder(Map.of(), (node, method, target, headers, body, timeout) -> {
             if (isDown.get() && node.toString().equals(server.url())) {
-                throw new Transport.NoResponse(false, "partitioned", "");
+                throw new Transport.NoResponse(false, new ConnectException("partitioned"), "");
             }
             return network.send(node, method, target, headers, body, timeout);
         }).deadline(PATIENCE);
@@ -109,6 +114,19 @@ class NodesTest extends Support {
         assertTrue(client.lease("photos", 1).cached());
     }
 
+    private static SSLContext contextThatTrusts(Path ca) throws Exception {
+        KeyStore store = KeyStore.getInstance("PKCS12");
+        store.load(null, null);
+        try (var input = Files.newInputStream(ca)) {
+            store.setCertificateEntry("ca", CertificateFactory.getInstance("X.509").generateCertificate(input));
+        }
+        var managers = TrustManagerFactory.getInstance("PKIX");
+        managers.init(store);
+        SSLContext context = SSLContext.getInstance("TLS");
+        context.init(null, managers.getTrustManagers(), null);
+        return context;
+    }
+
     @Test
     void tlsAndTokensAreVerified() throws Exception {
         Path other = directory.resolve("other/ca.crt");
@@ -127,6 +145,11 @@ class NodesTest extends Support {
         assertMentions("has no token", errorOf(() -> open(builder(url).caFile(ca)).lease("photos", 1)));
         Refused wrong = assertThrows(Refused.class, () -> open(builder(url).caFile(ca).token("x")).lease("photos", 1));
         assertEquals(Optional.of("unauthenticated"), wrong.code());
+
+        var custom = new HighwaterClient.Builder(Map.of("HIGHWATER_CA_CERT", other.toString()), null).nodes(url)
+                .deadline(PATIENCE).tokenFile(token).sslContext(contextThatTrusts(ca));
+        assertEquals(2, open(custom).lease("photos", 1).first());
+        assertMentions("not both", assertThrows(IllegalArgumentException.class, custom.caFile(ca)::build));
 
         Duration deadline = Duration.ofSeconds(1);
         HighwaterClient wrongCa = open(builder(url).caFile(other).tokenFile(token).deadline(deadline));

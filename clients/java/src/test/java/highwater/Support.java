@@ -4,6 +4,7 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
+import java.net.InetAddress;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -77,6 +78,14 @@ abstract class Support {
 
     static HighwaterClient.Builder builder(String... urls) {
         return new HighwaterClient.Builder(Map.of(), null).nodes(urls).deadline(PATIENCE);
+    }
+
+    static HttpTransport network() {
+        return network(InetAddress::getAllByName);
+    }
+
+    static HttpTransport network(Resolver.Dns dns) {
+        return new HttpTransport(new Trust(null, null), dns, PATIENCE.toMillis());
     }
 
     /** Starts a node, which exits with this JVM at the latest. It may not have a leader yet. */
