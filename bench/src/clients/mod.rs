@@ -14,10 +14,14 @@ use crate::error::BenchError;
 use crate::measurement::rounded;
 use crate::peers::{self, Durability, Highwater, Peer as _, Redis, SEQUENCE, Setup};
 use crate::process::{self, User};
-use crate::report::data::{AGENT_BATCH, Caller, IdRate, IdSource, Sample, Subject};
+use crate::report::data::{AGENT_BATCH, Caller, IdRate, IdSource, STRICT_CALLERS, Sample, Subject};
 
-/// The measurements of a round. Each is close to the Redis measurement that it is compared with.
-const MEASUREMENTS: [(Caller, IdSource); 15] = [
+/// The measurements of a round. Each is close to the one that it is compared with.
+const MEASUREMENTS: [(Caller, IdSource); 19] = [
+    (Caller::Rust, IdSource::SharedLeases),
+    (Caller::Rust, IdSource::ConcurrentLeases),
+    (Caller::Rust, IdSource::MaxAge),
+    (Caller::Rust, IdSource::Leases),
     (Caller::Rust, IdSource::TwoBuffers),
     (Caller::Rust, IdSource::Buffer),
     (Caller::Rust, IdSource::Redis),
@@ -42,9 +46,8 @@ const CALLERS: &str = "target/bench-callers";
 const WARM_IDS: u64 = 2_000_000;
 /// The ranges of a slower caller stop growing when they last this long.
 const WARM_TIME: Duration = Duration::from_secs(10);
-/// Redis has no ranges, but the caller must connect, and Node and Java must compile their hot
-/// code.
-const REDIS_WARM_TIME: Duration = Duration::from_secs(1);
+/// A caller without ranges must still connect, and Node and Java must compile their hot code.
+const SHORT_WARM_TIME: Duration = Duration::from_secs(1);
 
 /// The durations of one measurement.
 #[derive(Debug, Clone, Copy)]
@@ -102,7 +105,10 @@ async fn measure(
     redis: &Redis,
 ) -> Result<f64, BenchError> {
     let (subject, warm) = match source {
-        IdSource::Redis => (Subject::Redis, REDIS_WARM_TIME),
+        IdSource::Redis => (Subject::Redis, SHORT_WARM_TIME),
+        IdSource::Leases | IdSource::SharedLeases | IdSource::ConcurrentLeases => {
+            (Subject::Highwater, SHORT_WARM_TIME)
+        }
         _ => (Subject::Highwater, WARM_TIME),
     };
     // Even a Python caller should need several refills while it is measured.
@@ -119,6 +125,16 @@ async fn measure(
             let rate = match source {
                 IdSource::Redis => rust::from_server(&redis.main_offer(0), timing).await,
                 IdSource::TwoBuffers => rust::from_buffers(urls, 2, timing).await,
+                IdSource::MaxAge => {
+                    rust::ordered(urls, Some(Duration::from_secs(1)), 1, timing).await
+                }
+                IdSource::Leases => rust::ordered(urls, None, 1, timing).await,
+                IdSource::SharedLeases => {
+                    rust::ordered(urls, Some(Duration::ZERO), STRICT_CALLERS, timing).await
+                }
+                IdSource::ConcurrentLeases => {
+                    rust::ordered(urls, None, STRICT_CALLERS, timing).await
+                }
                 _ => rust::from_buffers(urls, 1, timing).await,
             };
             return rate.map_err(|fault| BenchError::Worker { subject, fault });
@@ -126,7 +142,6 @@ async fn measure(
     };
     let mut agent = None;
     match source {
-        IdSource::Buffer | IdSource::TwoBuffers => command.args(["buffer", &urls.join(",")]),
         IdSource::Redis => command.args(["redis", &format!("redis://{}", redis.address)]),
         IdSource::Agent | IdSource::AgentBatch => {
             let address = process::free_address()?;
@@ -139,6 +154,7 @@ async fn measure(
             let url = format!("http://{address}/v1/sequences/{SEQUENCE}/next?count={count}");
             command.args(["agent", &url])
         }
+        _ => command.args(["buffer", &urls.join(",")]),
     };
     command.args([SEQUENCE, &WARM_IDS.to_string()]);
     command.args([warm, measured].map(|time| time.as_secs_f64().to_string()));

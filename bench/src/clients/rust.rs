@@ -1,14 +1,16 @@
 //! The Rust caller, which takes ids one at a time from the client library or from a server.
 
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use highwater::RangeCount;
 use highwater::client::{Client, Sequence};
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinSet, LocalSet, spawn_blocking};
 
 use super::{Timing, WARM_IDS};
 use crate::load::Fault;
 use crate::measurement::u64_to_f64;
-use crate::peers::Offer;
+use crate::peers::{self, Offer};
 
 /// No other caller uses this sequence, so its high-water mark shows what this one was granted.
 const SEQUENCE: &str = "rust";
@@ -63,6 +65,35 @@ pub(super) async fn from_buffers(
     Ok(per_second)
 }
 
+/// Returns the combined ids per second of concurrent callers. They share a handle with this
+/// `max_age`, or else lease each id.
+pub(super) async fn ordered(
+    urls: Vec<String>,
+    max_age: Option<Duration>,
+    callers: u32,
+    timing: Timing,
+) -> Result<f64, Fault> {
+    let client = Client::builder().nodes(&urls).build().map_err(lost)?;
+    let name = peers::SEQUENCE.parse().map_err(lost)?;
+    let open = |age| client.sequence_builder(peers::SEQUENCE).max_age(age).open();
+    let handle = max_age.map(open).transpose().map_err(lost)?;
+    let next_id = Rc::new(async move || match &handle {
+        Some(handle) => handle.next_id().await.map_err(lost),
+        None => Ok(client
+            .lease(&name, RangeCount::ONE)
+            .await
+            .map_err(lost)?
+            .first()),
+    });
+    let (local, mut tasks) = (LocalSet::new(), JoinSet::new());
+    for _ in 0..callers {
+        let next_id = Rc::clone(&next_id);
+        tasks.spawn_local_on(async move { take(&*next_id, timing).await }, &local);
+    }
+    let results = local.run_until(tasks.join_all()).await;
+    results.into_iter().map(|taken| Ok(taken?.per_second)).sum()
+}
+
 /// Returns the ids that the handle served, and the number that it left unused.
 fn take_and_close(handle: &Sequence, timing: Timing) -> Result<(Taken, u64), Fault> {
     let runtime = tokio::runtime::Builder::new_current_thread().build()?;
@@ -90,7 +121,9 @@ async fn take(
         let begun = Instant::now();
         let mut ids = 0;
         while ids < ids_max && begun.elapsed() < time {
-            for _ in 0..IDS_PER_CLOCK_READ {
+            // A slow caller reads the clock more often, so that concurrent callers finish together.
+            let batch = (ids / 100).clamp(1, IDS_PER_CLOCK_READ);
+            for _ in 0..batch {
                 let id = next_id().await?;
                 if id <= last {
                     let text = format!("id {id} is not above the previous id {last}");
@@ -98,7 +131,7 @@ async fn take(
                 }
                 last = id;
             }
-            ids += IDS_PER_CLOCK_READ;
+            ids += batch;
         }
         Ok((ids, begun.elapsed()))
     };

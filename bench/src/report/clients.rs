@@ -1,11 +1,16 @@
 //! Generates the tables that compare the client libraries and the agent with Redis.
 
-use super::data::{AGENT_BATCH, Caller, IdSource, Results};
+use super::data::{AGENT_BATCH, Caller, IdSource, Results, STRICT_CALLERS};
 use super::figures::{Spread, count, number};
 use super::markdown::{captioned, cell, row};
 
 pub(super) fn clients(results: &Results) -> String {
-    let mut paragraphs = vec![libraries(results), threads(results), agent(results)];
+    let mut paragraphs = vec![
+        libraries(results),
+        threads(results),
+        max_age(results),
+        agent(results),
+    ];
     paragraphs.retain(|paragraph| !paragraph.is_empty());
     paragraphs.join("\n")
 }
@@ -73,6 +78,37 @@ fn threads(results: &Results) -> String {
         let speedup = speedup.written(number);
         format!("In Rust, 2 handles on 2 threads serve {speedup} times as many ids as 1 handle.\n")
     })
+}
+
+fn max_age(results: &Results) -> String {
+    let mut rows = vec![row([
+        "`max_age`",
+        "Callers",
+        "Ids/s",
+        "Ratio to one lease per id",
+    ])];
+    for (age, callers, source, other) in [
+        ("1 s", 1, IdSource::MaxAge, IdSource::Leases),
+        (
+            "0",
+            STRICT_CALLERS,
+            IdSource::SharedLeases,
+            IdSource::ConcurrentLeases,
+        ),
+    ] {
+        if let rates @ Some(_) = rate(results, Caller::Rust, source) {
+            let ratio = cell(ratio(results, Caller::Rust, source, other));
+            rows.push(vec![
+                age.to_owned(),
+                callers.to_string(),
+                cell(rates),
+                ratio,
+            ]);
+        }
+    }
+    let caption = "Rust callers on one thread share a handle that [limits the age of its ids](../guide/clients.md#limit-the-age-of-ids).\n\
+        They are compared with the same number of callers that lease each id.";
+    captioned(caption, &rows)
 }
 
 fn agent(results: &Results) -> String {

@@ -356,6 +356,9 @@ impl Caller {
     }
 }
 
+/// The number of concurrent callers that need ids in strict order.
+pub(crate) const STRICT_CALLERS: u32 = 64;
+
 /// The source of a caller's ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -364,6 +367,14 @@ pub(crate) enum IdSource {
     Buffer,
     /// Two handles, each on its own thread. The rate is their total.
     TwoBuffers,
+    /// One handle with a `max_age` of 1 second.
+    MaxAge,
+    /// One lease per id.
+    Leases,
+    /// One handle with a `max_age` of 0, which concurrent callers share. The rate is their total.
+    SharedLeases,
+    /// One lease per id, by concurrent callers. The rate is their total.
+    ConcurrentLeases,
     /// One request to Redis per id.
     Redis,
     /// One request to the agent per id.
