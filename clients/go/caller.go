@@ -85,6 +85,9 @@ func (c *caller) call(ctx context.Context, call call) (response, *Error) {
 			return response{}, c.giveUp(ctx, last, unknown)
 		}
 		budget := attemptBudget(attempts, timeLeft(ctx), shortest)
+		if left := timeLeft(ctx); len(candidates) == 1 && left < firstBudget {
+			budget = left // The only URL may be one slow node, which needs all of a short deadline.
+		}
 		received, failed := c.sender.attempt(ctx, next.node, call.request, budget)
 		if failed == nil {
 			c.topology.noteSuccess(next.node)

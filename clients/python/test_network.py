@@ -29,7 +29,7 @@ class Attempts(Case):
         with mock.patch.object(highwater._router, "now", lambda: 0):
             deadline, timeouts = Deadline(5), []
         while not deadline.is_too_late(sum(timeouts)):
-            timeouts.append(deadline.attempt_timeout(sum(timeouts), len(timeouts)))
+            timeouts.append(deadline.attempt_timeout(sum(timeouts), len(timeouts), 3))
 
         self.assertEqual(timeouts, [1, 2, 1, 0.5, 0.5])
         self.assertEqual([deadline.is_too_late(start) for start in (4.89, 4.91)], [False, True])

@@ -41,14 +41,14 @@ class Run:
         self.cluster, self.restored, self.urls = cluster, None, cluster.urls
         self.token_file, self.log = self.directory / "token", self.directory / "driver.log"
         self.increment = int(scenario.sequence.get("increment", 1))
-        self.create()
+        self.cli("sequence", "create", self.name, *flags(scenario.sequence))
+        self.create_token()
         case.addCleanup(self.restart_killed_nodes)
         addresses, host = [member.api for member in cluster.members], resolver.ALIVE if scenario.dns else "127.0.0.1"
         self.network = Network(case, addresses, lambda: cluster.leader().kill(), host)
         self.ledger, self.calls = Ledger(self.network.delivered), []
 
-    def create(self):
-        self.cli("sequence", "create", self.name, *flags(self.scenario.sequence))
+    def create_token(self):
         token = {"scope": f"lease:{self.name}", **self.scenario.token}
         self.cli("token", "create", self.name, "--out", self.token_file, *flags(token))
 
@@ -218,7 +218,7 @@ class Run:
         node.wait_until_ready()
         self.do_route("restored")
         self.token_file.unlink()
-        self.create()
+        self.create_token()
 
     def do_route(self, to):
         (node,) = {"original": self.cluster.members, "restored": [self.restored]}[to]

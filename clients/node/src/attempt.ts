@@ -9,7 +9,7 @@ import { type HttpResponse, LOOKUP_HINT, type NoResponse, TIMEOUT_HINT, type Tra
 /** The shortest timeout that a node accepts. */
 export const NODE_TIMEOUT_MIN_MS = 10;
 /** The time for the first attempt. It doubles with each attempt. */
-const FIRST_BUDGET_MS = 1_000;
+export const FIRST_BUDGET_MS = 1_000;
 /** The most time that the client allows for a response to arrive after the node's own timeout. */
 const MARGIN_MAX_MS = 250;
 const CONNECT_TIMEOUT_MAX_MS = 1_000;

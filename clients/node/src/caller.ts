@@ -5,6 +5,7 @@ import {
   attemptBudget,
   backoff,
   type Failure,
+  FIRST_BUDGET_MS,
   moreInformative,
   NODE_TIMEOUT_MIN_MS,
   refused,
@@ -107,7 +108,8 @@ export class Caller {
       if (attempts > 0 && !(await this.#waitToRetry(candidate, latest))) break;
       if (call.signal?.aborted) throw call.signal.reason;
       if (now() >= latest || call.isAbandoned?.()) break;
-      const budgetMs = attemptBudget(attempts, until - now(), shortestMs);
+      // The only URL may be one slow node, which needs all of a short deadline.
+      const budgetMs = attemptBudget(attempts, until - now(), candidates.length === 1 ? FIRST_BUDGET_MS / 2 : shortestMs);
       call.onSend?.();
       const result = await this.#sender.attempt(candidate.node, call, budgetMs);
       // An aborted attempt is not a failure of the node.

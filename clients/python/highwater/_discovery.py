@@ -130,7 +130,7 @@ class Discovery:
             if deadline.is_too_late(now()):
                 text = "the deadline expired before the nodes were checked"
                 raise (cause or Failure(text, hint="raise the deadline")).to_error()
-            await self._probe_all(survey, pending, deadline.attempt_timeout(now(), rounds))
+            await self._probe_all(survey, pending, deadline.attempt_timeout(now(), rounds, len(survey.listed)))
             self._require_one_cluster(survey)
             busy = survey.busy
             if survey.accepted and (survey.is_conclusive or not busy):

@@ -38,11 +38,12 @@ class Deadline:
         self._until = until
         self._shortest = min(max((until - now()) / 10, 0.02), 0.5)  # a shorter attempt is unlikely to succeed
 
-    def attempt_timeout(self, start: float, attempts: int) -> float:
+    def attempt_timeout(self, start: float, attempts: int, urls: int) -> float:
         """Returns the timeout of the attempt that begins at `start` and follows `attempts` others."""
         left = self._until - start
         share = min(_constants.FIRST_SHARE * 2.0 ** min(attempts, 10), left / 2, _constants.DEADLINE_MAX)
-        return left if left / 2 < self._shortest else share
+        # The only URL may be one slow node, which needs all of a short deadline.
+        return left if left < (1.0 if urls == 1 else 2 * self._shortest) else share
 
     def is_too_late(self, start: float) -> bool:
         """Whether an attempt that begins at `start` has too little time to succeed."""
@@ -82,7 +83,7 @@ class Router:
             if request.is_abandoned and request.is_abandoned():
                 break
             token = self.token.value
-            result = await self.attempt(node, request, deadline.attempt_timeout(start, attempts), token)
+            result = await self.attempt(node, request, deadline.attempt_timeout(start, attempts, len(not_before)), token)
             if isinstance(result, Response):
                 return result
             last = deadline.explain(last if attempts else None, result)
@@ -129,7 +130,10 @@ class Router:
         elif problem.get("code") == "unauthenticated":
             hint = "this client has no token: pass token= or token_file=, or set HIGHWATER_TOKEN_FILE"
         elif problem.get("code") == "unknown_sequence" and path.startswith("/v1/sequences/"):
-            hint = f"check the name, or create it with `highwater sequence create {path.split('/')[3]}`"
+            name = path.split("/")[3]
+            hint = f"check the name, or create it with `highwater sequence create {name}`"
+            if self._client._fence.highest(name) is not None:  # creating it again would repeat a counter's ids
+                hint = "it existed before, so check the node list, or recover it above every id that was ever granted"
         return Refused(f"{problem.get('detail')}; {hint}" if hint else str(problem.get("detail")), problem)
 
 

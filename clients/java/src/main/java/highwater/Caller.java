@@ -119,7 +119,10 @@ final class Caller {
             if (candidate.failures > 0 && !waitToRetry(candidate, latest) || now() >= latest || isStopped(call)) {
                 break;
             }
-            Reply reply = sender.attempt(candidate.node, call.request, budget(attempts, call.until - now(), deadline));
+            long left = call.until - now();
+            // The only URL may be one slow node, which needs all of a short deadline.
+            long budget = candidates.size() == 1 && left < FIRST_BUDGET ? left : budget(attempts, left, deadline);
+            Reply reply = sender.attempt(candidate.node, call.request, budget);
             if (reply.kind() == Reply.Kind.SUCCESS) {
                 topology.noteSuccess(candidate.node);
                 return reply;

@@ -63,6 +63,14 @@ public abstract sealed class HighwaterException extends RuntimeException impleme
         Refused(String message, Reply reply) {
             super(message, Outcome.NOT_APPLIED, reply);
         }
+
+        private Refused(String message, Json problem, Throwable cause) {
+            super(message, Outcome.NOT_APPLIED, problem, cause);
+        }
+
+        Refused withMessage(String message) {
+            return new Refused(message, problem, getCause());
+        }
     }
 
     /** No node served the request before the deadline or an interrupt. Nothing changed. */

@@ -93,6 +93,9 @@ final class Leases {
             // A cluster never forgets a sequence, so this error comes from another cluster.
             if (history != Fence.History.NONE && error.isRefusal("unknown_sequence")) {
                 topology.repeatCheck();
+                // The node's hint to create the sequence would repeat a counter's ids.
+                throw error.withMessage("sequence " + name + " no longer exists, so the node is in another cluster; "
+                        + "check the node list, or recover the sequence above every id that was ever granted");
             }
             throw error;
         }
