@@ -1,6 +1,7 @@
 //! A minimal worker that takes ids from an in-memory buffer.
 //!
-//! Run `highwater serve` in one terminal and `cargo run --example worker` in another.
+//! Run `highwater serve` in one terminal. In another, run `highwater sequence create albums` once,
+//! and then `cargo run --example worker`.
 #![expect(clippy::print_stdout, reason = "it is what an example is for")]
 
 use highwater::client::Client;
@@ -9,9 +10,6 @@ use highwater::client::Client;
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let nodes = std::env::var("HIGHWATER_URL").unwrap_or("http://127.0.0.1:7101".to_owned());
     let client = Client::builder().nodes(nodes.split(',')).build()?;
-    client
-        .create_sequence(&"albums".parse()?, &Default::default())
-        .await?;
 
     let albums = client.sequence("albums")?;
     for _ in 0..3 {

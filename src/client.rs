@@ -31,6 +31,6 @@ pub use highwater_client::{
     BlockingSequence, BuildError, Changes, Client, ClientBuilder, ClientError, Consistency,
     Created, DEADLINE_MAX, DEADLINE_MIN, Download, FakeCluster, FakeFault, FenceReason, Grant,
     IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey, IdempotencyKeyError, Ids, ListQuery, Members,
-    NODES_MAX, NextError, NodeUrl, OpenError, Reads, Run, Sequence, Setback, SetbackReason, Spread,
-    Tokens, TrustError,
+    NODES_MAX, NextError, NodeUrl, OpenError, Reads, Run, Sequence, SequenceBuilder, Setback,
+    SetbackReason, Spread, Tokens, TrustError,
 };

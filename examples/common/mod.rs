@@ -21,7 +21,8 @@ pub(crate) fn nodes() -> Vec<String> {
     addresses.split(',').map(str::to_owned).collect()
 }
 
-/// Creates a sequence with a random suffix, so that every run gets the same ids.
+/// Creates a sequence with a random suffix, so that every run gets the same ids. Only a
+/// demonstration should do this. An application uses a sequence that the operator has created.
 pub(crate) async fn new_sequence(
     client: &Client,
     name: &str,

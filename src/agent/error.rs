@@ -1,5 +1,5 @@
 //! The agent's request errors and their problem documents. A problem returned by the cluster is
-//! passed through unchanged.
+//! passed through.
 
 use std::time::Duration;
 
@@ -68,6 +68,14 @@ impl RequestError {
     /// Returns the problem document for the response body.
     fn problem(&self) -> Problem {
         let (code, hint) = match self {
+            // The node's hint names a header, but the agent sends only its own token.
+            Self::Client(ClientError::Refused { problem }) if problem.code == "unauthenticated" => {
+                let hint = "give the agent a valid token with --token-file".to_owned();
+                return Problem {
+                    hint,
+                    ..(**problem).clone()
+                };
+            }
             Self::Invalid(problem) | Self::Client(ClientError::Refused { problem }) => {
                 return (**problem).clone();
             }
@@ -100,10 +108,9 @@ impl RequestError {
                 "check the thread and memory limits of the agent's process",
             ),
             Self::Draining => (ProblemCode::Draining, "retry after the agent has restarted"),
-            Self::Client(ClientError::Fenced { .. }) => (
-                ProblemCode::Fenced,
-                "stop issuing ids, and check that the agent uses the right cluster and that any restore advanced the sequence far enough",
-            ),
+            Self::Client(error @ ClientError::Fenced { .. }) => {
+                (ProblemCode::Fenced, error.way_out())
+            }
             Self::Client(error) if error.outcome() == ProblemOutcome::Unknown => (
                 ProblemCode::TimedOut,
                 "retry the request; at worst this leaves a gap",

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use highwater_client::{Client, OpenError, Sequence};
 use highwater_common::sequence::{Range, SequenceName};
@@ -25,6 +25,7 @@ pub(super) const HANDLES_MAX: usize = 1_000;
 #[derive(Debug)]
 pub(super) struct Handles {
     client: Client,
+    max_age: Option<Duration>,
     open: Mutex<BTreeMap<SequenceName, Entry>>,
 }
 
@@ -42,9 +43,10 @@ impl Entry {
 }
 
 impl Handles {
-    pub(super) fn new(client: Client) -> Self {
+    pub(super) fn new(client: Client, max_age: Option<Duration>) -> Self {
         Self {
             client,
+            max_age,
             open: Mutex::default(),
         }
     }
@@ -68,7 +70,11 @@ impl Handles {
             let oldest = oldest.ok_or(RequestError::TooManySequences)?.0.clone();
             open.remove(&oldest);
         }
-        let handle = self.client.sequence(name.as_str());
+        let mut builder = self.client.sequence_builder(name.as_str());
+        if let Some(max_age) = self.max_age {
+            builder = builder.max_age(max_age);
+        }
+        let handle = builder.open();
         let handle = Arc::new(handle.map_err(|error: OpenError| RequestError::NoHandle {
             reason: error.to_string(),
         })?);
@@ -117,8 +123,6 @@ impl Handles {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use highwater_client::{FakeCluster, FakeFault, NextError};
     use highwater_common::wire::CreateBody;
     use tokio::time::{sleep, timeout};
@@ -130,7 +134,7 @@ mod tests {
     }
 
     fn handles() -> Handles {
-        Handles::new(FakeCluster::new().client_builder().build().unwrap())
+        Handles::new(FakeCluster::new().client_builder().build().unwrap(), None)
     }
 
     #[test]
@@ -200,7 +204,7 @@ mod tests {
     async fn handles_close_concurrently_when_cluster_is_unresponsive() {
         let cluster = FakeCluster::new();
         let client = cluster.client_builder().deadline(WAIT_LIMIT * 3);
-        let handles = Handles::new(client.build().unwrap());
+        let handles = Handles::new(client.build().unwrap(), None);
         let [first, second] = ["a", "b"].map(|name| name.parse().unwrap());
         let settings = CreateBody::default();
         for name in [&first, &second] {

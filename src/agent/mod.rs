@@ -46,10 +46,14 @@ pub(crate) struct Agent {
 
 impl Agent {
     /// Binds the listener. Does not contact the cluster.
-    pub(crate) async fn bind(client: Client, listen: &Listen) -> Result<Self, AgentError> {
+    pub(crate) async fn bind(
+        client: Client,
+        max_age: Option<Duration>,
+        listen: &Listen,
+    ) -> Result<Self, AgentError> {
         Ok(Self {
             listener: Listener::bind(listen).await?,
-            handles: Arc::new(Handles::new(client)),
+            handles: Arc::new(Handles::new(client, max_age)),
         })
     }
 

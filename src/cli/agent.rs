@@ -2,13 +2,14 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use highwater_harness::interrupted;
 use highwater_server::cross_site::WebOrigin;
 use highwater_server::types::ClusterId;
 use serde_json::json;
 
-use super::args::{Connect, block_on};
+use super::args::{Connect, block_on, parse_duration};
 use super::error::{CliError, Exit};
 use super::output::Output;
 use crate::agent::{Agent, Listen};
@@ -46,6 +47,10 @@ pub(super) struct Args {
     /// Use only nodes of the cluster with this id, as printed by `highwater cluster status`
     #[arg(long, value_name = "ID", env = "HIGHWATER_CLUSTER_ID")]
     cluster_id: Option<ClusterId>,
+    /// Serve only ids that were leased at most this long before the request, such as 1s, or 0s for
+    /// strict order [default: unlimited]
+    #[arg(long, value_name = "TIME", env = "HIGHWATER_AGENT_MAX_AGE", value_parser = parse_duration)]
+    max_age: Option<Duration>,
     /// Accept browser requests from these origins and for their host names, such as
     /// http://localhost:3000
     #[arg(
@@ -67,7 +72,7 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
     let client = client.build()?;
     let listen = args.socket.map_or(Listen::Tcp(args.listen), Listen::Unix);
     block_on(async {
-        let agent = Agent::bind(client, &listen).await?;
+        let agent = Agent::bind(client, args.max_age, &listen).await?;
         let address = agent.address();
         output.data(&address, &json!({"listen": address}))?;
         for (sequence, unused) in agent.run(args.allowed_origin, interrupted()).await {

@@ -33,7 +33,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn force_quorum(&self) -> Result<ForcedQuorumBody, ClientError> {
         let path = "/v1/cluster/force-quorum".to_owned();
-        let request = Request::new(Method::POST, path, Effect::Idempotent);
+        let request = Request::new(Method::POST, path, Effect::Idempotent).long_running();
         self.call(request).await?.parse_body(Some)
     }
 
@@ -41,7 +41,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn finish_restore(&self) -> Result<FinishedRestoreBody, ClientError> {
         let path = "/v1/cluster/finish-restore".to_owned();
-        let request = Request::new(Method::POST, path, Effect::Idempotent);
+        let request = Request::new(Method::POST, path, Effect::Idempotent).long_running();
         self.call(request).await?.parse_body(Some)
     }
 

@@ -16,7 +16,10 @@ impl SetbackReason {
             Self::Foreign { status: 500.. } => {
                 "check that the proxy at this address reaches a node"
             }
-            Self::Foreign { .. } => "another HTTP server is at this address: use a node's address",
+            Self::Foreign { .. } => {
+                "another HTTP server is at this address: use a node's address, or check the \
+                 proxy's path prefix and access rules"
+            }
         }
     }
 }
@@ -28,6 +31,7 @@ fn connection_advice(failure: ConnectionFailure) -> &'static str {
     match failure {
         F::Refused => "no node is listening at this address: start one, or correct the address",
         F::UnknownHost => "check the host name and this machine's DNS configuration",
+        F::LookupTimedOut => "check this machine's DNS servers, or raise the deadline",
         F::TimedOut | F::NoRoute => {
             "check that the host is up and that no firewall blocks the port"
         }

@@ -43,7 +43,7 @@ impl Client {
     async fn download(&self, path: &str) -> Result<Download, ClientError> {
         let request = Request::new(Method::GET, path.to_owned(), Effect::None);
         let (node, response) = self
-            .call(request.with_streaming_response())
+            .call(request.with_streaming_response().long_running())
             .await?
             .into_stream()?;
         Ok(Download { node, response })

@@ -14,6 +14,7 @@ use crate::credentials::Credentials;
 use crate::fence::Fence;
 use crate::nodes::{NodeUrl, NodeUrlError, Nodes};
 use crate::per_process::PerProcess;
+use crate::resolver::Resolver;
 use crate::retries::RetryLimiter;
 use crate::sequence::Registry;
 use crate::state::{Shared, State};
@@ -190,6 +191,7 @@ impl ClientBuilder {
             credentials,
             fence: Fence::new(self.cluster_id),
             check,
+            resolver: Resolver::default(),
             retries: RetryLimiter::default(),
             on_retry: self.on_retry,
             handles: Registry::default(),

@@ -11,15 +11,19 @@
 
 use std::time::Duration;
 
+use highwater_common::connection::ConnectionFailure;
 use highwater_common::sequence::RangeCount;
 use highwater_common::wire::{KEY_HEADER, ProblemFacts};
+use hyper_util::client::legacy::connect::CaptureConnection;
 use reqwest::Method;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use serde::Serialize;
+use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use crate::budget::{BUDGET_MIN, Budget, shortest_retry};
 use crate::error::{ClientError, Setback, SetbackReason};
-use crate::nodes::{Candidate, Fallback, NodeUrl};
+use crate::nodes::{Candidate, NodeUrl, Rotation};
 use crate::response::{AttemptOutcome, SuccessResponse, classify_response};
 use crate::{Client, IdempotencyKey, to_json};
 
@@ -30,14 +34,6 @@ pub(crate) const UNAUTHENTICATED: u16 = 401;
 /// The most time that the client allows for a response to arrive after the node's own timeout.
 /// Test: `node_timeout_is_shorter_than_client_deadline`.
 const MARGIN_MAX: Duration = Duration::from_millis(250);
-
-/// The time budget of the first attempt if there are several nodes. A failover takes less than
-/// that, so a node that has not responded may be partitioned. The budget doubles with each
-/// attempt, because all nodes may be busy, but never exceeds half of the remaining time.
-pub(crate) const FIRST_ATTEMPT_BUDGET: Duration = Duration::from_secs(1);
-/// The time budget below which an attempt may fail only because the deadline is near. A node then
-/// has too little time for its peers, and may report a healthy one as unreachable.
-const CONCLUSIVE_BUDGET_MIN: Duration = Duration::from_millis(500);
 
 /// The effect of sending a request twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,6 +84,7 @@ pub(crate) struct Request {
     /// The count of a lease that the caller can retry with fewer ids.
     shrinkable: Option<RangeCount>,
     is_retried: bool,
+    is_long_running: bool,
 }
 
 impl Request {
@@ -103,6 +100,7 @@ impl Request {
             node_timeout: None,
             shrinkable: None,
             is_retried: true,
+            is_long_running: false,
         }
     }
 
@@ -141,6 +139,13 @@ impl Request {
         self
     }
 
+    /// Marks a request that a healthy node may need the whole deadline for. The client interrupts
+    /// it only to try another URL.
+    pub(crate) fn long_running(mut self) -> Self {
+        self.is_long_running = true;
+        self
+    }
+
     /// Marks a lease of `count` ids that the caller can retry with fewer.
     pub(crate) fn shrinkable(mut self, count: RangeCount) -> Self {
         self.shrinkable = Some(count);
@@ -172,11 +177,12 @@ struct AttemptHistory {
 impl AttemptHistory {
     /// Records a failure, unless the previous one explains more. A node that reports "no leader"
     /// explains more than another that is down. A connect timeout explains more than an elapsed
-    /// deadline. A response explains more than a later attempt below [`CONCLUSIVE_BUDGET_MIN`].
-    fn record(&mut self, setback: Box<Setback>, budget: Duration) {
+    /// deadline. Near the deadline, a timeout explains nothing, and no failure explains more than
+    /// an earlier response.
+    fn record(&mut self, setback: Box<Setback>, budget: Budget) {
         use SetbackReason::{Elapsed, NotConnected, Problem};
-        let had_time = CONCLUSIVE_BUDGET_MIN <= budget;
-        if self.is_conclusive && !had_time {
+        let had_time = !budget.is_near_deadline;
+        if !had_time && (self.is_conclusive || self.last.is_some() && is_timeout(&setback.reason)) {
             return;
         }
         let keeps_previous =
@@ -191,6 +197,14 @@ impl AttemptHistory {
             self.is_conclusive = had_time && matches!(setback.reason, Problem(_));
             self.last = Some(setback);
         }
+    }
+
+    /// Records a failure after which the request may have been applied.
+    fn record_unknown(&mut self, setback: Box<Setback>, budget: Budget) {
+        if self.unknown.is_none() || !(budget.is_near_deadline && is_timeout(&setback.reason)) {
+            self.unknown = Some(setback.clone());
+        }
+        self.record(setback, budget);
     }
 }
 
@@ -215,21 +229,22 @@ impl Client {
         let known = shared.nodes.usable();
         let mut rotation = shared.nodes.rotation(&known);
         let mut history = AttemptHistory::default();
+        let mut latest = deadline - BUDGET_MIN;
         loop {
             let candidate = rotation.next();
-            let latest = deadline - NODE_TIMEOUT_MIN * 2;
             let may_send = request.is_retried || history.attempts == 0;
             if !may_send || latest <= candidate.not_before.max(Instant::now()) {
                 shared.check.repeat_if_provisional();
                 return Err(self.final_error(history, candidate, request.effect));
             }
             shared.report_retry(history.last.as_deref());
-            sleep_until(candidate.not_before).await;
+            wait_until(candidate.not_before).await;
+            let budget = self.budget(&request, &rotation, history.attempts, deadline);
             history.attempts += 1;
-            let budget = attempt_budget(rotation.others(), history.attempts, deadline);
             let authorization = shared.credentials.authorization();
             let node = candidate.url;
-            let attempt = self.attempt(&request, &authorization, budget, node, deadline, facts);
+            let attempt =
+                self.attempt(&request, &authorization, budget.time, node, deadline, facts);
             let retry_after = match attempt.await {
                 AttemptOutcome::Success(response) => {
                     rotation.record_response(candidate);
@@ -268,15 +283,33 @@ impl Client {
                     reason,
                     retry_after,
                 } => {
-                    let setback = candidate.setback(reason);
-                    history.unknown = Some(setback.clone());
-                    history.record(setback, budget);
+                    history.record_unknown(candidate.setback(reason), budget);
                     retry_after
                 }
             };
             rotation.record_failure(candidate, retry_after);
+            latest = deadline - shortest_retry(self.deadline);
             sleep_until(shared.retries.reserve(Instant::now()).min(latest)).await;
         }
+    }
+
+    fn budget(
+        &self,
+        request: &Request,
+        rotation: &Rotation<'_>,
+        failures: u32,
+        deadline: Instant,
+    ) -> Budget {
+        let left = deadline.saturating_duration_since(Instant::now());
+        let mut budget = if rotation.has_others() {
+            Budget::new(failures, left, self.deadline)
+        } else {
+            Budget::for_single_url(failures, left, self.deadline)
+        };
+        if !request.is_retried || request.is_long_running && !rotation.has_others() {
+            budget.time = left;
+        }
+        budget
     }
 
     /// Sends the request to one node. The node's timeout is shorter than the client's, so that the
@@ -320,16 +353,43 @@ impl Client {
                 .header(CONTENT_TYPE, "application/json")
                 .body(body.clone());
         }
+        let mut connection = None;
         let exchange = async {
-            let response = self.transport.send(builder, &connections).await;
+            let response = self
+                .transport
+                .send(builder, &connections, &mut connection)
+                .await;
             classify_response(response, node, request.effect, request.response_mode, facts).await
         };
-        timeout_at(until, exchange)
-            .await
-            .unwrap_or(AttemptOutcome::Unknown {
+        // Dropping an unfinished exchange closes its connection.
+        let outcome = timeout_at(until, exchange).await;
+        outcome.unwrap_or_else(|_elapsed| self.handle_timeout(node, connection))
+    }
+
+    /// Returns the outcome of an attempt that timed out, and moves on to the host's next address.
+    fn handle_timeout(
+        &self,
+        node: &NodeUrl,
+        connection: Option<CaptureConnection>,
+    ) -> AttemptOutcome {
+        let resolver = &self.shared().resolver;
+        resolver.rotate(node.host());
+        if connection.is_none_or(|connection| connection.connection_metadata().is_some()) {
+            return AttemptOutcome::Unknown {
                 reason: SetbackReason::Elapsed,
                 retry_after: None,
-            })
+            };
+        }
+        let failure = if resolver.is_pending(node.host()) {
+            ConnectionFailure::LookupTimedOut
+        } else {
+            ConnectionFailure::TimedOut
+        };
+        let cause = failure.message().to_owned();
+        AttemptOutcome::NotApplied {
+            reason: SetbackReason::NotConnected { cause },
+            retry_after: None,
+        }
     }
 
     fn final_error(
@@ -356,15 +416,23 @@ impl Client {
     }
 }
 
-/// Returns the time budget of an attempt.
-fn attempt_budget(fallback: Fallback, attempt: u32, deadline: Instant) -> Duration {
-    let left = deadline.saturating_duration_since(Instant::now());
-    match fallback {
-        Fallback::None => left,
-        Fallback::Available => {
-            let doubled = 2_u32.saturating_pow(attempt.saturating_sub(1));
-            FIRST_ATTEMPT_BUDGET.saturating_mul(doubled).min(left / 2)
-        }
+/// Waits until `time`. Uses no timer if it has passed, because tokio rounds timers up to the next
+/// millisecond, which would delay every lease.
+async fn wait_until(time: Instant) {
+    if Instant::now() < time {
+        sleep_until(time).await;
+    } else {
+        consume_budget().await;
+    }
+}
+
+fn is_timeout(reason: &SetbackReason) -> bool {
+    match reason {
+        SetbackReason::NotConnected { cause } => matches!(
+            ConnectionFailure::from_message(cause),
+            Some(ConnectionFailure::TimedOut | ConnectionFailure::LookupTimedOut)
+        ),
+        reason => *reason == SetbackReason::Elapsed,
     }
 }
 
@@ -383,20 +451,42 @@ mod tests {
         })
     }
 
+    fn budget(left_ms: u64) -> Budget {
+        Budget::new(1, Duration::from_millis(left_ms), Duration::from_secs(5))
+    }
+
+    #[test]
+    fn timeout_near_the_deadline_does_not_replace_an_earlier_cause() {
+        let failure = |reason| {
+            Box::new(Setback {
+                reason,
+                ..*setback("")
+            })
+        };
+        let bad_gateway = failure(SetbackReason::Foreign { status: 502 });
+        let mut history = AttemptHistory::default();
+
+        history.record_unknown(bad_gateway.clone(), budget(2_000));
+        history.record_unknown(failure(SetbackReason::Elapsed), budget(200));
+
+        assert_eq!(history.last, Some(bad_gateway));
+        assert_eq!(history.unknown, history.last);
+    }
+
     #[test]
     fn attempt_near_the_deadline_does_not_replace_an_earlier_response() {
-        for (budgets_ms, reported) in [
-            ([1_000, 500, 20], "second"),
-            ([1_000, 250, 20], "first"),
-            ([250, 100, 20], "third"),
+        for (left_ms, reported) in [
+            ([2_000, 1_000, 100], "second"),
+            ([2_000, 500, 100], "first"),
+            ([500, 200, 100], "third"),
         ] {
             let mut history = AttemptHistory::default();
 
-            for (code, budget) in ["first", "second", "third"].into_iter().zip(budgets_ms) {
-                history.record(setback(code), Duration::from_millis(budget));
+            for (code, left) in ["first", "second", "third"].into_iter().zip(left_ms) {
+                history.record(setback(code), budget(left));
             }
 
-            assert_eq!(history.last, Some(setback(reported)), "{budgets_ms:?}");
+            assert_eq!(history.last, Some(setback(reported)), "{left_ms:?}");
         }
     }
 }

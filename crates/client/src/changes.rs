@@ -183,7 +183,9 @@ impl<'a> Changes<'a> {
     /// [`ClientError::Refused`] if the range may include names that are still in use. For any
     /// error, [`ClientError::outcome`] reports whether the change may have been applied.
     pub async fn purge_sequences(self, names: &PurgeBody) -> Result<PurgedBody, ClientError> {
-        let request = self.request(Method::POST, "/v1/purges".to_owned());
+        let request = self
+            .request(Method::POST, "/v1/purges".to_owned())
+            .long_running();
         let response = self.client.call(request.with_body(names)).await?;
         response.parse_body(Some)
     }
@@ -220,7 +222,9 @@ impl<'a> Changes<'a> {
     /// whether the import may have been applied. If the cluster rejects the list,
     /// [`ClientError::position`] identifies the invalid entry.
     pub async fn import(self, sequences: &[ImportBody]) -> Result<Vec<ImportedBody>, ClientError> {
-        let request = self.request(Method::POST, "/v1/sequences".to_owned());
+        let request = self
+            .request(Method::POST, "/v1/sequences".to_owned())
+            .long_running();
         let names = sequences
             .iter()
             .filter_map(|part| part.sequence.parse().ok());

@@ -1,11 +1,11 @@
 //! HTTP connection pools, with TLS for `https://` nodes.
 //!
-//! HTTPS uses hyper directly. Enabling reqwest's TLS feature would make every other reqwest client
-//! in the same program depend on a crypto provider being installed first, and a program that
-//! installs none would panic.
+//! hyper sends the requests. reqwest counts the DNS lookup against its connect timeout, and does not
+//! report whether a cancelled request had a connection. Its TLS feature would also make every other
+//! reqwest client in the same program panic unless a crypto provider is installed first.
 //!
-//! hyper alone could send every request, with about a third fewer crates. reqwest stays because the
-//! public `BuildError::Http` holds a `reqwest::Error`.
+//! reqwest only builds requests and reads responses. It stays because the public `BuildError::Http`
+//! holds a `reqwest::Error`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use highwater_common::trust::{self, CaFileVerifier};
 use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::Client as HttpsClient;
-use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::Client as Pool;
+use hyper_util::client::legacy::connect::{CaptureConnection, HttpConnector, capture_connection};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use reqwest::header::{HeaderValue, USER_AGENT};
 use reqwest::{Body, Method, Request, RequestBuilder, Response, Url};
@@ -22,10 +22,11 @@ use rustls::ClientConfig;
 use rustls::client::Resumption;
 
 use crate::BuildError;
+use crate::resolver::Resolver;
 use crate::transport::SendError;
 
-/// The longest wait for a connection. After it the client tries another node, even if the deadline
-/// allows more time.
+/// The longest wait for a TCP connection, which excludes the DNS lookup and is divided among the
+/// host's addresses. After it the attempt fails, even if its budget allows more time.
 /// Not reached: the HTTP library enforces it.
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 /// The maximum number of idle connections per node. Further ones are closed.
@@ -90,14 +91,19 @@ impl Security {
 /// Connection pools. Each connection is driven by the runtime that opened it.
 #[derive(Debug, Clone)]
 pub struct Connections {
-    http: reqwest::Client,
-    https: Option<Arc<HttpsClient<HttpsConnector<HttpConnector>, Body>>>,
+    requests: reqwest::Client,
+    http: Arc<Pool<HttpConnector<Resolver>, Body>>,
+    https: Option<Arc<Pool<HttpsConnector<HttpConnector<Resolver>>, Body>>>,
 }
 
 impl Connections {
     /// Creates empty pools.
-    pub(crate) fn new(deadline: Duration, security: &Security) -> Result<Self, BuildError> {
-        Self::with_idle(IDLE_CONNECTIONS_MAX, deadline, security)
+    pub(crate) fn new(
+        deadline: Duration,
+        security: &Security,
+        resolver: &Resolver,
+    ) -> Result<Self, BuildError> {
+        Self::with_idle(IDLE_CONNECTIONS_MAX, deadline, security, resolver)
     }
 
     /// Creates pools that open a new connection for each request, because an idle connection may
@@ -106,35 +112,43 @@ impl Connections {
     /// # Errors
     /// [`BuildError::Http`] if the HTTP client cannot be built.
     pub fn without_keep_alive(deadline: Duration, security: &Security) -> Result<Self, BuildError> {
-        Self::with_idle(0, deadline, security)
+        Self::with_idle(0, deadline, security, &Resolver::default())
     }
 
-    fn with_idle(idle: usize, deadline: Duration, security: &Security) -> Result<Self, BuildError> {
-        let connect_timeout = CONNECT_TIMEOUT_MAX.min(deadline / 4);
+    fn with_idle(
+        idle: usize,
+        deadline: Duration,
+        security: &Security,
+        resolver: &Resolver,
+    ) -> Result<Self, BuildError> {
+        let mut tcp = HttpConnector::new_with_resolver(resolver.clone());
+        tcp.set_nodelay(true);
+        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT_MAX.min(deadline / 4)));
+        let mut pool = Pool::builder(TokioExecutor::new());
+        pool.pool_max_idle_per_host(idle)
+            .pool_idle_timeout(IDLE_TIME_MAX)
+            .pool_timer(TokioTimer::new());
+        let http = Arc::new(pool.build(tcp.clone()));
         let https = match security {
             Security::Plain => None,
-            Security::Tls(config) => Some(Arc::new(https(idle, connect_timeout, config))),
+            Security::Tls(config) => {
+                tcp.enforce_http(false);
+                let tls = HttpsConnector::from((tcp, Arc::clone(config)));
+                Some(Arc::new(pool.build(tls)))
+            }
         };
-        // Redirects are off because nodes forward requests inside the cluster. Proxies are off
-        // because the response must come from the node itself. Automatic retries are off because
-        // only the caller knows which requests are safe to send twice.
-        let http = reqwest::Client::builder()
-            .redirect(reqwest::redirect::Policy::none())
-            .retry(reqwest::retry::never())
-            .no_proxy()
-            .http1_only()
-            .connect_timeout(connect_timeout)
-            .pool_max_idle_per_host(idle)
-            .pool_idle_timeout(IDLE_TIME_MAX)
-            .user_agent(CLIENT_USER_AGENT)
-            .build()
-            .map_err(|source| BuildError::Http { source })?;
-        Ok(Self { http, https })
+        let requests = reqwest::Client::builder().no_proxy().build();
+        let requests = requests.map_err(|source| BuildError::Http { source })?;
+        Ok(Self {
+            requests,
+            http,
+            https,
+        })
     }
 
-    /// Starts building a request.
+    /// Starts building a request for [`Connections::send`].
     pub fn request(&self, method: Method, url: Url) -> RequestBuilder {
-        self.http.request(method, url)
+        self.requests.request(method, url)
     }
 
     /// Sends a request and waits for the response headers.
@@ -142,31 +156,24 @@ impl Connections {
     /// # Errors
     /// Fails if the connection cannot be opened, or breaks before the response headers arrive.
     pub async fn send(&self, request: Request) -> Result<Response, SendError> {
-        match &self.https {
-            Some(https) if request.url().scheme() == "https" => {
-                let mut request = http::Request::try_from(request)?;
-                let name = HeaderValue::from_static(CLIENT_USER_AGENT);
-                request.headers_mut().insert(USER_AGENT, name);
-                let response = https.request(request).await?;
-                Ok(response.map(Body::wrap).into())
-            }
-            _ => Ok(self.http.execute(request).await?),
-        }
+        self.send_tracked(request, &mut None).await
     }
-}
 
-fn https(
-    idle: usize,
-    connect_timeout: Duration,
-    config: &Arc<ClientConfig>,
-) -> HttpsClient<HttpsConnector<HttpConnector>, Body> {
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
-    tcp.set_nodelay(true);
-    tcp.set_connect_timeout(Some(connect_timeout));
-    HttpsClient::builder(TokioExecutor::new())
-        .pool_max_idle_per_host(idle)
-        .pool_idle_timeout(IDLE_TIME_MAX)
-        .pool_timer(TokioTimer::new())
-        .build(HttpsConnector::from((tcp, Arc::clone(config))))
+    /// Sends a request like [`Connections::send`]. If the caller cancels it, `connection` shows
+    /// whether the request had a connection, and so may have been sent.
+    pub(crate) async fn send_tracked(
+        &self,
+        request: Request,
+        connection: &mut Option<CaptureConnection>,
+    ) -> Result<Response, SendError> {
+        let mut request = http::Request::try_from(request)?;
+        let name = HeaderValue::from_static(CLIENT_USER_AGENT);
+        request.headers_mut().insert(USER_AGENT, name);
+        *connection = Some(capture_connection(&mut request));
+        let response = match &self.https {
+            Some(https) if request.uri().scheme_str() == Some("https") => https.request(request),
+            _ => self.http.request(request),
+        };
+        Ok(response.await?.map(Body::wrap).into())
+    }
 }

@@ -10,7 +10,8 @@ use highwater_common::wire::{ClusterBody, ProblemFacts};
 use reqwest::Method;
 use tokio::time::Instant;
 
-use crate::call::{Effect, FIRST_ATTEMPT_BUDGET, Request};
+use crate::budget::FIRST_ATTEMPT_BUDGET;
+use crate::call::{Effect, Request};
 use crate::response::AttemptOutcome;
 use crate::{Client, ClientError};
 

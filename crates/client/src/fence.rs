@@ -38,7 +38,7 @@ pub enum FenceReason {
     /// The grant has a lower epoch than one that this client has already seen.
     #[error(
         "this client has already seen epoch {seen}, so the old cluster is still running after a \
-         restore"
+         restore, or this is an unrelated cluster"
     )]
     OldEpoch {
         /// The highest epoch that the client has seen.
@@ -59,11 +59,15 @@ impl FenceReason {
         match self {
             Self::NotAbove { .. } => {
                 "run `highwater sequence advance` with a value above every id that was ever \
-                 granted"
+                 granted, with all workers stopped, and discard their buffered ids"
             }
-            Self::OldEpoch { .. } => "stop the old cluster",
+            Self::OldEpoch { .. } => {
+                "stop the old cluster and check the node list; if the cluster was replaced on \
+                 purpose, restart this process"
+            }
             Self::OtherCluster { .. } => {
-                "configure the client with the addresses of a single cluster"
+                "check the node list; if the cluster was replaced on purpose, restart this \
+                 process, with the new cluster id if it is pinned"
             }
         }
     }
@@ -315,7 +319,8 @@ mod tests {
             overlapping.to_string(),
             "do not use ids 20 to 29 of photos, granted in epoch 2: this client has already \
              received ids up to 20, so the cluster was restored with too small an advance; run \
-             `highwater sequence advance` with a value above every id that was ever granted"
+             `highwater sequence advance` with a value above every id that was ever granted, with \
+             all workers stopped, and discard their buffered ids"
         );
         fence.admit(grant(21, 1, "a"), previous_highest).unwrap();
     }

@@ -13,6 +13,11 @@ use reqwest::Method;
 use crate::call::{Effect, Request};
 use crate::{Client, ClientError, DEADLINE_MAX, DEADLINE_MIN, FenceReason, Grant, IdempotencyKey};
 
+/// Replaces a node's advice to create a sequence from which this client already has ids.
+const LOST_SEQUENCE_HINT: &str = "this client already has ids of the sequence, so check the node \
+    list; if the cluster was replaced or restored, the sequence must start above every id that was \
+    ever granted";
+
 /// What a lease is for.
 #[derive(Debug)]
 enum Purpose<'a> {
@@ -127,12 +132,16 @@ impl Client {
             }
         };
         let response = self.call_with_facts(request, facts).await;
-        let response = response.inspect_err(|error| {
+        let response = response.map_err(|mut error| {
             // A cluster never forgets a name, so this response comes from another cluster.
             let code = error.problem().map(|problem| problem.code.as_str());
             if previous_highest.is_some() && code == Some(ProblemCode::UnknownSequence.name()) {
                 self.shared().check.repeat();
+                if let ClientError::Refused { problem } = &mut error {
+                    LOST_SEQUENCE_HINT.clone_into(&mut problem.hint);
+                }
             }
+            error
         })?;
         let node = response.node_id();
         // A replay of the caller's key returns the original range, which may be below later grants.

@@ -7,6 +7,7 @@
 mod admin;
 mod advice;
 mod backup;
+mod budget;
 mod builder;
 mod call;
 mod changes;
@@ -23,6 +24,7 @@ mod members;
 mod nodes;
 mod per_process;
 mod reads;
+mod resolver;
 mod response;
 mod retries;
 mod sequence;
@@ -44,7 +46,7 @@ pub use highwater_common::wire::{IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey, Idem
 pub use members::Members;
 pub use nodes::NodeUrl;
 pub use reads::{Consistency, ListQuery, Reads};
-pub use sequence::{BlockingSequence, Ids, NextError, OpenError, Sequence};
+pub use sequence::{BlockingSequence, Ids, NextError, OpenError, Sequence, SequenceBuilder};
 pub use tokens::Tokens;
 pub use transport::SendError;
 
@@ -66,10 +68,6 @@ use state::State;
 
 /// The target of log events: the path under which applications know this crate.
 const LOG_TARGET: &str = "highwater::client";
-
-/// The default limits on a handle's range size. The upper limit equals a sequence's default
-/// `max_lease`.
-const RANGE_SIZES: RangeInclusive<u32> = 10..=1_000_000;
 
 /// A client for one cluster.
 ///
@@ -108,7 +106,7 @@ impl Client {
     /// [`OpenError`] if the name is invalid or the background thread cannot be started. A sequence
     /// that does not exist is reported by the first request for an id, not here.
     pub fn sequence(&self, name: &str) -> Result<Sequence, OpenError> {
-        self.sequence_sized(name, RANGE_SIZES)
+        self.sequence_builder(name).open()
     }
 
     /// Opens a handle like [`Client::sequence`], with `sizes` as the limits on the number of ids
@@ -121,7 +119,12 @@ impl Client {
         name: &str,
         sizes: RangeInclusive<u32>,
     ) -> Result<Sequence, OpenError> {
-        Sequence::open(self, name.parse()?, sizes)
+        self.sequence_builder(name).sizes(sizes).open()
+    }
+
+    /// Returns a builder for a handle with custom settings, such as [`SequenceBuilder::max_age`].
+    pub fn sequence_builder<'a>(&'a self, name: &'a str) -> SequenceBuilder<'a> {
+        SequenceBuilder::new(self, name)
     }
 
     /// Calls [`Sequence::discard`] on each of this client's handles to the sequence, and returns
@@ -264,7 +267,7 @@ impl Client {
     /// place.
     pub async fn transfer_leader(&self, to: Option<u64>) -> Result<TransferredBody, ClientError> {
         let path = "/v1/cluster/transfer-leader".to_owned();
-        let request = Request::new(Method::POST, path, Effect::Idempotent);
+        let request = Request::new(Method::POST, path, Effect::Idempotent).long_running();
         let answer = self.call(request.with_body(&TransferBody { to })).await?;
         answer.parse_body(Some)
     }

@@ -38,7 +38,10 @@ impl<'a> Members<'a> {
     /// of nodes.
     pub async fn admit(self, node: &AdmitBody) -> Result<AdmittedBody, ClientError> {
         let request = Request::new(Method::POST, PATH.to_owned(), Effect::Idempotent);
-        let response = self.client.call(request.with_body(node)).await?;
+        let response = self
+            .client
+            .call(request.with_body(node).long_running())
+            .await?;
         response.parse_body(Some)
     }
 
@@ -90,7 +93,7 @@ impl<'a> Members<'a> {
     }
 
     async fn send(self, request: Request) -> Result<bool, ClientError> {
-        let response = self.client.call(request).await?;
+        let response = self.client.call(request.long_running()).await?;
         response.parse_body(|body: MemberChangedBody| Some(body.changed))
     }
 }

@@ -35,6 +35,10 @@ impl NodeUrl {
         self.0.scheme() == "https"
     }
 
+    pub(crate) fn host(&self) -> &str {
+        self.0.host_str().unwrap_or_default()
+    }
+
     /// Returns the URL of another node at `address`, with the same scheme.
     pub(crate) fn with_address(&self, address: &str) -> Option<Self> {
         format!("{}://{address}", self.0.scheme()).parse().ok()
@@ -65,7 +69,7 @@ enum AddressScope {
 
 impl NodeUrl {
     fn scope(&self) -> AddressScope {
-        let host = self.0.host_str().unwrap_or_default();
+        let host = self.host();
         match host.trim_matches(['[', ']']).parse::<IpAddr>() {
             Ok(address) if address.is_unspecified() => AddressScope::Unspecified,
             Ok(address) if address.is_loopback() => AddressScope::Loopback,
@@ -307,15 +311,6 @@ pub(crate) struct Rotation<'a> {
     others: Vec<Candidate<'a>>,
 }
 
-/// Whether a call has another node to try.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fallback {
-    /// There is only one node.
-    None,
-    /// There are other nodes, so an attempt must leave time for them.
-    Available,
-}
-
 /// One node's state within a call.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Candidate<'a> {
@@ -357,12 +352,8 @@ impl<'a> Rotation<'a> {
     }
 
     /// Returns whether there is another node to try.
-    pub(crate) fn others(&self) -> Fallback {
-        if self.others.is_empty() {
-            Fallback::None
-        } else {
-            Fallback::Available
-        }
+    pub(crate) fn has_others(&self) -> bool {
+        !self.others.is_empty()
     }
 
     /// Records that the node responded, so that later sticky calls start with it.

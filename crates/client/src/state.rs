@@ -14,6 +14,7 @@ use crate::credentials::Credentials;
 use crate::fence::Fence;
 use crate::nodes::Nodes;
 use crate::per_process::PerProcess;
+use crate::resolver::Resolver;
 use crate::retries::RetryLimiter;
 use crate::sequence::{Background, Registry};
 use crate::{BuildError, Client, OpenError, Setback};
@@ -27,6 +28,7 @@ pub(crate) struct Shared {
     pub(crate) credentials: Credentials,
     pub(crate) fence: Fence,
     pub(crate) check: ClusterCheck,
+    pub(crate) resolver: Resolver,
     pub(crate) retries: RetryLimiter,
     pub(crate) on_retry: Option<fn(&Setback)>,
     pub(crate) handles: Registry,
@@ -77,7 +79,7 @@ impl State {
             Some(pools) if pools.0 == current => pools,
             _ => pools.insert((
                 current,
-                Connections::new(self.deadline, &self.shared.security)?,
+                Connections::new(self.deadline, &self.shared.security, &self.shared.resolver)?,
             )),
         };
         Ok(connections.clone())
@@ -103,6 +105,7 @@ impl State {
             credentials: parent.credentials.after_fork(),
             fence: parent.fence.after_fork(),
             check: parent.check.after_fork(),
+            resolver: Resolver::default(),
             retries: RetryLimiter::default(),
             on_retry: parent.on_retry,
             handles: Registry::default(),

@@ -2,7 +2,8 @@
 //! tests.
 
 use futures_core::future::BoxFuture;
-use hyper_util::client::legacy::Error as HttpsError;
+use hyper_util::client::legacy::Error as PoolError;
+use hyper_util::client::legacy::connect::CaptureConnection;
 use reqwest::{Request, RequestBuilder, Response};
 
 use crate::FakeCluster;
@@ -26,17 +27,14 @@ pub enum SendError {
 
 impl From<reqwest::Error> for SendError {
     fn from(error: reqwest::Error) -> Self {
+        // reqwest only builds requests, so nothing was sent.
         let cause = root_cause(&error);
-        if error.is_connect() {
-            Self::NotConnected { cause }
-        } else {
-            Self::Lost { cause }
-        }
+        Self::NotConnected { cause }
     }
 }
 
-impl From<HttpsError> for SendError {
-    fn from(error: HttpsError) -> Self {
+impl From<PoolError> for SendError {
+    fn from(error: PoolError) -> Self {
         let cause = root_cause(&error);
         if error.is_connect() {
             Self::NotConnected { cause }
@@ -59,15 +57,16 @@ pub(crate) enum Transport {
 }
 
 impl Transport {
-    /// Sends a request and waits for the response headers.
+    /// Sends a request and waits for the response headers. Only the network sets `connection`.
     pub(crate) async fn send(
         &self,
         request: RequestBuilder,
         connections: &Connections,
+        connection: &mut Option<CaptureConnection>,
     ) -> Result<Response, SendError> {
         let request = request.build()?;
         match self {
-            Self::Network => connections.send(request).await,
+            Self::Network => connections.send_tracked(request, connection).await,
             Self::Fake(cluster) => cluster.handle(&request).await,
             Self::Custom(send) => send(request).await,
         }

@@ -39,6 +39,7 @@ macro_rules! failures {
 failures! {
     Refused = "connection refused",
     UnknownHost = "the host name does not resolve",
+    LookupTimedOut = "the DNS lookup timed out",
     TimedOut = "the connection timed out",
     NoRoute = "no route to the host",
     NoResponse = "it sent no HTTP response",

@@ -49,6 +49,7 @@ fn for_connection(failure: ConnectionFailure) -> &'static str {
             "no node is running at this address: start one with `highwater serve`, or set --url"
         }
         F::UnknownHost => "check the host name in --url or HIGHWATER_URL",
+        F::LookupTimedOut => "check this machine's DNS servers, or raise --timeout",
         F::TimedOut | F::NoRoute => {
             "check the address in --url, that the host is up, and that no firewall blocks the port"
         }

@@ -16,15 +16,17 @@ class Problem(Exception):
     def describe(self):
         (problem,) = self.args
         kind = KINDS.get(problem["code"], "refused")
-        return {"kind": kind, "outcome": problem["outcome"], "code": problem["code"], "text": problem["detail"]}
+        text = f"{problem['detail']}; {problem.get('hint')}"
+        return {"kind": kind, "outcome": problem["outcome"], "code": problem["code"], "text": text}
 
 
 class Driver:
-    def open(self, urls, sequence, deadline_ms, token_file, cluster_id):
+    def open(self, urls, sequence, deadline_ms, token_file, cluster_id, max_age_ms=None):
         self.name = sequence
         self.options = ["--url", ",".join(urls), "--token-file", token_file, "--timeout", f"{deadline_ms}ms"]
         pin = ["--cluster-id", cluster_id] if cluster_id else []
-        command = [*PROGRAM, "agent", "--listen", "127.0.0.1:0", *self.options, *pin]
+        age = [] if max_age_ms is None else ["--max-age", f"{max_age_ms}ms"]
+        command = [*PROGRAM, "agent", "--listen", "127.0.0.1:0", *self.options, *pin, *age]
         self.agent = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True)
         self.address = self.agent.stdout.readline().strip().removeprefix("http://")
 

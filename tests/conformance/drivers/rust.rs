@@ -18,6 +18,7 @@ struct Open {
     deadline_ms: u64,
     token_file: String,
     cluster_id: Option<String>,
+    max_age_ms: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -54,7 +55,11 @@ pub(super) fn serve() {
         builder = builder.cluster_id(id);
     }
     let client = builder.build().unwrap();
-    let handle = client.sequence(&open.sequence).unwrap();
+    let mut handle = client.sequence_builder(&open.sequence);
+    if let Some(max_age) = open.max_age_ms {
+        handle = handle.max_age(Duration::from_millis(max_age));
+    }
+    let handle = handle.open().unwrap();
     // The worker thread drives the client's connections between requests.
     let mut runtime = Builder::new_multi_thread();
     let runtime = runtime.worker_threads(1).enable_all().build().unwrap();
@@ -150,5 +155,6 @@ fn describe(error: &ClientError) -> Value {
         ClientError::Fenced { .. } => "fenced",
     };
     let code = error.problem().map(|problem| &problem.code);
-    json!({"kind": kind, "outcome": error.outcome(), "code": code, "text": error.to_string()})
+    let text = format!("{}; {}", error.why(), error.way_out());
+    json!({"kind": kind, "outcome": error.outcome(), "code": code, "text": text})
 }

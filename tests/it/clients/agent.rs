@@ -144,6 +144,19 @@ async fn serves_requested_count_as_text_or_json() {
 }
 
 #[tokio::test]
+async fn agents_with_zero_max_age_return_ids_in_request_order() {
+    let directory = tempdir().unwrap();
+    let cluster = one_node(directory.path()).await;
+    let arguments = ["--listen", "127.0.0.1:0", "--max-age", "0s"];
+    let one = Agent::start(&cluster.urls(), &arguments).await;
+    let other = Agent::start(&cluster.urls(), &arguments).await;
+
+    assert_eq!(one.next("p", 2).await, [1, 2]);
+    assert_eq!(other.next("p", 1).await, [3]);
+    assert_eq!(one.next("p", 1).await, [4]);
+}
+
+#[tokio::test]
 async fn shutdown_does_not_wait_for_partial_request() {
     let directory = tempdir().unwrap();
     let cluster = one_node(directory.path()).await;
@@ -488,6 +501,7 @@ async fn fenced_request_is_logged() {
     let fenced = agent.post("p/leases", "", &[]).await;
 
     assert_eq!(fenced.field("code"), "fenced");
+    assert!(fenced.field("hint").contains("restart this process"));
     let (log, _) = agent.stop().await;
     assert!(log.contains("ERROR") && log.contains("fenced"), "{log}");
 }

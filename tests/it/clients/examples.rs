@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use tokio::process::Command;
 
+use crate::support::cluster::send;
 use crate::support::node::{Node, run_to_exit, serve_args, wait_until_ready};
 
 /// Returns the path of an example binary, which Cargo builds alongside the tests.
@@ -45,6 +46,8 @@ async fn run_example(example: &str, urls: &[&str]) -> String {
 async fn examples_succeed_with_expected_output() {
     let directory = tempfile::tempdir().unwrap();
     let (_node, url) = node(directory.path(), "one").await;
+    let created = send("PUT", &format!("{url}/v1/sequences/albums"), "{}", &[]).await;
+    assert_eq!(created.status, 201, "{}", created.text);
 
     assert_eq!(
         run_example("worker", &[&url]).await,

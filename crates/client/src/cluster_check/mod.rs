@@ -16,7 +16,7 @@ use highwater_common::sync::IgnorePoison as _;
 use highwater_common::wire::ProblemCode;
 use tokio::time::{Instant, timeout_at};
 
-use crate::call::NODE_TIMEOUT_MIN;
+use crate::budget::BUDGET_MIN;
 use crate::fence::{Fence, ReportedBy};
 use crate::{Client, ClientError, NodeUrl};
 use probe::{Identity, Report};
@@ -105,7 +105,7 @@ impl Client {
             return Ok(());
         }
         // The call itself needs time for one attempt.
-        let latest = deadline - NODE_TIMEOUT_MIN * 2;
+        let latest = deadline - BUDGET_MIN;
         if let Some((failed, error)) = &*failure
             && started < *failed
             && (matches!(error, ClientError::Refused { .. }) || latest <= Instant::now())
@@ -200,7 +200,8 @@ fn select<'a>(
         return member.map(Some).ok_or_else(|| {
             mismatch(
                 format!("no reachable node belongs to cluster {pinned}: {node} belongs to cluster {cluster}"),
-                "check the node list and the pinned cluster id; a restored cluster has a new id",
+                "check the node list; if the cluster was restored or replaced on purpose, restart \
+                 this process with the new cluster id",
             )
         });
     }

@@ -8,7 +8,8 @@ use serde::Deserialize;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::call::{Effect, FIRST_ATTEMPT_BUDGET, NODE_TIMEOUT_MIN, Request, UNAUTHENTICATED};
+use crate::budget::Budget;
+use crate::call::{Effect, NODE_TIMEOUT_MIN, Request, UNAUTHENTICATED};
 use crate::nodes::backoff;
 use crate::response::AttemptOutcome;
 use crate::{Client, ClientError, NodeUrl, Setback, SetbackReason};
@@ -111,7 +112,10 @@ impl Client {
                 if let Report::Busy(reason) | Report::Down(reason) = &new {
                     start(&mut probes, index, node, failures + 1);
                     let (node, reason) = (node.clone(), reason.clone());
-                    last = Some(Setback { node, reason });
+                    // A probe that ends at the deadline explains less than an earlier failure.
+                    if last.is_none() || Instant::now() < latest {
+                        last = Some(Setback { node, reason });
+                    }
                 } else {
                     first_response.get_or_insert_with(Instant::now);
                 }
@@ -150,7 +154,8 @@ impl Client {
         // not respond in time.
         let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None)
             .with_node_timeout(NODE_TIMEOUT_MIN);
-        let budget = FIRST_ATTEMPT_BUDGET.saturating_mul(1 << failures.min(2));
+        let left = latest.saturating_duration_since(Instant::now());
+        let budget = Budget::for_single_url(failures.min(2), left, self.deadline).time;
         let credentials = &self.shared().credentials;
         let authorization = credentials.authorization();
         let facts = &mut ProblemFacts::default();

@@ -1,7 +1,6 @@
 //! The part of a [`Sequence`](super::Sequence) that belongs to one process: its buffer and its
 //! refill task.
 
-use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex};
 
 use highwater_common::sequence::{Range, RangeCount, SequenceName};
@@ -10,6 +9,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::buffer::Piece;
+use super::builder::Options;
 use super::refill::Refill;
 use super::size::Sizer;
 use super::supply::Supply;
@@ -35,13 +35,18 @@ impl Handle {
     pub(super) fn open(
         client: &Client,
         name: SequenceName,
-        sizes: RangeInclusive<u32>,
+        options: &Options,
     ) -> Result<Self, OpenError> {
         let background = client.background()?;
-        let supply = Arc::new(Supply::new(background.client().clone(), name));
+        let supply = Arc::new(Supply::new(
+            background.client().clone(),
+            name,
+            options.max_age,
+        ));
         client.shared().handles.add(&supply);
         let (closing, closed) = oneshot::channel();
-        let refill = Refill::new(Arc::clone(&supply), Sizer::new(sizes));
+        let sizer = Sizer::new(options.sizes.clone(), options.max_age);
+        let refill = Refill::new(Arc::clone(&supply), sizer);
         let task = background.spawn(refill.run(closed));
         Ok(Self {
             supply,
@@ -50,7 +55,19 @@ impl Handle {
         })
     }
 
+    pub(super) async fn wait_for_id(&self) -> Result<u64, NextError> {
+        if self.supply.has_max_age() {
+            let pieces = self.supply.take_in_order(1).await?;
+            return Ok(pieces.first().ok_or(NextError::Closed)?.first);
+        }
+        Ok(self.supply.wait(1).await?.first)
+    }
+
     pub(super) async fn next_ids(&self, count: u32) -> Result<Vec<u64>, NextError> {
+        if self.supply.has_max_age() && 0 < count {
+            let pieces = self.supply.take_in_order(count).await?;
+            return Ok(pieces.into_iter().flat_map(ids_of).collect());
+        }
         // The cluster may grant far fewer than `count`, so reserve only for the buffered ids.
         let buffered = self.supply.remaining().min(count.into());
         let mut ids = Vec::with_capacity(buffered.try_into().unwrap_or_default());
@@ -61,8 +78,7 @@ impl Handle {
                 None => self.supply.wait(missing).await?,
             };
             missing -= piece.count;
-            let value = |index| piece.first + u64::from(index) * piece.increment;
-            ids.extend((0..piece.count).map(value));
+            ids.extend(ids_of(piece));
         }
         Ok(ids)
     }
@@ -95,4 +111,8 @@ impl Drop for Handle {
         self.supply.close();
         self.supply.client().shared().handles.remove(&self.supply);
     }
+}
+
+fn ids_of(piece: Piece) -> impl Iterator<Item = u64> {
+    (0..piece.count).map(move |index| piece.first + u64::from(index) * piece.increment)
 }

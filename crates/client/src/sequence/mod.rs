@@ -4,13 +4,16 @@
 //! A request for an id goes to [`supply`], which takes it from the lock-free [`buffer`] or
 //! registers the caller as a waiter. When the buffer runs low, the [`refill`] task leases a range
 //! on the [`background`] thread, and [`size`] chooses its size. A [`handle`] holds these parts for
-//! one process, and a forked child opens its own.
+//! one process, and a forked child opens its own. A handle with `max_age` keeps its ids in the
+//! [`aged`] buffer instead.
 //!
 //! A handle is shared and not cloned, because two buffers would have no order between them.
 
+mod aged;
 mod background;
 mod blocking;
 mod buffer;
+mod builder;
 mod error;
 mod handle;
 mod ids;
@@ -29,12 +32,12 @@ mod atomics {
 
 pub(crate) use background::Background;
 pub use blocking::BlockingSequence;
+pub use builder::SequenceBuilder;
 pub use error::{NextError, OpenError};
 pub use ids::Ids;
 pub(crate) use registry::Registry;
 
 use std::future::{Future, poll_fn};
-use std::ops::RangeInclusive;
 use std::pin::pin;
 use std::ptr;
 use std::task::Poll;
@@ -43,6 +46,7 @@ use highwater_common::sequence::{IdForm, Range, RangeCount, SequenceName};
 
 use crate::per_process::PerProcess;
 use crate::{Client, Grant};
+use builder::Options;
 use handle::Handle;
 
 /// A handle that serves one sequence's ids from memory, opened by
@@ -56,15 +60,12 @@ pub struct Sequence {
     handle: PerProcess<Handle>,
     client: Client,
     name: SequenceName,
-    sizes: RangeInclusive<u32>,
+    options: Options,
 }
 
 impl Sequence {
-    pub(crate) fn open(
-        client: &Client,
-        name: SequenceName,
-        sizes: RangeInclusive<u32>,
-    ) -> Result<Self, OpenError> {
+    fn open(client: &Client, name: SequenceName, options: Options) -> Result<Self, OpenError> {
+        let sizes = &options.sizes;
         if sizes.is_empty() || *sizes.start() == 0 {
             return Err(OpenError::Sizes {
                 smallest: *sizes.start(),
@@ -72,10 +73,10 @@ impl Sequence {
             });
         }
         Ok(Self {
-            handle: PerProcess::new(Handle::open(client, name.clone(), sizes.clone())?),
+            handle: PerProcess::new(Handle::open(client, name.clone(), &options)?),
             client: client.clone(),
             name,
-            sizes,
+            options,
         })
     }
 
@@ -116,8 +117,8 @@ impl Sequence {
     async fn wait(&self) -> Result<u64, NextError> {
         loop {
             let handle = self.own_handle()?;
-            if let Some(done) = self.unless_forked(handle, handle.supply.wait(1)).await {
-                return Ok(done?.first);
+            if let Some(done) = self.unless_forked(handle, handle.wait_for_id()).await {
+                return done;
             }
         }
     }
@@ -170,7 +171,7 @@ impl Sequence {
         handle.map_or(IdForm::Number, |handle| handle.supply.form())
     }
 
-    /// Returns the number of buffered ids.
+    /// Returns the number of buffered ids that have not expired.
     #[must_use]
     pub fn remaining(&self) -> u64 {
         let handle = self.handle.get();
@@ -204,7 +205,7 @@ impl Sequence {
     #[cold]
     fn own_handle(&self) -> Result<&Handle, NextError> {
         self.handle.get_or_replace(|inherited| {
-            let opened = Handle::open(&self.client, self.name.clone(), self.sizes.clone());
+            let opened = Handle::open(&self.client, self.name.clone(), &self.options);
             let handle = opened.map_err(|error| {
                 tracing::warn!(target: crate::LOG_TARGET, ?error, "cannot reopen a handle after a fork");
                 let parent = self.handle.first_process();

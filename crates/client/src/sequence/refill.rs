@@ -39,6 +39,9 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 const SMALLER_LEASES_MAX: u32 = 5;
 /// The divisor for a lease that competes with other workers for a rate quota.
 const CONTENDED_DIVISOR: u32 = 4;
+/// How long a waiter outlasts its deadline if no cause is known yet. The lease that it triggered
+/// started a moment later, and is about to fail with the cause.
+const ERROR_GRACE: Duration = Duration::from_millis(20);
 
 /// The state of one handle's refill task.
 #[derive(Debug)]
@@ -94,7 +97,7 @@ impl Refill {
                             next_step = self.back_off(error) => next_step,
                         };
                         if next_step == NextStep::Idle {
-                            supply.finish_refill();
+                            supply.cancel_refill();
                             break;
                         }
                     }
@@ -118,6 +121,7 @@ impl Refill {
             Some(_) => self.sizer.current(),
             None => self.sizer.next(started, supply.used()),
         };
+        let count = self.sizer.cover(count, supply.start_lease());
         let grant = match run_with_waiter_timeouts(&supply, failure, self.lease(count)).await {
             Ok(grant) => grant,
             // The error may predate the change, so try again.
@@ -144,7 +148,9 @@ impl Refill {
             count: grant.count(),
         };
         let low_at = self.sizer.low_at(range.count);
-        Ok(supply.put(range, grant.id_form(), low_at, version).err())
+        Ok(supply
+            .put(range, grant.id_form(), low_at, version, started)
+            .err())
     }
 
     /// Leases `count` ids, or fewer if a limit, a quota or the end of the sequence requires it.
@@ -252,7 +258,9 @@ impl Refill {
             () = self.supply.wait_for_demand() => {}
             () = self.supply.changed() => {}
         }
-        if is_permanent && !self.supply.has_waiters() {
+        // With `max_age`, a range that no caller waits for would probably expire unused.
+        if (is_permanent || self.supply.has_max_age()) && !self.supply.has_waiters() {
+            self.failures = None;
             NextStep::Idle
         } else {
             NextStep::Retry
@@ -271,11 +279,13 @@ pub(super) async fn run_with_waiter_timeouts<T>(
         let due = supply.earliest_deadline();
         let first_due = async {
             match due {
+                Some(due) if failure.is_none() => sleep_until((due + ERROR_GRACE).into()).await,
                 Some(due) => sleep_until(due.into()).await,
                 None => pending().await,
             }
         };
         tokio::select! {
+            biased;
             done = &mut work => return done,
             // A new waiter has arrived, so recompute the earliest deadline.
             () = supply.wait_for_demand() => {}
@@ -310,11 +320,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn backoff_is_short_while_a_caller_waits() {
         let client = FakeCluster::new().client_builder().build().unwrap();
-        let supply = Supply::new(client, "photos".parse().unwrap());
+        let supply = Supply::new(client, "photos".parse().unwrap(), None);
         let (sender, _receiver) = oneshot::channel();
         supply.add_waiter_for_test(Instant::now() + BACKOFF_MAX * 10, sender);
         let error = elapsed(&supply, None);
-        let mut refill = Refill::new(Arc::new(supply), Sizer::new(1..=10));
+        let mut refill = Refill::new(Arc::new(supply), Sizer::new(1..=10, None));
         refill.failures = Some((error.clone(), 10));
         let started = tokio::time::Instant::now();
 

@@ -1,7 +1,7 @@
 //! Chooses the size of each range from the recent usage rate.
 //!
 //! A range should last 10 seconds. That keeps requests rare, limits the ids lost in a crash, and
-//! hides short outages.
+//! hides short outages. With `max_age`, a range should be used up before it expires.
 //!
 //! The design follows Leaf's double buffer (Meituan-Dianping, "Leaf: a distributed ID generation
 //! system", 2017). Leaf doubles its step if a range lasted under 15 minutes, and halves it if a
@@ -14,10 +14,8 @@ use highwater_common::sequence::RangeCount;
 
 /// How long a range should last.
 const RANGE_DURATION: Duration = Duration::from_secs(10);
-/// A refill starts when the current range has this much time left, or the fraction set by
-/// `REFILL_DIVISOR`, whichever comes first.
-const REFILL_LEAD_TIME: Duration = Duration::from_secs(2);
-/// A refill starts at the latest when 1/5 of the current range is left.
+/// A refill starts when 1/5 of a range's ids, of its intended duration or of `max_age` is left,
+/// whichever comes first.
 const REFILL_DIVISOR: u32 = 5;
 /// The largest factor by which the size grows or shrinks between ranges. It keeps a burst from
 /// being mistaken for a sustained rate.
@@ -33,6 +31,8 @@ const LIMIT_AGE_MAX: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(super) struct Sizer {
     bounds: RangeInclusive<u32>,
+    /// How long a range should last. If zero, a range serves only the waiters.
+    duration: Duration,
     size: u32,
     /// The largest lease that the cluster allows, and when it reported that. Takes precedence over
     /// `bounds`.
@@ -45,10 +45,13 @@ pub(super) struct Sizer {
 
 impl Sizer {
     /// Creates a sizer. The lower end of `bounds` must be at least 1.
-    pub(super) fn new(bounds: RangeInclusive<u32>) -> Self {
+    pub(super) fn new(bounds: RangeInclusive<u32>, max_age: Option<Duration>) -> Self {
         let size = INITIAL_SIZE.clamp(*bounds.start(), *bounds.end());
         Self {
             bounds,
+            duration: max_age
+                .map_or(RANGE_DURATION, refill_age)
+                .min(RANGE_DURATION),
             size,
             limit: None,
             last: None,
@@ -68,7 +71,7 @@ impl Sizer {
             let rate = (used.saturating_sub(used_before), time);
             let min_count = self.size / GROWTH_FACTOR;
             let max_count = self.size.saturating_mul(GROWTH_FACTOR);
-            self.size = used_in(RANGE_DURATION, rate).clamp(min_count, max_count);
+            self.size = used_in(self.duration, rate).clamp(min_count, max_count);
             self.rate = Some(rate);
         }
         let count = self.current();
@@ -78,7 +81,20 @@ impl Sizer {
 
     /// Returns the current size within all limits, without updating the usage rate.
     pub(super) fn current(&self) -> RangeCount {
-        let size = self.size.clamp(*self.bounds.start(), *self.bounds.end());
+        self.capped(self.size.max(*self.bounds.start()))
+    }
+
+    /// Adjusts the `planned` size to the number of ids that callers are waiting for.
+    pub(super) fn cover(&self, planned: RangeCount, awaited: u32) -> RangeCount {
+        if self.duration.is_zero() {
+            self.capped(awaited)
+        } else {
+            self.capped(awaited.max(planned.get()))
+        }
+    }
+
+    fn capped(&self, size: u32) -> RangeCount {
+        let size = size.min(*self.bounds.end());
         let size = self
             .limit
             .map_or(size, |(max_count, _)| size.min(max_count));
@@ -103,9 +119,15 @@ impl Sizer {
 
     /// Returns how many ids of a range may be used before the next refill starts.
     pub(super) fn low_at(&self, count: u32) -> u32 {
-        let soon = self.rate.map_or(0, |rate| used_in(REFILL_LEAD_TIME, rate));
+        let lead_time = self.duration / REFILL_DIVISOR;
+        let soon = self.rate.map_or(0, |rate| used_in(lead_time, rate));
         count.saturating_sub(soon.max(count.div_ceil(REFILL_DIVISOR)))
     }
+}
+
+/// Returns the age of the newest range at which a call starts a refill.
+pub(super) fn refill_age(max_age: Duration) -> Duration {
+    max_age - max_age / REFILL_DIVISOR
 }
 
 /// Returns how many ids are used in `time` at the given rate.
@@ -132,7 +154,7 @@ mod tests {
 
     #[test]
     fn size_doubles_under_high_demand() {
-        let mut sizer = Sizer::new(10..=1_000_000);
+        let mut sizer = Sizer::new(10..=1_000_000, None);
 
         // Each range lasts only 1 second, so the size doubles every time.
         let fast = sizes(&mut sizer, Duration::from_secs(1), 5);
@@ -142,7 +164,7 @@ mod tests {
 
     #[test]
     fn steady_rate_yields_ten_second_ranges() {
-        let mut sizer = Sizer::new(10..=1_000_000);
+        let mut sizer = Sizer::new(10..=1_000_000, None);
         let begin = Instant::now();
 
         let steady = (0..10).map(|second| {
@@ -159,8 +181,21 @@ mod tests {
     }
 
     #[test]
+    fn max_age_shortens_ranges_and_lead_time() {
+        let mut sizer = Sizer::new(10..=1_000, Some(Duration::from_secs(1)));
+        let begin = Instant::now();
+        sizer.next(begin, 0);
+
+        let planned = sizer.next(begin + Duration::from_secs(1), 100);
+
+        assert_eq!((planned.get(), sizer.low_at(40)), (80, 24));
+        let covering = [1, 500, 5_000].map(|awaited| sizer.cover(planned, awaited).get());
+        assert_eq!(covering, [80, 500, 1_000]);
+    }
+
+    #[test]
     fn size_halves_to_the_minimum_under_low_demand() {
-        let mut sizer = Sizer::new(10..=1_000_000);
+        let mut sizer = Sizer::new(10..=1_000_000, None);
 
         let slow = sizes(&mut sizer, Duration::from_secs(3600), 6);
 
@@ -169,7 +204,7 @@ mod tests {
 
     #[test]
     fn size_respects_bounds_and_cluster_limit() {
-        let mut sizer = Sizer::new(1..=1_000);
+        let mut sizer = Sizer::new(1..=1_000, None);
         sizes(&mut sizer, Duration::ZERO, 10);
         let now = Instant::now();
         assert_eq!(sizer.next(now, u64::MAX).get(), 1_000);
@@ -177,12 +212,12 @@ mod tests {
         sizer.limit(now, 64);
 
         assert_eq!(sizer.next(now, u64::MAX).get(), 64);
-        assert_eq!(Sizer::new(500..=1_000).next(now, 0).get(), 500);
+        assert_eq!(Sizer::new(500..=1_000, None).next(now, 0).get(), 500);
     }
 
     #[test]
     fn limit_overrides_the_bounds_until_it_expires() {
-        let mut sizer = Sizer::new(500..=1_000);
+        let mut sizer = Sizer::new(500..=1_000, None);
         let now = Instant::now();
         sizer.limit(now, 64);
 

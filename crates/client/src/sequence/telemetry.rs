@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use highwater_common::sequence::{Range, SequenceName};
+use highwater_common::sequence::SequenceName;
 
 use crate::ClientError;
 
@@ -52,8 +52,7 @@ pub(super) fn record_wait(sequence: &SequenceName) {
     facade::count("highwater_client_waits_total", sequence, 1);
 }
 
-/// Records ids that a handle discarded or still held when it was closed.
-pub(super) fn record_unused(sequence: &SequenceName, ranges: &[Range]) {
-    let count = ranges.iter().map(Range::count).sum();
+/// Records ids that expired, or that a handle discarded or still held when it was closed.
+pub(super) fn record_unused(sequence: &SequenceName, count: u64) {
     facade::count("highwater_client_values_unused_total", sequence, count);
 }

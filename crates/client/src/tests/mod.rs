@@ -1,6 +1,7 @@
 //! Tests of retries, failover and error classification against stub nodes with scripted responses.
 
 mod node_list;
+mod single_url;
 mod stub;
 
 use highwater_common::sequence::RangeCount;
@@ -161,8 +162,8 @@ async fn node_timeout_is_shorter_than_client_deadline() {
 /// Returns the `timeout` parameter of a request line, in milliseconds.
 fn timeout_ms(requests: &str) -> u64 {
     let millis = requests
-        .strip_prefix("POST /v1/sequences/photos/leases?timeout=")
-        .and_then(|rest| rest.strip_suffix("ms HTTP/1.1"));
+        .split_once("timeout=")
+        .and_then(|(_, rest)| rest.strip_suffix("ms HTTP/1.1"));
     millis.unwrap().parse().unwrap()
 }
 
@@ -459,6 +460,17 @@ async fn rejection_is_returned_with_its_problem_without_retry() {
     assert_eq!(error.problem().unwrap().code, "unknown_sequence");
     assert_eq!(error.outcome(), ProblemOutcome::NotApplied);
     assert_eq!(stub.requests().len(), 1);
+}
+
+#[tokio::test]
+async fn sequence_that_disappears_has_a_hint_against_creating_it() {
+    let stub = Stub::start([granted(), rejected(404, "unknown_sequence")]).await;
+    let client = client_for(&[&stub]);
+    lease(&client).await.unwrap();
+
+    let error = lease(&client).await.unwrap_err();
+
+    assert!(error.way_out().contains("above every id"), "{error:?}");
 }
 
 #[tokio::test]

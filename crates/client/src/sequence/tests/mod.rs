@@ -1,5 +1,7 @@
 //! Tests of sequence handles against a `FakeCluster`.
 
+mod max_age;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::future::poll_fn;
@@ -362,14 +364,20 @@ async fn blocking_handle_ignores_cooperative_budget() {
 #[tokio::test]
 async fn waiter_that_drains_the_buffer_requests_a_refill() {
     let (_cluster, client) = cluster(CreateBody::default(), Duration::from_secs(60)).await;
-    let supply = Supply::new(client, "photos".parse().unwrap());
+    let supply = Supply::new(client, "photos".parse().unwrap(), None);
     let ten = Piece {
         first: 1,
         increment: 1,
         count: 10,
     };
     supply
-        .put(ten, IdForm::Number, 8, supply.version())
+        .put(
+            ten,
+            IdForm::Number,
+            8,
+            supply.version(),
+            std::time::Instant::now(),
+        )
         .unwrap();
 
     assert_eq!(supply.wait(10).await.unwrap(), ten);
@@ -414,7 +422,7 @@ async fn outage_does_not_shrink_ranges() {
 #[tokio::test]
 async fn waiter_times_out_while_a_lease_is_in_flight() {
     let (_cluster, client) = cluster(CreateBody::default(), Duration::from_secs(60)).await;
-    let supply = Supply::new(client, "photos".parse().unwrap());
+    let supply = Supply::new(client, "photos".parse().unwrap(), None);
     let (sender, receiver) = oneshot::channel();
     supply.add_waiter_for_test(std::time::Instant::now(), sender);
 

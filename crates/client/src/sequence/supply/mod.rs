@@ -3,15 +3,18 @@
 //! Callers take ids without a lock. A caller that finds the buffer empty registers as a waiter, and
 //! the refill task wakes it when ids arrive or sends it an error.
 
+mod max_age;
+
 use std::mem;
 use std::num::NonZeroU64;
-use std::sync::Mutex;
-use std::time::Instant;
+use std::sync::{Mutex, MutexGuard};
+use std::time::{Duration, Instant};
 
 use highwater_common::sequence::{IdForm, Range, RangeCount, SequenceName};
 use highwater_common::sync::IgnorePoison as _;
 use tokio::sync::{Notify, oneshot};
 
+use super::aged::{AgedBuffer, Demand};
 use super::buffer::{Allocation, Buffer, Cursor, Empty, Piece};
 use super::{NextError, telemetry};
 use crate::{Client, ClientError};
@@ -22,6 +25,8 @@ pub(super) struct Supply {
     client: Client,
     sequence: SequenceName,
     buffer: Buffer,
+    /// Holds the ids in place of `buffer` if the handle has a `max_age`.
+    aged: Option<Mutex<AgedBuffer>>,
     /// Held while a range is put or the buffer is drained, so that no stale range enters the buffer
     /// after a discard.
     ledger: Mutex<Ledger>,
@@ -61,18 +66,24 @@ pub(super) struct Version {
     discards: u64,
 }
 
+/// The ids of a waiter's demand, or `None` if the waiter must check the supply again.
+type Reply = Result<Option<Vec<Piece>>, NextError>;
+
 /// A caller that is waiting for ids.
 #[derive(Debug)]
 pub(super) struct Waiter {
     /// The caller's deadline.
     pub(super) until: Instant,
-    reply: oneshot::Sender<Result<(), NextError>>,
+    /// `None` if the caller takes its ids from the lock-free buffer.
+    demand: Option<Demand>,
+    reply: oneshot::Sender<Reply>,
 }
 
 impl Supply {
-    pub(super) fn new(client: Client, sequence: SequenceName) -> Self {
+    pub(super) fn new(client: Client, sequence: SequenceName, max_age: Option<Duration>) -> Self {
         Self {
             client,
+            aged: max_age.map(|max_age| Mutex::new(AgedBuffer::new(sequence.clone(), max_age))),
             sequence,
             buffer: Buffer::new(),
             ledger: Mutex::new(Ledger {
@@ -95,6 +106,16 @@ impl Supply {
         &self.sequence
     }
 
+    pub(super) fn has_max_age(&self) -> bool {
+        self.aged.is_some()
+    }
+
+    /// Locks the aged buffer, if the handle has one and is open.
+    fn aged(&self) -> Option<MutexGuard<'_, AgedBuffer>> {
+        let aged = self.aged.as_ref()?.lock().ignore_poison();
+        (!self.is_closed()).then_some(aged)
+    }
+
     pub(super) fn form(&self) -> IdForm {
         self.ledger.lock().ignore_poison().form
     }
@@ -105,6 +126,9 @@ impl Supply {
 
     /// Returns how many ids callers have taken in total.
     pub(super) fn used(&self) -> u64 {
+        if let Some(aged) = self.aged() {
+            return aged.used();
+        }
         let ledger = self.ledger.lock().ignore_poison();
         ledger.supplied.saturating_sub(self.remaining())
     }
@@ -114,6 +138,10 @@ impl Supply {
     }
 
     pub(super) fn remaining(&self) -> u64 {
+        if let Some(mut aged) = self.aged() {
+            aged.expire(Instant::now());
+            return aged.remaining();
+        }
         self.buffer.remaining()
     }
 
@@ -123,6 +151,7 @@ impl Supply {
     pub(super) fn take(&self, max_count: u32) -> Option<Piece> {
         match self.take_buffered(max_count) {
             Ok(piece) => Some(piece),
+            Err(_empty) if self.has_max_age() => self.take_unexpired(max_count),
             Err(_empty) => {
                 self.resume_if_reported();
                 self.request_refill();
@@ -146,12 +175,7 @@ impl Supply {
         let until = Instant::now() + self.client.deadline();
         telemetry::record_wait(&self.sequence);
         loop {
-            let (reply, replies) = oneshot::channel();
-            self.waiters
-                .lock()
-                .ignore_poison()
-                .push(Waiter { until, reply });
-            self.wake.notify_one();
+            let reply = self.add_waiter(until, None);
             // Check again after registering: a range that arrived just before would not have woken
             // this caller.
             match self.take_buffered(max_count) {
@@ -159,15 +183,33 @@ impl Supply {
                 Err(Empty::Closed) => return Err(NextError::Closed),
                 Err(Empty::Drained) => {}
             }
-            if let Some(halt) = self.halt.lock().ignore_poison().as_mut() {
-                halt.is_reported = true;
-                return Err(halt.error.clone().into());
-            }
-            match replies.await {
-                Ok(reply) => reply?,
-                Err(_gone) => return Err(NextError::Closed),
-            }
+            self.receive(reply).await?;
         }
+    }
+
+    /// Registers a waiter with the deadline `until`, and wakes the refill task.
+    fn add_waiter(&self, until: Instant, demand: Option<Demand>) -> oneshot::Receiver<Reply> {
+        let (reply, receiver) = oneshot::channel();
+        let waiter = Waiter {
+            until,
+            demand,
+            reply,
+        };
+        self.waiters.lock().ignore_poison().push(waiter);
+        self.wake.notify_one();
+        receiver
+    }
+
+    /// Waits for a waiter's reply, unless the handle was closed or halted before it registered.
+    async fn receive(&self, reply: oneshot::Receiver<Reply>) -> Reply {
+        if self.is_closed() {
+            return Err(NextError::Closed);
+        }
+        if let Some(halt) = self.halt.lock().ignore_poison().as_mut() {
+            halt.is_reported = true;
+            return Err(halt.error.clone().into());
+        }
+        reply.await.unwrap_or(Err(NextError::Closed))
     }
 
     /// Wakes the refill task, unless a refill is already claimed.
@@ -186,7 +228,7 @@ impl Supply {
             is_reported: false,
             is_noticed: false,
         });
-        self.wake_waiters(|_| Some(Ok(())));
+        self.wake_waiters(|_| Some(Ok(None)));
     }
 
     pub(super) fn is_halted(&self) -> bool {
@@ -210,7 +252,10 @@ impl Supply {
         }
         let mut ledger = self.ledger.lock().ignore_poison();
         ledger.version.discards += 1;
-        let pieces = self.buffer.drain();
+        let pieces = match self.aged() {
+            Some(mut aged) => aged.drain(),
+            None => self.buffer.drain(),
+        };
         let count = pieces.iter().map(|piece| u64::from(piece.count)).sum();
         ledger.supplied = ledger.supplied.saturating_sub(count);
         drop(ledger);
@@ -231,7 +276,7 @@ impl Supply {
     /// Counts the pieces as unused in the metrics, and returns them as ranges.
     pub(super) fn count_unused(&self, pieces: impl IntoIterator<Item = Piece>) -> Vec<Range> {
         let unused: Vec<Range> = pieces.into_iter().filter_map(to_range).collect();
-        telemetry::record_unused(&self.sequence, &unused);
+        telemetry::record_unused(&self.sequence, unused.iter().map(Range::count).sum());
         unused
     }
 
@@ -241,10 +286,13 @@ impl Supply {
         waiting.iter().any(|waiting| !waiting.reply.is_closed())
     }
 
-    /// Returns whether the buffer needs a refill. An empty buffer is always low, so this also
-    /// covers waiters.
+    /// Returns whether the buffer needs a refill. An empty lock-free buffer is always low, which
+    /// covers its waiters.
     pub(super) fn is_low(&self) -> bool {
-        self.buffer.is_low()
+        match self.aged() {
+            Some(aged) => aged.is_refill_requested() || self.has_waiters(),
+            None => self.buffer.is_low(),
+        }
     }
 
     /// Waits until a caller starts waiting or requests a refill.
@@ -256,11 +304,19 @@ impl Supply {
     /// refill is needed.
     pub(super) fn finish_refill(&self) -> bool {
         self.buffer.finish_refill();
-        self.buffer.is_low()
+        self.is_low()
+    }
+
+    /// Gives up a failed refill, so that a later call can request another.
+    pub(super) fn cancel_refill(&self) {
+        self.buffer.finish_refill();
+        if let Some(mut aged) = self.aged() {
+            aged.cancel_refill();
+        }
     }
 
     /// Stores the next range and wakes the waiters. Drops the range if there was a discard since it
-    /// was `requested`.
+    /// was `requested`. `sent` precedes the first attempt of its lease.
     ///
     /// # Errors
     /// Returns the range if the handle was closed in the meantime.
@@ -270,6 +326,7 @@ impl Supply {
         form: IdForm,
         low_at: u32,
         requested: Version,
+        sent: Instant,
     ) -> Result<(), Piece> {
         let mut ledger = self.ledger.lock().ignore_poison();
         if ledger.version.discards != requested.discards {
@@ -278,15 +335,21 @@ impl Supply {
             return Ok(());
         }
         ledger.form = form;
+        if let Some(mut aged) = self.aged() {
+            aged.put(range, low_at, sent);
+            drop(ledger);
+            self.serve_waiters(aged);
+            return Ok(());
+        }
         self.buffer.put(range, low_at)?;
         ledger.supplied = ledger.supplied.saturating_add(range.count.into());
         drop(ledger);
-        self.wake_waiters(|_| Some(Ok(())));
+        self.wake_waiters(|_| Some(Ok(None)));
         Ok(())
     }
 
     /// Wakes each waiter for which the callback returns a result. The others keep waiting.
-    pub(super) fn wake_waiters(&self, reply: impl Fn(&Waiter) -> Option<Result<(), NextError>>) {
+    pub(super) fn wake_waiters(&self, reply: impl Fn(&Waiter) -> Option<Reply>) {
         let mut waiting = self.waiters.lock().ignore_poison();
         let (replies, others) = mem::take(&mut *waiting)
             .into_iter()
@@ -315,18 +378,21 @@ impl Supply {
 
     /// Returns the unused ids. Call it only after the refill task has exited.
     pub(super) fn unused(&self, final_cursor: Cursor) -> Vec<Piece> {
-        self.buffer.unused(final_cursor)
+        match &self.aged {
+            Some(aged) => aged.lock().ignore_poison().drain(),
+            None => self.buffer.unused(final_cursor),
+        }
     }
 
     /// Registers a waiter with the deadline `until`.
     #[cfg(test)]
-    pub(super) fn add_waiter_for_test(
-        &self,
-        until: Instant,
-        reply: oneshot::Sender<Result<(), NextError>>,
-    ) {
+    pub(super) fn add_waiter_for_test(&self, until: Instant, reply: oneshot::Sender<Reply>) {
         let mut waiters = self.waiters.lock().ignore_poison();
-        waiters.push(Waiter { until, reply });
+        waiters.push(Waiter {
+            until,
+            demand: None,
+            reply,
+        });
     }
 
     /// Claims the next refill. Returns `false` if it was already claimed.
