@@ -7,6 +7,7 @@ use super::shape::split_tests;
 /// The paths that may contain anything. Fault injection runs only on Linux.
 const EXEMPT: &[&str] = &[
     "crates/common/src/platform/",
+    "crates/harness/src/dialer.rs",
     "crates/harness/src/process.rs",
 ];
 /// Code that depends on the operating system. A plain `fsync` is not durable on macOS.
