@@ -171,7 +171,7 @@ fn table_that_may_hold_a_counter_is_named_and_keeps_its_mark() {
         INSERT INTO `likes` VALUES (1,7),(2,8);";
 
     assert_eq!(entries(text), "c=1");
-    assert!(outcome(text).ends_with("from a list: \"c\", \"bills\""));
+    assert!(outcome(text).ends_with("as a list: \"c\", \"bills\""));
 }
 
 /// Returns a dump in which the sequence `s` is at 5 and belongs to the second column of `t`.
