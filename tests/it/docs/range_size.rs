@@ -10,7 +10,7 @@ const WORKERS: u64 = 64;
 
 /// The files that define the client's constants, which are private.
 const CLIENT_SOURCE: &str = concat!(
-    include_str!("../../../crates/client/src/lib.rs"),
+    include_str!("../../../crates/client/src/sequence/builder.rs"),
     include_str!("../../../crates/client/src/sequence/size.rs"),
 );
 
@@ -42,13 +42,13 @@ fn format_thousands(number: u64) -> String {
 /// Returns the table row for workers that each use `rate` ids per second.
 fn row(rate: u64) -> String {
     let [seconds] = constant("RANGE_DURATION");
-    let [refill_seconds] = constant("REFILL_LEAD_TIME");
+    let [divisor] = constant("REFILL_DIVISOR");
     let [range_min, range_max] = constant("RANGE_SIZES");
     let range = (rate * seconds).clamp(range_min, range_max);
     let cells = [
         format_thousands(rate),
         format_thousands(range),
-        format!("{} s", (range / rate).min(refill_seconds)),
+        format!("{} s", (range / rate).min(seconds / divisor)),
         format!("{:.1}", WORKERS as f64 * rate as f64 / range as f64),
         format_thousands(2 * range),
     ];
