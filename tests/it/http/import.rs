@@ -165,6 +165,7 @@ async fn marks_only_advance_and_rejections_name_their_line() {
     assert_eq!((created.exit, retired.exit), (0, 0), "{}", created.err);
     assert_eq!(partly.exit, 4);
     let at = |line: u8| format!("{}:{line}", second.display());
+    let stop = "stop its clients until this line is imported";
     let refused = [
         format!(
             "{}: warning: p also appears on line 2; both lines set the same sequence, and the \
@@ -180,14 +181,8 @@ async fn marks_only_advance_and_rejections_name_their_line() {
             "{}: small: cannot advance to 11: max_value is 10 (above_max_value)",
             at(6)
         ),
-        format!(
-            "{}: warning: gone is still below 6; stop its clients until this line is imported",
-            at(5)
-        ),
-        format!(
-            "{}: warning: small is still below 11; stop its clients until this line is imported",
-            at(6)
-        ),
+        format!("{}: warning: gone is still below 6; {stop}", at(5)),
+        format!("{}: warning: small is still below 11; {stop}", at(6)),
     ];
     let (hints, errors): (Vec<_>, Vec<_>) = partly
         .err
