@@ -45,7 +45,7 @@ async fn assert_unit_tests_pass(folder: &str, pattern: &str) {
     assert!(!report.contains("Ran 0 tests"), "{report}");
 }
 
-// The three patterns cover every file, and keep each test well within its time limit.
+// The four patterns cover every file, and keep each test well within its time limit.
 #[tokio::test]
 async fn unit_test_files_before_h_pass() {
     assert_unit_tests_pass(CLIENT, "test_[a-g]*.py").await;
@@ -57,8 +57,13 @@ async fn unit_test_files_of_h_pass() {
 }
 
 #[tokio::test]
-async fn unit_test_files_after_h_pass() {
-    assert_unit_tests_pass(CLIENT, "test_[!a-h]*.py").await;
+async fn unit_test_files_of_i_pass() {
+    assert_unit_tests_pass(CLIENT, "test_i*.py").await;
+}
+
+#[tokio::test]
+async fn unit_test_files_after_i_pass() {
+    assert_unit_tests_pass(CLIENT, "test_[!a-i]*.py").await;
 }
 
 #[tokio::test]
