@@ -56,7 +56,7 @@ async fn lookup_that_outlives_its_attempt_serves_the_next() {
     let lookup = async {
         RETRIED.notified().await;
         complete(&[stub.address], DEADLINE_MAX);
-        std::future::pending().await;
+        std::future::pending::<()>().await;
     };
 
     tokio::select! {
