@@ -14,12 +14,19 @@ final class IdBuffer {
     /** {@code refill} is the number of the refill that leased the range. Times are on the clock of {@link MaxAge}. */
     private record Range(Grant grant, long refill, long expires) {}
 
-    private record Shared(long first, long increment, long count, long until, AtomicLong taken) {}
+    private record Shared(long first, long increment, long count, long until, AtomicLong taken) {
+        long take() {
+            long index = taken.getAndIncrement();
+            return index < count ? first + index * increment : Fence.NO_ID;
+        }
+    }
 
     private final MaxAge maxAge;
     private final Queue<Range> ranges = new ArrayDeque<>();
     private final Shared none = new Shared(0, 0, 0, 0, new AtomicLong());
     private volatile Shared shared = none;
+    /** The shared ids if they never expire. Taking them needs no check of the age limit. */
+    private volatile Shared untimed = none;
     /** The number of ids taken from the first range. */
     private long position;
     private long size;
@@ -31,12 +38,13 @@ final class IdBuffer {
 
     /** Returns the next shared id, or {@link Fence#NO_ID}. */
     long tryTake() {
+        long id = untimed.take();
+        return id != Fence.NO_ID ? id : takeUnexpired();
+    }
+
+    private long takeUnexpired() {
         Shared ids = shared;
-        if (maxAge != MaxAge.UNLIMITED && maxAge.now() >= ids.until) {
-            return Fence.NO_ID;
-        }
-        long index = ids.taken.getAndIncrement();
-        return index < ids.count ? ids.first + index * ids.increment : Fence.NO_ID;
+        return maxAge.now() < ids.until ? ids.take() : Fence.NO_ID;
     }
 
     /** Shares at most {@code max} ids of the first range, until the given time or until that range expires. */
@@ -46,13 +54,14 @@ final class IdBuffer {
         if (count > 0) {
             long end = Math.min(until, range.expires);
             shared = new Shared(next(), range.grant.increment(), count, end, new AtomicLong());
+            untimed = maxAge == MaxAge.UNLIMITED ? shared : none;
         }
     }
 
     /** Takes back the shared ids that remain. A thread that still holds the old {@link Shared} finds it empty. */
     void unshare() {
         Shared ids = shared;
-        shared = none;
+        shared = untimed = none;
         consume(Math.min(ids.taken.getAndSet(ids.count), ids.count));
     }
 
