@@ -30,15 +30,15 @@ pub const CHECKS_PERMISSIONS: bool = cfg!(unix);
 /// Without [`CHECKS_PERMISSIONS`], the result is always `None` and does not mean that the file is
 /// private.
 pub fn insecure_mode(metadata: &Metadata) -> Option<u32> {
-    cfg_select! {
-        unix => {
-            let others = if metadata.uid() == 0 { 0o037 } else { 0o077 };
-            (metadata.mode() & others != 0).then(|| metadata.mode() & 0o777)
-        }
-        windows => {
-            let _unchecked = metadata;
-            None
-        }
+    #[cfg(unix)]
+    {
+        let others = if metadata.uid() == 0 { 0o037 } else { 0o077 };
+        (metadata.mode() & others != 0).then(|| metadata.mode() & 0o777)
+    }
+    #[cfg(windows)]
+    {
+        let _unchecked = metadata;
+        None
     }
 }
 
@@ -55,9 +55,13 @@ pub fn new_private_file() -> OpenOptions {
 /// Returns a number that changes when the file is replaced: its inode. Stable Rust has no
 /// equivalent on Windows, so there the file's size is an approximation.
 pub(crate) fn file_id(metadata: &Metadata) -> u64 {
-    cfg_select! {
-        unix => { metadata.ino() }
-        windows => { metadata.len() }
+    #[cfg(unix)]
+    {
+        metadata.ino()
+    }
+    #[cfg(windows)]
+    {
+        metadata.len()
     }
 }
 
@@ -67,8 +71,12 @@ pub(crate) fn file_id(metadata: &Metadata) -> u64 {
 /// # Errors
 /// Returns the I/O error of the read.
 pub fn read_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-    cfg_select! {
-        unix => { file.read_at(buffer, offset) }
-        windows => { file.seek_read(buffer, offset) }
+    #[cfg(unix)]
+    {
+        file.read_at(buffer, offset)
+    }
+    #[cfg(windows)]
+    {
+        file.seek_read(buffer, offset)
     }
 }

@@ -19,14 +19,19 @@ const MACOS_OPEN_FILES: u64 = 10_240;
 /// # Errors
 /// Returns the error of the system call.
 pub fn evict_from_cache(file: &File, offset: u64, length: Option<NonZeroU64>) -> io::Result<()> {
-    cfg_select! {
-        target_os = "linux" => {
-            Ok(rustix::fs::fadvise(file, offset, length, rustix::fs::Advice::DontNeed)?)
-        }
-        _ => {
-            let _unused = (file, offset, length);
-            Ok(())
-        }
+    #[cfg(target_os = "linux")]
+    {
+        Ok(rustix::fs::fadvise(
+            file,
+            offset,
+            length,
+            rustix::fs::Advice::DontNeed,
+        )?)
+    }
+    #[cfg(not(target_os = "linux"))]
+    {
+        let _unused = (file, offset, length);
+        Ok(())
     }
 }
 
@@ -50,16 +55,16 @@ pub fn allocate(file: &File, bytes: u64) -> io::Result<()> {
 /// # Errors
 /// Returns the error of the system call.
 pub fn available_bytes(file: &File) -> io::Result<u64> {
-    cfg_select! {
-        target_os = "macos" => {
-            // The block counts of `statvfs` have only 32 bits on macOS.
-            let found = rustix::fs::fstatfs(file)?;
-            Ok(found.f_bavail.saturating_mul(found.f_bsize.into()))
-        }
-        _ => {
-            let found = rustix::fs::fstatvfs(file)?;
-            Ok(found.f_bavail.saturating_mul(found.f_frsize))
-        }
+    #[cfg(target_os = "macos")]
+    {
+        // The block counts of `statvfs` have only 32 bits on macOS.
+        let found = rustix::fs::fstatfs(file)?;
+        Ok(found.f_bavail.saturating_mul(found.f_bsize.into()))
+    }
+    #[cfg(not(target_os = "macos"))]
+    {
+        let found = rustix::fs::fstatvfs(file)?;
+        Ok(found.f_bavail.saturating_mul(found.f_frsize))
     }
 }
 
