@@ -42,7 +42,8 @@ drainDelaySeconds: 5
 # More arguments for the nodes, for example ["--log-format=json"].
 extraArgs: []
 
-# Runs the pods without nodes, so that you can back up or restore their volumes.
+# Runs the pods without nodes, so that you can back up or restore their volumes. It also replaces
+# the backup CronJob with the Deployment NAME-backup, which mounts backup.claimName at /backups.
 maintenance: false
 
 service:
@@ -62,7 +63,7 @@ nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 podAnnotations: {}
-# More labels for the pods of the nodes and the Jobs.
+# More labels for all pods.
 podLabels: {}
 
 # The user and group id of all pods. With 0, the chart sets no id, as OpenShift requires.

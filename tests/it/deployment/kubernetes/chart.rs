@@ -46,7 +46,7 @@ impl Manifests {
         self.all(kind).next().expect(kind)
     }
 
-    /// Returns the pod template of the `StatefulSet`, the `Job` or the `CronJob`.
+    /// Returns the pod template of the first workload of a kind.
     pub(super) fn template(&self, kind: &'static str) -> &Value {
         let spec = &self.get(kind)["spec"];
         let nested = spec.pointer("/jobTemplate/spec/template");
@@ -91,6 +91,7 @@ fn each_option_passes_lint_and_reaches_its_manifest() {
         ("storage.className=a", claim("storageClassName"), json!("a")),
         ("drainDelaySeconds=60", pod("terminationGracePeriodSeconds"), json!(90)),
         ("extraArgs={--auto-create}", pod("containers/0/args/12"), json!("--auto-create")),
+        ("extraArgs={--flag,,--next}", pod("containers/0/args/13"), json!("")),
         ("maintenance=true", pod("containers/0/command/0"), json!("sleep")),
         ("service.type=NodePort", at("Service", "/spec/type"), json!("NodePort")),
         ("service.annotations.a=b", at("Service", "/metadata/annotations/a"), json!("b")),
@@ -128,6 +129,34 @@ fn each_option_passes_lint_and_reaches_its_manifest() {
             "{option}"
         );
         assert_eq!(manifests.all("Secret").count(), 0, "{option}");
+    }
+}
+
+/// Returns the dotted names of the lists in a map of values.
+fn list_names(values: &Value, prefix: &str) -> Vec<String> {
+    let entries = values.as_object().into_iter().flatten();
+    entries
+        .flat_map(|(key, value)| match value {
+            Value::Array(_) => vec![format!("{prefix}{key}")],
+            _ => list_names(value, &format!("{prefix}{key}.")),
+        })
+        .collect()
+}
+
+#[test]
+fn empty_braces_and_null_clear_every_list() {
+    let defaults = std::fs::read_to_string(format!("{CHART}/values.yaml")).unwrap();
+    let names = list_names(&serde_saphyr::from_str(&defaults).unwrap(), "");
+    assert!(names.iter().any(|name| name == "tls.extraNames"));
+    let issuer = "tls.issuerRef.name=a";
+    let expected = Manifests::render(&[BACKUP, issuer]);
+
+    for name in names {
+        for value in [format!("{name}={{}}"), format!("{name}=null")] {
+            let manifests = Manifests::render(&[BACKUP, issuer, &value]);
+
+            assert_eq!(manifests.0, expected.0, "{value}");
+        }
     }
 }
 

@@ -31,6 +31,10 @@ clusters:
     cluster: {server: 'https://127.0.0.1:6443', certificate-authority: certs/apiserver.crt}
 ";
 
+/// A command that prints the component of each pod that has the claim `backups`.
+const BACKUP_VOLUME_USERS: &str = "kubectl get pods -o 'custom-columns=\
+    :.metadata.labels.app\\.kubernetes\\.io/component,:..claimName' | awk '/backups/ {print $1}'";
+
 struct ControlPlane<'a> {
     directory: &'a Path,
     servers: Vec<Node>,
@@ -117,7 +121,8 @@ async fn chart_is_admitted_scales_and_keeps_its_ca() {
     let directory = tempfile::tempdir().unwrap();
     let plane = ControlPlane::start(directory.path()).await;
     let install = "helm install ids $CHART --set image.repository=registry.test/highwater \
-        --set podLabels.team=a,tls.extraNames={10.1.2.3},backup.enabled=true,backup.claimName=backups";
+        --set podLabels.team=a,tls.extraNames={10.1.2.3},backup.enabled=true,backup.claimName=backups \
+        --set backup.schedule=@yearly";
     // The hook would wait for a pod that never runs.
     let upgrade =
         |values| format!("helm upgrade ids $CHART --reuse-values --no-hooks --set {values}");
@@ -133,8 +138,18 @@ async fn chart_is_admitted_scales_and_keeps_its_ca() {
     assert!(names.contains("IP Address:10.1.2.3"), "{names}");
 
     plane.run("helm get hooks ids | kubectl create -f -");
-    plane.run("kubectl create job backup --from cronjob/ids-backup");
+    let back_up = "kubectl create job ids-restored --from cronjob/ids-backup";
+    plane.run(back_up);
     plane.wait_for_pods("team=a,job-name", 2).await;
+
+    // The backup volume may be ReadWriteOnce, so only one pod may claim it.
+    plane.run(&upgrade("maintenance=true"));
+    plane.run(&format!("kubectl delete pod -l {nodes}"));
+    plane.wait_for_pods(nodes, 3).await;
+    plane.wait_for(BACKUP_VOLUME_USERS, "backup-reader").await;
+    plane.run(&upgrade("maintenance=false"));
+    plane.wait_for(BACKUP_VOLUME_USERS, "").await;
+    plane.run(back_up);
 
     plane.run(&upgrade("replicas=7"));
     plane.wait_for_pods(nodes, 7).await;

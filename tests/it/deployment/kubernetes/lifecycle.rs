@@ -1,17 +1,21 @@
 //! Takes a release through the procedures of docs/operate/kubernetes.md, while workers lease ids.
 
 use std::fs::{self, File};
+use std::path::Path;
 use std::process::Output;
 
 use rand::seq::SliceRandom as _;
 use tokio::process::Command;
 
+use super::pod::shell;
 use super::release::Release;
 use crate::deployment::runbooks::finish_with_gaps;
 use crate::support::manual::read_page;
 use crate::support::namespaces::enter;
 use crate::support::node::{run_to_exit, wait_until};
 use crate::support::recorded_load::RecordedLoad;
+
+const PAGE: &str = "docs/operate/kubernetes.md";
 
 /// Builds a `highwater` command that runs in a pod. Single spaces separate the arguments.
 fn exec(release: &Release, ordinal: u64, arguments: &str) -> Command {
@@ -54,10 +58,11 @@ async fn no_id_repeats_from_first_start_to_restore() {
     scale(&mut release, &load, &first).await;
     replace_volumes(&mut release, &load).await;
     back_up(&mut release).await;
-    lose_and_restore(&mut release, &load, &[0, 1], Vec::new()).await;
-    let backup = succeed(exec(&release, 0, "backup -")).await;
+    lose_and_restore(&mut release, &load, &[0, 1]).await;
+    // The volume now has a backup of each cluster. Restoring the older one would repeat ids.
+    release.wait_until_job_succeeds("CronJob").await;
     load.wait_until_granted(20).await;
-    lose_and_restore(&mut release, &load, &[0, 1, 2], backup).await;
+    lose_and_restore(&mut release, &load, &[0, 1, 2]).await;
 
     finish_with_gaps(load).await;
 }
@@ -120,7 +125,7 @@ async fn replace_volumes(release: &mut Release, load: &RecordedLoad) {
     }
 }
 
-/// Runs the `CronJob` 3 times, and checks that the last 2 files remain and are readable backups.
+/// Runs the `CronJob` 3 times, and checks that the last 2 files remain.
 async fn back_up(release: &mut Release) {
     eprintln!("back up");
     let directory = release.machine.directory.clone();
@@ -138,13 +143,28 @@ async fn back_up(release: &mut Release) {
 
     assert_eq!(listings.iter().map(Vec::len).collect::<Vec<_>>(), [1, 2, 2]);
     assert_eq!(listings[2][0], listings[1][1]);
-    let mut preview = exec(release, 0, "restore - --data-dir /data/preview");
-    preview.stdin(File::open(&listings[2][1]).unwrap());
-    let preview = run_to_exit(preview).await;
-    assert!(
-        String::from_utf8_lossy(&preview.stdout).contains("photos"),
-        "{preview:?}"
-    );
+}
+
+/// Copies the newest file from the backup volume with the page's command. Returns its name.
+async fn copy_newest_backup(release: &mut Release, directory: &Path) -> String {
+    let page = read_page(PAGE);
+    let (_, rest) = page.split_once("kubectl exec deploy/").unwrap();
+    let (name, pipeline) = rest.lines().next().unwrap().split_once(" -- ").unwrap();
+    let (remote, local) = pipeline.rsplit_once(" | ").unwrap();
+    let pod = release.create_deployment_pod(name);
+
+    let output = succeed(pod.exec(["sh", "-c", remote])).await;
+    fs::write(directory.join("../output"), output).unwrap();
+    shell(directory, &format!("{local} <../output"));
+
+    let names = |path: &Path| {
+        let files = fs::read_dir(path).unwrap();
+        files.map(|file| file.unwrap().file_name().into_string().unwrap())
+    };
+    let volume = release.machine.directory.join("claims/backups/ids");
+    let newest = names(&volume).max().unwrap();
+    assert_eq!(names(directory).collect::<Vec<_>>(), [newest.as_str()]);
+    newest
 }
 
 /// Asserts that no pod serves a write, and that the pods with empty volumes are live but not ready.
@@ -158,13 +178,8 @@ async fn assert_waiting(release: &Release, empty: &[u64]) {
     }
 }
 
-/// Loses volumes, and restores from the remaining ones and `backup` with the page's commands.
-async fn lose_and_restore(
-    release: &mut Release,
-    load: &RecordedLoad,
-    lost: &[u64],
-    backup: Vec<u8>,
-) {
+/// Loses volumes, and restores from the remaining ones and the newest backup with the page's commands.
+async fn lose_and_restore(release: &mut Release, load: &RecordedLoad, lost: &[u64]) {
     eprintln!("lose volumes {lost:?}");
     release.lose_volumes(lost).await;
     assert_waiting(release, lost).await;
@@ -173,7 +188,7 @@ async fn lose_and_restore(
     let restore = "restore - --data-dir /data --advance-suggested --old-cluster-is-stopped";
     let preview = "restore - --data-dir /data --advance-suggested --dry-run";
     let pack = "tar cf - *.backup";
-    let page = read_page("docs/operate/kubernetes.md");
+    let page = read_page(PAGE);
     assert!(
         [reset, pack, preview, restore]
             .iter()
@@ -181,14 +196,15 @@ async fn lose_and_restore(
     );
 
     release.recreate_pods("maintenance=true").await;
-    let directory = release.machine.directory.clone();
-    fs::write(directory.join("latest.backup"), backup).unwrap();
+    let guard = tempfile::tempdir_in(&release.machine.directory).unwrap();
+    let directory = guard.path();
+    let newest = copy_newest_backup(release, directory).await;
     for ordinal in 0..3 {
         let backup = succeed(exec(release, ordinal, reset)).await;
         fs::write(directory.join(format!("ids-{ordinal}.backup")), backup).unwrap();
     }
     let mut tar = Command::new("sh");
-    tar.args(["-c", pack]).current_dir(&directory);
+    tar.args(["-c", pack]).current_dir(directory);
     let archive = directory.join("backups.tar");
     fs::write(&archive, tar.output().await.unwrap().stdout).unwrap();
     for command in [preview, restore] {
@@ -196,6 +212,7 @@ async fn lose_and_restore(
         command.stdin(File::open(&archive).unwrap());
         let printed = String::from_utf8(succeed(command).await).unwrap();
         assert!(printed.contains("ids-2.backup"), "{printed}");
+        assert!(printed.contains(&newest), "{printed}");
     }
     if lost.len() == 3 {
         eprintln!("restore into every pod by mistake");

@@ -174,6 +174,13 @@ impl Release {
         self.wait_until_deleted(&surplus).await;
     }
 
+    /// Creates the pod of the `Deployment` with this name.
+    pub(super) fn create_deployment_pod(&mut self, name: &str) -> Pod {
+        assert_eq!(self.manifests.get("Deployment")["metadata"]["name"], name);
+        let template = self.manifests.template("Deployment");
+        self.machine.create_pod(name, template)
+    }
+
     /// Runs the `Job` or the `CronJob`, and retries it up to its `backoffLimit`.
     pub(super) async fn wait_until_job_succeeds(&mut self, kind: &'static str) {
         let spec = &self.manifests.get(kind)["spec"];

@@ -4,7 +4,7 @@ app.kubernetes.io/name: highwater
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
-{{/* Selects the nodes' pods, but not those of Jobs. */}}
+{{/* Selects only the nodes' pods. */}}
 {{- define "highwater.nodeLabels" -}}
 {{ include "highwater.labels" . }}
 app.kubernetes.io/component: node
@@ -15,6 +15,14 @@ app.kubernetes.io/component: node
 {{- range $name, $value := omit (.Values.podLabels | default dict) "app.kubernetes.io/name" "app.kubernetes.io/instance" "app.kubernetes.io/component" }}
 {{ quote $name }}: {{ quote $value }}
 {{- end }}
+{{- end }}
+
+{{/*
+A list value as JSON. Helm parses NAME={} on its command line as [""], which becomes an empty list.
+Other empty strings remain, because one can be the value of a flag.
+*/}}
+{{- define "highwater.list" -}}
+{{ deepEqual . (list "") | ternary list . | toJson }}
 {{- end }}
 
 {{- define "highwater.serviceHost" -}}
@@ -41,7 +49,7 @@ app.kubernetes.io/component: node
 {{ .Values.tls.existingSecret | default (printf "%s-tls" .Release.Name) }}
 {{- end }}
 
-{{/* The pod settings that nodes and Jobs share. */}}
+{{/* The settings that all pods share. */}}
 {{- define "highwater.pod" -}}
 {{- /* An upgrade with --reuse-values from an older chart has no userId. */ -}}
 {{- $user := ternary .Values.userId 7101 (hasKey .Values "userId") -}}
@@ -58,7 +66,7 @@ securityContext:
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile:
     type: RuntimeDefault
-{{- with .Values.image.pullSecrets }}
+{{- with include "highwater.list" .Values.image.pullSecrets | fromJsonArray }}
 imagePullSecrets:
   {{- range . }}
   - name: {{ quote . }}
@@ -67,7 +75,7 @@ imagePullSecrets:
 {{- with .Values.nodeSelector }}
 nodeSelector: {{ toJson . }}
 {{- end }}
-{{- with .Values.tolerations }}
+{{- with include "highwater.list" .Values.tolerations | fromJsonArray }}
 tolerations: {{ toJson . }}
 {{- end }}
 {{- with .Values.priorityClassName }}
@@ -75,7 +83,7 @@ priorityClassName: {{ quote . }}
 {{- end }}
 {{- end }}
 
-{{/* The container settings that nodes and Jobs share. The variables configure the CLI. */}}
+{{/* The settings that all containers share. The variables configure the CLI. */}}
 {{- define "highwater.container" -}}
 name: highwater
 image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"

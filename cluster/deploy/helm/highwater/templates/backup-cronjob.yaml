@@ -1,4 +1,5 @@
-{{- if .Values.backup.enabled }}
+{{- /* Deleting the CronJob also deletes its pods, which frees the volume for the backup reader. */}}
+{{- if and .Values.backup.enabled (not .Values.maintenance) }}
 {{- $token := .Values.backup.tokenSecret | default (printf "%s-backup" .Release.Name) }}
 apiVersion: batch/v1
 kind: CronJob

@@ -68,7 +68,7 @@ spec:
             - --admin-token-file=/etc/highwater/auth/token
             - --cluster-secret-file=/etc/highwater/auth/cluster.secret
             - --drain-delay={{ .Values.drainDelaySeconds }}s
-            {{- range .Values.extraArgs }}
+            {{- range include "highwater.list" .Values.extraArgs | fromJsonArray }}
             - {{ quote . }}
             {{- end }}
           startupProbe:

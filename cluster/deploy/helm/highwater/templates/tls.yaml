@@ -3,7 +3,7 @@
 {{- $names := list .Release.Name $service (printf "%s.svc" $service) (include "highwater.serviceHost" .) }}
 {{- $names = concat $names (list (printf "*.%s" (include "highwater.podDomain" .)) "localhost") }}
 {{- $addresses := list }}
-{{- range .Values.tls.extraNames }}
+{{- range include "highwater.list" .Values.tls.extraNames | fromJsonArray }}
 {{- if regexMatch "^[0-9.]+$|:" . }}
 {{- $addresses = append $addresses . }}
 {{- else }}
