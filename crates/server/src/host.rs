@@ -19,7 +19,9 @@ use crate::types::Address;
 pub(crate) fn advice_for(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::PermissionDenied => "give this node's user access to it",
-        io::ErrorKind::ReadOnlyFilesystem => "mount the file system read-write",
+        io::ErrorKind::ReadOnlyFilesystem => {
+            "mount the file system read-write (under systemd, add it to ReadWritePaths)"
+        }
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "free disk space",
         io::ErrorKind::NotFound | io::ErrorKind::NotADirectory | io::ErrorKind::IsADirectory => {
             "check the path"

@@ -170,7 +170,8 @@ async fn read_only_file_system_is_rejected() {
     let guard = tempfile::tempdir().unwrap();
     let data_dir = populated_data_dir(guard.path(), "data").await;
     let before = read_tree(guard.path());
-    let advice = "Read-only file system (os error 30); mount the file system read-write";
+    let advice = "Read-only file system (os error 30); mount the file system read-write \
+        (under systemd, add it to ReadWritePaths)";
 
     for (data_dir, what) in [
         (data_dir.clone(), "write"),

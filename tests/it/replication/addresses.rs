@@ -118,6 +118,35 @@ async fn wildcard_listeners_are_recorded_under_reachable_addresses() {
 }
 
 #[tokio::test]
+async fn loopback_listener_cannot_join_other_machines() {
+    let name = "replication::addresses::loopback_listener_cannot_join_other_machines";
+    if !enter_private_network(name) {
+        return;
+    }
+    let guard = tempfile::tempdir().unwrap();
+    let root = guard.path();
+    let join = ["--join", "10.9.0.1:7101"];
+
+    let arguments = with_args(serve_args(&root.join("3")), &join);
+    let output = run_to_exit(highwater_command(arguments)).await;
+
+    let error = String::from_utf8(output.stderr).unwrap();
+    assert!(error.contains("cannot reach this node at 127."), "{error}");
+    assert_eq!(output.status.code(), Some(2));
+
+    let tunnel = [&join[..], &["--peer-advertise", "127.0.0.1:7202"]].concat();
+    let second = start(root, 2, "127.0.0.1", &tunnel);
+    second.wait_until_logged("waiting for the cluster", 1).await;
+    second.kill().await;
+
+    // The rejected directory can join once the cluster is on this machine.
+    run("ip address add 10.9.0.1/32 dev lo");
+    let _first = start(root, 1, "10.9.0.1", &[]);
+    let _third = start(root, 3, "127.0.0.1", &join);
+    wait_for_node(root, 3).await;
+}
+
+#[tokio::test]
 async fn wildcard_in_the_cluster_file_is_not_recorded() {
     let name = "replication::addresses::wildcard_in_the_cluster_file_is_not_recorded";
     if !enter_private_network(name) {

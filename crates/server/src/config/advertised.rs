@@ -69,6 +69,15 @@ impl Address {
         self.ip().is_some_and(|ip| ip.is_loopback()) || self.host() == "localhost"
     }
 
+    /// Returns whether the address resolves, and only to other machines.
+    pub(crate) async fn is_remote(&self) -> bool {
+        let targets = lookup_host(self.as_str()).await;
+        let targets: Vec<SocketAddr> = targets.into_iter().flatten().collect();
+        // A socket can be bound only to an address of this machine.
+        let is_local = |at: &SocketAddr| std::net::UdpSocket::bind((at.ip(), 0)).is_ok();
+        !targets.is_empty() && !targets.iter().any(is_local)
+    }
+
     /// Returns the loopback address of this wildcard listener, which is where the system sends a
     /// connection to the wildcard.
     pub(crate) fn on_loopback(&self) -> Self {

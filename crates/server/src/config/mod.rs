@@ -308,6 +308,12 @@ pub enum ConfigError {
     /// The file lists too few or too many nodes.
     #[error("the cluster file lists {found} nodes; list 1 to {NODES_MAX} (3 or 5 are recommended)")]
     NodeCount { found: usize },
+    /// A node would join a cluster on other machines under a loopback peer address.
+    #[error(
+        "the --join nodes are on other machines, which cannot reach this node at {peer}; set \
+         --listen and --peer-listen to an address of this machine, or set --peer-advertise"
+    )]
+    LoopbackJoin { peer: Address },
     /// A node has id 0.
     #[error("node id 0 is not valid; node ids start at 1")]
     ZeroId,

@@ -273,6 +273,7 @@ mod tests {
             source: Box::new(ConfigError::Syntax { reason: "line 3: REASON".to_owned() }),
         }],
         ConfigError::NodeCount { .. } => [ConfigError::NodeCount { found: 0 }],
+        ConfigError::LoopbackJoin { .. } => [ConfigError::LoopbackJoin { peer: "127.0.0.1:7201".parse().unwrap() }],
         ConfigError::ZeroId => [],
         ConfigError::DuplicateId { .. } => [ConfigError::DuplicateId { id: node(1) }],
         ConfigError::DuplicateAddress { .. } => [ConfigError::DuplicateAddress { address: address() }],

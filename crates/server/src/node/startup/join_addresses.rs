@@ -6,6 +6,7 @@ use highwater_common::wire::MemberBody;
 use tokio::time::{Instant, sleep};
 
 use super::join::{Joiner, REQUEST_TIMEOUT, RETRY_INTERVAL, client};
+use crate::config::{Config, ConfigError};
 use crate::consensus::{Call, Consensus, LogThrottle, MemberAddresses, Reply, left_ms};
 use crate::tasks::Tasks;
 use crate::types::{Address, ClusterId, Member, NodeId};
@@ -24,6 +25,25 @@ pub(super) async fn wait_for_addresses(own: &MemberAddresses, urls: &[String]) -
         }
         sleep(RETRY_INTERVAL).await;
     }
+}
+
+/// Rejects a loopback peer address if all `--join` nodes are on other machines. One that the operator
+/// advertises explicitly is accepted, because it may be a tunnel.
+pub(super) async fn check_peer_address(
+    config: &Config,
+    peer: &Address,
+    urls: &[String],
+) -> Result<(), ConfigError> {
+    if !peer.is_loopback() || config.peer_advertise.is_some() {
+        return Ok(());
+    }
+    for url in urls {
+        match url_address(url) {
+            Some(target) if target.is_remote().await => {}
+            _ => return Ok(()),
+        }
+    }
+    Err(ConfigError::LoopbackJoin { peer: peer.clone() })
 }
 
 /// Replaces each wildcard with this machine's address on the route to the `--join` nodes.

@@ -34,7 +34,7 @@ pub(super) use self::auto_join::{JoinProgress, Lobby};
 pub(super) use self::error::{BootstrapError, JoinError};
 pub(super) use self::host_check::HostCheck;
 pub(super) use self::join::Joiner;
-use self::join_addresses::wait_for_addresses;
+use self::join_addresses::{check_peer_address, wait_for_addresses};
 pub(super) use self::probation::Probation;
 use super::{Node, ServerError};
 use crate::config::{ClusterMode, Config, JoinConfig};
@@ -134,6 +134,7 @@ impl Node {
     ) -> Result<InitialMembers, ServerError> {
         let own = self.sockets.advertised_addresses();
         let MemberAddresses { api, peer } = wait_for_addresses(&own, &join_config.urls).await;
+        check_peer_address(&self.config, &peer, &join_config.urls).await?;
         let own = Member {
             api,
             peer,
