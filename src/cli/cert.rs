@@ -125,10 +125,10 @@ pub(super) fn write_authority(dir: &Path) -> Result<(), CliError> {
     args.place.write(&authority(&args)?, &args.place.files(CA))
 }
 
-/// Issues a node certificate for `host` with the CA in `dir`.
-pub(super) fn issue(dir: &Path, host: &str) -> Result<PemPair, CliError> {
+/// Issues a node certificate for `hosts` with the CA in `dir`.
+pub(super) fn issue(dir: &Path, hosts: Vec<String>) -> Result<PemPair, CliError> {
     node(&NodeArgs {
-        hosts: vec![host.to_owned()],
+        hosts,
         name: None,
         days: NODE_DAYS,
         place: OutputArgs::new(dir),
@@ -182,22 +182,32 @@ impl OutputArgs {
             (certificate, &generated.certificate, 0o644),
             (key, &generated.key, 0o600),
         ] {
-            let written = fs::create_dir_all(&self.dir).and_then(|()| {
-                let mut new = tempfile::Builder::new().tempfile_in(&self.dir)?;
-                new.write_all(text.as_bytes())?;
-                new.as_file()
-                    .set_permissions(Permissions::from_mode(mode))?;
-                new.as_file().sync_all()?;
-                new.persist(path)?;
-                Ok(())
-            });
-            written.map_err(|source| CliError::Write {
-                path: path.clone(),
-                source,
-            })?;
+            write_atomically(&self.dir, path, mode, text.as_bytes())?;
         }
         Ok(())
     }
+}
+
+/// Creates or replaces the file `path` through a temporary file in `dir`.
+pub(super) fn write_atomically(
+    dir: &Path,
+    path: &Path,
+    mode: u32,
+    content: &[u8],
+) -> Result<(), CliError> {
+    let written = fs::create_dir_all(dir).and_then(|()| {
+        let mut new = tempfile::Builder::new().tempfile_in(dir)?;
+        new.write_all(content)?;
+        new.as_file()
+            .set_permissions(Permissions::from_mode(mode))?;
+        new.as_file().sync_all()?;
+        new.persist(path)?;
+        Ok(())
+    });
+    written.map_err(|source| CliError::Write {
+        path: path.to_owned(),
+        source,
+    })
 }
 
 fn authority(args: &CaArgs) -> Result<PemPair, CliError> {

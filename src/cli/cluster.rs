@@ -70,7 +70,7 @@ pub(super) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum ClusterCommand {
-    /// Generate the configuration and credentials of a new cluster
+    /// Generate the configuration and credentials of a cluster's hosts
     Prepare(prepare::Args),
     /// Show the leader, term and members
     #[command(after_help = STATUS_EXAMPLES)]

@@ -61,7 +61,7 @@ pub struct NodeId(u64);
 
 impl NodeId {
     #[must_use]
-    pub(crate) const fn get(self) -> u64 {
+    pub const fn get(self) -> u64 {
         self.0
     }
 }
@@ -176,7 +176,7 @@ impl Address {
 
     /// Returns the host name or IP address.
     #[must_use]
-    pub(crate) fn host(&self) -> &str {
+    pub fn host(&self) -> &str {
         self.0.rsplit_once(':').map_or("", |(host, _)| host)
     }
 

@@ -1,4 +1,4 @@
-//! The hosts of a new cluster.
+//! The hosts of a cluster.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -56,20 +56,25 @@ impl Host {
     }
 
     /// Returns a text that is equal for all spellings of this host.
-    fn normalized(&self) -> String {
+    pub(super) fn normalized(&self) -> String {
         let name = || self.text.trim_end_matches('.').to_lowercase();
         self.ip.map_or_else(name, |ip| ip.to_string())
     }
 }
 
-/// Rejects a repeated host and an even number of hosts.
-pub(super) fn check(hosts: &[Host]) -> Result<(), CliError> {
+/// Rejects a repeated host.
+pub(super) fn check_distinct(hosts: &[Host]) -> Result<(), CliError> {
     let mut seen = BTreeSet::new();
     if let Some(host) = hosts.iter().find(|host| !seen.insert(host.normalized())) {
         return Err(CliError::usage(&format!(
             "{host} is listed twice: each node needs its own host"
         )));
     }
+    Ok(())
+}
+
+/// Rejects an even number of hosts.
+pub(super) fn check_odd(hosts: &[Host]) -> Result<(), CliError> {
     let count = hosts.len();
     if count.is_multiple_of(2) {
         let fewer = count.saturating_sub(1);

@@ -1,32 +1,37 @@
-//! `highwater cluster prepare`: generates the configuration and credentials of a new cluster.
+//! `highwater cluster prepare`: generates the configuration and credentials of a cluster's hosts.
 //!
 //! The output never includes a data directory. Only `highwater init` permits a node to start a new
 //! cluster, so it is safe to install these files again on a host that lost its disk.
 
 mod archive;
 mod host;
+mod members;
+mod node_file;
 
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::fs::{self, DirBuilder};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use highwater_common::secrets::TokenSecret;
-use highwater_server::config::ClusterFile;
 use serde_json::json;
 use time::OffsetDateTime;
 
-use super::cert;
 use super::error::{CliError, Exit};
 use super::output::{Output, quote};
+use super::settings::TOML_BYTES_MAX;
+use super::{cert, input};
 use archive::Archive;
 use host::Host;
+use members::Member;
+use node_file::Template;
 
 const EXAMPLES: &str = "\
 Examples:
   highwater cluster prepare 10.0.0.1 10.0.0.2 10.0.0.3 --dir production
   highwater cluster prepare a.example b.example c.example --dir production \\
     --package target/artifacts/*.deb
+  highwater cluster prepare 10.0.0.4 10.0.0.5 --dir production --update
 
 The command contacts no host. It writes these files to DIR:
 
@@ -34,7 +39,10 @@ The command contacts no host. It writes these files to DIR:
   cli             a script that runs highwater as the cluster's admin
   ca.crt, ca.key  the certificate authority (CA); keep ca.key off the hosts
   admin.token, cluster.secret, cluster.toml
-                  copies of the files that all hosts share";
+                  copies of the files that all hosts share
+
+Before --update, copy those 3 files and node.toml from a running host to DIR.
+It rewrites cli and every archive, with these files and a new certificate.";
 
 const API_PORT: u16 = 7101;
 const PEER_PORT: u16 = 7201;
@@ -44,16 +52,18 @@ const CONFIG_DIR: &str = "etc/highwater";
 const PACKAGE_PATH: &str = "var/cache/highwater/highwater.deb";
 /// The first bytes of every Debian package.
 const PACKAGE_MAGIC: &[u8] = b"!<arch>\ndebian-binary";
+/// A name in every node's certificate. nginx verifies all servers of an upstream against one name.
+const SHARED_NAME: &str = "highwater.internal";
 const PUBLIC: u32 = 0o644;
 const PRIVATE: u32 = 0o600;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
-    /// Host name or IP address of each node, in the order of their ids; an odd number of them
+    /// Host name or IP address of each node, in the order of their ids; a new cluster needs an odd number
     #[arg(value_name = "HOST", required = true)]
     hosts: Vec<Host>,
-    /// Directory to create, readable only by its owner; it must not exist
+    /// Directory to create, readable only by its owner; it must not exist, except with --update
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
     /// Name of the cluster
@@ -62,99 +72,60 @@ pub(super) struct Args {
     /// Debian package to include in each host's archive
     #[arg(long, value_name = "FILE")]
     package: Option<PathBuf>,
+    /// Add or replace these hosts in the cluster that DIR was created for
+    #[arg(long, conflicts_with = "name")]
+    update: bool,
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
-    host::check(&args.hosts)?;
-    let cluster_file = args.cluster_file();
-    ClusterFile::parse(&cluster_file)?;
-    let package = args.package.as_deref().map(read_package).transpose()?;
+    let plan = Plan::new(args)?;
+    let archives = if args.update {
+        args.write_files(&plan)?
+    } else {
+        create_directory(&args.dir)?;
+        let written = args.write_secrets().and_then(|()| args.write_files(&plan));
+        written.inspect_err(|_| {
+            // This run created the directory, and an incomplete one would block the next run.
+            drop(fs::remove_dir_all(&args.dir));
+        })?
+    };
 
-    create_directory(&args.dir)?;
-    let written = args.write_files(cluster_file, package.as_deref());
-    let archives = written.inspect_err(|_| {
-        // This run created the directory, and an incomplete one would block the next run.
-        drop(fs::remove_dir_all(&args.dir));
-    })?;
-
-    let result = json!({"dir": args.dir, "archives": archives, "urls": args.urls()});
+    let result = json!({"dir": args.dir, "archives": archives, "urls": plan.urls()});
     output.data(args.next_steps(), &result)?;
     Ok(Exit::Ok)
 }
 
-impl Args {
-    /// Fills the new directory, and returns the paths of the hosts' archives.
-    fn write_files(
-        &self,
-        cluster_file: String,
-        package: Option<&[u8]>,
-    ) -> Result<Vec<PathBuf>, CliError> {
-        cert::write_authority(&self.dir)?;
-        let secret = || format!("{}\n", TokenSecret::generate().reveal());
-        let shared = [
-            ("cluster.toml", PUBLIC, cluster_file),
-            ("cluster.secret", PRIVATE, secret()),
-            ("admin.token", PRIVATE, secret()),
-        ];
-        for (name, mode, text) in &shared {
-            self.write(name, *mode, text.as_bytes())?;
-        }
-        self.write("cli", 0o700, self.cli_script().as_bytes())?;
+/// The validated contents of the archives, except for the credentials.
+struct Plan {
+    cluster_file: String,
+    members: Vec<Member>,
+    template: Template,
+    package: Option<Vec<u8>>,
+}
 
-        let path = self.dir.join("ca.crt");
-        let name = path.display().to_string();
-        let ca = fs::read_to_string(path).map_err(|source| CliError::Read { name, source })?;
-
-        let mut archives = Vec::new();
-        for (host, id) in self.hosts.iter().zip(1..) {
-            let tls = cert::issue(&self.dir, &host.to_string())?;
-            let own = [
-                ("ca.crt", PUBLIC, ca.clone()),
-                ("node.toml", PUBLIC, node_file(id, host)),
-                ("tls.crt", PUBLIC, tls.certificate),
-                ("tls.key", PRIVATE, tls.key),
-            ];
-            let mut archive = Archive::new(OffsetDateTime::now_utc().unix_timestamp());
-            archive.add_directory(&format!("{CONFIG_DIR}/"), 0o755);
-            for (name, mode, text) in shared.iter().chain(&own) {
-                archive.add_file(&format!("{CONFIG_DIR}/{name}"), *mode, text.as_bytes());
-            }
-            if let Some(package) = package {
-                archive.add_file(PACKAGE_PATH, PUBLIC, package);
-            }
-            archives.push(self.write(&format!("{host}.tar"), PRIVATE, &archive.finish())?);
-        }
-        Ok(archives)
+impl Plan {
+    fn new(args: &Args) -> Result<Self, CliError> {
+        host::check_distinct(&args.hosts)?;
+        let (listed, text, template) = if args.update {
+            let text = args.read("cluster.toml")?;
+            (members::parse(&text)?, text, Template::read(&args.dir)?)
+        } else {
+            host::check_odd(&args.hosts)?;
+            // TOML accepts JSON's escape sequences.
+            let header = format!("[cluster]\nname = {}\n", json!(args.name));
+            (Vec::new(), header, Template::default())
+        };
+        let cluster_file = members::append(text, &listed, &args.hosts);
+        Ok(Self {
+            members: members::parse(&cluster_file)?,
+            cluster_file,
+            template,
+            package: args.package.as_deref().map(read_package).transpose()?,
+        })
     }
 
-    /// Creates a file in the directory, and returns its path.
-    fn write(&self, name: &str, mode: u32, content: &[u8]) -> Result<PathBuf, CliError> {
-        let path = self.dir.join(name);
-        let mut options = File::options();
-        let file = options.write(true).create_new(true).mode(mode).open(&path);
-        let written = file.and_then(|mut file| {
-            file.write_all(content)?;
-            file.sync_all()
-        });
-        match written {
-            Ok(()) => Ok(path),
-            Err(source) => Err(CliError::Write { path, source }),
-        }
-    }
-
-    fn cluster_file(&self) -> String {
-        // TOML accepts JSON's escape sequences.
-        let mut sections = vec![format!("[cluster]\nname = {}\n", json!(self.name))];
-        sections.extend(self.hosts.iter().zip(1_u64..).map(|(host, id)| {
-            let (api, peer) = (host.address(API_PORT), host.address(PEER_PORT));
-            format!("[[node]]\nid = {id}\napi = \"{api}\"\npeer = \"{peer}\"\n")
-        }));
-        sections.join("\n")
-    }
-
-    fn urls(&self) -> Vec<String> {
-        let url = |host: &Host| format!("https://{}", host.address(API_PORT));
-        self.hosts.iter().map(url).collect()
+    fn urls(&self) -> Vec<&str> {
+        self.members.iter().map(|it| it.url.as_str()).collect()
     }
 
     fn cli_script(&self) -> String {
@@ -174,6 +145,59 @@ exec "$program" "$@"
 "#
         )
     }
+}
+
+impl Args {
+    fn write_secrets(&self) -> Result<(), CliError> {
+        for name in ["cluster.secret", "admin.token"] {
+            let secret = format!("{}\n", TokenSecret::generate().reveal());
+            self.write(name, PRIVATE, secret.as_bytes())?;
+        }
+        cert::write_authority(&self.dir)
+    }
+
+    /// Writes the files that depend on the hosts, and returns the paths of the archives. All are
+    /// rewritten, because a restore needs the same cluster file on every host.
+    fn write_files(&self, plan: &Plan) -> Result<Vec<PathBuf>, CliError> {
+        let shared = [
+            ("cluster.toml", PUBLIC, plan.cluster_file.clone()),
+            ("cluster.secret", PRIVATE, self.read("cluster.secret")?),
+            ("admin.token", PRIVATE, self.read("admin.token")?),
+            ("ca.crt", PUBLIC, self.read("ca.crt")?),
+        ];
+        let mut archives = Vec::new();
+        for Member { id, host, .. } in &plan.members {
+            let tls = cert::issue(&self.dir, vec![host.to_string(), SHARED_NAME.to_owned()])?;
+            let own = [
+                ("node.toml", PUBLIC, plan.template.render(*id, host)),
+                ("tls.crt", PUBLIC, tls.certificate),
+                ("tls.key", PRIVATE, tls.key),
+            ];
+            let mut archive = Archive::new(OffsetDateTime::now_utc().unix_timestamp());
+            archive.add_directory(&format!("{CONFIG_DIR}/"), 0o755);
+            for (name, mode, text) in shared.iter().chain(&own) {
+                archive.add_file(&format!("{CONFIG_DIR}/{name}"), *mode, text.as_bytes());
+            }
+            if let Some(package) = &plan.package {
+                archive.add_file(PACKAGE_PATH, PUBLIC, package);
+            }
+            archives.push(self.write(&format!("{host}.tar"), PRIVATE, &archive.finish())?);
+        }
+        self.write("cluster.toml", PUBLIC, plan.cluster_file.as_bytes())?;
+        self.write("cli", 0o700, plan.cli_script().as_bytes())?;
+        Ok(archives)
+    }
+
+    fn read(&self, name: &str) -> Result<String, CliError> {
+        input::read_text(&self.dir.join(name), TOML_BYTES_MAX)
+    }
+
+    /// Creates or replaces a file in the directory atomically, and returns its path.
+    fn write(&self, name: &str, mode: u32, content: &[u8]) -> Result<PathBuf, CliError> {
+        let path = self.dir.join(name);
+        cert::write_atomically(&self.dir, &path, mode, content)?;
+        Ok(path)
+    }
 
     fn next_steps(&self) -> String {
         let dir = quote(&self.dir.components().collect::<PathBuf>().to_string_lossy());
@@ -183,46 +207,29 @@ exec "$program" "$@"
             Some(_) => format!("ssh root@$h apt-get install -y /{PACKAGE_PATH}"),
             None => "# Install Highwater and its systemd unit on the host.".to_owned(),
         };
+        let (subcommand, advice) = if self.update {
+            (
+                "reset",
+                "Copy cluster.toml to the other hosts if you added one",
+            )
+        } else {
+            (
+                "init",
+                "Run init only once, and never from configuration management",
+            )
+        };
         format!(
             "\
 Wrote {dir}. It contains the cluster's secrets, so keep it private.
 Next, for each host h in {hosts}:
   ssh root@$h tar -xkC / <{dir}/$h.tar
   {install}
-  ssh root@$h runuser -u highwater -- highwater init --data-dir /var/lib/highwater
+  ssh root@$h runuser -u highwater -- highwater {subcommand} --data-dir /var/lib/highwater
   ssh root@$h systemctl enable --now highwater
-Run init only once, and never from configuration management. Then check the cluster:
+{advice}. Then check the cluster:
   {dir}/cli wait --ready"
         )
     }
-}
-
-fn node_file(id: u64, host: &Host) -> String {
-    let mut sections = vec![format!(
-        r#"# `man highwater-serve` lists all settings.
-cluster = "/{CONFIG_DIR}/cluster.toml"
-node = {id}
-
-data_dir = "/var/lib/highwater"
-# A lost or unmounted volume must not become a new cluster.
-require_init = true
-
-ca_cert = "/{CONFIG_DIR}/ca.crt"
-tls_cert = "/{CONFIG_DIR}/tls.crt"
-tls_key = "/{CONFIG_DIR}/tls.key"
-admin_token_file = "/{CONFIG_DIR}/admin.token"
-cluster_secret_file = "/{CONFIG_DIR}/cluster.secret"
-"#
-    )];
-    if host.is_name() {
-        sections.push(format!(
-            r#"# A machine often resolves its own name to a loopback address. For IPv6, use [::].
-listen = "0.0.0.0:{API_PORT}"
-peer_listen = "0.0.0.0:{PEER_PORT}"
-"#
-        ));
-    }
-    sections.join("\n")
 }
 
 fn read_package(path: &Path) -> Result<Vec<u8>, CliError> {
@@ -246,7 +253,7 @@ fn create_directory(path: &Path) -> Result<(), CliError> {
     parent.map_err(failed)?;
     match DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Err(CliError::usage(&format!(
-            "{} already exists and may hold a cluster's secrets: choose another --dir",
+            "{} already exists and may hold a cluster's secrets: choose another --dir, or pass --update to add or replace hosts",
             path.display()
         ))),
         created => created.map_err(failed),

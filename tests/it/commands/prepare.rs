@@ -149,3 +149,53 @@ fn failed_write_removes_the_incomplete_directory() {
     assert_eq!(output.exit, 1, "{}", output.err);
     assert!(!dir.exists());
 }
+
+#[test]
+fn update_adds_a_host_and_keeps_the_credentials_and_settings() {
+    let guard = tempfile::tempdir().unwrap();
+    let dir = guard.path().join("production");
+    assert_eq!(prepare(&dir, "a fd00::2 c").exit, 0);
+    let running = extract(&dir, "a");
+    let edited = read(&running, "node.toml") + "# advertise = 'a:1'\nthreads = 1\n";
+    fs::write(dir.join("node.toml"), &edited).unwrap();
+
+    for hosts in ["d", "D. fd00:0::2"] {
+        let output = prepare(&dir, &format!("{hosts} --update"));
+        assert!(output.out.contains(" reset "), "{}", output.err);
+        assert!(!output.out.contains(" init "), "{}", output.out);
+    }
+
+    assert!(read(&dir, "cli").contains("https://c:7101,https://d:7101"));
+    for (host, id) in [("c", "node = 3"), ("d", "node = 4")] {
+        let etc = extract(&dir, host);
+        assert_eq!(read(&etc, "node.toml"), edited.replace("node = 1", id));
+        assert_eq!(read(&etc, "cluster.toml").matches("[[node]]").count(), 4);
+        for name in ["ca.crt", "admin.token", "cluster.secret"] {
+            assert_eq!(read(&etc, name), read(&running, name));
+        }
+    }
+}
+
+#[test]
+fn rejected_update_changes_nothing() {
+    let guard = tempfile::tempdir().unwrap();
+    let dir = guard.path().join("production");
+    assert_eq!(prepare(&dir, "a b c").exit, 0);
+    for (node_file, hosts, message) in [
+        (None, "d", "from a running host"),
+        (Some(""), "d", "does not set node"),
+        (Some("node=1\nadvertise='a:1'"), "d", "sets advertise"),
+        (Some("node=1"), "d e f g h i j", "10 nodes"),
+    ] {
+        if let Some(text) = node_file {
+            fs::write(dir.join("node.toml"), text).unwrap();
+        }
+        let before = read_tree(&dir);
+
+        let output = prepare(&dir, &format!("{hosts} --update"));
+
+        assert_eq!(output.exit, 2, "{}", output.err);
+        assert!(output.err.contains(message), "{}", output.err);
+        assert_unchanged(&dir, &before);
+    }
+}

@@ -58,6 +58,11 @@ impl ClusterFile {
         }
         Ok(Self { name, members })
     }
+
+    /// Returns each node's id and API address, in the order of the ids.
+    pub fn api_addresses(&self) -> impl Iterator<Item = (NodeId, &Address)> {
+        self.members.iter().map(|(id, member)| (*id, &member.api))
+    }
 }
 
 /// Returns the cluster's name and its nodes, or a description of the first mistake.
