@@ -33,6 +33,11 @@ pub(super) fn notify_ready(status: &str) {
     send(&[NotifyState::Ready, NotifyState::Status(status)]);
 }
 
+/// Reports that a restart would fail again. The unit's `ExecStopPost` tests for this exact text.
+pub(super) fn notify_removed() {
+    notify_status("removed from its cluster");
+}
+
 /// Reports that a graceful shutdown has begun.
 pub(super) fn notify_stopping() {
     send(&[NotifyState::Stopping]);

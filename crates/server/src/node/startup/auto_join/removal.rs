@@ -1,4 +1,4 @@
-//! What an `--auto-join` node does once it is removed from its cluster.
+//! What a node does once it is removed from its cluster.
 
 use std::future::pending;
 
@@ -22,7 +22,11 @@ impl Node {
     ) -> Result<(), ServerError> {
         let is_removal = matches!(&error, ServerError::RejectedByPeer(rejection)
             if matches!(**rejection, RejectedByPeer::Removed { .. }));
-        if !is_removal || self.config.auto_join().is_none() {
+        if !is_removal {
+            return Err(error);
+        }
+        if self.config.auto_join().is_none() {
+            supervisor::notify_removed();
             return Err(error);
         }
         if self.stopping.is_cancelled() {
