@@ -25,6 +25,8 @@ mount --make-rshared /
 
 rm -rf /etc/systemd/system/* /lib/systemd/system/*.wants /lib/systemd/system-generators /etc/fstab
 systemctl --quiet add-wants multi-user.target systemd-journald.service ssh.service
+# systemd-tmpfiles, which would create this directory, does not run.
+mkdir /run/haproxy
 # apt needs no repository for a local package. Rebuilding the man page index takes long.
 rm -rf /etc/apt/sources.list* /etc/apt/apt.conf.d/* /var/lib/apt/lists/* /var/lib/man-db/auto-update
 

@@ -1,6 +1,7 @@
-//! A workstation and 3 hosts that run systemd and sshd, on which tests follow the manual. The manual's
+//! A workstation and hosts that run systemd and sshd, on which tests follow the manual. The manual's
 //! addresses exist only in the test's network namespaces.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Child, Command};
@@ -120,9 +121,16 @@ pub(super) fn section(page: &str, heading: &str) -> Vec<Example> {
     examples(text)
 }
 
+/// Returns the first code block in `language` after a heading.
+pub(super) fn block<'a>(page: &'a str, heading: &str, language: &str) -> &'a str {
+    let (_, rest) = page.split_once(heading).unwrap();
+    let (_, rest) = rest.split_once(&format!("```{language}\n")).unwrap();
+    rest.split_once("```").unwrap().0
+}
+
 /// The machines of the manual's deployment.
 pub(super) struct Site {
-    hosts: Vec<Host>,
+    hosts: BTreeMap<u8, Host>,
     pub(super) workstation: Machine,
 }
 
@@ -132,11 +140,9 @@ impl Site {
         run(&mut script(NETWORK));
         let workstation = Machine::new();
         workstation.sh(SSH_KEYS);
-        let hosts = ["1", "2", "3"]
-            .map(|number| Host::boot(number, &workstation))
-            .into();
-        let site = Self { hosts, workstation };
-        site.wait_for_logins();
+        let hosts = BTreeMap::new();
+        let mut site = Self { hosts, workstation };
+        site.boot(&[1, 2, 3]);
         site.follow(read_page(DEPLOYMENT), "## Deploy three nodes with TLS");
         site.follow(read_page(DEPLOYMENT), "## Connect applications");
         site
@@ -144,17 +150,30 @@ impl Site {
 
     /// Destroys `10.0.0.3`, and boots a new machine at its address.
     pub(super) fn replace_last_machine(&mut self) {
-        self.hosts.pop();
+        self.hosts.remove(&3);
         run(&mut script("ip link delete host3; ip netns delete host3"));
-        self.hosts.push(Host::boot("3", &self.workstation));
-        self.wait_for_logins();
+        self.boot(&[3]);
     }
 
-    fn wait_for_logins(&self) {
-        let mut log_in = self
-            .workstation
-            .shell("for h in 10.0.0.{1,2,3}; do ssh root@$h true; done");
-        assert!(wait_for_success(&mut log_in), "{:?}", log_in.output());
+    /// Boots a new machine at `10.0.0.NUMBER` for each number up to 9.
+    pub(super) fn boot(&mut self, numbers: &[u8]) {
+        for number in numbers {
+            let host = Host::boot(&number.to_string(), &self.workstation);
+            self.hosts.insert(*number, host);
+        }
+        for number in numbers {
+            self.wait_for(&format!("ssh root@10.0.0.{number} true"));
+        }
+    }
+
+    /// Runs a script on the workstation until it succeeds.
+    pub(super) fn wait_for(&self, script: &str) {
+        let mut shell = self.workstation.shell(script);
+        assert!(
+            wait_for_success(&mut shell),
+            "{script}: {:?}",
+            shell.output()
+        );
     }
 
     /// Runs a script in the workstation's clone.
@@ -195,8 +214,11 @@ impl Site {
 impl Drop for Site {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let logs = "for h in 10.0.0.{1,2,3}; do ssh root@$h journalctl -o cat -n 30 -u highwater; done";
-            drop(self.workstation.shell(logs).status());
+            for number in self.hosts.keys() {
+                let units = "-u highwater -u nginx -u haproxy";
+                let logs = format!("ssh root@10.0.0.{number} journalctl -o cat -n 30 {units}");
+                drop(self.workstation.shell(&logs).status());
+            }
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Runs the configurations in `docs/operate/deploy.md` with Debian's nginx and HAProxy, on top of the
-//! default configuration that each package installs.
+//! default configuration that each package installs. These tests remove TLS from them, and `runbooks`
+//! runs them unchanged.
 
 use std::cell::Cell;
 use std::fs;
@@ -13,6 +14,7 @@ use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
+use super::hosts::block;
 use crate::clients::agent::Agent;
 use crate::clients::python::python;
 use crate::support::browser::Page;
@@ -31,12 +33,14 @@ struct Proxy {
     _process: Child,
 }
 
-/// Returns the page's code block in `language`, with the addresses of `nodes`.
+/// Returns the page's code block in `language`, without TLS and with the addresses of `nodes`.
 fn documented(language: &str, nodes: &[String]) -> String {
-    let (_, rest) = read_page(PAGE)
-        .split_once(&format!("```{language}\n"))
-        .unwrap();
-    let mut config = rest.split_once("```").unwrap().0.to_owned();
+    let lines = block(read_page(PAGE), "## Run behind a reverse proxy", language).lines();
+    let lines = lines.filter(|line| !line.contains("ssl_"));
+    let lines: Vec<_> = lines
+        .filter_map(|line| line.split(" ssl ").next())
+        .collect();
+    let mut config = lines.join("\n").replace("https://", "http://") + "\n";
     for (number, url) in (1..=3).zip(nodes.iter().cycle()) {
         let address = url.strip_prefix("http://").unwrap();
         config = config.replace(&format!("10.0.0.{number}:7101"), address);
@@ -48,7 +52,7 @@ impl Proxy {
     async fn nginx(directory: &Path, nodes: &[String]) -> Self {
         let port = ClaimedPort::claim(1).unwrap().remove(0);
         let listen = format!("listen {};", port.address());
-        let site = documented("nginx", nodes).replace("listen 80;", &listen);
+        let site = documented("nginx", nodes).replace("listen 443 ssl;", &listen);
         let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
         let temporary = temporary.map(|kind| format!("{kind}_temp_path {kind};\n"));
         let config = fs::read_to_string("/etc/nginx/nginx.conf").expect("nginx is installed");
@@ -68,7 +72,7 @@ impl Proxy {
     async fn haproxy(directory: &Path, nodes: &[String]) -> Self {
         let port = ClaimedPort::claim(1).unwrap().remove(0);
         let bind = format!("bind {}", port.address());
-        let section = documented("haproxy", nodes).replace("bind :80", &bind);
+        let section = documented("haproxy", nodes).replace("bind :443", &bind);
         let config = fs::read_to_string("/etc/haproxy/haproxy.cfg").expect("haproxy is installed");
         // The global section would make the process a system daemon.
         let (_global, defaults) = config.split_once("\ndefaults\n").unwrap();
@@ -209,6 +213,35 @@ async fn serve_status(status: Value, upstream: SocketAddr) -> (String, impl Futu
 }
 
 #[tokio::test]
+async fn lease_without_a_response_times_out_and_is_not_sent_again() {
+    let (sender, received) = tokio::sync::mpsc::unbounded_channel();
+    let hang = move || {
+        sender.send(()).unwrap();
+        std::future::pending::<()>()
+    };
+    let routes = axum::Router::new().route("/readyz", axum::routing::get("ok"));
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let nodes = [format!("http://{}", listener.local_addr().unwrap())];
+    let directory = tempfile::tempdir().unwrap();
+    let lease = async |proxy: Proxy| {
+        let request = http_client().post(format!("{}/v1/leases", proxy.url()));
+        // The proxies' default timeouts are longer than this one.
+        let response = request.timeout(WAIT_TIMEOUT / 2).send().await;
+        assert_eq!(response.unwrap().status(), 504);
+    };
+    let lease_through_both = async {
+        let nginx = Proxy::nginx(directory.path(), &nodes).await;
+        let haproxy = Proxy::haproxy(directory.path(), &nodes).await;
+        tokio::join!(lease(nginx), lease(haproxy));
+    };
+
+    tokio::select! {
+        () = lease_through_both => assert_eq!(received.len(), 2),
+        _ = axum::serve(listener, routes.fallback(hang)) => panic!("the mock node stopped"),
+    }
+}
+
+#[tokio::test]
 async fn events_are_not_buffered() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = start_cluster(directory.path(), ClusterSize::One, &[]).await;
@@ -256,7 +289,7 @@ async fn status_page_works_under_a_path_prefix() {
 async fn rolling_restart_behind_haproxy_loses_no_request() {
     let directory = tempfile::tempdir().unwrap();
     let settings = ["--drain-delay", "3s"];
-    assert!(read_page(PAGE).contains(&settings.join(" ")));
+    assert!(read_page(PAGE).contains(r#"drain_delay = "3s""#));
     let mut cluster = start_cluster(directory.path(), ClusterSize::Three, &settings).await;
     let haproxy = Proxy::haproxy(directory.path(), &cluster.urls()).await;
     let leases = format!("{}/v1/sequences/photos/leases", haproxy.url());

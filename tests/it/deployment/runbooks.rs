@@ -1,12 +1,13 @@
 //! Runs the manual's recovery procedures and routine operations on the manual's deployment.
 
+use std::path::Path;
+
 use highwater::client::Client;
 use highwater::history::{GapRule, Verdict};
 
-use super::hosts::{DEPLOYMENT, Site, section};
+use super::hosts::{DEPLOYMENT, Site, block, section};
 use crate::support::manual::read_page;
 use crate::support::namespaces;
-use crate::support::node::{Node, serve_args, wait_until_ready, with_args};
 use crate::support::recorded_load::RecordedLoad;
 
 const BACKUP: &str = "docs/operate/backup.md";
@@ -19,11 +20,27 @@ const LOSE_DISK: &str = "
 const LOG_SINCE_RESET: &str =
     "journalctl -o cat -u highwater --since=@$(stat -c %.6Y /var/lib/highwater/reset || echo 0)";
 
-/// Returns the first `text` block after a heading.
-fn file_in<'a>(page: &'a str, heading: &str) -> &'a str {
-    let (_, rest) = page.split_once(heading).unwrap();
-    let (_, rest) = rest.split_once("```text\n").unwrap();
-    rest.split_once("```").unwrap().0
+const PROXY: &str = "## Run behind a reverse proxy";
+
+/// Gives the proxy its host name, and a certificate from a CA that is not the cluster's.
+const PROXY_CERTIFICATE: &str = "
+    echo 10.0.0.9 ids.example.com >>/etc/hosts
+    ~/production/cli cert ca --dir ~/web
+    ~/production/cli cert node ids.example.com --dir ~/web
+    cat ~/web/ids.example.com.{crt,key} >ids.pem";
+/// Prevents elections, which could fail the leases that are sent without retries.
+const STABLE_LEADER: &str = "election_timeout_ms = 2000";
+const CURL: &str = "curl -sS --max-time 30 --cacert ~/web/ca.crt";
+const PROXY_URL: &str = "https://ids.example.com/ids";
+
+/// Creates a sequence, and a load whose workers lease from it.
+fn new_load(site: &Site, directory: &Path) -> RecordedLoad {
+    site.sh("~/production/cli sequence create orders");
+    let mut load = RecordedLoad::new(directory, &"orders".parse().unwrap());
+    let files = site.workstation.path("root/production");
+    let client = Client::builder().token_file(files.join("admin.token"));
+    load.run.client = client.ca_certificate(files.join("ca.crt"));
+    load
 }
 
 /// Starts a worker and waits for its grants. Asserts that all nodes are voters, and that none has
@@ -63,17 +80,15 @@ async fn no_id_repeats_after_lost_and_rolled_back_disks() {
     let afterwards = section(read_page(BACKUP), "### After the restore").len();
     assert!(section(read_page(BACKUP), "## Restore").len() - afterwards <= 5);
     let mut site = Site::deploy();
-    site.sh("~/production/cli sequence create orders");
     let directory = tempfile::tempdir().unwrap();
-    let mut load = RecordedLoad::new(directory.path(), &"orders".parse().unwrap());
-    let files = site.workstation.path("root/production");
-    let client = Client::builder().token_file(files.join("admin.token"));
-    load.run.client = client.ca_certificate(files.join("ca.crt"));
+    let load = new_load(&site, directory.path());
     assert_serves(&site, &load, "new").await;
 
+    site.on(&ALL, "echo 'threads = 1' >>/etc/highwater/node.toml");
     site.replace_last_machine();
     site.follow(read_page(DEPLOYMENT), "### Replace a host");
     assert_serves(&site, &load, "host-replaced").await;
+    site.on(&[3], "grep -x 'threads = 1' /etc/highwater/node.toml");
 
     site.on(&[1, 3], LOSE_DISK);
     restore(&site, &load, "two-disks-lost").await;
@@ -103,13 +118,14 @@ async fn routine_operations_work_with_the_packaged_paths_and_users() {
     site.follow(read_page(DEPLOYMENT), "## Health checks and load balancers");
 
     site.follow(read_page(BACKUP), "## Take a backup");
-    let job = file_in(read_page(BACKUP), "### Schedule backups").replace("0 * * * * root ", "");
+    let job =
+        block(read_page(BACKUP), "### Schedule backups", "text").replace("0 * * * * root ", "");
     assert!(
         site.on(&[1], &format!("set -a\n{job}"))
             .contains("1 sequence")
     );
 
-    let rule = file_in(read_page(DEPLOYMENT), "## Signals and log rotation");
+    let rule = block(read_page(DEPLOYMENT), "## Signals and log rotation", "text");
     site.on(
         &[1],
         &format!("echo '{rule}' >rule; logrotate --force rule; ls /var/log/highwater/audit-*"),
@@ -134,19 +150,116 @@ async fn routine_operations_work_with_the_packaged_paths_and_users() {
     site.follow(read_page(DEPLOYMENT), "### Recover from a mistaken advance");
     assert_eq!(site.sh("~/production/cli next orders-2"), "5001\n");
 
-    site.follow(read_page(DEPLOYMENT), "### Clone production into staging");
-    let [data, log, token] = ["staging", "staging.log", "staging.token"]
-        .map(|name| site.workstation.path("root/clone").join(name));
-    let own_token = ["--admin-token-file", token.to_str().unwrap()];
-    let _staging = Node::start(&log, with_args(serve_args(&data), &own_token));
-    let staging = Client::builder().nodes([wait_until_ready(&data).await]);
-    let staging = staging.token_file(token).build().unwrap();
-    let photos = staging
-        .show_sequence(&"photos".parse().unwrap())
-        .await
-        .unwrap();
-    assert_eq!(photos.high.unwrap().get(), Some(200));
-    let clone = staging.cluster().await.unwrap().cluster;
-    assert!(!site.sh("~/production/cli status").contains(&clone));
-    assert_eq!(site.sh("~/production/cli next photos"), "201\n");
+    assert_staging_is_a_separate_cluster(&site);
+}
+
+/// Starts the clone on host 3, whose own node does not listen on loopback.
+fn assert_staging_is_a_separate_cluster(site: &Site) {
+    let commands = section(read_page(DEPLOYMENT), "### Clone production into staging");
+    let commands: Vec<_> = commands.iter().map(|it| it.command.as_str()).collect();
+    site.sh(commands[0]);
+    site.sh("tar -c staging | ssh root@10.0.0.3 tar -x");
+    let script = format!(
+        "trap 'kill $!' EXIT\n{}\nhighwater next photos --token-file staging.token",
+        commands[1..].join("\n")
+    );
+    let printed = site.on(&[3], &script);
+    assert!(printed.ends_with("web is revoked\n201\n"), "{printed}");
+    let production = site.sh("~/production/cli next photos --token-file web.token");
+    assert_eq!(production, "201\n");
+}
+
+/// Leases once per node through the proxy, without retries, and returns the HTTP statuses.
+fn lease_through_proxy(site: &Site, token: &str) -> String {
+    site.sh(&format!(
+        "for _ in 1 2 3; do {CURL} -X POST -o /dev/null -w '%{{http_code}} ' \
+         -H 'Authorization: Bearer {token}' {PROXY_URL}/v1/sequences/photos/leases; done"
+    ))
+}
+
+/// Runs a proxy's service with the manual's configuration appended to `file`.
+fn assert_proxy_works(site: &Site, proxy: &str, file: &str) {
+    let config = block(read_page(DEPLOYMENT), PROXY, proxy);
+    site.follow(read_page(DEPLOYMENT), PROXY);
+    site.on(
+        &[9],
+        &format!("cat >>{file} <<'EOF'\n{config}EOF\nsystemctl start {proxy}"),
+    );
+    for node in ALL {
+        site.wait_for(&format!(
+            "{CURL} -fi {PROXY_URL}/readyz | grep -i 'highwater-node: {node}'"
+        ));
+    }
+    let token = site.sh("cat web.token");
+    assert_eq!(lease_through_proxy(site, "wrong"), "401 401 401 ");
+
+    site.sh("~/production/cli cluster transfer-leader --to 1 --timeout 30s");
+    site.on(&[2], "systemctl kill --signal STOP highwater");
+    assert_eq!(lease_through_proxy(site, token.trim()), "201 201 201 ");
+    site.on(&[2], "systemctl kill --signal CONT highwater");
+
+    // The proxy sends no token to a node whose certificate it cannot verify.
+    site.sh("ssh root@10.0.0.9 tee /etc/ssl/highwater-ca.crt <~/web/ca.crt");
+    site.on(&[9], &format!("systemctl restart {proxy}"));
+    let statuses = lease_through_proxy(site, token.trim());
+    assert_eq!(statuses.replace("503", "502"), "502 502 502 ");
+    site.on(&[9], &format!("systemctl stop {proxy}"));
+}
+
+/// Asserts that systemd restarts node 3 after a crash, but not after its removal.
+fn assert_only_removal_stops_the_service(site: &Site) {
+    let wait_for = |property: &str| {
+        site.wait_for(&format!(
+            "ssh root@10.0.0.3 systemctl show highwater | grep -xE '{property}'"
+        ));
+    };
+    site.on(&[3], "systemctl kill --signal KILL highwater");
+    wait_for("NRestarts=1");
+    site.sh("~/production/cli wait --ready --members 5");
+    site.sh("~/production/cli member remove 3 --timeout 30s");
+    wait_for("ActiveState=(failed|inactive)");
+    wait_for("ExecMainStatus=1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_with_tls_proxies_and_grant_logs_grows_and_shrinks() {
+    let test = "deployment::runbooks::cluster_with_tls_proxies_and_grant_logs_grows_and_shrinks";
+    if !namespaces::enter("-mn", test) {
+        return;
+    }
+    let page = read_page(DEPLOYMENT);
+    let mut site = Site::deploy();
+    site.boot(&[4, 5, 9]);
+    let volume = "mount --mkdir -t tmpfs tmpfs /var/log/highwater-grants";
+    site.on(&[1, 2, 3, 4, 5], volume);
+    let settings = ["## Run under systemd", PROXY]
+        .map(|it| block(page, it, "toml"))
+        .concat();
+    site.on(
+        &ALL,
+        &format!("cat >>/etc/highwater/node.toml <<'EOF'\n{settings}{STABLE_LEADER}\nEOF"),
+    );
+    site.on(&[2, 3], "systemctl restart highwater");
+    site.follow(page, "### Renew the certificates");
+    site.sh("~/production/cli wait --ready --members 3");
+
+    site.sh(PROXY_CERTIFICATE);
+    assert_proxy_works(&site, "nginx", "/etc/nginx/sites-enabled/highwater");
+    assert_proxy_works(&site, "haproxy", "/etc/haproxy/haproxy.cfg");
+    site.wait_for("ssh root@10.0.0.1 grep 10.0.0.100:0 /var/log/highwater-grants/grants");
+
+    let directory = tempfile::tempdir().unwrap();
+    let load = new_load(&site, directory.path());
+    load.add("three".to_owned(), 1, &["https://10.0.0.1:7101".to_owned()]);
+    site.follow(page, "### Grow to five hosts");
+    let status = site.sh("~/production/cli status");
+    assert!(status.contains("voter failures tolerated: 2"), "{status}");
+    site.on(&[4], "systemctl restart highwater");
+    load.add("five".to_owned(), 1, &["https://10.0.0.5:7101".to_owned()]);
+    site.sh("~/production/cli next photos --url https://10.0.0.4:7101 --timeout 30s");
+    site.on(&[4, 5], "test -f /var/log/highwater-grants/grants");
+
+    assert_only_removal_stops_the_service(&site);
+    load.wait_until_granted(50).await;
+    finish_with_gaps(load).await;
 }
