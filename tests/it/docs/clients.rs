@@ -9,9 +9,9 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
 use tokio::time::timeout;
 
-use super::pages::{assert_prints, console_examples};
+use super::pages::{assert_prints, console_examples, read_section};
 use crate::clients::python::{CLIENT, TESTS, TOOLS, python};
-use crate::support::cluster::{WAIT_TIMEOUT, create_sequence, three_nodes};
+use crate::support::cluster::{WAIT_TIMEOUT, create_sequence, program, three_nodes_with};
 use crate::support::manual::read_page;
 use crate::support::node::{highwater_command, run_to_exit};
 
@@ -46,8 +46,12 @@ struct Reader {
 
 impl Reader {
     async fn new() -> Self {
+        Self::with_flags(&[]).await
+    }
+
+    async fn with_flags(flags: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let cluster = three_nodes(directory.path()).await;
+        let cluster = three_nodes_with(directory.path(), program(), flags).await;
         let documented = (7101..).map(|port| format!("http://127.0.0.1:{port}"));
         Self {
             addresses: documented.zip(cluster.urls()).collect(),
@@ -116,6 +120,16 @@ async fn python_page_prints_documented_output() {
     let page = read_page("docs/guide/python.md");
 
     assert_eq!(Reader::new().await.follow(page), 7);
+}
+
+#[tokio::test]
+async fn formatted_and_public_ids_print_documented_output() {
+    let section = read_section("docs/guide/sequences.md", "Formatted and public ids");
+    let (_, rest) = section.split_once("`--auto-create-prefix '").unwrap();
+    let (rule, _) = rest.split_once('\'').unwrap();
+    let reader = Reader::with_flags(&["--auto-create-prefix", rule]).await;
+
+    assert_eq!(reader.follow(section), 3);
 }
 
 #[tokio::test]

@@ -1,4 +1,5 @@
-//! Runs the recipes of docs/guide/migrate.md, as the page prints them, against real databases.
+//! Runs the recipes of docs/guide/migrate.md and docs/reference/import.md, as the pages print them,
+//! against real databases.
 
 mod margin;
 
@@ -26,7 +27,8 @@ const SNOWFLAKE: &str = "Snowflake generators";
 const REDIS: &str = "Redis INCR";
 const SEQUENCES: &str = "PostgreSQL sequences";
 const MARGIN: &str = "Migrate without stopping writers";
-const APPLICATION: &str = "Ids computed by the application";
+const MARGIN_REFERENCE: &str = "Margins";
+const APPLICATION: &str = "Highest stored ids";
 
 /// Each listener and its port on the page. The tests use free ports instead.
 const LISTENERS: [(&str, u16); 5] = [
@@ -45,10 +47,11 @@ fn cutovers() -> u64 {
     rounds("HIGHWATER_TEST_CUTOVERS", 1)
 }
 
-/// Returns the sections of the page that have commands, by heading.
+/// Returns the sections of both pages that have commands, by heading.
 fn sections() -> BTreeMap<String, String> {
-    let page = read_page("docs/guide/migrate.md");
-    let sections = page.split("\n## ").filter_map(|section| {
+    let pages = ["docs/guide/migrate.md", "docs/reference/import.md"].map(read_page);
+    let sections = pages.into_iter().flat_map(|page| page.split("\n## "));
+    let sections = sections.filter_map(|section| {
         let (heading, text) = section.split_once('\n')?;
         (!console_examples(text).is_empty()).then(|| (heading.to_owned(), text.to_owned()))
     });
@@ -217,6 +220,7 @@ fn every_recipe_is_tested() {
             APPLICATION,
             DUMP,
             LEAF,
+            MARGIN_REFERENCE,
             MARGIN,
             AUTO_INCREMENT,
             TICKETS,
@@ -387,9 +391,9 @@ async fn tenant_recipe_is_safe() {
     let source = MariaDbSource {
         heading: TENANTS,
         database: "billing",
-        schema: "CREATE TABLE invoices (shop varchar(64) PRIMARY KEY, last_id bigint); INSERT INTO invoices VALUES ('Acme ', 7)",
-        sequence: "invoices:acme",
-        take: "UPDATE invoices SET last_id = LAST_INSERT_ID(last_id + 1) WHERE shop = 'acme'; SELECT LAST_INSERT_ID()",
+        schema: "CREATE TABLE orders (shop varchar(64) PRIMARY KEY, last_id bigint); INSERT INTO orders VALUES ('Acme ', 7)",
+        sequence: "orders:acme",
+        take: "UPDATE orders SET last_id = LAST_INSERT_ID(last_id + 1) WHERE shop = 'acme'; SELECT LAST_INSERT_ID()",
         stop_error: "ERROR 1146",
     };
 
@@ -673,7 +677,7 @@ async fn postgres_sequence_recipe_is_safe() {
     let server = postgres(directory.path(), "postgres").await;
     // The session that inserts the orders exits with 20 cached values.
     let schema = "CREATE TABLE orders (id bigserial PRIMARY KEY);
-        CREATE TABLE invoices (id serial PRIMARY KEY);
+        CREATE TABLE items (id serial PRIMARY KEY);
         CREATE SEQUENCE shards_id_seq START 1001 INCREMENT 10;
         SELECT nextval('shards_id_seq') FROM generate_series(1, 3);
         ALTER SEQUENCE orders_id_seq CACHE 50;
@@ -689,7 +693,7 @@ async fn postgres_sequence_recipe_is_safe() {
                 "orders_id_seq",
                 "INSERT INTO orders DEFAULT VALUES RETURNING id",
             ),
-            ("invoices_id_seq", "SELECT nextval('invoices_id_seq')"),
+            ("items_id_seq", "SELECT nextval('items_id_seq')"),
             ("shards_id_seq", "SELECT nextval('shards_id_seq') + 9"),
         ] {
             let recipe = shop(&server, SEQUENCES, schema).await;

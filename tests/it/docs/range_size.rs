@@ -4,7 +4,7 @@ use highwater::NUMBER_SAFE_MAX;
 
 use crate::support::manual::read_page;
 
-const PAGE: &str = "docs/guide/clients.md";
+const PAGE: &str = "docs/reference/clients.md";
 
 const WORKERS: u64 = 64;
 

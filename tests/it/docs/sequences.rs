@@ -1,4 +1,5 @@
-//! Checks docs/guide/sequences.md. The tests of daily counters and column types check those sections.
+//! Checks docs/guide/sequences.md. The tests of daily counters, column types and the client pages
+//! check the remaining sections.
 
 use tempfile::TempDir;
 
@@ -19,7 +20,9 @@ async fn start() -> (Node, String, TempDir) {
 #[tokio::test]
 async fn examples_print_documented_output() {
     let (_node, url, directory) = start().await;
-    let (page, _) = read_page(PAGE).split_once("\n## Daily counters").unwrap();
+    let (page, _) = read_page(PAGE)
+        .split_once("\n## Formatted and public ids")
+        .unwrap();
     let examples = console_examples(page);
 
     assert!(10 <= examples.len(), "the page has its examples");
@@ -31,7 +34,8 @@ async fn examples_print_documented_output() {
 #[tokio::test]
 async fn every_layout_has_its_documented_values() {
     let (_node, url, directory) = start().await;
-    let (_, table) = read_page(PAGE).split_once("| Layout |").unwrap();
+    let reference = read_page("docs/reference/http-api.md");
+    let (_, table) = reference.split_once("| Layout |").unwrap();
     let rows = table.lines().skip(2).take_while(|row| !row.is_empty());
     let rows: Vec<Vec<&str>> = rows.map(|row| row.split(" | ").collect()).collect();
     assert_eq!(rows.len(), 3);

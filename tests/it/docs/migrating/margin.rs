@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::{
-    MARGIN, Recipe, SEQUENCE_STOPPED, TAKE_TICKET, address, maria_db, mysql, postgres, psql,
-    redis_cli, sections,
+    MARGIN, MARGIN_REFERENCE, Recipe, SEQUENCE_STOPPED, TAKE_TICKET, address, maria_db, mysql,
+    postgres, psql, redis_cli, sections,
 };
 use crate::support::databases::{Database, Redis};
 use crate::support::node::wait_until;
@@ -17,9 +17,10 @@ const DOCUMENTED_LIMIT: &str = "1005000";
 
 /// Starts the recipe for a source. Every command gets the definitions that precede the import.
 async fn recipe(source: &str, clients: &str) -> Recipe {
-    let (section, heading) = (&sections()[MARGIN], format!("{source} with a margin"));
-    let text = section
-        .split("\n### ")
+    let (sections, heading) = (sections(), format!("{source} with a margin"));
+    let text = [MARGIN, MARGIN_REFERENCE]
+        .into_iter()
+        .flat_map(|name| sections[name].split("\n### "))
         .find(|text| text.starts_with(&heading));
     let mut recipe = Recipe::from_text(text.unwrap().to_owned(), clients).await;
     while !recipe.commands[0].0.contains("sequence import") {
@@ -143,7 +144,7 @@ impl Rollout<'_> {
         recipe.shell(&retire).await.unwrap();
         recipe.check_margin().await.unwrap();
         let next = recipe.show(sequence, "next").await.to_string();
-        let section = &sections()[MARGIN];
+        let section = &sections()[MARGIN_REFERENCE];
         let (_, row) = section
             .split_once(&format!("| {} | `", self.source))
             .unwrap();
