@@ -10,6 +10,7 @@ exec </dev/null # No step may wait for input.
 # Tools that the machine lacks are installed in the checkout.
 TOOLS=$PWD/target/tools
 PATH=$PATH:$TOOLS/bin:$TOOLS/cargo-nextest/bin:$TOOLS/cargo-deny/bin:$TOOLS/kubernetes/bin
+PATH=$PATH:$TOOLS/compose/bin:$TOOLS/docker/usr/bin:$TOOLS/docker/usr/sbin
 
 STEP="starting"
 PASSED=()
@@ -72,6 +73,12 @@ install_test_packages() {
     command -v strip >/dev/null || wanted+=(binutils)
     command -v man >/dev/null || wanted+=(man-db)
     [[ -x /bin/kill ]] || wanted+=(procps)
+    # The container test builds an image with Podman, and runs it with Docker.
+    command -v podman >/dev/null || wanted+=(podman)
+    command -v runc >/dev/null || wanted+=(runc)
+    command -v jq >/dev/null || wanted+=(jq)
+    command -v mmdebstrap >/dev/null || wanted+=(mmdebstrap)
+    [[ -x /usr/sbin/iptables ]] || wanted+=(iptables)
     # The deployment test logs in to its hosts.
     if [[ ! -x /usr/sbin/sshd ]]; then
         wanted+=(openssh-server)
@@ -188,20 +195,48 @@ install_deny() {
     install_cargo_tool deny 0.19
 }
 
+# install_conda PROGRAM DIRECTORY PACKAGE…: installs packages from conda-forge in $TOOLS/DIRECTORY if
+# the program is missing.
+install_conda() {
+    if command -v "$1" >/dev/null; then
+        return
+    elif ! command -v micromamba >/dev/null; then
+        echo "$1 is missing: install it, or install micromamba and run this again" >&2
+        return 1
+    fi
+    micromamba create --yes --quiet --prefix "$TOOLS/$2" --channel conda-forge "${@:3}"
+}
+
 # Installs helm and a Kubernetes control plane, for which Debian has no packages.
 install_kubernetes() {
     local program
     for program in helm etcd kubectl kube-apiserver kube-controller-manager; do
-        if command -v "$program" >/dev/null; then
-            continue
-        elif ! command -v micromamba >/dev/null; then
-            echo "$program is missing: install it, or install micromamba and run this again" >&2
-            return 1
-        fi
-        micromamba create --yes --quiet --prefix "$TOOLS/kubernetes" --channel conda-forge \
-            kubernetes-helm etcd kubernetes-client kubernetes-server
+        install_conda "$program" kubernetes kubernetes-helm etcd kubernetes-client kubernetes-server
     done
 }
+
+# Installs Docker, Docker Compose and a small base image, so that the container test pulls nothing.
+install_container_tools() (
+    # A later version may no longer support Debian's Docker.
+    install_conda docker-compose compose docker-compose=5.5
+    mkdir -p "$TOOLS/docker"
+    cd "$TOOLS" || exit
+    if ! command -v dockerd >/dev/null; then
+        # Installing these packages would start a daemon, which changes the machine's firewall.
+        ((EUID != 0)) || apt-get update -q
+        apt-get download -q containerd docker.io
+        for package in containerd_*.deb docker.io_*.deb; do
+            dpkg-deb --extract "$package" docker
+            rm "$package"
+        done
+    fi
+    if [[ ! -f base-image.tar ]]; then
+        # The test binary needs the glibc of this machine's release.
+        release=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
+        mmdebstrap --variant=extract --include=dash,coreutils,libgcc-s1 "$release" base-image.partial.tar
+        mv base-image.partial.tar base-image.tar
+    fi
+)
 
 # The virtual environment with the Python linters, build tools, and the frameworks and servers that
 # tests run the Python client in.

@@ -9,6 +9,9 @@
 #
 #   docker compose --file cluster/deploy/compose.yaml up --build --wait
 #   docker compose --file cluster/deploy/compose.yaml exec node1 highwater sequence create photos
+#
+# To use the image of `scripts/package --image`, tag it as `highwater` and omit --build. If a node
+# has lost its volume, stop it, use `run --rm NODE reset`, and start it again.
 
 name: highwater
 
@@ -45,9 +48,8 @@ x-node: &node
     HIGHWATER_TOKEN_FILE: /keys/admin.token
   healthcheck:
     test: ["CMD", "highwater", "wait", "--ready", "--timeout", "2s"]
-    interval: 10s
+    interval: 5s
     start_period: 60s
-    start_interval: 1s
 
 services:
   # Generates the certificates, admin token and cluster secret on first start. On separate machines,

@@ -1,235 +1,177 @@
-//! Tests of the Compose file and the Containerfile. No container runs: the tests execute the same
-//! commands as local processes, with directories in place of volumes.
+//! Tests of the image and the Compose file. Podman builds the image, and Docker runs it.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, TryRecvError};
+use std::thread;
 
-use highwater::chaos::ClaimedPort;
 use serde_json::Value;
-use tokio::process::Command;
 
-use crate::support::cluster::FAST_ELECTIONS;
-use crate::support::node::{
-    Node, highwater_command, run_to_exit, serve_args, wait_until, wait_until_ready, with_args,
-};
+use super::docker::Docker;
+use super::machine::{BINARY, ROOT, run};
+use crate::support::namespaces::enter_private_network;
 
-/// Reads a file of this repository.
-fn file(path: &str) -> String {
-    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(path)).unwrap()
+const COMPOSE_FILE: &str = include_str!("../../../cluster/deploy/compose.yaml");
+const CONTAINERFILE: &str = include_str!("../../../cluster/deploy/Containerfile");
+const IMAGE: &str = concat!("highwater:", env!("CARGO_PKG_VERSION"));
+/// The published ports.
+const URLS: &str = "https://127.0.0.1:7101,https://127.0.0.1:7102,https://127.0.0.1:7103";
+/// The options of a client outside the containers.
+const CA: &str = "--ca-cert /run/keys/ca.crt";
+const TOKEN: &str = "--token-file /run/keys/admin.token";
+const UP: &str = "docker-compose up --wait";
+
+/// Builds the image archive on the base that `scripts/test-system` installs, and loads it.
+fn load_image(docker: &Docker) {
+    let loaded = docker.sh(&format!(
+        "podman import --quiet target/tools/base-image.tar localhost/base
+        scripts/package --fast --binary '{BINARY}' --out /run/out --image --base localhost/base
+        podman load --quiet --input /run/out/*.oci.tar
+        docker load --input /run/out/*.oci.tar
+        docker tag {IMAGE} highwater"
+    ));
+    assert!(loaded.contains(&format!("/{IMAGE}\n")), "{loaded}");
+    let labels = docker.sh("docker inspect --format '{{json .Config.Labels}}' highwater");
+    let labels: Value = serde_json::from_str(&labels).unwrap();
+    let label = |name| &labels[format!("org.opencontainers.image.{name}")];
+    assert_eq!(label("version"), env!("CARGO_PKG_VERSION"));
+    assert_eq!(label("licenses"), env!("CARGO_PKG_LICENSE"));
 }
 
-/// Returns the strings of a JSON array.
-fn strings(list: &Value) -> Vec<&str> {
-    let strings = list.as_array().into_iter().flatten();
-    strings.map(|text| text.as_str().unwrap()).collect()
+/// Runs the image with its own command and variables.
+fn check_single_container(docker: &Docker) {
+    let container = "--pull never --network none --volume single:/data highwater";
+    let serve = format!("timeout 60 docker run --rm {container}");
+    docker.assert_fails(&serve, 1, "--require-init forbids");
+    docker.sh(&format!(
+        "docker run --rm {container} init --data-dir /data
+        docker run --detach --name single {container}
+        docker exec single highwater wait --ready --timeout 60s
+        docker stop --time 60 single"
+    ));
+    assert_eq!(docker.sh("docker wait single"), "0");
 }
 
-/// The Compose services, run as local processes under one directory.
-pub(crate) struct Compose {
-    root: PathBuf,
-    spec: Value,
-    /// Two ports per node: API and peer.
-    ports: Vec<ClaimedPort>,
+fn check_security(docker: &Docker) {
+    let state = docker.sh("docker-compose exec node1 cat /proc/1/status /proc/1/mounts");
+    let no_capabilities = "CapBnd:\t0000000000000000";
+    for expected in [
+        "Uid:\t7101",
+        no_capabilities,
+        "NoNewPrivs:\t1",
+        " / overlay ro,",
+    ] {
+        assert!(state.contains(expected), "{expected}: {state}");
+    }
+    let modes = docker.sh("docker-compose exec --workdir /keys node1 \
+        stat --printf '%a ' /data . ca.key nodes.key cluster.secret admin.token");
+    assert_eq!(modes, "700 700 600 600 600 600");
+    let published = docker.sh("for n in 1 2 3; do docker-compose port node$n 7101; done");
+    assert_eq!(published, "127.0.0.1:7101\n127.0.0.1:7102\n127.0.0.1:7103");
+    let anonymous = format!("'{BINARY}' next photos --url {URLS} {CA} --timeout 60s");
+    docker.assert_fails(&anonymous, 6, "token");
+    let logs = docker.sh("docker-compose logs");
+    assert!(!logs.contains("insecure"), "{logs}");
 }
 
-impl Compose {
-    /// Creates the volumes under `root`, runs the `keys` service, and runs `init` for each node.
-    pub(crate) async fn set_up(root: &Path) -> Self {
-        let described = serde_saphyr::from_str(&file("cluster/deploy/compose.yaml")).unwrap();
-        let compose = Self {
-            root: root.to_path_buf(),
-            spec: described,
-            ports: ClaimedPort::claim(6).unwrap(),
-        };
-        for volume in compose.spec["volumes"].as_object().unwrap().keys() {
-            fs::create_dir(root.join(volume)).unwrap();
-        }
-        let members = file("cluster/deploy/compose.toml");
-        fs::write(
-            root.join("compose.toml"),
-            compose.localize_addresses(&members),
-        )
-        .unwrap();
-        compose.generate_keys().await;
-        for service in ["node1", "node2", "node3"] {
-            let output = run_to_exit(compose.run(service, &["init"])).await;
-            assert!(output.status.success(), "{output:?}");
-        }
-        compose
-    }
+/// Returns a script that runs a subcommand through the published ports.
+fn client(subcommand: &str) -> String {
+    format!("'{BINARY}' {subcommand} --url {URLS} {CA} {TOKEN} --timeout 60s")
+}
 
-    async fn generate_keys(&self) {
-        let keys = &self.spec["services"]["keys"];
-        let words = [strings(&keys["entrypoint"]), strings(&keys["command"])].concat();
-        let programs = Path::new(env!("CARGO_BIN_EXE_highwater")).parent().unwrap();
-        let mut command = Command::new(words[0]);
-        command
-            .args(words[1..].iter().map(|word| self.localize("keys", word)))
-            .env("PATH", format!("{}:/usr/bin:/bin", programs.display()));
-        let output = run_to_exit(command).await;
-        assert!(output.status.success(), "{output:?}");
-    }
+fn take_id(docker: &Docker) -> u64 {
+    docker.sh(&client("next photos")).parse().unwrap()
+}
 
-    /// Replaces the nodes' container addresses in `text` with local ones.
-    fn localize_addresses(&self, text: &str) -> String {
-        let nodes = self.ports.chunks(2).zip(1..);
-        nodes.fold(text.to_owned(), |text, (ports, id)| {
-            let [api, peer] = [0, 1].map(|at: usize| ports[at].address().to_string());
-            text.replace(&format!("node{id}:7101"), &api)
-                .replace(&format!("node{id}:7201"), &peer)
-        })
-    }
+/// Kills and recreates containers, and returns an id from before and after each step.
+async fn inject_faults(docker: &Docker) -> Vec<u64> {
+    let mut ids = vec![take_id(docker)];
+    let status = client("status --json");
 
-    /// Rewrites a service's addresses, volume paths and ports in `text` to their local equivalents.
-    pub(crate) fn localize(&self, service: &str, text: &str) -> String {
-        let mut text = self.localize_addresses(text);
-        for volume in strings(&self.spec["services"][service]["volumes"]) {
-            let (source, target) = volume.split_once(':').unwrap();
-            let source = self.root.join(source.trim_start_matches("./"));
-            let target = target.trim_end_matches(":ro");
-            text = text.replace(target, source.to_str().unwrap());
-        }
-        let id: Option<usize> = service.trim_start_matches("node").parse().ok();
-        let Some(first) = id.map(|id| 2 * (id - 1)) else {
-            return text;
-        };
-        let port = |at: usize| format!(":{}", self.ports[at].address().port());
-        text.replace(":7101", &port(first))
-            .replace(":7201", &port(first + 1))
-    }
-
-    /// Builds a `highwater` command with the environment of the service's container.
-    pub(crate) fn run(&self, service: &str, arguments: &[&str]) -> Command {
-        let mut command =
-            highwater_command(arguments.iter().map(|word| self.localize(service, word)));
-        let environment = self.spec["services"][service]["environment"].as_object();
-        for (name, value) in environment.unwrap() {
-            command.env(name, self.localize(service, value.as_str().unwrap()));
-        }
-        command
-    }
-
-    /// Starts a node service with these additional environment variables.
-    pub(crate) fn start(&self, service: &str, settings: &[(&str, &str)]) -> Node {
-        let stderr = self.root.join(format!("{service}.log"));
-        let mut command = self.run(
-            service,
-            &strings(&self.spec["services"][service]["command"]),
-        );
-        // A new node that listens on a wildcard waits for old peers for 12 election timeouts.
-        command.arg(FAST_ELECTIONS);
-        Node::spawn(command.envs(settings.iter().copied()), &stderr)
-    }
-
-    /// Waits until the service's health check passes.
-    pub(crate) async fn wait_until_healthy(&self, service: &str) {
-        let check = strings(&self.spec["services"][service]["healthcheck"]["test"]);
-        assert_eq!(check[..2], ["CMD", "highwater"]);
-        wait_until("the health check passes", async || {
-            run_to_exit(self.run(service, &check[2..]))
-                .await
-                .status
-                .success()
-        })
+    // The leader dies, and a new container takes over its volume.
+    let find_leader = format!("{status} | jq --exit-status .leader >/run/leader");
+    docker
+        .wait_until(&format!("set -o pipefail; {find_leader}"))
         .await;
-    }
+    docker.sh("docker rm --force highwater-node$(cat /run/leader)-1");
+    ids.push(take_id(docker));
+    docker.sh(UP);
+
+    // A container without its volume refuses to start until the node is reset.
+    docker.sh("docker rm --force highwater-node3-1; docker volume rm highwater_data3");
+    let serve = "timeout 60 docker-compose run --rm node3";
+    docker.assert_fails(serve, 1, "--require-init forbids");
+    ids.push(take_id(docker));
+    docker.sh("docker-compose run --rm node3 reset");
+    docker.sh(UP);
+    let replaced = "[.members[].id] == [1, 2, 4] and .tolerates_loss_of == 1";
+    docker
+        .wait_until(&format!("{status} | jq '{replaced}' | grep true"))
+        .await;
+    ids.push(take_id(docker));
+
+    // All nodes crash, and Docker restarts them.
+    docker.sh("kill -KILL $(docker inspect --format '{{.State.Pid}}' highwater-node{1,2,3}-1)");
+    ids.push(take_id(docker));
+    let healthy = "test $(docker ps --quiet --filter health=healthy | wc -l) = 3";
+    docker.wait_until(healthy).await;
+    ids
 }
 
-#[tokio::test]
-async fn compose_file_starts_three_secured_nodes() {
-    let guard = tempfile::tempdir().unwrap();
-    let compose = Compose::set_up(guard.path()).await;
-
-    let nodes = ["node1", "node2", "node3"].map(|service| compose.start(service, &[]));
-    for service in ["node1", "node2", "node3"] {
-        compose.wait_until_healthy(service).await;
-    }
-    let created = run_to_exit(compose.run("node1", &["sequence", "create", "photos"])).await;
-    let granted = run_to_exit(compose.run("node2", &["lease", "photos"])).await;
-    let mut stranger = compose.run("node3", &["lease", "photos"]);
-    stranger.env_remove("HIGHWATER_TOKEN_FILE");
-    let refused = run_to_exit(stranger).await;
-
-    assert!(created.status.success(), "{created:?}");
-    assert_eq!(granted.stdout, b"1 1\n", "{granted:?}");
-    assert_eq!(refused.status.code(), Some(6), "{refused:?}");
-    for secret in ["ca.key", "nodes.key", "cluster.secret", "admin.token"] {
-        let found = fs::metadata(guard.path().join("keys").join(secret)).unwrap();
-        assert_eq!(found.permissions().mode() & 0o777, 0o600, "{secret}");
-    }
-    for node in nodes {
-        assert!(!node.log().contains("insecure"), "{}", node.log());
-        assert!(node.terminate().await.success());
-    }
-}
-
-#[tokio::test]
-async fn compose_node_refuses_to_start_on_a_lost_volume() {
-    let guard = tempfile::tempdir().unwrap();
-    let compose = Compose::set_up(guard.path()).await;
-    fs::remove_dir_all(guard.path().join("data1")).unwrap();
-
-    let log = compose.start("node1", &[]).wait_until_failed().await;
-
-    assert!(log.contains("--require-init forbids"), "{log}");
-}
-
-#[tokio::test]
-async fn chaos_verifies_external_secured_cluster() {
-    let guard = tempfile::tempdir().unwrap();
-    let compose = Compose::set_up(guard.path()).await;
-    let services = ["node1", "node2", "node3"];
-    let _nodes = services.map(|service| compose.start(service, &[]));
-    for service in services {
-        compose.wait_until_healthy(service).await;
-    }
-    let urls = services.map(|service| format!("https://{service}:7101"));
-    let target = ["chaos", "--duration", "1s", "--json", "--target"];
-    let files = [
-        "--token-file",
-        "/keys/admin.token",
-        "--ca-cert",
-        "/keys/ca.crt",
-    ];
-    let run = async |files: &[&str]| {
-        let mut command = compose.run("node1", &[&target[..], &[&urls.join(",")], files].concat());
-        command
-            .env_remove("HIGHWATER_TOKEN_FILE")
-            .env_remove("HIGHWATER_CA_CERT");
-        run_to_exit(command).await
-    };
-
-    let checked = run(&files).await;
-    let unshown = run(&files[2..]).await;
-
-    let summary: Value = serde_json::from_slice(&checked.stdout).unwrap();
-    assert_eq!(summary["verdict"], "holds", "{checked:?}");
+/// Runs `highwater chaos` against the cluster, which also compares the nodes' states.
+fn check_with_chaos(docker: &Docker) {
+    let chaos = format!("'{BINARY}' chaos --duration 1s --target {URLS} {CA}");
+    let summary = docker.sh(&format!("{chaos} {TOKEN} --json"));
+    let summary: Value = serde_json::from_str(&summary).unwrap();
+    assert_eq!(summary["verdict"], "holds", "{summary}");
     let repeat = summary["repeat"].as_str().unwrap();
-    let named = compose.localize("node1", &files.join(" "));
-    assert!(repeat.ends_with(&named), "{repeat}");
-    assert_eq!(unshown.status.code(), Some(1), "{unshown:?}");
+    assert!(repeat.ends_with(&format!("{TOKEN} {CA}")), "{repeat}");
+    docker.assert_fails(&chaos, 1, "token");
 }
 
-#[test]
-fn published_ports_match_listen_ports() {
-    let described: Value = serde_saphyr::from_str(&file("cluster/deploy/compose.yaml")).unwrap();
-    for service in ["node1", "node2", "node3"] {
-        let service = &described["services"][service];
-        let listen = service["environment"]["HIGHWATER_LISTEN"].as_str().unwrap();
-        for published in strings(&service["ports"]) {
-            let (at, port) = published.rsplit_once(':').unwrap();
-            assert!(listen.ends_with(&format!(":{port}")), "{published}");
-            assert!(at.starts_with("127.0.0.1:"), "{published}");
-        }
-        assert_eq!(service["read_only"], true);
-        assert_eq!(service["cap_drop"][0], "ALL");
+#[tokio::test]
+async fn containers_grant_unique_ids_through_kills_and_a_lost_volume() {
+    // `scripts/package` reads the licenses of all crates, and cannot download them in the namespace.
+    let mut metadata = std::process::Command::new(env!("CARGO"));
+    metadata.args(["metadata", "--locked", "--filter-platform", "host-tuple"]);
+    run(metadata.current_dir(ROOT));
+    let test = "deployment::compose::containers_grant_unique_ids_through_kills_and_a_lost_volume";
+    if !enter_private_network(test) {
+        return;
     }
+    let docker = Docker::start().await;
+    load_image(&docker);
+    check_single_container(&docker);
+    docker.sh("for node in node1 node2 node3; do docker-compose run --rm $node init; done");
+    docker.sh(UP);
+    docker.sh("docker-compose exec node1 highwater sequence create photos --timeout 60s");
+    docker.sh("docker-compose cp node1:/keys /run/keys");
+    check_security(&docker);
+
+    let (running, stopped) = mpsc::channel::<()>();
+    let mut next = docker.shell(&client("next photos"));
+    let worker = thread::spawn(move || {
+        let mut ids = Vec::<u64>::new();
+        while stopped.try_recv() == Err(TryRecvError::Empty) {
+            ids.push(run(&mut next).trim().parse().unwrap());
+        }
+        ids
+    });
+    let between_faults = inject_faults(&docker).await;
+    drop(running);
+    let during_faults = worker.join().unwrap();
+
+    for ids in [&between_faults, &during_faults] {
+        assert!(ids.is_sorted_by(|a, b| a < b), "{ids:?}");
+    }
+    let repeated = between_faults.iter().find(|id| during_faults.contains(id));
+    assert_eq!(repeated, None);
+    check_with_chaos(&docker);
+    let codes = docker.sh("docker-compose stop; docker wait highwater-node{1,2,3}-1");
+    assert_eq!(codes, "0\n0\n0");
 }
 
 #[test]
 fn one_service_builds_the_image_for_all() {
-    let described: Value = serde_saphyr::from_str(&file("cluster/deploy/compose.yaml")).unwrap();
+    let described: Value = serde_saphyr::from_str(COMPOSE_FILE).unwrap();
     let services = described["services"].as_object().unwrap();
     let builders = services.iter().filter(|(_, it)| !it["build"].is_null());
     let builders: Vec<_> = builders.map(|(name, _)| name).collect();
@@ -243,71 +185,17 @@ fn one_service_builds_the_image_for_all() {
     }
 }
 
-/// Returns the arguments of each Containerfile instruction called `name`, in order.
-fn instructions<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
-    let lines = text
-        .lines()
-        .filter_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    lines.collect()
+#[test]
+fn containerfile_compiles_with_the_supported_rust() {
+    let image = concat!("/rust:", env!("CARGO_PKG_RUST_VERSION"), "-");
+    assert!(CONTAINERFILE.contains(image), "{image}");
 }
 
-#[tokio::test]
-async fn containerfile_matches_package_and_sets_non_root_user() {
-    let text = file("cluster/deploy/Containerfile");
-    let manifest: toml::Value = toml::from_str(&file("Cargo.toml")).unwrap();
-
-    let rust = manifest["workspace"]["package"]["rust-version"]
-        .as_str()
-        .unwrap();
-    assert!(
-        instructions(&text, "FROM")[0].contains(&format!("/rust:{rust}-")),
-        "{rust}"
-    );
-    let built = format!(
-        "--from=build /source/target/dist/{}",
-        manifest["package"]["name"].as_str().unwrap()
-    );
-    let copied = instructions(&text, "COPY");
-    assert!(
-        copied[0] == ". ." && copied[1].starts_with(&built),
-        "{copied:?}"
-    );
-    let user = instructions(&text, "USER").join("");
-    assert!(
-        user.split(':').all(|id| id.parse::<u32>().unwrap() > 0),
-        "{user}"
-    );
-    // The build context excludes only paths that the repository also ignores.
-    let left_out = format!(".git\n**/target\n{}", file(".gitignore"));
-    for path in file(".dockerignore").lines() {
-        assert!(
-            left_out
-                .lines()
-                .any(|other| other.trim_start_matches('/') == path),
-            "{path}"
-        );
+#[test]
+fn build_context_excludes_only_ignored_paths() {
+    let ignored = concat!(".git\n**/target\n", include_str!("../../../.gitignore"));
+    for path in include_str!("../../../.dockerignore").lines() {
+        let matches = |line: &str| line.trim_start_matches('/') == path;
+        assert!(ignored.lines().any(matches), "{path}");
     }
-
-    let guard = tempfile::tempdir().unwrap();
-    let data_dir = guard.path().join("data");
-    let words: Vec<String> = serde_json::from_str(instructions(&text, "CMD")[0]).unwrap();
-    let words = words
-        .iter()
-        .map(|word| word.replace("/data", data_dir.to_str().unwrap()));
-    let words: Vec<_> = words.map(Into::into).collect();
-    assert_eq!(words[0], serve_args(&data_dir)[0]);
-    let ports = ["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"];
-    let variables = instructions(&text, "ENV");
-    let container = || {
-        let mut command = highwater_command(with_args(words.clone(), &ports));
-        command.envs(variables.iter().filter_map(|pair| pair.split_once('=')));
-        command
-    };
-    let refused = String::from_utf8(run_to_exit(container()).await.stderr).unwrap();
-    assert!(refused.contains("--require-init forbids"), "{refused}");
-    let init = highwater_command(["init", "--data-dir", data_dir.to_str().unwrap()]);
-    assert!(run_to_exit(init).await.status.success());
-    let node = Node::spawn(&mut container(), &guard.path().join("stderr"));
-    wait_until_ready(&data_dir).await;
-    assert!(node.terminate().await.success());
 }

@@ -2,6 +2,7 @@
 
 mod compose;
 mod deploy;
+mod docker;
 mod hosts;
 mod kubernetes;
 mod machine;
