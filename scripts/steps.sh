@@ -74,7 +74,7 @@ install_test_packages() {
     command -v man >/dev/null || wanted+=(man-db)
     [[ -x /bin/kill ]] || wanted+=(procps)
     # The container test builds an image with Podman, and runs it with Docker.
-    command -v podman >/dev/null || wanted+=(podman)
+    command -v podman >/dev/null || wanted+=(podman netavark)
     command -v runc >/dev/null || wanted+=(runc)
     command -v jq >/dev/null || wanted+=(jq)
     command -v mmdebstrap >/dev/null || wanted+=(mmdebstrap)
