@@ -142,7 +142,7 @@ impl HistoryCheck {
 
     /// Returns whether this process has tried once to compare histories with every voter.
     fn has_dialed_members(&self) -> bool {
-        if self.has_dialed.load(Ordering::Relaxed) {
+        if self.has_dialed.load(Ordering::Acquire) {
             return true;
         }
         let (peers, membership) = (self.handle.peers(), self.handle.membership());
@@ -151,7 +151,7 @@ impl HistoryCheck {
             let member = membership.get_node(&id);
             member.is_none_or(|member| peers.link(id, member).was_dialed())
         });
-        self.has_dialed.store(has_dialed, Ordering::Relaxed);
+        self.has_dialed.store(has_dialed, Ordering::Release);
         has_dialed
     }
 
