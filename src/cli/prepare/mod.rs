@@ -9,7 +9,7 @@ mod members;
 mod node_file;
 
 use std::fs::{self, DirBuilder};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
@@ -80,6 +80,7 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     let plan = Plan::new(args)?;
     let archives = if args.update {
+        args.check_archives(&plan)?;
         args.write_files(&plan)?
     } else {
         create_directory(&args.dir)?;
@@ -189,7 +190,31 @@ impl Args {
     }
 
     fn read(&self, name: &str) -> Result<String, CliError> {
-        input::read_text(&self.dir.join(name), TOML_BYTES_MAX)
+        let path = self.dir.join(name);
+        let text = input::read_text(&path, TOML_BYTES_MAX)?;
+        if text.trim().is_empty() {
+            return Err(CliError::usage(&format!(
+                "{} is empty: copy it again from a running host",
+                path.display()
+            )));
+        }
+        Ok(text)
+    }
+
+    /// Rejects a plan that omits a host with an archive. Its cluster file is then outdated or another
+    /// cluster's, and two archives could get the same node id.
+    fn check_archives(&self, plan: &Plan) -> Result<(), CliError> {
+        for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
+            let path = entry.path();
+            let is_listed = |it: &Member| path.ends_with(format!("{}.tar", it.host));
+            if !plan.members.iter().any(is_listed) && is_host_archive(&path) {
+                return Err(CliError::usage(&format!(
+                    "{} is for a host that cluster.toml does not list: check that you copied the files of this cluster, and then name that host too or delete its archive",
+                    path.display()
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Creates or replaces a file in the directory atomically, and returns its path.
@@ -230,6 +255,14 @@ Next, for each host h in {hosts}:
   {dir}/cli wait --ready"
         )
     }
+}
+
+/// Returns whether the file is a tar archive whose first entry is the configuration directory.
+fn is_host_archive(path: &Path) -> bool {
+    let mut name = [0; CONFIG_DIR.len()];
+    path.extension() == Some("tar".as_ref())
+        && fs::File::open(path).is_ok_and(|mut file| file.read_exact(&mut name).is_ok())
+        && name == CONFIG_DIR.as_bytes()
 }
 
 fn read_package(path: &Path) -> Result<Vec<u8>, CliError> {

@@ -158,6 +158,7 @@ fn update_adds_a_host_and_keeps_the_credentials_and_settings() {
     let running = extract(&dir, "a");
     let edited = read(&running, "node.toml") + "# advertise = 'a:1'\nthreads = 1\n";
     fs::write(dir.join("node.toml"), &edited).unwrap();
+    fs::write(dir.join("notes.tar"), "not the archive of a host").unwrap();
 
     for hosts in ["d", "D. fd00:0::2"] {
         let output = prepare(&dir, &format!("{hosts} --update"));
@@ -193,6 +194,28 @@ fn rejected_update_changes_nothing() {
         let before = read_tree(&dir);
 
         let output = prepare(&dir, &format!("{hosts} --update"));
+
+        assert_eq!(output.exit, 2, "{}", output.err);
+        assert!(output.err.contains(message), "{}", output.err);
+        assert_unchanged(&dir, &before);
+    }
+}
+
+#[test]
+fn update_rejects_an_empty_secret_and_the_files_of_another_cluster() {
+    let guard = tempfile::tempdir().unwrap();
+    let (dir, other) = (guard.path().join("production"), guard.path().join("other"));
+    assert_eq!(prepare(&dir, "a b c").exit, 0);
+    assert_eq!(prepare(&other, "x y z").exit, 0);
+    fs::write(dir.join("node.toml"), "node = 1").unwrap();
+    for (name, text, message) in [
+        ("cluster.secret", String::new(), "is empty"),
+        ("cluster.toml", read(&other, "cluster.toml"), "not list"),
+    ] {
+        fs::write(dir.join(name), text).unwrap();
+        let before = read_tree(&dir);
+
+        let output = prepare(&dir, "c --update");
 
         assert_eq!(output.exit, 2, "{}", output.err);
         assert!(output.err.contains(message), "{}", output.err);
