@@ -5,6 +5,8 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use super::syncer::Syncer;
+
 /// Default maximum size of one file.
 /// Test: `full_file_is_rotated_and_old_files_are_limited`.
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
@@ -23,6 +25,8 @@ pub(super) struct RotatingFile {
     bytes_max: u64,
     /// Whether the file may end in a partial line.
     may_have_partial_line: bool,
+    /// Started by the first `sync_in_background`.
+    syncer: Option<Syncer>,
 }
 
 impl RotatingFile {
@@ -41,6 +45,7 @@ impl RotatingFile {
             bytes: 0,
             bytes_max,
             may_have_partial_line: true,
+            syncer: None,
         })
     }
 
@@ -51,7 +56,7 @@ impl RotatingFile {
         Ok(())
     }
 
-    /// Appends complete lines and fsyncs them, rotating the file first if they do not fit.
+    /// Appends complete lines without an fsync, rotating the file first if they do not fit.
     pub(super) fn append(&mut self, text: &str) -> io::Result<()> {
         if self.may_have_partial_line {
             self.bytes = terminate_last_line(&mut self.file)?;
@@ -69,7 +74,25 @@ impl RotatingFile {
         self.file.write_all(text.as_bytes())?;
         self.may_have_partial_line = false;
         self.bytes += length;
+        Ok(())
+    }
+
+    /// Makes the appended lines durable.
+    pub(super) fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
+    }
+
+    /// Has another thread make the appended lines durable. If that thread has failed, this call does
+    /// so itself, so that the caller learns of further errors.
+    pub(super) fn sync_in_background(&mut self) -> io::Result<()> {
+        if self.syncer.is_none() {
+            let file = self.file.try_clone();
+            self.syncer = (file.and_then(|file| Syncer::start(move || file.sync_data()))).ok();
+        }
+        if self.syncer.as_ref().is_some_and(Syncer::request) {
+            return Ok(());
+        }
+        self.sync()
     }
 
     fn rotate(&mut self) -> io::Result<()> {

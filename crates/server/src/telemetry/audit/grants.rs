@@ -174,6 +174,10 @@ impl LogRecord for GrantRecord {
     fn gap_line(at: SystemTime, missing: u64, _refusals: u64) -> io::Result<String> {
         json_line(at, &Missing { missing })
     }
+
+    fn after_append(file: &mut RotatingFile) -> io::Result<()> {
+        file.sync_in_background()
+    }
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ mod grant_line;
 mod grant_tail;
 mod grants;
 mod queue;
+mod syncer;
 
 use std::io;
 use std::path::Path;
@@ -134,7 +135,8 @@ impl AuditFile {
 
     /// Appends the event and fsyncs the file.
     pub fn append(&mut self, event: &Event) -> io::Result<()> {
-        self.0.append(&json_line(SystemTime::now(), event)?)
+        self.0.append(&json_line(SystemTime::now(), event)?)?;
+        self.0.sync()
     }
 }
 
@@ -147,6 +149,10 @@ impl LogRecord for Event {
 
     fn gap_line(at: SystemTime, lines: u64, refusals: u64) -> io::Result<String> {
         json_line(at, &Self::Missing { lines, refusals })
+    }
+
+    fn after_append(file: &mut RotatingFile) -> io::Result<()> {
+        file.sync()
     }
 }
 

@@ -18,7 +18,7 @@ use super::file::RotatingFile;
 /// How long shutdown waits for the last records to be written. The node then exits without them.
 /// Not reached: the disk would have to hang at that moment.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-/// Approximate maximum bytes per write and fsync.
+/// Approximate maximum bytes per write.
 const CHUNK_BYTES: usize = 256 * 1024;
 
 /// A record that is written to a log file.
@@ -31,6 +31,9 @@ pub(super) trait LogRecord: Send + 'static {
 
     /// Encodes the line that reports dropped records and omitted refusals.
     fn gap_line(at: SystemTime, lines: u64, refusals: u64) -> io::Result<String>;
+
+    /// Makes the appended lines durable, immediately or soon.
+    fn after_append(file: &mut RotatingFile) -> io::Result<()>;
 }
 
 /// The producer side of a log.
@@ -46,7 +49,7 @@ pub(super) struct Queue<T> {
 enum Entry<T> {
     /// A record and its timestamp.
     Record(SystemTime, T),
-    /// A request to be notified once all earlier entries are written.
+    /// A request to be notified once all earlier entries are durable.
     Flush(oneshot::Sender<()>),
     /// An entry that only wakes the writer.
     Wake,
@@ -154,6 +157,9 @@ impl<T: LogRecord> Writer<T> {
                 self.write(text, count);
             }
             for waiter in waiters {
+                if let Err(error) = self.file.sync() {
+                    tracing::error!(%error, log = T::NAME, "cannot fsync log");
+                }
                 // The waiter may have timed out.
                 waiter.send(()).ok();
             }
@@ -167,7 +173,8 @@ impl<T: LogRecord> Writer<T> {
             0 => text,
             _ => text.and_then(|text| Ok(T::gap_line(SystemTime::now(), lines, refusals)? + &text)),
         };
-        match text.and_then(|text| self.file.append(&text)) {
+        let appended = text.and_then(|text| self.file.append(&text));
+        match appended.and_then(|()| T::after_append(&mut self.file)) {
             Ok(()) => self.has_logged_error = false,
             Err(error) => {
                 self.missing
