@@ -30,8 +30,9 @@ const SHARED_DEFINITIONS: usize = 128;
 /// Up to this many sequences stay in the CPU cache without prefetching.
 const FEW_ROWS: usize = 256;
 /// The number of index shards. Each is resized and copied separately, because doing so for the
-/// whole index would stall an entry for milliseconds.
-const SHARDS: usize = 256;
+/// whole index would stall an entry for milliseconds. With this many, a full table's shards just fit
+/// into 4,096 slots. With 256, each would need twice as many.
+const SHARDS: usize = 300;
 /// The maximum number of hints per shard, twice its expected share. Further names are found by a
 /// search.
 /// Test: `lookup_falls_back_to_tree_when_shard_is_full`.
@@ -265,17 +266,18 @@ impl Hint {
     }
 }
 
-/// 40 bits of a name's hash.
+/// About 40 bits of a name's hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Digest {
-    shard: u8,
+    shard: usize,
     tag: u32,
 }
 
 impl Digest {
     fn of(name: &SequenceName) -> Self {
-        let [shard, a, b, c, d, ..] = XxHash3_128::oneshot(name.as_str().as_bytes()).to_le_bytes();
+        let [a, b, c, d, e, f, ..] = XxHash3_128::oneshot(name.as_str().as_bytes()).to_le_bytes();
         let tag = u32::from_le_bytes([a, b, c, d]);
+        let shard = usize::from(u16::from_le_bytes([e, f])) % SHARDS;
         Self { shard, tag }
     }
 }
@@ -288,26 +290,26 @@ impl Default for Index {
 
 impl Index {
     fn hint(&self, Digest { shard, tag }: Digest) -> Option<usize> {
-        let hints = &self.0.get(usize::from(shard))?.hints;
+        let hints = &self.0.get(shard)?.hints;
         hints.find(widened(tag), |hint| hint.tag == tag)?.number()
     }
 
     /// Returns the slot that almost always holds the digest's hint, without reading the slot.
     fn probable_slot(&self, Digest { shard, tag }: Digest) -> Option<&Hint> {
-        let hints = &self.0.get(usize::from(shard))?.hints;
+        let hints = &self.0.get(shard)?.hints;
         hints.find(widened(tag), |_| true)
     }
 
     /// Returns whether every name in the digest's shard has a hint. A name gets none if the shard is
     /// full or another name has its digest, and stays without one after other names are removed.
     fn is_complete(&self, digest: Digest) -> bool {
-        let shard = self.0.get(usize::from(digest.shard));
+        let shard = self.0.get(digest.shard);
         shard.is_some_and(|shard| shard.hints.len() == shard.names)
     }
 
-    fn shard_mut(&mut self, shard: u8) -> Option<&mut Shard> {
+    fn shard_mut(&mut self, shard: usize) -> Option<&mut Shard> {
         let shards = Arc::make_mut(&mut self.0);
-        shards.get_mut(usize::from(shard)).map(Arc::make_mut)
+        shards.get_mut(shard).map(Arc::make_mut)
     }
 
     fn add(&mut self, Digest { shard, tag }: Digest, row: usize) {
