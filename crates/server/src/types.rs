@@ -44,13 +44,13 @@ pub(crate) type Vote = openraft::impls::Vote<Leadership>;
 /// openraft's log entry.
 pub(crate) type Entry = openraft::impls::Entry<Leadership, Payload>;
 /// The payload of a log entry.
-pub(crate) type Payload = openraft::EntryPayload<Proposal, NodeId, Member>;
+pub(crate) type Payload = openraft::EntryPayload<Proposal, Membership>;
 /// openraft's membership.
 pub(crate) type Membership = openraft::Membership<NodeId, Member>;
 /// openraft's membership, with the id of the log entry that holds it.
-pub(crate) type StoredMembership = openraft::StoredMembership<Leadership, NodeId, Member>;
+pub(crate) type StoredMembership = openraft::StoredMembership<Leadership, Membership>;
 /// openraft's snapshot metadata.
-pub(crate) type SnapshotMeta = openraft::storage::SnapshotMeta<Leadership, NodeId, Member>;
+pub(crate) type SnapshotMeta = openraft::storage::SnapshotMeta<Leadership, Membership>;
 
 /// A node's id within its cluster. Ids are never reused.
 #[derive(

@@ -50,7 +50,7 @@ fuzzing         | fuzzing            | shared store consensus frontend
 /// The layers inside `consensus`, lowest first. `below` and `above` are the rest of the server crate.
 const CONSENSUS: &str = "
 below         | codec config cross_site formats host injected_bugs panic_guard security store table tasks telemetry types |
-peer          | consensus::peer consensus::ticks consensus::latency consensus::pipeline | below
+peer          | consensus::peer consensus::latency consensus::pipeline | below
 handle        | consensus::handle                           | below peer
 forward       | consensus::forward                          | below peer handle
 retention     | consensus::retention consensus::raft_config | below peer handle

@@ -24,7 +24,7 @@
 use std::time::Duration;
 
 use openraft::ServerState;
-use openraft::async_runtime::{Instant as _, WatchReceiver as _};
+use openraft::async_runtime::Instant as _;
 use openraft::errors::Fatal;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use rand::Rng as _;
@@ -118,12 +118,16 @@ impl VoteState {
 pub(super) async fn prepare_for_candidate(
     handle: &RaftHandle,
     history: &HistoryCheck,
-    request: &VoteRequest<TypeConfig>,
+    request: &mut VoteRequest<TypeConfig>,
 ) -> Result<Option<VoteResponse<TypeConfig>>, Fatal<TypeConfig>> {
     let state = VoteState::read(handle).await?;
     let has_leader = (state.lease_left(handle, None)).is_some_and(|left| !left.is_zero());
-    if has_leader && request.leadership_transfer {
-        return Ok(None);
+    if let Some(from) = &mut request.leadership_transfer_from {
+        // Raft ignores its lease only for a transfer from the leader that it knows.
+        *from = state.vote;
+        if has_leader {
+            return Ok(None);
+        }
     }
     if has_leader || !history.accepts_candidate(request.vote, request.last_log_id) {
         return Ok(Some(VoteResponse::new(

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::future::pending;
+use std::mem;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use highwater_common::sync::IgnorePoison as _;
 use openraft::Raft;
 use openraft::async_runtime::{Instant as _, WatchReceiver};
 use openraft::metrics::RaftServerMetrics;
-use openraft::type_config::alias::WatchReceiverOf;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::latency::LatencyTracker;
@@ -20,6 +21,7 @@ use super::peer::messages::{Call, NodeStatus, Reply};
 use super::peer::pool::{CallError, Peers};
 use crate::config::Timing;
 use crate::store::{StateMachine, TableReader};
+use crate::tasks::Tasks;
 use crate::telemetry::metrics::Metrics;
 use crate::types::{Leadership, Member, NodeId, StoredMembership, TypeConfig, Vote};
 
@@ -27,7 +29,7 @@ use crate::types::{Leadership, Member, NodeId, StoredMembership, TypeConfig, Vot
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// A receiver that is notified when the leadership or membership changes.
-pub(crate) type Changes = WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>;
+pub(crate) type Changes = watch::Receiver<RaftServerMetrics<TypeConfig>>;
 
 /// The current leader, according to this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,6 +45,7 @@ pub(crate) enum Leader {
 /// The Raft instance, with everything that all components share.
 pub(crate) struct RaftHandle {
     raft: Raft<TypeConfig, StateMachine>,
+    changes: Changes,
     peers: Peers,
     tables: TableReader,
     latency: LatencyTracker,
@@ -69,6 +72,7 @@ impl RaftHandle {
         metrics: Metrics,
     ) -> Self {
         Self {
+            changes: watch_changes(&raft, peers.tasks()),
             raft,
             peers,
             tables,
@@ -151,7 +155,7 @@ impl RaftHandle {
 
     /// Returns a receiver that is notified when the leadership or membership changes.
     pub(crate) fn changes(&self) -> Changes {
-        self.raft.server_metrics()
+        self.changes.clone()
     }
 
     /// Waits for a leadership or membership change, but at most one heartbeat. A node that just
@@ -176,7 +180,7 @@ impl RaftHandle {
     /// Returns the time since a waiting request first saw the current leadership, or `None` during
     /// an election.
     fn leadership_age(&self) -> Option<Duration> {
-        let vote = self.changes().borrow_watched().vote;
+        let vote = self.raft.server_metrics().borrow_watched().vote;
         let mut seen = self.vote_seen.lock().ignore_poison();
         if seen.0 != Some(vote) {
             *seen = (Some(vote), Instant::now());
@@ -289,7 +293,7 @@ impl RaftHandle {
         let mut changes = self.changes();
         loop {
             let members = {
-                let metrics = changes.borrow_watched();
+                let metrics = changes.borrow();
                 let nodes = metrics.membership_config.nodes();
                 nodes.map(|(id, member)| (*id, member.clone())).collect()
             };
@@ -303,8 +307,7 @@ impl RaftHandle {
     /// Resolves with the reason when Raft has stopped. The process must then exit (liveness or
     /// exit, I10; databendlabs/openraft#2116).
     pub(crate) async fn wait_for_stop(&self) -> String {
-        // The core drops the server metrics when it stops, and updates them far less often than the
-        // full metrics.
+        // The channel closes when the core stops.
         let mut changes = self.changes();
         while changes.changed().await.is_ok() {}
         match &self.raft.metrics().borrow_watched().running_state {
@@ -319,6 +322,21 @@ impl RaftHandle {
         // terminated the process.
         drop(self.raft.shutdown().await);
     }
+}
+
+/// Returns Raft's server metrics without the time of the last contact with the leader. That time
+/// changes with every append, and would wake every waiting task.
+fn watch_changes(raft: &Raft<TypeConfig, StateMachine>, tasks: &Tasks) -> Changes {
+    let mut metrics = raft.server_metrics();
+    let (sender, changes) = watch::channel(metrics.borrow_watched().clone());
+    tasks.spawn(async move {
+        while metrics.changed().await.is_ok() {
+            let mut now = metrics.borrow_watched().clone();
+            now.last_leader_contact = None;
+            sender.send_if_modified(|known| mem::replace(known, now) != *known);
+        }
+    });
+    changes
 }
 
 /// The time at which this node last accepted an append from a leader. Unlike openraft's known

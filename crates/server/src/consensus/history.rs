@@ -351,7 +351,14 @@ impl HistoryCheck {
         }
         let applied = self.handle.tables().applied();
         applied.is_some_and(|applied| ids.any(|id| !fit_in_one_log(applied, id)))
-            && self.handle.changes().borrow_watched().vote.leader_id() <= vote.leader_id()
+            && self
+                .handle
+                .raft()
+                .server_metrics()
+                .borrow_watched()
+                .vote
+                .leader_id()
+                <= vote.leader_id()
     }
 
     fn conflict_with(&self, node: NodeId, last: Option<LogId>) -> HistoryConflict {

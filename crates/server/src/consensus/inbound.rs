@@ -12,7 +12,7 @@ use futures::{Stream, StreamExt};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::vote::RaftLeaderId as _;
@@ -79,7 +79,7 @@ impl Inbound {
     }
 
     /// Removes the entries that precede a snapshot's last entry but are from a later leadership.
-    /// openraft 0.10.0-alpha.37 keeps them, and then takes the log for newer than the snapshot.
+    /// openraft 0.10.2 keeps them, and then takes the log for newer than the snapshot.
     ///
     /// Leaderships never decrease along the committed log, so these entries can never commit. All
     /// others stay until the snapshot is durable, because a quorum may depend on them (I3).
@@ -164,9 +164,9 @@ impl PeerService for Inbound {
 
     async fn vote(
         &self,
-        request: VoteRequest<TypeConfig>,
+        mut request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
-        match prepare_for_candidate(&self.handle, &self.history, &request).await? {
+        match prepare_for_candidate(&self.handle, &self.history, &mut request).await? {
             Some(rejection) => Ok(rejection),
             None => self.handle.raft().vote(request).await,
         }
@@ -174,9 +174,9 @@ impl PeerService for Inbound {
 
     async fn pre_vote(
         &self,
-        request: VoteRequest<TypeConfig>,
+        mut request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
-        match prepare_for_candidate(&self.handle, &self.history, &request).await? {
+        match prepare_for_candidate(&self.handle, &self.history, &mut request).await? {
             Some(rejection) => Ok(rejection),
             None => self.handle.raft().pre_vote(request).await,
         }
@@ -192,7 +192,7 @@ impl PeerService for Inbound {
     fn append(
         &self,
         requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
-    ) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, Fatal<TypeConfig>>> + Send + 'static
+    ) -> impl Stream<Item = Result<AppendResult<TypeConfig>, Fatal<TypeConfig>>> + Send + 'static
     {
         let accepted = self.handle.last_append().clone();
         let history = Arc::clone(&self.history);
@@ -228,19 +228,15 @@ impl PeerService for Inbound {
         vote: Vote,
         snapshot: Snapshot,
     ) -> Result<SnapshotResponse<TypeConfig>, Fatal<TypeConfig>> {
-        // openraft 0.10.0-alpha.37 can apply log entries ahead of a queued snapshot that ends
-        // inside the local log. An empty append rules that case out. If the log has the snapshot's
-        // last entry, the append commits it and Raft skips the snapshot. Otherwise the append
-        // truncates the log below that entry.
+        // If the log has another entry at the snapshot's index, openraft removes every entry that it
+        // does not know to be committed, before the snapshot is durable. A quorum may depend on those
+        // (I3). An empty append truncates only from that index. If the entry matches, the append
+        // commits it, and Raft skips the snapshot.
         let last = snapshot.meta.last_log_id;
         self.append_nothing(vote, last, last).await?;
         self.truncate_stale_tail(vote, last).await?;
         let raft = self.handle.raft();
-        let response = raft.install_full_snapshot(vote, snapshot).await?;
-        // Delayed appends may have made Raft skip the snapshot after all. It then responds before
-        // their fsync, whereas an append waits for it.
-        self.append_nothing(vote, last, last).await?;
-        Ok(response)
+        raft.install_full_snapshot(vote, snapshot).await
     }
 
     fn forwards(&self) -> &mpsc::Sender<ForwardedBatch> {

@@ -9,7 +9,7 @@
 //!
 //! | Part | Purpose |
 //! |---|---|
-//! | `peer/`, `ticks` | The peer protocol and all its messages; a workaround for openraft's ticks |
+//! | `peer/` | The peer protocol and all its messages |
 //! | `latency`, `pipeline` | The measured latency; the number of rounds in flight that it allows |
 //! | `handle` | `RaftHandle`: Raft, the peers, the applied state and the known leader |
 //! | `forward`, `retention` | Admin calls that only the leader serves; the limits of the log |
@@ -61,7 +61,6 @@ mod retention;
 mod tasks;
 #[cfg(test)]
 mod tests;
-mod ticks;
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -219,5 +218,5 @@ pub enum ConsensusError {
     Config(#[from] openraft::ConfigError),
     /// The store cannot be read.
     #[error("raft cannot read the store")]
-    Store(#[from] openraft::errors::Fatal<TypeConfig>),
+    Store(#[from] openraft::errors::RaftError<TypeConfig, openraft::ConfigError>),
 }

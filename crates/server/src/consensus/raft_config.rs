@@ -30,8 +30,7 @@ pub(super) fn raft_config(timing: Timing, retention: Retention) -> Result<Config
         // `election` pauses the heartbeats of a leader without a quorum.
         quorum_loss_probe_interval: None,
         enable_pre_vote: Some(true),
-        // A restarted leader must win a new election, because it may have been replaced in the
-        // meantime (databendlabs/openraft#1511).
+        // A restarted leader would campaign without a pre-vote, and could depose its successor.
         enable_leader_restore: Some(false),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(retention.snapshot.entries),
         max_in_snapshot_log_to_keep: retention.kept,
@@ -40,7 +39,7 @@ pub(super) fn raft_config(timing: Timing, retention: Retention) -> Result<Config
         max_payload_entries: APPEND_ENTRIES_MAX,
         max_append_entries: Some(APPEND_ENTRIES_MAX),
         // The default of up to 1 s would keep a restarted follower out for longer than an election.
-        backoff: "20ms 40ms ..200ms".to_owned(),
+        backoff: Some("20ms 40ms ..200ms".to_owned()),
         ..Config::default()
     };
     config.validate()

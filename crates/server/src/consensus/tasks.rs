@@ -6,7 +6,6 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use super::peer::handler::ForwardedBatch;
-use super::ticks::pause_ticks_while_blocked;
 use super::{Consensus, Inbound, InitialMembers, Proposer};
 use crate::host;
 use crate::store::{DataDir, FormationRecord, SnapshotInbox};
@@ -43,8 +42,6 @@ impl Consensus {
         tasks.spawn(self.clone().run_election_timer());
         tasks.spawn(self.monitor.recent().clone().run());
         tasks.spawn(Arc::clone(&self.snapshot_trigger).run());
-        let (raft, interval) = (self.raft().clone(), self.timing().stall_time());
-        tasks.spawn(pause_ticks_while_blocked(raft, interval));
         let this = self.clone();
         tasks.spawn(async move { this.transfer.transfer_on_disk_fault().await });
         let this = self.clone();

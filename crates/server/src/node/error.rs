@@ -361,7 +361,7 @@ mod tests {
             ServerError::Join(JoinError::InvalidResponse { reason: "REASON".to_owned() })
         ],
         ServerError::Consensus(_) => [ServerError::Consensus(ConsensusError::Store(
-            openraft::errors::Fatal::Stopped
+            openraft::errors::Fatal::Stopped.into()
         ))],
         ServerError::RejectedByPeer(_) => [
             ServerError::RejectedByPeer(Box::new(RejectedByPeer::RolledBack {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 

@@ -2,10 +2,10 @@
 //! dissertation §3.10).
 //!
 //! The request is sent directly over the peer connection, not through openraft's trigger. The
-//! trigger sets a flag that stops the leader's writes and heartbeats, and nothing ever clears it.
-//! If the successor does not take over and no third node can, the cluster would have no leader
-//! permanently. Here the leader remains fully functional until it sees the election. It only holds
-//! back its own proposals for the duration of the attempt.
+//! trigger stops the leader's writes and heartbeats. If the successor does not take over, the cluster
+//! would have no leader until openraft's election timeout of 3 s. Here the leader remains fully
+//! functional until it sees the election. It only holds back its own proposals for the duration of
+//! the attempt.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

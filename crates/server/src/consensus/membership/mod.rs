@@ -5,8 +5,8 @@
 //! holds, so a client can retry after a lost response. A change that would leave too few reachable
 //! voters for a quorum is rejected, and the error gives the numbers.
 //!
-//! openraft changes voters through a joint membership. If a leader fails between the two steps, the
-//! next leader's reconciler finishes the change.
+//! openraft changes voters through a joint membership, unless the old and new quorums intersect. If a
+//! leader fails between the two steps, the next leader's reconciler finishes the change.
 //!
 //! [`MembershipManager`] owns the lock that serializes changes. `plan` decides each step, this file
 //! executes it, and `reconciler` and `announcer` contain the background tasks.

@@ -3,8 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use openraft::async_runtime::watch::WatchReceiver as _;
-
 use super::Monitor;
 use crate::telemetry::audit::{self, Audit};
 use crate::telemetry::events::{Event, Events};
@@ -29,7 +27,7 @@ impl Monitor {
         let mut members = Members::new();
         loop {
             let (vote, members_now) = {
-                let now = changes.borrow_watched();
+                let now = changes.borrow();
                 (now.vote, members_of(now.membership_config.membership()))
             };
             let leadership = vote.is_committed().then(|| *vote.leader_id());

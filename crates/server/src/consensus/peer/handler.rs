@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::Stream;
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use tokio::sync::{mpsc, oneshot};
@@ -21,10 +21,12 @@ use super::messages::{Call, ClusterView, ForwardReply, NodeStatus, ReadIndexRepl
 use super::rollback_guard::BootInfo;
 use crate::store::{SnapshotFile, SnapshotInbox};
 use crate::telemetry::trace::Span;
-use crate::types::{Incarnation, Leadership, Member, NodeId, SentinelAddresses, TypeConfig, Vote};
+use crate::types::{
+    Incarnation, Leadership, Member, Membership, NodeId, SentinelAddresses, TypeConfig, Vote,
+};
 
 /// openraft's snapshot type, with a snapshot file as its data.
-pub(crate) type Snapshot = openraft::Snapshot<Leadership, NodeId, Member, SnapshotFile>;
+pub(crate) type Snapshot = openraft::Snapshot<Leadership, Membership, SnapshotFile>;
 
 /// A batch in the proposer's queue, from this node or a peer.
 #[derive(Debug)]
@@ -113,7 +115,7 @@ pub(crate) trait PeerService: Clone + Send + Sync + 'static {
     fn append(
         &self,
         requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
-    ) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, Fatal<TypeConfig>>> + Send + 'static;
+    ) -> impl Stream<Item = Result<AppendResult<TypeConfig>, Fatal<TypeConfig>>> + Send + 'static;
 
     /// Returns the inbox that stores incoming snapshots.
     fn snapshots(&self) -> &SnapshotInbox;

@@ -2,7 +2,6 @@
 //! callers do not wait for a peer that is down.
 
 use std::collections::BTreeMap;
-use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
@@ -182,36 +181,10 @@ impl Link {
             .wait_for(|state| !matches!(state, State::Connecting))
             .await;
         // An error means that the reconnect task has stopped, so its last state no longer applies.
-        let known = known.as_deref().unwrap_or(&State::Connecting);
-        known.channel("this node is shutting down")
-    }
-
-    /// Returns the open channel, waiting up to `within` for it. Never fails earlier than that, so a
-    /// caller that retries immediately does not spin.
-    pub(crate) async fn channel_within(
-        &self,
-        within: Duration,
-    ) -> Result<Arc<Channel>, NotConnected> {
-        let mut state = self.state.clone();
-        let is_up = |state: &State| matches!(state, State::Up(_));
-        let is_up = async {
-            if state.wait_for(is_up).await.is_err() {
-                // The reconnect task has stopped, so no channel will open. Wait for the timeout.
-                pending::<()>().await;
-            }
-        };
-        // Whether or not the wait times out, the current state decides the result.
-        drop(timeout(within, is_up).await);
-        state.borrow().channel("still connecting")
-    }
-}
-
-impl State {
-    fn channel(&self, connecting: &str) -> Result<Arc<Channel>, NotConnected> {
-        let reason = match self {
-            Self::Up(channel) => return Ok(Arc::clone(channel)),
-            Self::Down(reason) => Arc::clone(reason),
-            Self::Connecting => connecting.into(),
+        let reason = match known.as_deref() {
+            Ok(State::Up(channel)) => return Ok(Arc::clone(channel)),
+            Ok(State::Down(reason)) => Arc::clone(reason),
+            Ok(State::Connecting) | Err(_) => "this node is shutting down".into(),
         };
         Err(NotConnected { reason })
     }
@@ -245,7 +218,7 @@ impl Reconnector {
                     self.target.occupant().connected_at = None;
                     #[cfg(test)]
                     if Bug::LinkNotReopened.is_injected() {
-                        pending::<()>().await;
+                        std::future::pending::<()>().await;
                     }
                     down
                 }

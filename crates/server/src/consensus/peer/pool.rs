@@ -175,6 +175,11 @@ impl Peers {
             .map_err(|error| lost(error.to_string()))
     }
 
+    /// Returns the group of tasks that stops with this node's connections.
+    pub(crate) fn tasks(&self) -> &Tasks {
+        &self.shared.tasks
+    }
+
     /// Returns openraft's network over this pool. It aborts an append stream whose follower exceeds
     /// `lag`.
     pub(crate) fn network(&self, lag: Option<LagLimit>) -> Network {

@@ -6,12 +6,10 @@
 //! creating a client never waits for a connection. A client costs nothing until it is used. Votes
 //! use the pool's open connections, and a client's first append opens a connection of its own.
 //! Heartbeats therefore never queue behind entries, and neither queues behind a snapshot.
-//!
-//! A stream to an unreachable peer is rejected no faster than the peer is dialed. openraft reopens
-//! a rejected stream immediately, and backs off only between the requests of one stream.
 
 use std::future::Future;
 use std::pin::pin;
+use std::time::Duration;
 
 use futures::future::{BoxFuture, Either, select};
 use futures::stream::{self, BoxStream};
@@ -20,13 +18,13 @@ use openraft::OptionalSend;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use tokio::sync::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
-use super::append::{self, Append, AppendResult, Heartbeats, LagLimit, StreamProgress};
+use super::append::{self, Append, Heartbeats, LagLimit, StreamItem, StreamProgress};
 use super::handler::Snapshot;
 use super::handshake::{PeerIdentity, Purpose};
 use super::link::{Link, Retry};
@@ -127,16 +125,14 @@ impl PeerClient {
     async fn append_stream<'s, S>(
         &'s mut self,
         requests: S,
-    ) -> Result<BoxStream<'s, AppendResult>, RPCError<TypeConfig>>
+        heartbeat_wait: Duration,
+    ) -> Result<BoxStream<'s, StreamItem>, RPCError<TypeConfig>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
     {
         self.last_stream += 1;
         let stream = self.last_stream;
-        // Wait here for a connection. openraft backs off between the requests of a stream, but not
-        // before it opens a new stream.
-        let pause = self.peers.limits().retry_max;
-        let channel = match self.appends().channel_within(pause).await {
+        let channel = match self.appends().channel().await {
             Ok(channel) => channel,
             Err(error) => return Err(Unreachable::new(&error).into()),
         };
@@ -144,10 +140,10 @@ impl PeerClient {
         if let Some(heartbeats) = &mut self.heartbeats {
             let result = match pin!(requests).next().await {
                 Some(request) => {
-                    heartbeats
+                    let reply = heartbeats
                         .get_mut()
-                        .send(&channel, stream, guard, peer, &request)
-                        .await
+                        .send(&channel, stream, guard, peer, &request);
+                    timeout(heartbeat_wait, reply).await.ok().flatten()
                 }
                 None => None,
             };
@@ -172,7 +168,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> StreamItem {
         self.last_stream += 1;
         let append = Append::new(self.last_stream, &request);
         let channel = match self.appends().channel().await {
@@ -181,22 +177,20 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         };
         let result = append::receive(channel.send(&append).await).await;
         let rollback_guard = self.peers.rollback_guard();
-        Ok(rollback_guard
-            .check_append_result(self.peer_identity(), request.vote, result)?
-            .into())
+        rollback_guard.check_append_result(self.peer_identity(), request.vote, result)
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        _option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult>, RPCError<TypeConfig>>>
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, StreamItem>, RPCError<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        // Ignore openraft's timeout, because a follower's disk may take longer. The connection has
-        // its own silence timeout.
-        Box::pin(self.append_stream(input))
+        // Only a heartbeat has a timeout, because a follower's disk may take longer. The connection
+        // has its own silence timeout.
+        Box::pin(self.append_stream(input, option.soft_ttl()))
     }
 
     async fn vote(

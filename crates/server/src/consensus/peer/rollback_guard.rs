@@ -22,12 +22,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use highwater_common::sync::IgnorePoison as _;
 use openraft::errors::{RPCError, Unreachable};
-use openraft::raft::StreamAppendError;
+use openraft::raft::AppendError;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::append::AppendResult;
+use super::append::StreamItem;
 use super::frame::Limits;
 use super::handshake::{PeerHello, PeerIdentity, PeerRefusal};
 use crate::formats::{LeadershipFormat, LogIdFormat};
@@ -239,8 +239,8 @@ impl RollbackGuard {
         &self,
         peer: PeerIdentity,
         vote: Vote,
-        result: AppendResult,
-    ) -> AppendResult {
+        result: StreamItem,
+    ) -> StreamItem {
         let leadership = LeadershipFormat::from(*vote.leader_id());
         let mut all = self.lock();
         let promised = peer_state(&mut all, peer);
@@ -249,10 +249,10 @@ impl RollbackGuard {
                 promised.raise_vote(Some(leadership));
                 promised.acknowledge(leadership, *matching);
             }
-            Ok(Err(StreamAppendError::Conflict(prev))) => {
+            Ok(Err(AppendError::Conflict { log_id: prev, .. })) => {
                 promised.check_conflict(peer.node, leadership, prev.index())?;
             }
-            Ok(Ok(None) | Err(StreamAppendError::HigherVote(_))) | Err(_) => {}
+            Ok(Ok(None) | Err(AppendError::HigherVote(_))) | Err(_) => {}
         }
         result
     }
@@ -414,11 +414,14 @@ mod tests {
     use crate::consensus::peer::handshake::Purpose;
     use crate::consensus::tests::{fixed, id, incarnation, log_id, vote};
 
-    fn conflict(index: u64) -> AppendResult {
-        Ok(Err(StreamAppendError::Conflict(log_id(1, 1, index))))
+    fn conflict(index: u64) -> StreamItem {
+        Ok(Err(AppendError::Conflict {
+            log_id: log_id(1, 1, index),
+            hint: None,
+        }))
     }
 
-    fn matching(index: u64) -> AppendResult {
+    fn matching(index: u64) -> StreamItem {
         Ok(Ok(Some(log_id(1, 1, index))))
     }
 
@@ -458,7 +461,7 @@ mod tests {
     fn peer_that_lost_acknowledged_entries_is_unreachable_but_lagging_peer_is_not() {
         let rollback_guard = RollbackGuard::default();
         let check =
-            |result: AppendResult| rollback_guard.check_append_result(node_2(), vote(1, 1), result);
+            |result: StreamItem| rollback_guard.check_append_result(node_2(), vote(1, 1), result);
 
         // The peer has not acknowledged anything yet.
         assert_eq!(check(conflict(5)), conflict(5));
@@ -472,7 +475,7 @@ mod tests {
         let expected = "node 2 has lost log entries: it acknowledged entries up to T1-N1.7, but is missing \
              7. Replication to it has stopped";
         assert!(lost.to_string().contains(expected), "{lost}");
-        let broken: AppendResult = Err(NetworkError::from_string("cut").into());
+        let broken: StreamItem = Err(NetworkError::from_string("cut").into());
         assert!(check(broken).is_err());
         assert!(check(conflict(7)).is_err(), "the entry is still missing");
     }

@@ -2,7 +2,7 @@
 
 use openraft::entry::RaftEntry;
 use openraft::errors::RPCError;
-use openraft::network::{RPCOption, RaftNetworkV2};
+use openraft::network::{RPCOption, RaftNetworkFactory as _, RaftNetworkV2};
 
 use super::*;
 use crate::consensus::peer::append::{Append, AppendReply};
@@ -32,7 +32,7 @@ fn append_of(prev: u64, bytes: usize) -> AppendEntriesRequest<TypeConfig> {
     }
 }
 
-type Results = Vec<Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+type Results = Vec<Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
 /// Sends one append per index in `prevs` as a single stream, and reads at most `results_max`
 /// results.
@@ -90,6 +90,21 @@ async fn commit_index_is_piggybacked_or_sent_alone_after_a_delay() {
     let received = node.service.shared.appends.lock().unwrap();
     let entries = received.iter().map(|request| request.entries.len());
     assert_eq!(entries.collect::<Vec<_>>(), [1, 1, 0]);
+}
+
+#[tokio::test]
+async fn heartbeats_continue_without_replies() {
+    let node = Node::start().await;
+    let shared = &node.service.shared;
+    shared.append_permits.forget_permits(usize::MAX);
+    let mut network = Caller::new().peers.network(None);
+    let mut client = network.new_heartbeat_client(id(NODE), &node.member()).await;
+
+    for _ in 0..3 {
+        assert_eq!(append(&mut client, 0..1, 1).await, []);
+    }
+
+    wait_until(|| shared.append_count.load(Ordering::Relaxed) == 3).await;
 }
 
 /// Sends appends of `size` bytes while the follower withholds its replies, then releases them.
@@ -160,7 +175,10 @@ async fn conflict_ends_the_stream_but_not_the_next_one() {
     let results = append(&mut client, (0..5).chain(9..300), usize::MAX).await;
 
     let mut expected = matching(1..6);
-    expected.push(Ok(Err(StreamAppendError::Conflict(log_id(1, 1, 9)))));
+    expected.push(Ok(Err(AppendError::Conflict {
+        log_id: log_id(1, 1, 9),
+        hint: None,
+    })));
     assert_eq!(results, expected);
 
     let results = append(&mut client, 400..410, usize::MAX).await;
@@ -243,26 +261,6 @@ async fn stream_to_a_dead_peer_fails_as_unreachable() {
     assert!(pauses[5] <= Duration::from_millis(200), "{pauses:?}");
 }
 
-// openraft backs off only between the requests of a stream. For a peer that is down, it opens one
-// stream after another.
-#[tokio::test]
-async fn streams_to_a_dead_peer_fail_only_after_the_retry_delay() {
-    let (socket, address) = free_socket().await;
-    drop(socket);
-    let caller = Caller::new();
-    let mut client = caller.client_to(&member(NODE, address)).await;
-    tokio::time::pause();
-
-    for _ in 0..3 {
-        let start = Instant::now();
-        let requests = stream::iter([append_after(1)]);
-        let opened = client.stream_append(requests, RPCOption::new(Duration::from_millis(40)));
-        let refused = opened.await.err().unwrap();
-        assert!(matches!(refused, RPCError::Unreachable(_)), "{refused:?}");
-        assert!(caller.peers.limits().retry_max <= start.elapsed());
-    }
-}
-
 #[tokio::test]
 async fn stream_opens_once_the_peer_is_reachable() {
     let (socket, address) = free_socket().await;
@@ -275,7 +273,11 @@ async fn stream_opens_once_the_peer_is_reachable() {
     let socket = TcpListener::bind(address).await.unwrap();
     let _node = Node::start_with(socket, Timing::default());
 
-    let begins = async { while client.stream_append(requests(), option()).await.is_err() {} };
+    let begins = async {
+        while client.stream_append(requests(), option()).await.is_err() {
+            tokio::task::yield_now().await;
+        }
+    };
     with_timeout(begins).await;
 }
 

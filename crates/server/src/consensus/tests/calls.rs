@@ -161,7 +161,7 @@ async fn vote_round_trip_preserves_all_fields() {
     let request = VoteRequest {
         vote: vote(4, 1),
         last_log_id: Some(log_id(3, 2, 8)),
-        leadership_transfer: true,
+        leadership_transfer_from: Some(vote(4, 1)),
     };
 
     let option = RPCOption::new(TEST_TIMEOUT);
@@ -475,18 +475,4 @@ async fn address_change_opens_a_new_connection() {
     assert!(with_timeout(call).await.is_err());
 
     assert_eq!(caller.call(&node, Call::Status).await, Ok(status_reply()));
-}
-
-#[tokio::test]
-async fn channel_within_waits_its_full_timeout_after_shutdown() {
-    let (_socket, address) = free_socket().await;
-    let caller = Caller::new();
-    let link = caller.link_to(address, Timing::default().into());
-    caller.tasks.stop().await;
-    let within = Duration::from_millis(50);
-
-    let start = Instant::now();
-    link.channel_within(within).await.unwrap_err();
-
-    assert!(within <= start.elapsed());
 }

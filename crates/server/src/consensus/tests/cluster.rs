@@ -59,7 +59,7 @@ impl PeerService for RaftService {
     fn append(
         &self,
         requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
-    ) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, Fatal<TypeConfig>>> + Send + 'static
+    ) -> impl Stream<Item = Result<AppendResult<TypeConfig>, Fatal<TypeConfig>>> + Send + 'static
     {
         self.raft.stream_append(requests)
     }
@@ -306,7 +306,7 @@ async fn vote_request_from_a_wiped_node_does_not_raise_the_term() {
     let request = VoteRequest {
         vote: vote(before + 100, wiped.node.get()),
         last_log_id: Some(log_id(before + 99, 1, 1_000_000)),
-        leadership_transfer: true,
+        leadership_transfer_from: Some(vote(before, 1)),
     };
     let to = id(u64::try_from(first).unwrap() + 1);
     let call = Call::Vote(request.into());

@@ -48,7 +48,7 @@ async fn append(
         leader_commit: Some(committed),
     };
     let appended = node.consensus.raft().append_entries(request).await;
-    assert!(appended.unwrap().is_success());
+    assert!(appended.unwrap().is_ok());
     wait_until(|| node.applied() == Some(committed)).await;
 }
 
@@ -179,7 +179,8 @@ async fn follower_ignores_the_commit_index_of_a_later_leadership() {
     let raft = node.consensus.raft();
     let committed_after = async |leader_commit| {
         let received = Append::new(1, &request(leader_commit)).into_request();
-        raft.append_entries(received.unwrap()).await.unwrap();
+        let appended = raft.append_entries(received.unwrap()).await;
+        assert!(appended.unwrap().is_ok());
         let committed = raft.with_raft_state(|state| state.local_committed().copied());
         committed.await.unwrap()
     };
@@ -193,4 +194,20 @@ async fn follower_ignores_the_commit_index_of_a_later_leadership() {
         committed_after(log_id(1, 2, 30)).await,
         Some(log_id(1, 2, 30))
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn appends_of_one_leader_do_not_count_as_changes() {
+    let cluster = cluster(3).await;
+    let node = follower(&cluster).await;
+    let mut changes = node.consensus.changes();
+    let committed = changes.wait_for(|now| now.committed_membership_config.log_id().is_some());
+    drop(with_timeout(committed).await.unwrap());
+
+    for index in 101..=110 {
+        let (previous, last) = (log_id(1, 2, index - 1), log_id(1, 2, index));
+        append(&node, 1, Some(previous), entries(1, index..=index), last).await;
+    }
+
+    assert!(!changes.has_changed().unwrap());
 }

@@ -16,7 +16,6 @@ mod outsiders;
 mod refusals;
 mod snapshots;
 mod stored;
-mod ticks;
 mod transfer;
 mod windows;
 mod wire;
@@ -30,8 +29,8 @@ use std::time::Duration;
 use futures::{Stream, StreamExt, stream};
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::vote::RaftLeaderId;
 use openraft::vote::RaftVote;
@@ -380,7 +379,7 @@ impl PeerService for Recorder {
     fn append(
         &self,
         requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
-    ) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, Fatal<TypeConfig>>> + Send + 'static
+    ) -> impl Stream<Item = Result<AppendResult<TypeConfig>, Fatal<TypeConfig>>> + Send + 'static
     {
         // Mimic openraft: accept requests immediately, reply in order, and end at the first
         // rejection.
@@ -402,7 +401,10 @@ impl PeerService for Recorder {
                 shared.append_permits.acquire().await.unwrap().forget();
                 shared.append_count.fetch_sub(1, Ordering::Relaxed);
                 if refused {
-                    return Err(StreamAppendError::Conflict(prev));
+                    return Err(AppendError::Conflict {
+                        log_id: prev,
+                        hint: None,
+                    });
                 }
                 Ok(Some(last))
             }

@@ -238,7 +238,7 @@ fn call_encoding_is_stable() {
     let request = VoteRequest {
         vote: vote(4, 1),
         last_log_id: Some(log_id(3, 2, 8)),
-        leadership_transfer: true,
+        leadership_transfer_from: Some(vote(4, 1)),
     };
     assert_encoding(
         &Call::Vote(request.clone().into()),

@@ -1,8 +1,8 @@
 //! Sends heartbeats without waiting for the reply to the previous one.
 //!
-//! openraft waits one heartbeat interval for a reply and then discards it. With a longer round trip
-//! or fsync, the leader would never see an acknowledgment. Here a late reply is kept, and serves as
-//! the reply to a later heartbeat.
+//! openraft sends the next heartbeat only once the previous one has ended. With a long round trip or
+//! a lost reply, the follower would hear too few and start an election. A heartbeat therefore ends
+//! within its interval, and a late reply serves as the reply to a later heartbeat.
 //!
 //! openraft then dates the acknowledgment too late, by up to `REPLY_AGE_MAX`. That affects only how
 //! soon the leader detects a lost quorum. No commit or read depends on that time.
@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::time::Instant;
 
 use super::super::channel::Channel;
 use super::super::handshake::PeerIdentity;
 use super::super::rollback_guard::RollbackGuard;
-use super::{Append, AppendResult, STREAM_IN_FLIGHT_MAX, receive};
+use super::{Append, STREAM_IN_FLIGHT_MAX, StreamItem, receive};
 use crate::types::TypeConfig;
 
 /// The age of a heartbeat after which its reply is ignored.
@@ -28,7 +28,7 @@ const REPLY_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// The heartbeats to one follower that await a reply, oldest first.
 #[derive(Default)]
-pub(crate) struct Heartbeats(VecDeque<(Instant, BoxFuture<'static, AppendResult>)>);
+pub(crate) struct Heartbeats(VecDeque<(Instant, BoxFuture<'static, StreamItem>)>);
 
 impl fmt::Debug for Heartbeats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -46,7 +46,7 @@ impl Heartbeats {
         rollback_guard: RollbackGuard,
         peer: PeerIdentity,
         request: &AppendEntriesRequest<TypeConfig>,
-    ) -> Option<AppendResult> {
+    ) -> Option<StreamItem> {
         self.0
             .retain(|(sent_at, _)| sent_at.elapsed() < REPLY_AGE_MAX);
         let sent = channel.send(&Append::new(stream, request)).await;
@@ -70,7 +70,9 @@ impl Heartbeats {
         }
         match result {
             // openraft takes a conflict to be about the current request's entry.
-            Ok(Err(StreamAppendError::Conflict(entry))) if Some(entry) != request.prev_log_id => {
+            Ok(Err(AppendError::Conflict { log_id: entry, .. }))
+                if Some(entry) != request.prev_log_id =>
+            {
                 None
             }
             result => Some(result),

@@ -13,7 +13,7 @@ use highwater_common::sync::IgnorePoison as _;
 use openraft::errors::NetworkError;
 use tokio::time::sleep;
 
-use super::sender::AppendResult;
+use super::sender::StreamItem;
 use crate::store::{LogSize, LogSpan};
 use crate::types::LogId;
 
@@ -66,7 +66,7 @@ impl StreamProgress {
         self.lock().get_or_insert(prev);
     }
 
-    fn advance(&self, result: &AppendResult) {
+    fn advance(&self, result: &StreamItem) {
         if let Ok(Ok(matching)) = result {
             *self.lock() = Some(*matching);
         }
@@ -76,10 +76,10 @@ impl StreamProgress {
     /// behind. openraft then runs the blocked purge and sends the follower the snapshot.
     pub(crate) fn enforce_lag_limit<'a>(
         self,
-        results: impl Stream<Item = AppendResult> + Send + 'a,
+        results: impl Stream<Item = StreamItem> + Send + 'a,
         limit: LagLimit,
         interval: Duration,
-    ) -> impl Stream<Item = AppendResult> + Send + 'a {
+    ) -> impl Stream<Item = StreamItem> + Send + 'a {
         let progress = self.clone();
         let results = results.inspect(move |result| progress.advance(result));
         let lag_exceeded = async move {

@@ -22,7 +22,7 @@ use futures::StreamExt;
 use futures::future::pending;
 use futures::stream::{BoxStream, unfold};
 use openraft::entry::RaftEntry;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -30,7 +30,7 @@ use tokio::time::timeout;
 pub(super) use self::heartbeats::Heartbeats;
 pub(crate) use self::lag_limit::LagLimit;
 pub(super) use self::lag_limit::StreamProgress;
-pub(super) use self::sender::{AppendResult, receive, send};
+pub(super) use self::sender::{StreamItem, receive, send};
 
 use super::channel::write;
 use super::frame::{
@@ -86,7 +86,7 @@ impl Append {
             stream,
             vote: request.vote.into(),
             prev_log_id: request.prev_log_id.map(Into::into),
-            leader_commit: commit_within(request.vote, request.leader_commit).map(Into::into),
+            leader_commit: request.leader_commit.map(Into::into),
             entries: request.entries.iter().map(Into::into).collect(),
         }
     }
@@ -118,18 +118,11 @@ impl Append {
             vote,
             prev_log_id,
             entries,
-            leader_commit: commit_within(vote, leader_commit),
+            // A stale stream of release 0.1.0 can carry the commit index of a later leadership. This
+            // node would then apply entries that were overwritten, which would break determinism (I8).
+            leader_commit: leader_commit.filter(|id| id.committed_leader_id() <= vote.leader_id()),
         })
     }
-}
-
-/// Drops a commit index of a later leadership than `vote`.
-///
-/// A stale stream of openraft 0.10.0-alpha.37 can pair its old vote with such an index. The
-/// follower would then apply entries that were overwritten, which would break determinism (I8).
-/// Both ends check, because either peer may run release 0.1.0.
-fn commit_within(vote: Vote, commit: Option<LogId>) -> Option<LogId> {
-    commit.filter(|id| id.committed_leader_id() <= vote.leader_id())
 }
 
 /// An error for an append that no correct leader sends.
@@ -148,12 +141,12 @@ pub(crate) enum AppendFormatError {
     Membership(#[from] MembershipFormatError),
 }
 
-impl From<StreamAppendResult<TypeConfig>> for AppendReply {
-    fn from(result: StreamAppendResult<TypeConfig>) -> Self {
+impl From<AppendResult<TypeConfig>> for AppendReply {
+    fn from(result: AppendResult<TypeConfig>) -> Self {
         match result {
             Ok(matching) => Self::Matching(matching.map(Into::into)),
-            Err(StreamAppendError::Conflict(prev)) => Self::Conflict(prev.into()),
-            Err(StreamAppendError::HigherVote(vote)) => Self::HigherVote(vote.into()),
+            Err(AppendError::Conflict { log_id: prev, .. }) => Self::Conflict(prev.into()),
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote.into()),
         }
     }
 }
@@ -202,7 +195,7 @@ struct Receiver<S> {
 /// An open append stream into the local Raft.
 struct RaftStream {
     requests: mpsc::Sender<AppendEntriesRequest<TypeConfig>>,
-    results: BoxStream<'static, Option<StreamAppendResult<TypeConfig>>>,
+    results: BoxStream<'static, Option<AppendResult<TypeConfig>>>,
     /// The requests that wait for a result from Raft, oldest first.
     in_flight: VecDeque<InFlightAppend>,
     /// The total size of the requests in `in_flight`.
@@ -218,7 +211,7 @@ struct InFlightAppend {
 
 enum Event {
     Frame(Bytes),
-    Result(StreamAppendResult<TypeConfig>),
+    Result(AppendResult<TypeConfig>),
 }
 
 impl<S: PeerService> Receiver<S> {
@@ -288,7 +281,7 @@ impl<S: PeerService> Receiver<S> {
 
     /// Replies to the oldest in-flight request. A rejection stops that request's stream and every
     /// stream read since.
-    async fn handle_result(&mut self, result: StreamAppendResult<TypeConfig>) -> io::Result<()> {
+    async fn handle_result(&mut self, result: AppendResult<TypeConfig>) -> io::Result<()> {
         let Some(raft_stream) = &mut self.raft_stream else {
             return Ok(());
         };

@@ -13,7 +13,7 @@ use futures::stream::unfold;
 use futures::{Stream, StreamExt};
 use openraft::EntryPayload;
 use openraft::errors::{NetworkError, RPCError};
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -34,7 +34,7 @@ const COMMIT_WAIT_MAX: Duration = Duration::from_millis(2);
 
 /// An item of the result stream that openraft reads. The stream ends after the first item that is
 /// not a success.
-pub(crate) type AppendResult = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+pub(crate) type StreamItem = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// Sends the requests of one stream, pipelined, and yields their results in order.
 pub(crate) fn send<'a>(
@@ -43,7 +43,7 @@ pub(crate) fn send<'a>(
     rollback_guard: RollbackGuard,
     peer: PeerIdentity,
     requests: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'a,
-) -> impl Stream<Item = AppendResult> + Send + 'a {
+) -> impl Stream<Item = StreamItem> + Send + 'a {
     let byte_budget = Arc::new(Semaphore::new(STREAM_BYTES_IN_FLIGHT_MAX));
     let sent = piggyback_commits(requests).then(move |request| {
         let (channel, byte_budget) = (Arc::clone(&channel), Arc::clone(&byte_budget));
@@ -106,15 +106,18 @@ fn entry_bytes(request: &AppendEntriesRequest<TypeConfig>) -> u32 {
 }
 
 /// Waits for the reply to one append and converts it to openraft's result.
-pub(crate) async fn receive(sent: Result<PendingReply, SendError>) -> AppendResult {
+pub(crate) async fn receive(sent: Result<PendingReply, SendError>) -> StreamItem {
     let reply = match sent {
         Ok(reply) => reply.receive::<AppendReply>().await,
         Err(error) => return Err(NetworkError::new(&error).into()),
     };
     match reply {
         Ok(AppendReply::Matching(matching)) => Ok(Ok(matching.map(Into::into))),
-        Ok(AppendReply::Conflict(prev)) => Ok(Err(StreamAppendError::Conflict(prev.into()))),
-        Ok(AppendReply::HigherVote(vote)) => Ok(Err(StreamAppendError::HigherVote(vote.into()))),
+        Ok(AppendReply::Conflict(prev)) => Ok(Err(AppendError::Conflict {
+            log_id: prev.into(),
+            hint: None,
+        })),
+        Ok(AppendReply::HigherVote(vote)) => Ok(Err(AppendError::HigherVote(vote.into()))),
         Ok(AppendReply::Stopped) => {
             Err(NetworkError::from_string("an earlier append on this stream was rejected").into())
         }

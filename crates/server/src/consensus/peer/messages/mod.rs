@@ -207,19 +207,18 @@ impl From<VoteRequest<TypeConfig>> for VoteCall {
         Self {
             vote: request.vote.into(),
             last_log_id: request.last_log_id.map(Into::into),
-            leadership_transfer: request.leadership_transfer,
+            leadership_transfer: request.leadership_transfer_from.is_some(),
         }
     }
 }
 
 impl From<VoteCall> for VoteRequest<TypeConfig> {
     fn from(call: VoteCall) -> Self {
-        // `VoteRequest::new` would set `leadership_transfer` to false, and the voters would then
-        // wait for the old leader's lease to expire.
         Self {
             vote: call.vote.into(),
             last_log_id: call.last_log_id.map(Into::into),
-            leadership_transfer: call.leadership_transfer,
+            // The wire format does not name the old leader, so `prepare_for_candidate` fills it in.
+            leadership_transfer_from: call.leadership_transfer.then(|| call.vote.into()),
         }
     }
 }

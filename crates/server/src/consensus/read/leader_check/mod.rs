@@ -9,8 +9,8 @@
 //! On a slow link rounds overlap (see `pipeline`). Each serves only the requests that it collected
 //! before it began.
 //!
-//! openraft's own check is not used. In 0.10.0-alpha.37 it credits a delayed acknowledgment with
-//! the send time of a later request, so a deposed leader can pass it.
+//! openraft's own check is not used. It relies on the replies to heartbeats, which
+//! `peer::append::heartbeats` may credit to a later request, so a deposed leader could pass it.
 
 mod quorum;
 
