@@ -36,6 +36,27 @@ const SMALL_LEASES_MAX: u32 = 4;
 /// Test: `wait_in_a_full_bulk_queue_ends_at_the_deadline`.
 const BULK_LEASES_MAX: u32 = 1_024;
 
+/// How a request submits its leases.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Leases {
+    /// As the parts of one command.
+    Together(usize),
+    /// As one command each, which costs about 4 times as much.
+    Separate(usize),
+}
+
+impl Leases {
+    /// Returns the places that the request takes in the queue, or `None` if it need not queue.
+    fn places(self) -> Option<u32> {
+        let (count, weight) = match self {
+            Self::Together(count) => (count, 1),
+            Self::Separate(count) => (count, 4),
+        };
+        let count = u32::try_from(count).unwrap_or(u32::MAX);
+        (SMALL_LEASES_MAX < count).then(|| count.saturating_mul(weight).min(BULK_LEASES_MAX))
+    }
+}
+
 /// The queue for the runtime, which belongs to the process.
 static TURNS: Mutex<()> = Mutex::const_new(());
 
@@ -71,17 +92,16 @@ impl Default for Queues {
 }
 
 impl Service {
-    /// Waits until a request may submit `count` leases together. Keep the result until they finish.
+    /// Waits until a request may submit these leases. Keep the result until they finish.
     pub(crate) async fn admit_leases(
         &self,
-        count: usize,
+        leases: Leases,
         deadline: Instant,
     ) -> Result<Option<OwnedSemaphorePermit>, ServiceError> {
-        let count = u32::try_from(count).unwrap_or(u32::MAX);
-        if count <= SMALL_LEASES_MAX {
+        let Some(places) = leases.places() else {
             return Ok(None);
-        }
-        let permit = acquire(&self.bulk.leases, count.min(BULK_LEASES_MAX), deadline).await;
+        };
+        let permit = acquire(&self.bulk.leases, places, deadline).await;
         Ok(Some(permit.ok_or(SubmitError::ExpiredInQueue)?))
     }
 
@@ -139,6 +159,14 @@ mod tests {
             assert!(slices.load(Ordering::Relaxed) <= steps);
         }
         large.join_all().await;
+    }
+
+    #[test]
+    fn separate_leases_take_more_places_unless_they_are_few() {
+        let places = |kind: fn(usize) -> Leases| [4, 5, 300].map(|count| kind(count).places());
+
+        assert_eq!(places(Leases::Together), [None, Some(5), Some(300)]);
+        assert_eq!(places(Leases::Separate), [None, Some(20), Some(1_024)]);
     }
 
     #[tokio::test(start_paused = true)]

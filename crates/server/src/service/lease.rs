@@ -22,6 +22,7 @@ use highwater_common::sequence::{NUMBER_SAFE_MAX, Range, RangeCount, SequenceNam
 use highwater_common::wire::IdempotencyKey;
 use tokio::time::{Instant, sleep};
 
+use super::bulk::Leases;
 use super::error::unexpected_outcome;
 use super::idempotency::KeyText;
 use super::{Caller, Execution, Permission, RequestContext, Service, ServiceError};
@@ -159,7 +160,7 @@ impl Service {
         let key = key.map(|key| KeyText::new(key, caller).of_leases(&parts));
         self.charge_quotas(caller, parts.iter())?;
         let _admitted = self
-            .admit_leases(parts.iter().len(), context.deadline)
+            .admit_leases(Leases::Together(parts.iter().len()), context.deadline)
             .await?;
         let committed = loop {
             let committed = self.grant_all(key, parts.clone(), context).await;

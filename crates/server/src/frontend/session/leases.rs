@@ -10,6 +10,7 @@ use highwater_common::sequence::{Range, RangeCount, SequenceName};
 use highwater_common::wire::ProblemCode;
 
 use super::{ClientSession, Failure, Request};
+use crate::service::bulk::Leases;
 use crate::service::{ChargedLease, Choice, Consistency, ServiceError, Spellings};
 use crate::table::{GrantPart, GrantParts, Refusal};
 
@@ -184,7 +185,7 @@ impl ClientSession {
             Some(Group { request, .. }) => {
                 request
                     .service
-                    .admit_leases(groups.len(), request.deadline)
+                    .admit_leases(Leases::Separate(groups.len()), request.deadline)
                     .await
             }
             None => Ok(None),
