@@ -47,7 +47,7 @@ const LEVEL_SNAPSHOTS_MIN: usize = 6;
 /// of the disk and the log.
 const MEMORY_MAX: u64 = 384 * 1024 * 1024;
 const DISK_MAX: u64 = 768 * 1024 * 1024;
-/// A snapshot is due after 10,000 entries or at most 16 MiB, and 1,000 entries are kept. The
+/// A snapshot is due after 10,000 entries or at most 8 MiB, and 1,000 entries are kept. The
 /// limits also allow for entries appended while a snapshot is written.
 const LOG_ENTRIES_MAX: u64 = 16_000;
 const LOG_BYTES_MAX: u64 = 160 * 1024 * 1024;

@@ -15,12 +15,12 @@ use crate::store::{LogSize, LogSpan};
 
 /// A snapshot is taken once the applied log is twice as large as the last snapshot, even if the
 /// entry count has not been reached. These are the bounds of that size. The upper one is about
-/// the size of 10,000 entries under a full load of single leases.
+/// the size of 5,000 entries under a full load of single leases.
 const LOG_BYTES_MIN: u64 = 4 * 1024 * 1024;
 /// The upper bound of that size.
 /// Tests: `log_of_large_batches_is_purged_by_size`,
 /// `memory_disk_and_log_level_off_and_every_value_is_granted_once`.
-const LOG_BYTES_MAX: u64 = 16 * 1024 * 1024;
+const LOG_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// Maximum number of entries kept below a snapshot for slightly lagging followers. The number kept
 /// is also limited to 10% of the snapshot interval, and their size to half of the log that
 /// triggers a snapshot.
@@ -150,6 +150,6 @@ mod tests {
     fn log_may_grow_to_twice_the_snapshot_within_its_bounds() {
         let mebibytes = |snapshot: u64| Retention::default().log_bytes(snapshot << 20) >> 20;
 
-        assert_eq!([0, 2, 3, 8, 500].map(mebibytes), [4, 4, 6, 16, 16]);
+        assert_eq!([0, 2, 3, 8, 500].map(mebibytes), [4, 4, 6, 8, 8]);
     }
 }

@@ -30,8 +30,8 @@ use crate::types::{LogId, SnapshotMeta};
 /// one buffered write of the snapshot encoder.
 const BURST_BYTES: u64 = format::BUFFER_BYTES as u64 / 8 * 7;
 /// The pause after each burst. A burst takes about 1 ms, so a full table of short names takes about
-/// 13 s to write.
-const BURST_PAUSE: Duration = Duration::from_millis(50);
+/// 6 s to write.
+const BURST_PAUSE: Duration = Duration::from_millis(20);
 
 pub(crate) const COMPLETE_EXTENSION: &str = "snapshot";
 const TEMPORARY_EXTENSION: &str = "new";
