@@ -15,7 +15,7 @@ pub(crate) async fn protocols(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     for system in bench.plan.systems(&[System::Redis, System::Postgres]) {
         systems.push(peers::create(bench, system)?);
     }
-    let rounds = bench.plan.rounds * 3 / 2;
+    let rounds = bench.plan.rounds;
     let is_measured = |offer: &Offer| offer.subject != Subject::PostgresUpdate;
     run(bench, systems, rounds, &[1, WORKERS], is_measured).await
 }
@@ -24,8 +24,8 @@ pub(crate) async fn protocols(bench: &mut Bench<'_>) -> Result<(), BenchError> {
 pub(crate) async fn round_trip(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let setup = Setup::Delayed(Duration::from_millis(ROUND_TRIP_MS));
     let systems = vec![cluster(bench, setup)?];
-    // The delay dominates, so the rounds differ little.
-    let rounds = bench.plan.rounds.div_ceil(2);
+    // The delay dominates, so more rounds would differ little.
+    let rounds = bench.plan.rounds.div_ceil(5);
     run(bench, systems, rounds, &ROUND_TRIP_WORKERS, |_| true).await
 }
 

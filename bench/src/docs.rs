@@ -1,7 +1,11 @@
 //! Writes the output of a run: the data file, and the tables and plot generated from it.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
+use serde_json::{Value, from_value};
+
+use crate::bench::log_progress;
 use crate::error::BenchError;
 use crate::report::data::Run;
 use crate::report::{headlines, plot, scale, tables};
@@ -46,8 +50,21 @@ pub(crate) fn regenerate(docs: &Path) -> Result<(), BenchError> {
     write(&docs.join("benchmarks.svg"), &plot(&run))
 }
 
+/// Reads the data file, without the parts that contain measurements which no longer exist.
 fn read_data(path: &Path) -> Result<Run, BenchError> {
-    serde_json::from_str(&read(path)?).map_err(BenchError::data(path))
+    #[derive(serde::Deserialize)]
+    struct Stored {
+        parts: BTreeMap<String, Value>,
+    }
+    let stored: Stored = serde_json::from_str(&read(path)?).map_err(BenchError::data(path))?;
+    let mut run = Run::default();
+    for (name, results) in stored.parts {
+        match (from_value(name.as_str().into()), from_value(results)) {
+            (Ok(part), Ok(results)) => run.parts.extend([(part, results)]),
+            _ => log_progress(&format!("discarding the outdated results of `{name}`")),
+        }
+    }
+    Ok(run)
 }
 
 fn read(path: &Path) -> Result<String, BenchError> {

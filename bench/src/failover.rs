@@ -46,8 +46,8 @@ pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let mut systems = vec![(highwater, vec![(Crash, 1), (Silence, 3), (Shutdown, 3)])];
     for system in bench.plan.systems(&[System::Etcd, System::Tsoracle]) {
         let intervals = match system {
-            System::Etcd => vec![(Crash, 3), (Silence, 3), (Shutdown, 6)],
-            _ => vec![(Crash, 10), (Silence, 10), (Shutdown, 10)],
+            System::Etcd => vec![(Crash, 3), (Silence, 3), (Shutdown, 5)],
+            _ => vec![(Crash, 5), (Silence, 5), (Shutdown, 5)],
         };
         let created = peers::create(bench, system);
         systems.extend(bench.record_failure(created).map(|peer| (peer, intervals)));

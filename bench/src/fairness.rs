@@ -6,7 +6,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::bench::{Bench, log_progress, runtime};
-use crate::elections::TERM;
 use crate::error::BenchError;
 use crate::load::{Observations, Staggered};
 use crate::measurement::{Latencies, rounded, u64_to_f64};
@@ -28,7 +27,7 @@ pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let mut servers = peers::start(&mut cluster).await?;
     cluster.create(LIGHT_SEQUENCE, "").await?;
     let mut backgrounds = Background::ALL;
-    for round in 1..=bench.plan.rounds {
+    for round in 1..=bench.plan.rounds.div_ceil(2) {
         for background in backgrounds {
             cluster.wait_until_ready(&mut servers).await?;
             let sample = measure(bench, &cluster, background, round).await?;
@@ -114,6 +113,6 @@ fn latencies(seen: &Observations) -> Latencies {
 }
 
 async fn term(cluster: &Highwater) -> Result<u64, BenchError> {
-    let terms = cluster.metric(TERM).await?;
+    let terms = cluster.metric("highwater_term").await?;
     Ok(terms.into_iter().max().unwrap_or_default())
 }

@@ -2,7 +2,7 @@
 //! that persists nothing.
 
 use std::fs::File;
-use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
+use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::sync::Arc;
@@ -17,10 +17,8 @@ use crate::error::BenchError;
 use crate::measurement::Latencies;
 use crate::report::data::{Limit, LimitKind};
 
-/// The size of each append or overwrite.
+/// The size of each append.
 const WRITE_BYTES: usize = 4096;
-/// The size of the prewritten file for the overwrite measurement.
-const OVERWRITTEN_BYTES: usize = 16 << 20;
 
 /// Measures one limit for `time`, using a file in `directory`.
 pub(crate) fn measure(
@@ -31,8 +29,7 @@ pub(crate) fn measure(
 ) -> Result<Limit, BenchError> {
     let path = directory.join("synced");
     let measured = match limit {
-        LimitKind::SyncAppend => sync(&path, WriteMode::Append, time),
-        LimitKind::SyncOverwrite => sync(&path, WriteMode::Overwrite, time),
+        LimitKind::SyncAppend => sync(&path, time),
         LimitKind::Loopback => loopback(time),
     };
     let latencies = measured.map_err(BenchError::file(path, "write and fsync"))?;
@@ -45,28 +42,10 @@ pub(crate) fn measure(
     })
 }
 
-#[derive(Clone, Copy, PartialEq)]
-enum WriteMode {
-    Append,
-    Overwrite,
-}
-
-fn sync(path: &Path, place: WriteMode, time: Duration) -> std::io::Result<Latencies> {
+fn sync(path: &Path, time: Duration) -> std::io::Result<Latencies> {
     let mut file = File::create(path)?;
-    if place == WriteMode::Overwrite {
-        file.write_all(&vec![1; OVERWRITTEN_BYTES])?;
-        file.sync_all()?;
-        file.rewind()?;
-    }
-    let bytes = [7; WRITE_BYTES];
-    let mut written = 0;
     repeat(time, || {
-        if place == WriteMode::Overwrite && OVERWRITTEN_BYTES <= written {
-            file.seek(SeekFrom::Start(0))?;
-            written = 0;
-        }
-        written += WRITE_BYTES;
-        file.write_all(&bytes)?;
+        file.write_all(&[7; WRITE_BYTES])?;
         file.sync_data()
     })
 }

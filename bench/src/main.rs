@@ -12,7 +12,6 @@ mod checker;
 mod clients;
 mod delay;
 mod docs;
-mod elections;
 mod error;
 mod failover;
 mod fairness;
@@ -31,7 +30,6 @@ mod report;
 mod rounds;
 mod sequences;
 mod sizing;
-mod time_based;
 mod usage;
 
 use std::io::Write as _;
@@ -106,7 +104,6 @@ fn run(plan: &Plan) -> Result<(), BenchError> {
 async fn measure(part: Part, bench: &mut Bench<'_>) -> Result<(), BenchError> {
     match part {
         Part::Load => rounds::run(bench).await,
-        Part::TimeBased => time_based::run(bench).await,
         Part::Protocols => back_to_back::protocols(bench).await,
         Part::RoundTrip => back_to_back::round_trip(bench).await,
         Part::Failover => failover::run(bench).await,
@@ -115,7 +112,6 @@ async fn measure(part: Part, bench: &mut Bench<'_>) -> Result<(), BenchError> {
         Part::Fairness => fairness::run(bench).await,
         Part::Clients => clients::run(bench).await,
         Part::Sequences => sequences::run(bench).await,
-        Part::Elections => elections::run(bench).await,
     }
 }
 

@@ -22,27 +22,27 @@ const IDLE_FACTOR: u32 = 3;
 const SINGLE_LEASES_FACTOR: u32 = 5;
 
 /// Measures one system at a time. Other systems cannot reach the number of grants in a reasonable
-/// time, so they are loaded for as long as Highwater was.
+/// time, so they get only single leases, for twice as long.
 pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let single_time = bench.plan.measured() * SINGLE_LEASES_FACTOR;
     let mut cluster = peers::highwater(bench, Setup::Http)?;
     let measured = measure(bench, &mut cluster, single_time).await;
-    let own_time = bench.record_failure(measured);
+    bench.record_failure(measured);
     for system in bench.plan.systems(&[System::Etcd, System::Tsoracle]) {
         let mut peer = peers::create(bench, system)?;
-        let measured = measure(bench, peer.as_mut(), own_time.unwrap_or(single_time)).await;
+        let measured = measure(bench, peer.as_mut(), single_time * 2).await;
         bench.record_failure(measured);
     }
     Ok(())
 }
 
 /// Loads a new cluster with multi-lease requests if it has them, and then with single leases for
-/// `single_time`. Returns the duration of the whole load.
+/// `single_time`.
 async fn measure(
     bench: &mut Bench<'_>,
     peer: &mut dyn Peer,
     single_time: Duration,
-) -> Result<Duration, BenchError> {
+) -> Result<(), BenchError> {
     let servers = peers::start(peer).await?;
     let leader = peers::leader(peer).await?;
     let single = peer.main_offer(leader);
@@ -75,7 +75,7 @@ async fn measure(
     log_progress(&format!("{memory:?}"));
     peers::stop(peer, servers).await?;
     bench.record(Sample::Memory(memory));
-    Ok(time)
+    Ok(())
 }
 
 /// Returns the highest memory figure among the nodes.

@@ -52,17 +52,14 @@ pub(crate) struct Plan {
     #[arg(long, value_name = "N", default_value_t = 200)]
     pub(crate) warm_ms: u64,
     /// Numbers of concurrent workers in the `load` part
-    #[arg(long, value_name = "N,…", value_delimiter = ',', default_values_t = [1, 64, 256])]
+    #[arg(long, value_name = "N,…", value_delimiter = ',', default_values_t = [1, 64])]
     pub(crate) conc: Vec<usize>,
     /// Failover trials with SIGKILL; other signals and systems run fewer
-    #[arg(long, value_name = "N", default_value_t = 30)]
+    #[arg(long, value_name = "N", default_value_t = 15)]
     pub(crate) trials: u32,
     /// Number of grants before memory is measured
     #[arg(long, value_name = "N", default_value_t = 10_000_000)]
     pub(crate) grants: u64,
-    /// Duration of the load during which elections are counted
-    #[arg(long, value_name = "SECONDS", default_value_t = 600)]
-    pub(crate) election_secs: u64,
     /// Number of sequences in the largest cluster
     #[arg(long, value_name = "N", default_value_t = 1_000_000)]
     pub(crate) sequences: u32,

@@ -17,12 +17,11 @@ use crate::process::{self, User};
 use crate::report::data::{AGENT_BATCH, Caller, IdRate, IdSource, STRICT_CALLERS, Sample, Subject};
 
 /// The measurements of a round. Each is close to the one that it is compared with.
-const MEASUREMENTS: [(Caller, IdSource); 19] = [
+const MEASUREMENTS: [(Caller, IdSource); 18] = [
     (Caller::Rust, IdSource::SharedLeases),
     (Caller::Rust, IdSource::ConcurrentLeases),
     (Caller::Rust, IdSource::MaxAge),
     (Caller::Rust, IdSource::Leases),
-    (Caller::Rust, IdSource::TwoBuffers),
     (Caller::Rust, IdSource::Buffer),
     (Caller::Rust, IdSource::Redis),
     (Caller::Python, IdSource::Buffer),
@@ -72,7 +71,7 @@ pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let nodes = peers::start(&mut cluster).await?;
     let redis_server = peers::start(&mut redis).await?;
     let mut measurements = MEASUREMENTS.to_vec();
-    for round in 1..=bench.plan.rounds {
+    for round in 1..=bench.plan.rounds.div_ceil(2) {
         for (caller, source) in std::mem::take(&mut measurements) {
             let measured = measure(bench, caller, source, &cluster, &redis).await;
             let Some(ids_per_second) = bench.record_failure(measured) else {
@@ -124,7 +123,6 @@ async fn measure(
         Caller::Rust => {
             let rate = match source {
                 IdSource::Redis => rust::from_server(&redis.main_offer(0), timing).await,
-                IdSource::TwoBuffers => rust::from_buffers(urls, 2, timing).await,
                 IdSource::MaxAge => {
                     rust::ordered(urls, Some(Duration::from_secs(1)), 1, timing).await
                 }
@@ -135,7 +133,7 @@ async fn measure(
                 IdSource::ConcurrentLeases => {
                     rust::ordered(urls, None, STRICT_CALLERS, timing).await
                 }
-                _ => rust::from_buffers(urls, 1, timing).await,
+                _ => rust::from_buffer(urls, timing).await,
             };
             return rate.map_err(|fault| BenchError::Worker { subject, fault });
         }

@@ -29,13 +29,9 @@ pub(super) async fn from_server(offer: &Offer, timing: Timing) -> Result<f64, Fa
     Ok(take(next_id, timing).await?.per_second)
 }
 
-/// Returns the combined ids per second of the handles, each on its own thread. Checks that the used
-/// and unused ids add up to the total granted.
-pub(super) async fn from_buffers(
-    urls: Vec<String>,
-    handles: u32,
-    timing: Timing,
-) -> Result<f64, Fault> {
+/// Returns the ids per second of a handle on its own thread. Checks that the used and unused ids
+/// add up to the total granted.
+pub(super) async fn from_buffer(urls: Vec<String>, timing: Timing) -> Result<f64, Fault> {
     let client = Client::builder().nodes(&urls).build().map_err(lost)?;
     let name = SEQUENCE.parse().map_err(lost)?;
     let mark = async || -> Result<u64, Fault> {
@@ -46,23 +42,16 @@ pub(super) async fn from_buffers(
     created.map_err(lost)?;
     let before = mark().await?;
 
-    let mut threads = Vec::new();
-    for _ in 0..handles {
-        let handle = client.sequence(SEQUENCE).map_err(lost)?;
-        threads.push(spawn_blocking(move || take_and_close(&handle, timing)));
-    }
-    let (mut leased, mut per_second) = (0, 0.0);
-    for thread in threads {
-        let (taken, unused) = thread.await.map_err(lost)??;
-        leased += taken.all + unused;
-        per_second += taken.per_second;
-    }
+    let handle = client.sequence(SEQUENCE).map_err(lost)?;
+    let thread = spawn_blocking(move || take_and_close(&handle, timing));
+    let (taken, unused) = thread.await.map_err(lost)??;
+    let leased = taken.all + unused;
     let granted = mark().await? - before;
     if leased != granted {
         let text = format!("{leased} used and unused ids do not add up to {granted} granted");
         return Err(Fault::lost(text));
     }
-    Ok(per_second)
+    Ok(taken.per_second)
 }
 
 /// Returns the combined ids per second of concurrent callers. They share a handle with this

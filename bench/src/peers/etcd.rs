@@ -1,12 +1,11 @@
-//! A three-member etcd cluster with two workloads: the unique revision of a put, and a
-//! compare-and-swap counter.
+//! A three-member etcd cluster. The revision of a put serves as the id.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use etcd_client::{Client, Compare, CompareOp, GetOptions, Txn, TxnOp, TxnOpResponse};
+use etcd_client::Client;
 
 use super::{ClientPool, Offer, Peer, PeerFuture};
 use crate::error::BenchError;
@@ -15,8 +14,6 @@ use crate::process::{self, Server, User};
 use crate::report::data::Subject;
 
 const NODES: usize = 3;
-/// With more workers, almost every compare-and-swap fails.
-const SWAP_WORKERS_MAX: usize = 64;
 
 pub(super) struct Etcd {
     directory: PathBuf,
@@ -125,46 +122,26 @@ impl Peer for Etcd {
     }
 
     fn main_offer(&self, leader: usize) -> Offer {
-        let source = EtcdSource::new(self.addresses_from(leader), RequestKind::Put);
+        let source = EtcdSource::new(self.addresses_from(leader));
         Offer::new(Subject::EtcdPut, "etcd revision", source)
-    }
-
-    fn offers(&self, leader: usize) -> Vec<Offer> {
-        let source = EtcdSource::new(self.addresses_from(leader), RequestKind::Swap);
-        let swap = Offer {
-            workers: 1..=SWAP_WORKERS_MAX,
-            ..Offer::new(Subject::EtcdSwap, "etcd counter", source)
-        };
-        vec![self.main_offer(leader), swap]
     }
 
     fn source_without(&self, node: usize) -> Option<Arc<dyn Source>> {
         let mut clients = self.addresses_from(0);
         clients.remove(node);
-        Some(Arc::new(EtcdSource::new(clients, RequestKind::Put)))
+        Some(Arc::new(EtcdSource::new(clients)))
     }
-}
-
-#[derive(Clone, Copy)]
-enum RequestKind {
-    Put,
-    Swap,
 }
 
 struct EtcdSource {
     members: Vec<SocketAddr>,
-    form: RequestKind,
     clients: ClientPool<Client>,
 }
 
 impl EtcdSource {
-    fn new(members: Vec<SocketAddr>, form: RequestKind) -> Self {
+    fn new(members: Vec<SocketAddr>) -> Self {
         let clients = ClientPool::new();
-        Self {
-            members,
-            form,
-            clients,
-        }
+        Self { members, clients }
     }
 }
 
@@ -176,16 +153,7 @@ impl Source for EtcdSource {
                 let member = turn.and_then(|turn| self.members.get(turn));
                 client_of(*member.ok_or_else(|| Fault::lost("no node is available"))?).await
             });
-            let client = client.await?;
-            let connection: Box<dyn Connection> = match self.form {
-                RequestKind::Put => Box::new(Put(client)),
-                RequestKind::Swap => Box::new(Swap {
-                    client,
-                    value: 0,
-                    revision: 0,
-                }),
-            };
-            Ok(connection)
+            Ok(Box::new(Put(client.await?)) as Box<dyn Connection>)
         })
     }
 }
@@ -205,48 +173,6 @@ impl Connection for Put {
                 .ok_or_else(|| Fault::lost("put response has no header"))?;
             granted.push(Grant::one(positive(header.revision())?));
             Ok(())
-        })
-    }
-}
-
-/// A connection that retries compare-and-swap until it succeeds.
-struct Swap {
-    client: Client,
-    /// The counter value that this worker last saw.
-    value: u64,
-    revision: i64,
-}
-
-impl Connection for Swap {
-    fn send_request<'a>(&'a mut self, granted: &'a mut Vec<Grant>) -> LoadFuture<'a, ()> {
-        const KEY: &str = "counter";
-        Box::pin(async {
-            loop {
-                let next = self.value + 1;
-                let swap = Txn::new()
-                    .when([Compare::mod_revision(KEY, CompareOp::Equal, self.revision)])
-                    .and_then([TxnOp::put(KEY, next.to_string(), None)])
-                    .or_else([TxnOp::get(KEY, None::<GetOptions>)]);
-                let answer = self.client.txn(swap).await.map_err(fault)?;
-                if answer.succeeded() {
-                    let header = answer
-                        .header()
-                        .ok_or_else(|| Fault::lost("response has no header"))?;
-                    (self.value, self.revision) = (next, header.revision());
-                    granted.push(Grant::one(next));
-                    return Ok(());
-                }
-                for response in answer.op_responses() {
-                    let TxnOpResponse::Get(found) = response else {
-                        continue;
-                    };
-                    if let Some(pair) = found.kvs().first() {
-                        let value = pair.value_str().ok().and_then(|text| text.parse().ok());
-                        self.value = value.ok_or_else(|| Fault::lost("counter is not a number"))?;
-                        self.revision = pair.mod_revision();
-                    }
-                }
-            }
         })
     }
 }

@@ -25,7 +25,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The sequence that all workers lease from.
 pub(crate) const SEQUENCE: &str = "photos";
 pub(crate) const CACHED_SEQUENCE: &str = "cached";
-const TIME_BASED_SEQUENCE: &str = "events";
 const CACHED_SETTINGS: &str = r#"{"cache":10000}"#;
 
 /// The way a cluster is deployed, which determines the operations that are measured.
@@ -33,8 +32,6 @@ const CACHED_SETTINGS: &str = r#"{"cache":10000}"#;
 pub(crate) enum Setup {
     /// The default configuration.
     Http,
-    /// The default configuration, with a time-based sequence instead of the counter.
-    TimeBased,
     /// With the listeners of all protocols.
     Protocols,
     /// With this round trip between the nodes.
@@ -96,7 +93,7 @@ impl Highwater {
         for (node, id) in nodes.iter().zip(1..) {
             let peer = match setup {
                 Setup::Delayed(round_trip) => delay::proxy(node.peer, round_trip)?,
-                Setup::Http | Setup::TimeBased | Setup::Protocols => node.peer,
+                Setup::Http | Setup::Protocols => node.peer,
             };
             let api = node.api;
             text.push_str(&format!(
@@ -207,19 +204,10 @@ impl Highwater {
         }
     }
 
-    /// Returns the name and the settings of the sequence that the main load leases from.
-    fn main_sequence(&self) -> (&'static str, &'static str) {
-        match self.setup {
-            Setup::TimeBased => (TIME_BASED_SEQUENCE, r#"{"time":"js"}"#),
-            _ => (SEQUENCE, ""),
-        }
-    }
-
     /// Returns the operation that leases from `sequence` over HTTP.
     fn http_offer(&self, sequence: &'static str, addresses: Vec<SocketAddr>) -> Offer {
         let subject = match sequence {
             CACHED_SEQUENCE => Subject::HighwaterCached,
-            TIME_BASED_SEQUENCE => Subject::HighwaterTimeBased,
             _ => Subject::Highwater,
         };
         let source = HttpSource::new(addresses, RequestKind::One(sequence));
@@ -327,8 +315,7 @@ impl Peer for Highwater {
     fn ready<'a>(&'a mut self, servers: &'a mut [Server]) -> PeerFuture<'a, ()> {
         Box::pin(async {
             self.wait_until_ready(servers).await?;
-            let (sequence, settings) = self.main_sequence();
-            self.create(sequence, settings).await?;
+            self.create(SEQUENCE, "").await?;
             self.create(CACHED_SEQUENCE, CACHED_SETTINGS).await
         })
     }
@@ -352,13 +339,12 @@ impl Peer for Highwater {
     }
 
     fn main_offer(&self, leader: usize) -> Offer {
-        self.http_offer(self.main_sequence().0, self.addresses_from(leader))
+        self.http_offer(SEQUENCE, self.addresses_from(leader))
     }
 
     fn offers(&self, leader: usize) -> Vec<Offer> {
         match self.setup {
             Setup::Http => self.spread_offers(leader),
-            Setup::TimeBased => vec![self.main_offer(leader)],
             Setup::Protocols => self.protocol_offers(leader),
             Setup::Delayed(round_trip) => {
                 let mut offers = self.single_node_offers(leader);
@@ -372,6 +358,6 @@ impl Peer for Highwater {
 
     fn source_without(&self, node: usize) -> Option<Arc<dyn Source>> {
         let others = vec![self.node(node + 1).api, self.node(node + 2).api];
-        Some(self.http_offer(self.main_sequence().0, others).source)
+        Some(self.http_offer(SEQUENCE, others).source)
     }
 }

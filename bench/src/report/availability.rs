@@ -1,6 +1,6 @@
-//! Generates the tables of failovers and elections.
+//! Generates the table of failovers.
 
-use super::data::{Failover, Failure, Results, Sample, Subject};
+use super::data::{Failover, Failure, Results, Subject};
 use super::figures::{Spread, count, number};
 use super::markdown::{captioned, row};
 
@@ -51,29 +51,5 @@ pub(super) fn failovers(results: &Results) -> String {
     let caption = "The leader receives a signal while workers send requests to the other nodes. The outage is the\n\
         time from the signal to the next grant. For a shutdown, it is the longest pause between grants.\n\
         Errors and stalled requests are totals of all trials.";
-    captioned(caption, &rows)
-}
-
-pub(super) fn elections(results: &Results) -> String {
-    let mut rows = vec![row([
-        "Duration, s",
-        "Leader changes",
-        "Term increases",
-        "Grants",
-        "Errors",
-    ])];
-    for sample in &results.samples {
-        if let Sample::Elections(elections) = sample {
-            rows.push(vec![
-                count(elections.seconds),
-                count(elections.leader_changes),
-                count(elections.term_increases),
-                count(elections.grants),
-                count(elections.faults),
-            ]);
-        }
-    }
-    let caption = "The cluster serves 64 workers, and runs alongside 2 CPU-bound processes. No node\n\
-        fails, so every election is unnecessary.";
     captioned(caption, &rows)
 }

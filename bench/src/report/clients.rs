@@ -1,16 +1,11 @@
 //! Generates the tables that compare the client libraries and the agent with Redis.
 
 use super::data::{AGENT_BATCH, Caller, IdSource, Results, STRICT_CALLERS};
-use super::figures::{Spread, count, number};
+use super::figures::{Spread, count};
 use super::markdown::{captioned, cell, row};
 
 pub(super) fn clients(results: &Results) -> String {
-    let mut paragraphs = vec![
-        libraries(results),
-        threads(results),
-        max_age(results),
-        agent(results),
-    ];
+    let mut paragraphs = vec![libraries(results), max_age(results), agent(results)];
     paragraphs.retain(|paragraph| !paragraph.is_empty());
     paragraphs.join("\n")
 }
@@ -65,19 +60,6 @@ fn libraries(results: &Results) -> String {
         refills. It is compared with a caller in the same language that sends one `INCR` per id to a Redis\n\
         server on loopback, which neither fsyncs each increment nor replicates it.";
     captioned(caption, &rows)
-}
-
-fn threads(results: &Results) -> String {
-    let speedup = ratio(
-        results,
-        Caller::Rust,
-        IdSource::TwoBuffers,
-        IdSource::Buffer,
-    );
-    speedup.map_or_else(String::new, |speedup| {
-        let speedup = speedup.written(number);
-        format!("In Rust, 2 handles on 2 threads serve {speedup} times as many ids as 1 handle.\n")
-    })
 }
 
 fn max_age(results: &Results) -> String {

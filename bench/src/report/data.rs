@@ -30,7 +30,6 @@ pub(crate) struct Run {
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Part {
     Load,
-    TimeBased,
     Protocols,
     RoundTrip,
     Failover,
@@ -39,13 +38,11 @@ pub(crate) enum Part {
     Fairness,
     Clients,
     Sequences,
-    Elections,
 }
 
 impl Part {
-    pub(crate) const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 9] = [
         Self::Load,
-        Self::TimeBased,
         Self::Protocols,
         Self::RoundTrip,
         Self::Failover,
@@ -54,14 +51,12 @@ impl Part {
         Self::Fairness,
         Self::Clients,
         Self::Sequences,
-        Self::Elections,
     ];
 
     /// Returns the name that `--parts` accepts.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Load => "load",
-            Self::TimeBased => "time-based",
             Self::Protocols => "protocols",
             Self::RoundTrip => "round-trip",
             Self::Failover => "failover",
@@ -70,7 +65,6 @@ impl Part {
             Self::Fairness => "fairness",
             Self::Clients => "clients",
             Self::Sequences => "sequences",
-            Self::Elections => "elections",
         }
     }
 }
@@ -113,7 +107,6 @@ pub(crate) enum Subject {
     /// Three nodes, over HTTP.
     Highwater,
     HighwaterCached,
-    HighwaterTimeBased,
     /// Highwater's listeners for other protocols.
     RedisListener,
     RedisListenerCached,
@@ -121,7 +114,6 @@ pub(crate) enum Subject {
     PostgresListenerCached,
     Tsoracle,
     EtcdPut,
-    EtcdSwap,
     Redis,
     PostgresNextval,
     PostgresUpdate,
@@ -132,12 +124,11 @@ pub(crate) enum Subject {
 
 impl Subject {
     /// The subjects of the `load` part, in table order.
-    pub(crate) const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Highwater,
         Self::HighwaterCached,
         Self::Tsoracle,
         Self::EtcdPut,
-        Self::EtcdSwap,
         Self::Redis,
         Self::PostgresNextval,
         Self::PostgresUpdate,
@@ -151,14 +142,12 @@ impl Subject {
         match self {
             Self::Highwater => "Highwater",
             Self::HighwaterCached => "Highwater, cached sequence",
-            Self::HighwaterTimeBased => "Highwater, time-based sequence",
             Self::RedisListener => "Highwater, INCRBY",
             Self::RedisListenerCached => "Highwater, INCRBY, cached sequence",
             Self::PostgresListener => "Highwater, nextval",
             Self::PostgresListenerCached => "Highwater, nextval, cached sequence",
             Self::Tsoracle => "tsoracle, GetSeq",
             Self::EtcdPut => "etcd, revision of a put",
-            Self::EtcdSwap => "etcd, compare and swap",
             Self::Redis => "Redis, INCRBY, appendfsync always",
             Self::PostgresNextval => "PostgreSQL, nextval",
             Self::PostgresUpdate => "PostgreSQL, UPDATE … RETURNING",
@@ -173,14 +162,12 @@ impl Subject {
         match self {
             Self::Highwater
             | Self::HighwaterCached
-            | Self::HighwaterTimeBased
             | Self::RedisListener
             | Self::RedisListenerCached
             | Self::PostgresListener
             | Self::PostgresListenerCached
             | Self::Tsoracle
-            | Self::EtcdPut
-            | Self::EtcdSwap => "2 of 3 disks",
+            | Self::EtcdPut => "2 of 3 disks",
             Self::Redis
             | Self::PostgresNextval
             | Self::PostgresUpdate
@@ -234,7 +221,6 @@ pub(crate) enum Sample {
     Memory(Memory),
     Sizing(Sizing),
     Fairness(Fairness),
-    Elections(Elections),
     /// The time for nodes restarted with existing data to become ready.
     Start {
         existing: u32,
@@ -290,19 +276,16 @@ pub(crate) struct Limit {
 pub(crate) enum LimitKind {
     /// Appending 4 KiB to a file, then fdatasync.
     SyncAppend,
-    /// Overwriting 4 KiB of a file, then fdatasync.
-    SyncOverwrite,
     /// A one-byte round trip over TCP.
     Loopback,
 }
 
 impl LimitKind {
-    pub(crate) const ALL: [Self; 3] = [Self::SyncAppend, Self::SyncOverwrite, Self::Loopback];
+    pub(crate) const ALL: [Self; 2] = [Self::SyncAppend, Self::Loopback];
 
     pub(crate) const fn title(self) -> &'static str {
         match self {
             Self::SyncAppend => "Append 4 KiB and fdatasync",
-            Self::SyncOverwrite => "Overwrite 4 KiB and fdatasync",
             Self::Loopback => "1-byte round trip over loopback TCP",
         }
     }
@@ -365,8 +348,6 @@ pub(crate) const STRICT_CALLERS: u32 = 64;
 pub(crate) enum IdSource {
     /// One handle of the client library.
     Buffer,
-    /// Two handles, each on its own thread. The rate is their total.
-    TwoBuffers,
     /// One handle with a `max_age` of 1 second.
     MaxAge,
     /// One lease per id.
@@ -417,14 +398,4 @@ pub(crate) struct Memory {
     /// The size and duration of the load.
     pub(crate) grants: u64,
     pub(crate) seconds: f64,
-}
-
-/// The elections of a cluster under load.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Elections {
-    pub(crate) seconds: u64,
-    pub(crate) leader_changes: u64,
-    pub(crate) term_increases: u64,
-    pub(crate) grants: u64,
-    pub(crate) faults: u64,
 }

@@ -1,9 +1,7 @@
 //! Generates the tables that compare loads with each other.
 
-use super::availability::outage;
 use super::data::{
-    Failure, LimitKind, PIPELINE, ROUND_TRIP_MS, ROUND_TRIP_WORKERS, Results, Subject, WORKERS,
-    Work,
+    LimitKind, PIPELINE, ROUND_TRIP_MS, ROUND_TRIP_WORKERS, Results, Subject, WORKERS, Work,
 };
 use super::figures::{Spread, p50_ms, rate};
 use super::markdown::{captioned, cell, row, table};
@@ -42,28 +40,6 @@ pub(super) fn comparison(results: &Results) -> String {
     });
     rows.push(("p50 latency vs. one fdatasync, c=1".to_owned(), latency));
     figures(["Comparison", "Ratio"], &rows)
-}
-
-/// Compares a time-based sequence with a counter.
-pub(super) fn time_based(results: &Results) -> String {
-    let work = |subject| Work::plain(subject, WORKERS);
-    let mut rows = vec![row([
-        "System",
-        "Grants/s, c=64",
-        "Relative to a counter",
-        "Outage after SIGKILL, ms",
-        "Outage after SIGSTOP, ms",
-    ])];
-    for subject in [Subject::Highwater, Subject::HighwaterTimeBased] {
-        rows.push(vec![
-            subject.title().to_owned(),
-            cell(results.spread(work(subject), rate)),
-            cell(results.ratio(work(subject), work(Subject::Highwater), rate)),
-            cell(outage(results, Failure::Crash, subject)),
-            cell(outage(results, Failure::Silence, subject)),
-        ]);
-    }
-    table(&rows)
 }
 
 /// Compares the Redis and PostgreSQL listeners with Redis and PostgreSQL.

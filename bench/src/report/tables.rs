@@ -11,7 +11,7 @@ use super::{availability, clients, fairness, ratios, resources, sizing, throughp
 /// A heading, the part that it reports on, and the function that generates its content.
 type Section = (&'static str, Part, fn(&Results) -> String);
 
-const SECTIONS: [Section; 16] = [
+const SECTIONS: [Section; 13] = [
     ("Comparison", Part::Load, ratios::comparison),
     ("Throughput", Part::Load, throughput::rates),
     ("Latency", Part::Load, throughput::latencies),
@@ -26,23 +26,12 @@ const SECTIONS: [Section; 16] = [
         ratios::protocols,
     ),
     ("Failover", Part::Failover, availability::failovers),
-    (
-        "Elections under load",
-        Part::Elections,
-        availability::elections,
-    ),
     ("Fairness", Part::Fairness, fairness::fairness),
     ("Memory", Part::Memory, resources::memory),
     ("Sizing", Part::Sizing, sizing::sizing),
     ("Cost per grant", Part::Load, resources::costs),
-    (
-        "Multiple leases per request",
-        Part::Load,
-        throughput::batches,
-    ),
     ("Many sequences", Part::Sequences, throughput::sequences),
     ("Clients", Part::Clients, clients::clients),
-    ("Time-based sequences", Part::TimeBased, ratios::time_based),
     ("Hardware limits", Part::Load, resources::limits),
 ];
 

@@ -45,21 +45,6 @@ pub(super) fn latencies(results: &Results) -> String {
     captioned(caption, &rows)
 }
 
-pub(super) fn batches(results: &Results) -> String {
-    let head = ["Leases per request", "c", "Grants/s", "p50, ms", "p99, ms"];
-    let mut rows = vec![row(head)];
-    for work in works(results, |work| 1 < work.leases) {
-        rows.push(vec![
-            work.leases.to_string(),
-            work.workers.to_string(),
-            cell(results.spread(work, rate)),
-            cell(results.spread(work, p50_ms)),
-            cell(results.spread(work, p99_ms)),
-        ]);
-    }
-    table(&rows)
-}
-
 /// Returns the distinct loads that match `kind`, in sample order.
 fn works(results: &Results, kind: impl Fn(Work) -> bool) -> Vec<Work> {
     let mut found = Vec::new();
