@@ -143,13 +143,22 @@ install_bench_packages() {
     [[ -d /usr/include/google/protobuf ]] || wanted+=(libprotobuf-dev)
     command -v setpriv >/dev/null || wanted+=(util-linux)
     case ,$1, in *,etcd,*) command -v etcd >/dev/null || wanted+=(etcd-server) ;; esac
-    case ,$1, in *,redis,*) command -v redis-server >/dev/null || wanted+=(redis-server) ;; esac
     case ,$1, in *,postgres,*) compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || wanted+=(postgresql) ;; esac
     case ,$1, in *,mariadb,*) [[ -x /usr/sbin/mariadbd ]] || wanted+=(mariadb-server-core) ;; esac
     local peers=bench/target/peers
+    # Debian 12 has Redis 7.0, which lacks WAITAOF.
+    if [[ ,$1, == *,redis,* && ! -x $peers/bin/redis-server ]]; then
+        if ! command -v micromamba >/dev/null; then
+            echo "Redis 7.2 or newer is missing: link it as $peers/bin/redis-server, or install micromamba" >&2
+            return 1
+        fi
+        micromamba create --yes --quiet --prefix "$PWD/$peers/redis" --channel conda-forge redis-server=8.8
+        mkdir -p "$peers/bin"
+        ln -sf ../redis/bin/redis-server "$peers/bin"
+    fi
     local tsoracle=present
     case ,$1, in
-    *,tsoracle,*) PATH=$PATH:$PWD/$peers/bin command -v tsoracle >/dev/null || tsoracle=missing ;;
+    *,tsoracle,*) command -v tsoracle >/dev/null || tsoracle=missing ;;
     esac
     if [[ $tsoracle == missing ]]; then
         compgen -G '/usr/lib/llvm-*/lib/libclang.so*' >/dev/null || wanted+=(libclang-dev clang)

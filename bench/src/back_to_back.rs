@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::bench::{Bench, LoadSpec};
 use crate::error::BenchError;
-use crate::peers::{self, Offer, Peer, Setup};
+use crate::peers::{self, Durability, Offer, Peer, Setup};
 use crate::plan::System;
 use crate::report::data::{ROUND_TRIP_MS, ROUND_TRIP_WORKERS, Subject, WORKERS};
 
@@ -13,6 +13,9 @@ use crate::report::data::{ROUND_TRIP_MS, ROUND_TRIP_WORKERS, Subject, WORKERS};
 pub(crate) async fn protocols(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let mut systems = vec![cluster(bench, Setup::Protocols)?];
     for system in bench.plan.systems(&[System::Redis, System::Postgres]) {
+        if system == System::Redis {
+            systems.push(Box::new(peers::redis(bench, Durability::Replicated)?));
+        }
         systems.push(peers::create(bench, system)?);
     }
     let rounds = bench.plan.rounds;

@@ -73,6 +73,8 @@ pub(crate) enum BenchError {
     },
     #[error("{path} lacks the `generated from benchmarks.json` begin and end markers")]
     MissingMarkers { path: PathBuf },
+    #[error("the binary of the previous release is missing; pass --previous")]
+    NoPrevious,
     #[error("a node does not export {metric}")]
     NoMetric { metric: String },
     #[error("some measurements failed; repeat them with --parts {}", parts.join(","))]

@@ -52,13 +52,14 @@ pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
         let created = peers::create(bench, system);
         systems.extend(bench.record_failure(created).map(|peer| (peer, intervals)));
     }
-    run_trials(bench, systems).await
+    run_trials(bench, systems, bench.plan.trials).await
 }
 
-/// Runs the trials of these systems, none of which has started.
+/// Runs the trials of these systems, none of which is running.
 pub(crate) async fn run_trials(
     bench: &mut Bench<'_>,
     systems: Vec<(Box<dyn Peer>, Intervals)>,
+    rounds: u32,
 ) -> Result<(), BenchError> {
     let mut clusters = Vec::new();
     for (mut peer, intervals) in systems {
@@ -70,7 +71,7 @@ pub(crate) async fn run_trials(
             settled_at: Instant::now() + SETTLE_TIME,
         }));
     }
-    for round in 0..bench.plan.trials {
+    for round in 0..rounds {
         for failure in Failure::ALL {
             for mut cluster in std::mem::take(&mut clusters) {
                 let measured = cluster.trial_if_due(bench, failure, round).await;

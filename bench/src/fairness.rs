@@ -1,5 +1,6 @@
 //! Measures the latency of one light client while other clients send the largest legal requests.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,25 +8,30 @@ use tokio::time::Instant;
 
 use crate::bench::{Bench, log_progress, runtime};
 use crate::error::BenchError;
-use crate::load::{Observations, Staggered};
+use crate::leases::spread_name;
+use crate::load::{Fault, Observations, Staggered};
 use crate::measurement::{Latencies, rounded, u64_to_f64};
 use crate::peers::{self, Highwater, Offer, Setup};
 use crate::process::WAIT_TIMEOUT;
-use crate::report::data::Sample;
+use crate::report::data::{Sample, Subject};
 use crate::report::fairness::{Background, Fairness};
 use crate::report::sizing::Listener;
+use crate::sequences::create_sequences;
 
 const LIGHT_SEQUENCE: &str = "light";
 /// The light client's longest pause before a request.
 const THINK_TIME_MAX: Duration = Duration::from_millis(4);
 /// The duration of a measurement, as a multiple of `--secs`.
 const LOAD_FACTOR: u32 = 2;
+const SCRAPES: usize = 3;
 
 /// Runs all background loads in each round, and alternates their order.
 pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let mut cluster = peers::highwater(bench, Setup::Protocols)?;
     let mut servers = peers::start(&mut cluster).await?;
     cluster.create(LIGHT_SEQUENCE, "").await?;
+    let keys = Background::Pipeline.ids();
+    create_sequences(&cluster.addresses_from(0), spread_name, keys).await?;
     let mut backgrounds = Background::ALL;
     for round in 1..=bench.plan.rounds.div_ceil(2) {
         for background in backgrounds {
@@ -52,16 +58,14 @@ async fn measure(
 
     let workers = heavy.start_workers(background.workers()).await?;
     let begun = Instant::now();
-    let (offer, warm, time) = (
-        light(),
-        bench.plan.warm(),
-        bench.plan.measured() * LOAD_FACTOR,
-    );
+    let (offer, api) = (light(), cluster.api(leader));
+    let (warm, time) = (bench.plan.warm(), bench.plan.measured() * LOAD_FACTOR);
     // On the workers' thread, the light client would wait while they parse large responses.
     let thread =
-        tokio::task::spawn_blocking(move || runtime()?.block_on(run_light(offer, warm, time)));
+        tokio::task::spawn_blocking(move || runtime()?.block_on(run_light(offer, api, warm, time)));
     let joined = thread.await.map_err(std::io::Error::from);
-    let mut light_seen = joined.map_err(BenchError::file("the light client", "run"))??;
+    let (mut light_seen, scrapes) =
+        joined.map_err(BenchError::file("the light client", "run"))??;
     let mut heavy_seen = workers.drain().await;
     let seconds = begun.elapsed().as_secs_f64();
 
@@ -77,6 +81,7 @@ async fn measure(
         background,
         p99_us: latencies.percentile_us(99),
         max_us: latencies.percentile_us(100),
+        metrics_us: scrapes.percentile_us(50),
         ids_per_second: rounded(u64_to_f64(ids.sum()) / seconds),
         elections: term(cluster).await?.saturating_sub(term_before),
         light_faults: light_seen.faults,
@@ -84,17 +89,29 @@ async fn measure(
     })
 }
 
-/// Runs the light client for `time`, after the background load has run for `warm`.
+/// Runs the light client for `time`, after the background load has run for `warm`. Then measures
+/// the latency of `/metrics` at `api`.
 async fn run_light(
     mut offer: Offer,
+    api: SocketAddr,
     warm: Duration,
     time: Duration,
-) -> Result<Observations, BenchError> {
+) -> Result<(Observations, Latencies), BenchError> {
     offer.source = Arc::new(Staggered(offer.source, THINK_TIME_MAX));
     tokio::time::sleep(warm).await;
     let worker = offer.start_workers(1).await?;
     worker.run_for(time).await;
-    Ok(worker.drain().await)
+    let (seen, mut scrapes) = (worker.drain().await, Latencies::default());
+    for _ in 0..SCRAPES {
+        let begun = Instant::now();
+        let response = peers::request_once(api, None, "GET", "/metrics", "").await;
+        let failed = || BenchError::worker(Subject::Highwater);
+        match response.map_err(failed())? {
+            (200, _) => scrapes.add(begun.elapsed()),
+            (_, body) => return Err(failed()(Fault::lost(body))),
+        }
+    }
+    Ok((seen, scrapes))
 }
 
 /// Returns the latency of every request, including those that failed or never finished.

@@ -3,10 +3,16 @@
 
 use std::net::SocketAddr;
 use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto::ring};
 
+use crate::error::BenchError;
 use crate::load::Fault;
 
 /// More headers than any benchmarked server sends.
@@ -14,10 +20,41 @@ const HEADERS_MAX: usize = 32;
 /// More than the largest response, a TinyId batch.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
+/// The TLS configuration and the token for a secured cluster.
+#[derive(Clone)]
+pub(crate) struct Credentials {
+    tls: TlsConnector,
+    header: String,
+}
+
+impl Credentials {
+    pub(crate) fn read(ca: &Path, token: &Path) -> Result<Self, BenchError> {
+        let config = tls_config(ca).map_err(std::io::Error::other);
+        let token = std::fs::read_to_string(token).map_err(BenchError::file(token, "read"))?;
+        Ok(Self {
+            tls: Arc::new(config.map_err(BenchError::file(ca, "read"))?).into(),
+            header: format!("authorization: Bearer {}\r\n", token.trim()),
+        })
+    }
+}
+
+fn tls_config(ca: &Path) -> Result<ClientConfig, Box<dyn std::error::Error + Send + Sync>> {
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(ca)?)?;
+    let builder = ClientConfig::builder_with_provider(ring::default_provider().into());
+    let builder = builder.with_safe_default_protocol_versions()?;
+    Ok(builder.with_root_certificates(roots).with_no_client_auth())
+}
+
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
 /// A connection to a server.
-#[derive(Debug)]
 pub(crate) struct HttpConnection {
-    stream: TcpStream,
+    stream: Box<dyn Stream>,
+    /// The header line that is added to each request. It is empty without credentials.
+    authorization: String,
     buffer: Vec<u8>,
 }
 
@@ -36,19 +73,34 @@ pub(crate) fn request_with_headers(method: &str, path: &str, headers: &str, body
 }
 
 impl HttpConnection {
-    /// Connects to `address`.
-    pub(crate) async fn open(address: SocketAddr) -> Result<Self, Fault> {
+    /// Connects to `address`, over TLS if there are credentials.
+    pub(crate) async fn open(
+        address: SocketAddr,
+        credentials: Option<&Credentials>,
+    ) -> Result<Self, Fault> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
+        let (stream, authorization): (Box<dyn Stream>, _) = match credentials {
+            Some(Credentials { tls, header }) => {
+                let stream = tls.connect(address.ip().into(), stream).await?;
+                (Box::new(stream), header.clone())
+            }
+            None => (Box::new(stream), String::new()),
+        };
         Ok(Self {
             stream,
+            authorization,
             buffer: Vec::with_capacity(4096),
         })
     }
 
     /// Sends a request and returns the status and body of the response.
     pub(crate) async fn exchange(&mut self, request: &[u8]) -> Result<(u16, &[u8]), Fault> {
-        self.stream.write_all(request).await?;
+        let line_end = request.iter().position(|byte| *byte == b'\n');
+        let (line, rest) = request.split_at(line_end.map_or(0, |end| end + 1));
+        let request = [line, self.authorization.as_bytes(), rest].concat();
+        self.stream.write_all(&request).await?;
+        self.stream.flush().await?;
         self.buffer.clear();
         let (status, body) = loop {
             self.fill().await?;

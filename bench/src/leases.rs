@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use rand::Rng as _;
 use serde::Deserialize;
 
-use crate::http::{HttpConnection, request, request_with_headers};
+use crate::http::{Credentials, HttpConnection, request, request_with_headers};
 use crate::load::{Connection, Fault, Grant, LoadFuture, Source, push_id};
 
 /// An HTTP endpoint set. Workers are assigned to the addresses round-robin, starting with the
@@ -13,6 +13,7 @@ use crate::load::{Connection, Fault, Grant, LoadFuture, Source, push_id};
 pub(crate) struct HttpSource {
     addresses: Vec<SocketAddr>,
     form: RequestKind,
+    pub(crate) credentials: Option<Credentials>,
 }
 
 /// The kind of request that workers send.
@@ -80,7 +81,11 @@ impl RequestKind {
 
 impl HttpSource {
     pub(crate) fn new(addresses: Vec<SocketAddr>, form: RequestKind) -> Self {
-        Self { addresses, form }
+        Self {
+            addresses,
+            form,
+            credentials: None,
+        }
     }
 }
 
@@ -93,7 +98,7 @@ impl Source for HttpSource {
             let address = turn.and_then(|turn| self.addresses.get(turn));
             let address = address.ok_or_else(|| Fault::lost("no node is available"))?;
             let lessee = LeaseConnection {
-                http: HttpConnection::open(*address).await?,
+                http: HttpConnection::open(*address, self.credentials.as_ref()).await?,
                 form: self.form,
                 request: self.form.request(),
             };

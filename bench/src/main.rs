@@ -10,6 +10,7 @@ mod back_to_back;
 mod bench;
 mod checker;
 mod clients;
+mod configurations;
 mod delay;
 mod docs;
 mod error;
@@ -104,6 +105,7 @@ fn run(plan: &Plan) -> Result<(), BenchError> {
 async fn measure(part: Part, bench: &mut Bench<'_>) -> Result<(), BenchError> {
     match part {
         Part::Load => rounds::run(bench).await,
+        Part::Configurations => configurations::run(bench).await,
         Part::Protocols => back_to_back::protocols(bench).await,
         Part::RoundTrip => back_to_back::round_trip(bench).await,
         Part::Failover => failover::run(bench).await,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::checker::Received;
 use crate::load::Observations;
 use crate::report::data::{Load, Work};
-use crate::usage::{UsageDelta, load_average};
+use crate::usage::UsageDelta;
 
 /// Request latencies in nanoseconds.
 #[derive(Debug, Default)]
@@ -84,7 +84,6 @@ impl Window {
             written_bytes: used.disk.map(|disk| per_grant(disk.written_bytes)),
             memory_mib: mebibytes(self.memory),
             others_busy: rounded(u64_to_f64(used.others_us) / 1e6 / seconds / processors),
-            load_average: load_average(),
             faults: seen.faults,
         }
     }

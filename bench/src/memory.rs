@@ -18,7 +18,7 @@ const BATCH_WORKERS: usize = 16;
 /// The time limit for reaching the number of grants.
 const BATCH_TIME_MAX: Duration = Duration::from_secs(120);
 /// Durations as multiples of `--secs`: each of the two idle periods, and the final load.
-const IDLE_FACTOR: u32 = 3;
+pub(crate) const IDLE_FACTOR: u32 = 3;
 const SINGLE_LEASES_FACTOR: u32 = 5;
 
 /// Measures one system at a time. Other systems cannot reach the number of grants in a reasonable

@@ -36,6 +36,9 @@ pub(crate) struct Plan {
     /// The highwater binary to measure: the dist build
     #[arg(long, value_name = "FILE")]
     pub(crate) dist: PathBuf,
+    /// The dist build of the previous release, for the `configurations` part
+    #[arg(long, value_name = "FILE")]
+    pub(crate) previous: Option<PathBuf>,
     /// Systems to measure; parts other than `load` always include Highwater [default: all]
     #[arg(long, value_name = "SYSTEM,…", value_delimiter = ',')]
     only: Vec<System>,
@@ -85,6 +88,8 @@ pub(crate) struct Plan {
 pub(crate) enum System {
     /// A 3-node Highwater cluster
     Highwater,
+    /// The same with TLS, a token, the peer secret and the grant log
+    Production,
     /// The disk, the loopback network and an in-memory HTTP handler
     Limits,
     Tsoracle,

@@ -54,8 +54,8 @@ fn limits(bench: &mut Bench<'_>, round: u32) -> Result<(), BenchError> {
 async fn measure(bench: &mut Bench<'_>, peer: &mut dyn Peer, round: u32) -> Result<(), BenchError> {
     let servers = peers::start(peer).await?;
     let mut offers = peer.offers(peers::leader(peer).await?);
-    // Redis pipelines belong to the comparison of protocols.
-    offers.retain(|offer| offer.subject != Subject::Redis || offer.leases == 1);
+    // Only the capacity table has a row with several leases per request.
+    offers.retain(|offer| offer.leases == 1 || offer.subject == Subject::Production);
     for offer in &offers {
         let concurrencies = bench.plan.conc.iter();
         for workers in concurrencies.filter(|workers| offer.workers.contains(workers)) {

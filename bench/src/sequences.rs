@@ -13,11 +13,10 @@ use crate::error::BenchError;
 use crate::http::{HttpConnection, request};
 use crate::leases::{HttpSource, Naming, RequestKind, spread_name};
 use crate::load::Fault;
-use crate::measurement::{mebibytes, rounded};
+use crate::measurement::rounded;
 use crate::peers::{self, Highwater, Offer, Setup};
 use crate::process::Server;
 use crate::report::data::{Sample, Subject, WORKERS, Work};
-use crate::usage::Meter;
 
 /// The length of these loads as a multiple of a normal load. They must resolve a difference of 10%.
 const LONGER: u32 = 3;
@@ -93,21 +92,14 @@ impl Table {
         })
     }
 
-    /// Starts the cluster and records its startup time and memory.
+    /// Starts the cluster and records its startup time.
     async fn start(&self, bench: &mut Bench<'_>) -> Result<RunningTable<'_>, BenchError> {
         let (cluster, existing) = (&self.cluster, self.existing);
         let begun = Instant::now();
         let servers = start_cluster(cluster).await?;
         let seconds = rounded(begun.elapsed().as_secs_f64());
-        let memory_mib = mebibytes(Meter::new(&servers, &bench.directory).memory());
-        log_progress(&format!(
-            "{existing} sequences · started in {seconds:.2} s · {memory_mib:.0} MiB"
-        ));
-        bench.record(Sample::Start {
-            existing,
-            seconds,
-            memory_mib,
-        });
+        log_progress(&format!("{existing} sequences · started in {seconds:.2} s"));
+        bench.record(Sample::Start { existing, seconds });
 
         tokio::time::sleep(SETTLE_TIME).await;
         let addresses = cluster.addresses_from(peers::leader(cluster).await?);
@@ -179,10 +171,7 @@ pub(crate) async fn create_sequences(
         importers.spawn(import_part(address, importer, name, existing));
     }
     for imported in importers.join_all().await {
-        imported.map_err(|fault| BenchError::Worker {
-            subject: Subject::Highwater,
-            fault,
-        })?;
+        imported.map_err(BenchError::worker(Subject::Highwater))?;
     }
     Ok(())
 }
@@ -193,7 +182,7 @@ async fn import_part(
     name: Naming,
     existing: u32,
 ) -> Result<(), Fault> {
-    let mut http = HttpConnection::open(address).await?;
+    let mut http = HttpConnection::open(address, None).await?;
     let all: Vec<u32> = (0..existing)
         .filter(|number| number % IMPORTERS == importer)
         .collect();

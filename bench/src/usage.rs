@@ -259,10 +259,3 @@ fn disk(statistics: &Path) -> Option<Disk> {
         written_bytes: field::<u64>(&text, SECTORS_WRITTEN)? * SECTOR_BYTES,
     })
 }
-
-/// Returns the one-minute load average.
-pub(crate) fn load_average() -> f64 {
-    let text = fs::read_to_string("/proc/loadavg").unwrap_or_default();
-    let first = text.split(' ').next().and_then(|first| first.parse().ok());
-    first.unwrap_or(f64::NAN)
-}

@@ -1,4 +1,4 @@
-//! A three-node Highwater cluster with the default configuration.
+//! A three-node Highwater cluster.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -10,10 +10,10 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use super::postgres::PostgresSource;
-use super::{Offer, Peer, PeerFuture, redis};
+use super::{Offer, Peer, PeerFuture, production, redis};
 use crate::delay;
 use crate::error::BenchError;
-use crate::http::{HttpConnection, request};
+use crate::http::{Credentials, HttpConnection, request};
 use crate::leases::{HttpSource, RequestKind};
 use crate::load::{Fault, Source, Staggered};
 use crate::process::{self, Server, User};
@@ -32,6 +32,12 @@ const CACHED_SETTINGS: &str = r#"{"cache":10000}"#;
 pub(crate) enum Setup {
     /// The default configuration.
     Http,
+    /// The default configuration of the previous release.
+    Previous,
+    /// The configuration that `cluster prepare` writes: TLS, tokens and the peer secret.
+    Secured,
+    /// The secured configuration with the grant log.
+    Production,
     /// With the listeners of all protocols.
     Protocols,
     /// With this round trip between the nodes.
@@ -45,6 +51,9 @@ pub(crate) struct Highwater {
     directory: PathBuf,
     file: PathBuf,
     nodes: [Node; NODES],
+    /// The credentials for setup requests and for leases, if the cluster is secured.
+    admin: Option<Credentials>,
+    worker: Option<Credentials>,
     /// Extra command-line options for the nodes' next start.
     pub(crate) options: &'static [&'static str],
 }
@@ -82,7 +91,7 @@ struct ClusterBody {
 }
 
 impl Highwater {
-    /// Writes the cluster file. Starts no node.
+    /// Writes the configuration. Starts no node.
     pub(super) fn new(
         program: PathBuf,
         setup: Setup,
@@ -93,7 +102,7 @@ impl Highwater {
         for (node, id) in nodes.iter().zip(1..) {
             let peer = match setup {
                 Setup::Delayed(round_trip) => delay::proxy(node.peer, round_trip)?,
-                Setup::Http | Setup::Protocols => node.peer,
+                _ => node.peer,
             };
             let api = node.api;
             text.push_str(&format!(
@@ -102,14 +111,22 @@ impl Highwater {
         }
         let file = directory.join("cluster.toml");
         std::fs::write(&file, text).map_err(BenchError::file(&file, "write"))?;
-        Ok(Self {
+        let mut cluster = Self {
             program,
             setup,
             directory,
             file,
             nodes,
+            admin: None,
+            worker: None,
             options: &[],
-        })
+        };
+        if let Setup::Secured | Setup::Production = setup {
+            let data = Vec::from_iter((0..NODES).map(|node| cluster.data(node)));
+            let admin = production::prepare(&cluster.program, &cluster.directory, &data)?;
+            cluster.admin = Some(admin);
+        }
+        Ok(cluster)
     }
 
     /// Returns the node with this index, modulo the number of nodes.
@@ -124,17 +141,19 @@ impl Highwater {
     pub(crate) async fn wait_until_ready(&self, servers: &mut [Server]) -> Result<(), BenchError> {
         for (server, node) in servers.iter_mut().zip(&self.nodes) {
             server
-                .wait_until_ready(async || is_ready(node.api).await)
+                .wait_until_ready(async || is_ready(node.api, self.admin.as_ref()).await)
                 .await?;
         }
         Ok(())
     }
 
+    pub(crate) fn api(&self, node: usize) -> SocketAddr {
+        self.node(node).api
+    }
+
     /// Returns the API addresses of all nodes, starting with `node`.
     pub(crate) fn addresses_from(&self, node: usize) -> Vec<SocketAddr> {
-        (node..node + NODES)
-            .map(|node| self.node(node).api)
-            .collect()
+        (node..node + NODES).map(|node| self.api(node)).collect()
     }
 
     /// Returns the API URLs of all nodes, starting with `node`.
@@ -154,7 +173,7 @@ impl Highwater {
         command.args(["--url", &urls.join(",")]);
         let mut agent = Server::start("agent", &self.directory, command)?;
         agent
-            .wait_until_ready(async || is_ready(listen).await)
+            .wait_until_ready(async || is_ready(listen, None).await)
             .await?;
         Ok(agent)
     }
@@ -180,7 +199,7 @@ impl Highwater {
     pub(crate) async fn metric(&self, name: &str) -> Result<Vec<u64>, BenchError> {
         let mut values = Vec::new();
         for node in &self.nodes {
-            let response = request_once(node.api, "GET", "/metrics", "").await;
+            let response = request_once(node.api, self.admin.as_ref(), "GET", "/metrics", "").await;
             let (_, text) = response.map_err(request_error)?;
             let value = text.lines().find_map(|line| {
                 // Gauges are written with a decimal point.
@@ -197,7 +216,7 @@ impl Highwater {
     /// Creates a sequence unless it exists.
     pub(crate) async fn create(&self, name: &str, settings: &str) -> Result<(), BenchError> {
         let path = format!("/v1/sequences/{name}");
-        let response = request_once(self.node(0).api, "PUT", &path, settings).await;
+        let response = request_once(self.api(0), self.admin.as_ref(), "PUT", &path, settings).await;
         match response.map_err(request_error)? {
             (200 | 201, _) => Ok(()),
             (_, body) => Err(request_error(Fault::lost(body))),
@@ -206,12 +225,23 @@ impl Highwater {
 
     /// Returns the operation that leases from `sequence` over HTTP.
     fn http_offer(&self, sequence: &'static str, addresses: Vec<SocketAddr>) -> Offer {
-        let subject = match sequence {
-            CACHED_SEQUENCE => Subject::HighwaterCached,
-            _ => Subject::Highwater,
+        // Clusters that are measured in the same part need different counters.
+        let (subject, counter) = match (self.setup, sequence) {
+            (Setup::Previous, _) => (Subject::Previous, "previous"),
+            (Setup::Secured, _) => (Subject::Secured, "secured"),
+            (Setup::Production, SEQUENCE) => (Subject::Production, "production"),
+            (Setup::Production, _) => (Subject::ProductionCached, "production, cached"),
+            (_, SEQUENCE) => (Subject::Highwater, sequence),
+            _ => (Subject::HighwaterCached, sequence),
         };
-        let source = HttpSource::new(addresses, RequestKind::One(sequence));
-        Offer::new(subject, sequence, source)
+        let source = self.http_source(addresses, RequestKind::One(sequence));
+        Offer::new(subject, counter, source)
+    }
+
+    fn http_source(&self, addresses: Vec<SocketAddr>, kind: RequestKind) -> HttpSource {
+        let mut source = HttpSource::new(addresses, kind);
+        source.credentials = self.worker.clone();
+        source
     }
 
     /// Returns the HTTP operations whose workers are spread over all nodes.
@@ -220,7 +250,7 @@ impl Highwater {
         let batch = Offer {
             leases: BATCH_LEASES,
             workers: WORKERS..=WORKERS,
-            source: Arc::new(HttpSource::new(self.addresses_from(leader), several)),
+            source: Arc::new(self.http_source(self.addresses_from(leader), several)),
             ..self.main_offer(leader)
         };
         let cached = self.http_offer(CACHED_SEQUENCE, self.addresses_from(leader));
@@ -232,7 +262,7 @@ impl Highwater {
         let offers = |sequence| {
             [leader, leader + 1].map(|node| Offer {
                 follower: node != leader,
-                ..self.http_offer(sequence, vec![self.node(node).api])
+                ..self.http_offer(sequence, vec![self.api(node)])
             })
         };
         let sequences = [SEQUENCE, CACHED_SEQUENCE].into_iter();
@@ -268,19 +298,21 @@ fn request_error(fault: Fault) -> BenchError {
     BenchError::Worker { subject, fault }
 }
 
-async fn is_ready(api: SocketAddr) -> bool {
-    matches!(request_once(api, "GET", "/readyz", "").await, Ok((200, _)))
+async fn is_ready(api: SocketAddr, credentials: Option<&Credentials>) -> bool {
+    let response = request_once(api, credentials, "GET", "/readyz", "").await;
+    matches!(response, Ok((200, _)))
 }
 
 /// Sends one request to a node over a new connection.
-async fn request_once(
+pub(crate) async fn request_once(
     api: SocketAddr,
+    credentials: Option<&Credentials>,
     method: &str,
     path: &str,
     body: &str,
 ) -> Result<(u16, String), Fault> {
     let response = tokio::time::timeout(REQUEST_TIMEOUT, async {
-        let mut http = HttpConnection::open(api).await?;
+        let mut http = HttpConnection::open(api, credentials).await?;
         let (status, body) = http.exchange(&request(method, path, body)).await?;
         Ok((status, String::from_utf8_lossy(body).into_owned()))
     });
@@ -302,6 +334,14 @@ impl Peer for Highwater {
         command.arg(self.data(node)).args(self.options);
         let own = self.node(node);
         command.args(["--peer-listen", &own.peer.to_string()]);
+        if self.admin.is_some() {
+            let config = self.directory.join(production::CONFIG);
+            command.arg("--config").arg(config);
+        }
+        if let Setup::Production = self.setup {
+            let log = self.directory.join(format!("grants-{id}"));
+            command.arg("--grant-log").arg(log);
+        }
         if let Setup::Protocols = self.setup {
             command.args(["--redis-listen", &own.redis.to_string()]);
             command.args(["--postgres-listen", &own.postgres.to_string()]);
@@ -315,6 +355,10 @@ impl Peer for Highwater {
     fn ready<'a>(&'a mut self, servers: &'a mut [Server]) -> PeerFuture<'a, ()> {
         Box::pin(async {
             self.wait_until_ready(servers).await?;
+            if self.admin.is_some() && self.worker.is_none() {
+                let worker = production::create_token(&self.program, &self.directory, self.api(0))?;
+                self.worker = Some(worker);
+            }
             self.create(SEQUENCE, "").await?;
             self.create(CACHED_SEQUENCE, CACHED_SETTINGS).await
         })
@@ -323,7 +367,8 @@ impl Peer for Highwater {
     fn leader_now(&self) -> Pin<Box<dyn Future<Output = Option<usize>> + '_>> {
         Box::pin(async {
             for (node, Node { api, .. }) in self.nodes.iter().enumerate() {
-                let Ok((200, body)) = request_once(*api, "GET", "/v1/cluster", "").await else {
+                let response = request_once(*api, self.admin.as_ref(), "GET", "/v1/cluster", "");
+                let Ok((200, body)) = response.await else {
                     continue;
                 };
                 let cluster: Option<ClusterBody> = serde_json::from_str(&body).ok();
@@ -344,7 +389,8 @@ impl Peer for Highwater {
 
     fn offers(&self, leader: usize) -> Vec<Offer> {
         match self.setup {
-            Setup::Http => self.spread_offers(leader),
+            Setup::Http | Setup::Production => self.spread_offers(leader),
+            Setup::Previous | Setup::Secured => vec![self.main_offer(leader)],
             Setup::Protocols => self.protocol_offers(leader),
             Setup::Delayed(round_trip) => {
                 let mut offers = self.single_node_offers(leader);
@@ -357,7 +403,7 @@ impl Peer for Highwater {
     }
 
     fn source_without(&self, node: usize) -> Option<Arc<dyn Source>> {
-        let others = vec![self.node(node + 1).api, self.node(node + 2).api];
+        let others = vec![self.api(node + 1), self.api(node + 2)];
         Some(self.http_offer(SEQUENCE, others).source)
     }
 }

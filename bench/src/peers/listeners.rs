@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 
 use super::postgres::PostgresSource;
 use super::{Highwater, Offer, SEQUENCE, mariadb, redis};
-use crate::leases::{HttpSource, RequestKind};
+use crate::leases::{HttpSource, RequestKind, spread_name};
 use crate::load::{Connection, Fault, Grant, LoadFuture, Source, push_id};
 use crate::report::data::Subject;
 use crate::report::fairness::Background;
@@ -47,7 +47,10 @@ impl Highwater {
             Background::Ordinary => http(node.api, RequestKind::One(name)),
             Background::MultiLease => http(node.api, RequestKind::Several(name, ids)),
             Background::TinyId => http(node.tinyid, RequestKind::TinyId(name, ids)),
-            Background::Pipeline => redis::offer(SUBJECT, node.redis, name, ids),
+            Background::Pipeline => {
+                let source = redis::RedisSource::spread(node.redis, (0..ids).map(spread_name));
+                Offer::new(SUBJECT, "spread", source)
+            }
             Background::Series => Offer::new(SUBJECT, name, SeriesSource(node.postgres, ids)),
         }
     }

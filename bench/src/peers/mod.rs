@@ -6,6 +6,7 @@ mod highwater;
 mod listeners;
 mod mariadb;
 mod postgres;
+mod production;
 mod redis;
 mod tsoracle;
 
@@ -28,7 +29,7 @@ use crate::process::{self, POLL_INTERVAL, Server, WAIT_TIMEOUT};
 use crate::report::data::Subject;
 use crate::usage::Meter;
 
-pub(crate) use highwater::{CACHED_SEQUENCE, Highwater, SEQUENCE, Setup};
+pub(crate) use highwater::{CACHED_SEQUENCE, Highwater, SEQUENCE, Setup, request_once};
 pub(crate) use redis::{Durability, Redis};
 
 /// The pause after stopping servers, per MiB of their memory. A virtual machine returns freed
@@ -163,6 +164,7 @@ pub(crate) fn create(bench: &mut Bench<'_>, system: System) -> Result<Box<dyn Pe
     let tsoracle = &bench.plan.tsoracle;
     Ok(match system {
         System::Highwater => Box::new(highwater(bench, Setup::Http)?),
+        System::Production => Box::new(highwater(bench, Setup::Production)?),
         System::Limits => Box::new(handler::Handler::new(new_directory(bench, "baseline")?)?),
         System::Tsoracle => {
             let directory = prepare(bench, "tsoracle", tsoracle)?;
@@ -184,7 +186,10 @@ pub(crate) fn create(bench: &mut Bench<'_>, system: System) -> Result<Box<dyn Pe
 
 /// Creates a Highwater cluster with a new data directory, and records its version.
 pub(crate) fn highwater(bench: &mut Bench<'_>, setup: Setup) -> Result<Highwater, BenchError> {
-    let binary = &bench.plan.dist;
+    let binary = match setup {
+        Setup::Previous => bench.plan.previous.as_ref().ok_or(BenchError::NoPrevious)?,
+        _ => &bench.plan.dist,
+    };
     let directory = prepare(bench, "Highwater", binary)?;
     Highwater::new(binary.clone(), setup, directory)
 }

@@ -1,4 +1,4 @@
-//! Redis `INCRBY` on a single server.
+//! Redis `INCRBY` on a single server, or on a primary with 2 replicas.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -16,12 +16,21 @@ use crate::report::data::{PIPELINE, Subject};
 const KEY: &str = "counter";
 /// Keys created per pipeline.
 const CREATE_BATCH: usize = 1000;
+/// Waits until the primary and 1 replica have fsynced the connection's writes. It must not directly
+/// follow a write in a pipeline, for the reason in docs/reference/benchmarks.md.
+const WAITAOF: &str = "*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n$1\r\n1\r\n$1\r\n0\r\n";
+/// Its reply is an array of 2 numbers.
+const WAITAOF_LINES: usize = 3;
+/// Waits until 1 replica has received the connection's writes.
+const WAIT: &str = "*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n";
 
 /// The way Redis stores an increment.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Durability {
     /// In an append-only file that is fsynced before each response.
     Fsync,
+    /// In such files on the primary and on at least 1 of its 2 replicas.
+    Replicated,
     /// In memory, with occasional snapshots, as in Redis's default configuration.
     Default,
 }
@@ -42,18 +51,13 @@ impl Redis {
         })
     }
 
-    /// Creates `keys` keys with one `INCR` each. Fails unless each returns 1.
+    /// Creates `keys` keys with one increment each. Fails unless each returns 1.
     pub(crate) async fn create_keys(&self, name: Naming, keys: u32) -> Result<(), Fault> {
         for numbers in Vec::from_iter(0..keys).chunks(CREATE_BATCH) {
-            let commands = numbers.iter().map(|key| format!("INCR {}\r\n", name(*key)));
-            let source = RedisSource {
-                address: self.address,
-                request: commands.collect(),
-                commands: numbers.len(),
-            };
+            let source = RedisSource::spread(self.address, numbers.iter().copied().map(name));
             let (mut connection, mut granted) = (source.connect(0, 0).await?, Vec::new());
             connection.send_request(&mut granted).await?;
-            if granted.iter().any(|grant| *grant != Grant::one(1)) {
+            if granted.iter().any(|grant| grant.first != 1) {
                 return Err(Fault::lost("a new key did not start at 1"));
             }
         }
@@ -63,23 +67,33 @@ impl Redis {
 
 impl Peer for Redis {
     fn nodes(&self) -> usize {
-        1
+        match self.durability {
+            Durability::Replicated => 3,
+            Durability::Fsync | Durability::Default => 1,
+        }
     }
 
-    fn start(&self, _node: usize) -> Result<Server, BenchError> {
+    fn start(&self, node: usize) -> Result<Server, BenchError> {
         let mut command = process::command("redis-server", User::Own);
-        command.args([
-            "--port",
-            &self.address.port().to_string(),
-            "--bind",
-            "127.0.0.1",
-        ]);
-        if let Durability::Fsync = self.durability {
+        let mut port = self.address.port().to_string();
+        if 0 < node {
+            command.args(["--replicaof", "127.0.0.1", &port]);
+            port = process::free_address()?.port().to_string();
+        }
+        command.args(["--bind", "127.0.0.1", "--port", &port]);
+        if let Durability::Fsync | Durability::Replicated = self.durability {
             command.args(["--appendonly", "yes", "--appendfsync", "always"]);
             command.args(["--save", ""]);
         }
-        command.arg("--dir").arg(&self.directory);
-        Server::start("redis", &self.directory, command)
+        if let Durability::Replicated = self.durability {
+            // The primary then rejects the readiness check until both replicas are online.
+            command.args(["--min-replicas-to-write", "2"]);
+            command.args(["--repl-diskless-sync-delay", "0"]);
+        }
+        let data = self.directory.join(node.to_string());
+        std::fs::create_dir_all(&data).map_err(BenchError::file(&data, "create"))?;
+        command.arg("--dir").arg(&data);
+        Server::start("redis", &data, command)
     }
 
     fn ready<'a>(&'a mut self, servers: &'a mut [Server]) -> PeerFuture<'a, ()> {
@@ -100,9 +114,13 @@ impl Peer for Redis {
         offer(Subject::Redis, self.address, KEY, 1)
     }
 
-    fn offers(&self, leader: usize) -> Vec<Offer> {
-        let pipelined = offer(Subject::Redis, self.address, KEY, PIPELINE);
-        vec![self.main_offer(leader), pipelined]
+    fn offers(&self, _leader: usize) -> Vec<Offer> {
+        let subjects: &[Subject] = match self.durability {
+            Durability::Replicated => &Subject::REPLICATED_REDIS,
+            Durability::Fsync | Durability::Default => &[Subject::Redis],
+        };
+        let offers = |subject| [1, PIPELINE].map(|depth| offer(subject, self.address, KEY, depth));
+        subjects.iter().copied().flat_map(offers).collect()
     }
 }
 
@@ -114,30 +132,57 @@ pub(super) fn offer(
     key: &'static str,
     commands: u32,
 ) -> Offer {
+    let mut source = RedisSource::new(address, key, commands);
+    let (increments, lines) = (increment(key).repeat(source.grants), source.grants);
+    let counter = match subject {
+        Subject::RedisWaitPipelined => {
+            source.steps = vec![(increments + WAIT + WAITAOF, lines + 1 + WAITAOF_LINES)];
+            "replicated"
+        }
+        Subject::RedisWaitSeparate => {
+            source.steps.push((WAITAOF.to_owned(), WAITAOF_LINES));
+            "replicated"
+        }
+        _ => key,
+    };
     Offer {
         leases: commands,
-        ..Offer::new(subject, key, RedisSource::new(address, key, commands))
+        ..Offer::new(subject, counter, source)
     }
 }
 
+fn increment(key: &str) -> String {
+    let length = key.len();
+    format!("*3\r\n$6\r\nINCRBY\r\n${length}\r\n{key}\r\n$1\r\n1\r\n")
+}
+
 #[derive(Clone)]
-struct RedisSource {
+pub(super) struct RedisSource {
     address: SocketAddr,
-    request: String,
-    commands: usize,
+    /// The commands of each round trip, and the number of lines in their replies.
+    steps: Vec<(String, usize)>,
+    /// The number of increments. They precede all other commands.
+    grants: usize,
+    /// Whether each increment has its own key.
+    spread: bool,
 }
 
 impl RedisSource {
     fn new(address: SocketAddr, key: &str, commands: u32) -> Self {
-        let command = format!(
-            "*3\r\n$6\r\nINCRBY\r\n${}\r\n{key}\r\n$1\r\n1\r\n",
-            key.len()
-        );
-        let commands = usize::try_from(commands).unwrap_or(1);
+        Self {
+            spread: false,
+            ..Self::spread(address, (0..commands).map(|_| key.to_owned()))
+        }
+    }
+
+    /// Creates a pipeline that increments each key once.
+    pub(super) fn spread(address: SocketAddr, keys: impl Iterator<Item = String>) -> Self {
+        let commands = Vec::from_iter(keys.map(|key| increment(&key)));
         Self {
             address,
-            request: command.repeat(commands),
-            commands,
+            steps: vec![(commands.concat(), commands.len())],
+            grants: commands.len(),
+            spread: true,
         }
     }
 }
@@ -165,21 +210,28 @@ struct Counter {
 impl Connection for Counter {
     fn send_request<'a>(&'a mut self, granted: &'a mut Vec<Grant>) -> LoadFuture<'a, ()> {
         Box::pin(async {
-            self.stream
-                .write_all(self.source.request.as_bytes())
-                .await?;
             self.replies.clear();
-            // Each reply is one line, whether it is a number or an error.
             let lines = |bytes: &[u8]| bytes.iter().filter(|byte| **byte == b'\n').count();
-            while lines(&self.replies) < self.source.commands {
-                if self.stream.read_buf(&mut self.replies).await? == 0 {
-                    return Err(Fault::lost("connection closed"));
+            let mut expected = 0;
+            for (commands, reply_lines) in &self.source.steps {
+                self.stream.write_all(commands.as_bytes()).await?;
+                expected += reply_lines;
+                // A failed `WAITAOF` replies with only 1 line, so its increments never count.
+                while lines(&self.replies) < expected {
+                    if self.stream.read_buf(&mut self.replies).await? == 0 {
+                        return Err(Fault::lost("connection closed"));
+                    }
                 }
             }
             let mut result = Ok(());
-            for reply in String::from_utf8_lossy(&self.replies).lines() {
+            let replies = String::from_utf8_lossy(&self.replies);
+            for (reply, position) in replies.lines().take(self.source.grants).zip(0..) {
+                let sequence = if self.source.spread { position } else { 0 };
                 match reply.strip_prefix(':').and_then(|text| text.parse().ok()) {
-                    Some(value) => granted.push(Grant::one(value)),
+                    Some(value) => granted.push(Grant {
+                        sequence,
+                        ..Grant::one(value)
+                    }),
                     None => result = Err(Fault::lost(reply)),
                 }
             }

@@ -16,12 +16,7 @@ pub(super) fn rate(results: &Results, caller: Caller, source: IdSource) -> Optio
 }
 
 /// Summarizes the ratio between two sources of one caller, taken per round.
-pub(super) fn ratio(
-    results: &Results,
-    caller: Caller,
-    source: IdSource,
-    other: IdSource,
-) -> Option<Spread> {
+fn ratio(results: &Results, caller: Caller, source: IdSource, other: IdSource) -> Option<Spread> {
     let pair = |(round, rate)| {
         let mut others = results.id_rates(caller, other);
         let (_, other) = others.find(|(other_round, _)| *other_round == round)?;

@@ -30,6 +30,7 @@ pub(crate) struct Run {
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Part {
     Load,
+    Configurations,
     Protocols,
     RoundTrip,
     Failover,
@@ -41,8 +42,9 @@ pub(crate) enum Part {
 }
 
 impl Part {
-    pub(crate) const ALL: [Self; 9] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::Load,
+        Self::Configurations,
         Self::Protocols,
         Self::RoundTrip,
         Self::Failover,
@@ -57,6 +59,7 @@ impl Part {
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Load => "load",
+            Self::Configurations => "configurations",
             Self::Protocols => "protocols",
             Self::RoundTrip => "round-trip",
             Self::Failover => "failover",
@@ -107,6 +110,13 @@ pub(crate) enum Subject {
     /// Three nodes, over HTTP.
     Highwater,
     HighwaterCached,
+    /// With TLS, a token and the peer secret.
+    Secured,
+    /// Secured, and with the grant log.
+    Production,
+    ProductionCached,
+    /// The previous release.
+    Previous,
     /// Highwater's listeners for other protocols.
     RedisListener,
     RedisListenerCached,
@@ -115,6 +125,9 @@ pub(crate) enum Subject {
     Tsoracle,
     EtcdPut,
     Redis,
+    /// Redis with 2 replicas. `WAITAOF` is in the increment's pipeline, or follows its reply.
+    RedisWaitPipelined,
+    RedisWaitSeparate,
     PostgresNextval,
     PostgresUpdate,
     MariadbReplace,
@@ -124,9 +137,11 @@ pub(crate) enum Subject {
 
 impl Subject {
     /// The subjects of the `load` part, in table order.
-    pub(crate) const ALL: [Self; 10] = [
+    pub(crate) const ALL: [Self; 12] = [
         Self::Highwater,
         Self::HighwaterCached,
+        Self::Production,
+        Self::ProductionCached,
         Self::Tsoracle,
         Self::EtcdPut,
         Self::Redis,
@@ -136,12 +151,18 @@ impl Subject {
         Self::MariadbSegment,
         Self::Handler,
     ];
+    pub(crate) const REPLICATED_REDIS: [Self; 2] =
+        [Self::RedisWaitPipelined, Self::RedisWaitSeparate];
 
     /// Returns the name shown in tables.
     pub(crate) const fn title(self) -> &'static str {
         match self {
             Self::Highwater => "Highwater",
             Self::HighwaterCached => "Highwater, cached sequence",
+            Self::Secured => "Highwater, production without the grant log",
+            Self::Production => "Highwater, production",
+            Self::ProductionCached => "Highwater, production, cached sequence",
+            Self::Previous => "Highwater, previous release",
             Self::RedisListener => "Highwater, INCRBY",
             Self::RedisListenerCached => "Highwater, INCRBY, cached sequence",
             Self::PostgresListener => "Highwater, nextval",
@@ -149,6 +170,8 @@ impl Subject {
             Self::Tsoracle => "tsoracle, GetSeq",
             Self::EtcdPut => "etcd, revision of a put",
             Self::Redis => "Redis, INCRBY, appendfsync always",
+            Self::RedisWaitPipelined => "Replicated Redis, pipelined WAITAOF",
+            Self::RedisWaitSeparate => "Replicated Redis, separate WAITAOF",
             Self::PostgresNextval => "PostgreSQL, nextval",
             Self::PostgresUpdate => "PostgreSQL, UPDATE … RETURNING",
             Self::MariadbReplace => "MariaDB, REPLACE + LAST_INSERT_ID (Flickr)",
@@ -160,20 +183,13 @@ impl Subject {
     /// Returns where a number is stored before the response is sent.
     pub(crate) const fn storage(self) -> &'static str {
         match self {
-            Self::Highwater
-            | Self::HighwaterCached
-            | Self::RedisListener
-            | Self::RedisListenerCached
-            | Self::PostgresListener
-            | Self::PostgresListenerCached
-            | Self::Tsoracle
-            | Self::EtcdPut => "2 of 3 disks",
             Self::Redis
             | Self::PostgresNextval
             | Self::PostgresUpdate
             | Self::MariadbReplace
             | Self::MariadbSegment => "1 disk",
             Self::Handler => "memory",
+            _ => "2 of 3 disks",
         }
     }
 }
@@ -221,11 +237,15 @@ pub(crate) enum Sample {
     Memory(Memory),
     Sizing(Sizing),
     Fairness(Fairness),
+    /// The resident memory of an idle node, as the highest among the nodes.
+    Idle {
+        subject: Subject,
+        mib: f64,
+    },
     /// The time for nodes restarted with existing data to become ready.
     Start {
         existing: u32,
         seconds: f64,
-        memory_mib: f64,
     },
 }
 
@@ -253,8 +273,6 @@ pub(crate) struct Load {
     pub(crate) memory_mib: f64,
     /// The fraction of total CPU capacity used by processes other than the servers and workers.
     pub(crate) others_busy: f64,
-    /// The one-minute load average at the end.
-    pub(crate) load_average: f64,
     /// The number of rejected or lost requests, by error message.
     #[serde(skip_serializing_if = "BTreeMap::is_empty", default)]
     pub(crate) faults: BTreeMap<String, u64>,

@@ -15,6 +15,8 @@ pub(crate) struct Fairness {
     pub(crate) background: Background,
     pub(crate) p99_us: f64,
     pub(crate) max_us: f64,
+    /// The median latency of `/metrics`.
+    pub(crate) metrics_us: f64,
     /// The throughput of the background load.
     pub(crate) ids_per_second: f64,
     pub(crate) elections: u64,
@@ -69,7 +71,7 @@ impl Background {
             Self::Ordinary => "Ordinary HTTP leases",
             Self::TinyId => "TinyId batches",
             Self::Series => "PostgreSQL `generate_series`",
-            Self::Pipeline => "Redis pipelines",
+            Self::Pipeline => "Redis pipelines of different keys",
             Self::MultiLease => "HTTP multi-leases",
         }
     }
@@ -94,6 +96,7 @@ pub(super) fn fairness(results: &Results) -> String {
         "Light p99, ms",
         "Relative to ordinary",
         "Light maximum, ms",
+        "`/metrics`, ms",
         "Elections",
         "Light errors",
         "Background errors",
@@ -115,6 +118,7 @@ pub(super) fn fairness(results: &Results) -> String {
                 cell(spread(|sample| sample.p99_us / 1000.0)),
                 cell(Spread::of(all().filter_map(ratio))),
                 cell(spread(|sample| sample.max_us / 1000.0)),
+                cell(spread(|sample| sample.metrics_us / 1000.0)),
                 total(|sample| sample.elections),
                 total(|sample| sample.light_faults.values().sum()),
                 total(|sample| sample.background_faults.values().sum()),

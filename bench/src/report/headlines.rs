@@ -1,10 +1,10 @@
 //! Generates the README's table of headline figures.
 
 use super::availability::outage;
-use super::clients;
 use super::data::{Caller, Failure, IdSource, Part, Run, Subject, WORKERS, Work};
 use super::figures::{count, number, p50_ms, rate};
 use super::markdown::{row, table};
+use super::{clients, ratios};
 
 /// Returns the table, with one row per figure that was measured.
 pub(crate) fn headlines(run: &Run) -> String {
@@ -13,28 +13,20 @@ pub(crate) fn headlines(run: &Run) -> String {
             "Throughput with 64 clients, each lease fsynced on a quorum",
             throughput(run),
         ),
+        (
+            "The same with TLS, authentication and the grant log",
+            production(run),
+        ),
         ("Lease latency with 1 client", latency(run)),
         ("Redis protocol with 64 clients", redis(run)),
+        ("Ids from a client's buffer, on 1 thread", buffer(run)),
         (
-            "Ids from the Rust client's buffer, on 1 thread",
-            buffer(run, Caller::Rust),
+            "Failover after the leader crashes",
+            failover(run, Failure::Crash),
         ),
         (
-            "Ids from the Python client's buffer",
-            buffer(run, Caller::Python),
-        ),
-        (
-            "Ids from the Node client's buffer",
-            buffer(run, Caller::Node),
-        ),
-        (
-            "Ids from the Java client's buffer",
-            buffer(run, Caller::Java),
-        ),
-        ("Ids from the Go client's buffer", buffer(run, Caller::Go)),
-        (
-            "Time to the next grant after the leader is killed",
-            failover(run),
+            "Failover after a silent loss of the leader",
+            failover(run, Failure::Silence),
         ),
         ("Memory of a node", memory(run)),
     ];
@@ -53,6 +45,13 @@ fn throughput(run: &Run) -> Option<String> {
     Some(format!("{leases} leases per second, {ratio} × etcd"))
 }
 
+fn production(run: &Run) -> Option<String> {
+    let results = run.parts.get(&Part::Configurations)?;
+    let [own, plain] = [Subject::Production, Subject::Highwater].map(|s| Work::plain(s, WORKERS));
+    let ratio = number(results.ratio(own, plain, rate)?.median);
+    Some(format!("{ratio} × that throughput"))
+}
+
 fn latency(run: &Run) -> Option<String> {
     let results = run.parts.get(&Part::Load)?;
     let latency = results.spread(Work::plain(Subject::Highwater, 1), p50_ms)?;
@@ -64,25 +63,26 @@ fn redis(run: &Run) -> Option<String> {
     let [own, redis] = [Subject::RedisListener, Subject::Redis].map(|s| Work::plain(s, WORKERS));
     let ids = number(results.spread(own, rate)?.median);
     let ratio = number(results.ratio(own, redis, rate)?.median);
+    let replicated = number(ratios::to_replicated_redis(results, own)?.median);
     Some(format!(
-        "{ids} per second, {ratio} × one Redis with `appendfsync always`"
+        "{ids} per second, {replicated} × Redis that also fsyncs on 2 of 3 nodes, {ratio} × Redis that fsyncs on 1"
     ))
 }
 
-fn buffer(run: &Run, caller: Caller) -> Option<String> {
+fn buffer(run: &Run) -> Option<String> {
     let results = run.parts.get(&Part::Clients)?;
-    let millions = number(clients::rate(results, caller, IdSource::Buffer)?.median / 1e6);
-    let ratio = clients::ratio(results, caller, IdSource::Buffer, IdSource::Redis);
-    let ratio = ratio.map_or_else(String::new, |ratio| {
-        format!(", {} × one Redis `INCR` per id", number(ratio.median))
-    });
-    Some(format!("{millions} million per second{ratio}"))
+    let rate = |caller| clients::rate(results, caller, IdSource::Buffer);
+    let [python, rust] =
+        [rate(Caller::Python)?, rate(Caller::Rust)?].map(|rate| number(rate.median / 1e6));
+    Some(format!(
+        "{python} million per second in Python, {rust} million in Rust"
+    ))
 }
 
-fn failover(run: &Run) -> Option<String> {
+fn failover(run: &Run, failure: Failure) -> Option<String> {
     let results = run.parts.get(&Part::Failover)?;
     let median = |subject| {
-        let outage = outage(results, Failure::Crash, subject)?;
+        let outage = outage(results, failure, subject)?;
         Some(number(outage.median))
     };
     let (own, etcd) = (median(Subject::Highwater)?, median(Subject::EtcdPut)?);

@@ -1,24 +1,18 @@
 //! Generates the tables that compare loads with each other.
 
+use super::availability::outage;
 use super::data::{
-    LimitKind, PIPELINE, ROUND_TRIP_MS, ROUND_TRIP_WORKERS, Results, Subject, WORKERS, Work,
+    Failure, LimitKind, PIPELINE, ROUND_TRIP_MS, ROUND_TRIP_WORKERS, Results, Sample, Subject,
+    WORKERS, Work,
 };
-use super::figures::{Spread, p50_ms, rate};
+use super::figures::{Spread, number, p50_ms, rate};
 use super::markdown::{captioned, cell, row, table};
-
-/// Formats a two-column table of the figures that were measured.
-fn figures(head: [&str; 2], figures: &[(String, Option<Spread>)]) -> String {
-    let mut rows = vec![row(head)];
-    let measured = figures.iter().filter(|(_, spread)| spread.is_some());
-    rows.extend(measured.map(|(name, spread)| row([name, &cell(*spread)])));
-    table(&rows)
-}
 
 /// Compares Highwater with other systems and with the machine's limits.
 pub(super) fn comparison(results: &Results) -> String {
     use Subject::{EtcdPut, Handler, Highwater, Tsoracle};
 
-    let mut rows = Vec::new();
+    let mut ratios = Vec::new();
     for (other, name) in [
         (EtcdPut, "etcd put"),
         (Tsoracle, "tsoracle"),
@@ -27,7 +21,7 @@ pub(super) fn comparison(results: &Results) -> String {
         for workers in [1, WORKERS] {
             let (own, other) = (Work::plain(Highwater, workers), Work::plain(other, workers));
             let name = format!("Throughput vs. {name}, c={workers}");
-            rows.push((name, results.ratio(own, other, rate)));
+            ratios.push((name, results.ratio(own, other, rate)));
         }
     }
     let append = Spread::of(
@@ -38,8 +32,70 @@ pub(super) fn comparison(results: &Results) -> String {
     let latency = append.and_then(|sync| {
         results.spread(Work::plain(Highwater, 1), |load| load.p50_us / sync.median)
     });
-    rows.push(("p50 latency vs. one fdatasync, c=1".to_owned(), latency));
-    figures(["Comparison", "Ratio"], &rows)
+    ratios.push(("p50 latency vs. one fdatasync, c=1".to_owned(), latency));
+    let mut rows = vec![row(["Comparison", "Ratio"])];
+    ratios.retain(|(_, ratio)| ratio.is_some());
+    rows.extend(
+        ratios
+            .iter()
+            .map(|(name, ratio)| row([name, &cell(*ratio)])),
+    );
+    table(&rows)
+}
+
+/// Compares the production configuration with the plain one.
+pub(super) fn production(results: &Results) -> String {
+    let plain = Work::plain(Subject::Highwater, WORKERS);
+    let mut rows = vec![row([
+        "System",
+        "Grants/s, c=64",
+        "Relative to plain",
+        "Server CPU per grant, µs",
+        "Worker CPU per grant, µs",
+    ])];
+    for subject in [Subject::Highwater, Subject::Secured, Subject::Production] {
+        let work = Work { subject, ..plain };
+        rows.push(vec![
+            subject.title().to_owned(),
+            cell(results.spread(work, rate)),
+            cell(results.ratio(work, plain, rate)),
+            cell(results.spread(work, |load| load.server_cpu_us)),
+            cell(results.spread(work, |load| load.client_cpu_us)),
+        ]);
+    }
+    table(&rows)
+}
+
+/// Compares the previous release with this one.
+pub(super) fn releases(results: &Results) -> String {
+    let current = Work::plain(Subject::Highwater, WORKERS);
+    let mut rows = vec![row([
+        "System",
+        "Grants/s, c=64",
+        "Relative to this release",
+        "Outage after a crash, ms",
+        "Idle memory, MiB",
+    ])];
+    for sample in &results.samples {
+        if let Sample::Idle { subject, mib } = *sample {
+            let work = Work { subject, ..current };
+            rows.push(vec![
+                subject.title().to_owned(),
+                cell(results.spread(work, rate)),
+                cell(results.ratio(work, current, rate)),
+                cell(outage(results, Failure::Crash, subject)),
+                number(mib),
+            ]);
+        }
+    }
+    table(&rows)
+}
+
+/// Summarizes the throughput of `work` relative to the faster way to use replicated Redis.
+pub(super) fn to_replicated_redis(results: &Results, work: Work) -> Option<Spread> {
+    let ways = Subject::REPLICATED_REDIS.into_iter();
+    let ratios = ways.filter_map(|subject| results.ratio(work, Work { subject, ..work }, rate));
+    ratios.min_by(|one, other| one.median.total_cmp(&other.median))
 }
 
 /// Compares the Redis and PostgreSQL listeners with Redis and PostgreSQL.
@@ -47,26 +103,34 @@ pub(super) fn protocols(results: &Results) -> String {
     use Subject::{PostgresListener, PostgresListenerCached, PostgresNextval};
     use Subject::{Redis, RedisListener, RedisListenerCached};
 
-    let redis = [Redis, RedisListener, RedisListenerCached];
-    let postgres = [PostgresNextval, PostgresListener, PostgresListenerCached];
+    let [pipelined, separate] = Subject::REPLICATED_REDIS;
+    let redis = &[
+        Redis,
+        pipelined,
+        separate,
+        RedisListener,
+        RedisListenerCached,
+    ][..];
+    let postgres = &[PostgresNextval, PostgresListener, PostgresListenerCached];
     let mut rows = vec![row([
         "System",
         "c",
         "Commands per pipeline",
         "Grants/s",
-        "Ratio",
+        "Relative to one server",
+        "Relative to replicated Redis",
     ])];
-    for (subjects @ [original, ..], workers, leases) in [
-        (redis, 1, 1),
-        (redis, WORKERS, 1),
-        (redis, WORKERS, PIPELINE),
-        (postgres, WORKERS, 1),
+    for (original, subjects, workers, leases) in [
+        (Redis, redis, 1, 1),
+        (Redis, redis, WORKERS, 1),
+        (Redis, redis, WORKERS, PIPELINE),
+        (PostgresNextval, postgres, WORKERS, 1),
     ] {
         let work = |subject| Work {
             leases,
             ..Work::plain(subject, workers)
         };
-        for system in subjects.map(work) {
+        for system in subjects.iter().copied().map(work) {
             if let rates @ Some(_) = results.spread(system, rate) {
                 rows.push(vec![
                     system.subject.title().to_owned(),
@@ -74,12 +138,13 @@ pub(super) fn protocols(results: &Results) -> String {
                     leases.to_string(),
                     cell(rates),
                     cell(results.ratio(system, work(original), rate)),
+                    cell(to_replicated_redis(results, system).filter(|_| original == Redis)),
                 ]);
             }
         }
     }
-    let caption = "The same workers use Highwater's [listeners](../guide/protocols.md) and the original systems. The ratio is\n\
-        relative to Redis or PostgreSQL, each a single server without replication.";
+    let caption = "The same workers use Highwater's [listeners](../guide/protocols.md) and the original systems. One server\n\
+        stores a grant on 1 disk. Highwater and [replicated Redis](#replicated-redis) store it on 2 of 3.";
     captioned(caption, &rows)
 }
 

@@ -11,8 +11,14 @@ use super::{availability, clients, fairness, ratios, resources, sizing, throughp
 /// A heading, the part that it reports on, and the function that generates its content.
 type Section = (&'static str, Part, fn(&Results) -> String);
 
-const SECTIONS: [Section; 13] = [
+const SECTIONS: [Section; 15] = [
     ("Comparison", Part::Load, ratios::comparison),
+    (
+        "Production configuration",
+        Part::Configurations,
+        ratios::production,
+    ),
+    ("Previous release", Part::Configurations, ratios::releases),
     ("Throughput", Part::Load, throughput::rates),
     ("Latency", Part::Load, throughput::latencies),
     (

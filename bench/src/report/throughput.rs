@@ -89,9 +89,7 @@ pub(super) fn sequences(results: &Results) -> String {
 fn restarts(results: &Results) -> String {
     let starts = || {
         results.samples.iter().filter_map(|sample| match sample {
-            Sample::Start {
-                existing, seconds, ..
-            } => Some((*existing, *seconds)),
+            Sample::Start { existing, seconds } => Some((*existing, *seconds)),
             _ => None,
         })
     };
