@@ -38,6 +38,7 @@ impl Credentials {
     }
 }
 
+#[expect(deprecated, reason = "the client library also uses ring")]
 fn tls_config(ca: &Path) -> Result<ClientConfig, Box<dyn std::error::Error + Send + Sync>> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(ca)?)?;

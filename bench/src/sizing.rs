@@ -70,10 +70,8 @@ async fn measure_sequences(bench: &mut Bench<'_>) -> Result<(), BenchError> {
         let servers = peers::start(&mut redis).await?;
         let created = redis.create_keys(name, sequences).await;
         created.map_err(BenchError::worker(Subject::Redis))?;
-        record(
-            bench,
-            Sizing::Node(footprint(Stage::Redis, &servers, sequences)),
-        );
+        let footprint = footprint(Stage::Redis, &servers, sequences);
+        record(bench, Sizing::Node(footprint));
         peers::stop(&redis, servers).await?;
     }
 

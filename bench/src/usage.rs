@@ -87,15 +87,15 @@ impl Usage {
 /// A reader of the resource usage of servers and of their disk.
 #[derive(Debug)]
 pub(crate) struct Meter {
-    servers: Vec<u32>,
+    processes: BTreeSet<u32>,
     disk: Option<PathBuf>,
 }
 
 impl Meter {
-    /// Creates a meter for `servers`, their descendants, and the disk that holds `directory`.
+    /// Creates a meter for `servers`, their current descendants, and the disk of `directory`.
     pub(crate) fn new(servers: &[Server], directory: &Path) -> Self {
         Self {
-            servers: servers.iter().map(Server::pid).collect(),
+            processes: Self::tree(servers),
             disk: disk_statistics(directory),
         }
     }
@@ -106,18 +106,18 @@ impl Meter {
             machine_us: machine_us(),
             own: PerThread(cpu_times(std::process::id()).collect()),
             disk: self.disk.as_deref().and_then(disk),
-            servers: PerThread(self.tree().into_iter().flat_map(cpu_times).collect()),
+            servers: PerThread(self.processes.iter().copied().flat_map(cpu_times).collect()),
         }
     }
 
     /// Returns the memory of all servers in bytes, counting shared pages once.
     pub(crate) fn memory(&self) -> u64 {
-        self.tree().into_iter().filter_map(memory).sum()
+        self.processes.iter().copied().filter_map(memory).sum()
     }
 
     /// Returns the process ids of the servers and their descendants. PostgreSQL starts one process
     /// per connection.
-    fn tree(&self) -> BTreeSet<u32> {
+    fn tree(servers: &[Server]) -> BTreeSet<u32> {
         let mut parents = BTreeMap::new();
         for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
             let pid = entry
@@ -131,7 +131,7 @@ impl Meter {
                 parents.insert(pid, parent);
             }
         }
-        let mut tree: BTreeSet<u32> = self.servers.iter().copied().collect();
+        let mut tree: BTreeSet<u32> = servers.iter().map(Server::pid).collect();
         loop {
             let children = parents.iter().filter(|(_, parent)| tree.contains(parent));
             let children: Vec<u32> = children.map(|(pid, _)| *pid).collect();

@@ -109,9 +109,8 @@ impl Offer {
 
     /// Connects the given number of workers and starts them.
     pub(crate) async fn start_workers(&self, workers: usize) -> Result<Workers, BenchError> {
-        let subject = self.subject;
         let workers = Workers::start(Arc::clone(&self.source), workers).await;
-        workers.map_err(|fault| BenchError::Worker { subject, fault })
+        workers.map_err(BenchError::worker(self.subject))
     }
 }
 

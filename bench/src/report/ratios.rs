@@ -76,12 +76,16 @@ pub(super) fn releases(results: &Results) -> String {
         "Outage after a crash, ms",
         "Idle memory, MiB",
     ])];
+    let previous = results.loads(Work::plain(Subject::Previous, WORKERS));
+    let rounds = Vec::from_iter(previous.map(|load| load.round));
     for sample in &results.samples {
         if let Sample::Idle { subject, mib } = *sample {
             let work = Work { subject, ..current };
+            let loads = results.loads(work);
+            let paired = loads.filter(|load| rounds.contains(&load.round));
             rows.push(vec![
                 subject.title().to_owned(),
-                cell(results.spread(work, rate)),
+                cell(Spread::of(paired.map(rate))),
                 cell(results.ratio(work, current, rate)),
                 cell(outage(results, Failure::Crash, subject)),
                 number(mib),
