@@ -141,7 +141,7 @@ impl CliError {
             Self::NoAnswer { within, last } => {
                 Diagnostic::new(format_args!("no node responded within {within:?}"))
                     .because(last)
-                    .hint(hints::for_attempt(&last.reason))
+                    .hint(hints::for_attempt(last))
             }
             Self::NoMember { node } => {
                 Diagnostic::new(format_args!("node {node} is not a member of this cluster"))

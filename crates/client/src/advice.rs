@@ -2,7 +2,27 @@
 
 use highwater_common::connection::ConnectionFailure;
 
-use crate::SetbackReason;
+use crate::{Setback, SetbackReason};
+
+impl Setback {
+    /// Returns the fix for a URL without a port, if the wrong port can explain this failure. Such a
+    /// URL is valid, because a proxy may listen on port 80 or 443.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn port_advice(&self) -> Option<&'static str> {
+        use ConnectionFailure as F;
+        let found_no_node = match &self.reason {
+            SetbackReason::NotConnected { cause } => {
+                matches!(
+                    F::from_message(cause),
+                    Some(F::Refused | F::TimedOut | F::NoRoute)
+                )
+            }
+            reason => matches!(reason, SetbackReason::Foreign { status: ..500 }),
+        };
+        (found_no_node && self.node.is_bare_host()).then_some(ADD_PORT)
+    }
+}
 
 impl SetbackReason {
     pub(crate) fn advice(&self) -> &str {
@@ -24,6 +44,8 @@ impl SetbackReason {
     }
 }
 
+const ADD_PORT: &str = "a URL without a port means port 80, or 443 for https: add the node's port, \
+                        as in HOST:7101, or check the proxy if you use one";
 const CHECK_NODE: &str = "check that the node is running, and that this is its API address";
 
 fn connection_advice(failure: ConnectionFailure) -> &'static str {

@@ -108,7 +108,7 @@ impl ClientError {
     pub fn way_out(&self) -> &str {
         match self {
             Self::Refused { problem } => &problem.hint,
-            Self::Unavailable { last, .. } => last.reason.advice(),
+            Self::Unavailable { last, .. } => last.port_advice().unwrap_or(last.reason.advice()),
             Self::Unknown { way_out, .. } => way_out,
             Self::Fenced { reason, .. } => reason.advice(),
         }

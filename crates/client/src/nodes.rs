@@ -39,6 +39,11 @@ impl NodeUrl {
         self.0.host_str().unwrap_or_default()
     }
 
+    /// Returns whether the address has the default port of its scheme and no path prefix.
+    pub(crate) fn is_bare_host(&self) -> bool {
+        self.0.port().is_none() && self.prefix().is_empty()
+    }
+
     /// Returns the URL of another node at `address`, with the same scheme.
     pub(crate) fn with_address(&self, address: &str) -> Option<Self> {
         format!("{}://{address}", self.0.scheme()).parse().ok()

@@ -1,6 +1,6 @@
 //! Suggests the command or flag that fixes a failed request.
 
-use highwater_client::{ClientError, SetbackReason};
+use highwater_client::{ClientError, Setback, SetbackReason};
 use highwater_common::connection::ConnectionFailure;
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{Problem, ProblemOutcome, facts, hint};
@@ -12,20 +12,23 @@ const CHECK_PORT: &str = "check that --url has the node's API port (--listen), n
 pub(super) fn for_error(error: &ClientError) -> String {
     match error {
         ClientError::Refused { problem } => for_problem(problem).to_owned(),
-        ClientError::Unavailable { last, .. } => for_attempt(&last.reason).to_owned(),
+        ClientError::Unavailable { last, .. } => for_attempt(last).to_owned(),
         ClientError::Unknown { last, way_out } => match &last.reason {
             SetbackReason::Problem(problem) if problem.outcome == ProblemOutcome::Unknown => {
                 format!("{way_out}; if this persists, run `highwater cluster status`")
             }
-            reason => format!("{}; then {way_out}", for_attempt(reason)),
+            _ => format!("{}; then {way_out}", for_attempt(last)),
         },
         ClientError::Fenced { .. } => error.way_out().to_owned(),
     }
 }
 
 /// Returns the fix for a failed attempt at one node.
-pub(super) fn for_attempt(reason: &SetbackReason) -> &str {
-    match reason {
+pub(super) fn for_attempt(attempt: &Setback) -> &str {
+    if let Some(advice) = attempt.port_advice() {
+        return advice;
+    }
+    match &attempt.reason {
         SetbackReason::Problem(problem) => for_problem(problem),
         SetbackReason::NotConnected { cause } | SetbackReason::Lost { cause } => {
             ConnectionFailure::from_message(cause).map_or(CHECK_PORT, for_connection)
@@ -126,7 +129,39 @@ pub(in crate::cli) fn with_name(hint: &str, sequence: &SequenceName) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+
+    #[test]
+    fn missing_port_is_named_only_if_it_can_explain_the_failure() {
+        use ConnectionFailure as F;
+        let failed = |failure: F| SetbackReason::NotConnected {
+            cause: failure.message().to_owned(),
+        };
+        let foreign = |status| SetbackReason::Foreign { status };
+        for (url, reason, is_named) in [
+            ("localhost", failed(F::Refused), true),
+            ("https://a.example/", failed(F::TimedOut), true),
+            ("[::1]", foreign(404), true),
+            ("localhost:7101", failed(F::Refused), false),
+            ("https://a.example/ids", failed(F::Refused), false),
+            ("https://a.example", failed(F::UnknownCa), false),
+            ("a.example", failed(F::UnknownHost), false),
+            ("a.example", foreign(502), false),
+        ] {
+            let node = url.parse().unwrap();
+            let error = ClientError::Unavailable {
+                deadline: Duration::ZERO,
+                attempts: 1,
+                last: Box::new(Setback { node, reason }),
+            };
+
+            for hint in [for_error(&error).as_str(), error.way_out()] {
+                assert_eq!(hint.contains("HOST:7101"), is_named, "{url}: {hint}");
+            }
+        }
+    }
 
     #[test]
     fn no_hint_names_an_http_request() {
