@@ -10,7 +10,7 @@ use highwater_common::wire::{
 use super::args::{Connect, block_on};
 use super::can_stop::CanStop;
 use super::error::{CliError, Exit};
-use super::health::Health;
+use super::health::{Health, quorum_loss};
 use super::output::{Output, Table, or_dash};
 use super::prepare;
 
@@ -207,7 +207,11 @@ fn text(cluster: &ClusterBody, health: &Health) -> String {
         tolerates_loss_of,
         feature_level,
     } = cluster;
-    let leader = leader.map_or_else(|| "no leader".to_owned(), |id| format!("leader {id}"));
+    let leader = match leader {
+        None => "no leader".to_owned(),
+        Some(_) if quorum_loss(members).is_some() => "no quorum".to_owned(),
+        Some(id) => format!("leader {id}"),
+    };
     let mut text =
         format!("cluster {id}, epoch {epoch}, {leader}, term {term}, reported by node {node}\n");
     if let Some(losses) = tolerates_loss_of.filter(|_| health.is_serving()) {
@@ -267,12 +271,14 @@ pub(super) fn members_table(members: &[MemberBody]) -> Table {
     members
         .iter()
         .fold(Table::new().row(heading), |table, member| {
-            table.row(row(member))
+            table.row(row(member, members))
         })
 }
 
-fn row(member: &MemberBody) -> [String; 8] {
+fn row(member: &MemberBody, members: &[MemberBody]) -> [String; 8] {
     let role = match member.role {
+        // One word, so that scripts can still split the row at spaces.
+        MemberRole::Leader if quorum_loss(members).is_some() => "leader/no-quorum",
         MemberRole::Leader => "leader",
         MemberRole::Follower => "follower",
         MemberRole::Learner => "learner",
@@ -315,7 +321,7 @@ mod tests {
         assert_eq!(
             text(&cluster, &Health::of(&cluster)),
             "cluster c, epoch 1, no leader, term 3, reported by node 2\n\
-             unavailable: the cluster has no leader\n\
+             unavailable: the cluster has no leader; see docs/operate/alerts.md#highwaternoleader\n\
              feature level 1 in use; node 1 has not reported a level\n\
              ID  ROLE      API             PEER            REACHABLE  MATCH  LAG  VERSION\n\
              1   follower  127.0.0.1:7101  127.0.0.1:7201  -          17     -    -\n"

@@ -11,6 +11,7 @@ use highwater_common::sequence::SequenceName;
 use highwater_history::CheckError;
 
 use super::error::CliError;
+use super::health::with_runbook;
 use crate::marks::Location;
 
 /// An error message with an optional cause and fix. If both are absent, `what` holds the whole
@@ -127,17 +128,17 @@ impl CliError {
                 sequence,
                 done,
                 source,
-            } => import_diagnostic(
-                location,
-                *done,
-                Diagnostic::for_sequence(sequence, source),
-                source,
-            ),
-            Self::NotReady { within, missing } => {
-                Diagnostic::new(format_args!("the cluster is not ready after {within:?}"))
-                    .because(missing)
-                    .hint("start the missing nodes, or raise --timeout")
-            }
+            } => import_diagnostic(location, *done, sequence, source),
+            Self::NotReady {
+                within,
+                missing,
+                runbook,
+            } => Diagnostic::new(format_args!("the cluster is not ready after {within:?}"))
+                .because(missing)
+                .hint(with_runbook(
+                    "start the missing nodes, or raise --timeout",
+                    *runbook,
+                )),
             Self::NoAnswer { within, last } => {
                 Diagnostic::new(format_args!("no node responded within {within:?}"))
                     .because(last)
@@ -193,9 +194,10 @@ impl CliError {
 fn import_diagnostic(
     location: &Location,
     done: usize,
-    diagnostic: Diagnostic,
+    sequence: &SequenceName,
     error: &ClientError,
 ) -> Diagnostic {
+    let diagnostic = Diagnostic::for_sequence(sequence, error);
     let what = format!("{location}: {}", diagnostic.what);
     let diagnostic = Diagnostic { what, ..diagnostic };
     let finish = match (done, error) {

@@ -19,6 +19,7 @@ use highwater_server::security::SecurityError;
 use rustix::io::Errno;
 
 use super::diagnostic::{Diagnostic, SEE_HELP};
+use super::health::QUORUM_RUNBOOK;
 use crate::agent::AgentError;
 use crate::marks::Location;
 
@@ -105,6 +106,8 @@ pub(super) enum CliError {
         within: Duration,
         /// The condition that is not met.
         missing: String,
+        /// The manual's section on the cause, if there is one.
+        runbook: Option<&'static str>,
     },
     /// No node responded in time.
     #[error("no node responded within {within:?}: {last}")]
@@ -114,7 +117,9 @@ pub(super) enum CliError {
         last: Box<Setback>,
     },
     /// The nodes responded, but none knew a leader.
-    #[error("the cluster has no leader; `highwater status` shows which nodes are unreachable")]
+    #[error(
+        "the cluster has no leader; `highwater status` shows which nodes are unreachable; see {QUORUM_RUNBOOK}"
+    )]
     NoLeader,
     /// There is no learner to promote.
     #[error(

@@ -11,6 +11,9 @@ use super::error::Exit;
 /// has the same threshold, which is far above the lag of a healthy follower under load.
 const DEGRADED_LAG: u64 = 5_000;
 
+/// The manual's section on a cluster that has no leader or no quorum.
+pub(super) const QUORUM_RUNBOOK: &str = "docs/operate/alerts.md#highwaternoleader";
+
 /// The reason why a member cannot persist entries, and so does not count toward a quorum. A full
 /// disk is no such reason: the node stops proposing writes, but still replicates them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,6 +78,8 @@ pub(super) struct Health {
     health: State,
     /// The cause of an outage comes first.
     problems: Vec<String>,
+    #[serde(skip)]
+    runbook: Option<&'static str>,
 }
 
 impl Health {
@@ -87,7 +92,11 @@ impl Health {
             (None, true) => State::Healthy,
         };
         let problems = outage.into_iter().chain(members).collect();
-        Self { health, problems }
+        Self {
+            health,
+            problems,
+            runbook: runbook(cluster),
+        }
     }
 
     /// Adds the reason why a restored cluster grants no ids yet.
@@ -131,7 +140,9 @@ impl Health {
         match self.health {
             State::Healthy => "healthy".to_owned(),
             State::Degraded => format!("degraded: {}", self.reason()),
-            State::Unavailable => format!("unavailable: {}", self.reason()),
+            State::Unavailable => {
+                with_runbook(&format!("unavailable: {}", self.reason()), self.runbook)
+            }
         }
     }
 
@@ -144,17 +155,34 @@ impl Health {
     }
 }
 
+/// Returns the runbook for a cluster that has no leader or no quorum.
+pub(super) fn runbook(cluster: &ClusterBody) -> Option<&'static str> {
+    let applies = cluster.leader.is_none() || quorum_loss(&cluster.members).is_some();
+    applies.then_some(QUORUM_RUNBOOK)
+}
+
+/// Appends a reference to the runbook, if there is one.
+pub(super) fn with_runbook(text: &str, runbook: Option<&str>) -> String {
+    runbook.map_or_else(|| text.to_owned(), |page| format!("{text}; see {page}"))
+}
+
+/// Describes the loss of the quorum, if too few voters are available. A leader that has lost its
+/// quorum still reports itself as leader.
+pub(super) fn quorum_loss(members: &[MemberBody]) -> Option<String> {
+    let voters = members.iter().filter(|it| it.role != MemberRole::Learner);
+    let count = voters.clone().count();
+    let available = voters.filter(|member| Failure::of(member).is_none());
+    let (available, needed) = (available.count(), count / 2 + 1);
+    // A node that has not yet received the membership lists no voters.
+    (0 < count && available < needed).then(|| {
+        format!("quorum lost: {available} of {count} voters available, and a quorum needs {needed}")
+    })
+}
+
 /// Returns the reason why the cluster cannot grant ids, if there is one.
 fn outage(cluster: &ClusterBody) -> Option<String> {
-    let count = voters(cluster).count();
-    let available = voters(cluster).filter(|member| Failure::of(member).is_none());
-    let (available, needed) = (available.count(), count / 2 + 1);
-    // A leader that has lost its quorum still reports itself as leader, so check the quorum first.
-    // A node that has not yet received the membership lists no voters.
-    if 0 < count && available < needed {
-        return Some(format!(
-            "quorum lost: {available} of {count} voters available, and a quorum needs {needed}"
-        ));
+    if let Some(loss) = quorum_loss(&cluster.members) {
+        return Some(loss);
     }
     if cluster.leader.is_none() {
         return Some("the cluster has no leader".to_owned());

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::args::{NodeUrls, block_on, parse_duration};
 use super::cluster::members_table;
-use super::diagnostic::one_line;
+use super::diagnostic::hints;
 use super::error::{CliError, Exit};
 use super::output::Output;
 
@@ -323,7 +323,8 @@ impl MemberClient<'_> {
             if self.until <= Instant::now() {
                 return Err(error.into());
             }
-            let line = one_line(&error);
+            let hint = hints::for_error(&error);
+            let line = format!("{}: {}; {hint}", error.what(), error.why());
             if last_reason.as_ref() != Some(&line) {
                 self.output.note(format_args!("waiting: {line}"));
                 last_reason = Some(line);

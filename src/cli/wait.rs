@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::args::{NodeUrls, block_on, parse_duration};
 use super::error::{CliError, Exit};
-use super::health::{Failure, failed_voters, voters};
+use super::health::{Failure, failed_voters, runbook, voters};
 use super::output::{Output, or_dash};
 
 const EXAMPLES: &str = "\
@@ -88,13 +88,21 @@ impl Args {
                     else {
                         return Ok(readiness);
                     };
-                    CliError::NotReady { within, missing }
+                    CliError::NotReady {
+                        within,
+                        missing,
+                        runbook: runbook(&status.cluster),
+                    }
                 }
                 Err(ClientError::Unavailable { last, .. } | ClientError::Unknown { last, .. }) => {
                     match last.reason {
                         SetbackReason::Problem(_) => {
                             let missing = last.to_string();
-                            CliError::NotReady { within, missing }
+                            CliError::NotReady {
+                                within,
+                                missing,
+                                runbook: None,
+                            }
                         }
                         _ => CliError::NoAnswer { within, last },
                     }

@@ -5,12 +5,14 @@ use highwater_common::connection::ConnectionFailure;
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{Problem, ProblemOutcome, facts, hint};
 
+use crate::cli::health::{QUORUM_RUNBOOK, with_runbook};
+
 const CHECK_PORT: &str = "check that --url has the node's API port (--listen), not its peer port, \
                           and that the node is running";
 
 /// Returns the fix for a failed request, or an empty string if none is known.
-pub(super) fn for_error(error: &ClientError) -> String {
-    match error {
+pub(in crate::cli) fn for_error(error: &ClientError) -> String {
+    let fix = match error {
         ClientError::Refused { problem } => for_problem(problem).to_owned(),
         ClientError::Unavailable { last, .. } => for_attempt(last).to_owned(),
         ClientError::Unknown { last, way_out } => match &last.reason {
@@ -20,7 +22,12 @@ pub(super) fn for_error(error: &ClientError) -> String {
             _ => format!("{}; then {way_out}", for_attempt(last)),
         },
         ClientError::Fenced { .. } => error.way_out().to_owned(),
-    }
+    };
+    // A halted node also returns the code `no_leader`, but needs another fix.
+    let has_no_leader = error
+        .problem()
+        .is_some_and(|it| it.hint == hint::CHECK_QUORUM);
+    with_runbook(&fix, has_no_leader.then_some(QUORUM_RUNBOOK))
 }
 
 /// Returns the fix for a failed attempt at one node.

@@ -11,6 +11,8 @@ use crate::support::node::{Node, serve_args, wait_for, wait_until, wait_until_re
 use crate::support::preload::FaultInjector;
 use crate::support::terminal::Terminal;
 
+const SEE_RUNBOOK: &str = "see docs/operate/alerts.md#highwaternoleader";
+
 /// Runs a command against one node. Returns its exit code and both of its outputs.
 fn run(url: &str, command: &str) -> (i32, String) {
     let arguments: Vec<&str> = command.split(' ').chain(["--url", url]).collect();
@@ -104,7 +106,7 @@ async fn surviving_follower_reports_dead_nodes_and_lost_quorum() {
         format!("node {} is unreachable", dead[0]),
         format!("node {} is unreachable", dead[1]),
     ];
-    let line = format!("unavailable: {}", problems.join("; "));
+    let line = format!("unavailable: {}; {SEE_RUNBOOK}", problems.join("; "));
     wait_for_check(&url, 8, &line).await;
     let (exit, text) = run(&url, "cluster status");
     assert!(exit == 0 && text.contains(&line), "{text}");
@@ -117,6 +119,34 @@ async fn surviving_follower_reports_dead_nodes_and_lost_quorum() {
     for member in status(&url).await["members"].as_array().unwrap() {
         assert_eq!(member["reachable"], member["id"] == survivor, "{member}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_without_quorum_is_marked_and_errors_name_the_runbook() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    let (first, second) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let url = cluster.url(leader).unwrap();
+
+    cluster.kill(&[first]).await.unwrap();
+    wait_for_check(&url, 10, &format!("degraded: node {first} is unreachable")).await;
+    let (_, text) = run(&url, "status");
+    assert!(text.contains(&format!(", leader {leader},")), "{text}");
+    assert!(!text.contains("quorum"), "{text}");
+
+    cluster.kill(&[second]).await.unwrap();
+    for (command, expected, parts) in [
+        ("status", 0, &[", no quorum,", SEE_RUNBOOK][..]),
+        ("member list", 0, &[" leader/no-quorum "]),
+        ("wait --timeout 2s", 7, &[SEE_RUNBOOK]),
+    ] {
+        let (exit, text) = run(&url, command);
+        assert_eq!(exit, expected, "{command}: {text}");
+        assert!(parts.iter().all(|it| text.contains(it)), "{text}");
+    }
+    let json: Value = serde_json::from_str(&run(&url, "status --json").1).unwrap();
+    assert_eq!(json["leader"], leader);
 }
 
 // A frozen node keeps its connections open, so every query to it runs into a timeout.

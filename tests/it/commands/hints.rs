@@ -358,7 +358,7 @@ async fn lost_quorum_is_reported_even_if_the_other_addresses_are_down() {
     wait_for_readyz(&urls[0], 503, "no leader\n").await;
 
     let command = list(&urls.join(","));
-    scratch
+    let stderr = scratch
         .fails(
             &command,
             8,
@@ -366,6 +366,7 @@ async fn lost_quorum_is_reported_even_if_the_other_addresses_are_down() {
             "`highwater cluster status` that a majority",
         )
         .await;
+    assert!(stderr.contains("alerts.md#highwaternoleader"), "{stderr}");
 }
 
 #[tokio::test]
