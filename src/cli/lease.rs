@@ -36,6 +36,9 @@ pub(super) struct LeaseArgs {
     /// Number of ids
     #[arg(default_value = "1", value_parser = parse_count)]
     count: RangeCount,
+    /// Number of ids, in place of COUNT
+    #[arg(long = "count", value_name = "N", value_parser = parse_count, conflicts_with = "count")]
+    count_option: Option<RangeCount>,
     /// Idempotency key of 1 to 255 printable ASCII characters; a retry returns the same ids
     #[arg(long, value_name = "KEY")]
     key: Option<IdempotencyKey>,
@@ -53,7 +56,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
 impl LeaseArgs {
     pub(super) fn request(&self) -> Result<Grant, CliError> {
         let client = self.connect.client()?;
-        let (sequence, count) = (&self.sequence, self.count);
+        let (sequence, count) = (&self.sequence, self.count_option.unwrap_or(self.count));
         let leased = match &self.key {
             Some(key) => block_on(client.lease_keyed(sequence, count, key))?,
             None => block_on(client.lease(sequence, count))?,

@@ -95,6 +95,18 @@ async fn unknown_sequence_keeps_its_hint_if_listing_is_denied() {
 }
 
 #[tokio::test]
+async fn count_is_an_argument_or_an_option_but_not_both() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_node, url) = serve(directory.path(), &[]).await;
+    run("sequence create p", &url, 0);
+
+    assert_eq!(run("lease p --count 5", &url, 0).out, "1 5\n");
+    assert_eq!(run("next --count 2 p", &url, 0).out, "6\n7\n");
+    assert_eq!(error("lease p 1 --count 5", &url, 2)["code"], "usage");
+    assert_eq!(run("lease p 2", &url, 0).out, "8 9\n");
+}
+
+#[tokio::test]
 async fn wait_needs_no_condition() {
     let directory = tempfile::tempdir().unwrap();
     let (_node, url) = serve(directory.path(), &[]).await;
