@@ -1,19 +1,25 @@
 //! Generates each host's `node.toml`.
 
+use std::net::IpAddr;
 use std::path::Path;
+
+use clap::{Args as _, Command};
 
 use super::host::Host;
 use super::{API_PORT, CONFIG_DIR, PEER_PORT};
 use crate::cli::error::CliError;
-use crate::cli::input;
-use crate::cli::settings::TOML_BYTES_MAX;
+use crate::cli::settings::{Settings, TOML_BYTES_MAX};
+use crate::cli::{input, serve};
 
 /// The text of one node's config file, from which those of all nodes are derived.
-pub(super) struct Template(String);
+pub(super) struct Template {
+    text: String,
+    settings: Settings,
+}
 
 impl Default for Template {
     fn default() -> Self {
-        Self(format!(
+        let text = format!(
             r#"# `man highwater-serve` lists all settings.
 cluster = "/{CONFIG_DIR}/cluster.toml"
 node = 1
@@ -28,7 +34,9 @@ tls_key = "/{CONFIG_DIR}/tls.key"
 admin_token_file = "/{CONFIG_DIR}/admin.token"
 cluster_secret_file = "/{CONFIG_DIR}/cluster.secret"
 "#
-        ))
+        );
+        let settings = Settings::default();
+        Self { text, settings }
     }
 }
 
@@ -42,30 +50,37 @@ impl Template {
                 "does not exist: copy /{CONFIG_DIR}/node.toml from a running host, so that the archives keep its settings"
             )));
         }
-        let template = Self(input::read_text(&path, TOML_BYTES_MAX)?);
-        if !template.keys().any(|key| key == "node") {
+        let command = serve::Args::augment_args(Command::new("serve"));
+        let settings = Settings::from_file(&path, &command)?;
+        let text = input::read_text(&path, TOML_BYTES_MAX)?;
+        if !text.lines().any(sets_node) {
             return Err(invalid(
                 "does not set node: copy it from a host that uses the cluster file",
             ));
         }
-        if let Some(key) = template.keys().find(|key| key.ends_with("advertise")) {
-            return Err(invalid(&format!(
-                "sets {key}, which hosts cannot share: remove it from this copy, and set it on each new host"
-            )));
+        for (name, value) in settings.values() {
+            let (key, value) = (name.replace('-', "_"), value.to_string_lossy());
+            if key.ends_with("advertise") || (key.ends_with("listen") && !suits_any_host(&value)) {
+                return Err(invalid(&format!(
+                    "sets {key} to {value}, which hosts cannot share: remove it from this copy, and set it on each new host"
+                )));
+            }
         }
-        Ok(template)
+        Ok(Self { text, settings })
     }
 
     /// Returns the config file of the node with this id in the cluster file.
     pub(super) fn render(&self, id: u64, host: &Host) -> String {
-        let renumber = |line| match key_of(line) {
-            Some("node") => format!("node = {id}\n"),
-            _ => format!("{line}\n"),
+        let renumber = |line| {
+            if sets_node(line) {
+                format!("node = {id}\n")
+            } else {
+                format!("{line}\n")
+            }
         };
-        let mut lines: Vec<_> = self.0.lines().map(renumber).collect();
-        let sets_listener = self
-            .keys()
-            .any(|key| matches!(key, "listen" | "peer_listen"));
+        let mut lines: Vec<_> = self.text.lines().map(renumber).collect();
+        let mut values = self.settings.values();
+        let sets_listener = values.any(|(name, _)| matches!(name, "listen" | "peer-listen"));
         if host.is_name() && !sets_listener {
             lines.push(format!(
                 r#"
@@ -77,14 +92,19 @@ peer_listen = "0.0.0.0:{PEER_PORT}"
         }
         lines.concat()
     }
-
-    fn keys(&self) -> impl Iterator<Item = &str> {
-        self.0.lines().filter_map(key_of)
-    }
 }
 
-/// Returns the key that a line sets. Editing by line preserves the operator's comments.
-fn key_of(line: &str) -> Option<&str> {
-    let (key, _) = line.split('#').next()?.split_once('=')?;
-    Some(key.trim().trim_matches(['"', '\'']))
+/// Returns whether a line sets `node`. Editing by line preserves the operator's comments.
+fn sets_node(line: &str) -> bool {
+    let key = line.split_once('=').map_or("", |(key, _)| key.trim());
+    key.trim_matches(['"', '\'']).eq_ignore_ascii_case("node")
+}
+
+/// Returns whether a listen address is a wildcard or loopback address.
+fn suits_any_host(address: &str) -> bool {
+    let host = address.rsplit_once(':').map_or("", |(host, _)| host);
+    match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(ip) => ip.is_unspecified() || ip.is_loopback(),
+        Err(_) => host.eq_ignore_ascii_case("localhost"),
+    }
 }

@@ -113,6 +113,13 @@ impl Settings {
         Ok(settings)
     }
 
+    /// Validates a config file of `command`, and returns its settings. Ignores the environment.
+    pub(super) fn from_file(path: &Path, command: &Command) -> Result<Self, CliError> {
+        let mut settings = Self::default();
+        config_file::merge(path, command, &mut settings)?;
+        Ok(settings)
+    }
+
     fn add_flag(&mut self, arg: &Arg, flag: &Flag) -> Result<(), CliError> {
         let name = &flag.name;
         let Some(raw) = &flag.value else {
@@ -138,14 +145,18 @@ impl Settings {
         self.given.get(name).map(|(source, _)| source)
     }
 
+    /// Returns each value with the flag name of its setting.
+    pub(super) fn values(&self) -> impl Iterator<Item = (&str, &OsString)> {
+        let given = self.given.iter();
+        given.flat_map(|(name, (_, values))| values.iter().map(move |it| (name.as_str(), it)))
+    }
+
     /// Returns the settings as `--name=value` arguments.
     pub(super) fn arguments(&self) -> impl Iterator<Item = OsString> {
-        self.given.iter().flat_map(|(name, (_, values))| {
-            values.iter().map(move |value| {
-                let mut argument = OsString::from(format!("--{name}="));
-                argument.push(value);
-                argument
-            })
+        self.values().map(|(name, value)| {
+            let mut argument = OsString::from(format!("--{name}="));
+            argument.push(value);
+            argument
         })
     }
 }

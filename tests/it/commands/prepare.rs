@@ -156,7 +156,9 @@ fn update_adds_a_host_and_keeps_the_credentials_and_settings() {
     let dir = guard.path().join("production");
     assert_eq!(prepare(&dir, "a fd00::2 c").exit, 0);
     let running = extract(&dir, "a");
-    let edited = read(&running, "node.toml") + "# advertise = 'a:1'\nthreads = 1\n";
+    let edited = read(&running, "node.toml")
+        + "# advertise = 'a:1'\nthreads = 1\nadmin_listen = 'localhost:1'\n\
+           redis_listen = '[::]:2'\nmysql_listen = '127.0.0.1:3'\n";
     fs::write(dir.join("node.toml"), &edited).unwrap();
     fs::write(dir.join("notes.tar"), "not the archive of a host").unwrap();
 
@@ -186,6 +188,10 @@ fn rejected_update_changes_nothing() {
         (None, "d", "from a running host"),
         (Some(""), "d", "does not set node"),
         (Some("node=1\nadvertise='a:1'"), "d", "sets advertise"),
+        (Some("node=1\nlisten='10.0.0.1:1'"), "d", "sets listen"),
+        (Some("node=1\nPEER-LISTEN='a:1'"), "d", "sets peer_listen"),
+        (Some("node=1\nleaf_listen='[fd00::1]:1'"), "d", "sets leaf"),
+        (Some("node=1\nlisen='a:1'"), "d", "line 2: unknown key"),
         (Some("node=1"), "d e f g h i j", "10 nodes"),
     ] {
         if let Some(text) = node_file {
