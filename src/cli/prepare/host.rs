@@ -35,6 +35,13 @@ impl FromStr for Host {
     }
 }
 
+/// Treats all spellings of a host as equal.
+impl PartialEq for Host {
+    fn eq(&self, other: &Self) -> bool {
+        self.normalized() == other.normalized()
+    }
+}
+
 impl fmt::Display for Host {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(&self.text)
@@ -56,7 +63,7 @@ impl Host {
     }
 
     /// Returns a text that is equal for all spellings of this host.
-    pub(super) fn normalized(&self) -> String {
+    fn normalized(&self) -> String {
         let name = || self.text.trim_end_matches('.').to_lowercase();
         self.ip.map_or_else(name, |ip| ip.to_string())
     }

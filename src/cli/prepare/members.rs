@@ -30,11 +30,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Member>, CliError> {
 
 /// Appends an entry for each host that is not among `listed`, the nodes in `text`.
 pub(super) fn append(text: String, listed: &[Member], hosts: &[Host]) -> String {
-    let is_new = |host: &&Host| {
-        listed
-            .iter()
-            .all(|it| it.host.normalized() != host.normalized())
-    };
+    let is_new = |host: &&Host| listed.iter().all(|it| it.host != **host);
     let last = listed.last().map_or(0, |member| member.id);
     let mut sections = vec![text];
     sections.extend(hosts.iter().filter(is_new).zip(1..).map(|(host, offset)| {

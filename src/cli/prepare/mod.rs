@@ -8,6 +8,7 @@ mod host;
 mod members;
 mod node_file;
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -80,7 +81,6 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     let plan = Plan::new(args)?;
     let archives = if args.update {
-        args.check_archives(&plan)?;
         args.write_files(&plan)?
     } else {
         create_directory(&args.dir)?;
@@ -92,7 +92,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     };
 
     let result = json!({"dir": args.dir, "archives": archives, "urls": plan.urls()});
-    output.data(args.next_steps(), &result)?;
+    output.data(args.next_steps(&plan), &result)?;
     Ok(Exit::Ok)
 }
 
@@ -123,6 +123,10 @@ impl Plan {
             template,
             package: args.package.as_deref().map(read_package).transpose()?,
         })
+    }
+
+    fn member(&self, host: &Host) -> Option<&Member> {
+        self.members.iter().find(|it| it.host == *host)
     }
 
     fn urls(&self) -> Vec<&str> {
@@ -160,6 +164,7 @@ impl Args {
     /// Writes the files that depend on the hosts, and returns the paths of the archives. All are
     /// rewritten, because a restore needs the same cluster file on every host.
     fn write_files(&self, plan: &Plan) -> Result<Vec<PathBuf>, CliError> {
+        let existing = self.check_archives(plan)?;
         let shared = [
             ("cluster.toml", PUBLIC, plan.cluster_file.clone()),
             ("cluster.secret", PRIVATE, self.read("cluster.secret")?),
@@ -182,7 +187,13 @@ impl Args {
             if let Some(package) = &plan.package {
                 archive.add_file(PACKAGE_PATH, PUBLIC, package);
             }
-            archives.push(self.write(&format!("{host}.tar"), PRIVATE, &archive.finish())?);
+            let bytes = archive.finish();
+            // An archive under another spelling of the host must not keep an outdated node id.
+            let spellings = existing.iter().filter(|it| *it == host).chain([host]);
+            let names: BTreeSet<_> = spellings.map(|it| format!("{it}.tar")).collect();
+            for name in names {
+                archives.push(self.write(&name, PRIVATE, &bytes)?);
+            }
         }
         self.write("cluster.toml", PUBLIC, plan.cluster_file.as_bytes())?;
         self.write("cli", 0o700, plan.cli_script().as_bytes())?;
@@ -201,20 +212,29 @@ impl Args {
         Ok(text)
     }
 
-    /// Rejects a plan that omits a host with an archive. Its cluster file is then outdated or another
-    /// cluster's, and two archives could get the same node id.
-    fn check_archives(&self, plan: &Plan) -> Result<(), CliError> {
-        for entry in fs::read_dir(&self.dir).into_iter().flatten().flatten() {
-            let path = entry.path();
-            let is_listed = |it: &Member| path.ends_with(format!("{}.tar", it.host));
-            if !plan.members.iter().any(is_listed) && is_host_archive(&path) {
+    /// Returns the hosts that have an archive, and rejects a plan that omits one. Its cluster file is
+    /// then outdated or another cluster's, and two archives could get the same node id.
+    fn check_archives(&self, plan: &Plan) -> Result<Vec<Host>, CliError> {
+        let unreadable = |source| CliError::Read {
+            name: self.dir.display().to_string(),
+            source,
+        };
+        let mut hosts = Vec::new();
+        for entry in fs::read_dir(&self.dir).map_err(unreadable)? {
+            let path = entry.map_err(unreadable)?.path();
+            if !is_host_archive(&path) {
+                continue;
+            }
+            let host: Option<Host> = path.file_stem().and_then(|it| it.to_str()?.parse().ok());
+            let Some(host) = host.filter(|host| plan.member(host).is_some()) else {
                 return Err(CliError::usage(&format!(
                     "{} is for a host that cluster.toml does not list: check that you copied the files of this cluster, and then name that host too or delete its archive",
                     path.display()
                 )));
-            }
+            };
+            hosts.push(host);
         }
-        Ok(())
+        Ok(hosts)
     }
 
     /// Creates or replaces a file in the directory atomically, and returns its path.
@@ -224,9 +244,11 @@ impl Args {
         Ok(path)
     }
 
-    fn next_steps(&self) -> String {
+    fn next_steps(&self, plan: &Plan) -> String {
         let dir = quote(&self.dir.components().collect::<PathBuf>().to_string_lossy());
-        let hosts: Vec<_> = self.hosts.iter().map(Host::to_string).collect();
+        // The archives are named after the spelling in the cluster file.
+        let members = self.hosts.iter().filter_map(|host| plan.member(host));
+        let hosts: Vec<_> = members.map(|it| it.host.to_string()).collect();
         let hosts = hosts.join(" ");
         let install = match self.package {
             Some(_) => format!("ssh root@$h apt-get install -y /{PACKAGE_PATH}"),

@@ -8,7 +8,8 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use super::basics::{CliOutput, highwater};
-use crate::support::node::{assert_unchanged, read_tree};
+use super::startup_errors::without_capabilities;
+use crate::support::node::{assert_unchanged, os_args, read_tree, run_to_exit, wrapped_command};
 
 fn prepare(dir: &Path, arguments: &str) -> CliOutput {
     let mut all = vec!["cluster", "prepare", "--dir", dir.to_str().unwrap()];
@@ -177,6 +178,41 @@ fn update_adds_a_host_and_keeps_the_credentials_and_settings() {
             assert_eq!(read(&etc, name), read(&running, name));
         }
     }
+}
+
+#[test]
+fn update_rewrites_an_archive_under_another_spelling_of_its_host() {
+    let guard = tempfile::tempdir().unwrap();
+    let dir = guard.path().join("production");
+    assert_eq!(prepare(&dir, "a b c").exit, 0);
+    fs::write(dir.join("node.toml"), "node = 1").unwrap();
+    fs::rename(dir.join("c.tar"), dir.join("C.tar")).unwrap();
+
+    let output = prepare(&dir, "B d --update");
+
+    assert_eq!(output.exit, 0, "{}", output.err);
+    assert!(output.out.contains("host h in b d:"), "{}", output.out);
+    assert!(read(&extract(&dir, "C"), "cluster.toml").contains("d:7101"));
+}
+
+#[tokio::test]
+async fn update_fails_if_the_archives_cannot_be_listed() {
+    let guard = tempfile::tempdir().unwrap();
+    let dir = guard.path().join("production");
+    assert_eq!(prepare(&dir, "a b c").exit, 0);
+    fs::write(dir.join("node.toml"), "node = 1").unwrap();
+    let before = read_tree(&dir);
+    let path = dir.to_str().unwrap();
+    let arguments = os_args(&["cluster", "prepare", "d", "--update", "--dir", path]);
+
+    fs::set_permissions(&dir, fs::Permissions::from_mode(0o300)).unwrap();
+    let output = run_to_exit(wrapped_command(&without_capabilities(), arguments)).await;
+    fs::set_permissions(&dir, fs::Permissions::from_mode(0o700)).unwrap();
+
+    let error = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(2), "{error}");
+    assert!(error.contains("cannot read"), "{error}");
+    assert_unchanged(&dir, &before);
 }
 
 #[test]

@@ -81,7 +81,7 @@ async fn non_directory_path_is_rejected() {
 
 /// Returns a wrapper command that makes file permissions apply. For root, it drops the capabilities
 /// that bypass them.
-fn without_capabilities() -> Vec<String> {
+pub(super) fn without_capabilities() -> Vec<String> {
     if !geteuid().is_root() {
         return Vec::new();
     }
