@@ -18,7 +18,7 @@ use crate::error::BenchError;
 
 /// Below the ephemeral port range, which starts at 32768 on Linux.
 const PORT_MIN: u16 = 24_000;
-const PORT_MAX: u16 = 24_999;
+const PORT_MAX: u16 = 27_999;
 const PORT_TRIES: usize = 1_000;
 /// The interval between checks of a condition.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
