@@ -313,15 +313,16 @@ impl MemberClient<'_> {
         request: impl AsyncFn() -> Result<T, ClientError>,
     ) -> Result<T, CliError> {
         let mut last_reason = None;
+        let mut unknown = None;
         loop {
             let error = match request().await {
-                Err(error @ (ClientError::Unavailable { .. } | ClientError::Unknown { .. })) => {
-                    error
-                }
+                Err(error @ ClientError::Unavailable { .. }) => error,
+                Err(error @ ClientError::Unknown { .. }) => unknown.insert(error).clone(),
                 done => return Ok(done?),
             };
             if self.until <= Instant::now() {
-                return Err(error.into());
+                // An earlier attempt may still be applied, even if the last one was not.
+                return Err(unknown.unwrap_or(error).into());
             }
             let hint = hints::for_error(&error);
             let line = format!("{}: {}; {hint}", error.what(), error.why());
@@ -330,6 +331,50 @@ impl MemberClient<'_> {
                 last_reason = Some(line);
             }
             sleep(RETRY_INTERVAL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use highwater_client::{Setback, SetbackReason};
+    use highwater_common::wire::ProblemOutcome;
+
+    use super::*;
+    use crate::cli::output::{ErrorStyle, Format};
+
+    #[tokio::test(start_paused = true)]
+    async fn outcome_at_the_timeout_is_unknown_if_any_attempt_may_have_been_applied() {
+        let url = "http://127.0.0.1:7101";
+        let last = Box::new(Setback {
+            node: url.parse().unwrap(),
+            reason: SetbackReason::Elapsed,
+        });
+        let unavailable = ClientError::Unavailable {
+            deadline: ATTEMPT_TIMEOUT,
+            attempts: 1,
+            last: last.clone(),
+        };
+        let unknown = ClientError::Unknown { last, way_out: "" };
+        for (first, expected) in [
+            (unknown, ProblemOutcome::Unknown),
+            (unavailable.clone(), ProblemOutcome::NotApplied),
+        ] {
+            let client = MemberClient {
+                client: Client::builder().nodes([url]).build().unwrap(),
+                output: &Output::new(Format::Text, ErrorStyle::MultiLine),
+                until: Instant::now() + 3 * RETRY_INTERVAL,
+            };
+            let next = Cell::new(first);
+
+            let result = client.retry::<()>(async || Err(next.replace(unavailable.clone())));
+
+            let Err(CliError::Client(error)) = result.await else {
+                panic!("expected the client's error");
+            };
+            assert_eq!(error.outcome(), expected);
         }
     }
 }
