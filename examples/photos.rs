@@ -1,19 +1,19 @@
 //! Shares one id space between two databases.
 //!
 //! A photo must keep its id when it moves from one database to the other. Auto-increment ids
-//! collide, because both databases start at 1. Ids leased from one sequence do not.
+//! collide, because both databases start at 1. Ids leased from one sequence do not. A map stands
+//! for each database's table, so the example needs no database server.
 //!
 //! Run `highwater serve` in one terminal and `cargo run --example photos` in another.
 
 mod common;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use common::{ExampleResult, new_sequence, nodes, print_step};
 use highwater::RangeCount;
-use highwater::client::Client;
+use highwater::client::{Client, Grant};
 use highwater::wire::CreateBody;
-use rusqlite::{Connection, ErrorCode};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExampleResult {
@@ -21,81 +21,102 @@ async fn main() -> ExampleResult {
 
     let client = Client::builder().nodes(nodes()).build()?;
     let photos = new_sequence(&client, "photos", CreateBody::default()).await?;
-    let (europe, america) = (database()?, database()?);
-    let uploads = [
-        (&europe, "Europe"),
-        (&america, "America"),
-        (&europe, "Europe"),
-    ];
-    for (database, place) in uploads {
-        let grant = client.lease(&photos, RangeCount::constant(5)).await?;
-        for id in grant.first()..=grant.last() {
-            let row = (i64::try_from(id)?, format!("a photo of {place}"));
-            database.execute("INSERT INTO photos VALUES (?, ?)", row)?;
-        }
-        print_step(format!(
-            "{place} stores {} to {}",
-            grant.first(),
-            grant.last()
-        ));
-    }
+    let mut europe = Database::new("Europe");
+    let mut america = Database::new("America");
+    let count = RangeCount::constant(5);
+    europe.upload(client.lease(&photos, count).await?)?;
+    america.upload(client.lease(&photos, count).await?)?;
+    europe.upload(client.lease(&photos, count).await?)?;
 
-    let moved = move_photos(&europe, &america, "id % 2 = 0")?;
+    let moved = europe.move_photos(&mut america, |id, _origin| id % 2 == 0)?;
     print_step(format!(
         "{moved} photos move from Europe to America and keep their ids"
     ));
-    let moved = move_photos(&america, &europe, "title = 'a photo of America'")?;
+    let moved = america.move_photos(&mut europe, |_id, origin| origin == "America")?;
     print_step(format!(
         "{moved} photos move from America to Europe and keep their ids"
     ));
 
-    let (in_europe, in_america) = (ids(&europe)?, ids(&america)?);
+    europe.move_photos(&mut america, |_id, _origin| true)?;
     assert!(
-        in_europe.is_disjoint(&in_america),
-        "an id is in both databases"
+        america.photos.into_keys().eq(1..=15),
+        "the merge lost photos"
     );
-    move_photos(&europe, &america, "TRUE")?;
-    assert_eq!(ids(&america)?, (1..=15).collect(), "the merge lost photos");
     print_step("all photos merge into one database without a collision");
     Ok(())
 }
 
 /// Shows that the databases' own auto-increment ids collide.
 fn show_collision() -> ExampleResult {
-    let (europe, america) = (database()?, database()?);
-    for database in [&europe, &america] {
-        database.execute("INSERT INTO photos (title) VALUES ('a photo')", ())?;
+    let mut europe = Database::new("Europe");
+    let mut america = Database::new("America");
+    for database in [&mut europe, &mut america] {
+        database.insert(database.auto_increment(), database.region)?;
     }
 
-    let moved = move_photos(&europe, &america, "TRUE");
+    let moved = europe.move_photos(&mut america, |_id, _origin| true);
 
     let collision = moved.err().ok_or("expected a collision on id 1")?;
-    let code = collision.sqlite_error_code();
-    assert_eq!(code, Some(ErrorCode::ConstraintViolation));
     print_step(format!("auto-increment ids collide: {collision}"));
     Ok(())
 }
 
-fn database() -> rusqlite::Result<Connection> {
-    let database = Connection::open_in_memory()?;
-    let table = "CREATE TABLE photos (id INTEGER PRIMARY KEY, title TEXT NOT NULL)";
-    database.execute(table, ())?;
-    Ok(database)
+/// A region's database.
+struct Database {
+    region: &'static str,
+    /// The region where each photo was uploaded, by primary key.
+    photos: BTreeMap<u64, &'static str>,
 }
 
-/// Moves the photos that match an SQL condition, and returns their number.
-fn move_photos(from: &Connection, to: &Connection, condition: &str) -> rusqlite::Result<usize> {
-    let mut statement = from.prepare(&format!("SELECT id, title FROM photos WHERE {condition}"))?;
-    let rows = statement.query_map((), |row| {
-        Ok((row.get::<_, i64>("id")?, row.get::<_, String>("title")?))
-    })?;
-    for row in rows {
-        to.execute("INSERT INTO photos VALUES (?, ?)", row?)?;
+impl Database {
+    fn new(region: &'static str) -> Self {
+        Self {
+            region,
+            photos: BTreeMap::new(),
+        }
     }
-    from.execute(&format!("DELETE FROM photos WHERE {condition}"), ())
-}
 
-fn ids(database: &Connection) -> rusqlite::Result<BTreeSet<i64>> {
-    let mut statement = database.prepare("SELECT id FROM photos")?;
-    statement.query_map((), |row| row.get("id"))?.collect()
+    /// Returns the id that the database would choose for a new photo.
+    fn auto_increment(&self) -> u64 {
+        self.photos.keys().max().map_or(1, |highest| highest + 1)
+    }
+
+    fn insert(&mut self, id: u64, origin: &'static str) -> Result<(), String> {
+        if self.photos.contains_key(&id) {
+            return Err("UNIQUE constraint failed: photos.id".to_owned());
+        }
+        self.photos.insert(id, origin);
+        Ok(())
+    }
+
+    /// Stores a new photo under each id of the grant.
+    fn upload(&mut self, grant: Grant) -> Result<(), String> {
+        for id in grant.first()..=grant.last() {
+            self.insert(id, self.region)?;
+        }
+        print_step(format!(
+            "{} stores {} to {}",
+            self.region,
+            grant.first(),
+            grant.last()
+        ));
+        Ok(())
+    }
+
+    /// Moves the selected photos to another database, and returns their number.
+    fn move_photos(
+        &mut self,
+        to: &mut Self,
+        is_selected: impl Fn(u64, &str) -> bool,
+    ) -> Result<usize, String> {
+        let mut moved = 0;
+        for (id, origin) in self
+            .photos
+            .extract_if(.., |id, origin| is_selected(*id, origin))
+        {
+            to.insert(id, origin)?;
+            moved += 1;
+        }
+        Ok(moved)
+    }
 }

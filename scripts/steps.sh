@@ -9,8 +9,13 @@ exec </dev/null # No step may wait for input.
 
 # Tools that the machine lacks are installed in the checkout.
 TOOLS=$PWD/target/tools
-PATH=$PATH:$TOOLS/bin:$TOOLS/cargo-nextest/bin:$TOOLS/cargo-deny/bin:$TOOLS/kubernetes/bin
-PATH=$PATH:$TOOLS/compose/bin:$TOOLS/docker/usr/bin:$TOOLS/docker/usr/sbin
+PATH=$PATH:$TOOLS/bin:$TOOLS/cargo-nextest/bin:$TOOLS/cargo-deny/bin:$TOOLS/cargo-fuzz/bin
+PATH=$PATH:$TOOLS/kubernetes/bin:$TOOLS/compose/bin:$TOOLS/docker/usr/bin:$TOOLS/docker/usr/sbin
+
+# The revision of each release, oldest first.
+RELEASES=(f39c521 2b3fa1f 8e6bb1a 6b61aee)
+# shellcheck disable=SC2034 # Other scripts use it.
+LATEST_RELEASE=${RELEASES[-1]}
 
 STEP="starting"
 PASSED=()
@@ -48,7 +53,7 @@ install_chaos_packages() {
     install_debian "${wanted[@]}"
 }
 
-# Installs the Debian packages that scripts/test-system needs.
+# Installs the Debian packages that scripts/test-system and scripts/check need.
 install_test_packages() {
     install_chaos_packages
     local wanted=()
@@ -67,29 +72,16 @@ install_test_packages() {
     # uWSGI forks its workers from C. PyPI has no wheel for it.
     command -v uwsgi_python3 >/dev/null || wanted+=(uwsgi-plugin-python3)
     command -v node >/dev/null || wanted+=(nodejs)
-    command -v chromium >/dev/null || wanted+=(chromium)
-    # The package tests build, install and read the Debian package.
+    # The runbook tests build and install the Debian package.
     command -v dpkg-shlibdeps >/dev/null || wanted+=(dpkg-dev)
     command -v strip >/dev/null || wanted+=(binutils)
-    command -v man >/dev/null || wanted+=(man-db)
     [[ -x /bin/kill ]] || wanted+=(procps)
-    # The container test builds an image with Podman, and runs it with Docker.
-    command -v podman >/dev/null || wanted+=(podman netavark)
-    command -v runc >/dev/null || wanted+=(runc)
-    command -v jq >/dev/null || wanted+=(jq)
-    command -v mmdebstrap >/dev/null || wanted+=(mmdebstrap)
-    [[ -x /usr/sbin/iptables ]] || wanted+=(iptables)
-    # The deployment test logs in to its hosts.
+    # They also log in to their hosts.
     if [[ ! -x /usr/sbin/sshd ]]; then
         wanted+=(openssh-server)
-        # The test starts its own sshd in a namespace. This file keeps Debian from starting one here.
+        # Each host has its own sshd in a namespace. This file keeps Debian from starting one here.
         ((EUID != 0)) || install -D -m 644 /dev/null /etc/ssh/sshd_not_to_be_run
     fi
-    [[ -x /usr/sbin/logrotate ]] || wanted+=(logrotate)
-    [[ -x /usr/sbin/nginx ]] || wanted+=(nginx)
-    [[ -x /usr/sbin/haproxy ]] || wanted+=(haproxy)
-    # Runs the alert rules and the dashboard queries.
-    command -v promtool >/dev/null || wanted+=(prometheus)
     # The migration tests start these databases themselves.
     [[ -x /usr/sbin/mariadbd ]] || wanted+=(mariadb-server-core)
     command -v mariadb >/dev/null || wanted+=(mariadb-client-core)
@@ -105,7 +97,7 @@ install_test_packages() {
     command -v go >/dev/null || wanted+=(golang-go)
     [[ -d /usr/share/php/Predis ]] || wanted+=(php-predis)
     [[ -e /usr/share/java/HikariCP.jar ]] || wanted+=(libhikaricp-java libslf4j-java)
-    # The framework tests use these libraries.
+    # scripts/check compiles the programs of the framework tests against these libraries.
     [[ -e /usr/share/java/spring3-jdbc.jar ]] || wanted+=(libspring-jdbc-java)
     [[ -e /usr/share/java/hibernate-core.jar ]] || wanted+=(libhibernate3-java)
     [[ -e /usr/share/java/javassist.jar ]] || wanted+=(libjavassist-java)
@@ -126,6 +118,43 @@ install_test_packages() {
     [[ -d /usr/share/gocode/src/github.com/gomodule/redigo ]] || wanted+=(golang-github-gomodule-redigo-dev)
     command -v pypy3 >/dev/null || wanted+=(pypy3)
     install_debian "${wanted[@]}"
+}
+
+# Installs the Debian packages that only the tests of scripts/test-release need.
+install_release_packages() {
+    local wanted=()
+    command -v chromium >/dev/null || wanted+=(chromium)
+    command -v man >/dev/null || wanted+=(man-db)
+    # The container test builds an image with Podman, and runs it with Docker.
+    command -v podman >/dev/null || wanted+=(podman netavark)
+    command -v runc >/dev/null || wanted+=(runc)
+    command -v jq >/dev/null || wanted+=(jq)
+    command -v mmdebstrap >/dev/null || wanted+=(mmdebstrap)
+    [[ -x /usr/sbin/iptables ]] || wanted+=(iptables)
+    [[ -x /usr/sbin/logrotate ]] || wanted+=(logrotate)
+    [[ -x /usr/sbin/nginx ]] || wanted+=(nginx)
+    [[ -x /usr/sbin/haproxy ]] || wanted+=(haproxy)
+    # Runs the alert rules and the dashboard queries.
+    command -v promtool >/dev/null || wanted+=(prometheus)
+    install_debian "${wanted[@]}"
+}
+
+# Installs everything that scripts/test-system and scripts/check need.
+install_system_tools() {
+    step "build packages" install_build_packages
+    step "test packages" install_test_packages
+    step "compilers" require_compilers
+    step "nextest" install_nextest
+    step "python tools" install_python_tools
+    step "node tools" install_node_tools
+    step "cargo-deny" install_deny
+}
+
+# Installs what the tests of scripts/test-release need in addition.
+install_release_tools() {
+    step "release packages" install_release_packages
+    step "kubernetes" install_kubernetes
+    step "containers" install_container_tools
 }
 
 # with_gopath COMMAND…: runs a Go command that imports both Debian's libraries and the Go client.
@@ -250,7 +279,7 @@ install_container_tools() (
 # The virtual environment with the Python linters, build tools, and the frameworks and servers that
 # tests run the Python client in.
 PYTHON_TOOLS=$TOOLS/python
-PYTHON_REQUIREMENTS=tests/it/python/requirements.txt
+PYTHON_REQUIREMENTS=tests/system/python/requirements.txt
 
 install_python_tools() {
     if ! cmp --silent "$PYTHON_REQUIREMENTS" "$PYTHON_TOOLS/requirements.txt"; then
@@ -263,7 +292,7 @@ install_python_tools() {
 
 # The JavaScript linter, the TypeScript compiler, and the Node.js packages that tests use.
 NODE_TOOLS=$TOOLS/node
-NODE_PACKAGES=tests/it/protocols/clients/package.json
+NODE_PACKAGES=tests/system/protocols/clients/package.json
 
 install_node_tools() {
     if ! cmp --silent "$NODE_PACKAGES" "$NODE_TOOLS/installed.json"; then
@@ -287,9 +316,38 @@ require_linters() {
     done
 }
 
-# listed_tests KIND: prints the nextest filterset of .config/KIND-tests.txt.
-listed_tests() {
-    echo "($(grep -vE '^(#|$)' ".config/$1-tests.txt" | paste -s -d '|'))"
+# check_features FEATURES: runs clippy on the root package with only these features.
+check_features() {
+    cargo clippy --locked -p highwater --no-default-features --features "$1" -- -D warnings
+}
+
+# The targets with `test = false`, by the script that runs them.
+FAULT_TARGETS='binary(=powercut) | binary(=buffer_model) | binary(=windows_model)'
+SYSTEM_TARGETS='binary(=system)'
+# The Cargo options that select the targets of all tests, whether or not `cargo test` runs them.
+ALL_TESTS=(--lib --test '*')
+
+# Builds all tests and the examples that they run, and sets these nextest filtersets:
+# FAULT_TESTS, SYSTEM_TESTS and RELEASE_TESTS. An ignored test belongs to the script that its reason
+# names, and any other test to the script of its target.
+# shellcheck disable=SC2034 # Other scripts use the filtersets.
+build_tests() {
+    local names report ignored
+    cargo test --locked --no-run
+    cargo test --locked --no-run "${ALL_TESTS[@]}"
+    # A list omits the reasons. The harness prints them only when it skips the tests in a run.
+    mapfile -t names < <(cargo test --locked --quiet "${ALL_TESTS[@]}" -- --list --ignored | sed -n 's/: test$//p')
+    report=$(cargo test --locked --quiet "${ALL_TESTS[@]}" -- --format pretty --color never --exact "${names[@]:?}")
+    ignored=$(ignored_for 'scripts/.*' <<<"$report")
+    FAULT_TESTS="((($FAULT_TARGETS) - $ignored) | $(ignored_for scripts/test-faults <<<"$report"))"
+    SYSTEM_TESTS="((($SYSTEM_TARGETS) - $ignored) | $(ignored_for scripts/test-system <<<"$report"))"
+    RELEASE_TESTS=$(ignored_for scripts/test-release <<<"$report")
+}
+
+# ignored_for SCRIPT: reads the report of a test run, and prints a filterset of the ignored tests
+# whose reason names the script.
+ignored_for() {
+    echo "test(/^($(sed -n "s|^test \([^ ]*\) .*ignored, .*: run $1\$|\1|p" | paste -s -d '|'))\$/)"
 }
 
 # print_times REPORT: prints the modules and the tests of a JUnit report that took longest.
@@ -308,20 +366,16 @@ print_slowest() {
     LC_ALL=C sort -rn | LC_ALL=C awk 'NR <= 20 { printf "%7.1f s  %s %s\n", $1, $2, $3 }'
 }
 
-# run_tests FILTERSET [NAME…]: fails if no test matches.
+# run_tests FILTERSET [NEXTEST-ARGUMENT…]: runs the matching tests, even if they are ignored. Fails if
+# no test matches.
 run_tests() {
     local report=target/nextest/ci/junit.xml code=0
     rm -f "$report"
     # Backtraces would bury the failure messages in a long log.
-    RUST_BACKTRACE=${RUST_BACKTRACE:-0} cargo nextest run --locked --profile ci --filterset "$@" || code=$?
+    RUST_BACKTRACE=${RUST_BACKTRACE:-0} cargo nextest run --locked --profile ci --run-ignored all \
+        --filterset "$@" || code=$?
     if [[ -f $report ]] && ((code == 0)); then
         print_times "$report"
     fi
     return "$code"
-}
-
-# run_waiting_tests FILTERSET: runs more tests at a time than there are cores, for tests that spend
-# most of their time waiting for nodes.
-run_waiting_tests() {
-    run_tests "$1" --test-threads "$(($(nproc) + 2))"
 }

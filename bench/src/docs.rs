@@ -82,3 +82,29 @@ fn with_tables(page: &str, tables: &str) -> Option<String> {
     let (_, after) = rest.split_once(END)?;
     Some(format!("{before}{BEGIN}\n{tables}{END}{after}"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read_page(path: &str) -> String {
+        read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)).unwrap()
+    }
+
+    #[test]
+    fn benchmark_tables_and_plot_match_data() {
+        let run = serde_json::from_str(&read_page("docs/benchmarks.json")).unwrap();
+
+        let hint = "does not match docs/benchmarks.json: run `scripts/bench page`";
+        for (page, generated) in [
+            ("docs/reference/benchmarks.md", tables(&run)),
+            ("docs/operate/capacity.md", scale(&run)),
+            ("README.md", headlines(&run)),
+        ] {
+            assert!(!generated.is_empty());
+            assert!(read_page(page).contains(&generated), "{page} {hint}");
+        }
+        let is_current = read_page("docs/benchmarks.svg") == plot(&run);
+        assert!(is_current, "the plot {hint}");
+    }
+}

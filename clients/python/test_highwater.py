@@ -1,6 +1,6 @@
 """What the client does when nodes are slow, torn, gone or wrong: against nodes that do what a test wants.
 
-With HIGHWATER_TEST_URL, the addresses of a cluster, also against that: tests/it/clients/python.rs has one.
+With HIGHWATER_TEST_URL, the addresses of a cluster, also against that: tests/system/clients/python.rs has one.
 """
 
 from __future__ import annotations

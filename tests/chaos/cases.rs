@@ -18,6 +18,7 @@ use crate::test_cluster::{TestCluster, start_proxy, wait_until_not_ready};
 // A leader that does not know it was deposed must not write its stale high-water mark back at
 // shutdown.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn deposed_leader_shutdown_does_not_roll_back_the_mark() {
     let mut fixture = TestCluster::with_elections().await;
     let leader = fixture.leader().await;
@@ -48,6 +49,7 @@ async fn deposed_leader_shutdown_does_not_roll_back_the_mark() {
 
 // A node that is offered leadership before it has caught up must not grant from stale state.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn node_that_leads_right_after_restart_grants_no_duplicates() {
     let mut fixture = TestCluster::new().await;
     let back = fixture.leader().await % 3 + 1;
@@ -69,6 +71,7 @@ async fn node_that_leads_right_after_restart_grants_no_duplicates() {
 
 // A node loses and regains leadership while it receives requests.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn values_increase_when_leadership_moves_away_and_back() {
     let mut fixture = TestCluster::new().await;
     let first = fixture.leader().await;
@@ -96,6 +99,7 @@ async fn wait_between(gap_ms: u64) {
 // databendlabs/openraft#2080: heartbeats from a leader without a quorum keep one member of a
 // connected majority from voting.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn leader_connected_to_one_follower_does_not_block_election() {
     let mut fixture = TestCluster::with_network(ClusterSize::Five).await;
     let watched = RecordedLoad::at_each(&fixture, 1);
@@ -119,6 +123,7 @@ async fn leader_connected_to_one_follower_does_not_block_election() {
 
 // A follower rejoins after every restart, and no other node needs a restart.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn follower_rejoins_after_repeated_restarts() {
     let mut fixture = TestCluster::without_elections("FAILOVER_RESTARTS").await;
     let follower = fixture.leader().await % 3 + 1;
@@ -146,6 +151,7 @@ async fn follower_rejoins_after_repeated_restarts() {
 // Retrying without an idempotency key after a lost response may leave a gap, but never returns a
 // duplicate.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn lost_response_without_key_leaves_gap_but_no_duplicate() {
     let fixture = TestCluster::new().await;
     let proxy = start_proxy(&fixture.url(1)).await;
@@ -173,6 +179,7 @@ async fn lost_response_without_key_leaves_gap_but_no_duplicate() {
 // A client with a shorter timeout disconnects before the request's deadline. Its abandoned request
 // must not block later ones.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn abandoned_requests_without_quorum_do_not_block_later_ones() {
     let mut fixture = TestCluster::with_elections().await;
     let ids = fixture.cluster.ids();
@@ -205,6 +212,7 @@ async fn abandoned_requests_without_quorum_do_not_block_later_ones() {
 // Sessions are replicated in the log, so a batch is applied once even if its connection is cut
 // after the commit.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn dropped_peer_connections_cause_no_errors_or_gaps() {
     let mut fixture = TestCluster::with_network(ClusterSize::Three).await;
     let load = LeaseLoad::start(&fixture.cluster.urls(), 4);
@@ -230,6 +238,7 @@ async fn dropped_peer_connections_cause_no_errors_or_gaps() {
 // The node lacks entries that it had acknowledged. openraft treats this as fatal on the leader, so
 // it could crash one leader after another.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn rolled_back_node_is_rejected_without_crashing_others() {
     let mut fixture = TestCluster::new().await;
     let leader = fixture.leader().await;

@@ -132,6 +132,7 @@ impl SkewedCluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: run scripts/test-system"]
 async fn time_based_ids_follow_real_time_while_a_minority_of_clocks_is_wrong() {
     let mut nodes = SkewedCluster::start().await;
     let check = SkewedCluster::assert_ids_follow_real_time;
@@ -153,6 +154,7 @@ async fn time_based_ids_follow_real_time_while_a_minority_of_clocks_is_wrong() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: run scripts/test-system"]
 async fn time_based_ids_stay_unique_and_ordered_when_all_clocks_are_wrong() {
     let mut nodes = SkewedCluster::start().await;
     let next_year = real_ms() + 364 * DAY_MS;
@@ -173,6 +175,7 @@ async fn time_based_ids_stay_unique_and_ordered_when_all_clocks_are_wrong() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: run scripts/test-system"]
 async fn jump_is_logged_only_if_a_majority_of_the_clocks_jumps() {
     let nodes = SkewedCluster::start().await;
     nodes.load.stop_workers().await;

@@ -81,6 +81,7 @@ fn guarantees_hold_while_leaders_are_killed() {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn guarantees_hold_when_two_of_five_nodes_are_killed() {
     let ended = demo(&["--duration", "6s", "--nodes", "5"]);
 
@@ -99,6 +100,7 @@ fn guarantees_hold_when_two_of_five_nodes_are_killed() {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn injected_duplicate_is_detected_and_history_is_kept() {
     let ended = demo(&["--duration", "2s", "--plant-duplicate"]);
 

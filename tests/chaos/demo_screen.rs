@@ -41,6 +41,7 @@ fn assert_terminal_restored(sight: &Screen) {
 }
 
 #[test]
+#[ignore = "needs script(1): run scripts/test-system"]
 fn guarantees_hold_while_user_kills_stops_and_restarts_nodes() {
     let mut terminal = demo("--duration 10m", &[]);
     // Pause immediately, so that the demo kills no node itself.
@@ -100,6 +101,7 @@ fn guarantees_hold_while_user_kills_stops_and_restarts_nodes() {
 }
 
 #[test]
+#[ignore = "needs script(1): run scripts/test-system"]
 fn screen_is_redrawn_when_window_shrinks() {
     // An aborted run keeps its directory for inspection.
     let directory = tempfile::tempdir().unwrap();
@@ -127,6 +129,7 @@ fn screen_is_redrawn_when_window_shrinks() {
 }
 
 #[test]
+#[ignore = "needs script(1): run scripts/test-system"]
 fn sigterm_restores_the_terminal() {
     let directory = tempfile::tempdir().unwrap();
     let within = [("TMPDIR", directory.path().to_str().unwrap())];
@@ -146,6 +149,7 @@ fn sigterm_restores_the_terminal() {
 }
 
 #[test]
+#[ignore = "needs script(1): run scripts/test-system"]
 fn dumb_terminal_plain_and_json_use_line_output() {
     let wanted = [
         demo("--duration 2s", &[("TERM", "dumb")]),

@@ -158,6 +158,7 @@ fn memory(fixture: &TestCluster) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn misbehaving_clients_cause_no_errors_and_bounded_memory_growth() {
     allow_open_files();
     let fixture = TestCluster::new().await;

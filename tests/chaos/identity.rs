@@ -69,6 +69,7 @@ async fn wait_until_clone_is_detected(fixture: &mut TestCluster, original: u64) 
 // With a cloned volume or machine image, both copies could vote, and each could form a majority
 // with a different node.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn clone_of_running_node_is_rejected_and_exits() {
     let mut fixture = TestCluster::new().await;
     let original = fixture.leader().await % 3 + 1;
@@ -88,6 +89,7 @@ async fn clone_of_running_node_is_rejected_and_exits() {
 
 // A node with an empty data directory reuses the id of the leader, then that of a follower.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn empty_directory_with_id_of_running_node_is_rejected() {
     let mut fixture = TestCluster::new().await;
     let load = LeaseLoad::start(&fixture.cluster.urls(), 2);
@@ -117,6 +119,7 @@ async fn empty_directory_with_id_of_running_node_is_rejected() {
 // Two of three nodes acknowledged some entries. One of them loses its data while the other is down.
 // The wiped node must not form a majority with the third node, which never had the entries.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn wiped_node_forms_no_majority_with_lagging_node() {
     let mut fixture = TestCluster::with_elections().await;
     let lagging = fixture.leader().await % 3 + 1;

@@ -23,6 +23,7 @@ const INTERVAL: u64 = 100;
 const LAG_MAX: u64 = 16;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn new_node_installs_large_snapshot_then_votes_leads_and_restarts() {
     let interval = setting("LARGE_INTERVAL").unwrap_or(INTERVAL).to_string();
     let mut fixture = TestCluster::with(&["--auto-create", "--snapshot-entries", &interval]).await;

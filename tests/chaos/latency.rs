@@ -96,6 +96,7 @@ async fn assert_fails_over(mut fixture: TestCluster, load: RecordedLoad) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn distant_idle_cluster_keeps_its_leader_transfers_it_and_fails_over() {
     // Each status query takes at least one round trip, and writes nothing.
     let (mut fixture, ()) = assert_keeps_leader(async |fixture, _disks| {
@@ -118,6 +119,7 @@ async fn distant_idle_cluster_keeps_its_leader_transfers_it_and_fails_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn distant_cluster_with_slow_disks_keeps_its_leader_under_load_and_fails_over() {
     let (fixture, load) = assert_keeps_leader(async |fixture, disks| {
         let load = RecordedLoad::at_each(fixture, 2);
@@ -131,6 +133,7 @@ async fn distant_cluster_with_slow_disks_keeps_its_leader_under_load_and_fails_o
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn election_succeeds_on_disks_that_became_slow_while_idle() {
     let (fixture, disks) = start(Duration::ZERO).await;
 

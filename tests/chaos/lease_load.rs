@@ -129,6 +129,7 @@ async fn lease_until(
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn order_check_rejects_duplicates_and_stale_grants() {
     let origin = Instant::now();
     let passes = |requests: [(u64, u64, u64); 2]| {

@@ -30,6 +30,7 @@ fn client_of(urls: impl IntoIterator<Item = String>) -> Client {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn dead_learner_is_not_promoted_even_if_caught_up() {
     let mut fixture = TestCluster::new().await;
     let node = fixture.cluster.join(WAIT_TIMEOUT).await.unwrap();
@@ -44,6 +45,7 @@ async fn dead_learner_is_not_promoted_even_if_caught_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn member_reconnects_after_it_and_the_leader_change_address() {
     let mut fixture = TestCluster::with_elections().await;
     let (leader, node) = (fixture.add_voter().await, fixture.add_voter().await);
@@ -66,6 +68,7 @@ async fn member_reconnects_after_it_and_the_leader_change_address() {
 // Each old address now reaches the wrong node. The third node has entries that the other two lack,
 // so neither can become leader, and it knows neither new address.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn members_reconnect_after_swapping_addresses() {
     let mut fixture = TestCluster::with_elections().await;
     let watched = RecordedLoad::at_each(&fixture, 1);
@@ -92,6 +95,7 @@ async fn members_reconnect_after_swapping_addresses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn learner_removed_while_paused_exits_on_resume() {
     let mut fixture = TestCluster::new().await;
     let node = fixture.cluster.join(WAIT_TIMEOUT).await.unwrap();
@@ -122,6 +126,7 @@ async fn has_voted_for_a_leader(data_dir: &Path) -> bool {
 // Raft dissertation, section 4.2.3: a node that does not know it was removed would start elections
 // in ever higher terms.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn node_removed_while_partitioned_exits_without_starting_a_term() {
     // An election in progress at the time of the partition would leave an uncommitted vote.
     let stable = with_stable_leader(program());
@@ -173,6 +178,7 @@ async fn promote_and_demote(client: Client, node: u64, rounds: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn concurrent_membership_changes_persist_across_node_failures() {
     let seed = setting("MEMBER_SEED").unwrap_or(SEED);
     let rounds = setting("MEMBER_ROUNDS").unwrap_or(ROUNDS);

@@ -124,6 +124,7 @@ impl TestCluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn cluster_grows_and_shrinks_while_nodes_are_killed() {
     let seed = setting("MEMBER_SEED").unwrap_or(SEED);
     let mut rng = StdRng::seed_from_u64(seed);
@@ -164,6 +165,7 @@ async fn cluster_grows_and_shrinks_while_nodes_are_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn learner_is_promoted_only_after_catching_up() {
     let mut fixture = TestCluster::new().await;
     let node = fixture.cluster.join(WAIT_TIMEOUT).await.unwrap();
@@ -192,6 +194,7 @@ async fn learner_is_promoted_only_after_catching_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn change_that_risks_quorum_is_rejected_with_counts() {
     let mut fixture = TestCluster::new().await;
     let leader = fixture.leader().await;
@@ -239,6 +242,7 @@ async fn change_that_risks_quorum_is_rejected_with_counts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn replaced_node_exits_when_restarted() {
     let mut fixture = TestCluster::new().await;
     let watched = RecordedLoad::at_each(&fixture, 1);
@@ -263,6 +267,7 @@ async fn replaced_node_exits_when_restarted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn follower_or_leader_reconnects_after_address_change() {
     let mut fixture = TestCluster::with_elections().await;
     let node = fixture.add_voter().await;

@@ -113,6 +113,7 @@ impl Partitions {
 // Clients keep sending requests to the partitioned leader and retry with their idempotency keys.
 // Its unreplicated entries are truncated when it rejoins.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn partitioned_leader_grants_nothing_while_majority_continues() {
     let mut partitions = Partitions::start(ClusterSize::Three).await;
     let (leader, others) = partitions.leader_and_others().await;
@@ -124,6 +125,7 @@ async fn partitioned_leader_grants_nothing_while_majority_continues() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn partitioned_follower_does_not_disrupt_majority() {
     let mut partitions = Partitions::start(ClusterSize::Three).await;
     let (leader, others) = partitions.leader_and_others().await;
@@ -138,6 +140,7 @@ async fn partitioned_follower_does_not_disrupt_majority() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn leader_that_cannot_send_is_replaced() {
     let mut partitions = Partitions::start(ClusterSize::Three).await;
     let (leader, others) = partitions.leader_and_others().await;
@@ -150,6 +153,7 @@ async fn leader_that_cannot_send_is_replaced() {
 
 // The leader's heartbeats still arrive, so no election starts unless it stops sending them.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn leader_that_cannot_receive_is_replaced() {
     let mut partitions = Partitions::start(ClusterSize::Three).await;
     let (leader, others) = partitions.leader_and_others().await;
@@ -163,6 +167,7 @@ async fn leader_that_cannot_receive_is_replaced() {
 // The follower requests votes but never receives the responses. The other nodes must keep
 // granting.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn one_way_partition_of_follower_does_not_disrupt_majority() {
     let mut partitions = Partitions::start(ClusterSize::Three).await;
     let (leader, others) = partitions.leader_and_others().await;
@@ -177,6 +182,7 @@ async fn one_way_partition_of_follower_does_not_disrupt_majority() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn bridge_node_of_two_majorities_stays_available() {
     let mut partitions = Partitions::start(ClusterSize::Five).await;
     let (leader, others) = partitions.leader_and_others().await;
@@ -200,6 +206,7 @@ async fn bridge_node_of_two_majorities_stays_available() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn leader_without_a_quorum_releases_the_follower_that_a_majority_needs() {
     let mut partitions = Partitions::start(ClusterSize::Five).await;
     let (leader, others) = partitions.leader_and_others().await;
@@ -213,6 +220,7 @@ async fn leader_without_a_quorum_releases_the_follower_that_a_majority_needs() {
 
 // No node may report that it is ready while there is no majority.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn no_node_grants_without_majority_and_all_recover() {
     let mut partitions = Partitions::start(ClusterSize::Five).await;
     let (leader, others) = partitions.leader_and_others().await;

@@ -42,6 +42,7 @@ async fn wait_for_node(data_dir: &Path) -> (Child, String) {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn restored_cluster_grants_no_duplicates() {
     let mut fixture = TestCluster::new().await;
     let watched = RecordedLoad::at_each(&fixture, 2);

@@ -70,6 +70,7 @@ fn ended(command: &mut Command) -> ChaosOutput {
 }
 
 #[test]
+#[ignore = "needs libfaketime: run scripts/test-system"]
 fn guarantees_hold_under_all_fault_kinds() {
     let seconds: u64 = setting("CHAOS_SECONDS").unwrap_or(SECONDS);
     for seed in seeds() {
@@ -111,6 +112,7 @@ fn guarantees_hold_under_all_fault_kinds() {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn all_protocols_share_sequences_in_order_while_leaders_are_killed() {
     let directory = tempfile::tempdir().unwrap();
     let history = directory.path().join("history.ndjson");
@@ -150,6 +152,7 @@ fn all_protocols_share_sequences_in_order_while_leaders_are_killed() {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn run_fails_if_a_selected_protocol_grants_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let kept = directory.path().join("kept");
@@ -169,6 +172,7 @@ fn run_fails_if_a_selected_protocol_grants_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn target_mode_checks_external_cluster_and_cleans_up() {
     let mut fixture = TestCluster::with_elections().await;
     let urls = fixture.cluster.urls().join(",");
@@ -199,6 +203,7 @@ async fn target_mode_checks_external_cluster_and_cleans_up() {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn run_fails_if_a_selected_fault_never_happens() {
     let directory = tempfile::tempdir().unwrap();
     let kept = directory.path().join("kept");
@@ -219,6 +224,7 @@ fn run_fails_if_a_selected_fault_never_happens() {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn run_checks_for_grants_on_slow_links_and_disks() {
     let ended = chaos(&["--faults", "delay,slow-sync", "--duration", "1s"]);
 
@@ -229,6 +235,7 @@ fn run_checks_for_grants_on_slow_links_and_disks() {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn run_fails_if_grants_stop_under_latency() {
     let directory = tempfile::tempdir().unwrap();
     let kept = directory.path().join("kept");
@@ -246,6 +253,7 @@ fn run_fails_if_grants_stop_under_latency() {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn injected_duplicate_is_detected_and_history_is_kept() {
     let directory = tempfile::tempdir().unwrap();
     let kept = directory.path().join("kept");

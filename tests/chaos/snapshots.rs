@@ -85,6 +85,7 @@ pub(crate) async fn wait_until_member(
 // databendlabs/openraft#1706: the entries after a snapshot are purged while it is in transit, so
 // the follower needs yet another snapshot.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn lagging_follower_catches_up_by_snapshot_over_slow_link() {
     let mut fixture = cluster_with_sequences(setting("SNAPSHOT_SEQUENCES").unwrap_or(10_000)).await;
     let leader = fixture.leader().await;
@@ -118,6 +119,7 @@ async fn lagging_follower_catches_up_by_snapshot_over_slow_link() {
 // The follower sends no response while a large append arrives, and idle connections are closed. The
 // transfer must still complete.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn follower_catches_up_on_large_entries_over_slow_link() {
     let mut fixture =
         TestCluster::with_network_and(ClusterSize::Three, program(), &["--auto-create"]).await;
@@ -293,6 +295,7 @@ async fn fall_behind(fixture: &mut TestCluster, watched: &RecordedLoad, node: u6
 // databendlabs/openraft#753: a node killed with a partial snapshot must restart unaided and reach
 // the same state as the others.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn nodes_converge_after_kills_in_each_snapshot_phase() {
     let mut fixture = cluster_with_sequences(1_000).await;
     let watched = RecordedLoad::at_each(&fixture, 1);

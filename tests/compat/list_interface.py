@@ -1,4 +1,4 @@
-"""Prints the interface of a build, one fact per line. tests/it/storage/compat compares it with the list of each release.
+"""Prints the interface of a build, one fact per line. tests/system/storage/compat compares it with the list of each release.
 
     python3 tests/compat/list_interface.py BINARY clients > tests/compat/VERSION/interface.txt
 

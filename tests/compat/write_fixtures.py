@@ -1,4 +1,4 @@
-"""Writes the stored-data fixtures of a new release. tests/it/storage/compat opens them with every later build.
+"""Writes the stored-data fixtures of a new release. tests/system/storage/compat opens them with every later build.
 
     unshare --user --map-root-user --net python3 tests/compat/write_fixtures.py BINARY tests/compat/VERSION
 

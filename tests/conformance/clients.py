@@ -53,9 +53,9 @@ def java(directory):
 
 
 def rust(_directory):
-    built = [file for file in ROOT.glob("target/debug/deps/it-*") if not file.suffix]
+    built = [file for file in ROOT.glob("target/debug/deps/system-*") if not file.suffix]
     binary = os.environ.get("HIGHWATER_TEST_RUST_DRIVER") or max(built, key=os.path.getmtime, default=None)
-    assert binary, "the Rust driver is not built: run `cargo test --no-run --test it`"
+    assert binary, "the Rust driver is not built: run `cargo test --no-run --test system`"
     test = "clients::conformance::rust::passes_odd_scenarios"
     return ["env", "HIGHWATER_TEST_IS_DRIVER=1", binary, "--exact", test, "--nocapture", "--quiet"]
 

@@ -23,5 +23,44 @@ mod replication;
 mod security;
 #[cfg(test)]
 mod storage;
+
+/// The shared helpers that this binary uses.
 #[cfg(test)]
-mod support;
+#[path = "../support"]
+mod support {
+    pub(crate) mod agent;
+    pub(crate) mod backup;
+    #[expect(dead_code, reason = "the system tests use the rest")]
+    pub(crate) mod browser;
+    pub(crate) mod cli;
+    pub(crate) mod cluster;
+    pub(crate) mod command;
+    pub(crate) mod convergence;
+    pub(crate) mod examples;
+    pub(crate) mod expected_state;
+    pub(crate) mod files;
+    pub(crate) mod load;
+    pub(crate) mod manual;
+    #[expect(dead_code, reason = "the system tests use the rest")]
+    pub(crate) mod mounts;
+    #[expect(dead_code, reason = "the system tests use the rest")]
+    pub(crate) mod namespaces;
+    pub(crate) mod node;
+    pub(crate) mod openapi;
+    #[expect(dead_code, reason = "the system tests use the rest")]
+    pub(crate) mod postgres;
+    pub(crate) mod preload;
+    pub(crate) mod process;
+    pub(crate) mod protocols;
+    pub(crate) mod python;
+    pub(crate) mod raw;
+    pub(crate) mod recorded_load;
+    pub(crate) mod redis;
+    pub(crate) mod rejections;
+    pub(crate) mod settings;
+    pub(crate) mod socket;
+    pub(crate) mod stable_leader;
+    pub(crate) mod terminal;
+    pub(crate) mod terminal_output;
+    pub(crate) mod timeouts;
+}

@@ -1,5 +1,5 @@
 # promtool test rules alerts.test.yml: checks thresholds and durations with synthetic series.
-# tests/it/observability/monitoring.rs checks the same rules against real nodes.
+# tests/system/observability/monitoring.rs checks the same rules against real nodes.
 rule_files: [alerts.yml]
 evaluation_interval: 30s
 tests:

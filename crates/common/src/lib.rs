@@ -6,6 +6,8 @@
 pub mod accept;
 pub mod clock;
 pub mod connection;
+#[cfg(feature = "test-util")]
+pub mod isolation;
 pub mod platform;
 pub mod random;
 pub mod secrets;

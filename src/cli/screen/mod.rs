@@ -152,6 +152,7 @@ mod tests {
 
     // A terminal left in raw mode is unusable.
     #[test]
+    #[ignore = "needs script(1): run scripts/test-system"]
     fn panic_restores_terminal_before_printing() {
         const CHILD: &str = "HIGHWATER_TEST_SCREEN";
         if std::env::var_os(CHILD).is_some() {
@@ -165,7 +166,7 @@ mod tests {
         let test = format!("cli::screen::tests::{test}");
         let program = std::env::current_exe().unwrap();
         let command = format!(
-            "stty cols 80 rows 24; stty -g; {} --exact {test} --nocapture; stty -g",
+            "stty cols 80 rows 24; stty -g; {} --exact {test} --ignored --nocapture; stty -g",
             program.display()
         );
         let output = Command::new("script")

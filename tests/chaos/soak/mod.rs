@@ -274,6 +274,7 @@ impl Outcome<'_> {
 // Guards against logs that are never purged, and against unbounded memory and disk growth
 // (databendlabs/openraft#1273).
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn memory_disk_and_log_level_off_and_every_value_is_granted_once() {
     let asked = setting("SOAK_GRANTS");
     let wanted = asked.unwrap_or(GRANTS);

@@ -158,6 +158,7 @@ pub(super) fn to_json(samples: &[Sample]) -> Value {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn levels_off_accepts_sawtooth_and_rejects_leak() {
     let saw: Vec<u64> = (0..60).map(|at| 100 + at % 10).collect();
     levels_off("memory", &saw).unwrap();

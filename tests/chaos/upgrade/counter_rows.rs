@@ -60,6 +60,7 @@ async fn assert_continues(fixture: &TestCluster, key: &str, mark: u8) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn upgraded_node_uses_the_same_sequence_for_a_row_or_fails() {
     let version = Command::new(older().path)
         .arg("--version")

@@ -2,7 +2,6 @@
 //! cluster outage.
 
 use std::collections::BTreeSet;
-use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::net::UnixListener;
 use std::path::Path;
@@ -11,44 +10,22 @@ use highwater::chaos::{ClusterSize, LocalCluster};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::tempdir;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::process::Child;
 use tokio::time::timeout;
 
-use crate::http::openapi::{AGENT_DOCUMENT, assert_described_in};
+use crate::support::agent::Agent;
 use crate::support::cluster::{
     HttpResponse, WAIT_TIMEOUT, client, create_sequence, program, send, start_cluster,
 };
 use crate::support::node::{
     assert_fails_with, highwater_command, run_to_exit, usage_failure, wait_for,
 };
+use crate::support::openapi::{AGENT_DOCUMENT, assert_described_in};
 
 const TEXT: &[&str] = &["accept: text/plain"];
 
-/// A running agent process.
-pub(crate) struct Agent {
-    child: Child,
-    pub(crate) address: String,
-}
-
 impl Agent {
-    pub(crate) async fn start(urls: &[String], arguments: &[&str]) -> Self {
-        let urls = urls.join(",");
-        let common = ["agent", "--timeout", "2s", "--url", &urls];
-        Self::spawn(common.iter().chain(arguments)).await
-    }
-
-    async fn spawn(arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Self {
-        let mut child = highwater_command(arguments).spawn().unwrap();
-        let mut address = String::new();
-        let mut out = BufReader::new(child.stdout.take().unwrap());
-        let read = timeout(WAIT_TIMEOUT, out.read_line(&mut address)).await;
-        read.expect("the agent must print its address").unwrap();
-        let address = address.trim().to_owned();
-        Self { child, address }
-    }
-
     /// Starts an agent for `cluster` on a free port.
     async fn for_cluster(cluster: &LocalCluster) -> Self {
         Self::start(&cluster.urls(), &["--listen", "127.0.0.1:0"]).await
@@ -635,6 +612,7 @@ async fn invalid_requests_get_problem_documents() {
 }
 
 #[tokio::test]
+#[ignore = "needs curl: run scripts/test-system"]
 async fn unix_socket_is_owner_only_and_removed_on_exit() {
     use std::os::unix::fs::PermissionsExt as _;
     let directory = tempdir().unwrap();

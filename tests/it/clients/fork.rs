@@ -1,4 +1,5 @@
-//! Tests of the Rust client in forked child processes, against a real node.
+//! Tests of the Rust client in forked child processes, against a real node. Each test has its own
+//! process, because a child would inherit the files and locks of other tests.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,6 +16,7 @@ use fork::Fork;
 use highwater::RangeCount;
 use highwater::client::{Client, DEADLINE_MAX, IdempotencyKey, NextError};
 use highwater::wire::CreateBody;
+use highwater_common::isolation::enter_own_process;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
@@ -100,6 +102,9 @@ fn assert_unique(ids: &[u64]) {
 
 #[test]
 fn parent_children_and_grandchildren_get_distinct_ids_from_one_handle() {
+    if !enter_own_process() {
+        return;
+    }
     let parent = Parent::start();
     let photos = parent.client.sequence("photos").unwrap();
     let take = || -> Vec<u64> {
@@ -124,6 +129,9 @@ fn parent_children_and_grandchildren_get_distinct_ids_from_one_handle() {
 
 #[test]
 fn children_use_their_own_connections_and_idempotency_keys() {
+    if !enter_own_process() {
+        return;
+    }
     let parent = Parent::start();
     let name = "photos".parse().unwrap();
     let lease = async || {
@@ -145,6 +153,9 @@ fn children_use_their_own_connections_and_idempotency_keys() {
 
 #[test]
 fn child_does_not_block_on_locks_that_other_threads_held() {
+    if !enter_own_process() {
+        return;
+    }
     let parent = Parent::start();
     let photos = parent.client.sequence_sized("photos", 10..=10).unwrap();
     photos.blocking().next_id().unwrap();
@@ -182,6 +193,9 @@ fn child_does_not_block_on_locks_that_other_threads_held() {
 
 #[test]
 fn child_that_closes_or_drops_a_handle_leaves_the_parents_ids_alone() {
+    if !enter_own_process() {
+        return;
+    }
     let parent = Parent::start();
     let open = || parent.client.sequence("photos").unwrap();
     let (photos, closed, mut dropped) = (open(), open(), Some(open()));
@@ -209,6 +223,9 @@ fn child_that_closes_or_drops_a_handle_leaves_the_parents_ids_alone() {
 
 #[test]
 fn call_in_progress_at_the_fork_restarts_in_the_child() {
+    if !enter_own_process() {
+        return;
+    }
     let parent = Parent::start();
     let photos = parent.client.sequence_sized("photos", 10..=10).unwrap();
     photos.blocking().next_id().unwrap();

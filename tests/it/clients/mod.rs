@@ -1,9 +1,6 @@
-//! The client libraries, the agent and the examples, against real nodes.
+//! The Rust client, the agent and the examples, against real nodes.
 
-pub(crate) mod agent;
-mod conformance;
+mod agent;
 mod examples;
 mod fork;
 mod handles;
-mod packages;
-pub(crate) mod python;

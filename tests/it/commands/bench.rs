@@ -12,8 +12,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::basics::{CliOutput, highwater};
 use super::shell::run_on_terminal;
+use crate::support::cli::{CliOutput, highwater};
 use crate::support::cluster::{WAIT_TIMEOUT, send};
 use crate::support::node::{Node, highwater_command, serve_args, wait_until, wait_until_ready};
 

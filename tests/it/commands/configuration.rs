@@ -8,7 +8,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 use tokio::process::Command;
 
-use super::basics::{CliOutput, highwater};
+use crate::support::cli::{CliOutput, highwater};
 use crate::support::cluster::send;
 use crate::support::node::{
     Node, highwater_command, os_args, run_to_exit, serve_args, wait_until_ready, wrapped_command,

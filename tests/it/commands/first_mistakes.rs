@@ -8,7 +8,7 @@ use highwater_common::secrets::TokenSecret;
 use serde_json::Value;
 use tokio::net::TcpSocket;
 
-use super::basics::{CliOutput, highwater};
+use crate::support::cli::{CliOutput, highwater};
 use crate::support::node::{wait_until_ready, with_args};
 use crate::support::process::{Node, highwater_command, serve_args};
 use crate::support::terminal::Terminal;

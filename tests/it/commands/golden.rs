@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use highwater::chaos::ClaimedPort;
 use serde_json::Value;
 
-use super::basics::{CliOutput, highwater};
+use crate::support::cli::{CliOutput, highwater};
 use crate::support::node::{Node, highwater_command, run_to_exit, serve_args, wait_until_ready};
 
 /// Maximum width of a help line.

@@ -5,7 +5,7 @@ use highwater::RangeCount;
 use highwater::chaos::{DiskAction, DiskFault};
 use serde_json::{Value, json};
 
-use super::basics::highwater;
+use crate::support::cli::highwater;
 use crate::support::cluster::{self, WAIT_TIMEOUT, send, three_nodes, three_nodes_with};
 use crate::support::node::{Node, serve_args, wait_for, wait_until, wait_until_ready};
 use crate::support::preload::FaultInjector;
@@ -172,6 +172,7 @@ async fn follower_reports_only_frozen_nodes_as_unreachable() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs script(1): run scripts/test-system"]
 async fn large_advance_requires_confirmation_only_on_a_terminal() {
     let directory = tempfile::tempdir().unwrap();
     let data_dir = directory.path().join("data");
@@ -210,6 +211,7 @@ async fn large_advance_requires_confirmation_only_on_a_terminal() {
 }
 
 #[tokio::test]
+#[ignore = "needs script(1): run scripts/test-system"]
 async fn widening_asks_for_confirmation_only_on_a_terminal() {
     let directory = tempfile::tempdir().unwrap();
     let data_dir = directory.path().join("data");
@@ -243,6 +245,7 @@ async fn widening_asks_for_confirmation_only_on_a_terminal() {
 }
 
 #[test]
+#[ignore = "needs script(1): run scripts/test-system"]
 fn reset_asks_for_confirmation_only_on_a_terminal() {
     let program = crate::support::settings::program().path;
     for (options, reply, exit) in [

@@ -1,7 +1,7 @@
 //! Tests of the tiers of the help, and of the suggestions for an unknown subcommand.
 
-use super::basics::highwater;
 use super::golden::subcommands;
+use crate::support::cli::highwater;
 
 /// Returns the long flags that a help text describes, except those that every subcommand has.
 fn flags(help: &str) -> Vec<&str> {

@@ -6,8 +6,8 @@ use std::time::UNIX_EPOCH;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::basics::{CliOutput, highwater, highwater_with_stdin};
 use super::lists::backup;
+use crate::support::cli::{CliOutput, highwater, highwater_with_stdin};
 use crate::support::node::{Node, serve_args, wait_until_ready};
 
 struct Fixture {

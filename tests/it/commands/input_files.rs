@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use crate::docs::pages::run;
+use crate::support::examples::run;
 
 /// Two grants that overlap.
 const LINES: [&str; 2] = [
@@ -135,6 +135,7 @@ fn oversized_input_files_are_rejected_under_a_memory_cap() {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn history_with_too_many_sequences_is_rejected_under_a_memory_cap() {
     let directory = tempfile::tempdir().unwrap();
     let line = r#"{"v":1,"worker":"","sequence":"%.0f","count":1,"sent_ns":1,"received_ns":1,"outcome":"not_applied"}"#;

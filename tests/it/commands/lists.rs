@@ -6,7 +6,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use super::basics::{highwater, highwater_with_stdin};
+use crate::support::cli::{highwater, highwater_with_stdin};
 use crate::support::node::{Node, populated_data_dir, serve_args, wait_until_ready};
 
 /// Creates a backup that contains the sequence `photos`, and returns its path.

@@ -1,6 +1,6 @@
 //! The command line.
 
-pub(crate) mod basics;
+mod basics;
 mod bench;
 mod configuration;
 mod first_mistakes;

@@ -7,8 +7,8 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::basics::{CliOutput, highwater};
 use super::startup_errors::without_capabilities;
+use crate::support::cli::{CliOutput, highwater};
 use crate::support::node::{assert_unchanged, os_args, read_tree, run_to_exit, wrapped_command};
 
 fn prepare(dir: &Path, arguments: &str) -> CliOutput {

@@ -3,7 +3,7 @@
 use highwater::chaos::LocalCluster;
 use serde_json::{Value, json};
 
-use super::basics::{CliOutput, highwater};
+use crate::support::cli::{CliOutput, highwater};
 use crate::support::cluster::{
     follower_url, program, send, three_nodes_with, wait_for_convergence,
 };

@@ -8,7 +8,7 @@ use highwater::chaos::{ClaimedPort, ClusterSize, LocalCluster};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::basics::highwater;
+use crate::support::cli::highwater;
 use crate::support::cluster::{WAIT_TIMEOUT, program, wait_for_log};
 use crate::support::node::{Node, highwater_command, serve_args, wait_until_ready};
 use crate::support::terminal_output::capture_terminal_output;

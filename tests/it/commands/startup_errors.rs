@@ -166,6 +166,7 @@ fn on_read_only_disk(directory: &Path) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs a namespace: run scripts/test-system"]
 async fn read_only_file_system_is_rejected() {
     let guard = tempfile::tempdir().unwrap();
     let data_dir = populated_data_dir(guard.path(), "data").await;
@@ -539,6 +540,7 @@ async fn port_in_use_fails_before_creating_files() {
 }
 
 #[tokio::test]
+#[ignore = "needs a namespace: run scripts/test-system"]
 async fn unusable_address_fails_before_creating_files() {
     let guard = tempfile::tempdir().unwrap();
     // Inject the error with strace, because some systems let any user bind ports below 1024.
@@ -582,6 +584,7 @@ async fn unusable_address_fails_before_creating_files() {
 
 // systemd never restarts a node after exit code 2.
 #[tokio::test]
+#[ignore = "needs strace: run scripts/test-system"]
 async fn temporary_failure_to_read_a_file_exits_with_code_1() {
     let guard = tempfile::tempdir().unwrap();
     let file = guard.path().join("file");

@@ -10,6 +10,7 @@ use crate::support::terminal::Terminal;
 const PROGRAM: &str = env!("CARGO_BIN_EXE_highwater");
 
 #[tokio::test]
+#[ignore = "needs script(1): run scripts/test-system"]
 async fn shows_live_changes_and_restores_terminal_on_quit() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
@@ -51,6 +52,7 @@ async fn shows_live_changes_and_restores_terminal_on_quit() {
 }
 
 #[tokio::test]
+#[ignore = "needs script(1): run scripts/test-system"]
 async fn shows_whole_numbers_and_lost_quorum() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;

@@ -214,6 +214,7 @@ async fn unit_refuses_to_start_on_a_lost_volume() {
 }
 
 #[tokio::test]
+#[ignore = "needs systemd: run scripts/test-release"]
 async fn unit_passes_systemd_verify_and_security_checks() {
     let guard = tempfile::tempdir().unwrap();
     let unit = guard.path().join("highwater.service");
@@ -267,6 +268,7 @@ async fn allowed_calls() -> BTreeSet<String> {
 }
 
 #[tokio::test]
+#[ignore = "needs strace and systemd: run scripts/test-release"]
 async fn syscall_filter_allows_every_traced_call() {
     let guard = tempfile::tempdir().unwrap();
     let machine = Machine::set_up(guard.path(), 1).await;

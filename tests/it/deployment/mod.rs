@@ -2,13 +2,5 @@
 
 mod compose;
 mod deploy;
-mod docker;
-mod hosts;
-mod kubernetes;
-mod machine;
 mod package;
-mod proxies;
-mod runbooks;
-mod scripts;
 mod signals;
-mod three_hosts;

@@ -1,128 +1,21 @@
-//! Runs the shell examples in the docs, and checks their documented output. Also has
-//! the helpers that other documentation tests use.
+//! Runs the shell examples in the docs, and checks their documented output.
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use highwater::wire::{ClusterBody, MemberBody};
 use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::support::cluster::{WAIT_TIMEOUT, three_nodes};
+use crate::support::examples::{
+    Example, assert_prints, console_examples, examples, matches, read_section,
+};
 use crate::support::manual::read_page;
 use crate::support::node::{
     Node, lease_photos, os_args, serve_args, wait_for, wait_until_ready, with_args,
 };
 use crate::support::process::http_client;
-
-/// A documented command and its output.
-#[derive(Debug, PartialEq)]
-pub(crate) struct Example {
-    pub(crate) command: String,
-    /// `None` for a command in an `sh` block, which shows no output.
-    pub(crate) output: Option<String>,
-}
-
-/// Returns the text below a second-level heading of a page, including its subsections.
-pub(crate) fn read_section(path: &str, heading: &str) -> &'static str {
-    let found = read_page(path).split_once(&format!("\n## {heading}\n"));
-    let (_, rest) = found.unwrap_or_else(|| panic!("{path} has no section {heading}"));
-    rest.split_once("\n## ").map_or(rest, |(text, _)| text)
-}
-
-/// Parses the `console` and `sh` blocks of a page, in order. A line that starts with `> ` continues
-/// a command.
-pub(crate) fn examples(page: &str) -> Vec<Example> {
-    let mut found: Vec<Example> = Vec::new();
-    let mut block = None;
-    let mut indentation = 0;
-    for whole in page.lines() {
-        let line = whole.trim_start();
-        match (block, line) {
-            (None, "```console" | "```sh") => {
-                block = line.strip_prefix("```");
-                indentation = whole.len() - line.len();
-            }
-            (Some(_), "```") => block = None,
-            (Some(kind), line) => {
-                let command = line.strip_prefix("$ ").filter(|_| kind == "console");
-                match (command.or((kind == "sh").then_some(line)), found.last_mut()) {
-                    (Some(command), _) => found.push(Example {
-                        command: command.to_owned(),
-                        output: (kind == "console").then(String::new),
-                    }),
-                    (
-                        None,
-                        Some(Example {
-                            command,
-                            output: Some(output),
-                            ..
-                        }),
-                    ) => match line.strip_prefix("> ") {
-                        Some(more) => {
-                            command.push('\n');
-                            command.push_str(more);
-                        }
-                        None => {
-                            output.push_str(whole.get(indentation..).unwrap_or(line));
-                            output.push('\n');
-                        }
-                    },
-                    (None, _) => panic!("output without a command: {line}"),
-                }
-            }
-            (None, _) => {}
-        }
-    }
-    found
-}
-
-/// Returns each command in a page's `console` blocks with its documented output.
-pub(crate) fn console_examples(page: &str) -> Vec<(String, String)> {
-    let examples = examples(page).into_iter();
-    let console_examples = examples.filter_map(|example| Some((example.command, example.output?)));
-    console_examples.collect()
-}
-
-/// Runs a shell command in `directory` against `urls`, and returns its standard output and standard
-/// error.
-pub(crate) fn run(directory: &Path, urls: &str, command: &str) -> (String, String) {
-    let binary = env!("CARGO_BIN_EXE_highwater");
-    let script = format!("highwater() {{ {binary} \"$@\"; }}; {command}");
-    let output = Command::new("sh")
-        .args(["-c", &script])
-        .env("HIGHWATER_URL", urls)
-        .current_dir(directory)
-        .output()
-        .unwrap();
-    let text = |bytes| String::from_utf8(bytes).unwrap();
-    (text(output.stdout), text(output.stderr))
-}
-
-pub(crate) fn assert_prints(directory: &Path, url: &str, command: &str, output: &str) {
-    let (printed, stderr) = run(directory, url, command);
-    assert!(
-        matches(&printed, output),
-        "{command} printed:\n{printed}{stderr}\nThe page shows:\n{output}"
-    );
-}
-
-/// Returns whether `printed` is the documented output, in which `…` stands for any text. A line
-/// that has only `…` stands for any number of lines.
-pub(crate) fn matches(printed: &str, documented: &str) -> bool {
-    let documented = format!("\n{documented}").replace("\n…\n", "\n…");
-    let printed = format!("\n{printed}");
-    let mut parts = documented.split('…');
-    let Some(rest) = printed.strip_prefix(parts.next().unwrap()) else {
-        return false;
-    };
-    let Some(last) = parts.next_back() else {
-        return rest.is_empty();
-    };
-    let rest = parts.try_fold(rest, |rest, part| Some(rest.split_once(part)?.1));
-    rest.is_some_and(|rest| rest.ends_with(last))
-}
 
 #[test]
 fn documented_output_matches_only_with_its_literal_parts() {
@@ -238,6 +131,7 @@ fn documented_rust_example_is_the_tested_one() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn chaos_page_examples_print_documented_output() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;

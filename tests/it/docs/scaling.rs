@@ -7,8 +7,8 @@ use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::pages::{assert_prints, console_examples, read_section};
 use crate::support::cluster::send;
+use crate::support::examples::{assert_prints, console_examples, read_section};
 use crate::support::node::{Node, serve_args, wait_until, wait_until_ready};
 
 const PAGE: &str = "docs/operate/capacity.md";

@@ -3,8 +3,8 @@
 
 use tempfile::TempDir;
 
-use super::pages::{assert_prints, console_examples};
 use crate::support::cluster::send;
+use crate::support::examples::{assert_prints, console_examples};
 use crate::support::manual::read_page;
 use crate::support::node::{Node, serve_args, wait_until_ready};
 

@@ -263,6 +263,7 @@ async fn new_leader_continues_above_old_window() {
 // Checks the documented cost of a crash: less than half of the current window, plus the next
 // window.
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn cluster_crash_loses_less_than_one_and_a_half_windows() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::commands::basics::{CliOutput, highwater_with_stdin};
+use crate::support::cli::{CliOutput, highwater_with_stdin};
 use crate::support::cluster::{HttpResponse, send};
 use crate::support::manual::read_page;
 use crate::support::node::{Node, serve_args, wait_until_ready};

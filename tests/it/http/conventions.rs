@@ -6,7 +6,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::clients::agent::Agent;
+use crate::support::agent::Agent;
 use crate::support::cluster::{HttpResponse, WAIT_TIMEOUT, send};
 use crate::support::node::{Node, serve_args, wait_until_ready};
 use crate::support::raw::{AfterSend, exchange};

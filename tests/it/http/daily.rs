@@ -5,8 +5,8 @@ use highwater::wire::PurgeBody;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::commands::basics::{CliOutput, highwater};
 use crate::docs::pages::run_page;
+use crate::support::cli::{CliOutput, highwater};
 use crate::support::cluster::{
     HttpResponse, client, follower_url, send, three_nodes, wait_for_convergence,
 };

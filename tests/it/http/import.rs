@@ -13,7 +13,7 @@ use highwater::{IMPORT_PARTS_MAX, NAME_LENGTH_MAX, RangeCount, SequenceName};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::commands::basics::{CliOutput, highwater, highwater_with_stdin};
+use crate::support::cli::{CliOutput, highwater, highwater_with_stdin};
 use crate::support::cluster::{
     WAIT_TIMEOUT, client, follower_url, send, three_nodes, wait_for_convergence,
     wait_for_leader_change,
@@ -103,6 +103,7 @@ fn counts(report: &Value) -> [u64; 4] {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn large_import_succeeds_and_is_idempotent() {
     let fixture = Fixture::start().await;
     let list = fixture.list("many.csv", &generate_csv(LARGE_IMPORT));
@@ -426,6 +427,7 @@ async fn import_and_kill(fixture: &mut Fixture, more: &[String]) -> (PathBuf, Ou
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn interrupted_import_reports_progress_and_completes_on_rerun() {
     let mut fixture = Fixture::start().await;
 

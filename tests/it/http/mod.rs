@@ -11,7 +11,7 @@ mod events;
 mod idempotency;
 mod import;
 mod isolation;
-pub(crate) mod openapi;
+mod openapi;
 mod operations;
 mod overload;
 mod responses;

@@ -56,6 +56,7 @@ fn each_alert_has_its_runbook() {
 }
 
 #[test]
+#[ignore = "needs Prometheus: run scripts/test-release"]
 fn alert_rules_pass_promtool_tests() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster/deploy/prometheus");
 

@@ -2,6 +2,4 @@
 
 mod alerts;
 mod metrics;
-mod monitoring;
-mod status_page;
 mod traces;

@@ -4,9 +4,9 @@
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 
-use super::socket::{Socket, header};
-use super::support::Server;
-use crate::clients::agent::Agent;
+use crate::support::agent::Agent;
+use crate::support::protocols::Server;
+use crate::support::socket::{Socket, header};
 use crate::support::timeouts::WAIT_TIMEOUT;
 
 const LEASE: &str = "POST /v1/sequences/p/leases?timeout=60s";

@@ -5,8 +5,8 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use super::closing::{ID_PREFIX, lease_in_each_protocol};
-use super::socket::{Socket, error_code};
-use super::support::Server;
+use crate::support::protocols::Server;
+use crate::support::socket::{Socket, error_code};
 use crate::support::timeouts::WAIT_TIMEOUT;
 
 fn get(target: &str) -> String {

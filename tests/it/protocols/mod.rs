@@ -1,15 +1,11 @@
-//! The front ends that speak the protocols of other systems, driven by those systems' own clients.
+//! The front ends that speak the protocols of other systems, driven by minimal clients.
 
 mod closing;
-mod failover;
 mod fairness;
-mod frameworks;
 mod mysql;
 mod postgres;
 mod redis;
 mod segment;
 mod shared;
 mod snowflake;
-mod socket;
-pub(crate) mod support;
 mod time_based;

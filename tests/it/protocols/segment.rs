@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use super::socket::{Socket, error_code, header};
-use super::support::Server;
+use crate::support::protocols::Server;
+use crate::support::socket::{Socket, error_code, header};
 
 const TEXT: &str = "text/plain;charset=UTF-8";
 const JSON: &str = "application/json;charset=UTF-8";

@@ -9,13 +9,13 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::process::Command;
 
-use super::socket::{Socket, error_code, header};
-use super::support::{Server, address, run, three_nodes};
 use crate::support::cluster::{create_sequence, send, wait_for_node_exit, wait_for_readyz};
 use crate::support::node::{
     Node, highwater_command, lease_photos, run_to_exit, serve_args, wait_until, wait_until_ready,
     with_args, wrapped_command,
 };
+use crate::support::protocols::{Server, address, run, three_nodes};
+use crate::support::socket::{Socket, error_code, header};
 use crate::support::timeouts::WAIT_TIMEOUT;
 
 const PROTOCOLS: [&str; 6] = ["redis", "sentinel", "mysql", "postgres", "leaf", "tinyid"];

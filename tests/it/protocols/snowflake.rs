@@ -2,9 +2,9 @@
 
 use std::time::UNIX_EPOCH;
 
-use super::socket::{Socket, error_code, header};
-use super::support::Server;
 use crate::support::node::wait_until;
+use crate::support::protocols::Server;
+use crate::support::socket::{Socket, error_code, header};
 
 const FLAG: &str = "--leaf-snowflake-sequence=ids";
 const ROUTE: &str = "/api/snowflake/get/photos";

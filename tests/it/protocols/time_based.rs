@@ -7,12 +7,12 @@ use highwater::client::Run;
 use highwater::wire::CreateBody;
 use serde_json::{Value, json};
 
-use super::socket::Socket;
-use super::support::Server;
-use crate::commands::basics::highwater;
+use crate::support::cli::highwater;
 use crate::support::cluster::{
     HttpResponse, patient_client, send, three_nodes, wait_for_convergence,
 };
+use crate::support::protocols::Server;
+use crate::support::socket::Socket;
 
 const JS: TimeLayout = TimeLayout::JS;
 

@@ -10,8 +10,8 @@ use highwater::wire::{ClusterBody, MemberRole};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::commands::basics::{CliOutput, highwater};
-use crate::storage::restore::{back_up_directory, run_restore};
+use crate::support::backup::{back_up_directory, run_restore};
+use crate::support::cli::{CliOutput, highwater};
 use crate::support::cluster::FAST_ELECTIONS;
 use crate::support::node::{Node, lease_photos, os_args, wait_until, with_args};
 use crate::support::process::http_client;
@@ -192,6 +192,7 @@ impl Drop for Pods {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn auto_join_requires_join() {
     let output = highwater(&["config", "--auto-join"]);
 
@@ -204,6 +205,7 @@ fn auto_join_requires_join() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn empty_nodes_wait_until_init_and_then_form_one_cluster() {
     let mut pods = Pods::new();
     (0..3).for_each(|pod| pods.start(pod));
@@ -223,6 +225,7 @@ async fn empty_nodes_wait_until_init_and_then_form_one_cluster() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn first_node_restarts_while_it_is_alone() {
     let mut pods = Pods::cluster(1).await;
     assert_eq!(pods.lease(0).await, 1);
@@ -235,6 +238,7 @@ async fn first_node_restarts_while_it_is_alone() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn init_on_two_nodes_starts_at_most_one_cluster() {
     let mut pods = Pods::new();
     pods.listed = 2;
@@ -258,6 +262,7 @@ async fn init_on_two_nodes_starts_at_most_one_cluster() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn cluster_id_overrides_init() {
     let mut pods = Pods::new();
     pods.listed = 1;
@@ -272,6 +277,7 @@ async fn cluster_id_overrides_init() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn node_that_lost_its_data_replaces_its_predecessors() {
     let mut pods = Pods::cluster(3).await;
     assert_eq!(pods.lease(0).await, 1);
@@ -299,6 +305,7 @@ async fn node_that_lost_its_data_replaces_its_predecessors() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn two_of_five_nodes_replace_their_predecessors_concurrently() {
     let mut pods = Pods::cluster(5).await;
     pods.lose_volume(0).await;
@@ -312,6 +319,7 @@ async fn two_of_five_nodes_replace_their_predecessors_concurrently() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn node_at_a_new_address_is_not_ready_until_it_replaces_the_lost_voter() {
     let mut pods = Pods::cluster(3).await;
     for (old, new, id) in [(2, 3, 4), (1, 4, 5)] {
@@ -333,6 +341,7 @@ async fn node_at_a_new_address_is_not_ready_until_it_replaces_the_lost_voter() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn new_nodes_stay_learners_until_the_stopped_voter_returns() {
     let mut pods = Pods::cluster(3).await;
     pods.take(2).kill().await;
@@ -354,6 +363,7 @@ async fn new_nodes_stay_learners_until_the_stopped_voter_returns() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn pruned_nodes_stay_out_until_they_are_started_again() {
     let mut pods = Pods::cluster(5).await;
     for keep in [
@@ -393,6 +403,7 @@ async fn pruned_nodes_stay_out_until_they_are_started_again() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn node_removed_while_draining_exits_successfully() {
     let mut pods = Pods::cluster(2).await;
     pods.start_with(2, &["--drain-delay", "1h"]);
@@ -406,6 +417,7 @@ async fn node_removed_while_draining_exits_successfully() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn removed_node_learns_of_it_through_join_if_it_never_received_the_log() {
     let mut pods = Pods::cluster(1).await;
     // Nothing listens at the peer address of pod 4.
@@ -422,6 +434,7 @@ async fn removed_node_learns_of_it_through_join_if_it_never_received_the_log() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn replaced_node_does_not_rejoin_while_its_successor_has_its_address() {
     let mut pods = Pods::cluster(3).await;
     let (data, first) = (pods.data(2), pods.data(2).with_extension("first"));
@@ -443,6 +456,7 @@ async fn replaced_node_does_not_rejoin_while_its_successor_has_its_address() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn nodes_wait_after_losing_a_majority_until_a_backup_is_restored() {
     let mut pods = Pods::cluster(3).await;
     assert_eq!(pods.lease(2).await, 1);
@@ -481,6 +495,7 @@ async fn nodes_wait_after_losing_a_majority_until_a_backup_is_restored() {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn auto_join_rejects_a_peer_address_that_another_node_could_take_over() {
     let arguments = "config --auto-join --join http://127.0.0.1:1 --peer-listen 0.0.0.0:7201";
 
@@ -495,6 +510,7 @@ fn auto_join_rejects_a_peer_address_that_another_node_could_take_over() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn init_has_no_effect_while_the_nodes_with_data_are_down() {
     let mut pods = Pods::cluster(3).await;
     assert_eq!(pods.lease(0).await, 1);
@@ -514,6 +530,7 @@ async fn init_has_no_effect_while_the_nodes_with_data_are_down() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn init_has_no_effect_on_a_node_outside_the_join_list() {
     let mut pods = Pods::new();
     pods.listed = 1;
@@ -527,6 +544,7 @@ async fn init_has_no_effect_on_a_node_outside_the_join_list() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn old_nodes_exit_when_they_return_after_a_restore() {
     let mut pods = Pods::cluster(3).await;
     assert_eq!(pods.lease(2).await, 1);
@@ -554,6 +572,7 @@ async fn old_nodes_exit_when_they_return_after_a_restore() {
 
 // The Helm chart lists 3 pods even if it runs 5, so two restores could each gain an unlisted pod.
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn unlisted_node_neither_completes_a_restored_cluster_nor_grants_for_it() {
     let mut pods = Pods::cluster(1).await;
     assert_eq!(pods.lease(0).await, 1);

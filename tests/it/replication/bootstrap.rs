@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use highwater::chaos::ClaimedPort;
 use tempfile::TempDir;
 
-use crate::docs::pages::run;
 use crate::support::cluster::{FAST_ELECTIONS, send};
+use crate::support::examples::run;
 use crate::support::files::copy_tree;
 use crate::support::node::{
     Node, cluster_file, highwater_command, lease_photos, member_args, os_args, run_to_exit,

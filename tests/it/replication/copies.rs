@@ -255,23 +255,27 @@ async fn assert_halts_after_a_second_history(leases: u64) {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn intact_node_halts_a_rolled_back_majority_and_keeps_its_mark() {
     assert_halts_after_a_second_history(1).await;
 }
 
 // Both histories probably have the same terms, and differ only in the content of their entries.
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn conflict_is_found_if_the_second_history_is_longer() {
     assert_halts_after_a_second_history(60).await;
 }
 
 // The rolled-back nodes no longer have the entries to compare, and send a snapshot.
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn conflict_is_found_if_the_second_history_is_compacted() {
     assert_halts_after_a_second_history(500).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn rolled_back_majority_catches_up_from_a_running_intact_node() {
     let (mut site, copy, last) = Site::with_older_copy().await;
     site.copy_from(&copy, &[2, 3]);
@@ -288,6 +292,7 @@ async fn rolled_back_majority_catches_up_from_a_running_intact_node() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn copy_from_when_node_1_was_the_only_voter_exits_without_a_grant() {
     let (site, copy) = (Site::new(), Site::new());
     let start = |id: u64, more: &[&str]| {
@@ -325,6 +330,7 @@ async fn copy_from_when_node_1_was_the_only_voter_exits_without_a_grant() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn copies_do_not_replace_a_paused_member() {
     let (mut site, staging, last) = Site::with_older_copy().await;
     // The copies are current, so only their addresses distinguish them from the members.
@@ -345,6 +351,7 @@ async fn copies_do_not_replace_a_paused_member() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn copies_with_their_own_commits_stop_only_themselves() {
     let (mut site, mut staging, last) = Site::with_older_copy().await;
     // No member replies at its address, so the copies take this for a move.
@@ -365,6 +372,7 @@ async fn copies_with_their_own_commits_stop_only_themselves() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn cluster_serves_after_all_nodes_move() {
     let (old, mut new, last) = Site::with_older_copy().await;
     new.copy_from(&old, &ALL);

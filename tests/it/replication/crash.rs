@@ -15,6 +15,7 @@ const GRANTS_PER_CRASH: u64 = 150;
 
 // A node always restarts without manual repair (spacejam/sled#1533).
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn acknowledged_grants_survive_repeated_cluster_crashes() {
     let lives = cluster::rounds("HIGHWATER_TEST_LIVES", CRASHES);
     let directory = tempfile::tempdir().unwrap();

@@ -6,12 +6,13 @@ use std::path::Path;
 use highwater::chaos::{ClaimedPort, ClusterSize, LocalCluster};
 use serde_json::{Value, json};
 
-use crate::commands::basics::highwater;
-use crate::docs::pages::{assert_prints, run_page};
+use crate::docs::pages::run_page;
+use crate::support::cli::highwater;
 use crate::support::cluster::{
     HttpResponse, WAIT_TIMEOUT, bootstrap, create_sequence, program, send, three_nodes,
     wait_for_convergence, wait_for_node_exit,
 };
+use crate::support::examples::assert_prints;
 use crate::support::manual::read_page;
 use crate::support::node::{
     Node, cluster_file, form_at_level_1, highwater_command, member_args, run_to_exit, serve_args,

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::storage::restore::{back_up_directory, run_restore};
+use crate::support::backup::{back_up_directory, run_restore};
 use crate::support::cluster::{WAIT_TIMEOUT, send};
 use crate::support::node::{
     Node, lease_photos, serve_args, serve_args_on_ports, start_on_ports, wait_until,

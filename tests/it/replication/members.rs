@@ -6,8 +6,9 @@ use highwater::RangeCount;
 use highwater::chaos::ClaimedPort;
 use serde_json::{Value, json};
 
-use crate::docs::pages::{assert_prints, run, run_page};
+use crate::docs::pages::run_page;
 use crate::support::cluster::{WAIT_TIMEOUT, client, create_sequence, send, three_nodes};
+use crate::support::examples::{assert_prints, run};
 use crate::support::manual::read_page;
 use crate::support::node::{
     Node, os_args, serve_args, serve_args_on_ports, start_on_ports, wait_until_ready, with_args,

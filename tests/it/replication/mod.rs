@@ -1,6 +1,5 @@
 //! Bootstrap, membership, restarts and feature levels.
 
-mod addresses;
 mod auto_join;
 mod bootstrap;
 mod copies;

@@ -260,14 +260,8 @@ async fn shutdown_does_not_wait_for_request_blocked_on_quorum() {
 
 fn can_stop(cluster: &LocalCluster, node: &str) -> (i32, String) {
     let url = cluster.urls().join(",");
-    let output = crate::commands::basics::highwater(&[
-        "cluster",
-        "status",
-        "--can-stop",
-        node,
-        "--url",
-        &url,
-    ]);
+    let output =
+        crate::support::cli::highwater(&["cluster", "status", "--can-stop", node, "--url", &url]);
     (output.exit, format!("{}{}", output.out, output.err))
 }
 

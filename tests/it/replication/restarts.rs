@@ -42,6 +42,7 @@ async fn wait_for_grant(client: &Client, sequence: &SequenceName, count: u32) ->
 
 // A restart skips no value.
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn idle_cluster_crash_leaves_no_gap() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes_with_fast_elections(directory.path()).await;
@@ -69,6 +70,7 @@ async fn idle_cluster_crash_leaves_no_gap() {
 
 // A graceful shutdown loses nothing, whatever the cluster size.
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn sequence_continues_after_graceful_shutdown() {
     for size in [ClusterSize::One, ClusterSize::Three] {
         let directory = tempfile::tempdir().unwrap();
@@ -97,6 +99,7 @@ async fn sequence_continues_after_graceful_shutdown() {
 
 // No entry is applied twice, and an idle sequence keeps its mark.
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn rolling_restarts_apply_nothing_twice_and_keep_idle_marks() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes_with_fast_elections(directory.path()).await;

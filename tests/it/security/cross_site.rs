@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::clients::agent::Agent;
+use crate::support::agent::Agent;
 use crate::support::browser::Page;
 use crate::support::cluster::send;
 use crate::support::node::{
@@ -136,6 +136,7 @@ async fn invalid_origin_is_a_usage_error() {
 }
 
 #[tokio::test]
+#[ignore = "needs Chromium: run scripts/test-release"]
 async fn chromium_cannot_lease_from_another_site_but_follows_a_link_to_the_status_page() {
     let directory = tempfile::tempdir().unwrap();
     let allowed = ["--allowed-origin", "http://ids.test"];

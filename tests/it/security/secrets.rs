@@ -178,6 +178,7 @@ async fn trigger_reload_errors(operator: &Operator, node: &Node) {
 }
 
 #[tokio::test]
+#[ignore = "needs curl: run scripts/test-system"]
 async fn secrets_do_not_leak_into_output_or_files() {
     let guard = tempfile::tempdir().unwrap();
     let (nodes, mut operator) = start(guard.path()).await;

@@ -15,16 +15,16 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::clients::agent::Agent;
-use crate::clients::python::python;
-use crate::commands::basics::highwater;
-use crate::docs::pages::{assert_prints, console_examples};
+use crate::support::agent::Agent;
+use crate::support::cli::highwater;
 use crate::support::cluster::{WAIT_TIMEOUT, bootstrap, program, send};
+use crate::support::examples::{assert_prints, console_examples};
 use crate::support::manual::read_page;
 use crate::support::node::{
     Node, assert_fails_with, highwater_command, member_args, os_args, serve_args, usage_failure,
     wait_until, wait_until_ready, with_args,
 };
+use crate::support::python::python;
 
 /// A directory of certificates, generated as the security page describes.
 struct Certificates {
@@ -377,6 +377,7 @@ async fn world_readable_key_or_secret_is_rejected() {
 }
 
 #[tokio::test]
+#[ignore = "needs curl: run scripts/test-system"]
 async fn security_page_tls_examples_print_documented_output() {
     let directory = tempfile::tempdir().unwrap();
     let ports = ClaimedPort::claim(8).unwrap();
@@ -415,6 +416,7 @@ async fn security_page_tls_examples_print_documented_output() {
 }
 
 #[tokio::test]
+#[ignore = "needs curl: run scripts/test-system"]
 async fn clients_lease_over_tls_and_cli_rejects_untrusted_ca() {
     let fixture = SecuredCluster::new(Certificates::peer_flags).await;
     let (urls, file) = (

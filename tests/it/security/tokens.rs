@@ -7,13 +7,13 @@ use highwater::chaos::{ClusterSize, Connection, FlowFault, LocalCluster};
 use highwater::{RangeCount, TokenSecret};
 use serde_json::{Value, json};
 
-use crate::commands::basics::{CliOutput, highwater};
-use crate::docs::pages::{assert_prints, console_examples};
-use crate::storage::restore::run_restore;
+use crate::support::backup::run_restore;
+use crate::support::cli::{CliOutput, highwater};
 use crate::support::cluster::{
     FAST_ELECTIONS, HttpResponse, WAIT_TIMEOUT, bootstrap, program, send,
 };
 use crate::support::convergence::{ConvergedState, wait_until_converged};
+use crate::support::examples::{assert_prints, console_examples};
 use crate::support::manual::read_page;
 use crate::support::node::{Node, serve_args, wait_until, wait_until_ready, with_args};
 
@@ -597,6 +597,7 @@ async fn partitioned_node_grants_nothing_to_revoked_token() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn tokens_survive_crashes_and_reach_node_behind_purged_log() {
     let mut guarded = AuthCluster::start().await;
     let file = guarded.directory.path().join("admin.token");

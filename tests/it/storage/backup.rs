@@ -10,7 +10,8 @@ use std::time::SystemTime;
 use highwater::RangeCount;
 use serde_json::Value;
 
-use crate::commands::basics::highwater;
+use crate::support::backup::take_backup;
+use crate::support::cli::highwater;
 use crate::support::cluster::{self, send, three_nodes};
 use crate::support::node::{
     Node, assert_fails_with, highwater_command, lease_photos, os_args, populated_data_dir,
@@ -19,19 +20,6 @@ use crate::support::node::{
 use crate::support::terminal::Terminal;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_highwater");
-
-/// Takes a backup from the node at `url` and returns the command's JSON output.
-pub(crate) fn take_backup(url: &str, file: &Path) -> Value {
-    let file = file.to_str().unwrap();
-    let output = highwater(&["backup", file, "--url", url, "--json"]);
-    assert_eq!(
-        (output.exit, output.err.as_str()),
-        (0, ""),
-        "{}",
-        output.out
-    );
-    serde_json::from_str(&output.out).unwrap()
-}
 
 /// Returns the backup summary that `restore` prints when its required flags are missing.
 fn restore_preview(file: &Path) -> Value {
@@ -216,6 +204,7 @@ async fn backup_and_restore_work_through_pipes() {
 }
 
 #[test]
+#[ignore = "needs script(1): run scripts/test-system"]
 fn terminal_is_rejected_in_place_of_a_pipe() {
     let guard = tempfile::tempdir().unwrap();
     let directory = guard.path().display();

@@ -129,6 +129,7 @@ fn normalize_error(line: &str, data_dir: &Path) -> String {
 // Corrupt files have made sled panic, hang or lose data: spacejam/sled#1387, spacejam/sled#1189,
 // spacejam/sled#1039, spacejam/sled#1211, spacejam/sled#954.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn corrupt_directory_starts_without_loss_or_is_rejected() {
     let mut random = seeded_rng();
     let [terminated, killed] = [(); 2].map(|()| tempfile::tempdir().unwrap());

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::docs::pages::run;
+use crate::support::examples::run;
 use crate::support::files::copy_tree;
 use crate::support::mounts::{SmallDisk, enter_private_mounts};
 use crate::support::node::{Node, lease_photos, serve_args, wait_until_ready};
@@ -97,8 +97,9 @@ async fn node_exits_when_its_current_snapshot_is_deleted() {
 }
 
 #[tokio::test]
+#[ignore = "needs a namespace: run scripts/test-system"]
 async fn node_exits_when_its_volume_is_unmounted() {
-    if !enter_private_mounts("storage::directory_lost::node_exits_when_its_volume_is_unmounted") {
+    if !enter_private_mounts() {
         return;
     }
     let root = tempfile::tempdir().unwrap();

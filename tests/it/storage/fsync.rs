@@ -71,6 +71,7 @@ fn parses_complete_and_split_strace_lines() {
 
 // sled's flush is not an fsync (spacejam/sled#1452).
 #[tokio::test]
+#[ignore = "needs strace: run scripts/test-system"]
 async fn quorum_fsyncs_before_each_grant_is_acknowledged() {
     let directory = tempfile::tempdir().unwrap();
     let trace = directory.path().join("trace");

@@ -9,9 +9,10 @@ use highwater::client::{Client, ClientError, FenceReason, Grant};
 use highwater::{RangeCount, SequenceName};
 use serde_json::Value;
 
-use super::backup::take_backup;
 use super::inspect::inspect_json;
-use crate::commands::basics::{CliOutput, highwater};
+use crate::support::backup::take_backup;
+use crate::support::backup::{back_up_directory, run_restore};
+use crate::support::cli::highwater;
 use crate::support::cluster::{send, three_nodes};
 use crate::support::files::copy_tree;
 use crate::support::node::{
@@ -24,24 +25,9 @@ fn photos() -> SequenceName {
     "photos".parse().unwrap()
 }
 
-/// Runs `highwater restore` with `--old-cluster-is-stopped` and these flags.
-pub(crate) fn run_restore(file: &Path, data_dir: &Path, choices: &[&str]) -> CliOutput {
-    let mut arguments = vec!["restore", file.to_str().unwrap(), "--data-dir"];
-    arguments.extend([data_dir.to_str().unwrap(), "--old-cluster-is-stopped"]);
-    arguments.extend(choices);
-    highwater(&arguments)
-}
-
 /// Restores a backup and asserts that the command succeeds.
 fn assert_restores(file: &Path, data_dir: &Path, choices: &[&str]) {
     let output = run_restore(file, data_dir, choices);
-    assert_eq!(output.exit, 0, "{}", output.err);
-}
-
-/// Backs up a stopped node's data directory to `file`.
-pub(crate) fn back_up_directory(data_dir: &Path, file: &Path) {
-    let (file, from) = (file.to_str().unwrap(), data_dir.to_str().unwrap());
-    let output = highwater(&["backup", file, "--from-dir", from]);
     assert_eq!(output.exit, 0, "{}", output.err);
 }
 

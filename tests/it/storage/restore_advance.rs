@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use super::backup::take_backup;
-use super::restore::run_restore;
-use crate::commands::basics::{CliOutput, highwater};
+use crate::support::backup::run_restore;
+use crate::support::backup::take_backup;
+use crate::support::cli::{CliOutput, highwater};
 use crate::support::cluster::{send, wait_for_convergence};
 use crate::support::node::{
     Node, form_at_level_1, serve_args, wait_until, wait_until_ready, with_args,
@@ -518,6 +518,7 @@ async fn restore_without_a_terminal_names_low_estimates_and_succeeds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs script(1): run scripts/test-system"]
 async fn low_estimates_need_confirmation_on_a_terminal() {
     let drill = drill_with_low_estimates().await;
     let program = env!("CARGO_BIN_EXE_highwater");

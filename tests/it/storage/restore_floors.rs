@@ -8,9 +8,9 @@ use highwater_server::offline::Backup;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::backup::take_backup;
-use super::restore::back_up_directory;
-use crate::commands::basics::highwater;
+use crate::support::backup::back_up_directory;
+use crate::support::backup::take_backup;
+use crate::support::cli::highwater;
 use crate::support::node::{Node, populated_data_dir, serve_args, wait_until_ready, with_args};
 
 fn run(url: &str, command: &str) -> String {

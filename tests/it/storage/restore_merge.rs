@@ -4,8 +4,8 @@ use std::path::Path;
 
 use serde_json::json;
 
-use super::restore::back_up_directory;
 use super::restore_floors::{report, shell};
+use crate::support::backup::back_up_directory;
 use crate::support::files::copy_tree;
 use crate::support::node::{Node, serve_args, wait_until_ready, with_args};
 

@@ -108,6 +108,7 @@ fn syncs_after_the_failure(calls: &Path) -> Vec<String> {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn fault_library_intercepts_writes_and_syncs() {
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
@@ -140,6 +141,7 @@ async fn fault_library_intercepts_writes_and_syncs() {
 
 // After a failed fsync, a later successful one proves nothing.
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn single_node_exits_on_io_error_without_acknowledging() {
     // Each step has its own node, because a failed lease waits for its deadline.
     let steps = PERSIST_STEPS.into_iter().zip(0..);
@@ -202,6 +204,7 @@ async fn assert_exits_on_io_error(call: &str, path: &str, step: u32) {
 
 // The in-flight request is waiting for a leader, with a deadline of 1 minute.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn exit_on_io_error_does_not_wait_for_blocked_request() {
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
@@ -231,6 +234,7 @@ async fn exit_on_io_error_does_not_wait_for_blocked_request() {
 
 // The failing disk may be the leader's or a follower's.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn node_exits_on_io_error_and_cluster_stays_available() {
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
@@ -279,6 +283,7 @@ async fn node_exits_on_io_error_and_cluster_stays_available() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn identity_write_error_is_reported_and_restart_succeeds() {
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
@@ -321,6 +326,7 @@ async fn identity_write_error_is_reported_and_restart_succeeds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn node_exits_on_snapshot_io_error_and_retries_after_restart() {
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
@@ -356,6 +362,7 @@ async fn node_exits_on_snapshot_io_error_and_retries_after_restart() {
 // sled 0.34 wakes no waiter when the first write of a batch fails after later writes have
 // succeeded.
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn node_exits_on_write_error_that_sled_does_not_report() {
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
@@ -386,6 +393,7 @@ async fn node_exits_on_write_error_that_sled_does_not_report() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn hung_leader_disk_causes_failover() {
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
@@ -421,6 +429,7 @@ async fn hung_leader_disk_causes_failover() {
 // Under load, the leader's write queue soon fills and it stops sending heartbeats. An idle leader
 // would stay leader while its disk hangs, and then go silent when load arrives.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn idle_leader_with_hung_disk_transfers_leadership() {
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
@@ -445,6 +454,7 @@ async fn idle_leader_with_hung_disk_transfers_leadership() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn hung_follower_disk_does_not_block_grants() {
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
@@ -474,6 +484,7 @@ async fn hung_follower_disk_does_not_block_grants() {
 
 // SIGTERM works even if the disk never responds.
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn node_with_hung_disk_is_unready_and_exits_on_sigterm() {
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());
@@ -510,6 +521,7 @@ async fn node_with_hung_disk_is_unready_and_exits_on_sigterm() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
 async fn node_blocked_persisting_vote_exits_on_sigterm() {
     let directory = tempfile::tempdir().unwrap();
     let faults = FaultInjector::new(directory.path());

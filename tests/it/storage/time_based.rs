@@ -12,9 +12,9 @@ use highwater::{RangeCount, TimeLayout};
 use highwater_harness::RecordedRun;
 use serde_json::{Value, json};
 
-use super::backup::take_backup;
-use super::restore::run_restore;
-use crate::commands::basics::{highwater, highwater_with_stdin};
+use crate::support::backup::run_restore;
+use crate::support::backup::take_backup;
+use crate::support::cli::{highwater, highwater_with_stdin};
 use crate::support::cluster::{FAST_ELECTIONS, WAIT_TIMEOUT, three_nodes};
 use crate::support::files::copy_tree;
 use crate::support::node::{Node, serve_args, wait_until, wait_until_ready};

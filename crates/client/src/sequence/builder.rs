@@ -8,7 +8,7 @@ use crate::Client;
 
 /// The default limits on a handle's range size. The upper limit equals a sequence's default
 /// `max_lease`.
-const RANGE_SIZES: RangeInclusive<u32> = 10..=1_000_000;
+pub(super) const RANGE_SIZES: RangeInclusive<u32> = 10..=1_000_000;
 
 /// The settings with which each process opens its handle.
 #[derive(Debug, Clone)]

@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 use highwater_common::sequence::RangeCount;
 
 /// How long a range should last.
-const RANGE_DURATION: Duration = Duration::from_secs(10);
+pub(super) const RANGE_DURATION: Duration = Duration::from_secs(10);
 /// A refill starts when 1/5 of a range's ids, of its intended duration or of `max_age` is left,
 /// whichever comes first.
-const REFILL_DIVISOR: u32 = 5;
+pub(super) const REFILL_DIVISOR: u32 = 5;
 /// The largest factor by which the size grows or shrinks between ranges. It keeps a burst from
 /// being mistaken for a sustained rate.
 const GROWTH_FACTOR: u32 = 2;

@@ -19,12 +19,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
 
     #[test]
+    #[ignore = "slow: run scripts/test-faults"]
     fn spilling_does_not_change_the_report(lines in history()) {
         prop_assert_eq!(check_with_memory(&text(&lines), 1), check(&lines));
     }
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn faults_in_large_history_are_found_with_and_without_spilling() {
     let all = (1..=LINES).map(|value| {
         // Each request overlaps the next 200 or so, and responses arrive out of order.

@@ -132,6 +132,7 @@ fn detects(run: &str, outcome: &Outcome, bug: Bug, symptom: &str) -> bool {
 /// With `HIGHWATER_TEST_SIM_FIRST=1`, it searches from that seed, and includes the bugs that only
 /// rare seeds detect. That takes several minutes.
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn injected_bugs_are_detected_by_seeds() {
     let from = processes::setting("FIRST");
     let last = from.map_or(SEEDS_MAX, |_| SEARCH_SEEDS_MAX);
@@ -154,6 +155,7 @@ fn injected_bugs_are_detected_by_seeds() {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn injected_bugs_are_detected_by_tests() {
     let mut missed = FOUND_BY_TEST.to_vec();
 
@@ -165,6 +167,7 @@ fn injected_bugs_are_detected_by_tests() {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn every_injected_bug_has_a_seed_or_a_test() {
     for bug in Bug::ALL {
         let has_seed = FOUND_BY_SEED

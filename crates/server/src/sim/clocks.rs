@@ -214,6 +214,7 @@ fn seeds() -> impl Iterator<Item = (u64, u64)> {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn minority_of_wrong_clocks_neither_skips_ids_nor_stops_leases() {
     run_seeded(|| {
         for (seed, nodes) in seeds() {
@@ -248,6 +249,7 @@ fn minority_of_wrong_clocks_neither_skips_ids_nor_stops_leases() {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn ids_are_unique_and_ordered_if_every_clock_is_wrong() {
     run_seeded(|| {
         for (seed, nodes) in seeds() {

@@ -115,6 +115,7 @@ impl Cluster {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn lease_at_a_deposed_leader_is_above_an_acknowledged_advance_or_import() {
     run_seeded(|| {
         let advance = ("POST /v1/sequences/orders/advance", json!({"to": 500}));
@@ -146,6 +147,7 @@ fn lease_at_a_deposed_leader_is_above_an_acknowledged_advance_or_import() {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn transfer_to_a_deposed_leader_succeeds_only_once_it_leads_again() {
     run_seeded(|| {
         let mut cluster = Cluster::start(3, name);

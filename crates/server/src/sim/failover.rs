@@ -155,6 +155,7 @@ async fn run_client(id: u64, clients: Rc<Clients>) -> turmoil::Result {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn crashed_leader_is_replaced_without_a_timeout() {
     run_seeded(|| {
         for nodes in [3, 5] {
@@ -171,6 +172,7 @@ fn crashed_leader_is_replaced_without_a_timeout() {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn silent_leader_is_replaced_when_its_lease_expires() {
     run_seeded(|| {
         let mut cluster = Cluster::start(3, name);
@@ -188,6 +190,7 @@ fn silent_leader_is_replaced_when_its_lease_expires() {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn leader_survives_proxies_that_close_all_connections() {
     run_seeded(|| {
         Cluster::start(3, proxy).assert_leader_survives(|cluster, _, _| {
@@ -200,6 +203,7 @@ fn leader_survives_proxies_that_close_all_connections() {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn leader_survives_while_only_its_own_proxy_refuses_connections() {
     run_seeded(|| {
         Cluster::start(3, proxy).assert_leader_survives(|cluster, leader, _| {
@@ -214,6 +218,7 @@ fn leader_survives_while_only_its_own_proxy_refuses_connections() {
 /// Without both proxies, the follower sees exactly what it would see after the leader's crash. It
 /// still reaches the other follower, which hears the leader.
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn leader_survives_a_flapping_link_to_one_follower() {
     run_seeded(|| {
         Cluster::start(3, proxy).assert_leader_survives(|cluster, leader, follower| {

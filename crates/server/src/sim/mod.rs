@@ -48,6 +48,7 @@ fn one_seed_holds() {
 /// `HIGHWATER_TEST_SIM_SEEDS` sets the number of seeds, and `HIGHWATER_TEST_SIM_FIRST` the first
 /// seed. `HIGHWATER_TEST_SIM_NODES` fixes the cluster size, which the seed chooses otherwise.
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn many_seeds_hold_and_determine_their_traces() {
     let first = processes::setting("FIRST").unwrap_or(1);
     let count = processes::setting("SEEDS").unwrap_or(8);

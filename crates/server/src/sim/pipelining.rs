@@ -179,6 +179,7 @@ fn name(text: &str) -> SequenceName {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn concurrent_clients_wait_at_most_a_fifth_longer_than_one_client() {
     run_seeded(|| {
         for nodes in [3, 5] {
@@ -208,6 +209,7 @@ fn concurrent_clients_wait_at_most_a_fifth_longer_than_one_client() {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn fast_link_keeps_one_entry_in_flight() {
     run_seeded(|| {
         let mut cluster = Cluster::start(3, Duration::ZERO);
@@ -222,6 +224,7 @@ fn fast_link_keeps_one_entry_in_flight() {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn transfer_with_several_entries_in_flight_applies_each_lease_once() {
     run_seeded(|| {
         let mut cluster = Cluster::start(3, ROUND_TRIP);
@@ -241,6 +244,7 @@ fn transfer_with_several_entries_in_flight_applies_each_lease_once() {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn leader_crash_with_several_entries_in_flight_applies_each_lease_once() {
     run_seeded(|| {
         let mut cluster = Cluster::start(3, ROUND_TRIP);
@@ -256,6 +260,7 @@ fn leader_crash_with_several_entries_in_flight_applies_each_lease_once() {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn deposed_leader_with_several_entries_in_flight_applies_each_lease_once() {
     run_seeded(|| {
         let mut cluster = Cluster::start(3, ROUND_TRIP);
@@ -276,6 +281,7 @@ fn deposed_leader_with_several_entries_in_flight_applies_each_lease_once() {
 }
 
 #[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn no_entry_is_proposed_while_windows_are_paused() {
     run_seeded(|| {
         let mut cluster = Cluster::start(3, ROUND_TRIP);

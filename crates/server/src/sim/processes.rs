@@ -152,7 +152,7 @@ pub(super) fn run_seeded(body: impl FnOnce()) {
 
 fn command(test: &str, bug: Option<Bug>) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", test, "--nocapture"]);
+    command.args(["--exact", test, "--include-ignored", "--nocapture"]);
     match bug {
         Some(bug) => command.env(INJECTED_BUG_VARIABLE, bug.name()),
         None => command.env_remove(INJECTED_BUG_VARIABLE),

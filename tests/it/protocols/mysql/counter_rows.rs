@@ -5,7 +5,7 @@ use std::fs;
 use futures::future::join_all;
 
 use super::packets::Client;
-use crate::protocols::support::{Server, suggested_commands};
+use crate::support::protocols::{Server, suggested_commands};
 
 async fn start(options: &[&str], marks: &str) -> (Server, Client) {
     let server = Server::start(&[&["--auto-create-prefix", "t:*"], options].concat()).await;

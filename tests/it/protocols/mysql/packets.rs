@@ -6,9 +6,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::TAKE_TICKET;
-use crate::protocols::support::{Server, address, run};
 use crate::support::node::{Node, highwater_command, serve_args, wait_until_ready, with_args};
+use crate::support::protocols::{Server, TAKE_TICKET, address, run};
 use crate::support::timeouts::WAIT_TIMEOUT;
 
 const QUERY: u8 = 0x03;

@@ -1,7 +1,9 @@
 //! The login, limits and invalid input, tested with raw messages.
 
-use super::wire::{VERSION_3, Wire, bind, execute, message, parse, query, sized, startup, synced};
-use crate::protocols::support::Server;
+use crate::support::postgres::{
+    VERSION_3, Wire, bind, execute, message, parse, query, sized, startup, synced,
+};
+use crate::support::protocols::Server;
 
 const CANCEL_REQUEST: u32 = 80_877_102;
 const SSL_REQUEST: u32 = 80_877_103;

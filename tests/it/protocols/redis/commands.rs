@@ -1,7 +1,7 @@
 //! Pipelines, transactions, tokens, limits and hostile input.
 
-use super::{Wire, assert_reply, encode};
-use crate::protocols::support::Server;
+use crate::support::protocols::Server;
+use crate::support::redis::{Wire, assert_reply, encode};
 
 async fn start(arguments: &[&str]) -> (Server, Wire) {
     let server = Server::start(arguments).await;

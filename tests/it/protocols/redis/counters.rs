@@ -1,7 +1,7 @@
 //! The ways in which applications and frameworks name, start and increment a counter.
 
-use super::Wire;
-use crate::protocols::support::{Server, address, suggested_commands, three_nodes};
+use crate::support::protocols::{Server, address, suggested_commands, three_nodes};
+use crate::support::redis::Wire;
 use crate::support::timeouts::WAIT_TIMEOUT;
 
 const DAILY: [&str; 2] = ["--auto-create-prefix", "day:* max_value=9 expire=ignore"];

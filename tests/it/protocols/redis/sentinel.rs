@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use futures::future::join_all;
 use highwater::chaos::LocalCluster;
 
-use super::{Wire, assert_reply};
-use crate::protocols::support::{Server, address, three_nodes, three_nodes_with_fast_elections};
 use crate::support::node::wait_until;
+use crate::support::protocols::{Server, address, three_nodes, three_nodes_with_fast_elections};
+use crate::support::redis::{Wire, assert_reply};
 use crate::support::timeouts::WAIT_TIMEOUT;
 
 const ADDRESS_QUERY: &str = "SENTINEL get-master-addr-by-name ids";

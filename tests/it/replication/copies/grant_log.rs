@@ -1,7 +1,7 @@
 //! Tests the detection of a rollback through a grant log.
 
 use super::*;
-use crate::docs::pages::{examples, read_section, run};
+use crate::support::examples::{examples, read_section, run};
 
 /// Returns a stopped cluster whose disks are all rolled back from mark 1100 to mark 100. Only node 1
 /// has a grant log.
@@ -38,6 +38,7 @@ async fn assert_reports_lost_grant(site: &Site, ids: &[u64], mark: u64) {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn grant_log_halts_a_rolled_back_single_node_until_it_is_restored() {
     let mut site = rolled_back_with_grant_log(&[1]).await;
     fs::rename(site.path("1.grants"), site.path("1.grants.1")).unwrap();
@@ -62,6 +63,7 @@ async fn grant_log_halts_a_rolled_back_single_node_until_it_is_restored() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn one_grant_log_halts_all_rolled_back_nodes() {
     let mut site = rolled_back_with_grant_log(&ALL).await;
 
@@ -71,6 +73,7 @@ async fn one_grant_log_halts_all_rolled_back_nodes() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn grant_log_halts_nodes_that_have_granted_past_the_lost_mark() {
     let mut site = rolled_back_with_grant_log(&ALL).await;
     site.start(&[2, 3]).await;
@@ -82,6 +85,7 @@ async fn grant_log_halts_nodes_that_have_granted_past_the_lost_mark() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn grant_log_halts_a_longer_history_of_a_later_term() {
     let mut site = rolled_back_with_grant_log(&[1]).await;
     site.logging.clear();
@@ -100,6 +104,7 @@ async fn grant_log_halts_a_longer_history_of_a_later_term() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn grant_log_does_not_halt_an_intact_or_a_new_cluster() {
     let mut site = Site::new();
     site.logging = ALL.to_vec();
@@ -159,6 +164,7 @@ fn replace_in(file: &std::path::Path, old: &str, new: &str) {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn flipped_bit_in_a_grant_log_halts_no_node_and_is_not_a_floor() {
     let mut site = with_flipped_bit().await;
 
@@ -177,6 +183,7 @@ async fn flipped_bit_in_a_grant_log_halts_no_node_and_is_not_a_floor() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn single_line_without_a_checksum_halts_only_its_node_which_keeps_voting() {
     let mut site = with_flipped_bit().await;
     replace_in(&site.path("3.grants"), "checksum", "ignored");
@@ -195,6 +202,7 @@ async fn single_line_without_a_checksum_halts_only_its_node_which_keeps_voting()
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn several_lines_without_a_checksum_halt_all_rolled_back_nodes() {
     let mut site = rolled_back_with_grant_log(&ALL).await;
     replace_in(&site.path("1.grants"), "checksum", "ignored");
@@ -206,6 +214,7 @@ async fn several_lines_without_a_checksum_halt_all_rolled_back_nodes() {
 
 // A copy of the cluster that writes to a member's grant log leaves the same files as a rollback.
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn runbook_clears_a_halt_that_one_line_from_a_copy_caused() {
     let mut site = rolled_back_with_grant_log(&ALL).await;
     let lines = fs::read_to_string(site.path("1.grants")).unwrap();

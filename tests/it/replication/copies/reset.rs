@@ -1,9 +1,9 @@
 //! Tests the guards of `highwater reset` and of a restore in place.
 
 use super::*;
-use crate::commands::basics::{CliOutput, highwater};
-use crate::storage::backup::take_backup;
-use crate::storage::restore::run_restore;
+use crate::support::backup::run_restore;
+use crate::support::backup::take_backup;
+use crate::support::cli::{CliOutput, highwater};
 use crate::support::node::start_on_ports;
 
 const IGNORED: &str = "ignoring a listed host that runs another cluster";
@@ -59,6 +59,7 @@ impl Site {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn restore_on_every_host_grants_nothing_until_all_but_one_are_reset() {
     let mut site = Site::with_backup().await;
     site.stop_and_reset(&ALL).await;
@@ -82,6 +83,7 @@ async fn restore_on_every_host_grants_nothing_until_all_but_one_are_reset() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn last_host_grants_after_force_quorum_and_a_second_restore_never_does() {
     let mut site = Site::with_backup().await;
     site.stop_and_reset(&ALL).await;
@@ -119,6 +121,7 @@ async fn last_host_grants_after_force_quorum_and_a_second_restore_never_does() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn corrupt_bootstrap_file_does_not_end_the_wait_of_a_restore() {
     let mut site = Site::with_backup().await;
     site.stop_and_reset(&ALL).await;
@@ -136,6 +139,7 @@ async fn corrupt_bootstrap_file_does_not_end_the_wait_of_a_restore() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn restore_on_one_member_does_not_stop_the_running_quorum() {
     let mut site = Site::with_backup().await;
     site.stop_and_reset(&[3]).await;
@@ -157,6 +161,7 @@ async fn restore_on_one_member_does_not_stop_the_running_quorum() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn rehearsal_on_a_removed_host_stops_no_member_and_gains_none() {
     let mut site = Site::with_backup().await;
     site.client(1).members().remove(3).await.unwrap();
@@ -181,6 +186,7 @@ async fn rehearsal_on_a_removed_host_stops_no_member_and_gains_none() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn nodes_that_missed_the_reset_exit_instead_of_reviving_the_old_cluster() {
     let (mut site, _, last) = Site::with_older_copy().await;
     site.restore_in_place(&[1]).await;
@@ -198,6 +204,7 @@ async fn nodes_that_missed_the_reset_exit_instead_of_reviving_the_old_cluster() 
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn backup_is_not_restored_again_after_the_restored_node_has_granted() {
     let (mut site, ..) = Site::with_older_copy().await;
     site.restore_in_place(&[1]).await;
@@ -224,6 +231,7 @@ async fn backup_is_not_restored_again_after_the_restored_node_has_granted() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn reset_needs_a_stopped_node_and_never_leads_to_an_empty_cluster() {
     let mut site = Site::new();
     site.start(&ALL).await;

@@ -1,6 +1,5 @@
 //! Checks on the repository's source and docs, and the helper that reads the source files for them.
 
-mod benchmarks;
 mod bounds;
 mod guarantees;
 mod layer_violations;
@@ -8,6 +7,7 @@ mod links;
 mod platform;
 pub(crate) mod references;
 mod shape;
+mod tiers;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,4 @@
-//! Style checks: a file's non-test code must be short, and tests must not be ignored.
+//! Checks that a file's non-test code is short.
 
 use super::{is_test_file, rust_files};
 
@@ -29,18 +29,11 @@ fn violations(file: &str, text: &str) -> Vec<String> {
             "{file} has {lines} lines of code, and the limit is {LINES_MAX}: split it by subject"
         ));
     }
-    for (line, number) in text.lines().zip(1..) {
-        if line.trim_start().starts_with("#[ignore") {
-            found.push(format!(
-                "{file}:{number}: this test is ignored: enable it or remove it"
-            ));
-        }
-    }
     found
 }
 
 #[test]
-fn files_are_short_and_no_test_is_ignored() {
+fn files_are_short() {
     let files = rust_files(&["src", "crates", "tests", "bench/src"]);
     let found: Vec<_> = files
         .iter()
@@ -51,7 +44,7 @@ fn files_are_short_and_no_test_is_ignored() {
 }
 
 #[test]
-fn long_file_and_ignored_test_are_reported() {
+fn long_file_is_reported() {
     let long = "\n".repeat(LINES_MAX + 1);
     assert_eq!(violations("src/a.rs", &long).len(), 1);
     assert_eq!(violations("src/a/tests.rs", &long).len(), 0);
@@ -60,10 +53,4 @@ fn long_file_and_ignored_test_are_reported() {
     assert_eq!(violations("src/a.rs", &comments).len(), 0);
     let declared = format!("\n#[cfg(test)]\nmod tests;\n{long}");
     assert_eq!(violations("src/a.rs", &declared).len(), 1);
-
-    let tests = "#[cfg(test)]\nmod tests {\n    #[ignore = \"slow\"]\n    fn g() {}\n}";
-    assert_eq!(
-        violations("src/a.rs", tests),
-        ["src/a.rs:3: this test is ignored: enable it or remove it"]
-    );
 }

@@ -1,5 +1,6 @@
 //! Tests of sequence handles against a `FakeCluster`.
 
+mod documented_sizes;
 mod max_age;
 
 use std::collections::BTreeSet;
@@ -11,6 +12,7 @@ use std::thread;
 use std::time::Duration;
 
 use futures_core::Stream as _;
+use highwater_common::isolation::enter_own_process;
 use highwater_common::wire::{CreateBody, ProblemOutcome};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -566,6 +568,10 @@ async fn invalid_sizes_and_names_are_rejected() {
 
 #[tokio::test]
 async fn background_thread_exits_with_the_last_handle() {
+    // The handles of other tests have such threads too.
+    if !enter_own_process() {
+        return;
+    }
     let threads = || {
         let tasks = fs::read_dir("/proc/self/task").unwrap();
         let name = |task: fs::DirEntry| fs::read_to_string(task.path().join("comm"));

@@ -130,6 +130,7 @@ fn setting(name: &str) -> Option<u64> {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn forged_and_replayed_peer_traffic_has_no_effect() {
     let seed = setting("HIGHWATER_TEST_SEED").unwrap_or_else(rand::random);
     let seconds = setting("HIGHWATER_TEST_FORGERY_SECONDS").unwrap_or(0);

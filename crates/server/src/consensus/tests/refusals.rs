@@ -395,6 +395,10 @@ impl std::io::Write for Log {
 
 #[tokio::test]
 async fn rejection_is_logged_only_when_it_changes() {
+    // tracing disables a log statement for the process if a test without a subscriber runs it first.
+    if !highwater_common::isolation::enter_own_process() {
+        return;
+    }
     let log = Log::default();
     let writer = log.clone();
     let subscriber = tracing_subscriber::fmt()

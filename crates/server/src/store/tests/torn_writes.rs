@@ -83,6 +83,7 @@ fn grants(count: u64) -> Vec<Entry> {
 
 // Startup must fail if acknowledged data is missing.
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn loss_of_last_acknowledged_record_is_detected() {
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..BEFORE).await;
@@ -113,6 +114,7 @@ async fn loss_of_last_acknowledged_record_is_detected() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn torn_checkpoint_is_recovered_from_journal() {
     let disk = Disk::default();
     let (guard, mut store) = new_store_with(disk.io_hook());
@@ -142,6 +144,7 @@ async fn torn_checkpoint_is_recovered_from_journal() {
 
 // Startup must succeed if only an unacknowledged tail is cut.
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn torn_unacknowledged_group_is_tolerated() {
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..BEFORE).await;

@@ -313,6 +313,6 @@ pub(super) fn assert_checked_in(file: &str, document: &str) {
     }
     assert!(
         document == std::fs::read_to_string(path).unwrap(),
-        "docs/{file} is out of date: regenerate it with HIGHWATER_TEST_GOLDEN=write cargo nextest run openapi"
+        "docs/{file} is out of date: regenerate it with HIGHWATER_TEST_GOLDEN=write cargo test openapi"
     );
 }

@@ -50,6 +50,7 @@ async fn flip_all(file: impl Fn(&Path) -> PathBuf, count: usize) -> Vec<StoreErr
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn database_bit_flip_causes_no_silent_loss() {
     let refused = flip_all(|path| path.join("sled/db"), 200).await;
 
@@ -75,6 +76,7 @@ async fn database_bit_flip_causes_no_silent_loss() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn superblock_tolerates_bit_flip() {
     let refused = flip_all(|path| path.join("superblock"), 60).await;
 
@@ -82,6 +84,7 @@ async fn superblock_tolerates_bit_flip() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn either_slot_suffices_after_truncation_or_new_snapshot() {
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..10).await;
@@ -105,6 +108,7 @@ async fn either_slot_suffices_after_truncation_or_new_snapshot() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn snapshot_bit_flip_is_rejected() {
     let refused = flip_all(first_snapshot_path, 60).await;
 
@@ -118,6 +122,7 @@ async fn snapshot_bit_flip_is_rejected() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn identity_bit_flip_is_rejected() {
     let refused = flip_all(|path| path.join("identity"), 40).await;
 
@@ -131,11 +136,13 @@ async fn identity_bit_flip_is_rejected() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn sled_config_bit_flip_causes_no_silent_loss() {
     flip_all(|path| path.join("sled/conf"), 40).await;
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn truncated_database_causes_no_silent_loss() {
     let (template, acknowledged) = template().await;
     let length = fs::metadata(template.path().join("sled/db")).unwrap().len();
@@ -163,6 +170,7 @@ async fn truncated_database_causes_no_silent_loss() {
 // sled opens the truncated file from its own snapshot, and detects the corruption only when the
 // journal is replayed.
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn truncation_found_during_journal_replay_is_corruption() {
     let (guard, mut store) = new_store();
     // Write more than one sled segment.
@@ -194,6 +202,7 @@ async fn truncation_found_during_journal_replay_is_corruption() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn truncated_superblock_is_rejected() {
     let (template, _) = template().await;
     for length in [0, 100, 4096, 8191, 8192, 8193, 1024 * 1024] {
@@ -214,6 +223,7 @@ async fn truncated_superblock_is_rejected() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn zeroed_file_is_rejected() {
     let (template, _) = template().await;
     let snapshot = first_snapshot_path(template.path());

@@ -13,6 +13,7 @@ use crate::store::{Store, StoreError};
 use crate::table::FeatureLevel;
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn store_of_another_node_is_rejected() {
     let (template, _) = template().await;
     let (other, dir) = new_directory();
@@ -32,6 +33,7 @@ async fn store_of_another_node_is_rejected() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn database_older_than_superblock_is_rejected() {
     // Combine files from two points in time, so that the log ends before the last acknowledged
     // entry.
@@ -60,6 +62,7 @@ async fn database_older_than_superblock_is_rejected() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn lost_purge_marker_is_detected() {
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..10).await;
@@ -86,6 +89,7 @@ async fn lost_purge_marker_is_detected() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn purged_log_without_snapshot_is_rejected() {
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..10).await;
@@ -105,6 +109,7 @@ async fn purged_log_without_snapshot_is_rejected() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn lost_vote_is_recovered_from_superblock() {
     let (guard, mut store) = new_store();
     store.log.save_vote(&vote(1)).await.unwrap();
@@ -132,6 +137,7 @@ pub(crate) fn with_next_version(frame: &[u8], magic_length: usize) -> Vec<u8> {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn newer_version_files_are_rejected_unmodified() {
     let (template, _) = template().await;
     let slots = fs::read(template.path().join("superblock")).unwrap();
@@ -157,6 +163,7 @@ fn newer_version_message(path: &Path) -> String {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn newer_version_record_or_metadata_is_not_corruption() {
     let (template, _) = template().await;
     let template = checkpointed_copy(template.path()).await;
@@ -174,6 +181,7 @@ async fn newer_version_record_or_metadata_is_not_corruption() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn newer_version_snapshot_is_not_corruption() {
     let (template, _) = template().await;
     let template = checkpointed_copy(template.path()).await;

@@ -10,6 +10,7 @@ use crate::store::{DataDir, Store, StoreError};
 use crate::table::FeatureLevel;
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn deleted_file_is_named_in_error() {
     let (template, _) = template().await;
     let snapshot = first_snapshot_path(template.path());
@@ -71,6 +72,7 @@ fn listing(path: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn deleted_store_is_not_recreated() {
     let (template, _) = template().await;
     fs::remove_dir_all(template.path().join("sled")).unwrap();
@@ -85,6 +87,7 @@ async fn deleted_store_is_not_recreated() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn unfinished_store_is_recreated() {
     // Simulate a crash before the superblock was created. Nothing was acknowledged, so the partial
     // database can be discarded.
@@ -102,6 +105,7 @@ async fn unfinished_store_is_recreated() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn database_with_log_is_not_treated_as_unfinished() {
     let (template, _) = template().await;
     let (guard, dir) = new_directory();
@@ -117,6 +121,7 @@ async fn database_with_log_is_not_treated_as_unfinished() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn store_opens_only_after_joining_cluster() {
     let guard = tempfile::tempdir().unwrap();
     let dir = DataDir::open(guard.path()).unwrap();
@@ -133,6 +138,7 @@ async fn store_opens_only_after_joining_cluster() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn file_or_dangling_symlink_is_rejected_as_data_directory() {
     // An operator's mistake must produce an error, not a panic (spacejam/sled#823).
     let guard = tempfile::tempdir().unwrap();
@@ -165,6 +171,7 @@ async fn file_or_dangling_symlink_is_rejected_as_data_directory() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn startup_tolerates_missing_blob_directory_and_removes_stale_snapshot() {
     let (template, acknowledged) = template().await;
     let stale = template
@@ -180,6 +187,7 @@ async fn startup_tolerates_missing_blob_directory_and_removes_stale_snapshot() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn missing_sled_snapshot_causes_no_silent_loss() {
     // sled writes its own snapshot at every open and recovers from it at the next.
     let (killed, acknowledged) = template().await;

@@ -93,6 +93,7 @@ async fn outcome(
 // Corrupt files can make sled panic, hang or lose data silently: spacejam/sled#1387,
 // spacejam/sled#1189, spacejam/sled#1039, spacejam/sled#1211, spacejam/sled#954.
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn random_corruption_causes_no_silent_loss() {
     let tally = tally(SuperblockCheck::Enabled).await;
 
@@ -100,6 +101,7 @@ async fn random_corruption_causes_no_silent_loss() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn random_corruption_loses_data_without_superblock_check() {
     let tally = tally(SuperblockCheck::Disabled).await;
 

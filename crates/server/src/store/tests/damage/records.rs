@@ -30,6 +30,7 @@ fn key(index: u64) -> [u8; 8] {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn lost_records_are_detected_at_any_position() {
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..10).await;
@@ -63,6 +64,7 @@ async fn lost_records_are_detected_at_any_position() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn resurrected_record_breaks_chain() {
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..10).await;
@@ -93,6 +95,7 @@ async fn resurrected_record_breaks_chain() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn record_under_wrong_index_is_rejected() {
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..10).await;
@@ -111,6 +114,7 @@ async fn record_under_wrong_index_is_rejected() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn corrupt_metadata_is_named_in_error() {
     let (template, _) = template().await;
     let template = checkpointed_copy(template.path()).await;
@@ -139,6 +143,7 @@ async fn corrupt_metadata_is_named_in_error() {
 }
 
 #[tokio::test]
+#[ignore = "slow: run scripts/test-faults"]
 async fn corrupt_record_below_purge_marker_is_purged() {
     let (template, acknowledged) = template().await;
     let purged = acknowledged.state.last_purged_log_id.unwrap().index();

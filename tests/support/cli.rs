@@ -1,0 +1,48 @@
+//! Runs the command line and captures its output.
+
+use std::io::Write as _;
+use std::process::{Command, Output, Stdio};
+
+/// The exit code and output of one CLI run.
+pub(crate) struct CliOutput {
+    pub(crate) exit: i32,
+    pub(crate) out: String,
+    pub(crate) err: String,
+}
+
+pub(crate) fn highwater(arguments: &[&str]) -> CliOutput {
+    highwater_with_stdin(arguments, "")
+}
+
+pub(crate) fn highwater_with_stdin(arguments: &[&str], input: &str) -> CliOutput {
+    let settings = std::env::vars_os().map(|(name, _)| name);
+    let settings = settings.filter(|name| name.to_string_lossy().starts_with("HIGHWATER_"));
+    let mut command = Command::new(env!("CARGO_BIN_EXE_highwater"));
+    settings.for_each(|name| {
+        command.env_remove(name);
+    });
+    let mut child = command
+        .args(arguments)
+        .env_remove("COLUMNS")
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    child
+        .stdin
+        .take()
+        .unwrap()
+        .write_all(input.as_bytes())
+        .unwrap();
+    let Output {
+        status,
+        stdout,
+        stderr,
+    } = child.wait_with_output().unwrap();
+    CliOutput {
+        exit: status.code().unwrap(),
+        out: String::from_utf8(stdout).unwrap(),
+        err: String::from_utf8(stderr).unwrap(),
+    }
+}

@@ -1,0 +1,5 @@
+//! The client libraries, against real nodes.
+
+mod conformance;
+mod packages;
+pub(crate) mod python;

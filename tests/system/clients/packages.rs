@@ -1,0 +1,65 @@
+//! Runs the tests in `tests/system/python` that use the client packages as applications do.
+
+use super::python::assert_passes;
+
+/// Defines one test for each `unittest` name, so that they run in parallel.
+macro_rules! python_tests {
+    ($($name:ident: $tests:literal,)*) => {$(
+        #[tokio::test]
+        async fn $name() {
+            assert_passes($tests).await;
+        }
+    )*};
+}
+
+/// Works like `python_tests`, for the tests that run before a release.
+macro_rules! release_tests {
+    ($($name:ident: $tests:literal,)*) => {$(
+        #[tokio::test]
+        #[ignore = "tests an application or a package: run scripts/test-release"]
+        async fn $name() {
+            assert_passes($tests).await;
+        }
+    )*};
+}
+
+python_tests! {
+    python_clients_and_fakes_return_the_same_results: "test_parity",
+    python_clients_work_alongside_application_tools: "test_neighbors",
+    node_client_tests_pass_with_nodes: "test_node_client.WithNodes",
+    node_client_tests_pass_without_nodes: "test_node_client.WithoutNodes",
+    node_client_works_with_test_tools: "test_node_client.WithTools",
+
+    go_client_tests_pass: "test_go_client.Package",
+    java_client_tests_pass: "test_java_client.Package",
+}
+
+release_tests! {
+    python_package_installs_from_wheel_and_git: "test_install.Python",
+    node_package_installs_from_tarball: "test_install.Npm",
+    node_package_installs_from_folder: "test_install.NpmFolder",
+    prisma_recipe_stores_distinct_ids: "test_node_orms.Prisma",
+    drizzle_recipe_stores_distinct_ids: "test_node_orms.Drizzle",
+    typeorm_recipe_stores_distinct_ids: "test_node_orms.TypeOrm",
+    node_page_quotes_the_recipes: "test_node_orms.Page",
+
+    django_field_assigns_ids: "test_django",
+    django_models_keep_the_ids_of_their_rows: "test_django_models",
+    django_migrations_work_on_sqlite: "test_django_migrations.Sqlite",
+    django_migrations_work_on_postgresql: "test_django_migrations.PostgreSql",
+    sqlalchemy_default_assigns_ids: "test_sqlalchemy",
+
+    django_under_uwsgi_survives_leader_kills:
+        "test_applications.Applications.test_django_under_uwsgi",
+    django_under_gunicorn_survives_leader_kills:
+        "test_applications.Applications.test_django_under_gunicorn",
+    fastapi_survives_leader_kills: "test_applications.Applications.test_fastapi_under_uvicorn",
+    node_in_cluster_mode_survives_leader_kills:
+        "test_applications.Applications.test_node_in_cluster_mode",
+    go_application_survives_leader_kills: "test_go_client.Application",
+    java_application_survives_leader_kills: "test_java_client.Application",
+    java_examples_store_distinct_ids: "test_java_client.Frameworks",
+
+    generated_python_clients_work: "test_openapi_python",
+    generated_typescript_clients_work: "test_openapi_typescript",
+}

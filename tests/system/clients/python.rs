@@ -1,0 +1,153 @@
+//! Runs the Python client's tests, including those against a real cluster, and a multithreaded
+//! workload during which leaders are killed.
+
+use std::path::Path;
+use std::process::Stdio;
+
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::time::timeout;
+
+use crate::support::cluster::{WAIT_TIMEOUT, create_sequence, rounds, three_nodes};
+use crate::support::node::run_to_exit;
+use crate::support::python::{CLIENT, python};
+use crate::support::settings;
+
+/// The tests that are written in Python, and their helpers.
+pub(crate) const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/python");
+
+/// Runs the test files in `folder` that match `pattern`.
+async fn assert_unit_tests_pass(folder: &str, pattern: &str) {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = three_nodes(directory.path()).await;
+
+    let arguments = ["-m", "unittest", "discover", "--pattern", pattern];
+    let mut tests = python(Path::new(folder), "", &arguments);
+    tests.env("HIGHWATER_TEST_URL", cluster.urls().join(","));
+    let output = run_to_exit(tests).await;
+
+    let report = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{report}");
+    assert!(!report.contains("skipped="), "{report}");
+    assert!(!report.contains("Ran 0 tests"), "{report}");
+}
+
+// The four patterns cover every file, and keep each test well within its time limit.
+#[tokio::test]
+async fn unit_test_files_before_h_pass() {
+    assert_unit_tests_pass(CLIENT, "test_[a-g]*.py").await;
+}
+
+#[tokio::test]
+async fn unit_test_files_of_h_pass() {
+    assert_unit_tests_pass(CLIENT, "test_h*.py").await;
+}
+
+#[tokio::test]
+async fn unit_test_files_of_i_pass() {
+    assert_unit_tests_pass(CLIENT, "test_i*.py").await;
+}
+
+#[tokio::test]
+async fn unit_test_files_after_i_pass() {
+    assert_unit_tests_pass(CLIENT, "test_[!a-i]*.py").await;
+}
+
+#[tokio::test]
+async fn tests_of_release_0_1_0_pass() {
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/0.1.0");
+    assert_unit_tests_pass(folder, "test_*.py").await;
+}
+
+#[tokio::test]
+async fn python_threads_survive_leader_kills_without_duplicates_or_gaps() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    create_sequence(&cluster, "photos").await;
+    let script = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/system/python_workers.py"
+    );
+    let mut workers = python(directory.path(), &cluster.urls().join(","), &[script]);
+    workers.stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut workers = workers.spawn().unwrap();
+    let (mut stdin, stdout) = (workers.stdin.take().unwrap(), workers.stdout.take());
+    let mut lines = BufReader::new(stdout.unwrap()).lines();
+    let line = timeout(WAIT_TIMEOUT, lines.next_line())
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(line.as_deref(), Some("begun"));
+
+    for _ in 0..rounds("HIGHWATER_TEST_PYTHON_KILLS", 1) {
+        let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+        cluster.kill(&[leader]).await.unwrap();
+        cluster.leader(WAIT_TIMEOUT).await.unwrap();
+        cluster.start(&[leader]).unwrap();
+        cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    }
+    stdin.write_all(b"stop\n").await.unwrap();
+
+    let line = timeout(WAIT_TIMEOUT, lines.next_line())
+        .await
+        .unwrap()
+        .unwrap();
+    let taken: u64 = line
+        .expect("the script must print its id count")
+        .parse()
+        .unwrap();
+    assert!(workers.wait().await.unwrap().success());
+    assert!(100 < taken, "{taken} ids");
+}
+
+/// Runs the named Python integration tests, which start their own nodes.
+pub(super) async fn assert_passes(tests: &str) {
+    let mut command = python(Path::new(TESTS), "", &["-m", "unittest", "-v", tests]);
+    command.env("HIGHWATER_TEST_PROGRAM", settings::program().path);
+
+    // Some of these compile a client first, so only nextest limits their time.
+    let output = command.output().await.unwrap();
+
+    let report = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{report}");
+    assert!(!report.contains("Ran 0 tests"), "{report}");
+}
+
+#[tokio::test]
+async fn ranges_shrink_to_fit_limits() {
+    assert_passes("test_sequences.Limits").await;
+}
+
+#[tokio::test]
+async fn buffer_follows_sequence_changes() {
+    assert_passes("test_sequences.Changes").await;
+}
+
+#[tokio::test]
+async fn client_uses_only_one_cluster() {
+    assert_passes("test_clusters").await;
+}
+
+#[tokio::test]
+async fn prefork_workers_get_distinct_ids() {
+    assert_passes("test_runtimes.PreforkServers").await;
+}
+
+#[tokio::test]
+async fn client_works_under_gevent_without_tls() {
+    assert_passes("test_runtimes.Gevent.test_without_tls").await;
+}
+
+#[tokio::test]
+async fn client_works_under_gevent_with_tls() {
+    assert_passes("test_runtimes.Gevent.test_with_tls").await;
+}
+
+#[tokio::test]
+async fn client_works_under_eventlet_without_tls() {
+    assert_passes("test_runtimes.Eventlet.test_without_tls").await;
+}
+
+#[tokio::test]
+async fn client_works_under_eventlet_with_tls() {
+    assert_passes("test_runtimes.Eventlet.test_with_tls").await;
+}

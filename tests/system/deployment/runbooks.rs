@@ -1,0 +1,264 @@
+//! Runs the manual's recovery procedures and routine operations on the manual's deployment.
+
+use std::path::Path;
+
+use highwater::client::Client;
+use highwater::history::{GapRule, Verdict};
+
+use super::hosts::{DEPLOYMENT, Site, block, section};
+use crate::support::manual::read_page;
+use crate::support::namespaces;
+use crate::support::recorded_load::RecordedLoad;
+
+const BACKUP: &str = "docs/operate/backup.md";
+const ALL: [u8; 3] = [1, 2, 3];
+const LOSE_DISK: &str = "
+    systemctl kill --signal KILL highwater
+    systemctl stop highwater
+    find /var/lib/highwater -mindepth 1 -delete
+    systemctl start --no-block highwater";
+const LOG_SINCE_RESET: &str =
+    "journalctl -o cat -u highwater --since=@$(stat -c %.6Y /var/lib/highwater/reset || echo 0)";
+
+const PROXY: &str = "## Run behind a reverse proxy";
+
+/// Gives the proxy its host name, and a certificate from a CA that is not the cluster's.
+const PROXY_CERTIFICATE: &str = "
+    echo 10.0.0.9 ids.example.com >>/etc/hosts
+    ~/production/cli cert ca --dir ~/web
+    ~/production/cli cert node ids.example.com --dir ~/web
+    cat ~/web/ids.example.com.{crt,key} >ids.pem";
+/// Prevents elections, which could fail the leases that are sent without retries.
+const STABLE_LEADER: &str = "election_timeout_ms = 2000";
+const CURL: &str = "curl -sS --max-time 30 --cacert ~/web/ca.crt";
+const PROXY_URL: &str = "https://ids.example.com/ids";
+
+/// Creates a sequence, and a load whose workers lease from it.
+fn new_load(site: &Site, directory: &Path) -> RecordedLoad {
+    site.sh("~/production/cli sequence create orders");
+    let mut load = RecordedLoad::new(directory, &"orders".parse().unwrap());
+    let files = site.workstation.path("root/production");
+    let client = Client::builder().token_file(files.join("admin.token"));
+    load.run.client = client.ca_certificate(files.join("ca.crt"));
+    load
+}
+
+/// Starts a worker and waits for its grants. Asserts that all nodes are voters, and that none has
+/// failed since its last reset.
+async fn assert_serves(site: &Site, load: &RecordedLoad, worker: &str) {
+    site.sh("~/production/cli wait --ready --members 3");
+    let urls = ALL.map(|host| format!("https://10.0.0.{host}:7101"));
+    load.add(worker.to_owned(), 1, &urls);
+    load.wait_until_granted(50).await;
+    let logs = site.on(&ALL, LOG_SINCE_RESET);
+    assert!(
+        logs.contains("Started ") && !logs.contains("Failed with result"),
+        "{logs}"
+    );
+}
+
+/// Follows the restore procedure. The workers are replaced, because idempotency keys are not restored.
+async fn restore(site: &Site, load: &RecordedLoad, worker: &str) {
+    load.stop_workers().await;
+    site.follow(read_page(BACKUP), "## Restore");
+    assert_serves(site, load, worker).await;
+}
+
+/// Asserts that all guarantees hold in a history that spans restores, which skip ids.
+pub(super) async fn finish_with_gaps(load: RecordedLoad) {
+    load.stop_workers().await;
+    let report = load.run.finish(GapRule::Allowed).await.unwrap();
+    assert_eq!(report.verdict(), Verdict::Holds, "{report:#?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_id_repeats_after_lost_and_rolled_back_disks() {
+    if !namespaces::enter("-mn") {
+        return;
+    }
+    let afterwards = section(read_page(BACKUP), "### After the restore").len();
+    assert!(section(read_page(BACKUP), "## Restore").len() - afterwards <= 5);
+    let mut site = Site::deploy();
+    let directory = tempfile::tempdir().unwrap();
+    let load = new_load(&site, directory.path());
+    assert_serves(&site, &load, "new").await;
+
+    site.on(&ALL, "echo 'threads = 1' >>/etc/highwater/node.toml");
+    site.replace_last_machine();
+    site.follow(read_page(DEPLOYMENT), "### Replace a host");
+    assert_serves(&site, &load, "host-replaced").await;
+    site.on(&[3], "grep -x 'threads = 1' /etc/highwater/node.toml");
+
+    site.on(&[1, 3], LOSE_DISK);
+    restore(&site, &load, "two-disks-lost").await;
+
+    let snapshot =
+        "systemctl stop highwater; cp -a /var/lib/highwater /snapshot; systemctl start highwater";
+    site.on(&[1, 2], snapshot);
+    assert_serves(&site, &load, "snapshots-taken").await;
+    let roll_back =
+        "systemctl stop highwater; rm -r /var/lib/highwater; mv /snapshot /var/lib/highwater";
+    site.on(&[1, 2], roll_back);
+    restore(&site, &load, "majority-rolled-back").await;
+
+    site.on(&ALL, LOSE_DISK);
+    restore(&site, &load, "all-disks-lost").await;
+
+    finish_with_gaps(load).await;
+}
+
+#[tokio::test]
+#[ignore = "boots several hosts: run scripts/test-release"]
+async fn routine_operations_work_with_the_packaged_paths_and_users() {
+    if !namespaces::enter("-mn") {
+        return;
+    }
+    let site = Site::deploy();
+    site.follow(read_page(DEPLOYMENT), "## Health checks and load balancers");
+
+    site.follow(read_page(BACKUP), "## Take a backup");
+    let job =
+        block(read_page(BACKUP), "### Schedule backups", "text").replace("0 * * * * root ", "");
+    assert!(
+        site.on(&[1], &format!("set -a\n{job}"))
+            .contains("1 sequence")
+    );
+
+    let rule = block(read_page(DEPLOYMENT), "## Signals and log rotation", "text");
+    site.on(
+        &[1],
+        &format!("echo '{rule}' >rule; logrotate --force rule; ls /var/log/highwater/audit-*"),
+    );
+
+    site.follow(read_page(DEPLOYMENT), "### Renew the certificates");
+    site.sh(
+        "openssl s_client 10.0.0.1:7101 </dev/null | openssl x509 | cmp - ~/production/tls.crt",
+    );
+
+    site.sh("~/production/cli wait --ready --members 3; ~/production/cli status --can-stop 2");
+    let inspect = "
+        highwater config --config /etc/highwater/node.toml
+        systemctl stop highwater
+        runuser -u highwater -- highwater inspect /var/lib/highwater
+        systemctl start highwater";
+    site.on(&[2], inspect);
+
+    site.sh("cd ~/production; ./cli sequence create orders; ./cli lease orders 5000");
+    let advanced = site.sh("~/production/cli sequence advance orders 3000000000");
+    assert!(advanced.contains("from 5000 "), "{advanced}");
+    site.follow(read_page(DEPLOYMENT), "### Recover from a mistaken advance");
+    assert_eq!(site.sh("~/production/cli next orders-2"), "5001\n");
+
+    assert_staging_is_a_separate_cluster(&site);
+}
+
+/// Starts the clone on host 3, whose own node does not listen on loopback.
+fn assert_staging_is_a_separate_cluster(site: &Site) {
+    let commands = section(read_page(DEPLOYMENT), "### Clone production into staging");
+    let commands: Vec<_> = commands.iter().map(|it| it.command.as_str()).collect();
+    site.sh(commands[0]);
+    site.sh("tar -c staging | ssh root@10.0.0.3 tar -x");
+    let script = format!(
+        "trap 'kill $!' EXIT\n{}\nhighwater next photos --token-file staging.token",
+        commands[1..].join("\n")
+    );
+    let printed = site.on(&[3], &script);
+    assert!(printed.ends_with("web is revoked\n201\n"), "{printed}");
+    let production = site.sh("~/production/cli next photos --token-file web.token");
+    assert_eq!(production, "201\n");
+}
+
+/// Leases once per node through the proxy, without retries, and returns the HTTP statuses.
+fn lease_through_proxy(site: &Site, token: &str) -> String {
+    site.sh(&format!(
+        "for _ in 1 2 3; do {CURL} -X POST -o /dev/null -w '%{{http_code}} ' \
+         -H 'Authorization: Bearer {token}' {PROXY_URL}/v1/sequences/photos/leases; done"
+    ))
+}
+
+/// Runs a proxy's service with the manual's configuration appended to `file`.
+fn assert_proxy_works(site: &Site, proxy: &str, file: &str) {
+    let config = block(read_page(DEPLOYMENT), PROXY, proxy);
+    site.follow(read_page(DEPLOYMENT), PROXY);
+    site.on(
+        &[9],
+        &format!("cat >>{file} <<'EOF'\n{config}EOF\nsystemctl start {proxy}"),
+    );
+    for node in ALL {
+        site.wait_for(&format!(
+            "{CURL} -fi {PROXY_URL}/readyz | grep -i 'highwater-node: {node}'"
+        ));
+    }
+    let token = site.sh("cat web.token");
+    assert_eq!(lease_through_proxy(site, "wrong"), "401 401 401 ");
+
+    site.sh("~/production/cli cluster transfer-leader --to 1 --timeout 30s");
+    site.on(&[2], "systemctl kill --signal STOP highwater");
+    assert_eq!(lease_through_proxy(site, token.trim()), "201 201 201 ");
+    site.on(&[2], "systemctl kill --signal CONT highwater");
+
+    // The proxy sends no token to a node whose certificate it cannot verify.
+    site.sh("ssh root@10.0.0.9 tee /etc/ssl/highwater-ca.crt <~/web/ca.crt");
+    site.on(&[9], &format!("systemctl restart {proxy}"));
+    let statuses = lease_through_proxy(site, token.trim());
+    assert_eq!(statuses.replace("503", "502"), "502 502 502 ");
+    site.on(&[9], &format!("systemctl stop {proxy}"));
+}
+
+/// Asserts that systemd restarts node 3 after a crash, but not after its removal.
+fn assert_only_removal_stops_the_service(site: &Site) {
+    let wait_for = |property: &str| {
+        site.wait_for(&format!(
+            "ssh root@10.0.0.3 systemctl show highwater | grep -xE '{property}'"
+        ));
+    };
+    site.on(&[3], "systemctl kill --signal KILL highwater");
+    wait_for("NRestarts=1");
+    site.sh("~/production/cli wait --ready --members 5");
+    site.sh("~/production/cli member remove 3 --timeout 30s");
+    wait_for("ActiveState=(failed|inactive)");
+    wait_for("ExecMainStatus=1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "boots several hosts: run scripts/test-release"]
+async fn cluster_with_tls_proxies_and_grant_logs_grows_and_shrinks() {
+    if !namespaces::enter("-mn") {
+        return;
+    }
+    let page = read_page(DEPLOYMENT);
+    let mut site = Site::deploy();
+    site.boot(&[4, 5, 9]);
+    let volume = "mount --mkdir -t tmpfs tmpfs /var/log/highwater-grants";
+    site.on(&[1, 2, 3, 4, 5], volume);
+    let settings = ["## Run under systemd", PROXY]
+        .map(|it| block(page, it, "toml"))
+        .concat();
+    site.on(
+        &ALL,
+        &format!("cat >>/etc/highwater/node.toml <<'EOF'\n{settings}{STABLE_LEADER}\nEOF"),
+    );
+    site.on(&[2, 3], "systemctl restart highwater");
+    site.follow(page, "### Renew the certificates");
+    site.sh("~/production/cli wait --ready --members 3");
+
+    site.sh(PROXY_CERTIFICATE);
+    assert_proxy_works(&site, "nginx", "/etc/nginx/sites-enabled/highwater");
+    assert_proxy_works(&site, "haproxy", "/etc/haproxy/haproxy.cfg");
+    site.wait_for("ssh root@10.0.0.1 grep 10.0.0.100:0 /var/log/highwater-grants/grants");
+
+    let directory = tempfile::tempdir().unwrap();
+    let load = new_load(&site, directory.path());
+    load.add("three".to_owned(), 1, &["https://10.0.0.1:7101".to_owned()]);
+    site.follow(page, "### Grow to five hosts");
+    let status = site.sh("~/production/cli status");
+    assert!(status.contains("voter failures tolerated: 2"), "{status}");
+    site.on(&[4], "systemctl restart highwater");
+    load.add("five".to_owned(), 1, &["https://10.0.0.5:7101".to_owned()]);
+    site.sh("~/production/cli next photos --url https://10.0.0.4:7101 --timeout 30s");
+    site.on(&[4, 5], "test -f /var/log/highwater-grants/grants");
+
+    assert_only_removal_stops_the_service(&site);
+    load.wait_until_granted(50).await;
+    finish_with_gaps(load).await;
+}

@@ -1,0 +1,5 @@
+//! Runs the examples in the documentation that need other programs.
+
+mod clients;
+mod migrating;
+mod tutorial;

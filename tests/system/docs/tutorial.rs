@@ -1,0 +1,109 @@
+//! Follows the README and the getting-started page from top to bottom, as a new user would: in one
+//! shell, in an empty directory, and on the default ports.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use crate::support::examples::{Example, examples, matches};
+use crate::support::manual::read_page;
+use crate::support::namespaces::enter_private_network;
+use crate::support::timeouts::STABLE_LEADER;
+
+/// Ends the output of each command.
+const SEPARATOR: &str = "--- exit code ";
+
+/// The commands that are not run: they build or test the project, or need a terminal.
+const NOT_RUN: [&str; 2] = ["cargo ", "highwater top"];
+
+/// Returns the commands of a page. A `python` block becomes a command, and the next `text` block
+/// is its output.
+fn commands(page: &str) -> Vec<Example> {
+    let mut page = page.to_owned();
+    if let Some((before, rest)) = page.split_once("```python\n") {
+        let (program, rest) = rest.split_once("```\n").unwrap();
+        let (_, rest) = rest.split_once("```text\n").unwrap();
+        let program: String = program.lines().map(|line| format!("> {line}\n")).collect();
+        page = format!(
+            "{before}```console\n$ PYTHONPATH=clients/python python3 - << 'END'\n{program}> END\n{rest}"
+        );
+    }
+    let mut commands = examples(&page);
+    commands.retain(|example| {
+        !NOT_RUN
+            .iter()
+            .any(|start| example.command.starts_with(start))
+    });
+    commands
+}
+
+fn follow(page: &str) {
+    let directory = tempfile::tempdir().unwrap();
+    let (home, log) = (directory.path().join("home"), directory.path().join("log"));
+    fs::create_dir(&home).unwrap();
+    for name in ["clients", "cluster", "scripts"] {
+        symlink(
+            Path::new(env!("CARGO_MANIFEST_DIR")).join(name),
+            home.join(name),
+        )
+        .unwrap();
+    }
+    let commands = commands(page);
+    assert!(5 <= commands.len(), "the page has its commands");
+    let steps = commands.iter().map(|Example { command, .. }| {
+        format!("{command}\nstatus=$?; echo \"{SEPARATOR}$status\"; (exit $status)\n")
+    });
+    let binaries = Path::new(env!("CARGO_BIN_EXE_highwater")).parent().unwrap();
+    let path = format!("{}:{}", binaries.display(), std::env::var("PATH").unwrap());
+    let output = fs::File::create(&log).unwrap();
+
+    // In its own PID namespace, the shell takes every process that it started with it.
+    Command::new("unshare")
+        .args(["--pid", "--kill-child", "--mount-proc", "bash", "-c"])
+        .arg(steps.collect::<String>())
+        .env("PATH", path)
+        .envs([STABLE_LEADER])
+        .env("PYTHONDONTWRITEBYTECODE", "1")
+        .current_dir(&home)
+        .stdin(Stdio::null())
+        .stdout(output.try_clone().unwrap())
+        .stderr(output)
+        .status()
+        .unwrap();
+
+    let transcript = fs::read_to_string(log).unwrap();
+    let mut rest = transcript.as_str();
+    for Example {
+        command, output, ..
+    } in &commands
+    {
+        let step = rest.split_once(SEPARATOR);
+        let (printed, after) =
+            step.unwrap_or_else(|| panic!("the shell exited at {command}: {rest}"));
+        let (status, after) = after.split_once('\n').unwrap();
+        match output {
+            // A terminal shows no difference if the last line break is missing.
+            Some(output) => assert!(
+                matches(printed, output) || matches(&format!("{printed}\n"), output),
+                "{command} printed:\n{printed}\nThe page shows:\n{output}"
+            ),
+            None => assert_eq!(status, "0", "{command} printed:\n{printed}"),
+        }
+        rest = after;
+    }
+}
+
+#[test]
+fn readme_works_from_top_to_bottom() {
+    if enter_private_network() {
+        follow(read_page("README.md"));
+    }
+}
+
+#[test]
+fn getting_started_works_from_top_to_bottom() {
+    if enter_private_network() {
+        follow(read_page("docs/guide/getting-started.md"));
+    }
+}

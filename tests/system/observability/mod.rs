@@ -1,0 +1,4 @@
+//! Prometheus and the status page.
+
+mod monitoring;
+mod status_page;

@@ -1,0 +1,279 @@
+//! Tests of the status page in a real browser, against a real cluster.
+
+use highwater::RangeCount;
+use serde_json::Value;
+use tokio::task::JoinSet;
+
+use crate::support::browser::Page;
+use crate::support::cluster::{
+    self, WAIT_TIMEOUT, create_sequence, program, send, three_nodes, three_nodes_with,
+};
+use crate::support::node::{Node, serve_args, wait_until, wait_until_ready};
+
+#[tokio::test]
+#[ignore = "needs Chromium: run scripts/test-release"]
+async fn page_shows_live_state_and_fails_over() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    let own = leader % 3 + 1;
+    let mut page = Page::open(&cluster.url(own).unwrap()).await;
+
+    let leads = format!("Node {leader}");
+    page.wait_for("#leader .answer", |text| text == leads).await;
+    page.wait_for("#loss .answer", |text| text == "1 node can fail")
+        .await;
+    page.wait_for("#disk .answer", |text| text == "Healthy")
+        .await;
+    page.wait_for("#events", |text| {
+        text.contains(&format!("{leads} became leader"))
+    })
+    .await;
+
+    let seconds = "[0, 75, 600, 9180, 93600, 31557600, 4e9, null]";
+    let words =
+        format!("import('/page/words.js').then(words => {seconds}.map(words.duration).join())");
+    assert_eq!(
+        page.run(&words).await,
+        "0 s,1 min 15 s,10 min,2 hours 33 min,1 day 2 hours,1 year,> 100 years,–"
+    );
+
+    // The page shows the activity of other clients.
+    let albums = create_sequence(&cluster, "albums").await;
+    page.wait_for("#sequences", |text| text.contains("albums"))
+        .await;
+    let client = cluster::client(&cluster);
+    let mut load = JoinSet::new();
+    load.spawn(
+        async move { while client.lease(&albums, RangeCount::constant(1)).await.is_ok() {} },
+    );
+    page.wait_for(".charts", |text| {
+        let granted = text.split("granted ").nth(1);
+        granted.is_some_and(|granted| granted.starts_with(|digit| ('1'..='9').contains(&digit)))
+    })
+    .await;
+    drop(load);
+
+    cluster.kill(&[leader]).await.unwrap();
+    let next = page
+        .wait_for("#leader .answer", |text| {
+            text.starts_with("Node") && text != leads
+        })
+        .await;
+    page.wait_for("#loss .answer", |text| text == "None").await;
+    page.wait_for("#events", |text| {
+        text.contains(&format!("{next} became leader"))
+    })
+    .await;
+    page.wait_for("#events", |text| {
+        text.contains(&format!("{leads} is unreachable"))
+    })
+    .await;
+    assert_eq!(page.errors, [Value::Null; 0]);
+    assert_csp_enforced(&mut page).await;
+
+    // When the node that serves the page dies, the browser moves to another member's page.
+    cluster.start(&[leader]).unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    page.wait_for("#loss .answer", |text| text == "1 node can fail")
+        .await;
+    cluster.kill(&[own]).await.unwrap();
+
+    let gone = format!("Node {own} stopped responding");
+    page.wait_for("#trouble", |text| text.starts_with(&gone))
+        .await;
+    page.wait_for("#leader .answer", |text| text.starts_with("Node"))
+        .await;
+}
+
+#[tokio::test]
+#[ignore = "needs Chromium: run scripts/test-release"]
+async fn page_requires_token_and_keeps_it_only_in_tab() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("admin.token");
+    let asks_for_tokens = ["--admin-token-file", file.to_str().unwrap()];
+    let cluster = three_nodes_with(directory.path(), program(), &asks_for_tokens).await;
+    let token = std::fs::read_to_string(&file).unwrap();
+
+    let mut page = Page::open(&cluster.urls()[0]).await;
+    page.wait_for("#token-form", |text| text.contains("requires a token"))
+        .await;
+    assert_eq!(page.text("#cluster").await, "");
+    let give = |token: &str| {
+        let value = format!("document.querySelector('#token').value = {token:?};");
+        format!("{value} document.querySelector('#token-form button').click()")
+    };
+    page.run(&give("hwt_wrong")).await;
+    page.wait_for("#token-rejected", |text| text.contains("invalid"))
+        .await;
+    page.run(&give(&token)).await;
+
+    page.wait_for("#leader .answer", |text| text.starts_with("Node"))
+        .await;
+    page.wait_for("#events", |text| text.contains("became leader"))
+        .await;
+    let elsewhere = "localStorage.length + document.cookie + location.hash + location.search";
+    assert_eq!(
+        page.run(elsewhere).await,
+        "0",
+        "the token must stay in the tab"
+    );
+}
+
+#[tokio::test]
+#[ignore = "needs Chromium: run scripts/test-release"]
+async fn page_reports_lost_quorum() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    let own = leader % 3 + 1;
+    let gone = [leader, own % 3 + 1];
+    let mut page = Page::open(&cluster.url(own).unwrap()).await;
+    page.wait_for("#health", |text| text == "Healthy").await;
+
+    cluster.kill(&gone).await.unwrap();
+
+    let lost = "Quorum lost: 2 of 3 voters are unreachable";
+    page.wait_for("#outage", |text| text.starts_with(lost))
+        .await;
+    assert_eq!(page.text("#health").await, "Quorum lost");
+    assert_eq!(page.text("#leader .answer").await, "No leader");
+    assert_eq!(page.text("#loss .answer").await, "Quorum lost");
+    assert_eq!(page.text("#disk .answer").await, "1 of 3 healthy");
+    for node in gone {
+        let cell = |column| format!("#members tr:nth-child({node}) td:nth-child({column})");
+        assert_eq!(page.text(&cell(2)).await, "Unreachable");
+        assert_eq!(page.text(&cell(4)).await, "Unknown");
+    }
+
+    cluster.start(&gone).unwrap();
+    page.wait_for("#health", |text| text == "Healthy").await;
+    assert_eq!(page.text("#outage").await, "");
+}
+
+#[tokio::test]
+#[ignore = "needs Chromium: run scripts/test-release"]
+async fn page_shows_exact_ids_and_every_column_at_any_width() {
+    let directory = tempfile::tempdir().unwrap();
+    let data_dir = directory.path().join("data");
+    let _node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
+    let url = wait_until_ready(&data_dir).await;
+    let import = serde_json::json!([{
+        "sequence": "w".repeat(128),
+        "at_least": "9223372036854775804",
+        "max_value": "18446744073709551615",
+    }]);
+    let imported = send(
+        "POST",
+        &format!("{url}/v1/sequences"),
+        &import.to_string(),
+        &[],
+    )
+    .await;
+    assert_eq!(imported.status, 200, "{}", imported.text);
+
+    let mut page = Page::open(&url).await;
+
+    let current = "#sequences td:nth-child(2)";
+    page.wait_for(current, |text| text == "9,223,372,036,854,775,804")
+        .await;
+    let remaining = page.text("#sequences td:nth-child(3)").await;
+    assert_eq!(remaining, "9,223,372,036,854,775,811");
+    let rates = "import('/page/words.js').then(words => [999999, 1.5e6, 9.22e18].map(words.count).join(' '))";
+    assert_eq!(page.run(rates).await, "999,999 1.5M 9.22e18");
+
+    assert_time_based_row(&mut page, &url).await;
+
+    page.wait_for("#members", |text| text.contains("Leader"))
+        .await;
+    let clipped = "[...document.querySelectorAll('td, .detail, #events li')].filter(cell => \
+        !cell.checkVisibility() || cell.clientWidth < cell.scrollWidth && !cell.matches('.role') \
+        || innerWidth < cell.getBoundingClientRect().right).map(cell => cell.textContent).join()";
+    for width in [390, 1200] {
+        page.set_width(width).await;
+        assert_eq!(page.run(clipped).await, "", "clipped at {width} px");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs Chromium: run scripts/test-release"]
+async fn charts_show_load_from_before_the_page_opened() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    create_sequence(&cluster, "albums").await;
+    let leases = format!(
+        "{}/v1/sequences/albums/leases",
+        cluster.url(leader).unwrap()
+    );
+    // This node serves no leases itself, so its history must include the leader's.
+    let url = cluster.url(leader % 3 + 1).unwrap();
+    let history = format!("{url}/v1/cluster/history");
+    wait_until("the history has 3 samples with leases", async || {
+        send("POST", &leases, "", &[]).await;
+        let body = send("GET", &history, "", &[]).await.json();
+        let samples = body["samples"].as_array().unwrap().iter();
+        3 <= samples
+            .filter(|sample| sample["p50_ms"].is_number())
+            .count()
+    })
+    .await;
+
+    let mut page = Page::open(&url).await;
+
+    page.wait_for(".charts", |text| text.contains("granted"))
+        .await;
+    // The charts are canvases, so capture the data that the reloaded page passes to uPlot.
+    page.reload_with(
+        "plotted = []; addEventListener('DOMContentLoaded', () => { \
+            uPlot = new Proxy(uPlot, { construct: (plot, [options, data, place]) => \
+                (plotted.push(structuredClone(data)), new plot(options, data, place)) }); })",
+    )
+    .await;
+    let latencies = "globalThis.plotted?.[1]?.[1].filter(Number.isFinite).length";
+    wait_until(
+        "the latency chart starts with the recorded samples",
+        async || {
+            let plotted = page.run(latencies).await.as_u64();
+            plotted.is_some_and(|plotted| 3 <= plotted)
+        },
+    )
+    .await;
+}
+
+/// Asserts that a time-based sequence has its layout, its end date and no rate, and that it is
+/// marked once it is ahead of the clock.
+async fn assert_time_based_row(page: &mut Page, url: &str) {
+    let sequence = format!("{url}/v1/sequences/orders");
+    let change = async |method, path: &str, body| {
+        let response = send(method, &format!("{sequence}{path}"), body, &[]).await;
+        assert!(response.status < 300, "{}", response.text);
+    };
+    // Its end is known, so it is listed before an idle counter.
+    let cell = |column| format!("#sequences tr:first-child td:nth-child({column})");
+
+    change("PUT", "", r#"{"time":"js"}"#).await;
+    change("POST", "/leases", "").await;
+
+    page.wait_for(&cell(1), |text| text == "orders time-based (js)")
+        .await;
+    page.wait_for(&cell(2), |text| text != "–").await;
+    assert_eq!(page.text(&cell(5)).await, "–");
+    assert_eq!(page.text(&cell(6)).await, "Ends 2094-09-07");
+
+    change("POST", "/advance", r#"{"to":4503599627370496}"#).await;
+
+    page.wait_for(&cell(6), |text| text.ends_with("years ahead of the clock"))
+        .await;
+}
+
+/// Asserts that the content security policy blocks an injected script and style, and that `Page`
+/// records both violations.
+async fn assert_csp_enforced(page: &mut Page) {
+    let script = "const script = document.createElement('script'); script.textContent = 'ran = 1'; \
+        document.body.append(script); document.body.setAttribute('style', 'color: red'); typeof ran";
+
+    assert_eq!(page.run(script).await, "undefined");
+    page.run("0").await;
+    assert_eq!(page.errors.len(), 2, "{:?}", page.errors);
+}

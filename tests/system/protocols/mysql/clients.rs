@@ -1,0 +1,134 @@
+//! Unmodified clients, without security and with TLS and a token.
+
+use std::process::Stdio;
+
+use tokio::process::Command;
+
+use super::{CREATE_TICKETS, Console, arguments};
+use crate::protocols::client_program;
+use crate::support::node::run_to_exit;
+use crate::support::protocols::{Server, TAKE_TICKET, run};
+
+/// Runs a program that does the following twice, in different ways: it takes a ticket, reads
+/// `LAST_INSERT_ID()`, takes a block of 10, calls `NEXTVAL`, and uses a table that does not exist.
+async fn assert_takes_ids(file: &str) {
+    let (plain, secure) = tokio::join!(Server::start(&[]), Server::start_secure(&[]));
+    let token = secure.create_token("app", "--scope lease:*").await;
+    for (server, token) in [(&plain, None), (&secure, Some(token.as_str()))] {
+        server.cli("sequence create Tickets64").await;
+
+        let output = run(client_program(file).args(arguments(server, token))).await;
+
+        assert_eq!(output, "1 1 11 12 1146\n13 13 23 24 1146");
+    }
+}
+
+#[tokio::test]
+async fn pymysql_and_sqlalchemy_take_ids() {
+    assert_takes_ids("mysql_pymysql.py").await;
+}
+
+#[tokio::test]
+async fn mysql2_takes_ids_resets_and_changes_user() {
+    assert_takes_ids("mysql_mysql2.cjs").await;
+}
+
+#[tokio::test]
+async fn pdo_takes_ids() {
+    assert_takes_ids("mysql_pdo.php").await;
+}
+
+#[tokio::test]
+async fn jdbc_pool_gets_one_generated_key_per_ticket() {
+    assert_takes_ids("mysql_jdbc.java").await;
+}
+
+/// Returns the `mariadb` command that runs `sql`, with TLS if there is a token.
+fn mariadb(server: &Server, token: Option<&str>, sql: &str) -> Command {
+    let mut command = Command::new("mariadb");
+    command.args([
+        "--no-defaults",
+        "--protocol=tcp",
+        "--skip-column-names",
+        "--execute",
+        sql,
+    ]);
+    let flags = ["--host", "--port", "--ssl-ca", "--password"].into_iter();
+    let values = flags.zip(arguments(server, token));
+    command.args(values.map(|(flag, value)| format!("{flag}={value}")));
+    command
+}
+
+async fn error_of(mut command: Command) -> String {
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
+    let output = run_to_exit(command).await;
+    assert!(!output.status.success());
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[tokio::test]
+async fn command_line_runs_flickrs_statements_on_a_shared_sequence() {
+    let (plain, secure) = tokio::join!(Server::start(&[]), Server::start_secure(&[]));
+    let token = secure.token("admin");
+    for (server, token) in [(&plain, None), (&secure, Some(token.as_str()))] {
+        run(&mut mariadb(server, token, CREATE_TICKETS)).await;
+
+        assert_eq!(run(&mut mariadb(server, token, TAKE_TICKET)).await, "1");
+        assert_eq!(server.cli("lease Tickets64").await, "2 2");
+        assert_eq!(run(&mut mariadb(server, token, TAKE_TICKET)).await, "3");
+    }
+}
+
+#[tokio::test]
+async fn login_needs_tls_and_a_valid_token() {
+    let server = Server::start_secure(&[]).await;
+
+    for token in ["wrong", ""] {
+        let error = error_of(mariadb(&server, Some(token), "SELECT 1")).await;
+        assert!(error.contains("ERROR 1045 (28000)"), "{error}");
+    }
+    let mut plain = mariadb(&server, None, "SELECT 1");
+    plain.args(["--skip-ssl", "--password=secret"]);
+    let error = error_of(plain).await;
+    assert!(
+        error.contains("ERROR 3159 (HY000): this port requires TLS"),
+        "{error}"
+    );
+}
+
+#[tokio::test]
+async fn scopes_and_revocation_apply_to_an_open_connection() {
+    let server = Server::start_secure(&[]).await;
+    server.cli("sequence create Tickets64").await;
+    server.cli("sequence create other").await;
+    let token = server.create_token("app", "--scope lease:Tickets64").await;
+    let mut console = Console::open(&arguments(&server, Some(&token)));
+    let create = CREATE_TICKETS.replace("TABLE", "TABLE IF NOT EXISTS");
+
+    assert_eq!(console.run(&create).await, "0 rows, id 0");
+    for denied in [
+        "SELECT NEXTVAL(other)",
+        "SELECT SETVAL(Tickets64, 9)",
+        "DROP SEQUENCE Tickets64",
+    ] {
+        assert_eq!(console.run(denied).await, "error 1142", "{denied}");
+    }
+    assert_eq!(
+        console.run("INSERT INTO Tickets64 VALUES ()").await,
+        "1 rows, id 1"
+    );
+
+    server.cli("token revoke app").await;
+
+    for query in [
+        TAKE_TICKET,
+        "SELECT NEXTVAL(Tickets64)",
+        "SELECT 1",
+        "COMMIT",
+    ] {
+        assert_eq!(console.run(query).await, "error 1045", "{query}");
+    }
+}

@@ -1,0 +1,6 @@
+//! The PostgreSQL front end.
+
+mod applications;
+mod clients;
+mod differential;
+mod shards;

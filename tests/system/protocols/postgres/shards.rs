@@ -1,0 +1,93 @@
+//! Runs the dblink recipe of docs/reference/postgres.md on two PostgreSQL servers.
+
+use std::convert::Infallible;
+use std::fs::{self, Permissions};
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
+
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+
+use crate::support::databases::postgres;
+use crate::support::manual::read_page;
+use crate::support::protocols::Server;
+
+/// Forwards connections to `target`. Aborting the tasks in `links` cuts them.
+async fn relay(socket: TcpListener, target: SocketAddr, links: &Mutex<JoinSet<()>>) -> Infallible {
+    loop {
+        let (mut client, _) = socket.accept().await.unwrap();
+        let mut server = TcpStream::connect(target).await.unwrap();
+        links.lock().await.spawn(async move {
+            drop(copy_bidirectional(&mut client, &mut server).await);
+        });
+    }
+}
+
+/// Returns the page's SQL, with each placeholder replaced.
+fn recipe(replacements: [(&str, String); 4]) -> String {
+    let page = read_page("docs/reference/postgres.md");
+    let (_, section) = page.split_once("\n## Use one sequence").unwrap();
+    let (_, block) = section.split_once("```sql\n").unwrap();
+    let mut sql = block.split_once("```").unwrap().0.to_owned();
+    for (placeholder, value) in replacements {
+        assert!(sql.contains(placeholder), "{placeholder}");
+        sql = sql.replace(placeholder, &value);
+    }
+    sql
+}
+
+#[tokio::test]
+async fn column_defaults_of_two_shards_share_a_sequence_across_a_cut_connection() {
+    let directory = tempfile::tempdir().unwrap();
+    let (one, two, server) = tokio::join!(
+        postgres(directory.path(), "one"),
+        postgres(directory.path(), "two"),
+        Server::start_secure(&[])
+    );
+    server.cli("sequence create photos").await;
+    let token = server.create_token("shard", "--scope lease:photos").await;
+    let ca = directory.path().join("ca.crt");
+    fs::copy(server.path("ca.crt"), &ca).unwrap();
+    fs::set_permissions(&ca, Permissions::from_mode(0o644)).unwrap();
+    let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let sql = recipe([
+        ("5432", socket.local_addr().unwrap().port().to_string()),
+        ("ids.example.com", "127.0.0.1".to_owned()),
+        ("/etc/highwater/ca.crt", ca.display().to_string()),
+        ("TOKEN", token),
+    ]);
+    let schema = "CREATE ROLE app; CREATE TABLE photos (id bigint PRIMARY KEY, title text);
+        GRANT ALL ON photos TO app;";
+    let links = Mutex::new(JoinSet::new());
+
+    let inserts = async {
+        one.run("postgres", &format!("{schema}{sql}")).await;
+        two.run("postgres", &format!("{schema}{sql}")).await;
+        let insert = "SET ROLE app; INSERT INTO photos (title) VALUES ('a') RETURNING id";
+        let (mut first, mut second) = (one.session("postgres"), two.session("postgres"));
+        assert_eq!(first.id(insert).await, 1);
+        assert_eq!(second.id(insert).await, 2);
+        assert_eq!(first.id(&format!("BEGIN; {insert}")).await, 3);
+        assert_eq!(
+            links.lock().await.len(),
+            2,
+            "a session reuses its connection"
+        );
+
+        links.lock().await.shutdown().await;
+
+        assert_eq!(second.id(insert).await, 4);
+        assert_eq!(first.id(insert).await, 5);
+        let rest = "INSERT INTO photos (title) SELECT 'b' FROM generate_series(1, 3); COMMIT;
+            SELECT string_agg(id::text, ' ' ORDER BY id) FROM photos";
+        assert_eq!(first.finish(rest).await.unwrap(), "1 3 5 6 7 8");
+    };
+    tokio::select! {
+        () = inserts => {}
+        never = relay(socket, server.address("postgres"), &links) => match never {},
+    }
+
+    tokio::join!(one.stop_postgres(), two.stop_postgres());
+}

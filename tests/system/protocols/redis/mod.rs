@@ -1,0 +1,4 @@
+//! The Redis front end.
+
+mod differential;
+mod real_clients;

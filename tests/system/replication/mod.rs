@@ -1,0 +1,3 @@
+//! Replication across network namespaces.
+
+mod addresses;

@@ -1,0 +1,309 @@
+//! Compatibility with every release: its stored data opens with nothing lost, and its interface
+//! still exists.
+//!
+//! The scripts in `tests/compat` generated the files in `tests/compat/VERSION` from that release's
+//! binary.
+
+mod fixture;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use self::fixture::{Fixture, assert_fields, list, text};
+use crate::support::cli::{highwater, highwater_with_stdin};
+use crate::support::protocols::{address, suggested_commands};
+use crate::support::namespaces::enter_private_network;
+use crate::support::node::{Node, run_to_exit, serve_args, wait_until, with_args};
+
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
+const RELEASES: [&str; 3] = ["0.1.0", "0.2.0", "0.3.0"];
+
+/// Node 1 has a snapshot of the release's second newest version, and nodes 2 and 3 of the newest:
+/// 4 and 5 for 0.1.0, 6 and 7 for 0.2.0 and 0.3.0. All have later entries in sled, and the last
+/// ones only in the journal. The nodes dial their recorded addresses, so the test runs in a private
+/// network.
+#[tokio::test]
+async fn data_directories_open_with_nothing_lost() {
+    if !enter_private_network() {
+        return;
+    }
+    for release in RELEASES {
+        let fixture = Fixture::unpack(release, &["data-dirs", "files"]);
+        let expected = &fixture.expected;
+
+        let (_nodes, urls) = fixture.start_cluster().await;
+
+        for url in &urls {
+            fixture.assert_state(url, expected).await;
+        }
+        fixture.assert_replayed(&urls[0], expected).await;
+        fixture.assert_leases_continue(&urls[1], expected).await;
+        let url = format!("{}/v1/cluster", urls[0]);
+        wait_until("all nodes have the same state hash", async || {
+            let cluster = fixture.send("admin.token", "GET", &url).await.json();
+            assert_fields(&cluster, &expected["cluster"]);
+            let members = list(&cluster["members"]).iter();
+            let hashes: Vec<&Value> = members.map(|member| &member["state_hash"]).collect();
+            hashes[0].is_string() && hashes == [hashes[0]; 3]
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn single_node_directory_opens_with_nothing_lost() {
+    if !enter_private_network() {
+        return;
+    }
+    for release in RELEASES {
+        let fixture = Fixture::unpack(release, &["single-node", "files"]);
+        let expected = &fixture.expected["single"];
+
+        let (_node, url) = fixture.start_node("single", &[]).await;
+
+        // A node without authentication ignores the token that these checks send.
+        fixture.assert_state(&url, expected).await;
+        fixture.assert_replayed(&url, expected).await;
+        fixture.assert_leases_continue(&url, expected).await;
+    }
+}
+
+#[tokio::test]
+async fn pending_restore_continues_from_a_directory_and_from_a_backup() {
+    if !enter_private_network() {
+        return;
+    }
+    // Release 0.1.0 has no pending restores.
+    for release in &RELEASES[1..] {
+        let fixture = Fixture::unpack(release, &["single-node", "files"]);
+        let expected = &fixture.expected["pending"];
+        let options = ["--admin-token-file", &fixture.argument("admin.token")];
+
+        let (_node, url) = fixture.start_node("pending", &options).await;
+
+        let cluster = format!("{url}/v1/cluster");
+        let cluster = fixture.send("admin.token", "GET", &cluster).await.json();
+        assert_fields(&cluster, &expected["cluster"]);
+        fixture.assert_state(&url, expected).await;
+        fixture.assert_replayed(&url, expected).await;
+        fixture.assert_leases_continue(&url, expected).await;
+        fixture.assert_restores("pending.backup", expected).await;
+    }
+}
+
+#[tokio::test]
+async fn initialized_directory_starts_a_cluster() {
+    // Release 0.1.0 has no `highwater init`.
+    for release in &RELEASES[1..] {
+        let fixture = Fixture::unpack(release, &["single-node", "files"]);
+
+        let (_node, url) = fixture.start_node("initialized", &["--require-init"]).await;
+
+        let url = format!("{url}/v1/sequences/photos");
+        assert_eq!(fixture.send("admin.token", "PUT", &url).await.status, 201);
+    }
+}
+
+#[tokio::test]
+async fn data_directories_can_be_backed_up_offline() {
+    for release in RELEASES {
+        let fixture = Fixture::unpack(release, &["data-dirs", "files"]);
+
+        // One for each snapshot version.
+        for node in ["node-1", "node-2"] {
+            let backup = format!("{node}.backup");
+            let (file, data_dir) = (fixture.argument(&backup), fixture.argument(node));
+            let written = highwater(&["backup", &file, "--from-dir", &data_dir]);
+
+            assert_eq!(written.exit, 0, "{}", written.err);
+            fixture.assert_restores(&backup, &fixture.expected).await;
+        }
+    }
+}
+
+/// A release has one backup for each of its feature levels.
+#[tokio::test]
+async fn backups_restore_with_nothing_lost() {
+    for release in RELEASES {
+        let fixture = Fixture::unpack(release, &["files"]);
+
+        for (backup, expected) in fixture.expected["backups"].as_object().unwrap() {
+            fixture.assert_restores(backup, expected).await;
+        }
+    }
+}
+
+/// All three nodes were reset. Node 1 holds the restore, node 2 has joined it under a new id, and
+/// node 3 has not started since.
+#[tokio::test]
+async fn reset_nodes_continue_a_restore_in_place() {
+    if !enter_private_network() {
+        return;
+    }
+    // Earlier releases have no `highwater reset`.
+    for release in &RELEASES[2..] {
+        let fixture = Fixture::unpack(release, &["reset", "files"]);
+        let expected = &fixture.expected["reset"];
+
+        let (_nodes, urls) = fixture.start_cluster().await;
+
+        let cluster = format!("{}/v1/cluster", urls[2]);
+        let cluster = fixture.send("admin.token", "GET", &cluster).await.json();
+        assert_fields(&cluster, &expected["cluster"]);
+        let members = list(&cluster["members"]).iter();
+        let ids: Vec<Value> = members.map(|member| member["id"].clone()).collect();
+        assert_eq!(
+            ids,
+            [list(&expected["members"]), &[cluster["node"].clone()]].concat()
+        );
+        fixture.assert_state(&urls[1], expected).await;
+        fixture.assert_leases_continue(&urls[2], expected).await;
+
+        // The old data can be backed up, but no node starts from it.
+        let (file, old) = (fixture.argument("old.backup"), "node-3/reset/1");
+        let written = highwater(&["backup", &file, "--from-dir", &fixture.argument(old)]);
+        assert_eq!(written.exit, 0, "{}", written.err);
+        fixture
+            .assert_restores("old.backup", &expected["old"])
+            .await;
+        let node = Node::start(&fixture.path("log"), serve_args(&fixture.path(old)));
+        let log = node.wait_until_failed().await;
+        assert!(log.contains("highwater reset"), "{log}");
+    }
+}
+
+/// `ROWS` in `write_fixtures.py` lists the rows. A row without an id has a retired sequence.
+#[tokio::test]
+async fn counter_rows_return_their_next_ids_under_each_name() {
+    if !enter_private_network() {
+        return;
+    }
+    // Earlier releases have only one name for a row.
+    for release in &RELEASES[2..] {
+        let fixture = Fixture::unpack(release, &["counter-rows", "files"]);
+        let options = [
+            "--mysql-listen",
+            "127.0.0.1:0",
+            "--auto-create-prefix",
+            "invoices:*",
+        ];
+
+        let (_node, url) = fixture.start_node("rows", &options).await;
+
+        let port = address(&fixture.path("rows"), "mysql").port().to_string();
+        for row in list(&fixture.expected["rows"]) {
+            let query = format!("{}; SELECT LAST_INSERT_ID()", text(&row["update"]));
+            let update = || {
+                let mut client = tokio::process::Command::new("mariadb");
+                client.args(["-h", "127.0.0.1", "-P", &port, "-N", "-e", &query]);
+                run_to_exit(client)
+            };
+            // The release has moved this row from its own sequence to one that was ahead.
+            if query.contains("keyahead") {
+                let error = String::from_utf8(update().await.stderr).unwrap();
+                let command = suggested_commands(&error).next().unwrap();
+                let words: Vec<_> = command.split(' ').chain(["--url", &url]).collect();
+                assert_eq!(highwater(&words).exit, 0, "{error}");
+            }
+            let output = update().await;
+            let (id, error) = (
+                String::from_utf8_lossy(&output.stdout),
+                String::from_utf8_lossy(&output.stderr),
+            );
+            match row["id"].as_u64() {
+                Some(expected) => assert_eq!(id.trim(), expected.to_string(), "{query}: {error}"),
+                None => assert!(error.contains("ERROR 1146"), "{query}: {id}{error}"),
+            }
+        }
+    }
+}
+
+/// The log has grants up to id 1100. Only the directory `intact` has those above 100.
+#[tokio::test]
+async fn grant_log_detects_a_rollback_and_raises_a_restore() {
+    if !enter_private_network() {
+        return;
+    }
+    // The grant logs of earlier releases have no cluster and no term.
+    for release in &RELEASES[2..] {
+        let fixture = Fixture::unpack(release, &["grant-log", "files"]);
+        let (grants, data_dir) = (fixture.argument("grants"), fixture.argument("restored"));
+        let start = |name| {
+            let arguments = with_args(serve_args(&fixture.path(name)), &["--grant-log", &grants]);
+            Node::start(&fixture.path(&format!("{name}.log")), arguments)
+        };
+
+        let backup = fixture.argument("rolled-back.backup");
+        let restore = [
+            "restore",
+            &backup,
+            "--data-dir",
+            &data_dir,
+            "--old-cluster-is-stopped",
+        ];
+        let restored =
+            highwater(&[&restore[..], &["--floors", &grants, "--advance-by", "5"]].concat());
+        assert_eq!(restored.exit, 0, "{}", restored.err);
+
+        let rolled_back = start("rolled-back");
+        let conflict = "photos granted ids up to 1100,";
+        wait_until(conflict, async || rolled_back.log().contains(conflict)).await;
+        let log = start("halted").wait_until_failed().await;
+        assert!(log.contains("records a history conflict"), "{log}");
+
+        for (name, first) in [("intact", 1101), ("restored", 1106)] {
+            let (_node, url) = fixture.start_node(name, &["--grant-log", &grants]).await;
+            let url = format!("{url}/v1/sequences/photos/leases");
+            let grant = fixture.send("admin.token", "POST", &url).await.json();
+            assert_fields(&grant, &json!({"first": first}));
+        }
+    }
+}
+
+#[test]
+fn history_verifies_with_the_same_report() {
+    for release in RELEASES {
+        let fixture = Fixture::unpack(release, &["files"]);
+        let history = fs::read_to_string(fixture.path("history.ndjson")).unwrap();
+
+        let verified = highwater_with_stdin(&["verify", "-", "--json"], &history);
+
+        assert_eq!(verified.exit, 0, "{}", verified.err);
+        let report = serde_json::from_str(&verified.out).unwrap();
+        assert_fields(&report, &fixture.expected["history"]);
+    }
+}
+
+#[test]
+fn interface_still_has_every_name_and_code() {
+    let output = Command::new("python3")
+        .args(["-B", "tests/compat/list_interface.py"])
+        .args([env!("CARGO_BIN_EXE_highwater"), "clients"])
+        .current_dir(ROOT)
+        .output()
+        .unwrap();
+
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{errors}");
+    let current = String::from_utf8(output.stdout).unwrap();
+    let current: BTreeSet<&str> = current.lines().collect();
+    // A command that requires nothing now still accepts what it required before.
+    let is_kept = |line: &str| {
+        let relaxed = (line.split_once(" requires "))
+            .map(|(command, _)| format!("{command} requires 0 arguments and the flags []"));
+        current.contains(line) || relaxed.is_some_and(|relaxed| current.contains(&*relaxed))
+    };
+    for release in RELEASES {
+        let released = format!("{ROOT}/tests/compat/{release}/interface.txt");
+        let released = fs::read_to_string(released).unwrap();
+        let missing = released.lines().filter(|line| !is_kept(line));
+        let missing = missing.collect::<Vec<_>>().join("\n");
+        assert!(
+            missing.is_empty(),
+            "missing from the {release} interface:\n{missing}"
+        );
+    }
+}
