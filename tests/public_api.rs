@@ -1,4 +1,4 @@
-//! The public Rust API of releases 0.1.0 to 0.3.0. If this file stops compiling, so do programs
+//! The public Rust API of releases 0.1.0 to 0.4.0. If this file stops compiling, so do programs
 //! written against them.
 //!
 //! Add to it, but do not change or remove a line. A new variant of an enum or a new field of a
@@ -37,7 +37,8 @@ use highwater::client::{
     Created, DEADLINE_MAX, DEADLINE_MIN, Download, FakeCluster, FakeFault, FenceReason, Grant,
     IDEMPOTENCY_KEY_BYTES_MAX as CLIENT_KEY_BYTES_MAX, IdempotencyKey as ClientKey,
     IdempotencyKeyError as ClientKeyError, Ids, ListQuery, Members, NODES_MAX, NextError, NodeUrl,
-    OpenError, Reads, Run, Sequence, Setback, SetbackReason, Spread, Tokens, TrustError,
+    OpenError, Reads, Run, Sequence, SequenceBuilder, Setback, SetbackReason, Spread, Tokens,
+    TrustError,
 };
 #[cfg(fuzzing)]
 use highwater::fuzzing::{
@@ -796,4 +797,17 @@ functions_returning! {
     output_of:
     Reads::status(Reads<'_>, &SequenceName) -> Result<SequenceStatusBody, ClientError>;
     Reads::list_statuses(Reads<'_>, &ListQuery) -> Result<SequenceStatusesBody, ClientError>;
+}
+
+// Added in release 0.4.0
+
+traits! {
+    SequenceBuilder<'static>: Debug, Clone, Send, Sync;
+}
+
+functions! {
+    Client::sequence_builder(&Client, &str) -> SequenceBuilder<'_>;
+    SequenceBuilder::sizes(SequenceBuilder<'_>, RangeInclusive<u32>) -> SequenceBuilder<'_>;
+    SequenceBuilder::max_age(SequenceBuilder<'_>, Duration) -> SequenceBuilder<'_>;
+    SequenceBuilder::open(SequenceBuilder<'_>) -> Result<Sequence, OpenError>;
 }

@@ -1,10 +1,11 @@
-// The names and types of release 0.3.0. If this file stops compiling, so do programs written against that release.
+// The names and types of releases 0.3.0 and 0.4.0. If this file stops compiling, so do programs written against them.
 // Add to it, but do not change or remove a line.
 
 package highwater_test
 
 import (
 	"context"
+	"crypto/tls"
 	"testing"
 	"time"
 
@@ -51,6 +52,8 @@ const _ string = Version
 func _(config Config, grant Grant, failure Error) {
 	_ = []*[]string{&config.URLs}
 	_ = []*time.Duration{&config.Timeout}
+	_ = []*int{&config.RangeMin, &config.RangeMax}
+	_ = []*func(string, error){&config.OnRefillError}
 	_ = []*string{&config.Token, &config.TokenFile, &config.CAFile, &config.ClusterID}
 	_ = []*string{&grant.Sequence, &grant.Cluster, &failure.Code}
 	_ = []*uint64{&grant.First, &grant.Last, &grant.Count, &grant.Increment, &grant.Epoch}
@@ -64,4 +67,18 @@ func TestConstantsKeepTheirValues(t *testing.T) {
 	if FakeClusterID != "ffffffffffffffffffffffffffffffff" {
 		t.Errorf("FakeClusterID is %q", FakeClusterID)
 	}
+}
+
+// Added in release 0.4.0
+
+var (
+	_ func(*Client, string, SequenceOptions) (*Sequence, error) = (*Client).SequenceWith
+	_ func(time.Duration) *time.Duration                        = Age
+)
+
+func _(config Config, options SequenceOptions) {
+	_ = []**tls.Config{&config.TLSConfig}
+	_ = []**time.Duration{&config.MaxAge, &options.MaxAge}
+	_ = []*int{&options.RangeMin, &options.RangeMax}
+	_ = map[SequenceOptions]bool{}
 }

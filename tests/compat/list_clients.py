@@ -23,6 +23,13 @@ django; django.conf; django.core; django.core.exceptions; django.core.signals; d
 django.dispatch; django.utils.asyncio; django.utils.hashable; sqlalchemy; sqlalchemy.engine.default; sqlalchemy.exc
 sqlalchemy.sql; sqlalchemy.sql.expression; sqlalchemy.util
 """
+# The environment variables of the Python client, each with the nodes for which the client reads it.
+VARIABLES = [
+    ("HIGHWATER_URL", None),
+    ("HIGHWATER_TOKEN_FILE", None),
+    ("HIGHWATER_CA_CERT", "https://x:1"),
+    ("HIGHWATER_CLUSTER_ID", None),
+]
 
 
 def signature(subject: str, function: Any) -> Facts:
@@ -84,7 +91,7 @@ def python_client(directory: Path) -> Facts:
         aio, fake = module.aio.Client(), module.testing.FakeCluster()
         for submodule, instance in [("aio", aio), ("aio", aio.sequence("p")), ("testing", fake)]:
             yield from (f"python {submodule}.{type(instance).__name__}.{name}" for name in vars(instance) if not name.startswith("_"))
-        for variable, nodes in [("HIGHWATER_URL", None), ("HIGHWATER_TOKEN_FILE", None), ("HIGHWATER_CA_CERT", "https://x:1")]:
+        for variable, nodes in VARIABLES:
             try:
                 with mock.patch.dict(os.environ, {variable: "/missing"}):
                     module.Client(nodes)

@@ -1,6 +1,6 @@
-"""Prints the interface of a build, one fact per line. tests/system/storage/compat compares it with the list of each release.
+"""Prints the interface of a build, one fact per line. tests/system/storage/compat compares it with interface.txt.
 
-    python3 tests/compat/list_interface.py BINARY clients > tests/compat/VERSION/interface.txt
+    python3 tests/compat/list_interface.py BINARY clients
 
 Every fact comes from running the binary, importing the Python client or compiling the Java client, not from source
 text. A compatible change only adds lines. For that reason a set that must not grow, such as a command's required
@@ -14,6 +14,7 @@ import json
 import re
 import socket
 import sys
+import tarfile
 import tempfile
 from pathlib import Path
 from typing import Any
@@ -40,7 +41,7 @@ auto_join = true; cluster_id = "11111111111111111111111111111111"; drain_delay =
 leader_priority = 1; leaf_listen = "a:1"; leaf_token_file = "f"; log_format = "json"; log_level = "info"; mysql_listen = "a:1"
 peer_advertise = "a:1"; postgres_listen = "a:1"; redis_advertise = "a:1"; redis_listen = "a:1"; require_init = true
 segment_plain_http = true; sentinel_listen = "a:1"; tinyid_listen = "a:1"; tinyid_segment_size = 1; trusted_proxy = ["10.0.0.0/8"]
-leaf_snowflake_sequence = "p"
+leaf_snowflake_sequence = "p"; mysql_exact_rows = ["t"]
 """
 CLUSTER_FILE = 'cluster = {name = "c"}\nnode = [{id = 1, api = "127.0.0.1:1", peer = "127.0.0.1:2"}]'
 
@@ -51,6 +52,8 @@ FILES = {
     "marks.ndjson": '{"sequence":"imported","at_least":60}\n',
     "bad.csv": "sequence,at_least\np,many\n",
     "floors.csv": "p,5000000\n",
+    "counter.csv": "sequence,at_least\ncounter,50\n",
+    "overrun.csv": "sequence,at_least\ncounter,151\n",
     "leaf.csv": "biz_tag,max_id\nleaf,50\n",
     "dump.sql": "CREATE SEQUENCE public.dumped;\nSELECT pg_catalog.setval('public.dumped', 5, true);\nCREATE SEQUENCE c CYCLE;\n",
     "prometheus.json": '[{"metric":{"sequence":"p"},"value":[1,"5"]}]',
@@ -93,6 +96,11 @@ sequence create small:1 --max-value 9; lease small:1 5; sequence advance tso 900
 restore timed --data-dir estimated --advance-suggested --yes --old-cluster-is-stopped
 restore b --data-dir evidence --floors grants --floors prometheus.json --floors timed --floors known --old-cluster-is-stopped
 reset --data-dir known; reset --data-dir node-1; backup from-reset --from-dir known/reset/1
+sequence import counter.csv --margin 100; sequence import counter.csv --margin 101; lease counter --count 2
+sequence check counter.csv --margin; sequence check overrun.csv --margin; next counter --count 2
+sequence alter counter --max-lease 9; token revoke v; backup later; cluster force-quorum
+restore timed --data-dir merged --advance-suggested --dry-run; restore later timed --data-dir merged --no-advance --dry-run
+restore later timed --data-dir merged --advance-suggested --old-cluster-is-stopped; reset --data-dir merged --yes
 wait; lease p --timeout 1ms; lease p --ca-cert bad.csv
 errors exhausted; errors nonsense; nonsense; member remove 2; member add --timeout 1s
 serve --heartbeat-ms 5; serve --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --data-dir node-1
@@ -127,6 +135,7 @@ REQUESTS: list[tuple[str, str, Any]] = [
     ("GET", "/v1/sequences/time-js", None),
     ("PUT", "/v1/sequences/limited", None),
     ("POST", "/v1/sequences/limited/leases?count=2", None),
+    ("POST", "/v1/cluster/force-quorum", None),
 ]
 AGENT_REQUESTS: list[tuple[str, str, Any]] = [
     ("POST", "/v1/sequences/p/next?count=2", None),
@@ -285,6 +294,25 @@ def agent(highwater: Highwater) -> Facts:
         yield from (f"agent {fact}" for fact in routes(highwater.request("GET", f"{found[0]}/openapi.json").json()))
 
 
+def restore_from_archive(highwater: Highwater) -> Facts:
+    """Restores two of the backups that COMMANDS writes, with floors from the same tar archive."""
+    with tarfile.open(highwater.directory / "backups.tar", "w") as archive:
+        for name in ("timed", "later", "grants"):
+            archive.add(highwater.directory / name, f"archived/{name}")
+    options = "--floors archived/grants --advance-suggested --old-cluster-is-stopped"
+    yield from run_command(highwater, f"restore backups.tar --data-dir untarred {options}")
+
+
+def add_prepared_host(highwater: Highwater) -> Facts:
+    """Adds a host to the cluster that COMMANDS prepares. The update needs the node.toml of an existing host."""
+    prepared = highwater.directory / "prepared"
+    with tarfile.open(prepared / "a.example.tar") as archive:
+        node_file = archive.extractfile("etc/highwater/node.toml")
+        assert node_file
+        (prepared / "node.toml").write_bytes(node_file.read())
+    yield from run_command(highwater, "cluster prepare b.example --dir prepared --update")
+
+
 def running_node(highwater: Highwater) -> Facts:
     """Starts a node with TLS, tokens and a learner, because some metrics and fields exist only then."""
     for command in ("token generate --out admin.token", "cert ca", "cert node 127.0.0.1 --name node"):
@@ -320,6 +348,8 @@ def running_node(highwater: Highwater) -> Facts:
         yield from agent(highwater)
         for command in items(COMMANDS):
             yield from run_command(highwater, command)
+        yield from restore_from_archive(highwater)
+        yield from add_prepared_host(highwater)
         with highwater.open("GET", f"{url}/v1/events", None, {}) as events:
             event = next(line for line in events if line.startswith(b"data:") and b'"leader"' in line)
             yield from fields("event leader: ", json.loads(event.removeprefix(b"data:")))
@@ -330,14 +360,14 @@ def running_node(highwater: Highwater) -> Facts:
         yield from fields("log with HIGHWATER_LOG=info,traces=debug: ", json.loads(traced))
 
 
-def main(binary: Path, clients: Path) -> None:
+def list_interface(binary: Path, clients: Path) -> set[str]:
     facts = {*python_client(clients / "python"), *java_client(clients / "java")}
     with tempfile.TemporaryDirectory() as scratch:
         highwater = Highwater(binary, Path(scratch))
         for source in (command_line, other_spellings, toml_keys, openapi, error_codes, unreachable_nodes, protocols, running_node):
             facts.update(source(highwater))
-    print("\n".join(sorted(facts)))
+    return facts
 
 
 if __name__ == "__main__":
-    main(*map(Path, sys.argv[1:]))
+    print("\n".join(sorted(list_interface(*map(Path, sys.argv[1:])))))

@@ -7,6 +7,7 @@ ids. An error is listed by its codes, because its text may change. Unsupported c
 from __future__ import annotations
 
 import contextlib
+import datetime
 import json
 import re
 import socket
@@ -17,8 +18,16 @@ from typing import Any, BinaryIO, TypeVar
 from harness import TIMEOUT_SECONDS, Highwater, items, wait_until
 
 LISTENERS = ("redis", "sentinel", "mysql", "postgres", "leaf", "tinyid")
+SEQUENCES: dict[str, dict[str, Any]] = {
+    "full": {"max_value": 1},
+    "flakes": {"time": "snowflake"},
+    "twin": {},
+    "public.twin": {"start": 50},
+    "north": {},
+}
 
 # Only the type of the reply is listed for a command that starts with ~. A tab stands for a space within an argument.
+# An SQL statement that ends with ` <- VALUE` is prepared, and then executed with that parameter.
 REDIS = """
 PING; PING a; ECHO a; AUTH a; AUTH a b; ~HELLO 2; HELLO 4; SELECT 1; ~INFO; ~ROLE; ~CLIENT ID; CLIENT SETNAME a
 CLIENT GETNAME; CLIENT SETINFO LIB-NAME a; CLIENT MAINT_NOTIFICATIONS ON; COMMAND; COMMAND DOCS; CONFIG GET save
@@ -34,6 +43,7 @@ SCRIPT EXISTS e45b2f59d7292f66888cceb13202be7bb44a6eb3; EVALSHA e45b2f59d7292f66
 EVAL local\tn=redis.call('incr',KEYS[1])redis.call('expire',KEYS[1],9)return\tn 1 day:8
 EVAL local\te=redis.call('exists',KEYS[1])if\te==1\tthen\treturn\tredis.call('incrby',KEYS[1],ARGV[1])else\treturn\tfalse\tend 1 day:8 2
 EVAL return\tredis.call('exists',KEYS[1])<1\tand\tredis.call('setex',KEYS[1],ARGV[2],ARGV[1]) 1 day:9 5 9
+INCR twin; INCR public.twin
 ~HELLO 3; GET missing; INCR r; QUIT
 """
 SENTINEL = """
@@ -57,6 +67,12 @@ INSERT INTO day (shop, n) VALUES ('acme', 1) ON DUPLICATE KEY UPDATE n = LAST_IN
 UPDATE t SET id = LAST_INSERT_ID(id + 1) WHERE stub = 'a' LIMIT 1; DO SETVAL(t, 90); SELECT NEXTVAL(`public.t`)
 SELECT SETVAL(`day:10`, 5); CREATE SEQUENCE IF NOT EXISTS `day:11` START 5; DROP TABLE IF EXISTS missing
 ~SELECT USER(); ~SELECT CURRENT_USER; ~SELECT NOW(); SELECT TIMEDIFF(NOW(), UTC_TIMESTAMP()); SHOW WARNINGS; SHOW COLLATION
+UPDATE day SET n = LAST_INSERT_ID(n + 1) WHERE shop = '007'; SELECT NEXTVAL(twin)
+CREATE SEQUENCE `day:0042` START 30; UPDATE day SET n = LAST_INSERT_ID(n + 1) WHERE shop = '0042'
+UPDATE day SET n = LAST_INSERT_ID(n + 1) WHERE created = ? <- 2026-03-09; SELECT NEXTVAL(`day:2026-03-09`)
+UPDATE exact SET n = LAST_INSERT_ID(n + 1) WHERE shop = 'north'; UPDATE inexact SET n = LAST_INSERT_ID(n + 1) WHERE shop = 'north'
+CREATE SEQUENCE `inexact:north`; UPDATE inexact SET n = LAST_INSERT_ID(n + 1) WHERE shop = 'north'
+CREATE SEQUENCE `exact:north` START 70; UPDATE exact SET n = LAST_INSERT_ID(n + 1) WHERE shop = 'north'
 """
 POSTGRES = """
 SELECT lastval(); CREATE SEQUENCE ps AS bigint START 5 INCREMENT 2 MINVALUE 1 MAXVALUE 1000 CACHE 1; CREATE SEQUENCE ps
@@ -71,6 +87,7 @@ CREATE SEQUENCE pt; SELECT nextval('pt')::text AS id LIMIT 1; SELECT CAST(nextva
 SELECT last_value, is_called FROM pt; ~SELECT * FROM information_schema.sequences; SELECT pg_catalog.setval('public.pt', 9, true)
 SELECT setval('"day:12"', 5); SELECT current_schema(); SELECT current_database(); SELECT current_user; ~SELECT now()
 ALTER TABLE pt OWNER TO app; SET SESSION AUTHORIZATION DEFAULT
+SELECT nextval('pt') LIMIT $1 <- 1; SELECT nextval('twin')
 """
 LEAF = "/api/segment/get/day:2; /api/segment/get/missing"
 TINYID = "; ".join(
@@ -133,9 +150,23 @@ class Mysql:
             packets.append(packet)
         return packets
 
+    def send_prepared(self, statement: str, date: datetime.date) -> None:
+        """Prepares a statement that has one parameter and returns no rows, and executes it."""
+        self.send(0, b"\x16" + statement.encode())
+        prepared = self.receive()
+        assert prepared[0] == 0, prepared
+        self.until_eof()
+        # No cursor, 1 iteration, no NULL, and the type DATE.
+        header = prepared[1:5] + struct.pack("<BIBBH", 0, 1, 0, 1, 0x0A)
+        self.send(0, b"\x17" + header + struct.pack("<BHBB", 4, date.year, date.month, date.day))
+
     def call(self, command: str) -> Any:
         """Assumes one column, and numbers and lengths that fit in one byte."""
-        self.send(0, b"\x03" + command.encode())
+        statement, _, parameter = command.partition(" <- ")
+        if parameter:
+            self.send_prepared(statement, datetime.date.fromisoformat(parameter))
+        else:
+            self.send(0, b"\x03" + statement.encode())
         first = self.receive()
         if first[0] == 0xFF:
             return error(int.from_bytes(first[1:3], "little"), first[3:])
@@ -150,9 +181,12 @@ class Postgres:
         self.stream = stream
         self.exchange(b"", struct.pack(">HH", 3, 0) + b"user\0app\0\0")
 
+    def write(self, kind: bytes, payload: bytes) -> None:
+        self.stream.write(kind + struct.pack(">I", len(payload) + 4) + payload)
+
     def exchange(self, kind: bytes, payload: bytes) -> Any:
         """Returns the rows and the command tag, or the error."""
-        self.stream.write(kind + struct.pack(">I", len(payload) + 4) + payload)
+        self.write(kind, payload)
         self.stream.flush()
         result: list[Any] = []
         failure = None
@@ -170,7 +204,14 @@ class Postgres:
         return failure or result
 
     def call(self, command: str) -> Any:
-        return self.exchange(b"Q", command.encode() + b"\0")
+        statement, _, parameter = command.encode().partition(b" <- ")
+        if not parameter:
+            return self.exchange(b"Q", statement + b"\0")
+        # Parse, Bind, Execute and Sync, with the unnamed statement and portal, in text format.
+        self.write(b"P", b"\0" + statement + b"\0" + struct.pack(">H", 0))
+        self.write(b"B", b"\0\0" + struct.pack(">HHI", 0, 1, len(parameter)) + parameter + struct.pack(">H", 0))
+        self.write(b"E", b"\0" + struct.pack(">I", 0))
+        return self.exchange(b"S", b"")
 
 
 Session = TypeVar("Session", Redis, Mysql, Postgres)
@@ -207,11 +248,11 @@ def responses(highwater: Highwater, name: str, address: str, paths: str) -> Iter
 def protocols(highwater: Highwater) -> Iterator[str]:
     listeners = " ".join(f"--{name}-listen 127.0.0.1:0" for name in LISTENERS)
     options = f"{listeners} --redis-advertise ids.example:6379 --leaf-snowflake-sequence flakes --heartbeat-ms 500"
-    serve = f"serve --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --data-dir protocols {options}"
+    serve = f"serve --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --data-dir protocols --mysql-exact-rows exact {options}"
     with highwater.spawn(serve, "protocols.log", HIGHWATER_AUTO_CREATE_PREFIX="day:* expire=ignore"):
         ready = json.loads(wait_until("the node listens", lambda: highwater.read("protocols/ready.json")))
         highwater.wait_until_ready(f"http://{ready['api']}")
-        for name, settings in [("full", {"max_value": 1}), ("flakes", {"time": "snowflake"})]:
+        for name, settings in SEQUENCES.items():
             highwater.request("PUT", f"http://{ready['api']}/v1/sequences/{name}", settings)
         yield from replies("redis", ready["redis"], Redis, REDIS)
         yield from replies("sentinel", ready["sentinel"], Redis, SENTINEL)

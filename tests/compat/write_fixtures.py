@@ -1,8 +1,7 @@
 """Writes the stored-data fixtures of a new release. tests/system/storage/compat opens them with every later build.
 
-    unshare --user --map-root-user --net python3 tests/compat/write_fixtures.py BINARY tests/compat/VERSION
-
-Data directories record their members' addresses, so the nodes use fixed ports in a private network namespace.
+Data directories record their members' addresses, so the nodes use fixed ports. add_release.py therefore runs this
+script in a private network namespace.
 The tokens in the archive belong to this throwaway cluster only.
 """
 
@@ -149,10 +148,14 @@ def write_counter_rows(highwater: Highwater) -> list[Any]:
         node.run("sequence import marks.csv", "sequence retire separated", "sequence retire retired")
         mysql.call(update("invoices", "shop = 'Acme'", 5))
         mysql.call(update("invoices", "shop_id = 7", 2))
-    rows = [{"update": update(table, row), "id": next_id} for table, row, next_id in ROWS]
+    rows: list[dict[str, Any]] = [{"update": update(table, row), "id": next_id} for table, row, next_id in ROWS]
     shutil.copytree(highwater.directory / "rows", highwater.directory / "rows-copy")
     with node.running_alone(f"--data-dir rows-copy {options}"), connect(MYSQL_ADDRESS, Mysql) as mysql:
         for row in rows:
+            if "keyahead" in row["update"]:
+                # The row has a name conflict, because its own sequence is behind the sequence `keyahead`.
+                assert mysql.call(row["update"]).startswith("error 1103")
+                node.run("sequence advance invoices:keyahead 55")
             reply = mysql.call(row["update"])
             assert reply["insert id"] == row["id"] if row["id"] else reply.startswith("error 1146"), (row, reply)
     return rows
@@ -170,7 +173,7 @@ def write_grant_log(highwater: Highwater) -> None:
         shutil.copytree(directory / "intact", directory / copy)
     with node.running_alone("--data-dir intact --grant-log grants"):
         node.run("lease photos 400", "lease photos 600 --key k", "lease photos 600 --key k")
-    assert all({"cluster", "term"} <= json.loads(line).keys() for line in highwater.read("grants").splitlines())
+    assert all({"cluster", "term", "checksum"} <= json.loads(line).keys() for line in highwater.read("grants").splitlines())
     with highwater.spawn(f"serve {SINGLE} --data-dir halted --grant-log grants", "halted.log"):
         wait_until("the node detects the rollback", (directory / "halted/history-conflict").exists)
 
@@ -193,6 +196,46 @@ def write_reset_cluster(highwater: Highwater, archive: Path) -> dict[str, Any]:
     write_archive(archive, highwater.directory, "node-?", "cluster.toml")
     with cluster.running("", "", ""):
         return state | {"old": old, "created": cluster.create(["unknown", "late", "old-retired"])}
+
+
+def write_margins(highwater: Highwater) -> dict[str, Any]:
+    """Writes the list, the directory and the backup of an import with a margin. Only `used` has granted ids."""
+    node = Cluster(highwater)
+    counters = "sequence,at_least,start,increment\nunused,5000,1,1\nused,70,1,1\nstepped,23,3,10\n"
+    (highwater.directory / "counters.csv").write_text(counters)
+    with node.running_alone("--data-dir margins"):
+        node.run("sequence import --margin 1000 counters.csv", "lease used 30", "backup margins.backup")
+        return node.state() | {"check": highwater.json("sequence check --margin counters.csv")}
+
+
+def write_waiting_restore(highwater: Highwater, archive: Path) -> None:
+    """Writes three restores for the first of three hosts. The next id of `photos` is 1101 in each.
+
+    `unstarted` has never run. `node-1` was killed while it waited for a majority. `outdated` has found that another
+    restore of its backup began to grant first. `node-2` was reset, so it can join.
+    """
+    cluster = Cluster(highwater)
+    directory = highwater.directory
+    with cluster.running("", "", ""):
+        cluster.run("sequence create photos", "lease photos 100", "backup old.backup")
+    for node in NODES:
+        highwater.json(f"reset --data-dir node-{node}")
+    restore = "restore old.backup --advance-by 1000 --old-cluster-is-stopped"
+    for name in ("unstarted", "node-1", "outdated"):
+        highwater.json(f"{restore} --data-dir {name} {SINGLE}")
+    serve = "serve --cluster cluster.toml --node 1 --data-dir"
+    with highwater.spawn(f"{serve} node-1", "node-1.log"):
+        wait_until("the node waits for a majority", lambda: "needs a majority" in highwater.read("node-1.log"))
+    rival = "--data-dir rival --listen 127.0.0.1:21002 --peer-listen 127.0.0.1:21102"
+    highwater.json(f"{restore} {rival}")
+    with highwater.spawn(f"serve {rival}", "rival.log"):
+        highwater.wait_until_ready(URLS[1])
+        assert highwater.run(f"{serve} outdated").returncode == 1
+    # The magic ends with the format version. After a checksum follows the variant: 3 is Restored, and 4 is Outdated.
+    for name, variant in [("unstarted", 3), ("node-1", 3), ("outdated", 4)]:
+        bootstrap = (directory / name / "bootstrap").read_bytes()
+        assert bootstrap.startswith(b"HWboots\1") and bootstrap[12] == variant
+    write_archive(archive, directory, "unstarted", "node-1", "outdated", "node-2", "cluster.toml")
 
 
 def write_all_levels(cluster: Cluster, prefix: str) -> None:
@@ -246,11 +289,14 @@ def main(binary: Path, output: Path) -> None:
         expected["history"] = write_history(Highwater(binary, directory))
         expected["rows"] = write_counter_rows(Highwater(binary, directory))
         write_grant_log(Highwater(binary, directory))
-        output.mkdir(exist_ok=True)
+        expected["margins"] = write_margins(Highwater(binary, directory))
+        (directory / "waiting").mkdir()
+        write_waiting_restore(Highwater(binary, directory / "waiting"), output / "waiting-restore.tar.xz")
         (directory / "in-place").mkdir()
         expected["reset"] = write_reset_cluster(Highwater(binary, directory / "in-place"), output / "reset.tar.xz")
         (directory / "expected.json").write_text(json.dumps(expected, indent=1))
         write_archive(output / "counter-rows.tar.xz", directory, "rows")
+        write_archive(output / "margins.tar.xz", directory, "margins", "counters.csv")
         write_archive(output / "grant-log.tar.xz", directory, "grants", "intact", "rolled-back", "halted")
         write_archive(output / "data-dirs.tar.xz", directory, "node-?", "cluster.toml")
         write_archive(output / "single-node.tar.xz", directory, "single", "pending", "initialized")

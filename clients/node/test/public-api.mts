@@ -1,4 +1,4 @@
-// The names and types of releases 0.2.0 and 0.3.0. If this file stops compiling, so do programs written against them.
+// The names and types of releases 0.2.0 to 0.4.0. If this file stops compiling, so do programs written against them.
 // It is only compiled, never run. Add to it, but do not change or remove a line.
 
 import { Client, Closed, Fenced, HighwaterError, Refused, Unavailable, UnknownOutcome } from "highwater-client";
@@ -97,3 +97,9 @@ any<TimeLayout>() satisfies { sinceMs: number; shift: number };
 any<SequenceState>().time satisfies TimeLayout | undefined;
 [any<SequenceState>().aheadMs, problem.ids_per_second, problem.lease_max] satisfies (number | undefined)[];
 any<IdRange>().toJSON?.() satisfies Record<string, unknown> | undefined;
+
+// Added in release 0.4.0
+
+({ maxAgeMs: any<number | undefined>() }) satisfies RangeOptions;
+({ maxAgeMs: any<number | undefined>() }) satisfies ClientOptions;
+client.sequence("", { maxAgeMs: 0 }) satisfies Sequence;

@@ -9,7 +9,7 @@ use highwater::chaos::ClaimedPort;
 use serde_json::{Value, json};
 
 use super::ROOT;
-use crate::support::cli::{highwater};
+use crate::support::cli::highwater;
 use crate::support::cluster::{HttpResponse, send};
 use crate::support::node::{Node, member_args, os_args, serve_args, wait_until_ready, with_args};
 
@@ -53,19 +53,36 @@ impl Fixture {
         let token = self.argument("admin.token");
         let options = ["--admin-token-file", &token, "--heartbeat-ms", "200"];
         let data_dir = |id| self.path(&format!("node-{id}"));
-        let start = |id| {
-            let arguments = member_args(&self.path("cluster.toml"), id, &data_dir(id));
-            Node::start(
-                &self.path(&format!("{id}.log")),
-                with_args(arguments, &options),
-            )
-        };
+        let start = |id| self.start_member(id, &format!("node-{id}"), &options);
         let nodes = (1..=3).map(start).collect();
         let mut urls = Vec::new();
         for id in 1..=3 {
             urls.push(wait_until_ready(&data_dir(id)).await);
         }
         (nodes, urls)
+    }
+
+    /// Starts one node of the cluster file, and does not wait until it is ready.
+    pub(super) fn start_member(&self, id: u64, directory: &str, options: &[&str]) -> Node {
+        let arguments = member_args(&self.path("cluster.toml"), id, &self.path(directory));
+        let log = self.path(&format!("{id}.log"));
+        Node::start(&log, with_args(arguments, options))
+    }
+
+    /// Restores `rolled-back.backup` to the directory `restored`, 5 ids above the log `grants`.
+    pub(super) fn restore_with_grant_log(&self) {
+        let restored = highwater(&[
+            "restore",
+            &self.argument("rolled-back.backup"),
+            "--data-dir",
+            &self.argument("restored"),
+            "--floors",
+            &self.argument("grants"),
+            "--advance-by",
+            "5",
+            "--old-cluster-is-stopped",
+        ]);
+        assert_eq!(restored.exit, 0, "{}", restored.err);
     }
 
     /// Starts the only node of a cluster, and returns it with its URL.

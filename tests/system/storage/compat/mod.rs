@@ -1,8 +1,8 @@
 //! Compatibility with every release: its stored data opens with nothing lost, and its interface
 //! still exists.
 //!
-//! The scripts in `tests/compat` generated the files in `tests/compat/VERSION` from that release's
-//! binary.
+//! `tests/compat/add_release.py` generated the files in `tests/compat/VERSION`, and that release's
+//! lines in `tests/compat/interface.txt`, from the release's binary.
 
 mod fixture;
 
@@ -14,15 +14,34 @@ use serde_json::{Value, json};
 
 use self::fixture::{Fixture, assert_fields, list, text};
 use crate::support::cli::{highwater, highwater_with_stdin};
-use crate::support::protocols::{address, suggested_commands};
+use crate::support::cluster::send;
 use crate::support::namespaces::enter_private_network;
-use crate::support::node::{Node, run_to_exit, serve_args, wait_until, with_args};
+use crate::support::node::{
+    Node, run_to_exit, serve_args, wait_until, wait_until_ready, with_args,
+};
+use crate::support::protocols::{address, suggested_commands};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
-const RELEASES: [&str; 3] = ["0.1.0", "0.2.0", "0.3.0"];
+/// The address of node 1 in the cluster file of each fixture.
+const FIRST_NODE_URL: &str = "http://127.0.0.1:21001";
+
+/// Returns `first` and every later release that has a directory in `tests/compat`.
+fn releases_since(first: &str) -> Vec<String> {
+    let version = |name: &str| -> Option<Vec<u32>> {
+        name.split('.').map(|part| part.parse().ok()).collect()
+    };
+    let entries = fs::read_dir(format!("{ROOT}/tests/compat")).unwrap();
+    let mut releases: Vec<String> = entries
+        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+        .filter(|name| version(name).is_some())
+        .collect();
+    releases.sort_by_key(|name| version(name));
+    let position = releases.iter().position(|name| name == first);
+    releases.split_off(position.unwrap())
+}
 
 /// Node 1 has a snapshot of the release's second newest version, and nodes 2 and 3 of the newest:
-/// 4 and 5 for 0.1.0, 6 and 7 for 0.2.0 and 0.3.0. All have later entries in sled, and the last
+/// 4 and 5 for 0.1.0, 6 and 7 for 0.2.0 to 0.4.0. All have later entries in sled, and the last
 /// ones only in the journal. The nodes dial their recorded addresses, so the test runs in a private
 /// network.
 #[tokio::test]
@@ -30,8 +49,8 @@ async fn data_directories_open_with_nothing_lost() {
     if !enter_private_network() {
         return;
     }
-    for release in RELEASES {
-        let fixture = Fixture::unpack(release, &["data-dirs", "files"]);
+    for release in releases_since("0.1.0") {
+        let fixture = Fixture::unpack(&release, &["data-dirs", "files"]);
         let expected = &fixture.expected;
 
         let (_nodes, urls) = fixture.start_cluster().await;
@@ -58,8 +77,8 @@ async fn single_node_directory_opens_with_nothing_lost() {
     if !enter_private_network() {
         return;
     }
-    for release in RELEASES {
-        let fixture = Fixture::unpack(release, &["single-node", "files"]);
+    for release in releases_since("0.1.0") {
+        let fixture = Fixture::unpack(&release, &["single-node", "files"]);
         let expected = &fixture.expected["single"];
 
         let (_node, url) = fixture.start_node("single", &[]).await;
@@ -77,8 +96,8 @@ async fn pending_restore_continues_from_a_directory_and_from_a_backup() {
         return;
     }
     // Release 0.1.0 has no pending restores.
-    for release in &RELEASES[1..] {
-        let fixture = Fixture::unpack(release, &["single-node", "files"]);
+    for release in releases_since("0.2.0") {
+        let fixture = Fixture::unpack(&release, &["single-node", "files"]);
         let expected = &fixture.expected["pending"];
         let options = ["--admin-token-file", &fixture.argument("admin.token")];
 
@@ -97,8 +116,8 @@ async fn pending_restore_continues_from_a_directory_and_from_a_backup() {
 #[tokio::test]
 async fn initialized_directory_starts_a_cluster() {
     // Release 0.1.0 has no `highwater init`.
-    for release in &RELEASES[1..] {
-        let fixture = Fixture::unpack(release, &["single-node", "files"]);
+    for release in releases_since("0.2.0") {
+        let fixture = Fixture::unpack(&release, &["single-node", "files"]);
 
         let (_node, url) = fixture.start_node("initialized", &["--require-init"]).await;
 
@@ -109,8 +128,8 @@ async fn initialized_directory_starts_a_cluster() {
 
 #[tokio::test]
 async fn data_directories_can_be_backed_up_offline() {
-    for release in RELEASES {
-        let fixture = Fixture::unpack(release, &["data-dirs", "files"]);
+    for release in releases_since("0.1.0") {
+        let fixture = Fixture::unpack(&release, &["data-dirs", "files"]);
 
         // One for each snapshot version.
         for node in ["node-1", "node-2"] {
@@ -127,8 +146,8 @@ async fn data_directories_can_be_backed_up_offline() {
 /// A release has one backup for each of its feature levels.
 #[tokio::test]
 async fn backups_restore_with_nothing_lost() {
-    for release in RELEASES {
-        let fixture = Fixture::unpack(release, &["files"]);
+    for release in releases_since("0.1.0") {
+        let fixture = Fixture::unpack(&release, &["files"]);
 
         for (backup, expected) in fixture.expected["backups"].as_object().unwrap() {
             fixture.assert_restores(backup, expected).await;
@@ -144,8 +163,8 @@ async fn reset_nodes_continue_a_restore_in_place() {
         return;
     }
     // Earlier releases have no `highwater reset`.
-    for release in &RELEASES[2..] {
-        let fixture = Fixture::unpack(release, &["reset", "files"]);
+    for release in releases_since("0.3.0") {
+        let fixture = Fixture::unpack(&release, &["reset", "files"]);
         let expected = &fixture.expected["reset"];
 
         let (_nodes, urls) = fixture.start_cluster().await;
@@ -182,8 +201,8 @@ async fn counter_rows_return_their_next_ids_under_each_name() {
         return;
     }
     // Earlier releases have only one name for a row.
-    for release in &RELEASES[2..] {
-        let fixture = Fixture::unpack(release, &["counter-rows", "files"]);
+    for release in releases_since("0.3.0") {
+        let fixture = Fixture::unpack(&release, &["counter-rows", "files"]);
         let options = [
             "--mysql-listen",
             "127.0.0.1:0",
@@ -201,7 +220,8 @@ async fn counter_rows_return_their_next_ids_under_each_name() {
                 client.args(["-h", "127.0.0.1", "-P", &port, "-N", "-e", &query]);
                 run_to_exit(client)
             };
-            // The release has moved this row from its own sequence to one that was ahead.
+            // This row has a name conflict, because another of its sequences is ahead of its own.
+            // Release 0.3.0 used that other sequence.
             if query.contains("keyahead") {
                 let error = String::from_utf8(update().await.stderr).unwrap();
                 let command = suggested_commands(&error).next().unwrap();
@@ -228,25 +248,15 @@ async fn grant_log_detects_a_rollback_and_raises_a_restore() {
         return;
     }
     // The grant logs of earlier releases have no cluster and no term.
-    for release in &RELEASES[2..] {
-        let fixture = Fixture::unpack(release, &["grant-log", "files"]);
-        let (grants, data_dir) = (fixture.argument("grants"), fixture.argument("restored"));
+    for release in releases_since("0.3.0") {
+        let fixture = Fixture::unpack(&release, &["grant-log", "files"]);
+        let grants = fixture.argument("grants");
         let start = |name| {
             let arguments = with_args(serve_args(&fixture.path(name)), &["--grant-log", &grants]);
             Node::start(&fixture.path(&format!("{name}.log")), arguments)
         };
 
-        let backup = fixture.argument("rolled-back.backup");
-        let restore = [
-            "restore",
-            &backup,
-            "--data-dir",
-            &data_dir,
-            "--old-cluster-is-stopped",
-        ];
-        let restored =
-            highwater(&[&restore[..], &["--floors", &grants, "--advance-by", "5"]].concat());
-        assert_eq!(restored.exit, 0, "{}", restored.err);
+        fixture.restore_with_grant_log();
 
         let rolled_back = start("rolled-back");
         let conflict = "photos granted ids up to 1100,";
@@ -256,17 +266,139 @@ async fn grant_log_detects_a_rollback_and_raises_a_restore() {
 
         for (name, first) in [("intact", 1101), ("restored", 1106)] {
             let (_node, url) = fixture.start_node(name, &["--grant-log", &grants]).await;
-            let url = format!("{url}/v1/sequences/photos/leases");
-            let grant = fixture.send("admin.token", "POST", &url).await.json();
-            assert_fields(&grant, &json!({"first": first}));
+            assert_next_photo(&url, first).await;
         }
+    }
+}
+
+/// The log has grants up to id 1100. A copy of its last line claims id 9100.
+#[tokio::test]
+async fn grant_log_line_with_a_wrong_checksum_is_ignored() {
+    if !enter_private_network() {
+        return;
+    }
+    // The grant logs of earlier releases have no checksums.
+    for release in releases_since("0.4.0") {
+        let fixture = Fixture::unpack(&release, &["grant-log", "files"]);
+        let grants = fixture.argument("grants");
+        let log = fs::read_to_string(&grants).unwrap();
+        let last_line = log.lines().last().unwrap();
+        let corrupt = last_line.replace(r#""last":1100,"#, r#""last":9100,"#);
+        assert_ne!(corrupt, last_line);
+        fs::write(&grants, format!("{log}{corrupt}\n")).unwrap();
+
+        fixture.restore_with_grant_log();
+
+        for (name, first) in [("intact", 1101), ("restored", 1106)] {
+            let (_node, url) = fixture.start_node(name, &["--grant-log", &grants]).await;
+            assert_next_photo(&url, first).await;
+        }
+    }
+}
+
+/// `counters.csv` was imported with a margin of 1000. It has the counter `used` at 70, and that
+/// sequence has since granted 30 ids.
+#[tokio::test]
+async fn margins_keep_their_limits_and_leases_continue_above_them() {
+    if !enter_private_network() {
+        return;
+    }
+    // Earlier releases have no margins.
+    for release in releases_since("0.4.0") {
+        let fixture = Fixture::unpack(&release, &["margins", "files"]);
+        let expected = &fixture.expected["margins"];
+        let counters = fs::read_to_string(fixture.path("counters.csv")).unwrap();
+
+        let (_node, url) = fixture.start_node("margins", &[]).await;
+
+        let run = |arguments: &[&str], list: &str| {
+            let common = ["-", "--json", "--url", &url, "--timeout", "60s"];
+            let output = highwater_with_stdin(&[&["sequence"], arguments, &common].concat(), list);
+            let report: Value = serde_json::from_str(&output.out).expect(&output.err);
+            (output.exit, report)
+        };
+        let check = |list| run(&["check", "--margin"], list);
+        assert_fields(&check(&counters).1, &expected["check"]);
+        assert_eq!(check("sequence,at_least\nused,1070\n").0, 0);
+        let (exit, report) = check("sequence,at_least\nused,1071\n");
+        assert_eq!(exit, 10);
+        assert_fields(&report, &json!({"findings": [{"finding": "above_limit"}]}));
+        let (_, repeated) = run(&["import", "--margin", "1000"], &counters);
+        assert_fields(&repeated, &json!({"unchanged": 3, "changed": false}));
+        fixture.assert_state(&url, expected).await;
+        fixture.assert_leases_continue(&url, expected).await;
+        fixture.assert_restores("margins.backup", expected).await;
+    }
+}
+
+/// The cluster file lists three hosts. `unstarted` has never run, and `node-1` was killed while it
+/// waited. `node-2` was reset, and has not started since.
+#[tokio::test]
+async fn waiting_restore_grants_only_once_a_majority_has_joined() {
+    if !enter_private_network() {
+        return;
+    }
+    // A restore of an earlier release does not wait.
+    for release in releases_since("0.4.0") {
+        for directory in ["unstarted", "node-1"] {
+            let fixture = Fixture::unpack(&release, &["waiting-restore", "files"]);
+            let first = fixture.start_member(1, directory, &[]);
+            assert_waits_for_a_majority(&first).await;
+
+            let second = fixture.start_member(2, "node-2", &[]);
+
+            let url = wait_until_ready(&fixture.path(directory)).await;
+            assert_next_photo(&url, 1101).await;
+            first.kill().await;
+            second.kill().await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn waiting_restore_grants_alone_after_force_quorum() {
+    if !enter_private_network() {
+        return;
+    }
+    for release in releases_since("0.4.0") {
+        let fixture = Fixture::unpack(&release, &["waiting-restore", "files"]);
+        let node = fixture.start_member(1, "node-1", &[]);
+        assert_waits_for_a_majority(&node).await;
+
+        let force = ["cluster", "force-quorum", "--timeout", "60s"];
+        let forced = highwater(&[&force[..], &["--url", FIRST_NODE_URL]].concat());
+
+        assert_eq!(forced.exit, 0, "{}", forced.err);
+        let url = wait_until_ready(&fixture.path("node-1")).await;
+        assert_next_photo(&url, 1101).await;
+        node.kill().await;
+    }
+}
+
+/// Another restore of the same backup began to grant first. Only the `bootstrap` file shows that,
+/// because the other cluster no longer runs.
+#[tokio::test]
+async fn outdated_restore_refuses_to_start() {
+    if !enter_private_network() {
+        return;
+    }
+    for release in releases_since("0.4.0") {
+        let fixture = Fixture::unpack(&release, &["waiting-restore", "files"]);
+
+        let node = fixture.start_member(1, "outdated", &[]);
+
+        let log = node.wait_until_failed().await;
+        assert!(
+            log.contains("holds a restore that must not grant ids"),
+            "{log}"
+        );
     }
 }
 
 #[test]
 fn history_verifies_with_the_same_report() {
-    for release in RELEASES {
-        let fixture = Fixture::unpack(release, &["files"]);
+    for release in releases_since("0.1.0") {
+        let fixture = Fixture::unpack(&release, &["files"]);
         let history = fs::read_to_string(fixture.path("history.ndjson")).unwrap();
 
         let verified = highwater_with_stdin(&["verify", "-", "--json"], &history);
@@ -296,14 +428,31 @@ fn interface_still_has_every_name_and_code() {
             .map(|(command, _)| format!("{command} requires 0 arguments and the flags []"));
         current.contains(line) || relaxed.is_some_and(|relaxed| current.contains(&*relaxed))
     };
-    for release in RELEASES {
-        let released = format!("{ROOT}/tests/compat/{release}/interface.txt");
-        let released = fs::read_to_string(released).unwrap();
-        let missing = released.lines().filter(|line| !is_kept(line));
-        let missing = missing.collect::<Vec<_>>().join("\n");
-        assert!(
-            missing.is_empty(),
-            "missing from the {release} interface:\n{missing}"
-        );
-    }
+    let released = fs::read_to_string(format!("{ROOT}/tests/compat/interface.txt")).unwrap();
+    let missing = released.lines().filter(|line| {
+        let (_release, fact) = line.split_once(' ').unwrap();
+        !is_kept(fact)
+    });
+    let missing = missing.collect::<Vec<_>>().join("\n");
+    assert!(missing.is_empty(), "missing from the interface:\n{missing}");
+}
+
+/// Checks that the first node reports the wait for its hosts, and rejects a lease.
+async fn assert_waits_for_a_majority(node: &Node) {
+    let wait = "needs a majority of its 3 listed hosts, but has only 1";
+    wait_until(wait, async || node.log().contains(wait)).await;
+    let url = format!("{FIRST_NODE_URL}/v1/cluster");
+    let cluster = send("GET", &url, "", &[]).await.json();
+    assert!(text(&cluster["restore_wait"]).contains(wait), "{cluster}");
+    let url = format!("{FIRST_NODE_URL}/v1/sequences/photos/leases");
+    let response = send("POST", &url, "", &[]).await;
+    let rejection = json!({"status": 503, "outcome": "not_applied"});
+    assert_fields(&response.json(), &rejection);
+}
+
+/// Leases one id of `photos`, and checks that it is `first`.
+async fn assert_next_photo(url: &str, first: u64) {
+    let url = format!("{url}/v1/sequences/photos/leases?timeout=60s");
+    let grant = send("POST", &url, "", &[]).await.json();
+    assert_fields(&grant, &json!({"first": first}));
 }

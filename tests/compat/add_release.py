@@ -1,0 +1,50 @@
+"""Adds a release to the compatibility tests: its stored data in VERSION/, and its new lines in interface.txt.
+
+    python3 tests/compat/add_release.py BINARY clients
+
+The binary and the clients must be those of the release. Each line of interface.txt starts with the first release that
+listed it. No line is ever changed or removed.
+"""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from list_interface import list_interface
+
+COMPAT = Path(__file__).parent
+INTERFACE = COMPAT / "interface.txt"
+PRIVATE_NETWORK = ["unshare", "--user", "--map-root-user", "--net"]
+
+
+def add_facts(release: str, facts: set[str]) -> None:
+    """Adds the facts that no earlier release has to interface.txt, which is sorted by fact."""
+    first_releases = dict.fromkeys(facts, release)
+    for line in INTERFACE.read_text().splitlines():
+        earlier, _, fact = line.partition(" ")
+        first_releases[fact] = earlier
+    INTERFACE.write_text("".join(f"{first_releases[fact]} {fact}\n" for fact in sorted(first_releases)))
+
+
+def main(binary: Path, clients: Path) -> None:
+    release = subprocess.check_output([binary.resolve(), "--version"], text=True).split()[1]
+    if (COMPAT / release).exists():
+        sys.exit(f"{COMPAT / release} exists, and the files of a release are never regenerated")
+    facts = list_interface(binary, clients)
+    # A failure leaves no incomplete release behind.
+    with tempfile.TemporaryDirectory() as scratch:
+        archives = Path(scratch) / release
+        archives.mkdir()
+        subprocess.run([*PRIVATE_NETWORK, sys.executable, COMPAT / "write_fixtures.py", binary, archives], check=True)
+        shutil.move(archives, COMPAT / release)
+    add_facts(release, facts)
+
+
+if __name__ == "__main__":
+    if len(sys.argv) != 3:
+        sys.exit(__doc__)
+    main(*map(Path, sys.argv[1:]))
