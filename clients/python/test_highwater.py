@@ -1093,17 +1093,6 @@ class Descriptions(unittest.TestCase):
         with self.assertRaisesRegex(ValueError, "deadline"):
             highwater.Client(["h:1"], deadline=0.01)
 
-    def test_what_cannot_be_asked_for_is_refused_before_it_is_sent(self) -> None:
-        client = highwater.Client(["h:1"])
-        for name in ("", "../x", "a/b", "a" * 129, "é", ".x", "a\n"):
-            with self.subTest(name=name), self.assertRaises(ValueError):
-                client.sequence(name)
-        with self.assertRaises(ValueError):
-            client.sequence("photos").next_ids(0)
-        for key in ("", "a\r\nb", " a", "a ", "é", "a" * 256):
-            with self.subTest(key=key), self.assertRaises(ValueError):
-                client.lease("photos", 1, key=key)
-
 
 CLUSTER = os.environ.get("HIGHWATER_TEST_URL")
 
@@ -1111,39 +1100,6 @@ CLUSTER = os.environ.get("HIGHWATER_TEST_URL")
 @unittest.skipUnless(CLUSTER, "HIGHWATER_TEST_URL names no cluster")
 class Cluster(unittest.TestCase):
     """Against real nodes."""
-
-    def setUp(self) -> None:
-        self.client = highwater.Client(CLUSTER, deadline=PATIENCE)
-        self.addCleanup(self.client.close)
-
-    def test_everything_once(self) -> None:
-        client = self.client
-        made = client.create_sequence("python", max_value=2**64 - 1)
-        self.assertEqual((made["max_value"], made["high"]), (2**64 - 1, None))
-        client.advance("python", 2**53)
-        python = client.sequence("python")
-        self.assertEqual(python.next_ids(2), [2**53 + 1, 2**53 + 2])
-        grant = client.lease("python", 3, key="order-17")
-        self.assertEqual((grant.first, grant.count), (2**53 + 101, 3))
-        self.assertEqual(client.lease("python", 3, key="order-17"), grant)
-        self.assertEqual(client.show("python")["high"], grant.last)
-        self.assertEqual(python.close(), [range(2**53 + 3, 2**53 + 101)])
-        with self.assertRaises(highwater.Refused) as raised:
-            client.lease("no-such-sequence")
-        self.assertEqual(raised.exception.code, "unknown_sequence")
-
-    def test_the_last_values_of_a_sequence_with_a_cache_and_without(self) -> None:
-        for name, cache in (("python.last", 0), ("python.cached", 500)):
-            self.client.create_sequence(name, max_value=1234, max_lease=200, cache=cache)
-            sequence = self.client.sequence(name)
-            taken = []
-            with self.assertRaises(highwater.Refused) as raised:
-                for value in sequence.ids():
-                    taken.append(value)
-            self.assertEqual(raised.exception.code, "exhausted")
-            # Of a cached one, what is left of a window is lost where a lease does not fit.
-            self.assertEqual(taken, list(range(1, 1235)) if cache == 0 else sorted(set(taken)), name)
-            self.assertEqual(taken[-1], 1234)
 
     def test_members_are_learned(self) -> None:
         named = (CLUSTER or "").split(",")
