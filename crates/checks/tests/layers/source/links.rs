@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-/// Folders with build output, and the interfaces of earlier releases, which never change.
+/// Folders with build output, and the files of earlier releases, which never change.
 fn is_skipped(path: &Path) -> bool {
     let names = [".git", "target", "node_modules"];
     let is_release = path.parent().unwrap().ends_with("tests/compat") && path.is_dir();
