@@ -15,7 +15,7 @@ use tokio::process::Command;
 fn client_program(file: &str) -> Command {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let (path, tools) = (
-        root.join("tests/it/protocols/clients").join(file),
+        root.join("tests/system/protocols/clients").join(file),
         root.join("target/tools"),
     );
     let mut command = match path.extension().unwrap().to_str().unwrap() {
