@@ -54,8 +54,9 @@ async fn cluster_script_starts_kills_restarts_and_stops_nodes() {
     for word in ["leader", "follower"] {
         assert!(status.contains(word), "{status}");
     }
+    // The first client may still hold a connection, on which a request has an unknown outcome.
     assert_eq!(
-        client
+        cluster::client(&cluster)
             .lease(&sequence, RangeCount::ONE)
             .await
             .unwrap_err()
