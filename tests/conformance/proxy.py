@@ -16,6 +16,8 @@ from cluster import claim_port
 PREFIX = "/proxied"
 REQUEST_FAULTS = ("hang", "drop_request")
 REPLY_FAULTS = ("drop_reply", "hold_reply", "kill_leader")
+# These hold the first reply back until a later request has reached a certain point.
+RACES = ("only_first_replies", "first_replies_last")
 
 
 @dataclass
@@ -26,15 +28,23 @@ class Fault:
     times: Optional[int] = None
     on: str = "leases"
     one_node: bool = False
+    after: Optional[str] = None
     fired: int = 0
     victim: Optional["Proxy"] = None
     healed: threading.Event = field(default_factory=threading.Event)
+    first_may_reply: threading.Event = field(default_factory=threading.Event)
 
     def __post_init__(self):
-        assert self.kind in ("refuse", *REQUEST_FAULTS, *REPLY_FAULTS), f"{self.kind} is not a kind of fault"
+        assert self.kind in ("refuse", *REQUEST_FAULTS, *REPLY_FAULTS, *RACES), f"{self.kind} is not a kind of fault"
 
     def has_fired(self):
+        if self.kind in RACES:
+            return self.first_may_reply.is_set()
         return self.fired >= (self.times or 1)
+
+    def release(self):
+        self.healed.set()
+        self.first_may_reply.set()
 
 
 class Network:
@@ -46,13 +56,14 @@ class Network:
         self.kill_leader = kill_leader
         self.fault = None
         self.leases = []  # the key of each request, whether or not it was forwarded
+        self.hedges = 0  # the leases that the client marked as hedged
         self.delivered = []  # the ranges in the responses that were passed on
         self.accepted = 0  # connections
         self.last_lease_connection = None  # the number of the connection that delivered the latest range
         self.problems = Counter()  # the nodes' error codes
         self.proxies = [Proxy(case, self, address) for address in addresses]
         self.urls = [f"http://{host}:{proxy.port}{PREFIX}" for proxy in self.proxies]
-        case.addCleanup(lambda: self.fault and self.fault.healed.set())
+        case.addCleanup(lambda: self.fault and self.fault.release())
 
     def inject(self, fault):
         assert not self.fault, "the previous fault was not healed"
@@ -69,7 +80,7 @@ class Network:
     def heal(self):
         with self.lock:
             fault, self.fault = self.fault, None
-        fault.healed.set()
+        fault.release()
         if fault.kind == "refuse":
             for proxy in self.proxies:
                 proxy.start()
@@ -81,6 +92,8 @@ class Network:
             fault = self.fault
             if not fault or fault.kind not in kinds or fault.on != route or fault.fired == fault.times:
                 return None
+            if fault.after and not self.problems[fault.after]:
+                return None
             if fault.one_node and fault.victim not in (None, proxy):
                 return None
             if fault.kind == "kill_leader":
@@ -88,6 +101,15 @@ class Network:
             fault.victim = proxy
             fault.fired += 1
             return fault
+
+    def join_race(self, route):
+        """Returns the current race if this request takes part in it, and whether the request is the first."""
+        with self.lock:
+            fault = self.fault
+            if not fault or fault.kind not in RACES or fault.on != route:
+                return None, False
+            fault.fired += 1
+            return fault, fault.fired == 1
 
     def record(self, route, response, body, connection):
         with self.lock:
@@ -154,6 +176,12 @@ class Handler(BaseHTTPRequestHandler):
         with network.lock:
             if route == "leases":
                 network.leases.append(self.headers["Idempotency-Key"])
+                network.hedges += self.headers["Highwater-Hedged"] == "true"
+        race, is_first = network.join_race(route)
+        if race and not is_first and race.kind == "only_first_replies":
+            race.first_may_reply.set()
+            race.healed.wait()
+            raise ConnectionAbortedError
         if fault := network.fire(REQUEST_FAULTS, proxy, route):
             if fault.kind == "hang":
                 fault.healed.wait()
@@ -166,6 +194,8 @@ class Handler(BaseHTTPRequestHandler):
             if fault.kind != "hold_reply":
                 raise ConnectionAbortedError
             fault.healed.wait()
+        if is_first:
+            race.first_may_reply.wait()
         network.record(route, response, body, self.number)
         self.send_response_only(response.status)
         for name, value in response.getheaders():
@@ -174,5 +204,7 @@ class Handler(BaseHTTPRequestHandler):
         self.send_header("Content-Length", len(body))
         self.end_headers()
         self.wfile.write(body)
+        if race:
+            race.first_may_reply.set()
 
     do_GET = do_POST = do_PUT = do_DELETE = forward

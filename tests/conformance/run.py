@@ -24,6 +24,7 @@ for variable in list(os.environ):
 
 from clients import CAPABILITIES, CLIENTS  # noqa: E402
 from cluster import Cluster  # noqa: E402
+from disks import Disks  # noqa: E402
 from nodes import PATIENCE, cli  # noqa: E402
 from steps import Run  # noqa: E402
 
@@ -63,7 +64,8 @@ class ClusterWithTokens(Cluster):
     def __init__(self, case, size, arguments):
         self.admin_token = case.directory() / "admin.token"
         cli("token", "generate", "--out", self.admin_token)
-        super().__init__(case, size, ["--admin-token-file", self.admin_token, *arguments])
+        self.disks = Disks(case.directory())
+        super().__init__(case, size, ["--admin-token-file", self.admin_token, *arguments], self.disks.wrapper)
 
     def cli(self, *arguments):
         return self.cli_at(self.urls, *arguments)

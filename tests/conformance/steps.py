@@ -1,7 +1,9 @@
 """Runs one scenario. Each `do_NAME` method is a step, and README.md describes them."""
 
+import http.client
 import json
 import time
+from contextlib import closing, suppress
 from functools import cached_property
 
 import order
@@ -12,7 +14,7 @@ from ledger import Ledger
 from nodes import PATIENCE, cli, wait_until
 from proxy import Fault, Network
 
-DEADLINES_MS = {"long": 30_000, "short": 500}
+DEADLINES_MS = {"long": 30_000, "medium": 2_500, "short": 500}
 OUTCOMES = {"refused": "not_applied", "unavailable": "not_applied", "unknown": "unknown", "fenced": "unknown"}
 TIMEOUTS = ("unavailable", "unknown")
 # More than any scenario leaves in a buffer.
@@ -44,6 +46,7 @@ class Run:
         self.cli("sequence", "create", self.name, *flags(scenario.sequence))
         self.create_token()
         case.addCleanup(self.restart_killed_nodes)
+        case.addCleanup(cluster.disks.repair)
         addresses, host = [member.api for member in cluster.members], resolver.ALIVE if scenario.dns else "127.0.0.1"
         self.network = Network(case, addresses, lambda: cluster.leader().kill(), host)
         self.ledger, self.calls = Ledger(self.network.delivered), []
@@ -86,6 +89,7 @@ class Run:
 
     def finish(self):
         assert not self.network.fault, "the scenario must heal its fault, which checks that it fired"
+        assert not self.cluster.disks.control.exists(), "the scenario must repair its disks"
 
     def expect(self, call, error=None, eventually=False):
         """Makes a call, and returns its reply if that is the expected success or error.
@@ -95,7 +99,7 @@ class Run:
         """
         expected = error if isinstance(error, list) else [error]
         fault, give_up = self.network.fault, time.monotonic() + PATIENCE
-        may_time_out = self.scenario.deadline == "short" and (error or not fault)
+        may_time_out = self.scenario.deadline != "long" and (error or not fault)
         while True:
             reply = call()
             found = error_name(reply)
@@ -126,6 +130,13 @@ class Run:
             for index, id in enumerate(ids):
                 wanted = int(first) + index * self.increment
                 assert id == wanted, f"expected {wanted}, got {id}"
+
+    def do_quiet(self, pause_ms, settle, count):
+        ids = []
+        for _ in range(settle + count):
+            ids += self.expect(lambda: self.take(1))["ids"]
+            time.sleep(pause_ms / 1000)
+        assert ids[-1] - ids[settle] == count - 1, f"the handle dropped ids: {ids}"
 
     def do_drain(self, error):
         self.expect(lambda: self.take(DRAIN_CALLS), error)
@@ -170,8 +181,12 @@ class Run:
         (texts,) = self.expect(lambda: self.driver.call("fork", calls=count))["ids"]
         assert len(self.ledger.add(texts)) == count, f"got {len(texts)} ids"
 
-    def do_advance(self, to):
-        self.expect(lambda: self.driver.call("advance", to=str(to)))
+    def do_hedged(self):
+        assert 0 < self.network.hedges < len(self.network.leases), f"{self.network.hedges} leases were marked as hedged"
+
+    def do_advance(self, to, changed=True):
+        reply = self.expect(lambda: self.driver.call("advance", to=str(to)))
+        assert reply == {"changed": changed}, reply
 
     def do_retire(self):
         self.expect(lambda: self.driver.call("retire"))
@@ -188,6 +203,17 @@ class Run:
 
     def do_fault(self, kind, **options):
         self.network.inject(Fault(kind, **options))
+
+    def do_slow_disks(self, ms):
+        self.cluster.disks.delay(self.cluster.directory, ms)
+
+    def do_hang_disk(self):
+        self.cluster.disks.delay(self.cluster.leader().data, 0)
+
+    def do_repair_disks(self):
+        wait_until(self.cluster.disks.hit.exists)
+        self.cluster.disks.repair()
+        self.cluster.wait_until_ready()
 
     def do_await_fault(self):
         wait_until(self.network.fault.has_fired)
@@ -211,6 +237,22 @@ class Run:
         node.start(*options[2:], *self.cluster.arguments)
         node.wait_until_ready()
         self.do_route("restored")
+
+    def do_restore_on_one_host(self):
+        self.restored = node = Member(self.case, 1, self.directory)
+        options = ["--data-dir", node.data, "--listen", node.api, "--peer-listen", node.peer]
+        cli("restore", self.directory / "backup", *options, "--advance-by", 1000, "--old-cluster-is-stopped")
+        hosts = [node.url, *self.cluster.urls[1:]]
+        node.start(*options[2:], "--join", ",".join(hosts), *self.cluster.arguments)
+
+        def is_waiting():
+            with suppress(OSError), closing(http.client.HTTPConnection(node.api)) as connection:
+                token = self.cluster.admin_token.read_text().strip()
+                connection.request("GET", "/v1/cluster", headers={"Authorization": f"Bearer {token}"})
+                return "restore_wait" in json.load(connection.getresponse())
+
+        wait_until(is_waiting)
+        self.network.proxies[0].target = node.api
 
     def do_replace(self):
         self.restored = node = Member(self.case, 1, self.directory)

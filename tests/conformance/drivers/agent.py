@@ -25,7 +25,7 @@ class Driver:
         self.name = sequence
         self.options = ["--url", ",".join(urls), "--token-file", token_file, "--timeout", f"{deadline_ms}ms"]
         pin = ["--cluster-id", cluster_id] if cluster_id else []
-        age = [] if max_age_ms is None else ["--max-age", f"{max_age_ms}ms"]
+        age = [] if max_age_ms is None else ["--max-age", f"{max_age_ms}ms" if max_age_ms else "0"]
         command = [*PROGRAM, "agent", "--listen", "127.0.0.1:0", *self.options, *pin, *age]
         self.agent = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True)
         self.address = self.agent.stdout.readline().strip().removeprefix("http://")
@@ -60,11 +60,12 @@ class Driver:
         return {"first": str(grant["first"]), "last": str(grant["last"])}
 
     def change(self, *arguments):
-        subprocess.run([*PROGRAM, "sequence", *arguments, *self.options], stdout=subprocess.DEVNULL, check=True)
+        output = subprocess.check_output([*PROGRAM, "sequence", *arguments, *self.options, "--json"])
         self.discard()
+        return json.loads(output)
 
     def advance(self, to):
-        self.change("advance", self.name, to)
+        return {"changed": self.change("advance", self.name, to)["changed"]}
 
     def retire(self):
         self.change("retire", self.name)

@@ -30,7 +30,7 @@ class Driver:
         return {"first": str(grant.first), "last": str(grant.last)}
 
     def advance(self, to):
-        self.client.advance(self.name, int(to))
+        return {"changed": self.client.advance(self.name, int(to))["changed"]}
 
     def retire(self):
         self.client.retire(self.name)

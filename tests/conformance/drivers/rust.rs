@@ -1,4 +1,4 @@
-//! The conformance driver of the Rust client. It is part of the `it` test binary.
+//! The conformance driver of the Rust client. It is part of the `system` test binary.
 
 use std::panic::{self, AssertUnwindSafe};
 use std::time::Duration;
@@ -90,7 +90,7 @@ pub(super) fn serve() {
             }
             Request::Advance { to } => {
                 let advanced = runtime.block_on(client.advance(name, to.parse().unwrap()));
-                advanced.map(|_| json!({}))
+                advanced.map(|advanced| json!({"changed": advanced.changed}))
             }
             Request::Retire => runtime
                 .block_on(client.retire_sequence(name))

@@ -39,8 +39,9 @@ def claim_port(case):
 class Member:
     """One node with fixed ports and a stable leader."""
 
-    def __init__(self, case, number, directory):
+    def __init__(self, case, number, directory, wrapper=()):
         self.number = number
+        self.wrapper = wrapper
         self.api, self.peer = (f"127.0.0.1:{claim_port(case)}" for _ in range(2))
         self.url = f"http://{self.api}"
         self.data, self.log = directory / f"data-{number}", directory / f"{number}.log"
@@ -50,7 +51,7 @@ class Member:
     def start(self, *arguments):
         (self.data / "ready.json").unlink(missing_ok=True)
         # DIES_WITH_TEST would kill the node as soon as the thread that started it exits.
-        command = [os.environ["HIGHWATER_TEST_PROGRAM"], "serve", *STABLE_LEADER, "--end-with-stdin"]
+        command = [*self.wrapper, os.environ["HIGHWATER_TEST_PROGRAM"], "serve", *STABLE_LEADER, "--end-with-stdin"]
         command += ["--data-dir", self.data]
         with self.log.open("a") as log:
             self.process = subprocess.Popen([*command, *arguments], stdin=subprocess.PIPE, stdout=log, stderr=log)
@@ -68,13 +69,13 @@ class Member:
 
 
 class Cluster:
-    """A cluster without tokens, which the case's cleanup stops. Every node gets `arguments`."""
+    """A cluster without tokens, which the case's cleanup stops. Every node gets `arguments`, and runs under `wrapper`."""
 
-    def __init__(self, case, size=3, arguments=()):
+    def __init__(self, case, size=3, arguments=(), wrapper=()):
         directory = tempfile.TemporaryDirectory()
         case.addCleanup(directory.cleanup)
         self.directory, self.arguments = Path(directory.name), arguments
-        self.members = [Member(case, number, self.directory) for number in range(1, size + 1)]
+        self.members = [Member(case, number, self.directory, wrapper) for number in range(1, size + 1)]
         self.urls = [member.url for member in self.members]
         entries = [f'[[node]]\nid = {m.number}\napi = "{m.api}"\npeer = "{m.peer}"\n' for m in self.members]
         (self.directory / "cluster.toml").write_text('[cluster]\nname = "test"\n' + "".join(entries))
