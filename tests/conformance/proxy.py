@@ -56,7 +56,7 @@ class Network:
         self.kill_leader = kill_leader
         self.fault = None
         self.leases = []  # the key of each request, whether or not it was forwarded
-        self.hedges = 0  # the leases that the client marked as hedged
+        self.hedged = Counter()  # the values of the Highwater-Hedged header in leases
         self.delivered = []  # the ranges in the responses that were passed on
         self.accepted = 0  # connections
         self.last_lease_connection = None  # the number of the connection that delivered the latest range
@@ -176,7 +176,7 @@ class Handler(BaseHTTPRequestHandler):
         with network.lock:
             if route == "leases":
                 network.leases.append(self.headers["Idempotency-Key"])
-                network.hedges += self.headers["Highwater-Hedged"] == "true"
+                network.hedged[self.headers["Highwater-Hedged"]] += 1
         race, is_first = network.join_race(route)
         if race and not is_first and race.kind == "only_first_replies":
             race.first_may_reply.set()

@@ -182,7 +182,8 @@ class Run:
         assert len(self.ledger.add(texts)) == count, f"got {len(texts)} ids"
 
     def do_hedged(self):
-        assert 0 < self.network.hedges < len(self.network.leases), f"{self.network.hedges} leases were marked as hedged"
+        values = set(self.network.hedged)
+        assert values == {"false", "true"}, f"Highwater-Hedged must be false in a lone attempt, true in a hedge: {values}"
 
     def do_advance(self, to, changed=True):
         reply = self.expect(lambda: self.driver.call("advance", to=str(to)))
