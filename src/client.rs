@@ -20,9 +20,10 @@
 //!
 //! # Retries and errors
 //!
-//! The client retries a failed request on the next node until the deadline. A lease keeps its
-//! idempotency key across retries, so it is granted at most once. Leases from cached sequences omit
-//! the key for speed, so a lost response can leave a gap.
+//! The client retries a failed request on the next node until the deadline. If a node does not
+//! respond, the client starts another attempt and keeps waiting for both. A lease keeps its
+//! idempotency key across attempts, so it is granted at most once. Leases from cached sequences
+//! omit the key for speed, so a second attempt can leave a gap.
 //!
 //! Every error reports whether the request may have been applied: see [`ClientError::outcome`]. The
 //! client rejects a grant that contradicts its earlier grants with [`ClientError::Fenced`].

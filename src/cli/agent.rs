@@ -9,7 +9,7 @@ use highwater_server::cross_site::WebOrigin;
 use highwater_server::types::ClusterId;
 use serde_json::json;
 
-use super::args::{Connect, block_on, parse_duration};
+use super::args::{Connect, DurationError, block_on, parse_duration};
 use super::error::{CliError, Exit};
 use super::output::Output;
 use crate::agent::{Agent, Listen};
@@ -47,9 +47,9 @@ pub(super) struct Args {
     /// Use only nodes of the cluster with this id, as printed by `highwater cluster status`
     #[arg(long, value_name = "ID", env = "HIGHWATER_CLUSTER_ID")]
     cluster_id: Option<ClusterId>,
-    /// Serve only ids that were leased at most this long before the request, such as 1s, or 0s for
+    /// Serve only ids that were leased at most this long before the request, such as 1s, or 0 for
     /// strict order [default: unlimited]
-    #[arg(long, value_name = "TIME", env = "HIGHWATER_AGENT_MAX_AGE", value_parser = parse_duration)]
+    #[arg(long, value_name = "TIME", env = "HIGHWATER_AGENT_MAX_AGE", value_parser = parse_max_age)]
     max_age: Option<Duration>,
     /// Accept browser requests from these origins and for their host names, such as
     /// http://localhost:3000
@@ -62,6 +62,14 @@ pub(super) struct Args {
     allowed_origin: Vec<WebOrigin>,
     #[command(flatten)]
     connect: Connect,
+}
+
+/// Parses a duration. Zero needs no unit.
+fn parse_max_age(text: &str) -> Result<Duration, DurationError> {
+    if text == "0" {
+        return Ok(Duration::ZERO);
+    }
+    parse_duration(text)
 }
 
 pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {

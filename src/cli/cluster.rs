@@ -2,6 +2,7 @@
 //! and finishes a restore.
 
 use clap::Subcommand;
+use highwater_client::ChangeStatus;
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{
     ClusterBody, FinishedRestoreBody, MemberBody, MemberRole, RestoreBody,
@@ -141,18 +142,13 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
             output.data(text, &transferred)?;
         }
         ClusterCommand::ForceQuorum { connect } => {
-            let forced = block_on(connect.client()?.force_quorum())??;
-            let text = if forced.changed {
-                "the restored cluster now grants ids; reset each other host before you start it"
-            } else {
-                "no restored cluster is waiting for its hosts (unchanged); to repair a lost \
-                 quorum, start the missing nodes or restore the cluster"
-            };
+            let (change, forced) = block_on(connect.client()?.force_quorum())??;
+            let text = forced_text(change);
             output.data(text, &forced)?;
         }
         ClusterCommand::FinishRestore { connect } => {
-            let finished = block_on(connect.client()?.finish_restore())??;
-            output.data(finished_text(&finished), &finished)?;
+            let (change, finished) = block_on(connect.client()?.finish_restore())??;
+            output.data(finished_text(change, &finished), &finished)?;
         }
     }
     Ok(Exit::Ok)
@@ -179,11 +175,30 @@ fn restore_text(restore: &RestoreBody) -> String {
     text
 }
 
-fn finished_text(finished: &FinishedRestoreBody) -> String {
-    let result = if finished.changed {
-        "restore finished: new sequences are no longer advanced"
-    } else {
-        "no restore is pending"
+fn forced_text(change: ChangeStatus) -> &'static str {
+    match change {
+        ChangeStatus::Made => {
+            "the restored cluster now grants ids; reset each other host before you start it"
+        }
+        ChangeStatus::NotNeeded => {
+            "no restored cluster is waiting for its hosts (unchanged); to repair a lost quorum, \
+             start the missing nodes or restore the cluster"
+        }
+        ChangeStatus::Uncertain => {
+            "no restored cluster is waiting for its hosts; a response was lost, so this command \
+             may have ended the wait; check highwater cluster status"
+        }
+    }
+}
+
+fn finished_text(change: ChangeStatus, finished: &FinishedRestoreBody) -> String {
+    let result = match change {
+        ChangeStatus::Made => "restore finished: new sequences are no longer advanced",
+        ChangeStatus::NotNeeded => "no restore is pending",
+        ChangeStatus::Uncertain => {
+            "new sequences are not advanced; a response was lost, so this command may have \
+             finished the restore"
+        }
     };
     if finished.unused_floors == 0 {
         return result.to_owned();

@@ -8,7 +8,7 @@ mod prune;
 use std::time::Duration;
 
 use clap::Subcommand;
-use highwater_client::{Client, ClientError};
+use highwater_client::{Client, ClientError, SetbackReason};
 use highwater_common::wire::{MemberRole, MembersBody};
 use highwater_server::types::Address;
 use serde::Serialize;
@@ -217,7 +217,7 @@ impl MemberClient<'_> {
             }
             MemberCommand::Promote { node, .. } => self.promote(*node).await,
             MemberCommand::Demote { node, .. } => {
-                let changed = self.retry(async || members().demote(*node).await);
+                let changed = self.change(async || members().demote(*node).await);
                 let changed = changed.await?;
                 self.print_result(
                     "is a learner",
@@ -232,7 +232,7 @@ impl MemberClient<'_> {
             MemberCommand::Prune { keep, .. } => self.prune(keep).await,
             MemberCommand::Replace { old, with, .. } => {
                 let new = self.resolve_learner(*with, Some(*old)).await?;
-                let changed = self.retry(async || members().replace(*old, new).await);
+                let changed = self.change(async || members().replace(*old, new).await);
                 let what = format!("is not a member, and node {new} is a voter");
                 let done = ChangeResult {
                     node: *old,
@@ -245,7 +245,7 @@ impl MemberClient<'_> {
     }
 
     async fn promote(&self, node: u64) -> Result<(), CliError> {
-        let changed = self.retry(async || self.client.members().promote(node).await);
+        let changed = self.change(async || self.client.members().promote(node).await);
         let changed = changed.await?;
         self.print_result(
             "is a voter",
@@ -258,7 +258,7 @@ impl MemberClient<'_> {
     }
 
     async fn remove(&self, node: u64) -> Result<(), CliError> {
-        let changed = self.retry(async || self.client.members().remove(node).await);
+        let changed = self.change(async || self.client.members().remove(node).await);
         let done = ChangeResult {
             node,
             with: None,
@@ -306,23 +306,42 @@ impl MemberClient<'_> {
         }
     }
 
-    /// Retries a request until it succeeds, is rejected or times out. Prints each new reason for
-    /// waiting.
+    /// Retries a change, and returns whether this command may have made it.
+    async fn change(
+        &self,
+        request: impl AsyncFn() -> Result<bool, ClientError>,
+    ) -> Result<bool, CliError> {
+        let mut unknown = None;
+        match self.retry_recording(request, &mut unknown).await {
+            Ok(changed) => Ok(changed || unknown.is_some()),
+            // An earlier call may have been applied, even if the last one was not.
+            Err(error) => Err(with_earlier_unknown(error, unknown).into()),
+        }
+    }
+
     async fn retry<T>(
         &self,
         request: impl AsyncFn() -> Result<T, ClientError>,
     ) -> Result<T, CliError> {
+        Ok(self.retry_recording(request, &mut None).await?)
+    }
+
+    /// Retries a request until it succeeds, is rejected or times out. Prints each new reason for
+    /// waiting, and stores the last error with an unknown outcome.
+    async fn retry_recording<T>(
+        &self,
+        request: impl AsyncFn() -> Result<T, ClientError>,
+        unknown: &mut Option<ClientError>,
+    ) -> Result<T, ClientError> {
         let mut last_reason = None;
-        let mut unknown = None;
         loop {
             let error = match request().await {
                 Err(error @ ClientError::Unavailable { .. }) => error,
                 Err(error @ ClientError::Unknown { .. }) => unknown.insert(error).clone(),
-                done => return Ok(done?),
+                done => return done,
             };
             if self.until <= Instant::now() {
-                // An earlier attempt may still be applied, even if the last one was not.
-                return Err(unknown.unwrap_or(error).into());
+                return Err(error);
             }
             let hint = hints::for_error(&error);
             let line = format!("{}: {}; {hint}", error.what(), error.why());
@@ -335,11 +354,24 @@ impl MemberClient<'_> {
     }
 }
 
+/// Gives an error the unknown outcome of an earlier call, and keeps a rejection as its cause.
+fn with_earlier_unknown(error: ClientError, earlier: Option<ClientError>) -> ClientError {
+    let Some(mut unknown) = earlier else {
+        return error;
+    };
+    if let ClientError::Refused { problem } = error
+        && let ClientError::Unknown { last, .. } = &mut unknown
+    {
+        last.reason = SetbackReason::Problem(problem);
+    }
+    unknown
+}
+
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
 
-    use highwater_client::{Setback, SetbackReason};
+    use highwater_client::Setback;
     use highwater_common::wire::ProblemOutcome;
 
     use super::*;
@@ -369,7 +401,7 @@ mod tests {
             };
             let next = Cell::new(first);
 
-            let result = client.retry::<()>(async || Err(next.replace(unavailable.clone())));
+            let result = client.change(async || Err(next.replace(unavailable.clone())));
 
             let Err(CliError::Client(error)) = result.await else {
                 panic!("expected the client's error");

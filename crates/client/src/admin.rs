@@ -7,7 +7,8 @@ use highwater_common::wire::{
 };
 use reqwest::Method;
 
-use crate::call::{Effect, Request};
+use crate::request::{Effect, Request};
+use crate::response::{ChangeStatus, SuccessResponse};
 use crate::{Client, ClientError};
 
 impl Client {
@@ -31,18 +32,27 @@ impl Client {
 
     /// Lets a restored cluster grant ids without a majority of its listed hosts.
     #[doc(hidden)]
-    pub async fn force_quorum(&self) -> Result<ForcedQuorumBody, ClientError> {
-        let path = "/v1/cluster/force-quorum".to_owned();
-        let request = Request::new(Method::POST, path, Effect::Idempotent).long_running();
-        self.call(request).await?.parse_body(Some)
+    pub async fn force_quorum(&self) -> Result<(ChangeStatus, ForcedQuorumBody), ClientError> {
+        let response = self.change_cluster("/v1/cluster/force-quorum").await?;
+        let change = response.change();
+        let changed = change.may_have_changed();
+        response.parse_body(|_: ForcedQuorumBody| Some((change, ForcedQuorumBody { changed })))
     }
 
     /// Declares that every sequence of the old cluster is accounted for.
     #[doc(hidden)]
-    pub async fn finish_restore(&self) -> Result<FinishedRestoreBody, ClientError> {
-        let path = "/v1/cluster/finish-restore".to_owned();
-        let request = Request::new(Method::POST, path, Effect::Idempotent).long_running();
-        self.call(request).await?.parse_body(Some)
+    pub async fn finish_restore(&self) -> Result<(ChangeStatus, FinishedRestoreBody), ClientError> {
+        let response = self.change_cluster("/v1/cluster/finish-restore").await?;
+        let change = response.change();
+        let changed = change.may_have_changed();
+        response.parse_body(|body| Some((change, FinishedRestoreBody { changed, ..body })))
+    }
+
+    async fn change_cluster(&self, path: &str) -> Result<SuccessResponse, ClientError> {
+        let request = Request::new(Method::POST, path.to_owned(), Effect::Idempotent)
+            .unchanged_if(SuccessResponse::has_changed_false)
+            .long_running();
+        self.call(request).await
     }
 
     /// Returns a token's sequence limit, after setting it if `limit` is given.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use reqwest::{Method, Response};
 use tokio::time::timeout;
 
-use crate::call::{Effect, Request};
+use crate::request::{Effect, Request};
 use crate::response::root_cause;
 use crate::{Client, ClientError, NodeUrl, Setback, SetbackReason};
 

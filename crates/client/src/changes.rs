@@ -10,8 +10,8 @@ use highwater_common::wire::{
 };
 use reqwest::{Method, StatusCode};
 
-use crate::call::{Effect, Request};
-use crate::response::SuccessResponse;
+use crate::request::{Effect, Request};
+use crate::response::{ChangeStatus, SuccessResponse};
 use crate::{Client, ClientError, Created};
 
 /// Whether a change is applied or only previewed.
@@ -29,6 +29,9 @@ pub enum Run {
 /// Advancing, importing, retiring or recreating a sequence drops the ids that this client has
 /// buffered for it, as [`Client::discard`] does. This also happens if the outcome is unknown or the
 /// call is cancelled.
+///
+/// If the response to one attempt is missing and another finds nothing to change, the first may
+/// have made the change. The call then reports a change.
 #[derive(Debug, Clone, Copy)]
 pub struct Changes<'a> {
     client: &'a Client,
@@ -65,9 +68,9 @@ impl<'a> Changes<'a> {
         sequence: &SequenceName,
         settings: &CreateBody,
     ) -> Result<Created, ClientError> {
-        let (fresh, status) = self.create(sequence, settings).await?;
+        let (change, status) = self.create(sequence, settings).await?;
         Ok(Created {
-            fresh,
+            fresh: change.may_have_changed(),
             sequence: status.body,
         })
     }
@@ -78,18 +81,20 @@ impl<'a> Changes<'a> {
         self,
         sequence: &SequenceName,
         settings: &CreateBody,
-    ) -> Result<(bool, SequenceStatusBody), ClientError> {
-        let request = self.request(Method::PUT, format!("/v1/sequences/{sequence}"));
+    ) -> Result<(ChangeStatus, SequenceStatusBody), ClientError> {
+        let request = self
+            .request(Method::PUT, format!("/v1/sequences/{sequence}"))
+            .unchanged_if(|response| response.status() != StatusCode::CREATED);
         // If this call creates the sequence, any buffered ids are from before the name was retired.
         let mut invalidation = self.invalidation(InvalidationScope::Ids, [sequence.clone()]);
         let response = invalidation
             .call(request.with_body(&self.extended(settings)))
             .await?;
-        let fresh = response.status() == StatusCode::CREATED;
-        if !fresh {
+        let change = response.change();
+        if !change.may_have_changed() {
             invalidation.sequences.clear();
         }
-        response.parse_body(|sequence| Some((fresh, sequence)))
+        response.parse_body(|sequence| Some((change, sequence)))
     }
 
     /// Changes a sequence's settings. Settings that `changes` omits keep their values. To raise
@@ -185,6 +190,10 @@ impl<'a> Changes<'a> {
     pub async fn purge_sequences(self, names: &PurgeBody) -> Result<PurgedBody, ClientError> {
         let request = self
             .request(Method::POST, "/v1/purges".to_owned())
+            .unchanged_if(|response| {
+                let purged = response.peek_body::<PurgedBody>();
+                purged.is_some_and(|purged| purged.sequences == 0)
+            })
             .long_running();
         let response = self.client.call(request.with_body(names)).await?;
         response.parse_body(Some)
@@ -203,10 +212,18 @@ impl<'a> Changes<'a> {
         let body = AdvanceBody {
             to: Number::from(to),
         };
-        let request = self.request(Method::POST, format!("/v1/sequences/{sequence}/advance"));
+        let request = self
+            .request(Method::POST, format!("/v1/sequences/{sequence}/advance"))
+            .unchanged_if(SuccessResponse::has_changed_false);
         let mut invalidation = self.invalidation(InvalidationScope::Ids, [sequence.clone()]);
         let response = invalidation.call(request.with_body(&body)).await?;
-        response.parse_body(Some)
+        let changed = response.change().may_have_changed();
+        response.parse_body(|advanced| {
+            Some(AdvancedBody {
+                changed,
+                ..advanced
+            })
+        })
     }
 
     /// Imports 1 to [`IMPORT_PARTS_MAX`](highwater_common::sequence::IMPORT_PARTS_MAX) sequences
@@ -224,15 +241,26 @@ impl<'a> Changes<'a> {
     pub async fn import(self, sequences: &[ImportBody]) -> Result<Vec<ImportedBody>, ClientError> {
         let request = self
             .request(Method::POST, "/v1/sequences".to_owned())
+            .unchanged_if(|response| {
+                let imported = response.peek_body::<ImportsBody>();
+                imported.is_some_and(|body| body.sequences.iter().all(|part| !part.changed))
+            })
             .long_running();
         let names = sequences
             .iter()
             .filter_map(|part| part.sequence.parse().ok());
         let mut invalidation = self.invalidation(InvalidationScope::Ids, names);
         let response = invalidation.call(request.with_body(&sequences)).await?;
-        let imported = response.parse_body(|body: ImportsBody| {
+        let change = response.change();
+        let mut imported = response.parse_body(|body: ImportsBody| {
             (body.sequences.len() == sequences.len()).then_some(body.sequences)
         })?;
+        for part in &mut imported {
+            if change == ChangeStatus::Uncertain && part.result == ImportResult::Unchanged {
+                part.result = ImportResult::Advanced;
+                part.changed = true;
+            }
+        }
         invalidation.sequences.retain(|name| {
             let mut parts = imported
                 .iter()

@@ -6,14 +6,19 @@
 //! The client adopts a loopback address only if it was configured with one, because on another
 //! machine that address is a different host.
 
+use std::time::Duration;
+
 use highwater_common::wire::{ClusterBody, ProblemFacts};
 use reqwest::Method;
 use tokio::time::Instant;
 
-use crate::budget::FIRST_ATTEMPT_BUDGET;
-use crate::call::{Effect, Request};
+use crate::attempt::Attempt;
+use crate::request::{Effect, Request};
 use crate::response::AttemptOutcome;
 use crate::{Client, ClientError};
+
+/// How long a node may take to respond at its advertised address.
+const PROBE_TIME: Duration = Duration::from_secs(2);
 
 impl Client {
     /// Fetches the cluster's members and uses their addresses in addition to the configured ones.
@@ -46,11 +51,15 @@ impl Client {
             return true;
         };
         let request = Request::new(Method::GET, "/livez".to_owned(), Effect::None);
-        let budget = self.deadline.min(FIRST_ATTEMPT_BUDGET * 2);
-        let deadline = Instant::now() + budget;
+        let attempt = Attempt {
+            request: &request,
+            node: &url,
+            authorization: None,
+            is_hedged: false,
+            deadline: Instant::now() + self.deadline.min(PROBE_TIME),
+        };
         let facts = &mut ProblemFacts::default();
-        let attempt = self.attempt(&request, &None, budget, &url, deadline, facts);
-        match attempt.await {
+        match self.send_attempt(&attempt, facts).await {
             AttemptOutcome::Success(response) => response.node_id() == Some(cluster.node),
             _ => false,
         }

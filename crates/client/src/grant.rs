@@ -14,8 +14,8 @@ pub struct Grant {
 /// The result of creating a sequence.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Created {
-    /// Whether this call created the sequence. False if it already existed with the same settings,
-    /// and always false in a dry run.
+    /// Whether this call created the sequence, or may have with an attempt whose response is
+    /// missing. False if it already existed with the same settings, and always false in a dry run.
     pub fresh: bool,
     /// The sequence's current settings and state.
     pub sequence: SequenceBody,

@@ -10,7 +10,8 @@ use highwater_common::sequence::{RangeCount, SequenceName};
 use highwater_common::wire::{GrantsBody, LeaseBody, LeasePartBody, ProblemCode, ProblemFacts};
 use reqwest::Method;
 
-use crate::call::{Effect, Request};
+use crate::history::LastErrorResponse;
+use crate::request::{Effect, Request};
 use crate::{Client, ClientError, DEADLINE_MAX, DEADLINE_MIN, FenceReason, Grant, IdempotencyKey};
 
 /// Replaces a node's advice to create a sequence from which this client already has ids.
@@ -25,9 +26,13 @@ enum Purpose<'a> {
     Range,
     /// The range of the caller's idempotency key.
     Keyed(&'a IdempotencyKey),
-    /// A range for a handle's buffer, with the highest id that the handle has been granted, and
-    /// the destination for the facts of an error response.
-    Refill(Option<u64>, &'a mut ProblemFacts),
+    /// A range for a handle's buffer.
+    Refill {
+        /// The highest id that the handle has been granted.
+        highest: Option<u64>,
+        facts: &'a mut ProblemFacts,
+        last_error: &'a LastErrorResponse,
+    },
 }
 
 impl Client {
@@ -96,9 +101,14 @@ impl Client {
         count: RangeCount,
         highest: Option<u64>,
         facts: &mut ProblemFacts,
+        last_error: &LastErrorResponse,
     ) -> Result<Grant, ClientError> {
-        let leased = self.send_lease(sequence, count, Purpose::Refill(highest, facts));
-        Ok(leased.await?.0)
+        let purpose = Purpose::Refill {
+            highest,
+            facts,
+            last_error,
+        };
+        Ok(self.send_lease(sequence, count, purpose).await?.0)
     }
 
     /// Returns the grant, and whether it is a replay of the caller's idempotency key.
@@ -124,8 +134,13 @@ impl Client {
         let has_callers_key = matches!(purpose, Purpose::Keyed(_));
         let (request, previous_highest, facts) = match purpose {
             // The fence may have forgotten the sequence of an idle handle.
-            Purpose::Refill(highest, facts) => {
-                (request.shrinkable(count), known.highest.max(highest), facts)
+            Purpose::Refill {
+                highest,
+                facts,
+                last_error,
+            } => {
+                let request = request.for_refill(count, last_error.clone());
+                (request, known.highest.max(highest), facts)
             }
             Purpose::Range | Purpose::Keyed(_) => {
                 (request, known.highest, &mut ProblemFacts::default())

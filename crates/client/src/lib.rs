@@ -6,8 +6,8 @@
 
 mod admin;
 mod advice;
+mod attempt;
 mod backup;
-mod budget;
 mod builder;
 mod call;
 mod changes;
@@ -19,11 +19,14 @@ mod error;
 mod fake;
 mod fence;
 mod grant;
+mod hedging;
+mod history;
 mod leases;
 mod members;
 mod nodes;
 mod per_process;
 mod reads;
+mod request;
 mod resolver;
 mod response;
 mod retries;
@@ -46,6 +49,8 @@ pub use highwater_common::wire::{IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey, Idem
 pub use members::Members;
 pub use nodes::NodeUrl;
 pub use reads::{Consistency, ListQuery, Reads};
+#[doc(hidden)]
+pub use response::ChangeStatus;
 pub use sequence::{BlockingSequence, Ids, NextError, OpenError, Sequence, SequenceBuilder};
 pub use tokens::Tokens;
 pub use transport::SendError;
@@ -62,8 +67,8 @@ use highwater_common::wire::{
 use reqwest::Method;
 use serde::Serialize;
 
-use call::{Effect, Request};
 use per_process::PerProcess;
+use request::{Effect, Request};
 use state::State;
 
 /// The target of log events: the path under which applications know this crate.

@@ -5,11 +5,12 @@ use highwater_common::wire::{
 };
 use reqwest::Method;
 
-use crate::call::{Effect, Request};
+use crate::request::{Effect, Request};
+use crate::response::SuccessResponse;
 use crate::{Client, ClientError};
 
 /// Membership operations, returned by [`Client::members`]. Each change specifies a target state, so
-/// it is safe to retry.
+/// it is safe to retry. It returns `false` only if none of its attempts can have made the change.
 #[derive(Debug, Clone, Copy)]
 pub struct Members<'a> {
     client: &'a Client,
@@ -93,8 +94,10 @@ impl<'a> Members<'a> {
     }
 
     async fn send(self, request: Request) -> Result<bool, ClientError> {
+        let request = request.unchanged_if(SuccessResponse::has_changed_false);
         let response = self.client.call(request.long_running()).await?;
-        response.parse_body(|body: MemberChangedBody| Some(body.changed))
+        let changed = response.change().may_have_changed();
+        response.parse_body(|_: MemberChangedBody| Some(changed))
     }
 }
 

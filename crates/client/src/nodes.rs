@@ -329,7 +329,7 @@ pub(crate) struct Candidate<'a> {
 }
 
 impl Candidate<'_> {
-    /// Returns whether this call has already tried the node.
+    /// Returns whether an attempt of this call has already failed at the node.
     pub(crate) fn is_retry(&self) -> bool {
         0 < self.failures
     }
@@ -361,6 +361,18 @@ impl<'a> Rotation<'a> {
         !self.others.is_empty()
     }
 
+    /// Records that an attempt has started, so that a hedge goes to another node if there is one.
+    pub(crate) fn record_start(&mut self, candidate: Candidate<'a>) {
+        self.update(candidate, |node| {
+            node.not_before = Instant::now() + BACKOFF_FIRST;
+        });
+    }
+
+    /// Makes later sticky calls start with the node that this call tries next.
+    pub(crate) fn prefer_next(&self) {
+        self.nodes.begin_at(self.next().index);
+    }
+
     /// Records that the node responded, so that later sticky calls start with it.
     pub(crate) fn record_response(&self, candidate: Candidate<'a>) {
         self.nodes.begin_at(candidate.index);
@@ -372,17 +384,20 @@ impl<'a> Rotation<'a> {
         candidate: Candidate<'a>,
         retry_after: Option<Duration>,
     ) {
-        let wait = retry_after.unwrap_or_else(|| backoff(candidate.failures));
-        let left = Candidate {
-            not_before: Instant::now() + with_jitter(wait),
-            failures: candidate.failures + 1,
-            ..candidate
-        };
-        let known = std::iter::once(&mut self.head).chain(&mut self.others);
-        for known in known.filter(|known| known.index == candidate.index) {
-            *known = left;
+        self.update(candidate, |node| {
+            let wait = retry_after.unwrap_or_else(|| backoff(node.failures));
+            // The failure of an older attempt must not shorten a `Retry-After`.
+            node.not_before = node.not_before.max(Instant::now() + with_jitter(wait));
+            node.failures += 1;
+        });
+        self.prefer_next();
+    }
+
+    fn update(&mut self, candidate: Candidate<'a>, change: impl FnOnce(&mut Candidate<'a>)) {
+        let mut nodes = std::iter::once(&mut self.head).chain(&mut self.others);
+        if let Some(node) = nodes.find(|node| node.index == candidate.index) {
+            change(node);
         }
-        self.nodes.begin_at(self.next().index);
     }
 }
 

@@ -8,7 +8,7 @@ use highwater_common::wire::{
 };
 use reqwest::Method;
 
-use crate::call::{Effect, Request};
+use crate::request::{Effect, Request};
 use crate::{Client, ClientError};
 
 /// The consistency level of a read.

@@ -27,7 +27,7 @@ pub(crate) struct Resolver(Arc<Mutex<BTreeMap<String, Host>>>);
 #[derive(Debug, Default)]
 struct Host {
     lookup: Option<Lookup>,
-    /// The number of attempts that timed out. Each one moves another address to the front.
+    /// The number of attempts that got no response in time. Each one moves another address to the front.
     timeouts: usize,
 }
 

@@ -12,11 +12,12 @@ use highwater_common::trust;
 use highwater_common::wire::{Problem, ProblemFacts, ProblemOutcome, REPLAYED_HEADER};
 use reqwest::header::{HeaderMap, RETRY_AFTER};
 use reqwest::{Response, StatusCode};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::call::{Effect, ResponseMode};
 use crate::error::{ClientError, Setback, SetbackReason};
-use crate::nodes::NodeUrl;
+use crate::nodes::{Candidate, NodeUrl};
+use crate::request::{Effect, ResponseMode};
 use crate::transport::SendError;
 
 /// The largest response body that the client buffers. A larger one is rejected.
@@ -45,12 +46,54 @@ pub(crate) enum AttemptOutcome {
     },
 }
 
+impl AttemptOutcome {
+    /// Returns whether the node responded with a problem document.
+    pub(crate) fn has_error_response(&self) -> bool {
+        match self {
+            Self::Success(_) => false,
+            Self::Rejected(_) => true,
+            Self::NotApplied { reason, .. } | Self::Unknown { reason, .. } => {
+                matches!(reason, SetbackReason::Problem(_))
+            }
+        }
+    }
+
+    /// Returns the failure of an attempt at this node, or `None` for a success.
+    pub(crate) fn setback(&self, candidate: Candidate<'_>) -> Option<Box<Setback>> {
+        let reason = match self {
+            Self::Success(_) => return None,
+            Self::Rejected(problem) => SetbackReason::Problem(problem.clone()),
+            Self::NotApplied { reason, .. } | Self::Unknown { reason, .. } => reason.clone(),
+        };
+        Some(candidate.setback(reason))
+    }
+}
+
+/// Whether a successful call changed the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ChangeStatus {
+    /// The call made the change.
+    Made,
+    /// The cluster was already in the requested state.
+    NotNeeded,
+    /// One attempt found the requested state, which another one may have produced. The response to
+    /// that other attempt is missing.
+    Uncertain,
+}
+
+impl ChangeStatus {
+    pub(crate) fn may_have_changed(self) -> bool {
+        self != Self::NotNeeded
+    }
+}
+
 /// A successful response whose body has not been parsed yet.
 pub(crate) struct SuccessResponse {
     node: NodeUrl,
     effect: Effect,
     node_id: Option<u64>,
     replayed: bool,
+    change: ChangeStatus,
     status: StatusCode,
     content: ResponseBody,
 }
@@ -78,16 +121,39 @@ impl SuccessResponse {
         self.replayed
     }
 
+    /// Returns the effect of the whole call, if its request used `Request::unchanged_if`.
+    pub(crate) fn change(&self) -> ChangeStatus {
+        self.change
+    }
+
+    pub(crate) fn with_change(self, change: ChangeStatus) -> Self {
+        Self { change, ..self }
+    }
+
+    /// Returns whether the body has the field `changed`, with the value `false`.
+    pub(crate) fn has_changed_false(&self) -> bool {
+        #[derive(Deserialize)]
+        struct Body {
+            changed: bool,
+        }
+        self.peek_body::<Body>().is_some_and(|body| !body.changed)
+    }
+
+    /// Deserializes the body without consuming the response.
+    pub(crate) fn peek_body<B: DeserializeOwned>(&self) -> Option<B> {
+        match &self.content {
+            ResponseBody::Buffered(body) => serde_json::from_slice(body).ok(),
+            ResponseBody::Streaming(_) => None,
+        }
+    }
+
     /// Deserializes the body and converts it with `parse`. If either step fails, the outcome is
     /// unknown, because the node reported success and may have applied the request.
     pub(crate) fn parse_body<B: DeserializeOwned, T>(
         self,
         parse: impl FnOnce(B) -> Option<T>,
     ) -> Result<T, ClientError> {
-        let parsed = match &self.content {
-            ResponseBody::Buffered(body) => serde_json::from_slice(body).ok().and_then(parse),
-            ResponseBody::Streaming(_) => None,
-        };
+        let parsed = self.peek_body().and_then(parse);
         parsed.ok_or_else(|| self.malformed_error())
     }
 
@@ -133,6 +199,7 @@ pub(crate) async fn classify_response(
             effect,
             node_id: node_id(&headers),
             replayed: headers.contains_key(REPLAYED_HEADER),
+            change: ChangeStatus::Made,
             status,
             content,
         })

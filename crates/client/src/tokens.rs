@@ -4,7 +4,7 @@ use highwater_common::sequence::TokenName;
 use highwater_common::wire::{PutTokenBody, RevokedTokenBody, TokenBody, TokensBody};
 use reqwest::Method;
 
-use crate::call::{Effect, Request};
+use crate::request::{Effect, Request};
 use crate::{Client, ClientError};
 
 const PATH: &str = "/v1/tokens";

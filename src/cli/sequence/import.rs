@@ -105,12 +105,23 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
         output.note(DRY_RUN_NOTE);
         list_new_names(&results, output);
     }
+    if results.iter().any(is_uncertain) {
+        output.note(
+            "a response was lost, so \"advanced\" includes sequences that this command may have \
+             created or left as they were",
+        );
+    }
     let mut report = Report::of(&marks, results);
     if report.refused == 0 {
         report.margins = margins;
     }
     output.data(margin::describe(&report.margins, report.text()), &report)?;
     Ok(report.exit())
+}
+
+/// Returns whether the client reports a change only because a lost attempt may have made it.
+fn is_uncertain(imported: &ImportedBody) -> bool {
+    imported.result == ImportResult::Advanced && imported.previous == imported.high
 }
 
 /// Lists the names that a dry run would create, so that a row such as `Total` stands out. They go

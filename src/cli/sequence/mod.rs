@@ -16,7 +16,7 @@ pub(super) mod time;
 use std::num::NonZeroU32;
 
 use clap::Subcommand;
-use highwater_client::{Client, ClientError, Consistency, ListQuery, Reads, Run};
+use highwater_client::{ChangeStatus, Client, ClientError, Consistency, ListQuery, Reads, Run};
 use highwater_common::sequence::{SequenceName, TimeLayout};
 use highwater_common::wire::{
     ColumnType, CreateBody, Number, SequenceStatusBody, SequenceStatusesBody,
@@ -244,13 +244,16 @@ fn create(args: &Create, output: &Output) -> Result<(), CliError> {
     let Change { sequence, .. } = &args.change;
     let client = args.change.connect.client()?;
     let changes = client.changes(args.change.run()).with_time(args.time);
-    let (fresh, created) = args
+    let (change, created) = args
         .change
         .with_context(block_on(changes.create(sequence, &settings))?)?;
-    let text = if fresh {
-        format!("{sequence} created")
-    } else {
-        format!("{sequence} already exists with these settings")
+    let text = match change {
+        ChangeStatus::Made => format!("{sequence} created"),
+        ChangeStatus::NotNeeded => format!("{sequence} already exists with these settings"),
+        ChangeStatus::Uncertain => format!(
+            "{sequence} exists with these settings; a response was lost, so this command may have \
+             created it"
+        ),
     };
     args.change.print_result(output, text, &created)
 }

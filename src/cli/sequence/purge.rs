@@ -63,6 +63,14 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<(), CliError> {
         confirmation::ask(effect, declined, output)?;
     }
     let mut purged = args.request(Run::Real)?;
+    // An attempt whose response was lost may already have removed sequences.
+    if purged.sequences < preview.sequences {
+        let complete = purged.complete;
+        purged = PurgedBody {
+            complete,
+            ..preview
+        };
+    }
     while !purged.complete {
         output.note("a part of the range is purged; continuing");
         purged.complete = args.request(Run::Real)?.complete;

@@ -15,5 +15,6 @@ mod lists;
 mod prepare;
 mod sequences;
 mod shell;
+mod slow_changes;
 mod startup_errors;
 mod top;

@@ -8,6 +8,7 @@ mod column_types;
 mod conventions;
 mod daily;
 mod events;
+mod hedging;
 mod idempotency;
 mod import;
 mod isolation;

@@ -2,6 +2,8 @@
 //! default configuration that each package installs. These tests remove TLS from them, and `runbooks`
 //! runs them unchanged.
 
+mod frozen_node;
+
 use std::cell::Cell;
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
@@ -50,9 +52,13 @@ fn documented(language: &str, nodes: &[String]) -> String {
 
 impl Proxy {
     async fn nginx(directory: &Path, nodes: &[String]) -> Self {
+        Self::nginx_with_site(directory, &documented("nginx", nodes)).await
+    }
+
+    async fn nginx_with_site(directory: &Path, site: &str) -> Self {
         let port = ClaimedPort::claim(1).unwrap().remove(0);
         let listen = format!("listen {};", port.address());
-        let site = documented("nginx", nodes).replace("listen 443 ssl;", &listen);
+        let site = site.replace("listen 443 ssl;", &listen);
         let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
         let temporary = temporary.map(|kind| format!("{kind}_temp_path {kind};\n"));
         let config = fs::read_to_string("/etc/nginx/nginx.conf").expect("nginx is installed");

@@ -16,7 +16,7 @@ use highwater_common::sync::IgnorePoison as _;
 use highwater_common::wire::ProblemCode;
 use tokio::time::{Instant, timeout_at};
 
-use crate::budget::BUDGET_MIN;
+use crate::attempt::ATTEMPT_TIME_MIN;
 use crate::fence::{Fence, ReportedBy};
 use crate::{Client, ClientError, NodeUrl};
 use probe::{Identity, Report};
@@ -105,7 +105,7 @@ impl Client {
             return Ok(());
         }
         // The call itself needs time for one attempt.
-        let latest = deadline - BUDGET_MIN;
+        let latest = deadline - ATTEMPT_TIME_MIN;
         if let Some((failed, error)) = &*failure
             && started < *failed
             && (matches!(error, ClientError::Refused { .. }) || latest <= Instant::now())
@@ -132,6 +132,10 @@ impl Client {
             shared.nodes.is_configured(node)
                 || !shared.fence.is_foreign(found.epoch, &found.cluster)
         });
+        // A restored node that waits for its hosts grants nothing, so it competes with no cluster.
+        if shared.fence.pinned().is_none() {
+            candidates.retain(|(_, found)| !found.is_waiting_restore());
+        }
         let selected = select(&candidates, &shared.fence).inspect_err(|_| self.note_mismatch())?;
         let Some((node, selected)) = selected else {
             for (_, report) in reports {
@@ -140,7 +144,8 @@ impl Client {
                     return Err(ClientError::Refused { problem });
                 }
             }
-            // A proxy may forward only leases. The fence still checks each grant.
+            // A proxy may forward only leases, or a restore may still be waiting. The fence still
+            // checks each grant.
             shared.check.set(Status::Provisional);
             return Ok(());
         };

@@ -8,9 +8,10 @@ use serde::Deserialize;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::budget::Budget;
-use crate::call::{Effect, NODE_TIMEOUT_MIN, Request, UNAUTHENTICATED};
+use crate::attempt::{ATTEMPT_TIME_MIN, Attempt, NODE_TIMEOUT_MIN, UNAUTHENTICATED};
+use crate::hedging::InFlight;
 use crate::nodes::backoff;
+use crate::request::{Effect, Request};
 use crate::response::AttemptOutcome;
 use crate::{Client, ClientError, NodeUrl, Setback, SetbackReason};
 
@@ -28,6 +29,14 @@ const WAIT_WITH_MAJORITY_MAX: Duration = Duration::from_millis(250);
 pub(super) struct Identity {
     pub(super) cluster: String,
     pub(super) epoch: u64,
+    restore_wait: Option<String>,
+}
+
+impl Identity {
+    /// Returns whether this is a restored node that grants nothing until other hosts join it.
+    pub(super) fn is_waiting_restore(&self) -> bool {
+        self.restore_wait.is_some()
+    }
 }
 
 /// The latest result from one node.
@@ -146,21 +155,49 @@ impl Client {
         wait.min(self.deadline / 3)
     }
 
+    /// Queries one URL, with hedging, because it may lead to several nodes. Returns a failure only
+    /// if no attempt is left in flight.
     async fn probe(&self, node: &NodeUrl, failures: u32, latest: Instant) -> Report {
         if let Some(earlier) = failures.checked_sub(1) {
             sleep(backoff(earlier)).await;
         }
+        let mut in_flight = InFlight::new(self.deadline);
+        in_flight.start(self.query_cluster(node, false, latest));
+        let mut failed_hedges = 0;
+        loop {
+            let start = in_flight.next_start(Instant::now() + backoff(failed_hedges));
+            let report = if start + ATTEMPT_TIME_MIN < latest {
+                in_flight.next_result_before(start).await
+            } else {
+                Some(in_flight.next_result().await)
+            };
+            match report {
+                None => {
+                    self.shared().resolver.rotate(node.host());
+                    in_flight.start(self.query_cluster(node, true, latest));
+                }
+                Some(report) if report.is_failure() && !in_flight.is_empty() => failed_hedges += 1,
+                Some(report) => return report,
+            }
+        }
+    }
+
+    async fn query_cluster(&self, node: &NodeUrl, is_hedged: bool, deadline: Instant) -> Report {
         // Any token may read this route. The node reports its own cluster id even if its peers do
         // not respond in time.
         let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None)
             .with_node_timeout(NODE_TIMEOUT_MIN);
-        let left = latest.saturating_duration_since(Instant::now());
-        let budget = Budget::for_single_url(failures.min(2), left, self.deadline).time;
         let credentials = &self.shared().credentials;
-        let authorization = credentials.authorization();
+        let attempt = Attempt {
+            request: &request,
+            node,
+            authorization: credentials.authorization(),
+            is_hedged,
+            deadline,
+        };
+        let authorization = &attempt.authorization;
         let facts = &mut ProblemFacts::default();
-        let attempt = self.attempt(&request, &authorization, budget, node, latest, facts);
-        match attempt.await {
+        match self.send_attempt(&attempt, facts).await {
             AttemptOutcome::Success(response) => {
                 let identity = response.parse_body(Some);
                 identity.map_or(Report::Anonymous, Report::Member)

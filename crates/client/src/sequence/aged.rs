@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use highwater_common::sequence::SequenceName;
 
 use super::buffer::Piece;
-use super::size::refill_age;
+use super::size::{RangePlan, refill_age};
 use super::telemetry;
 
 /// One call's request for ids, and the ids that it has so far.
@@ -44,7 +44,7 @@ pub(super) struct AgedBuffer {
     /// The unused ids of each range and the time at which its lease was first sent, oldest first.
     ranges: VecDeque<(Piece, Instant)>,
     /// The number of buffered ids at which a refill is due. `None` disables prefetching, because
-    /// the newest range had already expired when it arrived.
+    /// a prefetched range would probably expire unused.
     reserve: Option<u32>,
     /// How many ids callers have taken in total.
     used: u64,
@@ -63,10 +63,12 @@ impl AgedBuffer {
         }
     }
 
-    /// Stores a range whose lease was first `sent` at that time, and completes the refill.
-    pub(super) fn put(&mut self, range: Piece, low_at: u32, sent: Instant) {
-        self.ranges.push_back((range, sent));
-        self.reserve = (sent.elapsed() < self.max_age).then(|| range.count.saturating_sub(low_at));
+    /// Stores a range, and completes the refill.
+    pub(super) fn put(&mut self, range: Piece, plan: RangePlan) {
+        self.ranges.push_back((range, plan.sent));
+        let has_expired = self.max_age <= plan.sent.elapsed();
+        let prefetches = plan.should_prefetch && !has_expired;
+        self.reserve = prefetches.then(|| range.count.saturating_sub(plan.low_at));
         self.is_refill_requested = false;
     }
 
@@ -157,6 +159,14 @@ mod tests {
 
     const MINUTE: Duration = Duration::from_secs(60);
 
+    fn plan(sent: Instant) -> RangePlan {
+        RangePlan {
+            sent,
+            low_at: 8,
+            should_prefetch: true,
+        }
+    }
+
     /// Returns a buffer with the ids 1 to 10, and the time at which their lease was sent.
     fn filled(max_age: Duration) -> (AgedBuffer, Instant) {
         let mut buffer = AgedBuffer::new("photos".parse().unwrap(), max_age);
@@ -167,8 +177,7 @@ mod tests {
                 increment: 1,
                 count: 10,
             },
-            8,
-            sent,
+            plan(sent),
         );
         (buffer, sent)
     }
@@ -200,7 +209,7 @@ mod tests {
         let (mut buffer, now) = filled(Duration::from_millis(1));
         let range = buffer.take(10).unwrap();
 
-        buffer.put(range, 8, now - Duration::from_millis(1));
+        buffer.put(range, plan(now - Duration::from_millis(1)));
 
         assert!(!buffer.prefetch(now));
     }

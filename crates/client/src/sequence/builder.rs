@@ -39,7 +39,8 @@ impl<'a> SequenceBuilder<'a> {
         }
     }
 
-    /// Sets the limits on the number of ids per range. The default is 10 to 1,000,000.
+    /// Sets the limits on the number of ids per range. The default is 10 to 1,000,000. With
+    /// [`SequenceBuilder::max_age`], the minimum applies only if that many ids are used in time.
     pub fn sizes(mut self, sizes: RangeInclusive<u32>) -> Self {
         self.options.sizes = sizes;
         self

@@ -21,9 +21,10 @@ use tokio::sync::oneshot;
 use tokio::time::sleep_until;
 
 use super::buffer::Piece;
-use super::size::Sizer;
-use super::supply::Supply;
-use super::telemetry;
+use super::size::{RangePlan, Sizer};
+use super::supply::{Supply, Waiter};
+use super::{NextError, telemetry};
+use crate::history::{LastErrorResponse, is_error_response};
 use crate::retries::with_jitter;
 use crate::{ClientError, FenceReason, Grant, Setback, SetbackReason};
 
@@ -54,6 +55,38 @@ pub(super) struct Refill {
     changes: u64,
     /// The last error and the number of consecutive failures.
     failures: Option<(ClientError, u32)>,
+    cause: WaitCause,
+}
+
+/// The node's explanation of why callers are waiting.
+#[derive(Debug, Clone)]
+pub(super) struct WaitCause {
+    last_error: LastErrorResponse,
+    /// When the latest range arrived, or the handle was opened.
+    last_success: Instant,
+}
+
+impl WaitCause {
+    pub(super) fn new() -> Self {
+        Self {
+            last_error: LastErrorResponse::default(),
+            last_success: Instant::now(),
+        }
+    }
+
+    /// Returns the error for a waiter whose deadline has passed. If the error has no response of a
+    /// node, it gets the latest one, unless that precedes both the call and the latest range.
+    fn explain(&self, mut error: ClientError, supply: &Supply, waiter: &Waiter) -> NextError {
+        let began = waiter.until - supply.client().deadline();
+        if let ClientError::Unavailable { last, .. } | ClientError::Unknown { last, .. } =
+            &mut error
+            && !is_error_response(last)
+            && let Some(response) = self.last_error.since(began.min(self.last_success))
+        {
+            **last = response;
+        }
+        error.into()
+    }
 }
 
 /// The next step after a failed lease.
@@ -73,6 +106,7 @@ impl Refill {
             highest: None,
             changes: 0,
             failures: None,
+            cause: WaitCause::new(),
         }
     }
 
@@ -122,7 +156,9 @@ impl Refill {
             None => self.sizer.next(started, supply.used()),
         };
         let count = self.sizer.cover(count, supply.start_lease());
-        let grant = match run_with_waiter_timeouts(&supply, failure, self.lease(count)).await {
+        let cause = self.cause.clone();
+        let leased = run_with_waiter_timeouts(&supply, failure, &cause, self.lease(count));
+        let grant = match leased.await {
             Ok(grant) => grant,
             // The error may predate the change, so try again.
             Err(ClientError::Refused { .. }) if supply.version() != version => return Ok(None),
@@ -142,15 +178,18 @@ impl Refill {
                 .restart_measurement(Instant::now(), supply.used());
         }
         self.highest = Some(grant.last());
+        self.cause.last_success = Instant::now();
         let range = Piece {
             first: grant.first(),
             increment: grant.increment(),
             count: grant.count(),
         };
-        let low_at = self.sizer.low_at(range.count);
-        Ok(supply
-            .put(range, grant.id_form(), low_at, version, started)
-            .err())
+        let plan = RangePlan {
+            sent: started,
+            low_at: self.sizer.low_at(range.count),
+            should_prefetch: self.sizer.should_prefetch(),
+        };
+        Ok(supply.put(range, grant.id_form(), plan, version).err())
     }
 
     /// Leases `count` ids, or fewer if a limit, a quota or the end of the sequence requires it.
@@ -159,7 +198,9 @@ impl Refill {
         let mut tries_left = SMALLER_LEASES_MAX;
         loop {
             let mut facts = ProblemFacts::default();
-            let leased = client.lease_for_refill(&sequence, count, self.highest, &mut facts);
+            let last_error = &self.cause.last_error;
+            let leased =
+                client.lease_for_refill(&sequence, count, self.highest, &mut facts, last_error);
             let problem = match leased.await {
                 Err(ClientError::Refused { problem }) if 0 < tries_left => problem,
                 done => return done,
@@ -234,7 +275,7 @@ impl Refill {
         } else {
             self.supply.wake_waiters(|waiter| {
                 let is_due = waiter.until <= Instant::now();
-                is_due.then(|| Err(error.clone().into()))
+                is_due.then(|| Err(self.cause.explain(error.clone(), &self.supply, waiter)))
             });
             self.failures = Some((error, failed_before + 1));
         }
@@ -272,6 +313,7 @@ impl Refill {
 pub(super) async fn run_with_waiter_timeouts<T>(
     supply: &Supply,
     failure: Option<ClientError>,
+    cause: &WaitCause,
     work: impl Future<Output = T>,
 ) -> T {
     let mut work = pin!(work);
@@ -291,7 +333,7 @@ pub(super) async fn run_with_waiter_timeouts<T>(
             () = supply.wait_for_demand() => {}
             () = first_due => supply.wake_waiters(|waiter| {
                 let is_due = waiter.until <= Instant::now();
-                is_due.then(|| Err(elapsed(supply, failure.as_ref()).into()))
+                is_due.then(|| Err(cause.explain(elapsed(supply, failure.as_ref()), supply, waiter)))
             }),
         }
     }

@@ -27,12 +27,24 @@ const INITIAL_SIZE: u32 = 100;
 /// Test: `limit_overrides_the_bounds_until_it_expires`.
 const LIMIT_AGE_MAX: Duration = Duration::from_secs(30);
 
+/// When a new range expires, and when the next one is leased.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RangePlan {
+    /// A time before the first attempt of the range's lease.
+    pub(super) sent: Instant,
+    /// See [`Sizer::low_at`].
+    pub(super) low_at: u32,
+    /// See [`Sizer::should_prefetch`].
+    pub(super) should_prefetch: bool,
+}
+
 /// Chooses the size and refill threshold of each range.
 #[derive(Debug)]
 pub(super) struct Sizer {
     bounds: RangeInclusive<u32>,
-    /// How long a range should last. If zero, a range serves only the waiters.
-    duration: Duration,
+    /// The time in which a range must be used, if ranges expire. If zero, a range serves only the
+    /// waiters.
+    usable_time: Option<Duration>,
     size: u32,
     /// The largest lease that the cluster allows, and when it reported that. Takes precedence over
     /// `bounds`.
@@ -46,13 +58,10 @@ pub(super) struct Sizer {
 impl Sizer {
     /// Creates a sizer. The lower end of `bounds` must be at least 1.
     pub(super) fn new(bounds: RangeInclusive<u32>, max_age: Option<Duration>) -> Self {
-        let size = INITIAL_SIZE.clamp(*bounds.start(), *bounds.end());
         Self {
             bounds,
-            duration: max_age
-                .map_or(RANGE_DURATION, refill_age)
-                .min(RANGE_DURATION),
-            size,
+            usable_time: max_age.map(refill_age),
+            size: INITIAL_SIZE,
             limit: None,
             last: None,
             rate: None,
@@ -69,9 +78,7 @@ impl Sizer {
                 .saturating_duration_since(before)
                 .max(Duration::from_nanos(1));
             let rate = (used.saturating_sub(used_before), time);
-            let min_count = self.size / GROWTH_FACTOR;
-            let max_count = self.size.saturating_mul(GROWTH_FACTOR);
-            self.size = used_in(self.duration, rate).clamp(min_count, max_count);
+            self.size = self.size_for(rate);
             self.rate = Some(rate);
         }
         let count = self.current();
@@ -79,14 +86,28 @@ impl Sizer {
         count
     }
 
+    fn size_for(&self, rate: (u64, Duration)) -> u32 {
+        let wanted = used_in(RANGE_DURATION, rate);
+        let largest = self.size.saturating_mul(GROWTH_FACTOR);
+        let Some(usable_time) = self.usable_time else {
+            return wanted.clamp(self.size / GROWTH_FACTOR, largest);
+        };
+        // Ids that expire become a gap, so their expected use limits even the minimum size.
+        let usable = used_in(usable_time, rate);
+        wanted.max(*self.bounds.start()).min(usable).min(largest)
+    }
+
     /// Returns the current size within all limits, without updating the usage rate.
     pub(super) fn current(&self) -> RangeCount {
+        if self.usable_time.is_some() {
+            return self.capped(self.size);
+        }
         self.capped(self.size.max(*self.bounds.start()))
     }
 
     /// Adjusts the `planned` size to the number of ids that callers are waiting for.
     pub(super) fn cover(&self, planned: RangeCount, awaited: u32) -> RangeCount {
-        if self.duration.is_zero() {
+        if self.usable_time == Some(Duration::ZERO) {
             self.capped(awaited)
         } else {
             self.capped(awaited.max(planned.get()))
@@ -119,9 +140,18 @@ impl Sizer {
 
     /// Returns how many ids of a range may be used before the next refill starts.
     pub(super) fn low_at(&self, count: u32) -> u32 {
-        let lead_time = self.duration / REFILL_DIVISOR;
+        let duration = self.usable_time.unwrap_or(RANGE_DURATION);
+        let lead_time = duration.min(RANGE_DURATION) / REFILL_DIVISOR;
         let soon = self.rate.map_or(0, |rate| used_in(lead_time, rate));
         count.saturating_sub(soon.max(count.div_ceil(REFILL_DIVISOR)))
+    }
+
+    /// Returns false if a range that no caller waits for would probably expire unused.
+    pub(super) fn should_prefetch(&self) -> bool {
+        match self.usable_time.zip(self.rate) {
+            Some((usable_time, rate)) => 0 < used_in(usable_time, rate),
+            None => true,
+        }
     }
 }
 
@@ -191,6 +221,38 @@ mod tests {
         assert_eq!((planned.get(), sizer.low_at(40)), (80, 24));
         let covering = [1, 500, 5_000].map(|awaited| sizer.cover(planned, awaited).get());
         assert_eq!(covering, [80, 500, 1_000]);
+    }
+
+    /// Returns the sizes of the ranges that a worker leases once per `interval`, using `ids` of each.
+    fn steady_sizes(sizer: &mut Sizer, interval: Duration, ids: u64, ranges: u32) -> Vec<u32> {
+        let begin = Instant::now();
+        let size = |range| sizer.next(begin + interval * range, ids * u64::from(range));
+        (0..ranges).map(size).map(RangeCount::get).collect()
+    }
+
+    #[test]
+    fn quiet_worker_with_max_age_leases_single_ids_on_demand() {
+        let mut sizer = Sizer::new(10..=1_000, Some(Duration::from_secs(1)));
+
+        let quiet = steady_sizes(&mut sizer, Duration::from_secs(2), 1, 3);
+
+        assert_eq!(quiet, [100, 1, 1]);
+        assert!(!sizer.should_prefetch());
+        let burst = sizes(&mut sizer, Duration::from_millis(1), 5);
+        assert_eq!(burst, [1, 2, 4, 8, 16]);
+        assert!(sizer.should_prefetch());
+    }
+
+    #[test]
+    fn minimum_size_applies_only_if_the_ids_are_used_before_max_age() {
+        for (max_age_s, expected) in [(1, 80), (3_600, 30_000)] {
+            let max_age = Some(Duration::from_secs(max_age_s));
+            let mut sizer = Sizer::new(30_000..=1_000_000, max_age);
+
+            let sizes = steady_sizes(&mut sizer, Duration::from_secs(1), 100, 12);
+
+            assert_eq!((sizes[0], sizes[11]), (100, expected), "{max_age_s} s");
+        }
     }
 
     #[test]

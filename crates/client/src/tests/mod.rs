@@ -1,5 +1,6 @@
 //! Tests of retries, failover and error classification against stub nodes with scripted responses.
 
+mod hedging;
 mod node_list;
 mod single_url;
 mod stub;
@@ -14,6 +15,7 @@ use tokio::task::JoinSet;
 
 use self::stub::{Reply, Stub, http_reply, member_of, read_request};
 use super::*;
+use crate::history::LastErrorResponse;
 
 fn granted() -> Reply {
     Reply::Http {
@@ -114,7 +116,13 @@ async fn refill_gets_the_limit_from_a_quota_field() {
         let mut facts = ProblemFacts::default();
 
         let leased = client
-            .lease_for_refill(&name, count, None, &mut facts)
+            .lease_for_refill(
+                &name,
+                count,
+                None,
+                &mut facts,
+                &LastErrorResponse::default(),
+            )
             .await;
 
         assert!(
@@ -165,31 +173,6 @@ fn timeout_ms(requests: &str) -> u64 {
         .split_once("timeout=")
         .and_then(|(_, rest)| rest.strip_suffix("ms HTTP/1.1"));
     millis.unwrap().parse().unwrap()
-}
-
-// However long the deadline is, the client must move on quickly from an unresponsive node.
-#[tokio::test]
-async fn attempt_budget_doubles_with_each_node() {
-    let busy = [
-        Stub::start([rejected(503, "overloaded")]).await,
-        Stub::start([rejected(503, "overloaded")]).await,
-    ];
-    let good = Stub::start([granted()]).await;
-    let nodes = [&busy[0], &busy[1], &good];
-    let client = Client::builder()
-        .nodes(nodes.map(|stub| stub.address.to_string()))
-        .deadline(Duration::from_secs(60))
-        .build()
-        .unwrap();
-
-    lease(&client).await.unwrap();
-
-    let given = nodes.map(|stub| timeout_ms(&stub.requests()[0]));
-    assert_eq!(
-        given,
-        [800, 1_750, 3_750],
-        "the budgets are 1, 2 and 4 s, minus the margin"
-    );
 }
 
 #[tokio::test]

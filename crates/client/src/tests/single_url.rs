@@ -14,22 +14,6 @@ async fn hanging_attempt_is_retried_at_the_same_url() {
 }
 
 #[tokio::test]
-async fn long_running_requests_get_the_whole_deadline_at_a_single_url() {
-    let stub = Stub::start([rejected(403, "forbidden")]).await;
-    let builder = Client::builder().nodes([stub.address.to_string()]);
-    let client = builder.deadline(DEADLINE_MAX).build().unwrap();
-
-    client.import(&[]).await.unwrap_err();
-    client.backup().await.unwrap_err();
-    client.members().promote(2).await.unwrap_err();
-    client.transfer_leader(None).await.unwrap_err();
-
-    for request in stub.requests() {
-        assert!(30_000 < timeout_ms(&request), "{request}");
-    }
-}
-
-#[tokio::test]
 async fn hanging_lookup_is_not_applied() {
     let builder = Client::builder().nodes(["localhost"]);
     let client = builder

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 /// A stub's reaction to one request.
@@ -25,6 +26,10 @@ pub(super) enum Reply {
     Hang,
     /// Sends this part of the body, then stalls.
     Stall(&'static str),
+    /// Waits for the notification, and then replies.
+    After(Arc<Notify>, Box<Reply>),
+    /// Notifies, and then replies.
+    Notifying(Arc<Notify>, Box<Reply>),
 }
 
 /// A request that a stub received.
@@ -145,7 +150,19 @@ async fn serve(
             requests.lock().unwrap().push(request);
             next_reply(&mut replies.lock().unwrap())
         };
+        let reply = match reply {
+            Reply::After(notify, reply) => {
+                notify.notified().await;
+                *reply
+            }
+            Reply::Notifying(notify, reply) => {
+                notify.notify_one();
+                *reply
+            }
+            reply => reply,
+        };
         match reply {
+            Reply::After(..) | Reply::Notifying(..) => panic!("these replies cannot be nested"),
             Reply::Http {
                 status,
                 headers,

@@ -8,6 +8,9 @@ use crate::random;
 
 /// The name of the request header.
 pub const KEY_HEADER: &str = "idempotency-key";
+/// The request header of a client that hedges. It is `true` if another attempt is in flight.
+#[doc(hidden)]
+pub const HEDGED_HEADER: &str = "highwater-hedged";
 /// The response header that marks a replay of an earlier response to the same key.
 pub const REPLAYED_HEADER: &str = "idempotency-replayed";
 /// The maximum length of an idempotency key, in bytes.

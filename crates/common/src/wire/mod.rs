@@ -36,7 +36,8 @@ pub use extended::Extended;
 pub use facts::{ProblemBody, ProblemFacts};
 pub use import::{ImportBody, ImportResult, ImportedBody, ImportsBody};
 pub use key::{
-    IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey, IdempotencyKeyError, KEY_HEADER, REPLAYED_HEADER,
+    HEDGED_HEADER, IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey, IdempotencyKeyError, KEY_HEADER,
+    REPLAYED_HEADER,
 };
 pub use number::Number;
 pub use purge::{PurgeBody, PurgedBody};

@@ -23,10 +23,14 @@ mod queue;
 mod request;
 
 use std::collections::BTreeSet;
+use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
 
+use futures::future::{Either, select};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::cached::{CachedHandle, Relay};
 
@@ -125,6 +129,21 @@ impl Handle {
         command: Command,
         deadline: Instant,
     ) -> Result<Committed, SubmitError> {
+        self.submit_unless_abandoned(command, deadline, None).await
+    }
+
+    /// Submits a command like [`Handle::submit`], and treats the cancellation of `abandoned` as its
+    /// deadline. The client may have sent the command to another node and made further changes
+    /// since, which a late duplicate would undo.
+    pub(crate) async fn submit_unless_abandoned(
+        &self,
+        command: Command,
+        deadline: Instant,
+        abandoned: Option<&CancellationToken>,
+    ) -> Result<Committed, SubmitError> {
+        if abandoned.is_some_and(CancellationToken::is_cancelled) {
+            return Err(SubmitError::ExpiredInQueue);
+        }
         let send_state = Arc::new(SendState::default());
         let (reply, response) = oneshot::channel();
         let bytes = u32::try_from(encoded_len(&command)).unwrap_or(u32::MAX);
@@ -143,14 +162,31 @@ impl Handle {
         })?;
         // This future is dropped if its connection fails. Abandon the request in that case too.
         let _abandon_guard = AbandonOnDrop(&send_state);
-        match timeout_at(deadline, response).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(_gone)) if send_state.abandon() => Err(SubmitError::Stopping),
-            Ok(Err(_gone)) => Err(SubmitError::LeaderLost),
-            Err(_elapsed) if !send_state.abandon() => Err(SubmitError::TimedOut),
-            Err(_elapsed) if !self.consensus.has_leader_contact() => Err(SubmitError::NoLeader),
-            Err(_elapsed) => Err(SubmitError::ExpiredInQueue),
+        match unless_abandoned(abandoned, timeout_at(deadline, response)).await {
+            Some(Ok(Ok(result))) => result,
+            Some(Ok(Err(_gone))) if send_state.abandon() => Err(SubmitError::Stopping),
+            Some(Ok(Err(_gone))) => Err(SubmitError::LeaderLost),
+            _ if !send_state.abandon() => Err(SubmitError::TimedOut),
+            _ if !self.consensus.has_leader_contact() => Err(SubmitError::NoLeader),
+            _ => Err(SubmitError::ExpiredInQueue),
         }
+    }
+}
+
+/// Runs `work`, or returns `None` as soon as `abandoned` is cancelled.
+pub(crate) async fn unless_abandoned<T>(
+    abandoned: Option<&CancellationToken>,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let cancelled = async {
+        match abandoned {
+            Some(token) => token.cancelled().await,
+            None => pending().await,
+        }
+    };
+    match select(pin!(work), pin!(cancelled)).await {
+        Either::Left((result, _)) => Some(result),
+        Either::Right(((), _)) => None,
     }
 }
 

@@ -39,6 +39,7 @@ pub(crate) mod error;
 mod gauges;
 mod handle;
 pub(crate) mod headroom;
+mod hedged;
 mod idempotency;
 mod key_shares;
 mod lease;
@@ -87,6 +88,8 @@ use crate::types::ClusterId;
 pub(crate) struct RequestContext<'a> {
     pub(crate) caller: &'a Caller,
     pub(crate) deadline: Instant,
+    /// Cancelled once the client no longer wants the request. `None` if it cannot signal that.
+    pub(crate) abandoned: Option<&'a CancellationToken>,
     /// The client's address, for the grant log.
     pub(crate) peer: Option<SocketAddr>,
     /// The id that the client gave the request, for the grant log.
@@ -100,6 +103,7 @@ impl<'a> RequestContext<'a> {
         Self {
             caller,
             deadline,
+            abandoned: None,
             peer: None,
             request_id: None,
             protocol: Protocol::Http,

@@ -19,7 +19,10 @@ impl Service {
         &self,
         command: Command,
         RequestContext {
-            caller, deadline, ..
+            caller,
+            deadline,
+            abandoned,
+            ..
         }: RequestContext<'_>,
     ) -> Result<Committed, ServiceError> {
         let needed = command.required_level();
@@ -35,7 +38,10 @@ impl Service {
         {
             return Box::pin(self.submit_auto_create(command, deadline)).await;
         }
-        Ok(self.batcher.submit(command, deadline).await?)
+        Ok(self
+            .batcher
+            .submit_unless_abandoned(command, deadline, abandoned)
+            .await?)
     }
 
     /// Raises the cluster's feature level to `to` if it is lower and all members support it.

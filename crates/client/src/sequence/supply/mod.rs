@@ -16,6 +16,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::aged::{AgedBuffer, Demand};
 use super::buffer::{Allocation, Buffer, Cursor, Empty, Piece};
+use super::size::RangePlan;
 use super::{NextError, telemetry};
 use crate::{Client, ClientError};
 
@@ -316,7 +317,7 @@ impl Supply {
     }
 
     /// Stores the next range and wakes the waiters. Drops the range if there was a discard since it
-    /// was `requested`. `sent` precedes the first attempt of its lease.
+    /// was `requested`.
     ///
     /// # Errors
     /// Returns the range if the handle was closed in the meantime.
@@ -324,9 +325,8 @@ impl Supply {
         &self,
         range: Piece,
         form: IdForm,
-        low_at: u32,
+        plan: RangePlan,
         requested: Version,
-        sent: Instant,
     ) -> Result<(), Piece> {
         let mut ledger = self.ledger.lock().ignore_poison();
         if ledger.version.discards != requested.discards {
@@ -336,12 +336,12 @@ impl Supply {
         }
         ledger.form = form;
         if let Some(mut aged) = self.aged() {
-            aged.put(range, low_at, sent);
+            aged.put(range, plan);
             drop(ledger);
             self.serve_waiters(aged);
             return Ok(());
         }
-        self.buffer.put(range, low_at)?;
+        self.buffer.put(range, plan.low_at)?;
         ledger.supplied = ledger.supplied.saturating_add(range.count.into());
         drop(ledger);
         self.wake_waiters(|_| Some(Ok(None)));

@@ -40,6 +40,8 @@ async fn unexpired_ids_are_served_prefetched_discarded_and_returned() {
     wait_until("the refill arrives", || 10 < photos.remaining()).await;
 
     assert_eq!(bounds(&photos.discard())[0], (91, 100));
+    // No id was used since the last refill, so the next range may hold only one.
+    photos.next_id().await.unwrap();
     let id = photos.next_id().await.unwrap();
     assert_eq!(photos.close().await[0].first(), id + 1);
     assert!(matches!(photos.next_id().await, Err(NextError::Closed)));

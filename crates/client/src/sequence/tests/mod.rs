@@ -376,9 +376,12 @@ async fn waiter_that_drains_the_buffer_requests_a_refill() {
         .put(
             ten,
             IdForm::Number,
-            8,
+            size::RangePlan {
+                sent: std::time::Instant::now(),
+                low_at: 8,
+                should_prefetch: true,
+            },
             supply.version(),
-            std::time::Instant::now(),
         )
         .unwrap();
 
@@ -428,7 +431,8 @@ async fn waiter_times_out_while_a_lease_is_in_flight() {
     let (sender, receiver) = oneshot::channel();
     supply.add_waiter_for_test(std::time::Instant::now(), sender);
 
-    let output = refill::run_with_waiter_timeouts(&supply, None, receiver)
+    let cause = refill::WaitCause::new();
+    let output = refill::run_with_waiter_timeouts(&supply, None, &cause, receiver)
         .await
         .unwrap();
 

@@ -112,6 +112,22 @@ impl Reads {
         }
     }
 
+    /// Waits until the entries that are now in this node's log are committed or truncated, or until
+    /// Raft stops.
+    pub(crate) async fn wait_for_pending_commits(&self) {
+        let raft = self.handle.raft();
+        let pending = raft.metrics().borrow_watched().last_log_index;
+        let waiter = raft.wait(None);
+        let committed = waiter.metrics(
+            |metrics| {
+                let committed = metrics.cluster_committed.map(|id| id.index());
+                pending.min(metrics.last_log_index) <= committed
+            },
+            "pending commits",
+        );
+        drop(committed.await);
+    }
+
     /// Waits until this node has applied the entries that it now knows to be committed.
     pub(crate) async fn catch_up(&self) -> Result<(), ReadError> {
         let committed = self

@@ -1,8 +1,8 @@
 //! Extractors that parse a request into validated types: sequence name, query, deadline and body.
 //!
 //! Every handler that changes state, including the lease handlers, receives a `WriteRequest`. Its
-//! extractor sets the deadline, fails if the node is still recovering, rechecks an admin token, and
-//! parses the idempotency key and the body.
+//! extractor sets the deadline, fails if the node is still recovering, rechecks an admin token,
+//! parses the idempotency key and the body, and holds a hedged request back.
 
 use std::error::Error;
 use std::future::poll_fn;
@@ -20,9 +20,10 @@ use axum::http::{HeaderMap, HeaderValue};
 use bytes::Bytes;
 use futures::pending;
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::IdempotencyKey;
+use highwater_common::wire::{HEDGED_HEADER, IdempotencyKey};
 use serde::Deserialize;
 use serde::de::{self, DeserializeOwned, Deserializer};
+use tokio::task::yield_now;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout};
 
@@ -31,7 +32,7 @@ use super::headers::{RequestId, idempotency_key};
 use super::middleware::ClientAddress;
 use super::middleware::audit::AuditNotes;
 use super::{Api, json};
-use crate::frontend::net::http1::BODY_TIMEOUT;
+use crate::frontend::net::http1::{BODY_TIMEOUT, Disconnect};
 use crate::service::{Caller, Permission, RequestContext, Service, bulk};
 
 /// Maximum size of a request body.
@@ -110,6 +111,7 @@ pub(crate) struct WriteRequest<Q, B> {
     pub(super) service: Arc<Service>,
     pub(super) caller: Caller,
     deadline: Instant,
+    disconnect: Option<Disconnect>,
     peer: Option<SocketAddr>,
     pub(super) options: Q,
     pub(super) headers: HeaderMap,
@@ -120,7 +122,7 @@ pub(crate) struct WriteRequest<Q, B> {
 impl<Q, B> FromRequest<Api> for WriteRequest<Q, B>
 where
     Q: DeserializeOwned + WriteOptions + Send,
-    B: DeserializeOwned + Default,
+    B: DeserializeOwned + Default + Send,
 {
     type Rejection = ApiError;
 
@@ -140,16 +142,27 @@ where
         if let Some(notes) = parts.extensions.get::<Arc<AuditNotes>>() {
             notes.set_body(bytes);
         }
-        Ok(Self {
+        let hedged = parts.headers.get(HEDGED_HEADER);
+        let is_hedged = hedged.is_some_and(|value| value == "true");
+        let request = Self {
             service,
             deadline,
+            disconnect: parts.extensions.remove(),
             options,
             key,
             caller,
             body,
             peer: parts.extensions.get().map(|ClientAddress(peer)| *peer),
             headers: parts.headers,
-        })
+        };
+        if request.disconnect.is_some() && permission == Permission::Admin {
+            // A node that resumes from a pause must notice the disconnect before it makes a change.
+            yield_now().await;
+        }
+        if is_hedged {
+            Box::pin(request.service.hold_hedged(request.context())).await?;
+        }
+        Ok(request)
     }
 }
 
@@ -157,6 +170,7 @@ impl<Q, B> WriteRequest<Q, B> {
     /// Returns the context in which to call the service.
     pub(super) fn context(&self) -> RequestContext<'_> {
         RequestContext {
+            abandoned: self.disconnect.as_ref().map(|Disconnect(token)| token),
             peer: self.peer,
             request_id: RequestId::text_in(&self.headers),
             ..RequestContext::new(&self.caller, self.deadline)

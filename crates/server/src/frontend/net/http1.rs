@@ -5,6 +5,7 @@
 //!
 //! - The client shuts down its side after the request. This module enables hyper's `half_close`.
 //!   A client that has disconnected looks the same, so its request runs until its deadline.
+//!   A client that hedges never does that, and its request gets a [`Disconnect`] signal.
 //! - The response is ready before the request body has been read. See `watch_body`.
 
 use std::convert::Infallible;
@@ -17,6 +18,7 @@ use std::time::Duration;
 
 use axum::response::Response;
 use futures::FutureExt as _;
+use highwater_common::wire::HEDGED_HEADER;
 use http::header::{CONNECTION, EXPECT};
 use http::{HeaderValue, Request};
 use http_body::{Body, Frame, SizeHint};
@@ -31,7 +33,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::LINGER;
-use super::idle::{Activity, ResumableStream};
+use super::activity::{Activity, ResumableStream};
 use crate::tasks::Tasks;
 
 /// How long a client may take to send a request body.
@@ -42,6 +44,11 @@ pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// chunked one or `Expect: 100-continue`, the response has `Connection: close`.
 /// Test: `early_response_announces_the_close_if_the_body_is_not_discarded`.
 const DISCARD_BYTES_MAX: u64 = 64 * 1024;
+
+/// A request extension whose token is cancelled when the client closes the connection. The handler
+/// keeps running, because only it knows where it can stop safely.
+#[derive(Debug, Clone)]
+pub(crate) struct Disconnect(pub(crate) CancellationToken);
 
 /// The limits on the request heads of one connection.
 #[derive(Debug, Clone, Copy)]
@@ -63,11 +70,18 @@ pub(crate) async fn serve_connection<F: Future<Output = Response>>(
 ) -> io::Result<()> {
     let (tasks, activity) = (Tasks::default(), Activity::default());
     let has_new_request = AtomicBool::new(false);
-    let mut service = service_fn(|request: Request<Incoming>| {
+    let mut service = service_fn(|mut request: Request<Incoming>| {
         has_new_request.store(true, Ordering::Relaxed);
+        if request.headers().contains_key(HEDGED_HEADER) {
+            let disconnect = Disconnect(activity.watch_for_disconnect());
+            request.extensions_mut().insert(disconnect);
+        }
         let (request, unread) = watch_body(request, &tasks);
         let response = Box::pin(respond(request));
-        response.map(|response| Ok::<_, Infallible>(unread.discard(response)))
+        response.map(|response| {
+            activity.stop_watching();
+            Ok::<_, Infallible>(unread.discard(response))
+        })
     });
     let builder = builder(limits, &activity);
     let mut stream = ResumableStream::new(stream, &activity);
@@ -75,7 +89,7 @@ pub(crate) async fn serve_connection<F: Future<Output = Response>>(
     let mut closed = pin!(closing.cancelled().fuse());
     let (mut has_served, mut is_closing) = (false, false);
     let result = loop {
-        let has_partial_head = !stream.partial_head.is_empty();
+        let has_partial_head = !stream.unread.is_empty();
         let mut served = Box::new(builder.serve_connection(TokioIo::new(stream), service));
         // A stray line break after a request must not delay the shutdown.
         if has_served && has_partial_head && closing.is_cancelled() {
@@ -113,7 +127,7 @@ pub(crate) async fn serve_connection<F: Future<Output = Response>>(
             let served = served;
             let parts = served.into_parts();
             (stream, service) = (parts.io.into_inner(), parts.service);
-            stream.partial_head = parts.read_buf.to_vec();
+            stream.unread = parts.read_buf.to_vec();
         }
         // The stream, the timer and `closing` were just polled, so each of them wakes this task.
         futures::pending!();

@@ -2,10 +2,10 @@
 //! connections and the error log's rate limit, shared by all front ends.
 
 pub(crate) mod accept;
+mod activity;
 pub(crate) mod connections;
 pub(crate) mod error_log;
 pub(super) mod http1;
-mod idle;
 pub(super) mod stream;
 pub(crate) mod tls;
 

@@ -1,18 +1,22 @@
-//! Detects when hyper is between requests, so that an idle connection can drop hyper's 16 KiB of
-//! buffers.
+//! Observes two states of a connection that hyper does not report.
 //!
-//! hyper has no query for that state. It does poll its head timer exactly while it waits for a
-//! request head, and it flushes the stream only once its own write buffer is empty.
+//! A connection that is between requests can drop hyper's 16 KiB of buffers. hyper polls its head
+//! timer exactly while it waits for a request head, and it flushes the stream only once its own
+//! write buffer is empty.
+//!
+//! A client may disconnect during a request. hyper does not read then, but it flushes the stream
+//! each time that it has polled the handler, so the flush reads ahead.
 
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use hyper::rt::{Sleep, Timer};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_util::sync::CancellationToken;
 
 /// The observed state of one connection. As hyper's timer, it never expires.
 #[derive(Clone, Default)]
@@ -22,12 +26,27 @@ pub(super) struct Activity(Arc<Flags>);
 struct Flags {
     awaits_head: AtomicBool,
     is_writing: AtomicBool,
+    watches_for_disconnect: AtomicBool,
+    disconnected: OnceLock<CancellationToken>,
 }
 
 impl Activity {
     /// Returns whether hyper stopped to wait for a request head. Call it once after each poll.
     pub(super) fn take_awaits_head(&self) -> bool {
         self.0.awaits_head.swap(false, Ordering::Relaxed)
+    }
+
+    /// Returns a token that is cancelled if the client disconnects before `stop_watching`.
+    pub(super) fn watch_for_disconnect(&self) -> CancellationToken {
+        self.0.watches_for_disconnect.store(true, Ordering::Relaxed);
+        let token = self.0.disconnected.get_or_init(CancellationToken::new);
+        token.clone()
+    }
+
+    pub(super) fn stop_watching(&self) {
+        self.0
+            .watches_for_disconnect
+            .store(false, Ordering::Relaxed);
     }
 
     /// Returns whether some output has not reached the socket.
@@ -69,8 +88,9 @@ impl Drop for HeadWait {
 /// A stream that passes from one instance of hyper to the next.
 pub(super) struct ResumableStream<S> {
     stream: S,
-    /// The incomplete request head that the previous instance had read. It is read again first.
-    pub(super) partial_head: Vec<u8>,
+    /// Input that hyper reads first: the incomplete request head that its previous instance had
+    /// read, or the bytes that the check for a disconnect found.
+    pub(super) unread: Vec<u8>,
     flags: Arc<Flags>,
 }
 
@@ -78,7 +98,7 @@ impl<S: Unpin> ResumableStream<S> {
     pub(super) fn new(stream: S, activity: &Activity) -> Self {
         Self {
             stream,
-            partial_head: Vec::new(),
+            unread: Vec::new(),
             flags: Arc::clone(&activity.0),
         }
     }
@@ -89,22 +109,45 @@ impl<S: Unpin> ResumableStream<S> {
     }
 }
 
+impl<S: AsyncRead + Unpin> ResumableStream<S> {
+    /// Cancels the token if the input has ended, and otherwise registers for the next input.
+    fn check_for_disconnect(&mut self, context: &mut Context<'_>) {
+        // The end of the input can only follow the bytes that hyper has yet to read.
+        if !self.unread.is_empty() {
+            return;
+        }
+        let mut byte = [0];
+        let mut input = ReadBuf::new(&mut byte);
+        let read = Pin::new(&mut self.stream).poll_read(context, &mut input);
+        if read.is_pending() {
+            return;
+        }
+        if !input.filled().is_empty() {
+            self.unread.extend(input.filled());
+            // hyper may be waiting for this byte.
+            context.waker().wake_by_ref();
+        } else if let Some(disconnected) = self.flags.disconnected.get() {
+            disconnected.cancel();
+        }
+    }
+}
+
 impl<S: AsyncRead + Unpin> AsyncRead for ResumableStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.partial_head.is_empty() {
+        if self.unread.is_empty() {
             return Pin::new(&mut self.stream).poll_read(context, into);
         }
-        let length = self.partial_head.len().min(into.remaining());
-        into.put_slice(self.partial_head.drain(..length).as_slice());
+        let length = self.unread.len().min(into.remaining());
+        into.put_slice(self.unread.drain(..length).as_slice());
         Poll::Ready(Ok(()))
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for ResumableStream<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ResumableStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -126,6 +169,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ResumableStream<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.flags.watches_for_disconnect.load(Ordering::Relaxed) {
+            self.check_for_disconnect(context);
+        }
         let flushed = self.writer().poll_flush(context);
         if flushed.is_ready() {
             self.flags.is_writing.store(false, Ordering::Relaxed);

@@ -1,0 +1,116 @@
+//! Sends a request to one node, and waits for its response until the call's deadline.
+
+use std::time::Duration;
+
+use highwater_common::connection::ConnectionFailure;
+use highwater_common::wire::{HEDGED_HEADER, KEY_HEADER, ProblemFacts};
+use hyper_util::client::legacy::connect::CaptureConnection;
+use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
+use tokio::time::{Instant, timeout_at};
+
+use crate::Client;
+use crate::error::SetbackReason;
+use crate::nodes::NodeUrl;
+use crate::request::Request;
+use crate::response::{AttemptOutcome, classify_response};
+
+/// The shortest request timeout that a node accepts.
+pub(crate) const NODE_TIMEOUT_MIN: Duration = Duration::from_millis(10);
+/// The least time with which any attempt starts.
+pub(crate) const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(20);
+/// The HTTP status for a missing or invalid token.
+pub(crate) const UNAUTHENTICATED: u16 = 401;
+/// The most time that the client allows for a response to arrive after the node's own timeout.
+/// Test: `node_timeout_is_shorter_than_client_deadline`.
+const MARGIN_MAX: Duration = Duration::from_millis(250);
+
+/// One transmission of a request.
+#[derive(Debug)]
+pub(crate) struct Attempt<'a> {
+    pub(crate) request: &'a Request,
+    pub(crate) node: &'a NodeUrl,
+    pub(crate) authorization: Option<HeaderValue>,
+    /// Whether another attempt of the call is in flight.
+    pub(crate) is_hedged: bool,
+    pub(crate) deadline: Instant,
+}
+
+impl Client {
+    /// Sends the attempt, and stores the facts of an error response in `facts`. The node's timeout
+    /// is shorter than the client's, so that the node's own error arrives before the deadline.
+    pub(crate) async fn send_attempt(
+        &self,
+        attempt: &Attempt<'_>,
+        facts: &mut ProblemFacts,
+    ) -> AttemptOutcome {
+        let &Attempt { request, node, .. } = attempt;
+        let connections = match self.state().connections() {
+            Ok(connections) => connections,
+            Err(error) => {
+                let cause = error.to_string();
+                return AttemptOutcome::NotApplied {
+                    reason: SetbackReason::NotConnected { cause },
+                    retry_after: None,
+                };
+            }
+        };
+        let left = attempt.deadline.saturating_duration_since(Instant::now());
+        let margin = MARGIN_MAX.min(left / 5);
+        let node_timeout = left.saturating_sub(margin).max(NODE_TIMEOUT_MIN);
+        let node_timeout = request.node_timeout.unwrap_or(node_timeout);
+        let mut url = node.join(&request.path);
+        url.query_pairs_mut()
+            .extend_pairs(&request.query)
+            .append_pair("timeout", &format!("{}ms", node_timeout.as_millis()));
+        let hedged = HeaderValue::from_static(if attempt.is_hedged { "true" } else { "false" });
+        let mut builder = connections
+            .request(request.method.clone(), url)
+            .header(HEDGED_HEADER, hedged);
+        if let Some(authorization) = &attempt.authorization {
+            builder = builder.header(AUTHORIZATION, authorization);
+        }
+        if let Some(key) = &request.key {
+            builder = builder.header(KEY_HEADER, key.as_str());
+        }
+        if let Some(body) = &request.body {
+            builder = builder
+                .header(CONTENT_TYPE, "application/json")
+                .body(body.clone());
+        }
+        let mut connection = None;
+        let exchange = async {
+            let response = self
+                .transport
+                .send(builder, &connections, &mut connection)
+                .await;
+            classify_response(response, node, request.effect, request.response_mode, facts).await
+        };
+        // Dropping an unfinished exchange closes its connection.
+        let outcome = timeout_at(attempt.deadline, exchange).await;
+        outcome.unwrap_or_else(|_elapsed| self.handle_timeout(node, connection))
+    }
+
+    /// Returns the outcome of an attempt that timed out.
+    fn handle_timeout(
+        &self,
+        node: &NodeUrl,
+        connection: Option<CaptureConnection>,
+    ) -> AttemptOutcome {
+        if connection.is_none_or(|connection| connection.connection_metadata().is_some()) {
+            return AttemptOutcome::Unknown {
+                reason: SetbackReason::Elapsed,
+                retry_after: None,
+            };
+        }
+        let failure = if self.shared().resolver.is_pending(node.host()) {
+            ConnectionFailure::LookupTimedOut
+        } else {
+            ConnectionFailure::TimedOut
+        };
+        let cause = failure.message().to_owned();
+        AttemptOutcome::NotApplied {
+            reason: SetbackReason::NotConnected { cause },
+            retry_after: None,
+        }
+    }
+}

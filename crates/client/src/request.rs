@@ -1,0 +1,182 @@
+//! A request, and the rules for sending it more than once.
+
+use std::time::Duration;
+
+use highwater_common::sequence::RangeCount;
+use highwater_common::wire::{Problem, ProblemCode, ProblemFacts};
+use reqwest::Method;
+use serde::Serialize;
+
+use crate::history::LastErrorResponse;
+use crate::response::SuccessResponse;
+use crate::{IdempotencyKey, to_json};
+
+/// The effect of sending a request twice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Effect {
+    /// The request only reads.
+    None,
+    /// A duplicate makes no further change.
+    Idempotent,
+    /// A duplicate gets the same response, because all attempts of a call share an idempotency key.
+    /// A later call uses a new key.
+    Keyed,
+    /// A duplicate gets new ids, and the ids of the first attempt become a gap.
+    Cached,
+}
+
+impl Effect {
+    pub(crate) fn advice(self) -> &'static str {
+        match self {
+            Self::Keyed | Self::Cached => {
+                "retry the lease; if the first one was applied, its ids become a gap"
+            }
+            Self::None | Self::Idempotent => "retry the request, which is safe to send twice",
+        }
+    }
+}
+
+/// How the client reads a response body.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ResponseMode {
+    /// The client collects the whole body in memory.
+    Buffered,
+    /// The caller reads the body chunk by chunk.
+    Streaming,
+}
+
+/// An HTTP request that can be sent to any node.
+#[derive(Debug)]
+pub(crate) struct Request {
+    pub(crate) method: Method,
+    pub(crate) path: String,
+    pub(crate) query: Vec<(&'static str, String)>,
+    pub(crate) body: Option<Vec<u8>>,
+    pub(crate) key: Option<IdempotencyKey>,
+    pub(crate) effect: Effect,
+    pub(crate) response_mode: ResponseMode,
+    /// The timeout sent to the node, if it is shorter than the time that the call has left.
+    pub(crate) node_timeout: Option<Duration>,
+    pub(crate) is_retried: bool,
+    pub(crate) is_long_running: bool,
+    /// Recognizes a successful response which states that nothing changed.
+    reports_no_change: fn(&SuccessResponse) -> bool,
+    refill: Option<Refill>,
+}
+
+/// A lease for a handle's buffer, which the handle can replace with a smaller one.
+#[derive(Debug)]
+struct Refill {
+    count: RangeCount,
+    last_error: LastErrorResponse,
+}
+
+impl Request {
+    pub(crate) fn new(method: Method, path: String, effect: Effect) -> Self {
+        Self {
+            method,
+            path,
+            query: Vec::new(),
+            body: None,
+            key: None,
+            effect,
+            response_mode: ResponseMode::Buffered,
+            node_timeout: None,
+            is_retried: true,
+            is_long_running: false,
+            reports_no_change: |_| false,
+            refill: None,
+        }
+    }
+
+    /// Adds a query parameter.
+    pub(crate) fn with_query(mut self, name: &'static str, value: impl Into<String>) -> Self {
+        self.query.push((name, value.into()));
+        self
+    }
+
+    /// Sets the idempotency key, so that the cluster applies the request at most once.
+    pub(crate) fn with_key(mut self, key: IdempotencyKey) -> Self {
+        self.key = Some(key);
+        self
+    }
+
+    /// Leaves the response body for the caller to stream.
+    pub(crate) fn with_streaming_response(mut self) -> Self {
+        self.response_mode = ResponseMode::Streaming;
+        self
+    }
+
+    pub(crate) fn with_body(mut self, body: &impl Serialize) -> Self {
+        self.body = Some(to_json(body));
+        self
+    }
+
+    /// Limits how long the node waits for its peers. The client still waits for the whole attempt.
+    pub(crate) fn with_node_timeout(mut self, timeout: Duration) -> Self {
+        self.node_timeout = Some(timeout);
+        self
+    }
+
+    /// Makes the first failed attempt end the call.
+    pub(crate) fn without_retries(mut self) -> Self {
+        self.is_retried = false;
+        self
+    }
+
+    /// Marks a request that a healthy node may need the whole deadline for. The client hedges
+    /// it only at another URL.
+    pub(crate) fn long_running(mut self) -> Self {
+        self.is_long_running = true;
+        self
+    }
+
+    /// Marks a change whose response states whether it had any effect.
+    pub(crate) fn unchanged_if(mut self, reports_no_change: fn(&SuccessResponse) -> bool) -> Self {
+        self.reports_no_change = reports_no_change;
+        self
+    }
+
+    /// Marks a lease of `count` ids for a handle, which finds each error response in `last_error`.
+    pub(crate) fn for_refill(mut self, count: RangeCount, last_error: LastErrorResponse) -> Self {
+        self.refill = Some(Refill { count, last_error });
+        self
+    }
+
+    pub(crate) fn reports_no_change(&self, response: &SuccessResponse) -> bool {
+        (self.reports_no_change)(response)
+    }
+
+    pub(crate) fn last_error(&self) -> Option<&LastErrorResponse> {
+        self.refill.as_ref().map(|refill| &refill.last_error)
+    }
+
+    /// Returns whether the caller can replace this rejected lease with a smaller one that may
+    /// succeed.
+    pub(crate) fn is_too_large(&self, problem: &Problem, facts: ProblemFacts) -> bool {
+        if self.shrinkable_count().is_none() {
+            return false;
+        }
+        facts.lease_max.is_some()
+            || problem.code == ProblemCode::InvalidCount.name()
+            || problem.code == ProblemCode::Exhausted.name()
+    }
+
+    /// Returns whether a smaller lease is better than waiting for a rate quota. That is the case if
+    /// this lease needs more than one second's quota, or if other workers used up the quota while
+    /// it waited.
+    pub(crate) fn should_shrink_for_rate(&self, facts: ProblemFacts, has_waited: bool) -> bool {
+        let Some(count) = self.shrinkable_count() else {
+            return false;
+        };
+        let Some(rate) = facts.ids_per_second else {
+            return false;
+        };
+        rate < u64::from(count.get()) || has_waited
+    }
+
+    fn shrinkable_count(&self) -> Option<RangeCount> {
+        let count = self.refill.as_ref()?.count;
+        (RangeCount::ONE < count).then_some(count)
+    }
+}

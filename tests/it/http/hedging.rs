@@ -1,0 +1,107 @@
+//! Tests of requests with the `Highwater-Hedged` header.
+
+use highwater::chaos::{ClusterSize, DiskAction, DiskFault};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+
+use crate::support::cluster::{
+    WAIT_TIMEOUT, create_sequence, program, send, start_cluster, three_nodes_with_fast_elections,
+    wait_for_readyz,
+};
+use crate::support::preload::FaultInjector;
+
+const FIRST: &str = "Highwater-Hedged: false";
+const HEDGED: &str = "Highwater-Hedged: true";
+
+/// Sends a request that retires the sequence, and returns the open connection.
+async fn start_retire(url: &str, sequence: &str, header: &str) -> TcpStream {
+    let address = url.strip_prefix("http://").unwrap();
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    let request = format!(
+        "DELETE /v1/sequences/{sequence}?timeout=60s HTTP/1.1\r\nHost: {address}\r\n{header}\r\n\r\n"
+    );
+    stream.write_all(request.as_bytes()).await.unwrap();
+    stream
+}
+
+async fn read_response(mut stream: TcpStream) -> String {
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
+    response
+}
+
+async fn is_retired(url: &str, sequence: &str) -> bool {
+    let url = format!("{url}/v1/sequences/{sequence}?timeout=60s");
+    send("GET", &url, "", &[]).await.field("retired") == "true"
+}
+
+#[tokio::test]
+async fn hedged_request_waits_for_pending_commits() {
+    let directory = tempfile::tempdir().unwrap();
+    let disk = FaultInjector::new(directory.path());
+    let cluster = start_cluster(directory.path(), ClusterSize::One, disk.program(&[]), &[]).await;
+    create_sequence(&cluster, "p").await;
+    let url = cluster.url(1).unwrap();
+    let lease = async |timeout, header| {
+        let url = format!("{url}/v1/sequences/p/leases?timeout={timeout}");
+        send("POST", &url, "", &[header]).await
+    };
+    assert_eq!(lease("60s", HEDGED).await.field("first"), "1");
+    disk.inject(DiskFault {
+        call: "fsync,fdatasync",
+        path: "node-1",
+        nth: 1,
+        action: DiskAction::Hang,
+    });
+
+    let (first, after_the_commit) = tokio::join!(lease("60s", FIRST), async {
+        disk.wait_until_hit().await;
+        // This read is served after the node has published the new end of its log.
+        assert!(!is_retired(&url, "p").await);
+        let expired = lease("200ms", HEDGED).await;
+        assert_eq!(expired.field("outcome"), "not_applied", "{}", expired.text);
+        disk.clear();
+        lease("60s", HEDGED).await
+    });
+
+    assert_eq!(first.field("first"), "2");
+    assert_eq!(after_the_commit.field("first"), "3");
+}
+
+#[tokio::test]
+async fn node_that_resumes_from_a_pause_drops_only_abandoned_changes() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = start_cluster(directory.path(), ClusterSize::One, program(), &[]).await;
+    let url = cluster.url(1).unwrap();
+    for (sequence, header, is_applied) in [("a", FIRST, false), ("b", "Accept: */*", true)] {
+        create_sequence(&cluster, sequence).await;
+        cluster.freeze(1, WAIT_TIMEOUT).await.unwrap();
+        let mut stream = start_retire(&url, sequence, header).await;
+        stream.shutdown().await.unwrap();
+
+        cluster.thaw(1).unwrap();
+
+        let response = read_response(stream).await;
+        assert_eq!(is_retired(&url, sequence).await, is_applied, "{response}");
+    }
+}
+
+#[tokio::test]
+async fn abandoned_change_is_not_applied_when_the_quorum_returns() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes_with_fast_elections(directory.path()).await;
+    create_sequence(&cluster, "p").await;
+    let url = cluster.url(1).unwrap();
+    cluster.kill(&[2, 3]).await.unwrap();
+    wait_for_readyz(&url, 503, "no leader\n").await;
+    let mut stream = start_retire(&url, "p", FIRST).await;
+    send("GET", &format!("{url}/v1/cluster"), "", &[]).await;
+
+    stream.shutdown().await.unwrap();
+
+    cluster.start_all().unwrap();
+    let response = read_response(stream).await;
+    assert!(response.contains("not_applied"), "{response}");
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    assert!(!is_retired(&url, "p").await);
+}
