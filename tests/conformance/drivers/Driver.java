@@ -46,7 +46,9 @@ public final class Driver {
     private String serve(String request) throws Exception {
         switch (field(request, "op")) {
             case "open" -> open(request);
-            case "advance" -> change("advance", handle.name(), field(request, "to"));
+            case "advance" -> {
+                return "\"changed\":" + field(change("advance", handle.name(), field(request, "to")), "changed");
+            }
             case "retire" -> change("retire", handle.name());
             case "discard" -> handle.discard();
             case "next" -> {
@@ -104,15 +106,19 @@ public final class Driver {
         return "\"ids\":" + lists + (failure.get() == null ? "" : "," + describe(failure.get()));
     }
 
-    private void change(String... arguments) throws Exception {
+    /** Runs a subcommand of the CLI, and returns its JSON output. */
+    private String change(String... arguments) throws Exception {
         var command = new ArrayList<>(List.of(System.getenv("HIGHWATER_TEST_PROGRAM"), "sequence"));
         command.addAll(List.of(arguments));
         command.addAll(cliOptions);
-        var cli = new ProcessBuilder(command).redirectOutput(Redirect.DISCARD).redirectError(Redirect.INHERIT);
-        if (cli.start().waitFor() != 0) {
-            throw new IllegalStateException(command + " failed");
+        command.add("--json");
+        Process cli = new ProcessBuilder(command).redirectError(Redirect.INHERIT).start();
+        String output = new String(cli.getInputStream().readAllBytes(), StandardCharsets.UTF_8);
+        if (cli.waitFor() != 0) {
+            throw new IllegalStateException(command + " failed: " + output);
         }
         handle.discard();
+        return output;
     }
 
     private static String describe(HighwaterException error) {
@@ -123,9 +129,10 @@ public final class Driver {
                 error.getMessage().replaceAll("[\"\\\\\\p{Cntrl}]", "'"));
     }
 
-    /** Returns a field of a request, which is a flat object without escapes. A null field returns null. */
-    private static String field(String request, String name) {
-        Matcher field = Pattern.compile("\"" + name + "\": *(?:\"([^\"]*)\"|\\[([^]]*)]|(\\d+))").matcher(request);
+    /** Returns a field of a flat JSON object without escapes. A null field returns null. */
+    private static String field(String json, String name) {
+        String value = "(?:\"([^\"]*)\"|\\[([^]]*)]|(\\d+|true|false))";
+        Matcher field = Pattern.compile("\"" + name + "\": *" + value).matcher(json);
         return field.find() ? field.group(field.group(1) != null ? 1 : field.group(2) != null ? 2 : 3) : null;
     }
 

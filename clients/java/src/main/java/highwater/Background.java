@@ -1,5 +1,6 @@
 package highwater;
 
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadLocalRandom;
@@ -36,14 +37,14 @@ final class Background {
         return delay + ThreadLocalRandom.current().nextLong(delay / 4 + 1);
     }
 
-    /** Sleeps. After an interrupt, returns false and leaves the interrupt status set. */
-    static boolean sleep(long delay) {
-        try {
-            Thread.sleep(delay);
-            return true;
-        } catch (InterruptedException interrupt) {
-            Thread.currentThread().interrupt();
-            return false;
-        }
+    /** Runs a task on a background thread after a delay. Returns the action that stops the timer. */
+    static Runnable runAfter(long delay, Runnable task) {
+        var timer = new CompletableFuture<Boolean>();
+        timer.completeOnTimeout(true, delay, TimeUnit.MILLISECONDS).thenAccept(hasFired -> {
+            if (hasFired) {
+                THREADS.execute(task);
+            }
+        });
+        return () -> timer.complete(false);
     }
 }

@@ -19,7 +19,7 @@ import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.regex.Pattern;
 
-/** One HTTP/1.1 connection, which one thread uses at a time. A timer or an interrupt ends any I/O by closing it. */
+/** One HTTP/1.1 connection, which one thread uses at a time. A timer, an abort or an interrupt ends any I/O. */
 final class Connection {
     private static final int RESPONSE_BYTES_MAX = 1 << 20;
     private static final Pattern STATUS_LINE = Pattern.compile("HTTP/1\\.[01] \\d{3}( .*)?");
@@ -33,12 +33,13 @@ final class Connection {
     private int bytesLeft;
 
     /** Connects to one address of the node, and completes the TLS handshake. */
-    Connection(Node node, InetSocketAddress address, Trust trust, long connectTimeout, long until) throws IOException {
-        this.node = node;
+    Connection(Attempt attempt, InetSocketAddress address, Trust trust, long connectTimeout) throws IOException {
+        this.node = attempt.node;
         this.address = address;
         this.channel = SocketChannel.open();
         try {
-            closeAfter(until - Background.now());
+            attempt.onCancel(this::abort);
+            closeAfter(attempt.until - Background.now());
             Socket socket = channel.socket();
             socket.setTcpNoDelay(true);
             socket.connect(address, (int) Math.max(connectTimeout, 1));
@@ -56,7 +57,7 @@ final class Connection {
         timer.complete(null);
         timer = new CompletableFuture<Void>().orTimeout(delay, MILLISECONDS);
         timer.exceptionally(timeout -> {
-            closeChannel();
+            abort();
             return null;
         });
     }
@@ -76,10 +77,11 @@ final class Connection {
 
     void close() {
         timer.complete(null);
-        closeChannel();
+        abort();
     }
 
-    private void closeChannel() {
+    /** Closes the socket. Any thread may call this. */
+    void abort() {
         try {
             channel.close();
         } catch (IOException ignored) {

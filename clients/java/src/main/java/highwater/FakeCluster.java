@@ -7,6 +7,8 @@ import java.net.SocketTimeoutException;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.Objects;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.TimeUnit;
 
 /** An in-memory cluster for tests. It replaces only the network, so buffers, retries and keys work as in production. */
 public final class FakeCluster {
@@ -72,7 +74,7 @@ public final class FakeCluster {
         return leases;
     }
 
-    Response send(Node node, String method, String target, Map<String, String> headers, String body, long timeout)
+    Response send(Attempt attempt, String method, String target, Map<String, String> headers, String body)
             throws NoResponse {
         String path = target.split("\\?")[0];
         // The check of the nodes is exempt, so that a fault has the same effect on a client's first call as on others.
@@ -81,7 +83,7 @@ public final class FakeCluster {
         }
         Fault current = fault;
         if (current == Fault.HANG) {
-            Background.sleep(timeout);
+            hang(attempt);
         } else if (current != Fault.UNREACHABLE) {
             Response response = apply(method, path.split("/")[3], Json.parse(body), headers.get("idempotency-key"));
             if (current == Fault.NONE) {
@@ -92,6 +94,17 @@ public final class FakeCluster {
         String reason = "injected fault " + current;
         Exception cause = sent ? new SocketTimeoutException(reason) : new ConnectException(reason);
         throw new NoResponse(sent, cause, "call setFault(Fault.NONE)");
+    }
+
+    /** Blocks until the attempt times out, is cancelled or is interrupted. */
+    static void hang(Attempt attempt) {
+        var cancelled = new CountDownLatch(1);
+        attempt.onCancel(cancelled::countDown);
+        try {
+            cancelled.await(attempt.until - Background.now(), TimeUnit.MILLISECONDS);
+        } catch (InterruptedException interrupt) {
+            Thread.currentThread().interrupt();
+        }
     }
 
     private synchronized Response apply(String method, String name, Json body, String key) {

@@ -29,7 +29,7 @@ public final class HighwaterClient implements AutoCloseable {
     private final Map<String, Sequence> handles = new ConcurrentHashMap<>();
 
     private HighwaterClient(Builder builder) {
-        deadline = builder.deadline;
+        deadline = builder.timing.deadline();
         bounds = builder.bounds;
         maxAge = builder.maxAge;
         clock = builder.clock;
@@ -48,8 +48,8 @@ public final class HighwaterClient implements AutoCloseable {
         String variable = builder.environment.getOrDefault("HIGHWATER_CLUSTER_ID", "");
         fence = new Fence(builder.clusterId != null || variable.isEmpty() ? builder.clusterId
                 : Arguments.clusterId(variable, "HIGHWATER_CLUSTER_ID").toLowerCase(Locale.ROOT));
-        var topology = new Topology(nodes, sender, fence, deadline, this::discardAll);
-        caller = new Caller(nodes, sender, topology, deadline);
+        var topology = new Topology(nodes, sender, fence, builder.timing, this::dropBuffers);
+        caller = new Caller(nodes, sender, topology, builder.timing);
         leases = new Leases(caller, fence, topology);
     }
 
@@ -113,13 +113,13 @@ public final class HighwaterClient implements AutoCloseable {
     public void createSequence(String name, SequenceSettings settings) {
         var request = new Sender.Request("PUT", Leases.path(Arguments.name(name)), settings.toJson(), null);
         checkOpen();
-        var call = new Caller.Call(request, Background.now() + deadline);
+        var call = new Call(request, Background.now() + deadline);
         boolean isCreated = false;
         try {
             isCreated = caller.call(call, reply -> reply.status() == 201);
         } finally {
             // The buffer may hold ids of a retired sequence with this name.
-            if (isCreated || call.unknown != null) {
+            if (isCreated || call.hasUnknownAttempt()) {
                 dropBuffer(name);
             }
         }
@@ -135,13 +135,20 @@ public final class HighwaterClient implements AutoCloseable {
         dropBuffer(name);
     }
 
-    /** Discards the ids of every sequence. Call it in each copy of a memory snapshot before it takes an id. */
+    /**
+     * Discards the ids of every sequence, and closes every connection. A call in progress retries on a new one. Call it
+     * in each copy of a memory snapshot before it takes an id.
+     */
     public void discardAll() {
-        sender.disconnect();
-        handles.keySet().forEach(this::dropBuffer);
+        dropBuffers();
+        // This comes last, so that the discarded refills do not retry.
+        sender.cancelAttempts();
     }
 
-    /** Closes all handles and connections. Buffered ids become a gap. A request in flight is not retried. */
+    /**
+     * Closes all handles and connections. Buffered ids become a gap. A call that has sent its own request throws
+     * {@link HighwaterException.UnknownOutcome}.
+     */
     @Override
     public synchronized void close() {
         handles.values().forEach(Sequence::close);
@@ -182,6 +189,11 @@ public final class HighwaterClient implements AutoCloseable {
         return leases.lease(Arguments.name(name), count, key, Background.now() + deadline);
     }
 
+    private void dropBuffers() {
+        sender.disconnect();
+        handles.keySet().forEach(this::dropBuffer);
+    }
+
     private void dropBuffer(String name) {
         fence.forgetCache(name);
         Sequence handle = handles.get(name);
@@ -200,10 +212,11 @@ public final class HighwaterClient implements AutoCloseable {
     public static final class Builder {
         /** The clock for the age of ids, which tests replace. */
         LongSupplier clock = Background::nanos;
+        /** Tests replace the hedge delay. */
+        Timing timing = Timing.of(5_000);
         private final Map<String, String> environment;
         private final Transport transport;
         private List<String> urls;
-        private long deadline = 5_000;
         private Bounds bounds = Bounds.DEFAULT;
         private MaxAge maxAge = MaxAge.UNLIMITED;
         private String token;
@@ -237,7 +250,7 @@ public final class HighwaterClient implements AutoCloseable {
             if (deadline.compareTo(Duration.ofMillis(50)) < 0 || deadline.compareTo(Duration.ofSeconds(60)) > 0) {
                 throw new IllegalArgumentException("deadline " + deadline + " is out of range: use 50 ms to 60 s");
             }
-            this.deadline = deadline.toMillis();
+            this.timing = Timing.of(deadline.toMillis());
             return this;
         }
 

@@ -56,6 +56,22 @@ public abstract sealed class HighwaterException extends RuntimeException impleme
         }
     }
 
+    /** Returns whether no node served the request in time, or its outcome is unknown. */
+    boolean isOutage() {
+        return this instanceof Unavailable || this instanceof UnknownOutcome;
+    }
+
+    /** Returns an outage of the same kind that also carries a node's error response, which may be null. */
+    HighwaterException withResponse(Reply response) {
+        if (!isOutage() || response == null || response.body() == problem) {
+            return this;
+        }
+        String message = getMessage() + "; last error response: " + response.describe();
+        return this instanceof Unavailable
+                ? new Unavailable(message, response.body(), getCause())
+                : new UnknownOutcome(message, response.body(), getCause());
+    }
+
     /** The cluster rejected the request. Nothing changed. */
     public static final class Refused extends HighwaterException {
         private static final long serialVersionUID = 1;
@@ -79,6 +95,10 @@ public abstract sealed class HighwaterException extends RuntimeException impleme
 
         Unavailable(String message, Reply reply) {
             super(message, Outcome.NOT_APPLIED, reply);
+        }
+
+        private Unavailable(String message, Json problem, Throwable cause) {
+            super(message, Outcome.NOT_APPLIED, problem, cause);
         }
     }
 

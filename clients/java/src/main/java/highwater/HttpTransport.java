@@ -3,6 +3,7 @@ package highwater;
 import java.io.IOException;
 import java.net.ConnectException;
 import java.net.InetSocketAddress;
+import java.net.SocketException;
 import java.net.SocketTimeoutException;
 import java.net.UnknownHostException;
 import java.security.cert.CertificateException;
@@ -35,33 +36,32 @@ final class HttpTransport implements Transport {
     }
 
     @Override
-    public Response send(Node node, String method, String target, Map<String, String> headers, String body,
-            long timeout) throws NoResponse {
-        long until = Background.now() + timeout;
+    public Response send(Attempt attempt, String method, String target, Map<String, String> headers, String body)
+            throws NoResponse {
         Deque<Connection> origin = currentPool();
         Connection connection = null;
         boolean sent = false;
         try {
-            connection = reuse(origin, node);
-            if (connection == null) {
-                connection = connect(node, until);
-            }
-            if (Background.now() >= until) {
-                throw new SocketTimeoutException("timed out");
+            connection = obtain(origin, attempt);
+            if (isOver(attempt)) {
+                throw new SocketException("the attempt ended before it was sent");
             }
             sent = true;
-            connection.closeAfter(until - Background.now());
+            connection.closeAfter(attempt.until - Background.now());
             Response response = connection.exchange(method, target, headers, body);
+            attempt.detach();
             resolver.noteResponse(connection.address);
             release(origin, connection);
             return response;
         } catch (IOException | IllegalArgumentException error) {
             if (connection != null) {
-                abandon(connection);
+                connection.close();
             }
-            // The timer ends I/O by closing the channel, so that error does not name the timeout.
-            boolean isClosedByTimer = Background.now() >= until && !(error instanceof SocketTimeoutException);
-            Exception cause = isClosedByTimer ? new SocketTimeoutException("timed out") : error;
+            // A cancelled attempt is no evidence against its address.
+            if (connection != null && !attempt.isCancelled()) {
+                avoid(connection.address);
+            }
+            Exception cause = explain(attempt, error);
             throw new NoResponse(sent, cause, hint(cause));
         }
     }
@@ -72,29 +72,41 @@ final class HttpTransport implements Transport {
         pool = new ArrayDeque<>();
     }
 
+    private Connection obtain(Deque<Connection> origin, Attempt attempt) throws IOException {
+        Connection idle = reuse(origin, attempt.node);
+        if (idle == null) {
+            return connect(attempt);
+        }
+        attempt.onCancel(idle::abort);
+        attempt.onOverdue(() -> avoid(idle.address));
+        return idle;
+    }
+
     /** Connects to the first address that accepts. Each address leaves half of the time to those after it. */
-    private Connection connect(Node node, long until) throws IOException {
-        var addresses = resolver.resolve(node, until).iterator();
+    private Connection connect(Attempt attempt) throws IOException {
+        var addresses = resolver.resolve(attempt).iterator();
         IOException failure = null;
         do {
             InetSocketAddress address = addresses.next();
-            long share = (until - Background.now()) / (addresses.hasNext() ? 2 : 1);
+            long share = (attempt.until - Background.now()) / (addresses.hasNext() ? 2 : 1);
             resolver.noteAttempt(address);
+            attempt.onOverdue(() -> avoid(address));
             try {
-                return new Connection(node, address, trust, Math.min(connectTimeout, share), until);
+                return new Connection(attempt, address, trust, Math.min(connectTimeout, share));
             } catch (IOException error) {
-                resolver.noteFailure(address);
+                if (!attempt.isCancelled()) {
+                    resolver.noteFailure(address);
+                }
                 failure = failure == null || error instanceof SSLException ? error : failure;
             }
-        } while (addresses.hasNext() && Background.now() < until);
+        } while (addresses.hasNext() && !isOver(attempt));
         throw failure;
     }
 
-    /** Closes a failed connection and the idle ones to its address, each of which could waste another attempt. */
-    private synchronized void abandon(Connection failed) {
-        failed.close();
-        resolver.noteFailure(failed.address);
-        pool.stream().filter(idle -> idle.address.equals(failed.address)).forEach(Connection::close);
+    /** Tries the address last, and closes the idle connections to it, each of which could waste another attempt. */
+    private synchronized void avoid(InetSocketAddress address) {
+        resolver.noteFailure(address);
+        pool.stream().filter(idle -> idle.address.equals(address)).forEach(Connection::close);
     }
 
     private synchronized Deque<Connection> currentPool() {
@@ -125,6 +137,21 @@ final class HttpTransport implements Transport {
         if (pool.size() > IDLE_CONNECTIONS_MAX) {
             pool.removeLast().close();
         }
+    }
+
+    private static boolean isOver(Attempt attempt) {
+        return attempt.isCancelled() || Background.now() >= attempt.until;
+    }
+
+    /** Returns the cause to report. A timeout and a cancellation close the channel, so their errors name neither. */
+    private static Exception explain(Attempt attempt, Exception error) {
+        if (error instanceof SocketTimeoutException) {
+            return error;
+        }
+        if (Background.now() >= attempt.until) {
+            return new SocketTimeoutException("timed out");
+        }
+        return attempt.isCancelled() ? new SocketException("the client cancelled the attempt") : error;
     }
 
     private static String hint(Exception error) {

@@ -54,7 +54,7 @@ final class IdBuffer {
         if (count > 0) {
             long end = Math.min(until, range.expires);
             shared = new Shared(next(), range.grant.increment(), count, end, new AtomicLong());
-            untimed = maxAge == MaxAge.UNLIMITED ? shared : none;
+            untimed = maxAge.isLimited() ? none : shared;
         }
     }
 

@@ -1,16 +1,17 @@
 package highwater;
 
-import highwater.Caller.Call;
 import highwater.HighwaterException.Overflow;
 import highwater.HighwaterException.Refused;
+import highwater.HighwaterException.UnknownOutcome;
 import highwater.Sender.Request;
 import java.io.FileInputStream;
 import java.io.IOException;
 import java.math.BigInteger;
 import java.security.SecureRandom;
 import java.util.HexFormat;
-import java.util.function.BiPredicate;
+import java.util.Set;
 import java.util.function.BooleanSupplier;
+import java.util.function.Consumer;
 import java.util.function.IntConsumer;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
@@ -40,43 +41,45 @@ final class Leases {
 
     /** Leases exactly {@code count} ids. The caller's {@code key} may be null. */
     Grant lease(String name, int count, String key, long until) {
-        Grant grant = lease(name, count, key, until, () -> false, (problem, earlierFailures) -> false);
+        Grant grant = lease(new Call(request(name, count, key), until), name, count, key != null);
         if (grant.count() < count) {
             throw new Overflow(name);
         }
         return grant;
     }
 
-    /** Leases at most {@code wanted} ids. {@code onLimit} receives the largest lease that the cluster allows. */
-    Grant refill(String name, int wanted, long until, BooleanSupplier isAbandoned, IntConsumer onLimit) {
+    /**
+     * Leases at most {@code wanted} ids. {@code onLimit} receives the largest lease that the cluster allows, and
+     * {@code onErrorResponse} every error that a node returns.
+     */
+    Grant refill(String name, int wanted, long until, BooleanSupplier isAbandoned, IntConsumer onLimit,
+            Consumer<Reply> onErrorResponse) {
+        var call = new Call(request(name, wanted, null), until);
+        call.isAbandoned = isAbandoned;
+        call.onErrorResponse = onErrorResponse;
         // Each pass lowers the count, so the loop ends.
-        for (int next = wanted;;) {
-            int count = next;
+        for (int count = wanted; count > 1; call = call.followUp(request(name, count, null))) {
+            allowShrinking(call, count);
             try {
-                // A smaller lease is better than a wait if this one exceeds a second's quota, or others used it first.
-                return lease(name, count, null, until, isAbandoned, (problem, earlierFailures) ->
-                        count > 1 && rate(problem) > 0 && (rate(problem) < count || earlierFailures > 0));
-            } catch (Refused error) {
-                next = count == 1 ? 0 : switch (error.problem.text("code")) {
-                    case "quota" -> fitQuota(error.problem, count, onLimit);
-                    case "invalid_count", "exhausted" -> fitSequence(name, count, until, onLimit);
-                    default -> 0;
-                };
-                if (next == 0) {
+                return lease(call, name, count, false);
+            } catch (Refused | UnknownOutcome error) {
+                count = shrink(call, name, count, onLimit);
+                if (count == 0) {
                     throw error;
                 }
             }
         }
+        return lease(call, name, 1, false);
     }
 
-    private Grant lease(String name, int count, String key, long until, BooleanSupplier isAbandoned,
-            BiPredicate<Json, Integer> yieldsTo) {
-        Fence.History history = fence.history(name);
+    private Request request(String name, int count, String key) {
         // A key would force a cached sequence to commit every lease.
-        String sentKey = key != null || history.cached() ? key : randomKey();
-        var call = new Call(new Request("POST", path(name) + "/leases", "{\"count\":" + count + "}", sentKey), until);
-        call.isAbandoned = isAbandoned;
-        call.yieldsTo = yieldsTo;
+        String sentKey = key != null || fence.history(name).cached() ? key : randomKey();
+        return new Request("POST", path(name) + "/leases", "{\"count\":" + count + "}", sentKey);
+    }
+
+    private Grant lease(Call call, String name, int count, boolean hasOwnKey) {
+        Fence.History history = fence.history(name);
         try {
             return caller.call(call, reply -> {
                 Grant grant = parse(reply.body(), name, count);
@@ -85,7 +88,7 @@ final class Leases {
                     topology.repeatCheck();
                 }
                 // The caller's own key may replay a range that is older than this client's other grants.
-                boolean isOwnReplay = key != null && reply.headers().containsKey("idempotency-replayed");
+                boolean isOwnReplay = hasOwnKey && reply.headers().containsKey("idempotency-replayed");
                 fence.accept(grant, isOwnReplay ? Fence.NO_ID : history.highest());
                 return grant;
             });
@@ -134,9 +137,36 @@ final class Leases {
         return HexFormat.of().formatHex(key);
     }
 
+    /** Makes a call end as soon as a smaller lease is the better option. */
+    private static void allowShrinking(Call call, int count) {
+        call.endsEarlyOn = Leases::isAboutCount;
+        // A smaller lease is better than a wait if this one exceeds a second's quota, or others used it first.
+        call.yieldsTo = (problem, earlierFailures) ->
+                rate(problem) > 0 && (rate(problem) < count || earlierFailures > 0);
+    }
+
+    private static boolean isAboutCount(Json problem) {
+        return Set.of("quota", "invalid_count", "exhausted").contains(problem.text("code"));
+    }
+
+    /** Returns the count to request after a call for {@code count} ids failed, or 0 if none would succeed. */
+    private int shrink(Call failed, String name, int count, IntConsumer onLimit) {
+        if (failed.rejection() == null) {
+            return 0;
+        }
+        Json problem = failed.rejection().body();
+        if (!isAboutCount(problem)) {
+            return 0;
+        }
+        if (problem.text("code").equals("quota")) {
+            return fitQuota(problem, count, onLimit);
+        }
+        return fitSequence(failed.followUp(new Request("GET", path(name), "", null)), count, onLimit);
+    }
+
     /** Returns the count to request after the sequence rejected {@code count}, or 0 if it is exhausted. */
-    private int fitSequence(String name, int count, long until, IntConsumer onLimit) {
-        return caller.call(new Call(new Request("GET", path(name), "", null), until), reply -> {
+    private int fitSequence(Call describe, int count, IntConsumer onLimit) {
+        return caller.call(describe, reply -> {
             long maxLease = reply.body().saturated("max_lease");
             long remaining = reply.body().saturated("remaining");
             if (maxLease > 0 && maxLease < count) {

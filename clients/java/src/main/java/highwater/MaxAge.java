@@ -17,6 +17,10 @@ record MaxAge(long nanos, LongSupplier clock) {
         return nanos < UNLIMITED.nanos ? new MaxAge(nanos, clock) : UNLIMITED;
     }
 
+    boolean isLimited() {
+        return this != UNLIMITED;
+    }
+
     long now() {
         return clock.getAsLong();
     }

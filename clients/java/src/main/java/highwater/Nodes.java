@@ -8,7 +8,7 @@ import java.util.stream.Stream;
 /** The configured and the discovered nodes, in the order in which to try them. */
 final class Nodes {
     private static final int NODES_MAX = 64;
-    private static final long PROBE_TIMEOUT = 2_000;
+    private static final long PROBE_TIMEOUT_MIN = 2_000;
 
     final List<Node> configured;
     private final List<Node> known;
@@ -40,6 +40,13 @@ final class Nodes {
         }
     }
 
+    /** Moves a node that served a call to the front of the order. */
+    synchronized void prefer(Node node) {
+        if (known.remove(node)) {
+            known.add(0, node);
+        }
+    }
+
     /** Replaces the list of nodes that belong to another cluster. */
     synchronized void exclude(List<Node> foreign) {
         excluded = foreign;
@@ -49,7 +56,7 @@ final class Nodes {
      * Learns the members in a response to {@code GET /v1/cluster}, unless the client is behind a reverse proxy. That is
      * the case if a configured URL has a path prefix, or the responding node is unreachable at its advertised address.
      */
-    void learn(Json cluster, Sender sender) {
+    void learn(Json cluster, Sender sender, long deadline) {
         List<Json> members = cluster.objects("members");
         if (members.isEmpty() || configured.stream().anyMatch(node -> !node.prefix().isEmpty())) {
             return;
@@ -58,7 +65,7 @@ final class Nodes {
         Optional<Node> responder =
                 members.stream().filter(member -> member.text("id").equals(id)).findFirst().flatMap(this::address);
         if (responder.isPresent() && !known().contains(responder.get())
-                && !id.equals(sender.identify(responder.get(), PROBE_TIMEOUT))) {
+                && !id.equals(sender.identify(responder.get(), Math.max(deadline, PROBE_TIMEOUT_MIN)))) {
             return;
         }
         Stream<Node> discovered = members.stream().flatMap(member -> address(member).stream());

@@ -11,6 +11,7 @@ import java.util.Comparator;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CancellationException;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutionException;
@@ -45,11 +46,15 @@ final class Resolver {
         this.dns = dns;
     }
 
-    /** Returns the node's addresses in the order in which to try them. */
-    List<InetSocketAddress> resolve(Node node, long until) throws IOException {
+    /** Returns the addresses of the attempt's node in the order in which to try them. */
+    List<InetSocketAddress> resolve(Attempt attempt) throws IOException {
+        Node node = attempt.node;
         var lookup = lookups.computeIfAbsent(node.host(), this::startLookup);
+        // Other attempts may be waiting for the same lookup.
+        var ownCopy = lookup.copy();
+        attempt.onCancel(() -> ownCopy.cancel(false));
         try {
-            InetAddress[] found = lookup.get(until - Background.now(), MILLISECONDS);
+            InetAddress[] found = ownCopy.get(attempt.until - Background.now(), MILLISECONDS);
             lookups.remove(node.host(), lookup);
             synchronized (this) {
                 return Stream.of(found).map(address -> new InetSocketAddress(address, node.port()))
@@ -60,6 +65,8 @@ final class Resolver {
             throw error.getCause() instanceof IOException cause ? cause : new IOException(error.getCause());
         } catch (TimeoutException error) {
             throw new SocketTimeoutException("the DNS lookup timed out");
+        } catch (CancellationException cancelled) {
+            throw new InterruptedIOException();
         } catch (InterruptedException interrupt) {
             Thread.currentThread().interrupt();
             throw new InterruptedIOException();

@@ -3,6 +3,8 @@ package highwater;
 import java.net.SocketException;
 import java.util.HashMap;
 import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 
 /** Sends one authenticated request to one node. */
 final class Sender {
@@ -12,10 +14,15 @@ final class Sender {
     /** A request of the HTTP API. The body may be empty, and the idempotency key may be null. */
     record Request(String method, String path, String body, String key) {
         static final Request CLUSTER = new Request("GET", "/v1/cluster", "", null);
+
+        boolean isWrite() {
+            return !method.equals("GET");
+        }
     }
 
     private final Transport transport;
     private final Token token;
+    private final Set<Attempt> inFlight = ConcurrentHashMap.newKeySet();
     private volatile boolean closed;
 
     Sender(Transport transport, Token token) {
@@ -24,7 +31,7 @@ final class Sender {
     }
 
     /** Sends the request. If the node rejects the token and its file has a new one, the failure may be retried. */
-    Reply attempt(Node node, Request request, long budget) {
+    Reply send(Request request, Attempt attempt) {
         String secret = token.secret();
         var headers = new HashMap<String, String>();
         if (secret != null) {
@@ -36,9 +43,12 @@ final class Sender {
         if (!request.body().isEmpty()) {
             headers.put("content-type", "application/json");
         }
-        // The node's own error must arrive within the budget. It reports its cluster without waiting for its peers.
-        long timeout = request == Request.CLUSTER ? 50 : Math.max(budget - Math.min(250, budget / 5), NODE_TIMEOUT_MIN);
-        Reply reply = send(node, request, "?timeout=" + timeout + "ms", headers, budget);
+        // With either value, the node drops the attempt if its connection closes.
+        headers.put("highwater-hedged", String.valueOf(attempt.isHedge));
+        // The node's own error must arrive in time. It reports its cluster without waiting for its peers.
+        long left = attempt.until - attempt.start;
+        long timeout = request == Request.CLUSTER ? 50 : Math.max(left - Math.min(250, left / 5), NODE_TIMEOUT_MIN);
+        Reply reply = transmit(request, attempt, "?timeout=" + timeout + "ms", headers);
         if (!reply.isUnauthenticated()) {
             return reply;
         }
@@ -50,24 +60,34 @@ final class Sender {
     }
 
     /** Returns the id of the node at an address, or null. It sends no token, because another server may respond. */
-    String identify(Node node, long budget) {
-        return send(node, new Request("GET", "/livez", "", null), "", Map.of(), budget).headers().get("highwater-node");
+    String identify(Node node, long timeout) {
+        Reply reply = transmit(new Request("GET", "/livez", "", null), Attempt.single(node, timeout), "", Map.of());
+        return reply.headers().get("highwater-node");
     }
 
-    private Reply send(Node node, Request request, String query, Map<String, String> headers, long budget) {
+    private Reply transmit(Request request, Attempt attempt, String query, Map<String, String> headers) {
+        // A concurrent close either finds the attempt here, or has already set the flag.
+        inFlight.add(attempt);
         try {
             if (closed) {
                 throw new Transport.NoResponse(false, new SocketException("client closed"), "create a new client");
             }
             String target = request.path() + query;
-            return Reply.of(node, transport.send(node, request.method(), target, headers, request.body(), budget));
+            return Reply.of(attempt.node, transport.send(attempt, request.method(), target, headers, request.body()));
         } catch (Transport.NoResponse failure) {
-            return Reply.of(node, failure);
+            return Reply.of(attempt.node, failure);
+        } finally {
+            inFlight.remove(attempt);
         }
     }
 
     void disconnect() {
         transport.disconnect();
+    }
+
+    /** Closes the connections of all attempts in flight. Their calls treat that as a network failure. */
+    void cancelAttempts() {
+        inFlight.forEach(Attempt::cancel);
     }
 
     boolean isClosed() {
@@ -77,5 +97,6 @@ final class Sender {
     void close() {
         closed = true;
         disconnect();
+        cancelAttempts();
     }
 }

@@ -19,10 +19,12 @@ final class Sizer {
     }
 
     private final Bounds bounds;
-    /** How long a range should last. With 0, it holds only the ids that callers are waiting for. */
-    private final double duration;
+    private final MaxAge maxAge;
+    /** How long a range serves callers before its age makes a refill due. */
+    private final double usableTime;
     private int size = FIRST_SIZE;
     private double idsPerMillisecond;
+    private boolean isQuiet;
     private boolean isMeasuring;
     private long markNanos;
     private long markUsed;
@@ -31,21 +33,28 @@ final class Sizer {
 
     Sizer(Bounds bounds, MaxAge maxAge) {
         this.bounds = bounds;
-        this.duration = Math.min(RANGE_DURATION, maxAge.refillAge() / 1e6);
+        this.maxAge = maxAge;
+        this.usableTime = maxAge.refillAge() / 1e6;
     }
 
     /** Adapts the size to the rate since the last measurement. {@code used} is the total number of ids used. */
     synchronized void measure(long used) {
-        long nanos = System.nanoTime();
+        long nanos = maxAge.isLimited() ? maxAge.now() : Background.nanos();
         if (isMeasuring) {
             idsPerMillisecond = (used - markUsed) * 1e6 / Math.max(nanos - markNanos, 1);
+            isQuiet = maxAge.isLimited() && idsPerMillisecond * usableTime < 1;
             // The size at most doubles, so that a burst is not mistaken for a sustained rate.
-            size = (int) Math.min(Math.max(idsPerMillisecond * duration, size / 2.0), size * 2.0);
+            size = (int) Math.min(targetSize(), size * 2.0);
         }
         isMeasuring = true;
         markNanos = nanos;
         markUsed = used;
         size = count(0);
+    }
+
+    /** Returns whether, at the last measured rate, even a range of one id would expire unused. */
+    synchronized boolean isQuiet() {
+        return isQuiet;
     }
 
     /** Drops the current measurement, because the usage during an outage does not reflect demand. */
@@ -55,7 +64,11 @@ final class Sizer {
 
     /** Returns the number of ids to lease if waiting callers lack {@code missing} ids. */
     synchronized int count(long missing) {
-        int count = (int) Math.min(duration == 0 ? missing : Math.max(Math.max(size, missing), bounds.min), bounds.max);
+        // With a maximum age, the minimum size applies only as far as the target size allows.
+        int floor = maxAge.isLimited() ? 1 : bounds.min;
+        // With a maximum age of 0, only the callers that are already waiting can use the range.
+        long wanted = maxAge.nanos() == 0 ? missing : Math.max(Math.max(size, missing), floor);
+        int count = (int) Math.min(wanted, bounds.max);
         return Background.now() < limitExpires ? Math.min(count, limit) : count;
     }
 
@@ -68,6 +81,15 @@ final class Sizer {
 
     /** Returns the number of buffered ids at which to refill after a range of {@code count} ids. */
     synchronized long lowWater(int count) {
+        double duration = Math.min(RANGE_DURATION, usableTime);
         return (long) (Math.max(count, idsPerMillisecond * duration) * REFILL_FRACTION);
+    }
+
+    private double targetSize() {
+        double demand = idsPerMillisecond * RANGE_DURATION;
+        if (!maxAge.isLimited()) {
+            return Math.max(demand, size / 2.0);
+        }
+        return Math.min(Math.max(demand, bounds.min), idsPerMillisecond * usableTime);
     }
 }

@@ -5,7 +5,6 @@ import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import highwater.HighwaterException.Closed;
 import highwater.HighwaterException.Fenced;
-import highwater.HighwaterException.Unavailable;
 import highwater.HighwaterException.UnknownOutcome;
 import java.util.ArrayDeque;
 import java.util.Queue;
@@ -18,6 +17,7 @@ import java.util.function.Function;
  * Keeps one sequence's buffer filled, and serves waiting callers in the order of their arrival.
  *
  * <p>At most one refill is current. A discard replaces it, and the range of a replaced refill never enters the buffer.
+ * A replaced refill starts no more attempts. Those in flight continue, so that the fence can detect repeated ids.
  * While any caller waits, a refill is in flight. All state changes run in {@link #update}, which never blocks on I/O.
  *
  * <p>A range is dropped only if it is too old for the first caller in the queue, so a batch keeps the ranges that were
@@ -27,6 +27,8 @@ final class Supply {
     private static final System.Logger LOG = System.getLogger("highwater");
     /** The pause after a failed refill, unless a caller is waiting. */
     private static final long REFILL_PAUSE = 1_000;
+    /** A refill ends up to this long before its callers' deadline, so that they receive its error. */
+    private static final long REFILL_MARGIN_MAX = 100;
 
     private static final class Waiter {
         final int count;
@@ -35,6 +37,8 @@ final class Supply {
         long refillsBefore;
         long[] ids;
         HighwaterException error;
+        /** Like {@link Supply#errorResponse}, but a refill that succeeds during the wait does not clear it. */
+        Reply errorResponse;
 
         Waiter(int count) {
             this.count = count;
@@ -60,6 +64,8 @@ final class Supply {
     private long refillAfter;
     /** The error of the last refill, if it failed. */
     private HighwaterException failure;
+    /** The most informative error response since the last refill that succeeded, or null. */
+    private Reply errorResponse;
     /**
      * The error of a refill that repeated ids, until a caller receives it. It stops refills: each rejected grant raises
      * the cluster's mark, so a silent retry would soon pass the fence with ids that other workers hold.
@@ -83,6 +89,7 @@ final class Supply {
         update(() -> {
             waiter.began = maxAge.now();
             waiter.refillsBefore = refills;
+            waiter.errorResponse = errorResponse;
             waiters.add(waiter);
             serve(one -> closed ? closedError() : null);
             refillIfDue();
@@ -90,15 +97,14 @@ final class Supply {
         try {
             // An interrupted thread still receives buffered ids.
             if (waiter.done.getCount() > 0 && !waiter.done.await(deadline, MILLISECONDS)) {
-                update(() -> giveUp(waiter, failure instanceof Unavailable || failure instanceof UnknownOutcome
-                        ? failure : Reply.unavailable(null)));
+                update(() -> giveUp(waiter, failure != null && failure.isOutage() ? failure : Reply.unavailable(null)));
             }
         } catch (InterruptedException interrupt) {
             Thread.currentThread().interrupt();
             update(() -> giveUp(waiter, Reply.unavailable(null)));
         }
         if (waiter.ids == null) {
-            throw waiter.error.forCaller();
+            throw waiter.error.withResponse(waiter.errorResponse).forCaller();
         }
         return waiter.ids;
     }
@@ -140,6 +146,7 @@ final class Supply {
         refills++;
         isRefilling = false;
         failure = null;
+        errorResponse = null;
         refillAfter = 0;
     }
 
@@ -154,7 +161,8 @@ final class Supply {
         long age = maxAge.now() - newestSent;
         boolean isDue = buffer.size() <= lowWater && !buffer.hasSpare() || age >= maxAge.refillAge();
         // If the newest range has expired on arrival, a prefetched one would too.
-        if (!waiters.isEmpty() || isDue && age < maxAge.nanos() && now() >= refillAfter) {
+        boolean wouldExpire = age >= maxAge.nanos() || sizer.isQuiet();
+        if (!waiters.isEmpty() || isDue && !wouldExpire && now() >= refillAfter) {
             beginRefill();
         }
     }
@@ -179,8 +187,7 @@ final class Supply {
         long number = ++refills;
         refillSent = maxAge.now();
         Sizer current = sizer;
-        // A refill ends before its callers' deadline, so that they receive its error instead of a plain timeout.
-        long until = now() + deadline * 9 / 10;
+        long until = now() + deadline - Math.min(deadline / 10, REFILL_MARGIN_MAX);
         Background.THREADS.execute(() -> refill(number, count, until, current));
         isRefilling = true;
     }
@@ -188,7 +195,8 @@ final class Supply {
     private void refill(long number, int count, long until, Sizer limits) {
         HighwaterException error;
         try {
-            Grant grant = leases.refill(name, count, until, () -> number != refills, limits::limit);
+            Grant grant = leases.refill(name, count, until, () -> number != refills, limits::limit,
+                    reply -> update(() -> noteErrorResponse(number, reply)));
             update(() -> receive(number, grant));
             return;
         } catch (HighwaterException expected) {
@@ -209,6 +217,16 @@ final class Supply {
         }
     }
 
+    private void noteErrorResponse(long number, Reply reply) {
+        if (number != refills) {
+            return;
+        }
+        errorResponse = reply.orMoreInformative(errorResponse);
+        for (Waiter waiter : waiters) {
+            waiter.errorResponse = reply.orMoreInformative(waiter.errorResponse);
+        }
+    }
+
     private void receive(long number, Grant grant) {
         if (number != refills) {
             return;
@@ -220,6 +238,7 @@ final class Supply {
             return;
         }
         failure = null;
+        errorResponse = null;
         refillAfter = 0;
         newestSent = refillSent;
         buffer.put(grant, number, refillSent);

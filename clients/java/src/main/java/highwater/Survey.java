@@ -3,11 +3,13 @@ package highwater;
 import static highwater.Background.now;
 import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
+import highwater.Dispatcher.Phase;
+import highwater.Dispatcher.Result;
+import highwater.HighwaterException.Closed;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
 import java.util.concurrent.BlockingQueue;
-import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
 
 /** Queries all nodes concurrently for their cluster, and decides how long to wait for slow ones. */
@@ -15,29 +17,38 @@ final class Survey {
     /** How long to wait for the other nodes after the first response, and after a majority agrees. */
     private static final long WAIT_MAX = 3_000;
     private static final long WAIT_WITH_MAJORITY = 250;
+    /** How long to wait past the deadline for the probes' own timeouts, which name the cause. */
+    static final long GRACE = 10;
 
     /**
      * A {@code SLOW} node is running but has not reported its cluster yet. An {@code ANONYMOUS} one does not serve the
-     * route, like a proxy that forwards only leases.
+     * route, like a proxy that forwards only leases. A {@code RESTORING} one grants nothing until its other hosts join
+     * it, so an unpinned client must not adopt its cluster.
      */
-    enum State { MEMBER, SLOW, DOWN, ANONYMOUS, UNAUTHENTICATED }
+    enum State { MEMBER, RESTORING, SLOW, DOWN, ANONYMOUS, UNAUTHENTICATED }
 
-    /** The latest result from one node. Only a member has a cluster and an epoch. */
+    /** The latest result from one node. Only a member and a restoring node have a cluster and an epoch. */
     record Report(Node node, State state, Reply reply) {
-        static Report of(Node node, Reply reply) {
-            int status = reply.status();
-            State state;
+        static Report of(Node node, Reply reply, String pinned) {
+            return new Report(node, stateOf(reply, pinned), reply);
+        }
+
+        private static State stateOf(Reply reply, String pinned) {
             if (reply.kind() == Reply.Kind.SUCCESS) {
-                boolean isMember = !reply.body().text("cluster").isEmpty() && reply.body().hasInteger("epoch");
-                state = isMember ? State.MEMBER : State.ANONYMOUS;
-            } else if (reply.kind() == Reply.Kind.REJECTED) {
-                state = reply.isUnauthenticated() ? State.UNAUTHENTICATED : State.ANONYMOUS;
-            } else if (reply.body() != null || status == 408 || status == 429) {
-                state = State.SLOW;
-            } else {
-                state = status >= 200 && status < 500 ? State.ANONYMOUS : State.DOWN;
+                Json body = reply.body();
+                if (body.text("cluster").isEmpty() || !body.hasInteger("epoch")) {
+                    return State.ANONYMOUS;
+                }
+                return pinned == null && !body.text("restore_wait").isEmpty() ? State.RESTORING : State.MEMBER;
             }
-            return new Report(node, state, reply);
+            if (reply.kind() == Reply.Kind.REJECTED) {
+                return reply.isUnauthenticated() ? State.UNAUTHENTICATED : State.ANONYMOUS;
+            }
+            int status = reply.status();
+            if (reply.body() != null || status == 408 || status == 429) {
+                return State.SLOW;
+            }
+            return status >= 200 && status < 500 ? State.ANONYMOUS : State.DOWN;
         }
 
         boolean isMember() {
@@ -58,32 +69,40 @@ final class Survey {
     }
 
     private final BlockingQueue<Report> arrivals = new LinkedBlockingQueue<>();
-    private volatile boolean isOver;
+    private final Sender sender;
+    private final String pinned;
 
-    private Survey() {}
+    private Survey(Sender sender, String pinned) {
+        this.sender = sender;
+        this.pinned = pinned;
+    }
 
     /** Returns one report per node. Throws if some nodes are pending at {@code until} and no other is usable. */
-    static List<Report> run(Sender sender, List<Node> nodes, String pinned, long until) {
-        var survey = new Survey();
+    static List<Report> run(Sender sender, List<Node> nodes, String pinned, Timing timing, long until) {
+        var survey = new Survey(sender, pinned);
+        List<Dispatcher> probes = nodes.stream().map(node -> survey.probe(node, timing, until)).toList();
         try {
-            nodes.forEach(node -> Background.THREADS.execute(() -> survey.probe(sender, node, until)));
-            return survey.collect(nodes, pinned, until);
+            probes.forEach(probe -> Background.THREADS.execute(probe::run));
+            return survey.collect(nodes, until);
         } catch (InterruptedException interrupt) {
             Thread.currentThread().interrupt();
             throw Reply.unavailable(null);
         } finally {
-            survey.isOver = true;
+            probes.forEach(Dispatcher::cancel);
         }
     }
 
-    private List<Report> collect(List<Node> nodes, String pinned, long until) throws InterruptedException {
+    private List<Report> collect(List<Node> nodes, long until) throws InterruptedException {
         var reports = new ArrayList<>(nodes.stream().map(node -> new Report(node, State.SLOW, null)).toList());
         // Most of the time must remain for the call itself.
         long wait = Math.min(WAIT_MAX, (until - now()) / 3);
-        long end = until;
+        long end = until + GRACE;
         boolean hasUsable = false;
         Reply lastFailure = null;
         for (Report report; (report = arrivals.poll(end - now(), MILLISECONDS)) != null;) {
+            if (sender.isClosed()) {
+                throw new Closed("the client");
+            }
             int index = nodes.indexOf(report.node());
             // Probes of one URL may overlap, and a late failure must not replace a response.
             if (!reports.get(index).isPending()) {
@@ -108,24 +127,21 @@ final class Survey {
         return reports;
     }
 
-    /**
-     * Queries a node until it responds. A probe outlasts the wait for slow nodes, so that a slow node is not mistaken
-     * for a stopped one. The next probe still starts when a retry is due, because the URL may lead to another node.
-     */
-    private void probe(Sender sender, Node node, long until) {
-        long total = until - now();
-        for (int failures = 0; !isOver && !sender.isClosed() && now() < until; failures++) {
-            long left = until - now();
-            long budget = Math.min(WAIT_MAX + 1_000, left * 9 / 10);
-            Report report = CompletableFuture.supplyAsync(() -> {
-                Report result = Report.of(node, sender.attempt(node, Sender.Request.CLUSTER, budget));
-                arrivals.add(result);
-                return result;
-            }, Background.THREADS).completeOnTimeout(null, Caller.budget(failures, left, total), MILLISECONDS).join();
-            if (report != null && (!report.isPending() || !Background.sleep(report.reply().backoff(failures)))) {
-                return;
-            }
+    /** Returns a probe that queries one URL until it responds. It hedges, because the URL may lead to several nodes. */
+    private Dispatcher probe(Node node, Timing timing, long until) {
+        var schedule = new Schedule(List.of(node), timing, until);
+        // The retries of the client's calls must not delay the check.
+        return new Dispatcher(sender, Sender.Request.CLUSTER, schedule, new RetryLimiter(), this::receive);
+    }
+
+    private Phase receive(Result result) {
+        Report report = Report.of(result.node(), result.reply(), pinned);
+        // A node is not down while another attempt may still bring its response.
+        if (report.state() == State.DOWN && result.hasOthersInFlight()) {
+            report = new Report(result.node(), State.SLOW, result.reply());
         }
+        arrivals.add(report);
+        return report.isPending() ? Phase.SENDING : Phase.ENDING;
     }
 
     private static boolean hasMajority(List<Report> reports) {

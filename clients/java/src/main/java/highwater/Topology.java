@@ -26,7 +26,7 @@ final class Topology {
     /** How often a provisional check repeats. */
     private static final long CHECK_INTERVAL = 1_000;
     /** How long a caller waits past its deadline for the check's own error, which names the cause. */
-    private static final long GRACE = 20;
+    private static final long GRACE = Survey.GRACE + 20;
 
     /** A check is provisional if it passed without a majority of the nodes, or if it excluded some. */
     private enum Status { DUE, PROVISIONAL, CONFIRMED }
@@ -34,7 +34,7 @@ final class Topology {
     private final Nodes nodes;
     private final Sender sender;
     private final Fence fence;
-    private final long deadline;
+    private final Timing timing;
     private final Runnable onMismatch;
     private volatile Status status = Status.DUE;
     private Future<?> check;
@@ -45,28 +45,36 @@ final class Topology {
     private boolean isFenced;
 
     /** {@code onMismatch} runs if a check finds that the buffered ids may come from the wrong cluster. */
-    Topology(Nodes nodes, Sender sender, Fence fence, long deadline, Runnable onMismatch) {
+    Topology(Nodes nodes, Sender sender, Fence fence, Timing timing, Runnable onMismatch) {
         this.nodes = nodes;
         this.sender = sender;
         this.fence = fence;
-        this.deadline = deadline;
+        this.timing = timing;
         this.onMismatch = onMismatch;
     }
 
     /** Runs the check if it is due. Concurrent calls share one check, and an interrupt affects only its own call. */
     void ensureChecked(long until) throws InterruptedException {
+        // An earlier check's error, if it has a node's response. A timeout must not replace it.
+        HighwaterException explained = null;
         while (status == Status.DUE) {
             try {
                 sharedCheck(until).get(until + GRACE - now(), MILLISECONDS);
             } catch (TimeoutException timeout) {
-                throw Reply.unavailable(null);
+                throw explained == null ? Reply.unavailable(null) : explained.forCaller();
             } catch (ExecutionException failure) {
                 if (!(failure.getCause() instanceof HighwaterException error)) {
                     throw new IllegalStateException("the check of the nodes failed", failure.getCause());
                 }
-                // The call that began the check may have had less time left than this one.
-                if (!(error instanceof Unavailable) || now() + 4 * Sender.NODE_TIMEOUT_MIN >= until) {
+                if (!(error instanceof Unavailable)) {
                     throw error.forCaller();
+                }
+                if (error.problem != null) {
+                    explained = error;
+                }
+                // The call that began the check may have had less time left than this one.
+                if (now() + 4 * Sender.NODE_TIMEOUT_MIN >= until) {
+                    throw (explained == null ? error : explained).forCaller();
                 }
             }
         }
@@ -91,13 +99,14 @@ final class Topology {
         }
         enter(status);
         if (status == Status.PROVISIONAL) {
-            sharedCheck(now() + deadline);
+            sharedCheck(now() + timing.deadline());
             return;
         }
         Background.THREADS.execute(() -> {
-            Report report = Report.of(node, sender.attempt(node, Sender.Request.CLUSTER, deadline));
+            Reply reply = sender.send(Sender.Request.CLUSTER, Attempt.single(node, timing.deadline()));
+            Report report = Report.of(node, reply, fence.pinned);
             if (report.isMember() && fence.conflict(report.cluster(), report.epoch()) == null) {
-                nodes.learn(report.reply().body(), sender);
+                nodes.learn(reply.body(), sender, timing.deadline());
             }
         });
     }
@@ -116,7 +125,7 @@ final class Topology {
 
     private void runCheck(long until) {
         try {
-            apply(Survey.run(sender, nodes.known(), fence.pinned, until));
+            apply(Survey.run(sender, nodes.known(), fence.pinned, timing, until));
             isFenced = false;
         } catch (Fenced error) {
             // All buffered ids of a pinned client are from the right cluster.
@@ -137,7 +146,7 @@ final class Topology {
         Report selected = fence.pinned == null ? selectNewest(members, reports) : selectPinned(members, reports);
         if (selected != null) {
             fence.bind(selected.node(), selected.cluster(), selected.epoch());
-            Background.THREADS.execute(() -> nodes.learn(selected.reply().body(), sender));
+            Background.THREADS.execute(() -> nodes.learn(selected.reply().body(), sender, timing.deadline()));
         }
         for (Report report : reports) {
             // A wiped node rejects every token, so a rejection is final only if no node accepts the token.
@@ -148,13 +157,20 @@ final class Topology {
                 nodes.demote(report.node());
             }
         }
-        List<Node> foreign = members.stream()
-                .filter(member -> selected == null || !member.cluster().equals(selected.cluster()))
-                .map(Report::node).toList();
+        List<Node> foreign = reports.stream().filter(report -> isForeign(report, selected)).map(Report::node).toList();
         nodes.exclude(foreign);
         boolean isComplete = reports.stream().allMatch(one -> one.isMember() || one.state() == State.ANONYMOUS);
         boolean isFinal = foreign.isEmpty() && (isComplete || 2 * members.size() > reports.size());
         enter(isFinal ? Status.CONFIRMED : Status.PROVISIONAL);
+    }
+
+    private static boolean isForeign(Report report, Report selected) {
+        return switch (report.state()) {
+            case MEMBER -> selected == null || !report.cluster().equals(selected.cluster());
+            // If there is no other cluster, calls go to this node and return its own error.
+            case RESTORING -> selected != null && !report.cluster().equals(selected.cluster());
+            default -> false;
+        };
     }
 
     private Report selectPinned(List<Report> members, List<Report> reports) {

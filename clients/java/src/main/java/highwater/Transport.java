@@ -6,8 +6,8 @@ import java.util.Map;
 interface Transport {
     String TIMEOUT_HINT = "check the node's load, the network path to it and DNS, or raise the deadline";
 
-    /** Sends the request at most once, and returns within {@code timeout} or after an interrupt. */
-    Response send(Node node, String method, String target, Map<String, String> headers, String body, long timeout)
+    /** Sends the request at most once. Returns by the attempt's deadline, and upon its cancellation or an interrupt. */
+    Response send(Attempt attempt, String method, String target, Map<String, String> headers, String body)
             throws NoResponse;
 
     /** Closes the idle connections, and closes each other one when its request ends. */

@@ -16,7 +16,6 @@ import highwater.HighwaterException.UnknownOutcome;
 import java.lang.management.ManagementFactory;
 import java.util.Arrays;
 import java.util.List;
-import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Semaphore;
@@ -41,14 +40,14 @@ class BufferTest extends Support {
     }
 
     private HighwaterClient gatedClient() {
-        Transport gated = (node, method, target, headers, body, timeout) -> {
+        Transport gated = (attempt, method, target, headers, body) -> {
             if (method.equals("POST")) {
                 requested.add(Json.parse(body).saturated("count"));
                 gate.acquireUninterruptibly();
             }
-            return cluster.send(node, method, target, headers, body, timeout);
+            return cluster.send(attempt, method, target, headers, body);
         };
-        return open(new HighwaterClient.Builder(Map.of(), gated).deadline(PATIENCE));
+        return open(withoutHedging(gated));
     }
 
     private long[] takeConcurrently(Sequence photos, Runnable disturbance) throws Exception {

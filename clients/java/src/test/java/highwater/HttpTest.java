@@ -45,16 +45,26 @@ class HttpTest extends Support {
     }
 
     private Task<String> send(long timeout) {
-        return Task.start(() -> transport.send(node, "POST", "/", Map.of(), "", timeout).body());
+        return send(Attempt.single(node, timeout));
+    }
+
+    private Task<String> send(Attempt attempt) {
+        return Task.start(() -> transport.send(attempt, "POST", "/", Map.of(), "").body());
+    }
+
+    private Attempt attempt() {
+        return Attempt.single(node, PATIENCE.toMillis());
     }
 
     private Task<String> send() {
-        return send(PATIENCE.toMillis());
+        return send(attempt());
     }
 
     private Socket accept() throws IOException {
         Socket socket = listener.accept();
         afterTest(socket);
+        // This is shorter than an attempt's timeout, which would also close the connection.
+        socket.setSoTimeout((int) PATIENCE.toMillis() / 2);
         return socket;
     }
 
@@ -192,8 +202,78 @@ class HttpTest extends Support {
         assertEquals(-1, idle.getInputStream().read());
     }
 
+    @Test
+    void cancellationClosesTheConnection() throws Exception {
+        Attempt attempt = attempt();
+        Task<String> call = send(attempt);
+        Socket socket = respond(accept(), "");
+
+        attempt.cancel();
+
+        assertEquals(-1, socket.getInputStream().read());
+        assertTrue(failure(call).sent);
+    }
+
+    @Test
+    void cancellationEndsOnlyItsOwnWaitForLookup() throws Exception {
+        var gate = new Semaphore(0);
+        transport = network(host -> {
+            gate.acquire();
+            return InetAddress.getAllByName(host);
+        });
+        Attempt attempt = attempt();
+        Task<String> cancelled = send(attempt).awaitBlocked();
+        Task<String> other = send().awaitBlocked();
+
+        attempt.cancel();
+
+        assertFalse(failure(cancelled).sent);
+        gate.release();
+        respond(accept(), OK);
+        assertEquals("{}", other.result().get());
+    }
+
+    @Test
+    void overdueAttemptContinuesWhileOthersAvoidItsAddress() throws Exception {
+        var other = new ServerSocket(node.port(), 50, InetAddress.getByName("127.0.0.2"));
+        other.setSoTimeout((int) PATIENCE.toMillis());
+        afterTest(other);
+        transport = network(host -> new InetAddress[] {listener.getInetAddress(), other.getInetAddress()});
+        idleConnection();
+        transport.disconnect();
+        Attempt attempt = attempt();
+        Task<String> overdue = send(attempt);
+        Socket slow = respond(accept(), "");
+        Socket idle = idleConnection();
+
+        attempt.markOverdue();
+        send();
+
+        afterTest(other.accept());
+        assertEquals(-1, idle.getInputStream().read());
+        slow.getOutputStream().write(OK.getBytes(UTF_8));
+        assertEquals("{}", overdue.result().get());
+    }
+
+    @Test
+    void discardAllAndCloseEndConnectionsInUse() throws Exception {
+        HighwaterClient client = open(withoutHedging((attempt, method, target, headers, body) -> method.equals("GET")
+                ? new Transport.Response(200, Map.of(), "{}")
+                : transport.send(attempt, method, target, headers, "")).nodes(node.toString()));
+        Task<HighwaterException> call = Task.start(() -> errorOf(() -> client.lease("photos", 1)));
+        Socket first = respond(accept(), "");
+
+        client.discardAll();
+        assertEquals(-1, first.getInputStream().read());
+        Socket retry = respond(accept(), "");
+        client.close();
+
+        assertEquals(-1, retry.getInputStream().read());
+        assertInstanceOf(UnknownOutcome.class, call.result().get());
+    }
+
     private HighwaterClient clientThatReceives(String grant) {
-        Transport fixed = (to, method, target, headers, body, timeout) -> new Transport.Response(200, Map.of(), grant);
+        Transport fixed = (attempt, method, target, headers, body) -> new Transport.Response(200, Map.of(), grant);
         return open(new HighwaterClient.Builder(Map.of(), fixed).deadline(PATIENCE));
     }
 

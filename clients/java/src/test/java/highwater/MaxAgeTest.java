@@ -8,7 +8,6 @@ import static org.junit.jupiter.api.Assertions.assertThrows;
 import java.time.Duration;
 import java.time.temporal.ChronoUnit;
 import java.util.List;
-import java.util.Map;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicLong;
@@ -28,15 +27,15 @@ class MaxAgeTest extends Support {
 
     @BeforeEach
     void createSequence() {
-        var builder = new HighwaterClient.Builder(Map.of(), (node, method, target, headers, body, timeout) -> {
+        var builder = withoutHedging((attempt, method, target, headers, body) -> {
             if (method.equals("POST")) {
                 requested.add(Json.parse(body).saturated("count"));
                 duringLease.run();
             }
-            return cluster.send(node, method, target, headers, body, timeout);
+            return cluster.send(attempt, method, target, headers, body);
         });
         builder.clock = () -> millis.get() * 1_000_000;
-        client = open(builder.deadline(PATIENCE).maxAge(SECOND));
+        client = open(builder.maxAge(SECOND));
         client.createSequence("photos");
     }
 
@@ -67,12 +66,26 @@ class MaxAgeTest extends Support {
     }
 
     @Test
+    void quietWorkerLeasesOneIdPerCall() {
+        Sequence photos = client.sequence("photos");
+        photos.nextId();
+
+        for (int id = 101; id <= 104; id++) {
+            millis.addAndGet(2_000);
+            assertEquals(id, photos.nextId());
+        }
+
+        assertEquals(List.of(100L, 1L, 1L, 1L, 1L), requested);
+    }
+
+    @Test
     void slowLeasesServeOnlyTheirWaitingBatch() {
-        duringLease = () -> millis.addAndGet(5_000);
+        duringLease = () -> millis.addAndGet(1_000);
         Sequence photos = client.sequence("photos", 10, 10, SECOND);
 
-        assertArrayEquals(LongStream.rangeClosed(1, 29).toArray(), photos.nextIds(29));
-        assertEquals(31, photos.nextId());
+        assertArrayEquals(LongStream.rangeClosed(1, 25).toArray(), photos.nextIds(25));
+        assertEquals(List.of(10L, 10L, 8L), requested);
+        assertEquals(29, photos.nextId());
     }
 
     @Test

@@ -9,7 +9,6 @@ import highwater.HighwaterException.Fenced;
 import highwater.HighwaterException.Overflow;
 import highwater.HighwaterException.Refused;
 import highwater.HighwaterException.Unavailable;
-import java.net.ConnectException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.security.KeyStore;
@@ -35,11 +34,11 @@ class NodesTest extends Support {
     /** Returns a builder whose client cannot reach {@code server} while {@code isDown} is set. */
     private static HighwaterClient.Builder partitioned(Server server, AtomicBoolean isDown) {
         HttpTransport network = network();
-        return new HighwaterClient.Builder(Map.of(), (node, method, target, headers, body, timeout) -> {
-            if (isDown.get() && node.toString().equals(server.url())) {
-                throw new Transport.NoResponse(false, new ConnectException("partitioned"), "");
+        return new HighwaterClient.Builder(Map.of(), (attempt, method, target, headers, body) -> {
+            if (isDown.get() && attempt.node.toString().equals(server.url())) {
+                throw refusedConnection();
             }
-            return network.send(node, method, target, headers, body, timeout);
+            return network.send(attempt, method, target, headers, body);
         }).deadline(PATIENCE);
     }
 

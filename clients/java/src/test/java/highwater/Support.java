@@ -4,7 +4,9 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.IOException;
+import java.net.ConnectException;
 import java.net.InetAddress;
+import java.net.SocketTimeoutException;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -78,6 +80,41 @@ abstract class Support {
 
     static HighwaterClient.Builder builder(String... urls) {
         return new HighwaterClient.Builder(Map.of(), null).nodes(urls).deadline(PATIENCE);
+    }
+
+    /** Returns a builder whose client never hedges, so that a test can hold an attempt back or count attempts. */
+    static HighwaterClient.Builder withoutHedging(Transport transport) {
+        return withHedgeDelay(PATIENCE.toMillis(), new HighwaterClient.Builder(Map.of(), transport));
+    }
+
+    /** Sets the hedge delay, and a deadline that does not expire. */
+    static HighwaterClient.Builder withHedgeDelay(long delay, HighwaterClient.Builder builder) {
+        builder.timing = new Timing(PATIENCE.toMillis(), delay);
+        return builder;
+    }
+
+    /** Returns a node's error that asks the client to retry after the given number of seconds. */
+    static Transport.Response retryable(String code, int retryAfter) {
+        return new Transport.Response(503, Map.of("retry-after", String.valueOf(retryAfter)),
+                "{\"code\":\"" + code + "\",\"outcome\":\"not_applied\"}");
+    }
+
+    static Transport.Response rejection(String code) {
+        return new Transport.Response(409, Map.of(), "{\"code\":\"" + code + "\",\"outcome\":\"not_applied\"}");
+    }
+
+    static Transport.NoResponse refusedConnection() {
+        return new Transport.NoResponse(false, new ConnectException("refused"), "");
+    }
+
+    static Transport.NoResponse lostResponse() {
+        return new Transport.NoResponse(true, new SocketTimeoutException(), Transport.TIMEOUT_HINT);
+    }
+
+    /** Plays a node that never responds. */
+    static Transport.Response hang(Attempt attempt) throws Transport.NoResponse {
+        FakeCluster.hang(attempt);
+        throw lostResponse();
     }
 
     static HttpTransport network() {
