@@ -8,8 +8,6 @@ import { type HttpResponse, LOOKUP_HINT, type NoResponse, TIMEOUT_HINT, type Tra
 
 /** The shortest timeout that a node accepts. */
 export const NODE_TIMEOUT_MIN_MS = 10;
-/** The time for the first attempt. It doubles with each attempt. */
-export const FIRST_BUDGET_MS = 1_000;
 /** The most time that the client allows for a response to arrive after the node's own timeout. */
 const MARGIN_MAX_MS = 250;
 const CONNECT_TIMEOUT_MAX_MS = 1_000;
@@ -23,8 +21,10 @@ export interface ApiRequest {
   readonly body?: JsonObject;
   readonly key?: string | undefined;
   readonly signal?: Signal | undefined;
-  /** The timeout to send to the node, if it is shorter than the attempt's budget. */
+  /** The timeout to send to the node, if it is shorter than the time left. */
   readonly nodeTimeoutMs?: number;
+  /** Whether another attempt of the same request is in flight. */
+  readonly isHedged?: boolean;
 }
 
 export interface Success extends HttpResponse {
@@ -40,19 +40,6 @@ export interface Failure {
   readonly status?: number;
   readonly problem?: Problem;
   readonly retryAfterMs?: number | undefined;
-}
-
-/** Returns the shortest useful attempt of a call that has `deadlineMs` in total. */
-export function shortestAttempt(deadlineMs: number): number {
-  return Math.min(Math.max(deadlineMs / 10, 2 * NODE_TIMEOUT_MIN_MS), FIRST_BUDGET_MS / 2);
-}
-
-/**
- * Returns the time for an attempt. Half of the time remains for a retry, unless both halves would be too short. That
- * also applies to a single URL, because a proxy may send the retry to another node.
- */
-export function attemptBudget(earlierAttempts: number, leftMs: number, shortestMs: number): number {
-  return leftMs / 2 < shortestMs ? leftMs : Math.min(FIRST_BUDGET_MS * 2 ** earlierAttempts, leftMs / 2);
 }
 
 /** Returns how long to leave a node alone after a failure. */
@@ -90,9 +77,9 @@ export class Sender {
   }
 
   /** Sends the request. If the node rejects the token and its file has a new one, the failure may be retried. */
-  async attempt(node: string, request: ApiRequest, budgetMs: number): Promise<Success | Failure> {
+  async attempt(node: string, request: ApiRequest, timeoutMs: number): Promise<Success | Failure> {
     const secret = this.#token.secret;
-    const result = classify(node, await this.send(node, request, budgetMs, secret));
+    const result = classify(node, await this.send(node, request, timeoutMs, secret));
     if (result.kind === "success" || result.problem?.code !== "unauthenticated") return result;
     const hint = secret
       ? "check that the token belongs to this cluster and has not expired or been revoked"
@@ -100,12 +87,13 @@ export class Sender {
     return { ...result, hint, kind: this.#token.reload(secret) ? "notApplied" : result.kind };
   }
 
-  /** Sends the request. The node's timeout is shorter than the budget, so that its own error arrives in time. */
-  async send(node: string, request: ApiRequest, budgetMs: number, secret?: string): Promise<HttpResponse | NoResponse> {
+  /** Sends the request. The node's timeout is shorter than `timeoutMs`, so that its own error arrives in time. */
+  async send(node: string, request: ApiRequest, timeoutMs: number, secret?: string): Promise<HttpResponse | NoResponse> {
     if (this.#closed) throw new Closed("the client is closed");
-    const nodeBudgetMs = budgetMs - Math.min(MARGIN_MAX_MS, budgetMs / 5);
-    const nodeTimeoutMs = Math.max(Math.min(nodeBudgetMs, request.nodeTimeoutMs ?? Infinity), NODE_TIMEOUT_MIN_MS);
-    const headers: Record<string, string> = {};
+    const usableMs = timeoutMs - Math.min(MARGIN_MAX_MS, timeoutMs / 5);
+    const nodeTimeoutMs = Math.max(Math.min(usableMs, request.nodeTimeoutMs ?? Infinity), NODE_TIMEOUT_MIN_MS);
+    // With either value, the node cancels the request if its connection closes.
+    const headers: Record<string, string> = { "highwater-hedged": String(request.isHedged ?? false) };
     if (secret !== undefined) headers.authorization = `Bearer ${secret}`;
     if (request.key !== undefined) headers["idempotency-key"] = request.key;
     if (request.body !== undefined) headers["content-type"] = "application/json";
@@ -114,7 +102,7 @@ export class Sender {
       url: `${node}${request.path}?timeout=${Math.floor(nodeTimeoutMs)}ms`,
       headers,
       body: request.body && JSON.stringify(request.body),
-      timeoutMs: budgetMs,
+      timeoutMs,
       connectTimeoutMs: this.#connectTimeoutMs,
       signal: request.signal,
     });

@@ -1,6 +1,6 @@
 // The public client, which validates arguments and connects the parts.
 
-import { type ApiRequest, Sender, type Success } from "./attempt.js";
+import { Sender, type Success } from "./attempt.js";
 import { Caller } from "./caller.js";
 import { keepAlive, now } from "./clock.js";
 import { CaFile, Token } from "./credentials.js";
@@ -32,6 +32,7 @@ import {
   trailingOptions,
 } from "./options.js";
 import { type Advanced, type Grant, type IdRange, type SequenceState, toAdvanced, toSequenceState } from "./results.js";
+import type { Call } from "./retry.js";
 import { Sequence } from "./sequence.js";
 import { type Bounds, DEFAULT_BOUNDS, toBounds } from "./sizer.js";
 import { Supply } from "./supply.js";
@@ -43,6 +44,10 @@ const RANGE_OPTIONS = ["rangeMin", "rangeMax", "maxAgeMs"];
 const CLIENT_OPTIONS = ["deadlineMs", "token", "tokenFile", "caFile", "clusterId", "onRefillError", ...RANGE_OPTIONS];
 
 type InternalOptions = ClientOptions & { [TRANSPORT]?: Transport };
+
+interface Change<T> extends Pick<Call<T>, "method" | "path" | "body" | "isUnchanged"> {
+  readonly convert: (body: JsonObject, hasUnknownAttempt: boolean) => T;
+}
 
 /** Returns a variable unless it is empty. A test with a fake cluster must not depend on its environment. */
 function fromEnvironment(options: InternalOptions, name: string): string | undefined {
@@ -85,7 +90,7 @@ export class Client {
     this.#bounds = toBounds(options, DEFAULT_BOUNDS);
     this.#fence = new Fence(clusterId === undefined ? undefined : checkClusterId(clusterId));
     this.#sender = createSender(nodes, options, deadlineMs);
-    const topology = new Topology(nodes, this.#sender, this.#fence, () => {
+    const topology = new Topology(nodes, this.#sender, this.#fence, deadlineMs, () => {
       for (const name of this.#handles.keys()) this.#dropBuffer(name);
     });
     this.#caller = new Caller(nodes, this.#sender, topology, deadlineMs);
@@ -130,7 +135,7 @@ export class Client {
   createSequence(name: string, settings?: SequenceSettings): Promise<SequenceState>;
   async createSequence(name: string, settings: SequenceSettings = {}, ...extra: unknown[]): Promise<SequenceState> {
     const path = sequencePath(checkName(name));
-    return this.#change(name, { method: "PUT", path, body: settingsBody(settings) }, toSequenceState, extra);
+    return this.#change(name, { method: "PUT", path, body: settingsBody(settings), convert: toSequenceState }, extra);
   }
 
   /** Returns a sequence's settings and state. */
@@ -146,14 +151,16 @@ export class Client {
   async advance(name: string, to: Integer, ...extra: unknown[]): Promise<Advanced> {
     const path = `${sequencePath(checkName(name))}/advance`;
     const body = { to: String(checkInteger("to", to, 0, ID_MAX)) };
-    return this.#change(name, { method: "POST", path, body }, toAdvanced, extra);
+    const isUnchanged = (response: Success) => response.body.changed === false;
+    return this.#change(name, { method: "POST", path, body, isUnchanged, convert: toAdvanced }, extra);
   }
 
   /** Retires a sequence, and discards this client's buffered ids of it. */
   retire(name: string, options: CallOptions | undefined): Promise<SequenceState>;
   retire(name: string): Promise<SequenceState>;
   async retire(name: string, ...extra: unknown[]): Promise<SequenceState> {
-    return this.#change(name, { method: "DELETE", path: sequencePath(checkName(name)) }, toSequenceState, extra);
+    const path = sequencePath(checkName(name));
+    return this.#change(name, { method: "DELETE", path, convert: toSequenceState }, extra);
   }
 
   /**
@@ -202,24 +209,25 @@ export class Client {
   }
 
   /** Sends a change, then discards the buffered ids unless the sequence is certainly unchanged. */
-  async #change<T>(name: string, request: ApiRequest, convert: (body: JsonObject) => T, extra: unknown[]): Promise<T> {
+  async #change<T>(name: string, { convert, ...request }: Change<T>, extra: unknown[]): Promise<T> {
     const options = trailingOptions(extra);
     const { signal } = options;
-    let mayHaveChanged = false;
+    let hasChanged = false;
+    let hasUnknownAttempt = false;
     let wasSent = false;
     const onSend = () => (wasSent = true);
-    const onUnknown = () => (mayHaveChanged = true);
+    const onUnknown = () => (hasUnknownAttempt = true);
     const parse = ({ status, body }: Success): T => {
-      mayHaveChanged ||= request.method !== "PUT" || status === 201;
+      hasChanged = request.method !== "PUT" || status === 201;
       // Another client may have just created the sequence.
       this.#handles.get(name)?.supply.forgetFailure();
-      return convert(body);
+      return convert(body, hasUnknownAttempt);
     };
     const call = { ...request, signal, parse, onSend, onUnknown };
     try {
       return await this.#run(options, ({ until }) => this.#caller.call(call, until));
     } finally {
-      if (mayHaveChanged || (wasSent && signal?.aborted)) this.#dropBuffer(name);
+      if (hasChanged || hasUnknownAttempt || (wasSent && signal?.aborted)) this.#dropBuffer(name);
     }
   }
 }

@@ -92,10 +92,6 @@ export function setTimer(delayMs: number, expire: () => void): () => void {
   return () => cancel();
 }
 
-export function sleep(delayMs: number): Promise<void> {
-  return new Promise((resolve) => setTimer(delayMs, resolve));
-}
-
 const active = { callers: 0, requests: 0 };
 let anchor: NodeJS.Timeout | undefined;
 

@@ -4,7 +4,8 @@ import type { Sender } from "./attempt.js";
 import { isObject, type JsonObject } from "./json.js";
 import { type Nodes, parseNodeUrl } from "./nodes.js";
 
-const PROBE_TIMEOUT_MS = 2_000;
+/** The probe runs in the background, so it may take longer than a short deadline. */
+const PROBE_TIMEOUT_MIN_MS = 2_000;
 
 function isLoopback(node: string): boolean {
   return /^(localhost|127\.\d+\.\d+\.\d+|\[::1\])$/.test(new URL(node).hostname);
@@ -22,14 +23,20 @@ function memberUrl(nodes: Nodes, member: JsonObject): string | undefined {
  * Learns the members in a response to `GET /v1/cluster`, unless the client is behind a reverse proxy. That is the case
  * if a configured URL has a path prefix, or if the responding node is unreachable at its advertised address.
  */
-export async function learnMembers(nodes: Nodes, sender: Sender, cluster: JsonObject): Promise<void> {
+export async function learnMembers(
+  nodes: Nodes,
+  sender: Sender,
+  cluster: JsonObject,
+  deadlineMs: number,
+): Promise<void> {
   if (!Array.isArray(cluster.members) || nodes.configured.some((node) => new URL(node).pathname !== "/")) return;
   const members = cluster.members.filter(isObject);
   const responder = members.find((member) => member.id === cluster.node);
   const advertised = responder && memberUrl(nodes, responder);
   if (advertised !== undefined && !nodes.known.includes(advertised)) {
+    const timeoutMs = Math.max(deadlineMs, PROBE_TIMEOUT_MIN_MS);
     // The probe carries no token, because the address may belong to another server.
-    const response = await sender.send(advertised, { method: "GET", path: "/livez" }, PROBE_TIMEOUT_MS);
+    const response = await sender.send(advertised, { method: "GET", path: "/livez" }, timeoutMs);
     if ("cause" in response || response.headers["highwater-node"] !== String(cluster.node)) return;
   }
   nodes.learn(members.flatMap((member) => memberUrl(nodes, member) ?? []));

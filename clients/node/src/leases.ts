@@ -1,16 +1,19 @@
 // Leases ranges through the fence, and shrinks a refill until it fits the limits of the sequence and the quotas.
 
 import type { Success } from "./attempt.js";
-import type { Call, Caller } from "./caller.js";
+import type { Caller } from "./caller.js";
 import { now } from "./clock.js";
-import { isTransient, type Problem, Refused } from "./errors.js";
+import { isTransient, type Problem, Refused, Unavailable, UnknownOutcome } from "./errors.js";
 import type { Fence } from "./fence.js";
 import { Keys } from "./keys.js";
 import { Grant, type SequenceState, toSequenceState } from "./results.js";
+import type { Call } from "./retry.js";
 import type { Topology } from "./topology.js";
 
 /** The divisor for a lease that competes with other workers for a rate quota. */
 const CONTENDED_DIVISOR = 4;
+/** The errors that a smaller lease may avoid. */
+const SIZE_CODES = new Set(["quota", "invalid_count", "exhausted"]);
 
 export interface Refill {
   readonly count: number;
@@ -18,14 +21,16 @@ export interface Refill {
   readonly isAbandoned: () => boolean;
   /** Runs before each lease request. */
   readonly onSend: () => void;
+  /** Receives each error response. */
+  readonly onProblem: (problem: Problem) => void;
   /** Receives the largest lease that the cluster allows. */
   readonly onLimit: (count: number) => void;
 }
 
-/** The deadline and the signal of a call. */
-export type Limits = Pick<Call<unknown>, "signal"> & { readonly until: number };
+/** The deadline and the signal of a call, and the observer of its error responses. */
+export type Limits = Pick<Call<unknown>, "signal" | "onProblem"> & { readonly until: number };
 
-type LeaseControls = Limits & Pick<Call<unknown>, "key" | "yieldsTo" | "isAbandoned" | "onSend">;
+type LeaseControls = Limits & Pick<Call<unknown>, "key" | "yieldsTo" | "isAbandoned" | "onSend" | "onUnknown">;
 
 export function sequencePath(name: string): string {
   return `/v1/sequences/${name}`;
@@ -45,9 +50,9 @@ export class Leases {
     this.#topology = topology;
   }
 
-  show(name: string, { until, signal }: Limits): Promise<SequenceState> {
+  show(name: string, { until, signal, onProblem }: Limits): Promise<SequenceState> {
     const parse = ({ body }: Success) => toSequenceState(body);
-    return this.#caller.call({ method: "GET", path: sequencePath(name), parse, signal }, until);
+    return this.#caller.call({ method: "GET", path: sequencePath(name), parse, signal, onProblem }, until);
   }
 
   /** Separates later leases from those of any copy of this process. */
@@ -102,19 +107,32 @@ export class Leases {
 
   /** Leases `refill.count` ids, or fewer if a limit, a quota or the end of the sequence requires it. */
   async refill(name: string, refill: Refill): Promise<Grant> {
-    const { until, isAbandoned, onSend } = refill;
+    let hasUnknownAttempt = false;
+    try {
+      return await this.#shrinkUntilGranted(name, refill, () => (hasUnknownAttempt = true));
+    } catch (error) {
+      if (!hasUnknownAttempt || !(error instanceof Refused || error instanceof Unavailable)) throw error;
+      const message = `an earlier attempt may have been applied, and the last one failed: ${error.message}`;
+      throw new UnknownOutcome(message, error.problem);
+    }
+  }
+
+  async #shrinkUntilGranted(name: string, refill: Refill, onUnknown: () => void): Promise<Grant> {
+    const { until, isAbandoned, onSend, onProblem } = refill;
     let { count } = refill;
-    // A smaller lease is better than a wait if this one exceeds a second's quota, or if others used the quota first.
     const yieldsTo = (problem: Problem, earlierFailures: number): boolean => {
+      if (count === 1) return false;
+      if (!problem.retryable) return SIZE_CODES.has(problem.code);
+      // A smaller lease is better than a wait if this one exceeds a second's quota, or if others used the quota first.
       const rate = quotaRate(problem);
-      return rate !== undefined && count > 1 && (rate < count || earlierFailures > 0);
+      return rate !== undefined && (rate < count || earlierFailures > 0);
     };
     for (;;) {
       try {
-        return await this.#lease(name, count, { until, isAbandoned, onSend, yieldsTo });
+        return await this.#lease(name, count, { until, isAbandoned, onSend, onProblem, onUnknown, yieldsTo });
       } catch (error) {
         const problem = error instanceof Refused && count > 1 ? error.problem : undefined;
-        if (!problem || !["quota", "invalid_count", "exhausted"].includes(problem.code)) throw error;
+        if (!problem || !SIZE_CODES.has(problem.code)) throw error;
         // Every result is below `count`, so the loop ends.
         count = problem.code === "quota" ? fitQuota(problem, count, refill) : await this.#fit(name, count, refill);
         if (count === 0) throw error;

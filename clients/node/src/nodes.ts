@@ -56,12 +56,17 @@ export class Nodes {
     return usable.length > 0 ? usable : this.#known;
   }
 
-  /** Moves a node that failed to the end of the order. */
+  /** Moves a node that served a call to the front of the order. */
+  prefer(node: string): void {
+    if (this.#known.indexOf(node) > 0) this.#known = [node, ...this.#known.filter((other) => other !== node)];
+  }
+
+  /** Moves a node that failed or is silent to the end of the order. */
   demote(node: string): void {
     if (this.#known.includes(node)) this.#known = [...this.#known.filter((other) => other !== node), node];
   }
 
-  /** Replaces the list of nodes that belong to another cluster. */
+  /** Replaces the list of nodes that belong to another cluster or wait for a restore. */
   exclude(nodes: readonly string[]): void {
     this.#excluded = nodes;
   }

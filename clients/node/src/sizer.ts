@@ -36,16 +36,23 @@ function clamp(value: number, min: number, max: number): number {
 
 export class Sizer {
   readonly #bounds: Bounds;
-  readonly #durationMs: number;
+  /** How long a range can be used before it must be renewed. */
+  readonly #usableMs: number;
   #size = FIRST_SIZE;
-  #idsPerMs = 0;
+  /** The rate of the last measurement, if there was one. */
+  #idsPerMs: number | undefined;
   /** The start of the current measurement, and the total number of ids used by then. */
   #mark: { readonly time: number; readonly used: number } | undefined;
   #limit = { count: Infinity, expires: 0 };
 
   constructor(bounds: Bounds) {
     this.#bounds = bounds;
-    this.#durationMs = Math.min(RANGE_DURATION_MS, bounds.maxAgeMs * USABLE_AGE_FRACTION);
+    this.#usableMs = bounds.maxAgeMs * USABLE_AGE_FRACTION;
+  }
+
+  /** Whether calls are so rare that a range would expire before the next one. */
+  get isQuiet(): boolean {
+    return this.#usableMs !== Infinity && this.#idsPerMs !== undefined && this.#idsPerMs * this.#usableMs < 1;
   }
 
   /** Adapts the size to the rate since the last measurement. `used` is the total number of ids used so far. */
@@ -54,10 +61,17 @@ export class Sizer {
     if (this.#mark) {
       this.#idsPerMs = (used - this.#mark.used) / Math.max(time - this.#mark.time, 0.001);
       // The size at most doubles, so that a burst is not mistaken for a sustained rate.
-      this.#size = Math.floor(clamp(this.#idsPerMs * this.#durationMs, this.#size / 2, this.#size * 2));
+      this.#size = Math.floor(Math.min(this.#targetSize(this.#idsPerMs), this.#size * 2));
     }
     this.#mark = { time, used };
     this.#size = this.count(0);
+  }
+
+  #targetSize(idsPerMs: number): number {
+    const wanted = idsPerMs * RANGE_DURATION_MS;
+    if (this.#usableMs === Infinity) return Math.max(wanted, this.#size / 2);
+    // Ids beyond those that callers use in time would expire, so the minimum does not apply to them.
+    return Math.min(Math.max(wanted, this.#bounds.min), idsPerMs * this.#usableMs);
   }
 
   /** Drops the current measurement, because the usage during an outage does not reflect demand. */
@@ -69,7 +83,8 @@ export class Sizer {
   count(missing: number): number {
     const limit = uptime() < this.#limit.expires ? this.#limit.count : Infinity;
     if (this.#bounds.maxAgeMs === 0) return Math.min(missing, this.#bounds.max, limit);
-    return Math.min(clamp(Math.max(this.#size, missing), this.#bounds.min, this.#bounds.max), limit);
+    const min = this.#usableMs === Infinity ? this.#bounds.min : 1;
+    return Math.min(clamp(Math.max(this.#size, missing), min, this.#bounds.max), limit);
   }
 
   /** Records that the cluster allows at most `count` ids in one lease. */
@@ -80,6 +95,7 @@ export class Sizer {
 
   /** Returns the number of buffered ids at which to refill after a range of `count` ids. */
   lowWater(count: number): number {
-    return Math.floor(Math.max(count, this.#idsPerMs * this.#durationMs) * REFILL_FRACTION);
+    const durationMs = Math.min(RANGE_DURATION_MS, this.#usableMs);
+    return Math.floor(Math.max(count, (this.#idsPerMs ?? 0) * durationMs) * REFILL_FRACTION);
   }
 }

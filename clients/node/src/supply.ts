@@ -10,7 +10,8 @@ import { inspect } from "node:util";
 
 import { IdBuffer } from "./buffer.js";
 import { keepAlive, now, uptime, withJitter } from "./clock.js";
-import { Closed, Fenced, isTransient, Refused, RepeatedIds, Unavailable } from "./errors.js";
+import { Closed, Fenced, HighwaterError, isTransient, Refused, RepeatedIds, Unavailable } from "./errors.js";
+import { LastProblem } from "./last-problem.js";
 import type { Leases } from "./leases.js";
 import type { CallOptions, ClientOptions } from "./options.js";
 import type { IdRange } from "./results.js";
@@ -32,6 +33,7 @@ export class Supply {
   readonly #onError: ClientOptions["onRefillError"];
   readonly #waiters: Waiters;
   readonly #limitsAge: boolean;
+  readonly #lastProblem = new LastProblem();
   #sizer: Sizer;
   #lowWater = 0;
   /** The uptime when the latest call began. It stays 0 without `maxAgeMs`, so that a call reads no clock. */
@@ -61,7 +63,7 @@ export class Supply {
     this.#deadlineMs = deadlineMs;
     this.#onError = onError;
     this.#waiters = new Waiters(deadlineMs, {
-      timeoutError: () => this.#timeoutError(),
+      timeoutError: ({ problemBefore }) => this.#lastProblem.explain(this.#timeoutError(), problemBefore),
       onLeave: () => this.#settle(() => undefined),
     });
     this.#sizer = new Sizer(bounds);
@@ -80,10 +82,11 @@ export class Supply {
     return this.buffer.size >= count && this.#waiters.demand === 0 && !this.#closed;
   }
 
-  /** Begins a refill if the buffer is low or about to expire. */
+  /** Begins a refill if the buffer is low or about to expire, unless the new range would expire unused. */
   refillIfLow(): void {
     const isLow = this.buffer.size <= this.#lowWater && !this.buffer.hasSpare;
-    if (isLow || (this.#limitsAge && this.#latestCall >= this.#renewAt)) this.#prefetch();
+    const isDue = isLow || (this.#limitsAge && this.#latestCall >= this.#renewAt);
+    if (isDue && !this.#sizer.isQuiet) this.#prefetch();
   }
 
   /** Begins a refill for later calls, unless one is in flight or has just failed. */
@@ -97,7 +100,9 @@ export class Supply {
       this.checkOpen();
       const serve = () => resolve(take(this.buffer));
       const began = this.#latestCall;
-      this.#waiters.push({ count, signal, began, refillsBefore: this.#refills, serve, reject }, deadlineMs);
+      const refillsBefore = this.#refills;
+      const problemBefore = this.#lastProblem.problem;
+      this.#waiters.push({ count, signal, began, refillsBefore, problemBefore, serve, reject }, deadlineMs);
       if (!this.#refill) this.#beginRefill();
     });
   }
@@ -118,6 +123,7 @@ export class Supply {
   forgetFailure(): void {
     this.#failure = undefined;
     this.#refillAfter = 0;
+    this.#lastProblem.resolve();
   }
 
   discard(): IdRange[] {
@@ -184,6 +190,7 @@ export class Supply {
       until: now() + Math.max(this.#deadlineMs, this.#waiters.latestDeadline - now()) * REFILL_DEADLINE_FRACTION,
       isAbandoned: () => this.#closed || !isCurrent(),
       onSend: () => (this.#sentRefill = number),
+      onProblem: (problem) => (isCurrent() ? this.#lastProblem.record(problem) : undefined),
       onLimit: (count) => sizer.limit(count),
     });
     this.#refill = lease.then(
@@ -222,13 +229,16 @@ export class Supply {
     this.#failure = error;
     this.#refillAfter = uptime() + withJitter(REFILL_PAUSE_MS);
     this.#sizer.skipMeasurement();
+    // The error may come from the check of the node list, whose responses the refill does not see.
+    if (error instanceof HighwaterError && error.problem) this.#lastProblem.record(error.problem);
     if (error instanceof Refused && error.code === "retired") this.buffer.drain();
     // A caller that arrived during this refill gets another one, because the error may predate its call.
     const receivesError = (waiter: Waiter) => waiter.refillsBefore < this.#refills || error instanceof Fenced;
     const { first } = this.#waiters;
     if (!first || !receivesError(first)) this.#notify(error);
     if (this.#unreported) return this.#report(this.#unreported);
-    this.#settle((waiter) => (receivesError(waiter) ? error : undefined));
+    const errorFor = ({ problemBefore }: Waiter) => this.#lastProblem.explain(error, problemBefore);
+    this.#settle((waiter) => (receivesError(waiter) ? errorFor(waiter) : undefined));
     if (this.#waiters.first) this.#beginRefill();
   }
 

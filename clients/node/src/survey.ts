@@ -1,17 +1,11 @@
 // Queries all nodes concurrently for their cluster, and decides how long to wait for slow ones.
 
-import {
-  attemptBudget,
-  backoff,
-  type Failure,
-  moreInformative,
-  type Sender,
-  shortestAttempt,
-  type Success,
-} from "./attempt.js";
+import { backoff, type Failure, moreInformative, NODE_TIMEOUT_MIN_MS, type Sender, type Success } from "./attempt.js";
 import { now, setTimer, withJitter } from "./clock.js";
 import type { ClusterIdentity } from "./fence.js";
+import { Attempts } from "./hedging.js";
 import { integerField, type JsonObject, stringField } from "./json.js";
+import { TIMEOUT_HINT } from "./transport.js";
 
 /** How long to wait for the other nodes after the first response, and after a majority agrees. */
 const WAIT_MAX_MS = 3_000;
@@ -28,11 +22,16 @@ export interface Member extends ClusterIdentity {
 
 /**
  * The latest result from one node. A `slow` node is running but has not reported its cluster yet. An `anonymous` one
- * does not serve the route, like a proxy that forwards only leases.
+ * does not serve the route, like a proxy that forwards only leases. A `waiting` one was restored and grants nothing
+ * yet, so an unpinned client ignores its cluster.
  */
 export type Report =
   | Member
-  | { readonly state: "slow" | "down" | "anonymous" | "unauthenticated"; readonly node: string; failure?: Failure };
+  | {
+      readonly state: "slow" | "down" | "anonymous" | "waiting" | "unauthenticated";
+      readonly node: string;
+      readonly failure?: Failure;
+    };
 
 export interface Survey {
   readonly reports: readonly Report[];
@@ -41,20 +40,23 @@ export interface Survey {
   readonly lastFailure: Failure | undefined;
 }
 
-export function toReport(node: string, result: Success | Failure): Report {
+export function toReport(node: string, result: Success | Failure, pinned: string | undefined): Report {
   if (result.kind === "success") {
     const { body } = result;
+    if (pinned === undefined && typeof body.restore_wait === "string") return { state: "waiting", node };
     try {
       return { state: "member", node, body, cluster: stringField(body, "cluster"), epoch: integerField(body, "epoch") };
     } catch {
       return { state: "anonymous", node };
     }
   }
-  const { kind, problem, status = 0 } = result;
+  const { kind, problem, hint, status = 0 } = result;
   if (kind === "rejected") {
     return { state: problem?.code === "unauthenticated" ? "unauthenticated" : "anonymous", node, failure: result };
   }
   if (problem || status === 408 || status === 429) return { state: "slow", node };
+  // The node accepted the connection, so it has not stopped.
+  if (kind === "unknown" && hint === TIMEOUT_HINT) return { state: "slow", node };
   return { state: status >= 200 && status < 500 ? "anonymous" : "down", node };
 }
 
@@ -72,14 +74,15 @@ export function survey(sender: Sender, nodes: readonly string[], pinned: string 
   // Most of the time must remain for the call itself.
   const waitMs = Math.min(WAIT_MAX_MS, (until - now()) / 3);
   const shortWaitMs = Math.min(WAIT_WITH_MAJORITY_MS, waitMs);
-  const shortestMs = shortestAttempt(until - now());
+  // Probes time out just before the survey, so that it can report what they were waiting for.
+  const deadline = { until: until - NODE_TIMEOUT_MIN_MS, totalMs: until - now() };
+  const over = new AbortController();
   const timers: (() => void)[] = [];
   let lastFailure: Failure | undefined;
-  let isOver = false;
 
   return new Promise<Survey>((resolve, reject) => {
     const finish = (): void => {
-      isOver = true;
+      over.abort();
       for (const cancel of timers) cancel();
       resolve({ reports, isConclusive: reports.some(isUsable) || !reports.some(isPending), lastFailure });
     };
@@ -88,34 +91,36 @@ export function survey(sender: Sender, nodes: readonly string[], pinned: string 
       if (!reports.some(hasResponse ? ({ state }) => state === "slow" : isPending)) finish();
       else if (hasResponse) timers.push(setTimer(hasMajority(reports) ? shortWaitMs : waitMs, finish));
     };
-    const poll = (node: string, index: number): void => {
-      let attempts = 0;
-      let isSettled = false;
-      let cancelNext: (() => void) | undefined;
-      const probeAfter = (delayMs: number): void => {
-        cancelNext?.();
-        cancelNext = setTimer(delayMs, () => isSettled || probe().catch(reject));
-      };
-      const probe = async (): Promise<void> => {
-        // A probe outlasts the wait for slow nodes, so that a slow node is not mistaken for a stopped one. The next
-        // probe overlaps it, because a proxy may have sent this one to a frozen node.
-        const leftMs = until - now();
-        probeAfter(attemptBudget(attempts++, leftMs, shortestMs));
-        const result = await sender.attempt(node, CLUSTER_REQUEST, Math.min(WAIT_MAX_MS + 1_000, leftMs * 0.9));
-        if (isOver || isSettled) return;
-        const report = toReport(node, result);
-        reports[index] = report;
-        isSettled = !isPending(report);
-        if (result.kind !== "success" && !isSettled) {
-          lastFailure = moreInformative(lastFailure, result);
-          probeAfter(withJitter(backoff(result, attempts - 1)));
+    // A slow probe is hedged, because a proxy may have sent it to a frozen node.
+    const poll = async (probes: Attempts, node: string, index: number): Promise<void> => {
+      let failures = 0;
+      let notBefore = 0;
+      probes.start(node);
+      for (;;) {
+        const startAt = Math.max(probes.hedgeAt, notBefore);
+        const mayRetry = Math.max(startAt, now()) < probes.lastStart;
+        const ended = await probes.next(mayRetry ? startAt : undefined);
+        if (over.signal.aborted) return;
+        if (!ended) {
+          if (!mayRetry) return;
+          probes.start(node);
+          continue;
         }
+        const { result } = ended;
+        const report = toReport(node, result, pinned);
+        reports[index] = report;
+        if (result.kind === "success" || !isPending(report)) return review();
+        lastFailure = moreInformative(lastFailure, result);
+        notBefore = now() + withJitter(backoff(result, failures++));
         review();
-      };
-      timers.push(() => cancelNext?.());
-      probe().catch(reject);
+      }
     };
-    nodes.forEach(poll);
+    nodes.forEach((node, index) => {
+      const probes = new Attempts(sender, { ...CLUSTER_REQUEST, signal: over.signal }, deadline);
+      poll(probes, node, index)
+        .catch(reject)
+        .finally(() => probes.cancel());
+    });
     timers.push(setTimer(until - now(), finish));
   });
 }

@@ -2,8 +2,9 @@
 
 import { inspect } from "node:util";
 
+import { onAbort } from "./cancel.js";
 import { Client } from "./client.js";
-import { sleep } from "./clock.js";
+import { setTimer } from "./clock.js";
 import { FAKE_CLUSTER_ID, FakeState } from "./fake-state.js";
 import type { ClientOptions } from "./options.js";
 import { type HttpRequest, type HttpResponse, type NoResponse, TRANSPORT, type Transport } from "./transport.js";
@@ -16,6 +17,19 @@ const FAULTS = ["unreachable", "answersLost", "notAnswered"] as const;
  * - `notAnswered`: requests hang and are never applied.
  */
 export type FakeFault = (typeof FAULTS)[number];
+
+/** Resolves when the request times out or is aborted. */
+function hang({ timeoutMs, signal }: HttpRequest): Promise<void> {
+  return new Promise((resolve) => {
+    const finish = (): void => {
+      cancelTimer();
+      unsubscribe?.();
+      resolve();
+    };
+    const cancelTimer = setTimer(timeoutMs, finish);
+    const unsubscribe = signal && onAbort(signal, finish);
+  });
+}
 
 /** An in-memory cluster. It replaces only the network, so buffers, retries and keys work as in production. */
 export class FakeCluster {
@@ -49,7 +63,7 @@ export class FakeCluster {
     // The check of the node list is exempt, so that a fault has the same effect on a client's first call as on others.
     if (fault === null || request.url.includes("/v1/cluster?")) return this.#state.handle(request);
     if (fault === "answersLost") this.#state.handle(request);
-    if (fault === "notAnswered") await sleep(request.timeoutMs);
+    if (fault === "notAnswered") await hang(request);
     const hint = "call setFault(null) to restore the fake cluster";
     return { sent: fault !== "unreachable", cause: `injected fault: ${fault}`, hint };
   }

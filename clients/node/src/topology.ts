@@ -22,6 +22,7 @@ export class Topology {
   readonly #nodes: Nodes;
   readonly #sender: Sender;
   readonly #fence: Fence;
+  readonly #deadlineMs: number;
   readonly #onMismatch: () => void;
   #status: Status = "due";
   #check: Promise<void> | undefined;
@@ -32,10 +33,11 @@ export class Topology {
   #refreshAfter = 0;
 
   /** `onMismatch` runs if a check finds that the buffered ids may come from the wrong cluster. */
-  constructor(nodes: Nodes, sender: Sender, fence: Fence, onMismatch: () => void) {
+  constructor(nodes: Nodes, sender: Sender, fence: Fence, deadlineMs: number, onMismatch: () => void) {
     this.#nodes = nodes;
     this.#sender = sender;
     this.#fence = fence;
+    this.#deadlineMs = deadlineMs;
     this.#onMismatch = onMismatch;
   }
 
@@ -63,21 +65,22 @@ export class Topology {
   }
 
   /** Records that `node` served a call, and refreshes the node list in the background if that is due. */
-  noteSuccess(node: string, deadlineMs: number): void {
+  noteSuccess(node: string): void {
     if (uptime() < this.#refreshAfter || this.#status === "due") return;
     this.#scheduleRefresh();
-    if (this.#status === "confirmed") this.#discover(node, deadlineMs).catch(ignore);
-    else this.#sharedCheck(now() + deadlineMs).catch(ignore);
+    if (this.#status === "confirmed") this.#discover(node).catch(ignore);
+    else this.#sharedCheck(now() + this.#deadlineMs).catch(ignore);
   }
 
   #scheduleRefresh(): void {
     this.#refreshAfter = uptime() + (this.#status === "confirmed" ? DISCOVERY_INTERVAL_MS : CHECK_INTERVAL_MS);
   }
 
-  async #discover(node: string, deadlineMs: number): Promise<void> {
-    const report = toReport(node, await this.#sender.attempt(node, CLUSTER_REQUEST, deadlineMs));
+  async #discover(node: string): Promise<void> {
+    const result = await this.#sender.attempt(node, CLUSTER_REQUEST, this.#deadlineMs);
+    const report = toReport(node, result, this.#fence.pinned);
     if (report.state === "member" && !this.#fence.conflict(report)) {
-      await learnMembers(this.#nodes, this.#sender, report.body);
+      await learnMembers(this.#nodes, this.#sender, report.body, this.#deadlineMs);
     }
   }
 
@@ -107,17 +110,20 @@ export class Topology {
     const selected = this.#select(members, reports);
     if (selected) {
       this.#fence.bind(selected.node, selected);
-      learnMembers(this.#nodes, this.#sender, selected.body).catch(ignore);
+      learnMembers(this.#nodes, this.#sender, selected.body, this.#deadlineMs).catch(ignore);
     } else {
       // A wiped node rejects every token, so a rejection is final only if no node accepts the token.
       const rejection = reports.find((report) => report.state === "unauthenticated");
       if (rejection?.state === "unauthenticated" && rejection.failure) throw refused(rejection.failure);
     }
     const foreign = members.filter(({ cluster }) => cluster !== selected?.cluster);
-    this.#nodes.exclude(foreign.map(({ node }) => node));
+    // Without another cluster, calls must reach a waiting node to report its error and to notice when it is ready.
+    const waiting = selected ? reports.filter(({ state }) => state === "waiting") : [];
+    const excluded = [...foreign, ...waiting].map(({ node }) => node);
+    this.#nodes.exclude(excluded);
     for (const { node, state } of reports) if (state !== "member") this.#nodes.demote(node);
     const isComplete = reports.every(({ state }) => state === "member" || state === "anonymous");
-    const isFinal = foreign.length === 0 && (isComplete || 2 * members.length > reports.length);
+    const isFinal = excluded.length === 0 && (isComplete || 2 * members.length > reports.length);
     this.#status = isFinal ? "confirmed" : "provisional";
     this.#isFenced = false;
     this.#scheduleRefresh();

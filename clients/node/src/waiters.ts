@@ -5,6 +5,7 @@
 
 import { onAbort } from "./cancel.js";
 import { keepAlive, now, setTimer } from "./clock.js";
+import type { Problem } from "./errors.js";
 import type { Signal } from "./options.js";
 
 export interface Waiter {
@@ -14,6 +15,8 @@ export interface Waiter {
   readonly began: number;
   /** The number of refills that had begun when the caller arrived. */
   readonly refillsBefore: number;
+  /** The latest error response to a refill when the caller arrived. */
+  readonly problemBefore: Problem | undefined;
   /** Takes the ids from the buffer and resolves the call. */
   readonly serve: () => void;
   readonly reject: (error: unknown) => void;
@@ -31,7 +34,7 @@ interface Entry {
 
 export interface WaiterEvents {
   /** Returns the error for a caller whose deadline has passed. */
-  readonly timeoutError: () => unknown;
+  readonly timeoutError: (waiter: Waiter) => unknown;
   /** Runs after a caller has left without ids, which may unblock those behind it. */
   readonly onLeave: () => void;
 }
@@ -72,7 +75,7 @@ export class Waiters {
       this.#release = keepAlive();
     }
     if (deadlineMs === undefined) this.#cancelSharedTimer ??= setTimer(this.#deadlineMs, () => this.#expire());
-    else entry.cancelTimer = setTimer(deadlineMs, () => this.#leave(entry, this.#events.timeoutError()));
+    else entry.cancelTimer = setTimer(deadlineMs, () => this.#leave(entry, this.#events.timeoutError(waiter)));
     if (signal) entry.unsubscribe = onAbort(signal, () => this.#leave(entry, signal.reason));
   }
 
@@ -107,14 +110,13 @@ export class Waiters {
   #expire(): void {
     this.#cancelSharedTimer = undefined;
     const time = now();
-    const error = this.#events.timeoutError();
     for (let entry = this.#first; entry; entry = entry.next) {
       if (entry.cancelTimer || entry.hasLeft) continue;
       if (entry.until > time) {
         this.#cancelSharedTimer = setTimer(entry.until - time, () => this.#expire());
         return;
       }
-      this.#leave(entry, error);
+      this.#leave(entry, this.#events.timeoutError(entry.waiter));
     }
   }
 }

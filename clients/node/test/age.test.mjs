@@ -23,18 +23,59 @@ async function open(t, maxAgeMs, settings = {}) {
   return { clock, cluster, client, photos: client.sequence("photos") };
 }
 
+async function takeSteadily(sequence, count, intervalMs) {
+  for (let call = 0; call < count; call++) {
+    time += intervalMs;
+    await sequence.nextId();
+    await nextTurn();
+  }
+}
+
 test("expired ids become a gap, also for a call that does not wait", async (t) => {
   const { photos } = await open(t, 1_000);
   await photos.nextId();
 
   time += 1_000;
-  assert.equal(await photos.nextId(), 101n);
-  time += 1_000;
   assert.equal(photos.tryNextId(), undefined);
   await nextTurn();
+  time += 1_000;
 
-  // The range has shrunk, because dropped ids are not usage.
-  assert.equal(photos.tryNextId(), 151n);
+  // The range has shrunk to 1 id, because dropped ids are not usage.
+  assert.equal(await photos.nextId(), 102n);
+});
+
+test("a quiet worker leases one id per call, and its ranges grow again in a burst", async (t) => {
+  const { cluster, photos } = await open(t, 1_000);
+  await photos.nextId();
+
+  for (const id of ids(101, 5)) {
+    time += 2_000;
+    assert.equal(await photos.nextId(), id);
+    await nextTurn();
+  }
+  assert.equal(cluster.leases, 6);
+
+  await takeSteadily(photos, 500, 1);
+  assert.ok(cluster.leases < 20, String(cluster.leases));
+});
+
+test("the minimum size does not apply to ids that would expire", async (t) => {
+  const { client } = await open(t, 1_000);
+  await client.createSequence("albums");
+
+  await takeSteadily(client.sequence("albums", { rangeMin: 30_000 }), 500, 10);
+
+  assert.ok((await client.show("albums")).high < 700n);
+});
+
+test("ranges reach the minimum size if the limit is long enough", async (t) => {
+  const { client } = await open(t, 3_600_000);
+  await client.createSequence("albums");
+  const albums = client.sequence("albums", { rangeMin: 300 });
+
+  await takeSteadily(albums, 290, 1_000);
+
+  assert.equal(albums.discard().at(-1).count, 300);
 });
 
 test("a steady caller never waits, and leaves small gaps", async (t) => {

@@ -15,18 +15,6 @@ test("the check of the node list does not wait for a probe that hangs", async (t
   assert.equal((await inMemory(t, "proxy:1", () => responses.shift()).lease("photos")).first, 1n);
 });
 
-test("attempts at a single URL leave time for retries", async (t) => {
-  const budgets = [];
-  const client = inMemory(t, "proxy:1", ({ method, timeoutMs }) => {
-    if (method === "GET") return [200, CLUSTER];
-    return budgets.push(timeoutMs) < 3 ? [502, {}] : [201, GRANT];
-  });
-
-  await client.lease("photos");
-
-  assert.deepEqual(budgets, [1_000, 2_000, 4_000]);
-});
-
 test("a lookup that outlives its attempts serves the next connection only", async (t) => {
   const url = await serve(t, ({ method }, response) => {
     response.writeHead(200, { connection: "close" }).end(JSON.stringify(method === "GET" ? CLUSTER : GRANT));

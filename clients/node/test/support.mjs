@@ -48,14 +48,19 @@ export function connect(t, urls, options = {}) {
   return client;
 }
 
+/** Returns a client that uses `transport` instead of the network. */
+export function withTransport(t, urls, transport, options = {}) {
+  const { TRANSPORT } = createRequire(createRequire(import.meta.url).resolve("highwater-client"))("./transport.js");
+  return connect(t, urls, { ...options, [TRANSPORT]: transport });
+}
+
 /** Returns a client without a network. `respond(request)` returns the status, body and headers of each response. */
 export function inMemory(t, urls, respond) {
-  const { TRANSPORT } = createRequire(createRequire(import.meta.url).resolve("highwater-client"))("./transport.js");
   const send = async (request) => {
     const [status, body, headers = {}] = await respond(request);
     return { status, headers, text: JSON.stringify(body) };
   };
-  return connect(t, urls, { [TRANSPORT]: { send, close() {} } });
+  return withTransport(t, urls, { send, close() {} });
 }
 
 /** Starts a cluster of one node. `access` holds the CLI options that reach it. */

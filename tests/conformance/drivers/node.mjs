@@ -40,7 +40,8 @@ const operations = {
     return { first: String(first), last: String(last) };
   },
   async advance({ to }) {
-    await client.advance(name, BigInt(to));
+    const { changed } = await client.advance(name, BigInt(to));
+    return { changed };
   },
   async retire() {
     await client.retire(name);

@@ -10,7 +10,9 @@ from node_package import SOURCE
 from tools import MODULES, ROOT, TSC, run
 
 # The files that start no node. Each class runs a part of the suite, so that it stays short.
-WITHOUT_NODES = {f"{name}.test.mjs" for name in ("age", "buffer", "calls", "clock", "input", "network", "responses")}
+WITHOUT_NODES = {
+    f"{name}.test.mjs" for name in ("age", "buffer", "calls", "clock", "hedging", "input", "network", "responses")
+}
 
 
 class BuiltPackage(unittest.TestCase):

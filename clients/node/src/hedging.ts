@@ -1,0 +1,103 @@
+// The concurrent attempts of one request, and the schedule that limits their number.
+//
+// Every attempt may run until the deadline. One that has no response is hedged: another starts alongside it.
+
+import { type ApiRequest, type Failure, NODE_TIMEOUT_MIN_MS, type Sender, type Success } from "./attempt.js";
+import { onAbort } from "./cancel.js";
+import { now, setTimer } from "./clock.js";
+
+const HEDGE_DELAY_MAX_MS = 800;
+/** An attempt with less time left is unlikely to get a response, and would only make the outcome unknown. */
+export const ATTEMPT_TIME_MIN_MS = 2 * NODE_TIMEOUT_MIN_MS;
+const RETRY_TIME_MAX_MS = 100;
+
+export interface Deadline {
+  readonly until: number;
+  /** The time that the call had when it began. */
+  readonly totalMs: number;
+}
+
+export interface Ended {
+  readonly node: string;
+  readonly result: Success | Failure;
+}
+
+interface Attempt {
+  readonly node: string;
+  readonly started: number;
+  readonly result: Promise<Success | Failure>;
+}
+
+export class Attempts {
+  /** The time after which no retry or hedge should start. */
+  readonly lastStart: number;
+  readonly #sender: Sender;
+  readonly #request: ApiRequest;
+  readonly #until: number;
+  readonly #delayMs: number;
+  readonly #cancellation = new AbortController();
+  /** The attempts whose result `next` has not returned, the oldest first. */
+  #inFlight: Attempt[] = [];
+
+  constructor(sender: Sender, request: ApiRequest, { until, totalMs }: Deadline) {
+    this.lastStart = until - Math.max(ATTEMPT_TIME_MIN_MS, Math.min(totalMs / 50, RETRY_TIME_MAX_MS));
+    this.#sender = sender;
+    this.#request = request;
+    this.#until = until;
+    this.#delayMs = Math.min(HEDGE_DELAY_MAX_MS, totalMs / 3);
+  }
+
+  /** The node of the newest attempt in flight. */
+  get newestNode(): string | undefined {
+    return this.#inFlight.at(-1)?.node;
+  }
+
+  get isIdle(): boolean {
+    return this.#inFlight.length === 0;
+  }
+
+  /** The earliest start of the next attempt. Attempts without a response start after 0, 1, 2, 4, 8, ... delays. */
+  get hedgeAt(): number {
+    const oldest = this.#inFlight[0];
+    const newest = this.#inFlight.at(-1);
+    if (!oldest || !newest) return 0;
+    return newest.started + Math.max(this.#delayMs, newest.started - oldest.started);
+  }
+
+  start(node: string): void {
+    const started = now();
+    const request = { ...this.#request, signal: this.#cancellation.signal, isHedged: !this.isIdle };
+    this.#inFlight.push({ node, started, result: this.#sender.attempt(node, request, this.#until - started) });
+  }
+
+  /**
+   * Returns the next attempt that ends, or `undefined` at `wakeAt`. Without `wakeAt`, it returns `undefined` if no
+   * attempt is in flight. Rejects if the request's signal is aborted.
+   */
+  async next(wakeAt?: number): Promise<Ended | undefined> {
+    if (wakeAt === undefined && this.isIdle) return undefined;
+    const { signal } = this.#request;
+    let cancelTimer: (() => void) | undefined;
+    let unsubscribe: (() => void) | undefined;
+    try {
+      const ended = await new Promise<Attempt | undefined>((resolve, reject) => {
+        for (const attempt of this.#inFlight) attempt.result.then(() => resolve(attempt), reject);
+        if (wakeAt !== undefined) cancelTimer = setTimer(wakeAt - now(), () => resolve(undefined));
+        if (signal?.aborted) reject(signal.reason);
+        else if (signal) unsubscribe = onAbort(signal, () => reject(signal.reason));
+      });
+      if (!ended) return undefined;
+      this.#inFlight = this.#inFlight.filter((attempt) => attempt !== ended);
+      return { node: ended.node, result: await ended.result };
+    } finally {
+      cancelTimer?.();
+      unsubscribe?.();
+    }
+  }
+
+  /** Closes the connections of the attempts in flight, so that their nodes drop them. */
+  cancel(): void {
+    if (!this.isIdle) this.#cancellation.abort();
+    this.#inFlight = [];
+  }
+}

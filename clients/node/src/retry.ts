@@ -1,0 +1,211 @@
+// The retry loop of one call: sends its request to one node after another, and derives one result from the attempts.
+
+import {
+  type ApiRequest,
+  backoff,
+  type Failure,
+  moreInformative,
+  refused,
+  type Sender,
+  type Success,
+  unavailable,
+} from "./attempt.js";
+import { now, withJitter } from "./clock.js";
+import { type Problem, Unavailable, UnknownOutcome } from "./errors.js";
+import { ATTEMPT_TIME_MIN_MS, Attempts, type Deadline, type Ended } from "./hedging.js";
+import type { Nodes } from "./nodes.js";
+import type { RetryBudget } from "./retry-budget.js";
+import type { Topology } from "./topology.js";
+
+/** A pending connection keeps the process alive. This pause lets an idle process exit before the next one. */
+const RETRY_PAUSE_MIN_MS = 5;
+
+export interface Call<T> extends ApiRequest {
+  /** Converts the response, and throws if it is malformed. */
+  readonly parse: (response: Success) => T;
+  /** The advice after an unknown outcome, if it is not simply to retry. */
+  readonly advice?: string | undefined;
+  /** Runs before the first attempt. */
+  readonly onSend?: (() => void) | undefined;
+  /** Runs before `parse` or the error if an attempt may have been applied without returning the call's result. */
+  readonly onUnknown?: (() => void) | undefined;
+  /** Receives each error response. */
+  readonly onProblem?: ((problem: Problem) => void) | undefined;
+  /** Returns whether the response reports that nothing changed, which another attempt may have caused. */
+  readonly isUnchanged?: ((response: Success) => boolean) | undefined;
+  /** Returns whether to end the call with `Refused` after this error, because the caller has a better request. */
+  readonly yieldsTo?: ((problem: Problem, earlierFailures: number) => boolean) | undefined;
+  /** Returns whether the result is no longer needed. The call then ends instead of starting another attempt. */
+  readonly isAbandoned?: (() => boolean) | undefined;
+}
+
+/** What the calls of a client share. */
+export interface Cluster {
+  readonly nodes: Nodes;
+  readonly sender: Sender;
+  readonly topology: Topology;
+  readonly retries: RetryBudget;
+}
+
+interface Candidate {
+  readonly node: string;
+  failures: number;
+  /** The start of the node's latest attempt or the end of its backoff, or `UNTRIED`. */
+  notBefore: number;
+}
+
+const UNTRIED = -Infinity;
+
+export class RetryLoop<T> {
+  readonly #cluster: Cluster;
+  readonly #call: Call<T>;
+  readonly #until: number;
+  readonly #releaseSlot: () => void;
+  readonly #attempts: Attempts;
+  readonly #candidates: readonly Candidate[];
+  /** The most informative failure, and the most informative one of a write that may have been applied. */
+  #failure: Failure | undefined;
+  #unknown: Failure | undefined;
+  /** After either of these responses, no attempt starts, and a better response may still arrive. */
+  #rejection: Failure | undefined;
+  #unchanged: { readonly node: string; readonly response: Success } | undefined;
+
+  constructor(cluster: Cluster, call: Call<T>, deadline: Deadline, releaseSlot: () => void) {
+    this.#cluster = cluster;
+    this.#call = call;
+    this.#until = deadline.until;
+    this.#releaseSlot = releaseSlot;
+    this.#attempts = new Attempts(cluster.sender, call, deadline);
+    this.#candidates = cluster.nodes.usable.map((node) => ({ node, failures: 0, notBefore: UNTRIED }));
+  }
+
+  async run(): Promise<T> {
+    const call = this.#call;
+    if (call.signal?.aborted) throw call.signal.reason;
+    if (call.isAbandoned?.() || now() >= this.#until - ATTEMPT_TIME_MIN_MS) throw this.#giveUp();
+    call.onSend?.();
+    this.#start(this.#nextCandidate());
+    try {
+      for (let ended = await this.#nextResult(); ended; ended = await this.#nextResult()) {
+        const { node, result } = ended;
+        if (result.kind !== "success") this.#noteFailure(node, result);
+        else if (call.isUnchanged?.(result)) this.#unchanged = { node, response: result };
+        else return this.#succeed(node, result);
+      }
+      if (this.#unchanged) return this.#succeed(this.#unchanged.node, this.#unchanged.response);
+      throw this.#giveUp();
+    } finally {
+      this.#attempts.cancel();
+    }
+  }
+
+  /** Starts attempts as they become due, until one ends. Returns `undefined` if there is nothing left to wait for. */
+  async #nextResult(): Promise<Ended | undefined> {
+    const attempts = this.#attempts;
+    if (this.#rejection || this.#unchanged) return attempts.next();
+    for (;;) {
+      const awaited = attempts.newestNode;
+      if (awaited !== undefined) {
+        const ended = await attempts.next(attempts.hedgeAt);
+        if (ended) return ended;
+        this.#avoid(awaited);
+      }
+      if (this.#call.isAbandoned?.()) return undefined;
+      const candidate = this.#nextCandidate();
+      const startAt = this.#reserveStart(candidate);
+      if (startAt === undefined) return attempts.next();
+      const ended = await attempts.next(startAt);
+      if (ended && candidate.notBefore !== UNTRIED) this.#cluster.retries.refund();
+      if (ended) return ended;
+      if (this.#call.isAbandoned?.()) return undefined;
+      if (now() >= attempts.lastStart) return attempts.next();
+      this.#start(candidate);
+    }
+  }
+
+  #nextCandidate(): Candidate {
+    return this.#candidates.reduce((best, other) => (other.notBefore < best.notBefore ? other : best));
+  }
+
+  /** Returns when the node's backoff and the client's retry budget allow an attempt, unless that is too late. */
+  #reserveStart({ notBefore }: Candidate): number | undefined {
+    const earliest = Math.max(now() + RETRY_PAUSE_MIN_MS, notBefore);
+    return notBefore === UNTRIED ? earliest : this.#cluster.retries.reserve(earliest, this.#attempts.lastStart);
+  }
+
+  #start(candidate: Candidate): void {
+    candidate.notBefore = now();
+    this.#attempts.start(candidate.node);
+  }
+
+  /** Lets queued calls proceed, and directs them away from a node that failed or is silent. */
+  #avoid(node: string): void {
+    this.#cluster.nodes.demote(node);
+    this.#releaseSlot();
+  }
+
+  /** Records a failed attempt. Throws if it ends the call regardless of the attempts in flight. */
+  #noteFailure(node: string, failure: Failure): void {
+    const call = this.#call;
+    const { kind, problem } = failure;
+    const candidate = this.#candidates.find((other) => other.node === node)!;
+    if (problem) call.onProblem?.(problem);
+    const yields = problem !== undefined && call.yieldsTo?.(problem, candidate.failures);
+    if (kind === "rejected") {
+      if (call.method === "GET" || yields) throw this.#refuse(failure);
+      this.#rejection = failure;
+      return;
+    }
+    if (kind === "unknown" && call.method !== "GET") {
+      this.#unknown = moreInformative(this.#unknown, failure);
+      call.onUnknown?.();
+    }
+    // Another attempt of this call may have caused a retryable error, for example by using the quota.
+    if (yields && !this.#unknown && this.#attempts.isIdle) throw this.#refuse(failure);
+    this.#failure = moreInformative(this.#failure, failure);
+    candidate.notBefore = Math.max(candidate.notBefore, now() + withJitter(backoff(failure, candidate.failures++)));
+    this.#avoid(node);
+  }
+
+  /** Reports the attempts that the call leaves in flight. Returns whether one of them may be applied. */
+  #abandonAttempts(): boolean {
+    const isUnknown = !this.#attempts.isIdle && this.#call.method !== "GET";
+    if (isUnknown) this.#call.onUnknown?.();
+    return isUnknown;
+  }
+
+  #refuse(failure: Failure): Error {
+    this.#abandonAttempts();
+    return refused(failure, this.#call.path);
+  }
+
+  #succeed(node: string, response: Success): T {
+    const call = this.#call;
+    const { nodes, topology } = this.#cluster;
+    this.#abandonAttempts();
+    nodes.prefer(node);
+    topology.noteSuccess(node);
+    try {
+      return call.parse(response);
+    } catch (error) {
+      const message = `${node} returned an invalid response (${(error as Error).message})`;
+      if (call.method === "GET") throw new Unavailable(`${message}; check that the URL points to a node's API port`);
+      call.onUnknown?.();
+      throw unknownOutcome(call, { message });
+    }
+  }
+
+  #giveUp(): Error {
+    const call = this.#call;
+    const unknown = this.#abandonAttempts() ? { message: "an attempt had no response yet" } : this.#unknown;
+    if (this.#rejection) return unknown ? unknownOutcome(call, this.#rejection) : refused(this.#rejection, call.path);
+    this.#cluster.topology.noteOutage();
+    if (!unknown) return unavailable(this.#failure);
+    return unknownOutcome(call, this.#failure?.problem ? this.#failure : unknown);
+  }
+}
+
+function unknownOutcome(call: Call<unknown>, { message, problem }: Pick<Failure, "message" | "problem">): Error {
+  const advice = call.advice ?? "it is safe to retry";
+  return new UnknownOutcome(`the request may have been applied: ${message}; ${advice}`, problem);
+}
