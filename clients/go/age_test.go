@@ -41,16 +41,16 @@ func TestCallRenewsARangeBeforeItExpires(t *testing.T) {
 
 func TestRangeThatExpiresInFlightServesOnlyEarlierCalls(t *testing.T) {
 	_, photos, leases := heldPhotos(t, Config{MaxAge: Age(time.Nanosecond)})
-	early := startBatch(background, photos, 15)
-	(<-leases).grant(1, 10)
-	second := <-leases
-	late := startBatch(background, photos, 10)
-	waitForDemand(t, photos, 25)
-	second.grant(11, 10)
-	(<-leases).grant(21, 10)
+	early := startBatch(background, photos, 5)
+	first := <-leases
+	late := startBatch(background, photos, 15)
+	waitForDemand(t, photos, 20)
+	first.grant(1, 10)
+	(<-leases).grant(11, 10)
+	(<-leases).grant(21, 5)
 
 	equal(t, must(early())[0], 1)
-	equal(t, must(late())[0], 21)
+	equal(t, must(late())[0], 11)
 	waitForDemand(t, photos, 0)
 	equal(t, photos.refills.Load(), 3)
 }
@@ -85,6 +85,44 @@ func TestRangeIsSizedForMaxAge(t *testing.T) {
 	s.next(now, 0, 0)
 	equal(t, s.next(now.Add(time.Second), 100, 0), 80)
 	equal(t, s.lowWater(10), 16)
+}
+
+// sizesAtRate returns the sizes of the next ranges, which are leased once per interval.
+func sizesAtRate(s *sizer, ranges int, ids uint64, interval time.Duration) []uint64 {
+	var sizes []uint64
+	for len(sizes) < ranges {
+		sizes = append(sizes, s.next(s.since.Add(interval), s.usedBefore+ids, 0))
+	}
+	return sizes
+}
+
+func TestMinimumAppliesOnlyToIDsThatAreUsedInTime(t *testing.T) {
+	short := newSizer(bounds{30_000, 1_000_000, time.Second})
+	equal(t, sizesAtRate(&short, 3, 100, time.Second), []uint64{100, 80, 80})
+	long := newSizer(bounds{500, 1_000_000, time.Hour})
+	equal(t, sizesAtRate(&long, 5, 1, time.Second), []uint64{100, 200, 400, 500, 500})
+}
+
+func TestRangeSizeRecoversAfterAQuietPeriod(t *testing.T) {
+	s := newSizer(bounds{10, 1000, time.Second})
+	equal(t, sizesAtRate(&s, 3, 1, time.Minute), []uint64{100, 1, 1})
+	equal(t, s.isQuiet(), true)
+	equal(t, sizesAtRate(&s, 4, 1, time.Millisecond), []uint64{2, 4, 8, 16})
+	equal(t, s.isQuiet(), false)
+}
+
+func TestQuietWorkerLeasesOneIDPerCall(t *testing.T) {
+	fake, _, photos := fakePhotos(t, Config{MaxAge: Age(time.Hour)})
+	must(photos.Next(background))
+	for id := int64(101); id <= 103; id++ {
+		backdate(t, photos, time.Hour)
+		photos.lock()
+		photos.sizer.since = photos.sizer.since.Add(-time.Hour)
+		photos.unlock()
+		equal(t, must(photos.Next(background)), id)
+	}
+	backdate(t, photos, 0)
+	equal(t, fake.Leases(), 4)
 }
 
 func TestNegativeOrConflictingMaxAgeIsRejected(t *testing.T) {

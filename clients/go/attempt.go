@@ -90,9 +90,9 @@ func moreInformative(earlier, later *failure) *failure {
 	return later
 }
 
-// nodeTimeout is shorter than the attempt's budget, so that the node's own error arrives in time.
-func nodeTimeout(r request, budget time.Duration) time.Duration {
-	timeout := budget - lesser(responseMarginMax, budget/5)
+// nodeTimeout is shorter than the time left, so that the node's own error arrives in time.
+func nodeTimeout(r request, left time.Duration) time.Duration {
+	timeout := left - lesser(responseMarginMax, left/5)
 	if r.nodeTimeout != 0 {
 		timeout = lesser(timeout, r.nodeTimeout)
 	}
@@ -101,24 +101,34 @@ func nodeTimeout(r request, budget time.Duration) time.Duration {
 
 // sender sends one request to one node, and classifies the result.
 type sender struct {
-	transport transport
-	token     *reloadable[string]
+	// lifetime ends when the client closes.
+	lifetime context.Context
+	// hedgeDelayMax differs from the constant only in tests.
+	hedgeDelayMax time.Duration
+	transport     transport
+	token         *reloadable[string]
 	// outage is the network failure of the latest attempt, or nil if that attempt got a response.
 	outage *atomic.Pointer[failure]
 }
 
 // timedOut returns the error for a call whose context ended while it waited for background work.
 func (s sender) timedOut(ctx context.Context, awaited string) *Error {
-	if failed := s.outage.Load(); failed != nil && ctx.Err() != context.Canceled {
+	if ctx.Err() == context.Canceled {
+		return timedOut(ctx, awaited)
+	}
+	if failed := s.outage.Load(); failed != nil {
 		err := newError(ErrUnavailable, "timed out waiting for %s: %s; %s", awaited, failed.message, failed.hint)
 		return err.causedBy(failed.cause).expired(ctx)
+	}
+	if host, ok := s.transport.pendingLookup(); ok {
+		const format = "timed out waiting for %s: the DNS lookup for %s timed out; %s"
+		return newError(ErrUnavailable, format, awaited, host, lookupHint).expired(ctx)
 	}
 	return timedOut(ctx, awaited)
 }
 
-func (s sender) attempt(ctx context.Context, node string, r request, budget time.Duration) (response, *failure) {
-	ctx, cancel := context.WithTimeout(ctx, budget)
-	defer cancel()
+// attempt requires a context with a deadline.
+func (s sender) attempt(ctx context.Context, node string, r request) (response, *failure) {
 	secret := s.token.current()
 	received, failed := s.transport.send(ctx, node, r, secret)
 	if ctx.Err() != context.Canceled {

@@ -54,7 +54,7 @@ func newClient(config Config, newTransport func(Config) (transport, *Error)) (*C
 	if c.bounds, err = defaultBounds.with(SequenceOptions{config.RangeMin, config.RangeMax, config.MaxAge}); err != nil {
 		return nil, err
 	}
-	s := sender{outage: new(atomic.Pointer[failure])}
+	s := sender{hedgeDelayMax: hedgeDelayMax, outage: new(atomic.Pointer[failure])}
 	if s.token, err = load(func() (string, *Error) { return readToken(config.Token, config.TokenFile) }); err != nil {
 		return nil, err
 	}
@@ -64,11 +64,10 @@ func newClient(config Config, newTransport func(Config) (transport, *Error)) (*C
 	if c.onRefillError == nil {
 		c.onRefillError = func(sequence string, err error) { log.Printf("cannot refill sequence %s: %v", sequence, err) }
 	}
-	var lifetime context.Context
-	lifetime, c.stop = context.WithCancel(context.Background())
+	s.lifetime, c.stop = context.WithCancel(context.Background())
 	c.fence = &fence{pinned: config.ClusterID, sequences: map[string]*list.Element{}}
-	t := &topology{lifetime: lifetime, timeout: c.timeout, nodes: nodes, sender: s, fence: c.fence, onMismatch: c.dropAll}
-	c.caller = &caller{lifetime: lifetime, sender: s, topology: t, firstAttempts: make(chan struct{}, firstAttemptsMax)}
+	t := &topology{timeout: c.timeout, nodes: nodes, sender: s, fence: c.fence, onMismatch: c.dropAll}
+	c.caller = &caller{sender: s, topology: t, firstAttempts: make(chan struct{}, firstAttemptsMax)}
 	return c, nil
 }
 
@@ -87,7 +86,7 @@ func (c *Client) SequenceSized(name string, rangeMin, rangeMax int) (*Sequence, 
 func (c *Client) SequenceWith(name string, options SequenceOptions) (*Sequence, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.caller.lifetime.Err() != nil {
+	if c.caller.sender.lifetime.Err() != nil {
 		return nil, clientClosed()
 	}
 	if open := c.handles[name]; open != nil {
@@ -163,8 +162,10 @@ func (c *Client) CreateSequence(ctx context.Context, name string, settings ...Se
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	received, err := c.caller.call(ctx, call{request: request{method: http.MethodPut, path: sequencePath(name), body: body}})
-	if received.status == http.StatusCreated || received.followsUnknown || err != nil && err.kind == ErrUnknownOutcome {
+	isUnknown := false
+	create := request{method: http.MethodPut, path: sequencePath(name), body: body}
+	received, err := c.caller.call(ctx, call{request: create, onUnknown: func() { isUnknown = true }})
+	if received.status == http.StatusCreated || isUnknown {
 		c.fence.forgetCache(name)
 		c.mu.Lock()
 		open := c.handles[name]
@@ -185,8 +186,8 @@ func (c *Client) Discard() {
 	c.dropAll()
 }
 
-// Close closes all handles, stops the background work and disconnects. Other calls in flight stop
-// after their current attempt. Close always returns nil.
+// Close closes all handles, stops the background work and disconnects. Other calls in flight fail,
+// with [ErrUnknownOutcome] if their request may have been applied. Close always returns nil.
 func (c *Client) Close() error {
 	c.stop()
 	for _, handle := range c.openHandles() {

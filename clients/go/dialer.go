@@ -81,6 +81,19 @@ func (d *dialer) resolve(ctx context.Context, host string) ([]net.IPAddr, error)
 	return l.addresses, l.err
 }
 
+// pendingLookup returns a host whose lookup is in flight, if there is one.
+func (d *dialer) pendingLookup() (host string, found bool) {
+	d.lookups.Range(func(key, entry any) bool {
+		select {
+		case <-entry.(*lookup).done:
+		default:
+			host, found = key.(string), true
+		}
+		return !found
+	})
+	return host, found
+}
+
 // race returns the first connection that succeeds, or else the first error. It tries the next
 // address when one fails or is slow, so that all start in the first half of the time. The caller
 // must cancel the context afterwards, which closes the other connections.

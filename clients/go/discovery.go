@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-const livenessTimeout = 2 * time.Second
+// The probe runs in the background, so it may take longer than a short timeout.
+const livenessTimeoutMin = 2 * time.Second
 
 // learnMembers adds the members' advertised addresses to the node list, unless the client is
 // behind a reverse proxy. That is the case if a configured URL has a path prefix, or if the
@@ -36,7 +37,7 @@ func (t *topology) learnMembers(view clusterView) {
 
 // isNodeAt sends no token, because the address may belong to another server.
 func (t *topology) isNodeAt(node string, id number) bool {
-	ctx, cancel := context.WithTimeout(t.lifetime, livenessTimeout)
+	ctx, cancel := context.WithTimeout(t.sender.lifetime, greater(t.timeout, livenessTimeoutMin))
 	defer cancel()
 	received, failed := t.sender.transport.send(ctx, node, request{method: http.MethodGet, path: "/livez"}, "")
 	return failed == nil && received.header.Get("Highwater-Node") == fmt.Sprint(id)

@@ -108,6 +108,8 @@ func (f *FakeCluster) Leases() int {
 
 func (f *FakeCluster) disconnect() {}
 
+func (f *FakeCluster) pendingLookup() (string, bool) { return "", false }
+
 func (f *FakeCluster) send(ctx context.Context, _ string, r request, _ string) (response, *failure) {
 	// The check of the nodes is exempt, so that a fault affects a client's first call like any other.
 	if r.path == clusterRequest.path {

@@ -15,6 +15,9 @@ import (
 // contendedDivisor shrinks a lease that competes with other workers for a rate quota.
 const contendedDivisor = 4
 
+// sizeCodes are the errors that a smaller lease may avoid.
+var sizeCodes = []string{"quota", "invalid_count", "exhausted"}
+
 // Releases 0.1.0 and 0.2.0 report a quota's limits only in the error's text.
 var (
 	ratePattern     = regexp.MustCompile(`(\d+) (?:values|ids) (?:a|per) second`)
@@ -110,16 +113,34 @@ func parseGrant(text []byte) (Grant, bool) {
 
 // leaseUpTo leases count ids, or fewer if a limit, a quota or the end of the sequence requires it.
 // It also returns the largest lease that the cluster allows, or 0 if it met no such limit.
-func (c *Client) leaseUpTo(ctx context.Context, name string, count uint64, isAbandoned func() bool) (Grant, uint64, *Error) {
-	// A smaller lease is better than a wait if this one exceeds a second's quota, or if other
-	// workers used the quota first.
-	yieldsTo := func(p *problem, earlierFailures int) bool {
+func (c *Client) leaseUpTo(ctx context.Context, name string, count uint64, rules call) (Grant, uint64, *Error) {
+	isUnknown := false
+	rules.onUnknown = func() { isUnknown = true }
+	grant, limit, err := c.shrinkUntilGranted(ctx, name, count, rules)
+	if err != nil && isUnknown && (err.kind == ErrRefused || err.kind == ErrUnavailable) {
+		unknown := *err
+		unknown.kind = ErrUnknownOutcome
+		return Grant{}, limit, &unknown
+	}
+	return grant, limit, err
+}
+
+func (c *Client) shrinkUntilGranted(ctx context.Context, name string, count uint64, rules call) (Grant, uint64, *Error) {
+	rules.yieldsTo = func(p *problem, earlierFailures int) bool {
+		if count == 1 {
+			return false
+		}
+		if !p.Retryable {
+			return contains(sizeCodes, p.Code)
+		}
+		// A smaller lease is better than a wait if this one exceeds a second's quota, or if other
+		// workers used the quota first.
 		rate := quotaRate(p)
-		return rate != 0 && count > 1 && (rate < count || earlierFailures > 0)
+		return rate != 0 && (rate < count || earlierFailures > 0)
 	}
 	var limit uint64
 	for {
-		grant, err := c.lease(ctx, name, count, call{yieldsTo: yieldsTo, isAbandoned: isAbandoned})
+		grant, err := c.lease(ctx, name, count, rules)
 		if err == nil || err.kind != ErrRefused || count == 1 {
 			return grant, limit, err
 		}
@@ -135,7 +156,7 @@ func (c *Client) leaseUpTo(ctx context.Context, name string, count uint64, isAba
 			count = below(count, rate)
 			limit = count
 		case err.Code == "invalid_count" || err.Code == "exhausted":
-			maxLease, remaining, showErr := c.headroom(ctx, name, count)
+			maxLease, remaining, showErr := c.headroom(ctx, name, count, rules.onProblem)
 			if showErr != nil {
 				return Grant{}, limit, showErr
 			} else if remaining == 0 {
@@ -159,8 +180,9 @@ func below(count, reported uint64) uint64 {
 }
 
 // headroom returns a sequence's max_lease and its remaining ids, after it rejected count ids.
-func (c *Client) headroom(ctx context.Context, name string, count uint64) (uint64, uint64, *Error) {
-	received, err := c.caller.call(ctx, call{request: request{method: http.MethodGet, path: sequencePath(name)}})
+func (c *Client) headroom(ctx context.Context, name string, count uint64, onProblem func(*failure)) (uint64, uint64, *Error) {
+	show := request{method: http.MethodGet, path: sequencePath(name)}
+	received, err := c.caller.call(ctx, call{request: show, onProblem: onProblem})
 	if err != nil {
 		return 0, 0, err
 	}

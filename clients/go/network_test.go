@@ -8,19 +8,11 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 )
-
-func TestAttemptsLeaveTimeForARetryUntilItWouldBeTooShort(t *testing.T) {
-	var budgets []int64
-	for left := defaultTimeout; left > time.Millisecond; {
-		budget := attemptBudget(len(budgets), left, shortestAttempt(defaultTimeout))
-		budgets, left = append(budgets, budget.Milliseconds()), left-budget
-	}
-	equal(t, budgets, []int64{1000, 2000, 1000, 500, 500})
-}
 
 func TestHungProbeAndHungLeaseAtTheOnlyURLAreRetried(t *testing.T) {
 	t.Parallel()
@@ -89,6 +81,24 @@ func TestErrorWrapsItsNetworkCause(t *testing.T) {
 			return strings.Contains(err.Error(), cause.Err) && fails(t, err, ErrUnavailable, context.DeadlineExceeded, cause) != nil
 		})
 	}
+}
+
+func TestTimeoutNamesALookupThatHangs(t *testing.T) {
+	client := open(t, New, Config{URLs: []string{"ids.test:1"}})
+	started, ended := make(chan struct{}), make(chan struct{})
+	defer close(ended)
+	var once sync.Once
+	client.caller.sender.transport.(*httpTransport).dialer.lookupHost = func(context.Context, string) ([]net.IPAddr, error) {
+		once.Do(func() { close(started) })
+		<-ended
+		return nil, context.Canceled
+	}
+	fails(t, errorOf(client.Lease(canceled(), "photos", 1)), ErrUnavailable)
+	<-started
+
+	ctx, cancel := context.WithTimeout(background, 0)
+	defer cancel()
+	equal(t, strings.Contains(errorOf(client.Lease(ctx, "photos", 1)).Error(), lookupHint), true)
 }
 
 func TestTLSConfigSuppliesRootsAndAClientCertificate(t *testing.T) {

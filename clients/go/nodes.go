@@ -51,7 +51,7 @@ type nodeList struct {
 	mu sync.Mutex
 	// order has all nodes, the preferred one first. It is replaced, never modified.
 	order []string
-	// excluded has the nodes of other clusters.
+	// excluded has the nodes of other clusters, and those that wait for a restore.
 	excluded []string
 }
 
@@ -97,7 +97,16 @@ func (l *nodeList) usable() []string {
 	return l.order
 }
 
-// demote moves a node that failed to the end of the order.
+// prefer moves a node that served a call to the front of the order.
+func (l *nodeList) prefer(node string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.order[0] != node && contains(l.order, node) {
+		l.order = union([]string{node}, l.order)
+	}
+}
+
+// demote moves a node that failed or is silent to the end of the order.
 func (l *nodeList) demote(node string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

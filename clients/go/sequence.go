@@ -32,7 +32,8 @@ type Sequence struct {
 	isRefilling bool
 	refillAfter time.Time
 	// failure is the error of the last refill, if it failed.
-	failure *Error
+	failure     *Error
+	lastProblem lastProblem
 	// unreported is the error of a refill that repeated ids, until a caller receives it. It stops
 	// refills: each rejected grant raises the cluster's mark, so a silent retry would soon pass the
 	// fence with ids that other workers hold.

@@ -53,6 +53,7 @@ type sizer struct {
 	bounds       bounds
 	size         uint64
 	idsPerSecond float64
+	isMeasured   bool
 	// since is the start of the current measurement, or zero. usedBefore is the usage by then.
 	since        time.Time
 	usedBefore   uint64
@@ -71,16 +72,37 @@ func (s *sizer) next(now time.Time, used, missing uint64) uint64 {
 	if !s.since.IsZero() {
 		elapsed := greater(now.Sub(s.since), time.Microsecond)
 		s.idsPerSecond = float64(used-lesser(used, s.usedBefore)) / elapsed.Seconds()
+		s.isMeasured = true
 		// The size at most doubles, so that a burst is not mistaken for a sustained rate.
-		s.size = uint64(clamp(s.idsPerSecond*s.bounds.rangeSeconds(), float64(s.size/2), float64(s.size*2)))
+		s.size = uint64(lesser(s.targetSize(), float64(s.size*2)))
 	}
 	s.since, s.usedBefore = now, used
 	s.size = s.fit(now, s.size)
 	return s.fit(now, greater(s.size, missing))
 }
 
+func (s *sizer) targetSize() float64 {
+	wanted := s.idsPerSecond * rangeDuration.Seconds()
+	if s.bounds.maxAge == unlimitedAge {
+		return greater(wanted, float64(s.size/2))
+	}
+	// Ids beyond those that callers use in time would expire, so the minimum does not apply to them.
+	return lesser(greater(wanted, float64(s.bounds.min)), s.usableIDs())
+}
+
+// usableIDs returns how many ids of a range the callers use before it must be renewed.
+func (s *sizer) usableIDs() float64 { return s.idsPerSecond * s.bounds.usableAge().Seconds() }
+
+// isQuiet reports whether calls are so rare that a range would expire before the next one.
+func (s *sizer) isQuiet() bool {
+	return s.bounds.maxAge != unlimitedAge && s.isMeasured && s.usableIDs() < 1
+}
+
 func (s *sizer) fit(now time.Time, count uint64) uint64 {
-	count = clamp(count, s.bounds.min, s.bounds.max)
+	count = clamp(count, 1, s.bounds.max)
+	if s.bounds.maxAge == unlimitedAge {
+		count = greater(count, s.bounds.min)
+	}
 	if now.Before(s.limitExpires) {
 		return lesser(count, s.limit)
 	}

@@ -25,6 +25,8 @@ type waiter struct {
 	began time.Time
 	// refillsBefore is the number of refills that had begun when the caller arrived.
 	refillsBefore uint64
+	// problemBefore is the latest error response to a refill when the caller arrived.
+	problemBefore *problem
 	done          chan struct{}
 	spans         []span
 	err           *Error
@@ -66,6 +68,7 @@ func (s *Sequence) take(ctx context.Context, count, ceiling uint64) ([]span, *Er
 		return s.takeBuffered(count, ceiling)
 	}
 	w := &waiter{count: count, ceiling: ceiling, began: began, refillsBefore: s.refills.Load(), done: make(chan struct{})}
+	w.problemBefore = s.lastProblem.problem
 	entry := s.waiters.PushBack(w)
 	s.demand += count
 	s.refillForWaiters()
@@ -92,6 +95,7 @@ func (s *Sequence) expire(ctx context.Context, entry *list.Element) {
 	if w.err = s.client.caller.sender.timedOut(ctx, "ids of "+s.name); s.failure.isTransient() {
 		w.err = s.failure.expired(ctx)
 	}
+	w.err = s.lastProblem.explain(w.err, w.problemBefore)
 	s.release(entry)
 	s.settle(nil)
 }
@@ -124,11 +128,18 @@ func (s *Sequence) gatherAndRefill(refillsBefore uint64) {
 // refill leases a range without the lock.
 func (s *Sequence) refill(from origin, count uint64) {
 	// A refill ends before its callers time out, so that they receive its error.
-	ctx, cancel := context.WithTimeout(s.client.caller.lifetime, s.client.timeout*9/10)
+	ctx, cancel := context.WithTimeout(s.client.caller.sender.lifetime, s.client.timeout*9/10)
 	defer cancel()
 	// A replaced refill stops retrying, but its response must still reach the fence.
 	isReplaced := func() bool { return from.number != s.refills.Load() }
-	grant, limit, err := s.client.leaseUpTo(ctx, s.name, count, isReplaced)
+	onProblem := func(failed *failure) {
+		s.lock()
+		defer s.unlock()
+		if !isReplaced() {
+			s.lastProblem.record(failed.toError(ErrUnavailable))
+		}
+	}
+	grant, limit, err := s.client.leaseUpTo(ctx, s.name, count, call{isAbandoned: isReplaced, onProblem: onProblem})
 
 	s.lock()
 	if err != nil && err.repeatsIDs {
@@ -140,7 +151,7 @@ func (s *Sequence) refill(from origin, count uint64) {
 	}
 	isUnobserved := err != nil && s.demand == 0 && (!isReplaced() || err.repeatsIDs)
 	// Client.Close cancels the refill, and then fails the waiting callers itself.
-	isLive := s.client.caller.lifetime.Err() == nil
+	isLive := s.client.caller.sender.lifetime.Err() == nil
 	if isLive && !isReplaced() {
 		s.finishRefill(from, grant, limit, err)
 	}
@@ -182,13 +193,15 @@ func (s *Sequence) finishRefill(from origin, grant Grant, limit uint64, err *Err
 	case err != nil:
 		s.failure, s.refillAfter = err, time.Now().Add(withJitter(refillPause))
 		s.sizer.skipMeasurement()
+		// The error may come from the check of the nodes, whose responses the refill does not see.
+		s.lastProblem.record(err)
 		if err.Code == "retired" {
 			s.buffer.clear()
 		}
 		s.settle(func(w *waiter) *Error {
 			// A caller that arrived during this refill gets another, because the error may predate it.
 			if w.refillsBefore < s.refills.Load() || err.kind == ErrFenced {
-				return err
+				return s.lastProblem.explain(err, w.problemBefore)
 			}
 			return nil
 		})
@@ -211,15 +224,20 @@ func (s *Sequence) abandonIDs() {
 	s.isRefilling = false
 }
 
-func (s *Sequence) forgetFailure() { s.failure, s.refillAfter = nil, time.Time{} }
+func (s *Sequence) forgetFailure() {
+	s.failure = nil
+	s.refillAfter = time.Time{}
+	s.lastProblem.isResolved = true
+}
 
 func (s *Sequence) mayRefill() bool { return !s.isRefilling && s.unreported == nil }
 
-// refillIfLow begins a refill if the buffer is low or about to expire.
+// refillIfLow begins a refill if the buffer is low or about to expire, unless the new range would
+// expire unused.
 func (s *Sequence) refillIfLow() {
 	isLow := s.buffer.size <= s.lowWater && len(s.buffer.spans) < 2
 	isDue := isLow || s.bounds.maxAge != unlimitedAge && time.Until(s.renewAt()) <= 0
-	if isDue && s.mayRefill() && !time.Now().Before(s.refillAfter) {
+	if isDue && !s.sizer.isQuiet() && s.mayRefill() && !time.Now().Before(s.refillAfter) {
 		s.beginRefill()
 	}
 }

@@ -127,18 +127,6 @@ func (p pendingLease) reject(code string) {
 	p.respond <- func(w http.ResponseWriter) { writeRejection(w, code, "") }
 }
 
-// patientTransport ignores the budget of an attempt, so that a slow test causes no retry.
-type patientTransport struct {
-	transport
-	lifetime context.Context
-}
-
-func (p patientTransport) send(_ context.Context, node string, r request, secret string) (response, *failure) {
-	ctx, cancel := context.WithTimeout(p.lifetime, patience)
-	defer cancel()
-	return p.transport.send(ctx, node, r, secret)
-}
-
 // heldPhotos returns a client whose leases the test serves, and a handle with ranges of 10 ids.
 func heldPhotos(t *testing.T, config Config) (*Client, *Sequence, <-chan pendingLease) {
 	leases, ended := make(chan pendingLease, 100), make(chan struct{})
@@ -153,7 +141,8 @@ func heldPhotos(t *testing.T, config Config) (*Client, *Sequence, <-chan pending
 	})}
 	t.Cleanup(func() { close(ended) })
 	client := open(t, New, config)
-	client.caller.sender.transport = patientTransport{client.caller.sender.transport, client.caller.lifetime}
+	// A slow test must cause no hedge.
+	client.caller.sender.hedgeDelayMax = patience
 	return client, must(client.SequenceSized("photos", 10, 10)), leases
 }
 

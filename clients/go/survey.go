@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"net/http"
+	"sync/atomic"
 	"time"
 )
 
@@ -11,8 +12,6 @@ const (
 	// How long to wait for the other nodes after the first response, and after a majority agrees.
 	slowNodeWaitMax      = 3 * time.Second
 	slowNodeWaitMajority = 250 * time.Millisecond
-	// probeBudget outlasts that wait, so that a slow node is not mistaken for a stopped one.
-	probeBudget = slowNodeWaitMax + time.Second
 )
 
 // clusterRequest is valid for any token. A node reports its own cluster even if its peers do not
@@ -26,6 +25,7 @@ type clusterView struct {
 		ID  number `json:"id"`
 		API string `json:"api"`
 	} `json:"members"`
+	RestoreWait *string `json:"restore_wait"`
 }
 
 type nodeState int
@@ -37,6 +37,8 @@ const (
 	nodeMember
 	// nodeAnonymous does not serve the route, like a proxy that forwards only leases.
 	nodeAnonymous
+	// nodeWaiting was restored and grants nothing yet, so an unpinned client ignores its cluster.
+	nodeWaiting
 	nodeUnauthenticated
 )
 
@@ -54,13 +56,16 @@ func inState(state nodeState) func(report) bool {
 	return func(r report) bool { return r.state == state }
 }
 
-func (s sender) probe(ctx context.Context, node string, budget time.Duration) report {
-	received, failed := s.attempt(ctx, node, clusterRequest, budget)
+// newReport interprets the result of a clusterRequest.
+func newReport(node string, received response, failed *failure, pinned string) report {
 	r := report{url: node, state: nodeAnonymous, failure: failed}
 	switch {
 	case failed == nil:
 		if json.Unmarshal(received.body, &r.clusterView) == nil && r.identity.isValid() {
 			r.state = nodeMember
+		}
+		if r.RestoreWait != nil && pinned == "" {
+			r.state = nodeWaiting
 		}
 	case failed.kind == rejected:
 		if failed.code() == "unauthenticated" {
@@ -76,21 +81,21 @@ func (s sender) probe(ctx context.Context, node string, budget time.Duration) re
 
 // survey queries all nodes concurrently for their cluster. Once a node that the client may use has
 // responded, it waits a little for slow nodes. It fails if the context ends without such a node.
-func (s sender) survey(ctx context.Context, nodes []string, pinned string) ([]report, *Error) {
+// It keeps the most informative failure so far in last.
+func (s sender) survey(ctx context.Context, nodes []string, pinned string, last *atomic.Pointer[failure]) ([]report, bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	updates := make(chan report)
 	var reports []report
 	for _, node := range nodes {
 		reports = append(reports, report{url: node, state: nodeSlow})
-		go s.probeUntilSettled(ctx, node, updates)
+		go s.probeUntilSettled(ctx, node, pinned, updates)
 	}
-	var last *failure
 	isUsable := func(r report) bool {
 		return !r.isPending() && (r.state != nodeMember || pinned == "" || r.Cluster == pinned)
 	}
 	// Most of the time must remain for the call itself.
-	wait := lesser(slowNodeWaitMax, timeLeft(ctx)*2/5)
+	wait := lesser(slowNodeWaitMax, timeLeft(ctx)/3)
 	for {
 		select {
 		case update := <-updates:
@@ -100,19 +105,14 @@ func (s sender) survey(ctx context.Context, nodes []string, pinned string) ([]re
 				}
 			}
 			if update.isPending() {
-				last = moreInformative(last, update.failure)
+				last.Store(moreInformative(last.Load(), update.failure))
 			}
 		case <-ctx.Done():
-			if some(reports, isUsable) {
-				return reports, nil
-			} else if last != nil {
-				return nil, last.toError(ErrUnavailable).expired(ctx)
-			}
-			return nil, timedOut(ctx, "a response")
+			return reports, some(reports, isUsable)
 		}
 		hasResponse := some(reports, isUsable)
 		if !some(reports, report.isPending) || hasResponse && !some(reports, inState(nodeSlow)) {
-			return reports, nil
+			return reports, true
 		}
 		if hasResponse {
 			if hasMajority(reports) {
@@ -123,22 +123,40 @@ func (s sender) survey(ctx context.Context, nodes []string, pinned string) ([]re
 	}
 }
 
-// probeUntilSettled reports the result of each probe. The next probe overlaps a slow one, which a
-// proxy may have sent to a frozen node.
-func (s sender) probeUntilSettled(ctx context.Context, node string, updates chan<- report) {
-	shortest, results, next := shortestAttempt(timeLeft(ctx)), make(chan report), time.After(0)
-	for attempts := 0; ctx.Err() == nil; {
-		select {
-		case <-next:
-			go func() { deliver(ctx, results, s.probe(ctx, node, lesser(probeBudget, timeLeft(ctx)*9/10))) }()
-			next = time.After(greater(attemptBudget(attempts, timeLeft(ctx), shortest), shortest))
-			attempts++
-		case r := <-results:
-			if ctx.Err() != nil || !deliver(ctx, updates, r) || !r.isPending() {
-				return
-			}
-			next = time.After(r.failure.backoff(attempts - 1))
-		case <-ctx.Done():
+// probeUntilSettled reports the result of each probe. A slow probe is hedged, because a proxy may
+// have sent it to a frozen node.
+func (s sender) probeUntilSettled(ctx context.Context, node, pinned string, updates chan<- report) {
+	probes := s.newAttempts(ctx, clusterRequest, timeLeft(ctx))
+	defer probes.stop()
+	probes.start(node)
+	var notBefore time.Time
+	for failures := 0; ; failures++ {
+		ended := nextProbe(probes, node, notBefore)
+		// A probe that the deadline cuts short does not show that the node is down.
+		if ended == nil || ctx.Err() != nil || timeLeft(ctx) <= 0 {
+			return
+		}
+		r := newReport(node, ended.received, ended.failed, pinned)
+		if !deliver(ctx, updates, r) || !r.isPending() {
+			return
+		}
+		notBefore = time.Now().Add(r.failure.backoff(failures))
+	}
+}
+
+// nextProbe starts probes as they become due, until one ends. It returns nil if there is nothing
+// left to wait for.
+func nextProbe(probes *attempts, node string, notBefore time.Time) *attempt {
+	for {
+		start := later(probes.hedgeAt(), notBefore)
+		if !probes.mayStartAt(start) {
+			return probes.next()
+		}
+		if ended := probes.nextBefore(start); ended != nil {
+			return ended
+		}
+		if probes.mayStartAt(start) {
+			probes.start(node)
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -25,18 +26,20 @@ const (
 // check is one run of the check, which concurrent calls share.
 type check struct {
 	done chan struct{}
-	err  *Error
+	// err is nil if the check passed or timed out.
+	err *Error
+	// lastFailure explains why the check has not passed so far.
+	lastFailure atomic.Pointer[failure]
 }
 
 // topology checks that the nodes belong to one cluster before the client uses them, and keeps the
 // node list current. The fence alone cannot do this, because it accepts the first grant that it
 // sees. That grant may come from a node that lost its disk and bootstrapped a new cluster.
 type topology struct {
-	lifetime context.Context
-	timeout  time.Duration
-	nodes    *nodeList
-	sender   sender
-	fence    *fence
+	timeout time.Duration
+	nodes   *nodeList
+	sender  sender
+	fence   *fence
 	// onMismatch runs if a check finds that the buffered ids may come from the wrong cluster.
 	onMismatch func()
 
@@ -52,8 +55,8 @@ type topology struct {
 
 // ensureChecked runs the check if it is due.
 func (t *topology) ensureChecked(ctx context.Context) *Error {
-	var last *Error
-	for t.lifetime.Err() == nil {
+	var last *failure
+	for t.sender.lifetime.Err() == nil {
 		t.mu.Lock()
 		if t.status != checkDue {
 			t.mu.Unlock()
@@ -63,13 +66,18 @@ func (t *topology) ensureChecked(ctx context.Context) *Error {
 		t.mu.Unlock()
 		select {
 		case <-running.done:
-			if last = running.err; last != nil && !last.isTransient() {
-				return last
+			if running.err != nil {
+				return running.err
 			}
 		case <-ctx.Done():
-			if last != nil {
-				return last.expired(ctx)
-			}
+		}
+		if failed := running.lastFailure.Load(); failed != nil {
+			last = moreInformative(last, failed)
+		}
+		if ctx.Err() != nil && last != nil {
+			return last.toError(ErrUnavailable).expired(ctx)
+		}
+		if ctx.Err() != nil {
 			return t.sender.timedOut(ctx, "the nodes to report their cluster")
 		}
 	}
@@ -105,11 +113,16 @@ func (t *topology) noteSuccess(node string) {
 		t.startCheck()
 		return
 	}
-	go func() {
-		if r := t.sender.probe(t.lifetime, node, t.timeout); r.state == nodeMember && t.fence.allows(r.identity) {
-			t.learnMembers(r.clusterView)
-		}
-	}()
+	go t.discover(node)
+}
+
+func (t *topology) discover(node string) {
+	ctx, cancel := context.WithTimeout(t.sender.lifetime, t.timeout)
+	defer cancel()
+	received, failed := t.sender.attempt(ctx, node, clusterRequest)
+	if r := newReport(node, received, failed, t.fence.pinned); r.state == nodeMember && t.fence.allows(r.identity) {
+		t.learnMembers(r.clusterView)
+	}
 }
 
 // scheduleRefresh requires the lock.
@@ -131,14 +144,15 @@ func (t *topology) startCheck() *check {
 
 func (t *topology) run(running *check) {
 	defer close(running.done)
-	// No caller's context can cut the check short. It ends in time for a refill to report its error.
-	ctx, cancel := context.WithTimeout(t.lifetime, t.timeout*4/5)
+	// No caller's context can cut the check short.
+	ctx, cancel := context.WithTimeout(t.sender.lifetime, t.timeout)
 	defer cancel()
-	reports, err := t.sender.survey(ctx, t.nodes.known(), t.fence.pinned)
+	reports, isConclusive := t.sender.survey(ctx, t.nodes.known(), t.fence.pinned, &running.lastFailure)
 
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if err == nil {
+	var err *Error
+	if isConclusive {
 		err = t.apply(reports)
 	}
 	// All buffered ids of a pinned client are from the right cluster.
@@ -169,18 +183,22 @@ func (t *topology) apply(reports []report) *Error {
 		// A wiped node rejects every token, so a rejection is final only if no node accepts the token.
 		return rejections[0].failure.toError(ErrRefused)
 	}
-	var foreign []string
+	var excluded []string
 	for _, r := range reports {
 		if r.state != nodeMember {
 			t.nodes.demote(r.url)
-		} else if chosen == nil || r.Cluster != chosen.Cluster {
-			foreign = append(foreign, r.url)
+		}
+		isForeign := r.state == nodeMember && (chosen == nil || r.Cluster != chosen.Cluster)
+		// Without another cluster, calls must reach a waiting node to report its error and to notice
+		// when it is ready.
+		if isForeign || r.state == nodeWaiting && chosen != nil {
+			excluded = append(excluded, r.url)
 		}
 	}
-	t.nodes.exclude(foreign)
+	t.nodes.exclude(excluded)
 	isComplete := len(members)+len(filter(reports, inState(nodeAnonymous))) == len(reports)
 	t.status, t.isFenced = checkProvisional, false
-	if len(foreign) == 0 && (isComplete || 2*len(members) > len(reports)) {
+	if len(excluded) == 0 && (isComplete || 2*len(members) > len(reports)) {
 		t.status = checkConfirmed
 	}
 	t.scheduleRefresh()

@@ -11,6 +11,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptrace"
+	"strconv"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -32,14 +33,14 @@ type request struct {
 	key    string
 	// nodeTimeout limits the node's timeout, unless it is 0.
 	nodeTimeout time.Duration
+	// isHedged is whether another attempt of the same request is in flight.
+	isHedged bool
 }
 
 type response struct {
 	status int
 	header http.Header
 	body   []byte
-	// followsUnknown is whether an earlier attempt of the same call may have been applied.
-	followsUnknown bool
 }
 
 // transport is the client's interface to the network, which the fake cluster replaces.
@@ -48,6 +49,8 @@ type transport interface {
 	send(ctx context.Context, node string, r request, secret string) (response, *failure)
 	// disconnect makes later requests use new connections.
 	disconnect()
+	// pendingLookup returns a host whose DNS lookup is in flight, if there is one.
+	pendingLookup() (string, bool)
 }
 
 // httpTransport speaks HTTP/1.1. It calls RoundTrip on its own http.Transport, so it follows no
@@ -97,6 +100,8 @@ func (t *httpTransport) newPool() *http.Transport {
 // disconnect replaces the pool, because a connection that is in use would return to the old one.
 func (t *httpTransport) disconnect() { t.pool.Swap(t.newPool()).CloseIdleConnections() }
 
+func (t *httpTransport) pendingLookup() (string, bool) { return t.dialer.pendingLookup() }
+
 func (t *httpTransport) send(ctx context.Context, node string, r request, secret string) (response, *failure) {
 	var resolved, connected atomic.Bool
 	trace := &httptrace.ClientTrace{
@@ -131,6 +136,8 @@ func (t *httpTransport) exchange(ctx context.Context, node string, r request, se
 	if r.key != "" {
 		outgoing.Header.Set("Idempotency-Key", r.key)
 	}
+	// With either value, the node cancels the request if its connection closes.
+	outgoing.Header.Set("Highwater-Hedged", strconv.FormatBool(r.isHedged))
 	if secret != "" {
 		outgoing.Header.Set("Authorization", "Bearer "+secret)
 	}

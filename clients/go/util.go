@@ -52,16 +52,11 @@ func withJitter(delay time.Duration) time.Duration {
 	return delay + delay*time.Duration(random[0])/1024
 }
 
-// sleep reports whether the delay passed before the context ended.
-func sleep(ctx context.Context, delay time.Duration) bool {
-	timer := time.NewTimer(delay)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
+func later(one, other time.Time) time.Time {
+	if other.After(one) {
+		return other
 	}
+	return one
 }
 
 // timeLeft returns the time until the deadline, which the context must have.

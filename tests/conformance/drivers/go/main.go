@@ -113,11 +113,22 @@ func (d *driver) lease(r request) (reply, error) {
 	return reply{"first": fmt.Sprint(grant.First), "last": fmt.Sprint(grant.Last)}, nil
 }
 
-func (d *driver) change(arguments ...string) error {
+// change runs the CLI, and returns its output.
+func (d *driver) change(arguments ...string) ([]byte, error) {
 	defer d.sequence.Discard()
 	command := exec.Command(os.Getenv("HIGHWATER_TEST_PROGRAM"), append(arguments, d.cliOptions...)...)
 	command.Stderr = os.Stderr
-	return command.Run()
+	return command.Output()
+}
+
+func (d *driver) advance(r request) (reply, error) {
+	output, err := d.change("sequence", "advance", d.sequence.Name(), r.To.String(), "--json")
+	if err != nil {
+		return reply{}, err
+	}
+	var advanced struct{ Changed bool }
+	err = json.Unmarshal(output, &advanced)
+	return reply{"changed": advanced.Changed}, err
 }
 
 func (d *driver) handle(r request) (reply, error) {
@@ -129,9 +140,10 @@ func (d *driver) handle(r request) (reply, error) {
 	case "lease":
 		return d.lease(r)
 	case "advance":
-		return reply{}, d.change("sequence", "advance", d.sequence.Name(), r.To.String())
+		return d.advance(r)
 	case "retire":
-		return reply{}, d.change("sequence", "retire", d.sequence.Name())
+		_, err := d.change("sequence", "retire", d.sequence.Name())
+		return reply{}, err
 	case "discard":
 		d.sequence.Discard()
 		return reply{}, nil
