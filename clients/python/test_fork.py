@@ -13,7 +13,7 @@ from unittest import mock
 
 import highwater
 from highwater._protocol import Request
-from highwater._runtime import run_blocking
+from highwater._runtime import Attempt, now, run_blocking
 from test_highwater import PATIENCE, Case, Handler, in_threads, wait_for_client_threads
 
 
@@ -57,9 +57,9 @@ class ForkWithoutHooks(Case):
     def test_request_that_survives_the_fork_uses_a_new_connection(self):
         # A green thread that pauses between two attempts resumes here.
         request = Request("POST", "/v1/sequences/photos/leases", {"count": 1})
-        node = f"http://{self.server.address}"
+        attempt = Attempt(f"http://{self.server.address}", request, None, now() + PATIENCE)
 
-        status = in_child(lambda: run_blocking(self.parent._router.attempt(node, request, PATIENCE, None)).status)
+        status = in_child(lambda: run_blocking(self.parent._router.send(attempt)).status)
 
         self.assertEqual((status, len(self.server.peers)), (201, 2))
 

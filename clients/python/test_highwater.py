@@ -25,7 +25,7 @@ from unittest import mock
 
 import highwater
 from highwater._protocol import Request, Response, quota_limit
-from highwater._runtime import run_blocking
+from highwater._runtime import Attempt, now, run_blocking
 
 # Longer than anything takes on a busy machine.
 PATIENCE = 60.0
@@ -361,8 +361,9 @@ class Hints(Case):
             (bad_certificate(10), "renew the certificate"),
             (bad_certificate(62), "a host that the node's certificate lists"),
         ):
-            with self.subTest(hint=hint), mock.patch("socket.create_connection", side_effect=error):
-                setback: Any = run_blocking(client._router.attempt(url, Request("GET", "/v1/cluster"), PATIENCE, None))
+            with self.subTest(hint=hint), mock.patch.object(client._scheduler, "connect", side_effect=error):
+                attempt = Attempt(url, Request("GET", "/v1/cluster"), None, now() + PATIENCE)
+                setback: Any = run_blocking(client._router.send(attempt))
                 self.assertRegex(str(setback.to_error()), f"cannot connect to {url} .*; .*{hint}")
 
     def test_silent_node(self) -> None:
@@ -443,7 +444,7 @@ class Leases(Case):
         node = self.node()
         client = self.client(self.unused_address(), node.address)
         client._discovery.is_checked = True  # the node list check would reorder the nodes before the first lease
-        with mock.patch.object(highwater._threads, "time", wraps=time) as clock:
+        with mock.patch.object(highwater._polling, "time", wraps=time) as clock:
             client.lease("photos")
             client.lease("photos")
 
@@ -604,7 +605,7 @@ class Leases(Case):
     def test_connections_are_used_again_and_bounded(self) -> None:
         node = self.node()
         client = self.client(node.address)
-        with mock.patch.object(socket, "create_connection", wraps=socket.create_connection) as connected:
+        with mock.patch.object(client._scheduler, "connect", wraps=client._scheduler.connect) as connected:
             for _ in range(5):
                 client.lease("photos")
         self.assertEqual(connected.call_count, 1)

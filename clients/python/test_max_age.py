@@ -72,7 +72,50 @@ class Expiry(unittest.IsolatedAsyncioTestCase):
             self.assertIsNotNone(photos.try_next_id())
             await settle()
 
-        self.assertEqual(self.counts, [100, 50, 25, 12, 10, 10])
+        self.assertEqual(self.counts, [100, 7, 6, 6, 6, 6, 6])
+
+    async def take_steadily(self, photos, calls, pause):
+        """Returns the ids, and leaves `pause` seconds before each call."""
+        ids = []
+        for _ in range(calls):
+            self.time += pause
+            ids.append(await photos.next_id())
+            while photos._supply._refill is not None:
+                await asyncio.sleep(0)
+        return ids
+
+    async def test_quiet_worker_leases_one_id_per_call(self):
+        ids = await self.take_steadily(self.client.sequence("photos", max_age=1), 5, pause=2)
+
+        self.assertEqual((ids, self.counts), ([1, 101, 102, 103, 104], [100, 1, 1, 1, 1]))
+
+    async def test_poll_of_a_quiet_worker_starts_a_refill(self):
+        photos = self.client.sequence("photos", max_age=1)
+        await self.take_steadily(photos, 2, pause=2)
+
+        self.assertIsNone(photos.try_next_id())
+        await settle()
+
+        self.assertEqual(photos.try_next_id(), 102)
+
+    async def test_range_min_leases_no_ids_that_would_expire(self):
+        ids = await self.take_steadily(self.client.sequence("photos", max_age=1, range_min=30_000), 400, pause=0.01)
+
+        self.assertEqual((self.counts[0], max(self.counts[1:])), (100, 81))
+        self.assertLess(ids[-1], 450)
+
+    async def test_ranges_grow_to_range_min_if_max_age_is_long_enough(self):
+        await self.take_steadily(self.client.sequence("photos", max_age=3600, range_min=300), 600, pause=1)
+
+        self.assertEqual(self.counts, [100, 200, 300, 300])
+
+    async def test_ranges_double_in_a_burst_after_a_quiet_period(self):
+        photos = self.client.sequence("photos", max_age=1)
+        await self.take_steadily(photos, 2, pause=2)
+
+        ids = await self.take_steadily(photos, 100, pause=0.001)
+
+        self.assertEqual((ids, self.counts[:8]), (list(range(102, 202)), [100, 1, 2, 4, 8, 16, 32, 64]))
 
     async def test_slow_cluster_gets_one_lease_per_call(self):
         photos, self.latency = self.client.sequence("photos", max_age=1), 2
@@ -83,7 +126,7 @@ class Expiry(unittest.IsolatedAsyncioTestCase):
         self.latency = 0
         self.assertIsNone(photos.try_next_id())
         await settle()
-        self.assertEqual(photos.try_next_id(), 151)
+        self.assertEqual(photos.try_next_id(), 102)
 
     async def test_zero_shares_one_exact_lease_among_the_waiters(self):
         photos = self.client.sequence("photos", max_age=0, range_min=50)
@@ -109,6 +152,7 @@ class Expiry(unittest.IsolatedAsyncioTestCase):
         large = await self.start(photos.next_ids(5))
         small = await self.start(photos.next_id())
         self.assertIsNone(photos.try_next_id())
+        self.responses.release()
         self.responses.release()
 
         self.assertEqual((await large, await small), ([1, 2, 3, 4, 5], 6))

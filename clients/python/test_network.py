@@ -8,39 +8,21 @@ from unittest import mock
 
 import highwater
 import highwater.aio
-from highwater._protocol import Failure, Request, timed_out
-from highwater._router import Deadline
-from highwater._runtime import now, run_blocking
+from highwater._protocol import Request
+from highwater._runtime import Attempt, now, run_blocking
 from highwater.testing import FakeCluster
 from test_highwater import PATIENCE, Case, trickle, wait_for_client_threads
 
 
 class Attempts(Case):
     @mock.patch.object(highwater, "FIRST_SHARE", 0.1)
-    def test_single_url_is_retried_after_a_timeout(self):
+    def test_single_url_is_hedged(self):
         node = self.node()
         node.other_faults["/v1/cluster"].append(trickle)
         node.faults.append(trickle)
 
         self.assertEqual(self.client(node.address).lease("photos").first, 1)
         self.assertEqual(len(set(node.keys())), 1)
-
-    def test_last_attempt_gets_all_the_remaining_time(self):
-        with mock.patch.object(highwater._router, "now", lambda: 0):
-            deadline, timeouts = Deadline(5), []
-        while not deadline.is_too_late(sum(timeouts)):
-            timeouts.append(deadline.attempt_timeout(sum(timeouts), len(timeouts), 3))
-
-        self.assertEqual(timeouts, [1, 2, 1, 0.5, 0.5])
-        self.assertEqual([deadline.is_too_late(start) for start in (4.89, 4.91)], [False, True])
-
-    def test_timeout_at_the_deadline_keeps_the_earlier_cause_and_an_unknown_outcome(self):
-        client = self.client(self.unused_address())
-        client._discovery.is_checked = True
-        send = client._transport.send = mock.AsyncMock(side_effect=[Failure("disk full", False), timed_out("node")])
-
-        with mock.patch.object(highwater._router, "now", lambda: now() + PATIENCE * (send.call_count == 2)):
-            self.assertRaisesRegex(highwater.UnknownOutcome, "disk full, and then node did not", client.lease, "photos")
 
 
 class Names(Case):
@@ -68,7 +50,8 @@ class Names(Case):
         async def check(client):
             self.dns_responds.clear()
             for _ in range(3):
-                failure = await client._router.attempt("http://a.invalid", Request("GET", "/"), 0.02, None)
+                attempt = Attempt("http://a.invalid", Request("GET", "/"), None, now() + 0.02)
+                failure = await client._router.send(attempt)
                 self.assertRegex(str(failure.to_error()), "DNS lookup timed out.*DNS servers")
                 self.assertFalse(failure.unknown)
             self.dns_responds.set()

@@ -5,7 +5,18 @@ from unittest import mock
 
 import highwater
 from highwater._runtime import now, run_blocking
-from test_highwater import PATIENCE, Case, Handler, Marks, Reply, problem, say, wait_for_client_threads
+from highwater._timing import Deadline
+from test_highwater import (
+    PAST_THE_DEADLINE,
+    PATIENCE,
+    Case,
+    Handler,
+    Marks,
+    Reply,
+    problem,
+    say,
+    wait_for_client_threads,
+)
 
 STATUS = "/v1/cluster"
 
@@ -90,7 +101,7 @@ class NodeCheck(Case):
         healthy.other_faults.clear()
 
         # This is the check of a concurrent first call, which ends after the other one has passed.
-        self.assertRaises(highwater.Fenced, run_blocking, client._discovery.check(now() + PATIENCE))
+        self.assertRaises(highwater.Fenced, run_blocking, client._discovery.check(Deadline(now() + PATIENCE)))
 
         self.assertRaises(highwater.Fenced, photos.next_id)
 
@@ -165,6 +176,60 @@ class NodeCheck(Case):
         healthy.faults.append(disconnect)
         client.lease("photos")
         self.assertEqual(len(wiped.leases), 1)
+
+    def waiting_node(self):
+        """Returns a restored node that grants nothing until a test clears its faults."""
+        node = self.node()
+        node.marks = Marks(cluster="restored", epoch=2)
+        members = [{"api": self.unused_address()}]
+        status = {"cluster": "restored", "epoch": 2, "members": members, "restore_wait": "2 hosts are missing"}
+        node.other_faults[STATUS].extend([say(Reply(200, status))] * 100)
+        node.faults.extend([say(problem(503, "starting", headers={"Retry-After": "60"}))] * 100)
+        return node
+
+    @mock.patch.multiple(highwater, FIRST_SHARE=PATIENCE, CHECK_INTERVAL=0.0)
+    def test_waiting_restore_is_skipped_until_an_outage_repeats_the_check(self):
+        waiting, healthy = self.waiting_node(), self.node()
+        client = self.client(waiting.address, healthy.address)
+
+        self.assertEqual(client.lease("photos").cluster, "c")
+        wait_for_client_threads()
+        self.assertEqual((waiting.leases, len(client._router.nodes)), ([], 2))
+
+        healthy.other_faults[STATUS].extend([disconnect] * 100)
+        healthy.faults.extend([PAST_THE_DEADLINE] * 100)
+        waiting.other_faults.clear()
+        waiting.faults.clear()
+        waiting.marks.high = 1000
+        self.assertRaises(highwater.Unavailable, client.lease, "photos")
+        wait_for_client_threads()
+
+        self.assertEqual(client.lease("photos").cluster, "restored")
+
+    def test_client_reports_the_error_of_a_waiting_restore_and_works_once_it_completes(self):
+        waiting = self.waiting_node()
+        client = self.client(waiting.address)
+
+        self.assertRaisesRegex(highwater.Unavailable, "returned starting", client.lease, "photos")
+        self.assertEqual((client._fence._latest, len(client._router.nodes)), (None, 1))
+
+        waiting.faults.clear()
+        self.assertEqual(client.lease("photos").cluster, "restored")
+
+    def test_refresh_learns_no_members_from_a_waiting_restore(self):
+        node = self.node()
+        client = self.client(node.address)
+        client.lease("photos")
+        node.other_faults = self.waiting_node().other_faults
+
+        run_blocking(client._discovery.refresh())
+
+        self.assertEqual(client._router.nodes, [f"http://{node.address}"])
+
+    def test_pinned_client_rejects_a_waiting_restore_of_another_cluster(self):
+        client = highwater.Client([self.waiting_node().address], deadline=PATIENCE, cluster_id="a" * 32)
+
+        self.assertRaisesRegex(highwater.Fenced, "pinned", client.lease, "photos")
 
     def test_malformed_cluster_id_is_rejected(self):
         for cluster_id in ("", "production", "a" * 31, "a" * 32 + "\n"):

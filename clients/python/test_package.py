@@ -247,7 +247,7 @@ class Logging(ServerCase):
             self.assertEqual(len(warnings), count)
 
     def test_repr_of_an_attempt_omits_the_token(self):
-        self.assertNotIn("s3cret", repr(Attempt("http://node", Request("GET", "/"), "s3cret", 1.0, 1.0)))
+        self.assertNotIn("s3cret", repr(Attempt("http://node", Request("GET", "/"), "s3cret", 1.0)))
 
     def test_malformed_token_is_rejected_without_being_shown(self):
         with self.assertRaisesRegex(ValueError, "line break") as raised:

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any, Generic, NoReturn, Optional, TypeVar, cast
 
-from . import Grant, HighwaterError, UnknownOutcome, _constants
+from . import MAY_PASS, Grant, HighwaterError, UnknownOutcome, _constants
 from ._addresses import parse_nodes
 from ._base_sequence import BaseSequence, public_name
 from ._credentials import Token, TrustStore
@@ -22,13 +22,14 @@ from ._fork import ForkDetector
 from ._http import HttpTransport
 from ._log import flush_deferred
 from ._max_age import parse_max_age
-from ._protocol import Failure, Request, Response, parse_grant, sequence_path
+from ._protocol import Failure, Refill, Request, Response, parse_grant, sequence_path
 from ._resolver import Resolver
 from ._results import AdvanceResult, SequenceInfo
 from ._router import Router
-from ._runtime import Scheduler, Task, Transport, now
+from ._runtime import Scheduler, Transport, now
 from ._sizing import Bounds
 from ._supply import Supply
+from ._timing import Deadline
 
 Handle = TypeVar("Handle", bound=BaseSequence)
 _Client = TypeVar("_Client", bound="BaseClient[Any]")
@@ -193,17 +194,17 @@ class BaseClient(Generic[Handle]):
         """Unlike an iteration, `valuerefs` is safe while another thread adds a supply."""
         return [supply for reference in self._supplies.valuerefs() if (supply := reference()) is not None]
 
-    async def _lease_range(self, sequence: str, count: int, deadline: float, refill: Task[None]) -> Grant:
+    async def _lease_range(self, sequence: str, count: int, deadline: float, refill: Refill) -> Grant:
         """Leases ids for a buffer. It raises `Refused` instead of waiting if a smaller lease would pass a quota."""
         return await self._lease(sequence, count, None, deadline, refill)
 
     async def _lease(
-        self, sequence: str, count: int, key: str | None, deadline: float | None, refill: Task[None] | None = None
+        self, sequence: str, count: int, key: str | None, deadline: float | None, refill: Refill | None = None
     ) -> Grant:
         until = self._until(deadline)
         if refill is not None:
             # It ignores a key that an override of `lease` adds, because a replay would repeat buffered ids.
-            request = _lease_request(sequence, count, None)._replace(is_abandoned=lambda: refill.is_over)
+            request = _lease_request(sequence, count, None)._replace(refill=refill)
             return await self._send_lease(sequence, request, until, [])
         request = _lease_request(sequence, count, key)
         discards = self._discards[sequence] + self._discards[None]
@@ -214,9 +215,9 @@ class BaseClient(Generic[Handle]):
             return await self._send_lease(sequence, request, until, [dropped])
         return grant
 
-    async def _send_lease(self, sequence: str, request: Request, until: float, unknown: list[Failure]) -> Grant:
+    async def _send_lease(self, sequence: str, request: Request, until: float, failures: list[Failure]) -> Grant:
         pid, floor = os.getpid(), self._fence.highest(sequence)
-        response = await self._call(self._with_key(sequence, request), until, unknown)
+        response = await self._call(self._with_key(sequence, request), until, failures)
         if pid != os.getpid():
             # A green thread survives a fork, and both copies receive the same grant.
             text = "the process forked during this lease, so the parent owns the range"
@@ -262,16 +263,16 @@ class BaseClient(Generic[Handle]):
 
     async def _change(self, name: str, request: Request) -> dict[str, Any]:
         """Sends a change, then discards the sequence's buffered ids unless the sequence is certainly unchanged."""
-        unknown_attempts: list[Failure] = []
+        failures: list[Failure] = []
         changed = True
         try:
-            response = await self._call(request, unknown_attempts=unknown_attempts)
+            response = await self._call(request, failures=failures)
             changed = request.method != "PUT" or response.status == 201
         except HighwaterError:
             changed = False
             raise
         finally:
-            if changed or unknown_attempts:
+            if changed or any(failure.unknown for failure in failures):
                 self._drop_buffers(name)
         supply = self._shared_supplies.get(name)
         if supply is not None:
@@ -285,15 +286,20 @@ class BaseClient(Generic[Handle]):
         return now() + (self.deadline if deadline is None else deadline)
 
     async def _call(
-        self, request: Request, until: float | None = None, unknown_attempts: list[Failure] | None = None
+        self, request: Request, until: float | None = None, failures: list[Failure] | None = None
     ) -> Response:
-        until = self._until(None) if until is None else until
+        deadline = Deadline(self._until(None) if until is None else until)
         request = request._replace(connect_timeout_max=self.deadline / 4)
         flush_deferred()
         self._fork.check()
         if not self._discovery.is_checked:
-            await self._discovery.check(until)
-        response = await self._router.call(request, until, [] if unknown_attempts is None else unknown_attempts)
+            await self._discovery.check(deadline)
+        try:
+            response = await self._router.call(request, deadline, [] if failures is None else failures)
+        except MAY_PASS:
+            if self._router.skipped:  # a skipped node may be the only one that can serve now
+                self._discovery.refresh_if_due()
+            raise
         self._discovery.refresh_if_due()
         return response
 

@@ -11,12 +11,13 @@ from typing import Optional, Union
 from . import Closed, Grant
 from ._base_client import BaseClient
 from ._base_sequence import BaseSequence
+from ._protocol import Refill
 from ._results import AdvanceResult, SequenceInfo
-from ._runtime import Task, run_blocking
+from ._runtime import run_blocking
 from ._threads import ThreadScheduler
 
 # The refill for which this thread calls `Client.lease`. An override of `lease` cannot pass on an extra argument.
-_refill: ContextVar[Task[None] | None] = ContextVar("highwater_refill", default=None)
+_refill: ContextVar[Refill | None] = ContextVar("highwater_refill", default=None)
 
 
 class Sequence(BaseSequence):
@@ -64,7 +65,7 @@ class Client(BaseClient[Sequence]):
         """
         return run_blocking(self._lease(sequence, count, key, deadline, _refill.get()))
 
-    async def _lease_range(self, sequence: str, count: int, deadline: float, refill: Task[None]) -> Grant:
+    async def _lease_range(self, sequence: str, count: int, deadline: float, refill: Refill) -> Grant:
         previous = _refill.set(refill)
         try:
             is_usable = _accepts(self.lease, sequence, count, deadline=deadline)

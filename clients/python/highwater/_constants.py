@@ -7,9 +7,9 @@ import re as _re
 
 DEADLINE_MIN = 0.05
 DEADLINE_MAX = 60.0
-# The timeout of a call's first attempt. It doubles with each attempt.
-FIRST_SHARE = 1.0
-# A node's timeout is shorter than the attempt's by a margin, so that its error response arrives in time.
+# The hedge delay: how long an attempt may have no response before a second one joins it.
+FIRST_SHARE = 0.8
+# A node's timeout is shorter than the time left by a margin, so that its error response arrives in time.
 NODE_TIMEOUT_MIN = 0.01
 MARGIN_MAX = 0.25
 CONNECT_TIMEOUT_MAX = 1.0

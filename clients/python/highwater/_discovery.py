@@ -11,15 +11,13 @@ from typing import TYPE_CHECKING, Any
 from . import Fenced, _constants
 from ._addresses import Endpoint, parse_node, scope
 from ._log import log
-from ._protocol import Failure, Request, Response, Result, timed_out
-from ._router import Deadline, backoff, jitter
-from ._runtime import Task, now
+from ._probe import POLL_SECONDS, STATUS_PATH, Probe
+from ._protocol import Failure, Request, Response, Result, explain
+from ._runtime import Attempt, now, seconds_until
+from ._timing import Deadline, backoff, jitter
 
 if TYPE_CHECKING:
     from ._base_client import BaseClient
-
-_STATUS_PATH = "/v1/cluster"
-_POLL_SECONDS = 0.05
 
 
 class _Survey:
@@ -28,12 +26,17 @@ class _Survey:
     def __init__(self, listed: list[str], pinned: str | None) -> None:
         self.listed = list(dict.fromkeys(listed))
         self._pinned = pinned
-        self.accepted: dict[str, dict[str, Any]] = {}  # empty for an address that does not serve the status
+        self.accepted: dict[str, dict[str, Any]] = {}  # empty if the node has no status that the client may use
         self.foreign: dict[str, dict[str, Any]] = {}  # nodes outside the pinned cluster
+        self.waiting: set[str] = set()  # accepted nodes whose restore is waiting
         self.failed: dict[str, Failure] = {}  # in the latest round
+        self.probes: dict[str, Probe] = {}  # those without a result yet
 
     def add(self, node: str, result: Result) -> None:
-        if isinstance(result, Response):
+        if isinstance(result, Response) and _is_waiting_restore(result.body, self._pinned):
+            self.accepted[node] = {}
+            self.waiting.add(node)
+        elif isinstance(result, Response):
             is_foreign = _names_cluster(result.body) and self._pinned not in (None, result.body["cluster"])
             (self.foreign if is_foreign else self.accepted)[node] = result.body
         elif _lacks_status_route(result):
@@ -46,6 +49,12 @@ class _Survey:
         """The epoch and cluster id of each accepted node that reported them."""
         bodies = {node: self.accepted.get(node, {}) for node in self.listed}
         return {node: (body["epoch"], body["cluster"]) for node, body in bodies.items() if _names_cluster(body)}
+
+    @property
+    def skipped(self) -> dict[str, str]:
+        """The nodes that calls must not use, and why. Without a cluster to use, a waiting node's error is helpful."""
+        waiting = dict.fromkeys(self.waiting if self.clusters else (), "waits for its restore to complete")
+        return {**dict.fromkeys(self.foreign, "is not in the pinned cluster"), **waiting}
 
     @property
     def busy(self) -> dict[str, Failure]:
@@ -66,17 +75,18 @@ class Discovery:
         self.is_checked = False  # whether the node list has passed its check
         self._is_confirmed = False  # whether enough nodes responded to make that result final
         self._mismatch: dict[str, tuple[int, str]] = {}  # each node's cluster, if the last check found several
-        self._probes: dict[str, Task[Result]] = {}  # the latest one per node
+        self._probes: dict[str, Probe] = {}  # the latest one per node
+        self._surveys: set[_Survey] = set()  # those in progress
         self.refresh_after = 0.0
 
     def after_fork(self) -> None:
         self._probes = {}
 
-    async def check(self, until: float, in_background: bool = False) -> None:
+    async def check(self, deadline: Deadline, in_background: bool = False) -> None:
         """Raises `Fenced` unless all listed nodes that respond belong to one acceptable cluster."""
         client = self._client
         try:
-            survey = await self._survey(until)
+            survey = await self._survey(deadline)
             source = next(iter(survey.clusters), None)
             if source:
                 client._fence.bind(source, *survey.clusters[source])
@@ -88,7 +98,7 @@ class Discovery:
             raise
         has_members = source is not None and await self._add_members(survey.accepted[source], in_background)
         self._accept(survey)
-        if not survey.is_conclusive:
+        if survey.waiting or not survey.is_conclusive:
             self.refresh_after = now() + _constants.CHECK_INTERVAL
         elif has_members:
             self.refresh_after = now() + _constants.MEMBERS_INTERVAL
@@ -105,10 +115,12 @@ class Discovery:
         """Updates the member list, or repeats an inconclusive check. A failure leaves the node list unchanged."""
         try:
             if self.is_checked and not self._is_confirmed:
-                await self.check(now() + self._client.deadline, in_background=True)
+                await self.check(Deadline(now() + self._client.deadline), in_background=True)
                 return
-            status = (await self._client._call(Request("GET", _STATUS_PATH))).body
+            status = (await self._client._call(Request("GET", STATUS_PATH))).body
             fence = self._client._fence
+            if _is_waiting_restore(status, fence.pinned):
+                return
             if not (_names_cluster(status) and fence.rejection_reason(status["epoch"], status["cluster"])):
                 await self._add_members(status, may_verify=True)
         except Fenced as error:
@@ -119,18 +131,27 @@ class Discovery:
             self.refresh_after = 0.0  # it was cancelled, so the next call starts another
             raise
 
-    async def _survey(self, until: float) -> _Survey:
-        """Probes the listed nodes until the result is conclusive or further waiting is unlikely to help."""
-        router, start = self._client._router, now()
-        wait_until = start + min((until - start) / 2, _constants.CHECK_WAIT_MAX)
+    async def _survey(self, deadline: Deadline) -> _Survey:
         survey = _Survey(self.listed, self._client._fence.pinned)
-        pending, deadline = survey.listed, Deadline(until)
-        cause: Failure | None = None
+        try:
+            self._surveys.add(survey)
+            await self._run_rounds(survey, deadline)
+        finally:
+            self._surveys.discard(survey)  # the probes stop when no survey is left
+            for probe in self._probes.copy().values():
+                probe.task.join_before_fork()
+        return survey
+
+    async def _run_rounds(self, survey: _Survey, deadline: Deadline) -> None:
+        """Probes the listed nodes until the result is conclusive or further waiting is unlikely to help."""
+        if deadline.is_too_late(now(), is_retry=False):
+            raise Failure("the deadline expired before the nodes were checked", hint="raise the deadline").to_error()
+        router = self._client._router
+        wait_until = now() + min((deadline.until - now()) / 2, _constants.CHECK_WAIT_MAX)
+        pending = survey.listed
+        causes: list[Failure] = []
         for rounds in itertools.count():
-            if deadline.is_too_late(now()):
-                text = "the deadline expired before the nodes were checked"
-                raise (cause or Failure(text, hint="raise the deadline")).to_error()
-            await self._probe_all(survey, pending, deadline.attempt_timeout(now(), rounds, len(survey.listed)))
+            await self._probe_all(survey, pending, deadline)
             self._require_one_cluster(survey)
             busy = survey.busy
             if survey.accepted and (survey.is_conclusive or not busy):
@@ -142,15 +163,15 @@ class Discovery:
                 if failure.final and not busy and not is_slow:
                     raise router.rejection(failure.problem)
             pause = jitter(min(failure.retry_after or backoff(rounds) for failure in retried.values()))
-            resume = max(now() + pause, router.reserve_retry())
+            is_in_flight = not survey.probes.keys().isdisjoint(retried)
+            resume = now() if is_in_flight else max(now() + pause, router.reserve_retry())
             if survey.accepted and resume >= wait_until:
                 break
-            cause = deadline.explain(cause, list((busy or survey.failed).values())[-1])
+            causes += (busy or survey.failed).values()
             if deadline.is_too_late(resume):
-                raise cause.to_error()
+                raise explain(causes).to_error()
             await self._client._scheduler.sleep(max(resume - now(), 0.0))
             pending = list(retried)
-        return survey
 
     def _require_one_cluster(self, survey: _Survey) -> None:
         """Raises `Fenced` if the nodes disagree, or if none of them is in the pinned cluster."""
@@ -168,59 +189,59 @@ class Discovery:
 
     def _accept(self, survey: _Survey) -> None:
         router = self._client._router
+        skipped = survey.skipped
         with self._client._lock:
-            newly_skipped = survey.foreign.keys() - router.skipped
+            newly_skipped = skipped.keys() - router.skipped
             self._mismatch = {}
             router.nodes = sorted(router.nodes, key=lambda node: node in survey.listed and node not in survey.accepted)
-            router.skipped = set(survey.foreign)
+            router.skipped = set(skipped)
             # The check also repeats while nodes are skipped, so that the client uses them again after their repair.
-            self._is_confirmed = survey.is_conclusive and not survey.foreign
+            self._is_confirmed = survey.is_conclusive and not survey.foreign and not survey.waiting
             self.is_checked = True
         for node in newly_skipped:
-            log(logging.WARNING, "skipping %s, which is not in the pinned cluster", node)
+            log(logging.WARNING, "skipping %s, which %s", node, skipped[node])
 
-    async def _probe_all(self, survey: _Survey, nodes: list[str], timeout: float) -> None:
-        """Adds the status of these nodes to the survey. It requests them in parallel."""
-        until, survey.failed = now() + timeout, {}
-        probes = {node: await self.start_probe(node, timeout) for node in nodes}
+    async def _probe_all(self, survey: _Survey, nodes: list[str], deadline: Deadline) -> None:
+        """Adds the status of these nodes to the survey. It requests them in parallel.
+
+        Once a node has a result, the round waits only briefly for the others. The next round continues their probes.
+        """
+        hedge_time = now() + deadline.hedge_delay
+        until = deadline.until
+        survey.failed = {}
+        probes = {node: survey.probes.get(node) or await self._start_probe(node, deadline) for node in nodes}
+        survey.probes = probes
         while probes:
             # The wait is short, because the response of any node can end the round early.
-            await next(iter(probes.values())).wait(_POLL_SECONDS)
+            await next(iter(probes.values())).task.wait(min(POLL_SECONDS, seconds_until(until)))
             for node, probe in list(probes.items()):
-                probe.join_before_fork()
-                if probe.done() and not probe.was_interrupted():
-                    survey.add(node, probes.pop(node).result())
-                elif (probe.was_interrupted() or not probe.can_be_awaited()) and not Deadline(until).is_too_late(now()):
-                    probes[node] = await self.start_probe(node, until - now())
-                elif now() >= until:
+                task = probe.task
+                if task.done() and not task.was_interrupted():
                     del probes[node]
-                    survey.add(node, timed_out(node))
+                    survey.add(node, task.result())
+                    until = min(until, max(hedge_time, now() + min(_constants.CHECK_GRACE, deadline.hedge_delay)))
+                elif (task.was_interrupted() or not task.can_be_awaited()) and not deadline.is_too_late(now()):
+                    probes[node] = await self._start_probe(node, deadline)
             if survey.is_conclusive:
                 until = min(until, now() + _constants.CHECK_GRACE)
+            if now() >= until:
+                break
+        for node, probe in probes.items():
+            survey.add(node, probe.failure_so_far())
 
-    async def start_probe(self, node: str, timeout: float) -> Task[Result]:
-        """Returns a task that requests the node's cluster status. Concurrent callers share it."""
-        client, router = self._client, self._client._router
-        request = Request("GET", _STATUS_PATH, node_timeout_max=_constants.CHECK_SURVEY_MAX)
-        request = request._replace(connect_timeout_max=timeout / 2)  # distinguishes a dead host from a slow node
-
-        async def send() -> Result:
-            token = router.token.value
-            result = await router.attempt(node, request, timeout, token)
-            if isinstance(result, Failure) and result.is_unauthenticated and router.token.reload(token):
-                return await router.attempt(node, request, timeout, router.token.value)
-            return result
-
+    async def _start_probe(self, node: str, deadline: Deadline) -> Probe:
+        """Returns a probe of the node's cluster status. Concurrent callers share it."""
+        client = self._client
         client._fork.check()
         with client._lock:
             probe = self._probes.get(node)
-            if probe is not None and probe.can_be_awaited() and not probe.is_over:
+            if probe is not None and probe.task.can_be_awaited() and not probe.task.is_over:
                 return probe
-            probe = self._probes[node] = client._scheduler.create_task(send)
+            probe = self._probes[node] = Probe(client, node, deadline, lambda: bool(self._surveys))
         try:
-            probe.start("highwater-probe")
+            probe.task.start("highwater-probe")
         except RuntimeError:  # no thread can be started
-            await probe.run()
+            await probe.run_inline()
         return probe
 
     async def _add_members(self, status: Mapping[str, Any], may_verify: bool) -> bool:
@@ -236,8 +257,8 @@ class Discovery:
         for member, node in members:
             if "node" in status and member == status["node"] and node not in router.nodes:
                 # The request carries no token, because the address may belong to another server.
-                request, timeout = Request("GET", "/livez"), min(2 * _constants.FIRST_SHARE, self._client.deadline)
-                if not may_verify or (await router.attempt(node, request, timeout, None)).status != 200:
+                attempt = Attempt(node, Request("GET", "/livez"), None, now() + self._client.deadline)
+                if not may_verify or (await router.send(attempt)).status != 200:
                     return may_verify
         known = self.listed + [node for _, node in members]
         with self._client._lock:
@@ -258,6 +279,11 @@ class Discovery:
 
 def _names_cluster(body: Mapping[str, Any]) -> bool:
     return isinstance(body.get("epoch"), int) and isinstance(body.get("cluster"), str)
+
+
+def _is_waiting_restore(status: Mapping[str, Any], pinned: str | None) -> bool:
+    """Whether to ignore the status of a restored node that grants nothing yet. A pinned client does not."""
+    return pinned is None and isinstance(status.get("restore_wait"), str)
 
 
 def _lacks_status_route(failure: Failure) -> bool:

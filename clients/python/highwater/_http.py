@@ -21,8 +21,8 @@ from . import _constants
 from ._addresses import Endpoint
 from ._credentials import TrustStore
 from ._protocol import Failure, Result, connect_failed, parse_response, response_lost
-from ._resolver import Address, Resolver
-from ._runtime import Attempt, Scheduler, T, now, seconds_until
+from ._resolver import Resolver
+from ._runtime import Address, Attempt, Scheduler, T, now, seconds_until
 
 _STATUS_LINE = re.compile(rb"HTTP/1\.([01]) ([1-9]\d\d)\b")
 
@@ -37,34 +37,34 @@ class HttpTransport:
         self._in_use: set[Connection] = set()
 
     async def send(self, attempt: Attempt) -> Result:
-        node, until, pid = attempt.node, now() + attempt.timeout, os.getpid()
+        node = attempt.node
+        pid = os.getpid()
         pool, owner = self._idle, self._scheduler.socket_owner()
         connection = None if owner is None else _take_idle(pool, node, owner)
-        was_sent = is_reusable = False
+        is_reusable = False
         try:
             is_new = connection is None
             if connection is None:
-                connection = await self._connect(attempt, owner, until)
+                connection = await self._connect(attempt, owner)
             if pid != os.getpid():  # a green thread survives a fork
                 return Failure(f"the process forked while it connected to {node}", False, hint="retry the call")
             self._in_use.add(connection)
+            attempt.address = connection.address
             if is_new:
                 context = self._trust.context() if Endpoint.of(node).uses_tls else None
-                await connection.prepare(context, min(attempt.connect_timeout, until - now()))
-                attempt = attempt._replace(timeout=until - now())
-                if attempt.timeout <= 0:
+                await connection.prepare(context, _connect_timeout(attempt))
+                if now() >= attempt.until:
                     raise TimeoutError("timed out")
-            was_sent = True
-            result, is_reusable = await connection.exchange(attempt, until)
+            attempt.was_sent = True
+            result, is_reusable = await connection.exchange(attempt)
             return result
         except (OSError, EOFError, ValueError, http.client.HTTPException) as error:
             if connection is not None:
                 self._failed.append(connection.address)
-            if was_sent:
+            if attempt.was_sent:
                 failure = response_lost(node, error)
-                # Each idle connection to a frozen node would cost another attempt.
-                while owner is not None and failure.is_timeout and (idle := _take_idle(pool, node, owner)):
-                    idle.close()
+                if failure.is_timeout:
+                    self.avoid(attempt)
                 return failure
             if isinstance(error, OSError):
                 return connect_failed(node, error)
@@ -78,16 +78,31 @@ class HttpTransport:
                 else:
                     connection.close()
 
-    async def _connect(self, attempt: Attempt, owner: object, until: float) -> Connection:
+    def avoid(self, attempt: Attempt) -> None:
+        if attempt.address is None:
+            return
+        self._failed.append(attempt.address)
+        # Each idle connection to a frozen node would cost another attempt.
+        pool = self._idle
+        owner = self._scheduler.socket_owner()
+        for connection in pool.copy():
+            if connection.owner == owner and connection.address == attempt.address:
+                with suppress(ValueError):  # another thread has taken it
+                    pool.remove(connection)
+                    connection.close()
+
+    async def _connect(self, attempt: Attempt, owner: object) -> Connection:
         """Tries the node's addresses in turn, and those that have failed last."""
-        found = await self._resolver.resolve(attempt.node, attempt.timeout * 0.9)  # leaves time for the request
+        timeout = seconds_until(attempt.until) * 0.9  # leaves time for the request
+        found = await self._resolver.resolve(attempt.node, timeout)
         ranks = {address: rank for rank, address in enumerate(self._failed.copy())}
         addresses = sorted(found, key=lambda address: ranks.get(address, -1))
         failure = OSError("the host name has no address")
         for address in addresses:
-            share = seconds_until(until) / (1 if address == addresses[-1] else 2)
+            attempt.address = address
+            timeout = seconds_until(attempt.until) / (1 if address == addresses[-1] else 2)
             try:
-                sock = await self._scheduler.connect(*address, min(attempt.connect_timeout, share))
+                sock = await self._scheduler.connect(*address, min(_connect_timeout(attempt), timeout))
                 return Connection(self._scheduler, sock, attempt.node, address, owner)
             except OSError as error:
                 self._failed.append(address)
@@ -103,6 +118,11 @@ class HttpTransport:
         self.close_idle()
         while self._in_use:
             self._in_use.pop().close()  # a green thread survives a fork and would read the parent's response
+
+
+def _connect_timeout(attempt: Attempt) -> float:
+    """Returns the timeout for one address of the node, or for the TLS handshake."""
+    return min(seconds_until(attempt.until), _constants.CONNECT_TIMEOUT_MAX, attempt.request.connect_timeout_max)
 
 
 def _take_idle(pool: list[Connection], node: str, owner: object) -> Connection | None:
@@ -125,7 +145,7 @@ def _trim(pool: list[Connection], size: int) -> None:
 
 
 class Connection:
-    """A socket to one node. TLS works on memory buffers, so it is the same for native, green and asyncio sockets."""
+    """A non-blocking socket to one node. TLS works on memory buffers, so it is the same for every kind of socket."""
 
     def __init__(self, scheduler: Scheduler, sock: socket.socket, node: str, address: Address, owner: object) -> None:
         self.node, self.address, self.owner = node, address, owner
@@ -144,7 +164,6 @@ class Connection:
         if now() >= self.expires:
             return False
         try:
-            self._sock.settimeout(0)
             self._sock.recv(1)
         except OSError as error:
             return isinstance(error, BlockingIOError)
@@ -157,11 +176,11 @@ class Connection:
             self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=self._endpoint.host)
             await self._run_tls(self._tls.do_handshake)
 
-    async def exchange(self, attempt: Attempt, until: float) -> tuple[Result, bool]:
+    async def exchange(self, attempt: Attempt) -> tuple[Result, bool]:
         """Returns the result, and whether the connection can be reused."""
-        self._until, self._received, tls = until, 0, self._tls
+        self._until, self._received, tls = attempt.until, 0, self._tls
         if tls is None:
-            await self._scheduler.send(self._sock, _encode(self._endpoint, attempt), until)
+            await self._scheduler.send(self._sock, _encode(self._endpoint, attempt), attempt.until)
         else:
             await self._run_tls(lambda: tls.write(_encode(self._endpoint, attempt)))
         while True:
@@ -247,9 +266,11 @@ def _encode(endpoint: Endpoint, attempt: Attempt) -> bytes:
         "Accept-Encoding": "identity",
         "Content-Length": str(len(content)) if content else None,
         "Idempotency-Key": request.key,
+        # With either value, the node drops the request if the connection closes.
+        "Highwater-Hedged": "true" if attempt.is_hedge else "false",
         "Authorization": attempt.token and f"Bearer {attempt.token}",
     }
-    lines = [f"{request.method} {endpoint.prefix}{request.target(attempt.timeout)} HTTP/1.1"]
+    lines = [f"{request.method} {endpoint.prefix}{request.target(seconds_until(attempt.until))} HTTP/1.1"]
     # Formatting would call `__str__`, which a subclass of `str`, such as an enum, may override.
     lines += [": ".join((name, value)) for name, value in headers.items() if value]
     return "\r\n".join([*lines, "", ""]).encode() + (content or b"")

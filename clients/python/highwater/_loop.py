@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import math
 import os
 import socket
 from collections.abc import Callable, Collection, Sequence
@@ -11,7 +12,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from ._runtime import Interrupted, T, Task, Work, now, seconds_until
+from ._protocol import Result
+from ._runtime import Attempt, Interrupted, Race, T, Task, Work, now, seconds_until
 
 # A caller stops waiting for a task of another event loop if that loop runs no callback for this many seconds.
 _STALL_SECONDS = 0.25
@@ -111,6 +113,42 @@ async def _within(timeout: float, work: Work[T]) -> T:
     return task.result()
 
 
+class LoopRace:
+    """Runs each attempt in its own task."""
+
+    def __init__(self) -> None:
+        self._tasks: dict[Attempt, LoopTask[Result]] = {}
+        self._woken = asyncio.Event()
+
+    def start(self, attempt: Attempt, work: Work[Result]) -> None:
+        task = self._tasks[attempt] = LoopTask(work)
+        task.add_done_callback(lambda _: task.call_in(task.loop, self._woken.set))
+        task.start("highwater-attempt")
+
+    async def wait(self, until: float) -> tuple[Attempt, Result] | None:
+        ended = self._pop_ended()
+        if ended is not None or now() >= until:
+            return ended
+        self._woken.clear()
+        timer = None if until == math.inf else asyncio.get_running_loop().call_later(until - now(), self._woken.set)
+        try:
+            await self._woken.wait()
+        finally:
+            if timer is not None:
+                timer.cancel()
+        return self._pop_ended()
+
+    async def close(self) -> None:
+        await _stop(self._tasks.values())
+
+    def _pop_ended(self) -> tuple[Attempt, Result] | None:
+        for attempt, task in self._tasks.items():
+            if task.done():
+                del self._tasks[attempt]
+                return attempt, attempt.unanswered() if task.was_interrupted() else task.result()
+        return None
+
+
 class LoopScheduler:
     def __init__(self) -> None:
         self._tasks: set[LoopTask[Any]] = set()  # an event loop keeps only weak references to its tasks
@@ -120,6 +158,9 @@ class LoopScheduler:
         self._tasks.difference_update([old for old in self._tasks.copy() if old.has_ended()])
         self._tasks.add(task)
         return task
+
+    def create_race(self) -> Race:
+        return LoopRace()
 
     async def stop_tasks(self) -> None:
         await _stop(self._tasks.copy())
@@ -148,7 +189,10 @@ class LoopScheduler:
         return sock
 
     async def send(self, sock: socket.socket, data: bytes, until: float) -> None:
-        await _within(seconds_until(until), lambda: asyncio.get_running_loop().sock_sendall(sock, data))
+        with suppress(BlockingIOError):
+            data = data[sock.send(data) :]  # a request usually fits into the socket's buffer, which saves a task
+        if data:
+            await _within(seconds_until(until), lambda: asyncio.get_running_loop().sock_sendall(sock, data))
 
     async def receive(self, sock: socket.socket, until: float) -> bytes:
         loop = asyncio.get_running_loop()

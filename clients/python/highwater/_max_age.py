@@ -88,7 +88,10 @@ class ExpiringSupply(Supply):
         return self._sizer.plan(self.buffer.position - self._expired, max(demand - self.buffer.left, 1))
 
     def _refill_ahead(self, client: BaseClient[Any], call: Call) -> Task[None] | None:
-        if self._waiting or not self.max_age or (self._arrived_expired and call.assigned):
+        if self._waiting or not self.max_age:
+            return None
+        # A prefetched range would expire unused. A poll that got no id still needs one, or it would never succeed.
+        if call.assigned and (self._arrived_expired or self._sizer.is_quiet):
             return None
         is_old = now() >= self._renew_at
         if is_old and not (self._unreported or self._live_refill()):

@@ -6,7 +6,7 @@ import json
 import re
 import socket
 import ssl
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from email.message import Message
 from typing import Any, NamedTuple, Union
@@ -19,6 +19,13 @@ _QUOTA_SIZE = re.compile(r"at most (\d+)")
 _QUOTA_RATE = re.compile(r"(\d+) (?:values|ids) (?:a|per) second")
 
 
+class Refill(NamedTuple):
+    """Connects a lease to the buffer that it fills."""
+
+    is_abandoned: Callable[[], bool]  # returns True once the refill is discarded, which ends the retries
+    report: Callable[[Mapping[str, Any]], None]  # receives each error response
+
+
 class Request(NamedTuple):
     """A request that any node can serve."""
 
@@ -27,14 +34,14 @@ class Request(NamedTuple):
     body: Mapping[str, Any] | None = None
     key: str | None = None
     retry_hint: str = "it is safe to retry"
-    # Set for the lease of a refill. It returns True once the refill is discarded, which ends the retries.
-    is_abandoned: Callable[[], bool] | None = None
+    refill: Refill | None = None
     node_timeout_max: float = float("inf")
     connect_timeout_max: float = float("inf")
 
     def target(self, timeout: float) -> str:
         """Returns the path and query. The node gets less than `timeout`, so that its error response arrives in time."""
-        node_timeout = min(timeout - min(_constants.MARGIN_MAX, timeout / 5), self.node_timeout_max)
+        margin = min(_constants.MARGIN_MAX, timeout / 5)
+        node_timeout = min(timeout - margin, self.node_timeout_max, _constants.DEADLINE_MAX)
         return f"{self.path}?timeout={int(max(node_timeout, _constants.NODE_TIMEOUT_MIN) * 1000)}ms"
 
     def content(self) -> bytes | None:
@@ -76,6 +83,19 @@ class Failure(NamedTuple):
 
 
 Result = Union[Response, Failure]
+
+
+def explain(failures: Sequence[Failure]) -> Failure:
+    """Combines the failures of several attempts, in their order, into the one to report.
+
+    The cause is the latest error response, or else the latest failure other than a timeout. The text also names the
+    last failure, and the last one that may have been applied.
+    """
+    indexes = range(len(failures))
+    cause = max(indexes, key=lambda index: (bool(failures[index].problem), not failures[index].is_timeout, index))
+    unknown = [index for index in indexes if failures[index].unknown]
+    texts = dict.fromkeys(failures[index].text for index in sorted([cause, *unknown[-1:], indexes[-1]]))
+    return failures[cause]._replace(text=", and then ".join(texts), unknown=bool(unknown))
 
 
 def sequence_path(name: str) -> str:

@@ -8,12 +8,13 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from ._addresses import Endpoint
-from ._runtime import Interrupted, Scheduler, Task, now
-
-Address = tuple[str, int]
+from ._runtime import Address, Interrupted, Scheduler, Task, now
 
 # For this many seconds, the result of a lookup is the fallback if the next one is slow.
 _FALLBACK_SECONDS = 10.0
+# A lookup is slow after this many seconds, or after 25% of its timeout.
+_SLOW_SECONDS = 0.25
+_POLL_SECONDS = 0.02
 
 
 class Resolver:
@@ -34,18 +35,26 @@ class Resolver:
         lookup = self._start(node)
         if lookup is None:
             return await self._look_up(node)
-        expires, fallback = self._results.get(node, (0.0, []))
-        has_fallback = now() < expires
-        await lookup.wait(timeout / 4 if has_fallback else timeout)
-        if lookup.done() and not lookup.was_interrupted():
+        until = now() + timeout
+        if await self._completes(lookup, now() + min(timeout / 4, _SLOW_SECONDS)):
             return lookup.result()
-        if has_fallback:
+        expires, fallback = self._results.get(node, (0.0, []))
+        if now() < expires:
             return fallback
         # The next attempts go to other nodes, and consecutive slow lookups would exceed the deadline.
         for other in self._nodes():
-            if not _is_numeric(other):
+            if other != node and not _is_numeric(other):
                 self._start(other)
+        if await self._completes(lookup, until):
+            return lookup.result()
         raise socket.gaierror(socket.EAI_AGAIN, "the DNS lookup timed out")
+
+    async def _completes(self, lookup: Task[list[Address]], until: float) -> bool:
+        """Waits in short steps, because in the blocking client each one stops the call's other attempts."""
+        while not lookup.done() and now() < until:
+            await lookup.wait(min(until - now(), _POLL_SECONDS))
+            await self._scheduler.sleep(0)
+        return lookup.done() and not lookup.was_interrupted()
 
     def _start(self, node: str) -> Task[list[Address]] | None:
         """Returns the node's lookup in flight, or None if the caller cannot start a thread."""

@@ -1,7 +1,7 @@
 """The interfaces through which the shared logic waits and does I/O.
 
 Requests, retries, the node check and refills are written once, as coroutines that await only these interfaces. The
-asyncio implementations suspend. The blocking implementations block instead, so `run_blocking` needs no event loop.
+blocking implementations need no event loop: they block, or suspend with a `Pause` for which `run_blocking` blocks.
 
 gevent and eventlet may patch the standard library at any time. Three rules keep the package correct under them:
 
@@ -15,6 +15,7 @@ gevent and eventlet may patch the standard library at any time. Three rules keep
 from __future__ import annotations
 
 import itertools
+import select
 import socket
 import threading
 import time
@@ -22,11 +23,12 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
-from ._protocol import Request, Result
+from ._protocol import Failure, Request, Result, connect_failed, timed_out
 
 T = TypeVar("T")
+Address = tuple[str, int]
 Work = Callable[[], Coroutine[Any, Any, T]]
 #: A time, and a serial number that orders the events within one tick of a coarse clock.
 Instant = tuple[float, int]
@@ -56,9 +58,17 @@ def is_green(item: object) -> bool:
     return str(getattr(item, "__module__", "")).startswith(("gevent.", "eventlet."))
 
 
+def green_library() -> str | None:
+    """Returns "gevent" or "eventlet" if that library has patched a function with which this package waits."""
+    for item in (socket.socket, socket.getaddrinfo, select.select, time.sleep):
+        if is_green(item):
+            return item.__module__.partition(".")[0]
+    return None
+
+
 def must_bypass_patch() -> bool:
     """Whether this is a native background thread in which a patched function would start an event loop."""
-    return hasattr(background, "timer") and any(map(is_green, (socket.socket, socket.getaddrinfo, time.sleep)))
+    return hasattr(background, "timer") and green_library() is not None
 
 
 class Interrupted(Exception):
@@ -122,13 +132,16 @@ class Scheduler(Protocol):
     def create_task(self, work: Work[T]) -> Task[T]:
         """Returns a task that has not started. The caller may hold a lock."""
 
+    def create_race(self) -> Race: ...
+
     def is_available(self) -> bool:
         """Whether the calling thread can create tasks."""
 
     def socket_owner(self) -> object:
         """Callers with equal results can use each other's sockets. None means that the caller must not share any."""
 
-    async def sleep(self, seconds: float) -> None: ...
+    async def sleep(self, seconds: float) -> None:
+        """Lets the other attempts of a race run, even if `seconds` is 0."""
 
     async def getaddrinfo(self, host: str, port: int) -> Sequence[Any]:
         """Looks up the host's TCP addresses, with no timeout."""
@@ -140,25 +153,48 @@ class Scheduler(Protocol):
     async def receive(self, sock: socket.socket, until: float) -> bytes: ...
 
 
-class Attempt(NamedTuple):
-    """One request to one node."""
+class Attempt:
+    """One request to one node. The transport records its progress."""
 
-    node: str
-    request: Request
-    token: str | None
-    timeout: float  # includes the time to connect
-    connect_timeout: float  # for each address of the node, and for the TLS handshake
+    def __init__(self, node: str, request: Request, token: str | None, until: float, is_hedge: bool = False) -> None:
+        self.node = node
+        self.request = request
+        self.token = token
+        self.start = now()
+        self.until = until
+        self.is_hedge = is_hedge  # whether another attempt of its call was in flight at its start
+        self.address: Address | None = None  # the one that it is connected or connecting to
+        self.was_sent = False  # whether the node may have received the request
 
     def __repr__(self) -> str:
         """Omits the token, because error trackers record the local variables of a traceback."""
-        return f"Attempt({self.node!r}, {self.request!r}, timeout={self.timeout})"
+        return f"Attempt({self.node!r}, {self.request!r})"
+
+    def unanswered(self) -> Failure:
+        """Describes the attempt if it is given up now."""
+        return timed_out(self.node) if self.was_sent else connect_failed(self.node, TimeoutError("timed out"))
+
+
+class Race(Protocol):
+    """Runs the attempts of one call concurrently."""
+
+    def start(self, attempt: Attempt, work: Work[Result]) -> None: ...
+
+    async def wait(self, until: float) -> tuple[Attempt, Result] | None:
+        """Returns the next attempt that ends and its result, or None at `until`."""
+
+    async def close(self) -> None:
+        """Cancels the remaining attempts, which close their connections."""
 
 
 class Transport(Protocol):
     """Sends requests and pools connections."""
 
     async def send(self, attempt: Attempt) -> Result:
-        """Returns within the attempt's timeout. A network error is returned as a `Failure`."""
+        """Returns by `attempt.until`. A network error is returned as a `Failure`."""
+
+    def avoid(self, attempt: Attempt) -> None:
+        """Makes later attempts prefer other addresses and new connections, because this one has no response."""
 
     def close_idle(self) -> None:
         """Also keeps the connections that are in use from being reused."""
@@ -168,11 +204,13 @@ class Transport(Protocol):
 
 
 def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Runs a coroutine that never suspends."""
+    """Runs a coroutine of the blocking client in the calling thread."""
     try:
-        coroutine.send(None)
+        pause = coroutine.send(None)
+        while True:
+            pause = coroutine.send(pause.block())
     except StopIteration as stop:
         result: T = stop.value
         return result
-    coroutine.close()
-    raise RuntimeError("the blocking client awaited an operation that needs an event loop")
+    finally:
+        coroutine.close()  # releases its connections if an exception, such as KeyboardInterrupt, has ended a pause

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from typing import NamedTuple
 
@@ -47,13 +48,13 @@ class Plan(NamedTuple):
 
     lease_count: int  # the ids to lease: `size`, or more if callers are waiting for more
     size: int
-    rate: float  # in ids per second
+    rate: float | None  # in ids per second, or None for the first range
     time: float
     used: int
 
 
 class Sizer:
-    """Aims for ranges that last `RANGE_SECONDS`, or less with a `max_age`. Each at most doubles or halves the size."""
+    """Aims for ranges that last `RANGE_SECONDS`. With a `max_age`, they hold only ids that can be used in time."""
 
     def __init__(self, bounds: Bounds, max_age: float) -> None:
         self._bounds, self._usable_age = bounds, max_age * USABLE_AGE_PART
@@ -62,23 +63,43 @@ class Sizer:
         self._limit = (0, 0.0)  # the largest lease that the cluster allows, and when that knowledge expires
         self.threshold = 0  # a refill starts when no more than this many ids are left
 
+    @property
+    def is_quiet(self) -> bool:
+        """Whether a prefetched range would expire unused at the last measured rate."""
+        rate = self._previous and self._previous.rate
+        return rate is not None and rate * self._usable_age < 1
+
     def plan(self, used: int, needed: int) -> Plan:
         """`used` is the total number of ids taken so far. `needed` is the number that waiting callers lack."""
         # The rate follows the application's clock, which its tests may patch.
-        moment, size, rate = time.monotonic(), self._size, 0.0
-        if self._previous is not None:
-            rate = (used - self._previous.used) / max(moment - self._previous.time, 1e-6)
-            size = min(max(int(rate * min(_constants.RANGE_SECONDS, self._usable_age)), size // 2), size * 2)
+        moment = time.monotonic()
+        previous = self._previous
+        rate = None if previous is None else (used - previous.used) / max(moment - previous.time, 1e-6)
         smallest, largest = self._bounds.resolve()
-        size = min(max(size, smallest), largest)
+        has_max_age = self._usable_age < math.inf
+        size = min(self._expiring_size(rate, smallest) if has_max_age else self._lasting_size(rate, smallest), largest)
         count = min(max(size, needed) if self._usable_age else needed, largest)
         limit, expires = self._limit
         return Plan(min(count, limit) if now() < expires else count, size, rate, moment, used)
 
+    def _lasting_size(self, rate: float | None, smallest: int) -> int:
+        """Returns between half and twice the previous size, and at least `smallest`."""
+        if rate is None:
+            return max(self._size, smallest)
+        wanted = int(rate * _constants.RANGE_SECONDS)
+        return max(min(wanted, self._size * 2), self._size // 2, smallest)
+
+    def _expiring_size(self, rate: float | None, smallest: int) -> int:
+        """Returns at most twice the previous size. `smallest` applies only as far as the ids would be used in time."""
+        if rate is None:
+            return self._size
+        wanted = max(rate * _constants.RANGE_SECONDS, smallest)
+        return max(int(min(wanted, rate * self._usable_age, self._size * 2)), 1)
+
     def record(self, plan: Plan, granted: int) -> None:
         self._size, self._previous = min(plan.size, granted), plan
         lead_time = min(_constants.AHEAD_SECONDS, self._usable_age / 5)
-        self.threshold = int(max(granted * _constants.AHEAD_PART, plan.rate * lead_time))
+        self.threshold = int(max(granted * _constants.AHEAD_PART, (plan.rate or 0.0) * lead_time))
 
     def limit(self, count: int) -> None:
         """Records the largest lease that the cluster allows. It takes precedence over the bounds."""

@@ -9,11 +9,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from . import MAY_PASS, Closed, Fenced, Grant, HighwaterError, Refused, Unavailable, _constants
 from ._buffer import Buffer, locked
+from ._cause import Cause
 from ._log import flush_deferred, in_handler, log
-from ._protocol import TIMEOUT_HINT, quota_limit
-from ._router import jitter
+from ._protocol import TIMEOUT_HINT, Refill, quota_limit
 from ._runtime import Instant, Interrupted, Task, instant, now
 from ._sizing import Bounds, Plan, Sizer
+from ._timing import jitter
 
 if TYPE_CHECKING:
     from ._base_client import BaseClient
@@ -81,6 +82,7 @@ class Supply:
         self._backlog = 0  # the part of the demand that the last refill did not cover
         self._failure: Exception | None = None  # of the last refill
         self._failure_raised = False
+        self._cause = Cause()
 
     def poll(self, handle: BaseSequence) -> int | None:
         """Returns a buffered id, or raises an error of the last refill that a retry would not fix."""
@@ -93,7 +95,8 @@ class Supply:
 
     async def take(self, handle: BaseSequence, count: int) -> list[int]:
         flush_deferred()
-        call, error = Call(count, now() + handle._client.deadline), None
+        began = now()
+        call, error = Call(count, began + handle._client.deadline), None
         try:
             while error is None:
                 waits = now() < call.until  # the last step takes ids that arrived as the deadline expired
@@ -108,7 +111,7 @@ class Supply:
         finally:
             call.leave()
         flush_deferred()
-        raise self._note_raised(error)
+        raise self._note_raised(self._cause.add_to(error, began))
 
     async def drain(self, client: BaseClient[Any]) -> list[range]:
         """Empties the buffer and returns its ids, including those of a refill in flight."""
@@ -135,6 +138,7 @@ class Supply:
     @locked
     def forget_failure(self) -> None:
         self._failure, self._refill_after = None, 0.0
+        self._cause.resolve()
 
     def _note_raised(self, error: BaseException) -> BaseException:
         self._failure_raised = True
@@ -208,10 +212,11 @@ class Supply:
         sizer, began = self._sizer, now()
         plan, expires = self._plan(needed), instant(self.max_age)
         until = began + client.deadline * 0.9  # the refill gives up before its waiters do, so they receive its error
+        link = Refill(lambda: refill.is_over, self._cause.record)
 
         async def run() -> None:
             try:
-                ids = (await self._lease_within_limits(client, refill, plan.lease_count, until, sizer)).ids
+                ids = (await self._lease_within_limits(client, link, plan.lease_count, until, sizer)).ids
             except Exception as error:
                 self._fail(client, refill, error, began)
                 return
@@ -249,6 +254,7 @@ class Supply:
         self._sizer.record(plan, len(ids))
         self._backlog = self._demand - self.buffer.left
         self._refill = self._failure = None
+        self._cause.resolve()
         return True
 
     def _fail(self, client: BaseClient[Any], refill: Task[None], error: Exception, began: float) -> None:
@@ -274,12 +280,14 @@ class Supply:
         self._refill_after = now() + jitter(_constants.REFILL_PAUSE)
         self._failure, self._failure_raised, self._refill = error, False, None
         self.buffer.close_cursor()
+        if isinstance(error, HighwaterError) and error.problem:
+            self._cause.record(error.problem)  # it may come from the node list check, which reports to no refill
         if isinstance(error, HighwaterError) and error.code == "retired":
             self.buffer.clear()
         return self.buffer.left
 
     async def _lease_within_limits(
-        self, client: BaseClient[Any], refill: Task[None], count: int, until: float, sizer: Sizer
+        self, client: BaseClient[Any], refill: Refill, count: int, until: float, sizer: Sizer
     ) -> Grant:
         """Leases `count` ids, or as many as the quotas, `max_lease` and the rest of the sequence allow."""
         while True:

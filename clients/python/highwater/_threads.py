@@ -5,9 +5,9 @@ from __future__ import annotations
 import _socket
 import concurrent.futures
 import io
+import os
 import socket
 import threading
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, cast
@@ -15,7 +15,8 @@ from typing import Any, cast
 from . import _constants
 from ._fork import is_uwsgi_master
 from ._log import flush_deferred, in_handler, is_awaited
-from ._runtime import T, Task, Work, background, is_green, must_bypass_patch, run_blocking, seconds_until
+from ._polling import Pause, PollingRace
+from ._runtime import Race, T, Task, Work, background, is_green, must_bypass_patch, now, run_blocking
 
 
 class ThreadTask(Task[T]):
@@ -65,14 +66,17 @@ class ThreadScheduler:
     def create_task(self, work: Work[T]) -> Task[T]:
         return ThreadTask(work)
 
+    def create_race(self) -> Race:
+        return PollingRace()
+
     def is_available(self) -> bool:
         return True
 
     async def sleep(self, seconds: float) -> None:
-        if must_bypass_patch():
-            background.timer.acquire(timeout=seconds)
-        else:
-            time.sleep(seconds)
+        pause = Pause(now() + seconds)
+        await pause
+        while now() < pause.until:
+            await pause
 
     def socket_owner(self) -> object:
         if must_bypass_patch():
@@ -86,22 +90,36 @@ class ThreadScheduler:
         return look_up(host, port, 0, socket.SOCK_STREAM)
 
     async def connect(self, ip: str, port: int, timeout: float) -> socket.socket:
-        if not must_bypass_patch():
-            return socket.create_connection((ip, port), timeout)
         family, kind, protocol, _, address = (await self.getaddrinfo(ip, port))[0]
-        sock = _socket.socket(family, kind, protocol)
+        socket_type = _socket.socket if must_bypass_patch() else socket.socket
+        sock = cast(socket.socket, socket_type(family, kind, protocol))
         try:
-            sock.settimeout(timeout)
-            sock.connect(address)
-        except OSError:
+            sock.setblocking(False)
+            with suppress(BlockingIOError):
+                sock.connect(address)
+            await _wait_until_ready(sock, Pause(now() + timeout, writers=[sock]))
+            if code := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+                raise OSError(code, os.strerror(code))
+        except BaseException:
             sock.close()
             raise
-        return cast(socket.socket, sock)
+        return sock
 
     async def send(self, sock: socket.socket, data: bytes, until: float) -> None:
-        sock.settimeout(seconds_until(until))
-        sock.sendall(data)
+        while data:
+            try:
+                data = data[sock.send(data) :]
+            except BlockingIOError:
+                await _wait_until_ready(sock, Pause(until, writers=[sock]))
 
     async def receive(self, sock: socket.socket, until: float) -> bytes:
-        sock.settimeout(seconds_until(until))
-        return sock.recv(io.DEFAULT_BUFFER_SIZE)
+        while True:
+            await _wait_until_ready(sock, Pause(until, readers=[sock]))
+            with suppress(BlockingIOError):
+                return sock.recv(io.DEFAULT_BUFFER_SIZE)
+
+
+async def _wait_until_ready(sock: socket.socket, pause: Pause) -> None:
+    while sock not in await pause:
+        if now() >= pause.until:
+            raise TimeoutError("timed out")

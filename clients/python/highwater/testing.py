@@ -19,7 +19,7 @@ from ._base_client import BaseClient
 from ._blocking import Client
 from ._fake_node import FakeNode
 from ._protocol import Failure, Result, parse_response
-from ._runtime import Attempt, Scheduler
+from ._runtime import Attempt, Scheduler, seconds_until
 
 __all__ = ["FakeCluster", "FakeFault"]
 
@@ -88,8 +88,9 @@ class _FakeTransport:
             return Failure("the fake cluster is unreachable", unknown=False, hint=_FAULT_HINT)
         if request.path == "/v1/cluster":
             fault = None  # a new client passes its node check, so a fault has the same effect on every client
+        attempt.was_sent = True
         if fault is FakeFault.NOT_ANSWERED:
-            await self._scheduler.sleep(attempt.timeout)
+            await self._scheduler.sleep(seconds_until(attempt.until))
             return Failure("the fake cluster did not respond", hint=_FAULT_HINT)
         body = json.loads(request.content() or b"{}")
         with self._cluster._lock:
@@ -101,6 +102,9 @@ class _FakeTransport:
         if reply.is_replay:
             headers["Idempotency-Replayed"] = "true"
         return parse_response(attempt.node, reply.status, headers, json.dumps(reply.body).encode())
+
+    def avoid(self, attempt: Attempt) -> None:
+        pass
 
     def close_idle(self) -> None:
         pass

@@ -36,7 +36,7 @@ class Driver:
         return {"first": str(grant.first), "last": str(grant.last)}
 
     async def advance(self, to):
-        await self.client.advance(self.name, int(to))
+        return {"changed": (await self.client.advance(self.name, int(to)))["changed"]}
 
     async def retire(self):
         await self.client.retire(self.name)

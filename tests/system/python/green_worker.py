@@ -109,9 +109,12 @@ def native_threads_verify_certificates():
     if url.startswith("http:"):
         photos.next_id()
         return
-    discovery = photos._client._discovery
-    probe = highwater._runtime.run_blocking(discovery.start_probe(discovery.listed[0], 20))
-    assert "CERTIFICATE_VERIFY_FAILED" in probe.result().text, probe.result()
+    client, runtime = photos._client, highwater._runtime
+    request = highwater._protocol.Request("GET", "/v1/cluster")
+    attempt = runtime.Attempt(client._router.nodes[0], request, None, runtime.now() + 20)
+    task = client._scheduler.create_task(lambda: client._router.send(attempt))
+    task.start("attempt")
+    assert "CERTIFICATE_VERIFY_FAILED" in task.result().text, task.result()
 
 
 def exits_while_a_native_refill_hangs():
@@ -128,6 +131,26 @@ def first_node_hangs():
     with importlib.import_module("socket").create_server(("127.0.0.1", 0)) as hung:
         scheme = os.environ["HIGHWATER_URL"].partition(":")[0]
         connect(f"{scheme}://127.0.0.1:{hung.getsockname()[1]}").next_id()
+
+
+def hedges_past_a_hung_node(**options):
+    """The refill's thread waits for two sockets."""
+    patch(**options)
+    importlib.import_module("highwater").FIRST_SHARE = 0.05
+    with importlib.import_module("socket").create_server(("127.0.0.1", 0)) as hung:
+        scheme = os.environ["HIGHWATER_URL"].partition(":")[0]
+        photos = connect(f"{scheme}://127.0.0.1:{hung.getsockname()[1]}")
+        photos._client._discovery.is_checked = True  # the node list check would reorder the nodes
+        photos.next_id()
+
+
+def native_thread_hedges_past_a_hung_node():
+    hedges_past_a_hung_node(thread=False)
+
+
+def select_not_patched():
+    options = {"socket": True, "thread": True, "time": True}  # eventlet patches only the modules that are named
+    take_concurrently(patch(select=False, **options), connect())
 
 
 def forked_during_requests():

@@ -8,6 +8,7 @@ import time
 import highwater
 import highwater.aio
 from highwater._protocol import Request
+from highwater._runtime import Attempt, now
 from highwater.testing import FakeCluster
 from nodes import PATIENCE, Case, Node, cli
 
@@ -141,6 +142,6 @@ class Parity(Case):
         client = highwater.aio.Client([self.tls_node().url], deadline=PATIENCE)
         request = Request("GET", "/livez")
 
-        result = asyncio.run(client._router.attempt(client._router.nodes[0], request, PATIENCE, None))
+        result = asyncio.run(client._router.send(Attempt(client._router.nodes[0], request, None, now() + PATIENCE)))
 
         self.assertRegex(str(result.to_error()), "CERTIFICATE_VERIFY_FAILED.*ca_file=")

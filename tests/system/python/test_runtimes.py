@@ -99,6 +99,9 @@ class GreenCase(RuntimeCase):
         "native_threads_verify_certificates",
         "exits_while_a_native_refill_hangs",
         "first_node_hangs",
+        "hedges_past_a_hung_node",
+        "native_thread_hedges_past_a_hung_node",
+        "select_not_patched",
     )
 
     def assert_scenarios_pass(self, library, tls):

@@ -1,0 +1,158 @@
+"""Runs the attempts of one call, and derives the call's result from theirs.
+
+A failed attempt is retried. An attempt that has no response is hedged: another one starts, and the call waits for both.
+One attempt can find the effect of another, so a write reports that it changed nothing only after all have ended.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections import Counter
+from typing import TYPE_CHECKING
+
+from ._log import log
+from ._protocol import Failure, Request, Response, Result, explain, quota_limit
+from ._runtime import Attempt, now
+from ._timing import Deadline, backoff, jitter
+
+if TYPE_CHECKING:
+    from ._router import Router
+
+_UNTRIED = 0.0
+
+
+class HedgedCall:
+    """One request, and its attempts at `nodes`. It appends each attempt that does not succeed to `failures`."""
+
+    def __init__(
+        self, router: Router, request: Request, nodes: list[str], deadline: Deadline, failures: list[Failure]
+    ) -> None:
+        self._router = router
+        self._request = request
+        self._deadline = deadline
+        self._failures = failures
+        self._in_flight: list[Attempt] = []
+        # When each node's last attempt started or its backoff ends. The node with the earliest time is next.
+        self._not_before = dict.fromkeys(nodes, _UNTRIED)
+        self._backoffs: Counter[str] = Counter()
+        self._retry_slot: float | None = None  # the next attempt's reservation in the client's retry budget
+        # After either of these results, a write starts no more attempts.
+        self._rejection: Failure | None = None
+        self._unchanged: Response | None = None
+        #: The node that returned the successful response.
+        self.winner: str | None = None
+
+    async def run(self) -> Result:
+        """Returns a response, or the failure to report. No attempt outlives this method."""
+        self._race = self._router.create_race()
+        try:
+            result = await self._run_attempts()
+        finally:
+            self._failures.extend(attempt.unanswered() for attempt in self._in_flight)
+            await self._race.close()
+        return self._conclude() if result is None else result
+
+    async def _run_attempts(self) -> Result | None:
+        """Returns the first result that ends the call, or None if there is none."""
+        while True:
+            node = min(self._not_before, key=self._not_before.__getitem__)
+            start = self._next_start(node)
+            if start == math.inf and not self._in_flight:
+                return None
+            ended = await self._wait(start)
+            if ended is not None:
+                result = self._record(*ended)
+                if result is not None:
+                    return result
+            elif self._request.refill and self._request.refill.is_abandoned():
+                return None
+            elif self._not_before[node] != _UNTRIED and self._retry_slot is None:
+                self._retry_slot = self._router.reserve_retry()
+            else:
+                self._start(node)
+
+    async def _wait(self, until: float) -> tuple[Attempt, Result] | None:
+        return await self._race.wait(until)
+
+    def _next_start(self, node: str) -> float:
+        """Returns the time of the next attempt, which is infinite if none may start."""
+        if self._rejection or self._unchanged:
+            return math.inf
+        start = max(now(), self._not_before[node], self._retry_slot or 0.0)
+        if self._in_flight:
+            start = max(start, self._deadline.hedge_time([attempt.start for attempt in self._in_flight]))
+        if self._deadline.is_too_late(start, is_retry=bool(self._in_flight or self._failures)):
+            return math.inf
+        return start
+
+    def _start(self, node: str) -> None:
+        for silent in self._in_flight:
+            self._router.avoid(silent)
+        token = self._router.token.value
+        attempt = Attempt(node, self._request, token, self._deadline.until, is_hedge=bool(self._in_flight))
+        self._in_flight.append(attempt)
+        self._not_before[node] = attempt.start
+        self._retry_slot = None
+        self._race.start(attempt, lambda: self._router.send(attempt))
+
+    def _record(self, attempt: Attempt, result: Result) -> Result | None:
+        """Returns the result if it ends the call immediately."""
+        self._in_flight.remove(attempt)
+        if isinstance(result, Failure):
+            return self._record_failure(attempt, result)
+        self.winner = attempt.node
+        if result.body.get("changed") is False:
+            self._unchanged = result
+            return None
+        return result
+
+    def _record_failure(self, attempt: Attempt, failure: Failure) -> Failure | None:
+        request = self._request
+        self._failures.append(failure)
+        if request.refill and failure.problem:
+            request.refill.report(failure.problem)
+        log(logging.DEBUG, "%s %s failed: %s", request.method, request.path, failure.text)
+        if self._should_shrink(failure):
+            return failure._replace(final=True)
+        if failure.is_unauthenticated and self._router.token.reload(attempt.token):
+            self._not_before[attempt.node] = _UNTRIED
+        elif not failure.final:
+            self._back_off(attempt.node, failure)
+        elif request.method == "GET":
+            return failure
+        else:
+            self._rejection = failure
+        return None
+
+    def _should_shrink(self, failure: Failure) -> bool:
+        """Whether this is a refill that should continue with a smaller lease."""
+        request = self._request
+        if request.refill is None or request.body is None:
+            return False
+        count: int = request.body["count"]
+        if failure.final and failure.problem["code"] in ("invalid_count", "exhausted"):
+            return count > 1
+        if not quota_limit(failure.problem, count):
+            return False
+        # Another attempt may have used up a rate quota, and only this call can still receive its grant.
+        return failure.final or not (self._in_flight or self._may_be_applied())
+
+    def _back_off(self, node: str, failure: Failure) -> None:
+        pause = backoff(self._backoffs[node]) if failure.retry_after is None else failure.retry_after
+        self._backoffs[node] += 1
+        self._not_before[node] = max(self._not_before[node], now() + jitter(pause))
+        self._router.demote(node)
+
+    def _may_be_applied(self) -> bool:
+        return any(failure.unknown for failure in self._failures)
+
+    def _conclude(self) -> Result:
+        """Returns the result of a call that no attempt has ended."""
+        if self._unchanged:
+            return self._unchanged._replace(body={**self._unchanged.body, "changed": self._may_be_applied()})
+        if self._rejection:
+            return explain([*self._failures, self._rejection])
+        if self._failures:
+            return explain(self._failures)._replace(final=False)
+        return Failure("the deadline expired before a request was sent", unknown=False, hint="raise the deadline")
