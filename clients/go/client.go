@@ -186,8 +186,8 @@ func (c *Client) Discard() {
 	c.dropAll()
 }
 
-// Close closes all handles, stops the background work and disconnects. Other calls in flight fail,
-// with [ErrUnknownOutcome] if their request may have been applied. Close always returns nil.
+// Close closes all handles, stops the background work and disconnects. Other calls in flight stop
+// after their current attempts. Close always returns nil.
 func (c *Client) Close() error {
 	c.stop()
 	for _, handle := range c.openHandles() {

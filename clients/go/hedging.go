@@ -109,7 +109,6 @@ func (a *attempts) await(wake <-chan time.Time) *attempt {
 		return nil
 	case <-a.ctx.Done():
 	case <-a.sender.lifetime.Done():
-		a.cancel()
 	}
 	if a.isIdle() {
 		return nil

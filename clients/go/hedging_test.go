@@ -77,21 +77,35 @@ func TestWinnerClosesTheConnectionOfTheOtherAttempt(t *testing.T) {
 	}
 }
 
-func TestNoAttemptOutlivesACanceledCallOrAClosedClient(t *testing.T) {
-	for _, closes := range []bool{false, true} {
-		client, network := scripted(t, Config{}, exchange.hang)
-		ctx, cancel := context.WithCancel(background)
-		defer cancel()
-		lease := start(func() (Grant, error) { return client.Lease(ctx, "photos", 1) })
-		waitUntil(t, func() bool { return network.inFlight.Load() > 1 })
-		if closes {
-			client.Close()
-		} else {
-			cancel()
+func TestNoAttemptOutlivesACanceledCall(t *testing.T) {
+	client, network := scripted(t, Config{}, exchange.hang)
+	ctx, cancel := context.WithCancel(background)
+	lease := start(func() (Grant, error) { return client.Lease(ctx, "photos", 1) })
+	waitUntil(t, func() bool { return network.inFlight.Load() > 1 })
+
+	cancel()
+
+	fails(t, errorOf(lease()), ErrUnknownOutcome)
+	equal(t, network.inFlight.Load(), 0)
+}
+
+func TestCloseLetsALeaseInFlightFinish(t *testing.T) {
+	closed := make(chan struct{})
+	client, network := scripted(t, Config{}, func(e exchange) (response, *failure) {
+		select {
+		case <-closed:
+			return e.grant(1)
+		case <-e.ctx.Done():
+			return e.hang()
 		}
-		fails(t, errorOf(lease()), ErrUnknownOutcome)
-		equal(t, network.inFlight.Load(), 0)
-	}
+	})
+	lease := start(func() (Grant, error) { return client.Lease(background, "photos", 1) })
+	waitUntil(t, func() bool { return network.inFlight.Load() > 0 })
+
+	client.Close()
+	close(closed)
+
+	must(lease())
 }
 
 func TestFrozenNodeBlocksNoQueuedCall(t *testing.T) {

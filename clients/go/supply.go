@@ -128,7 +128,8 @@ func (s *Sequence) gatherAndRefill(refillsBefore uint64) {
 // refill leases a range without the lock.
 func (s *Sequence) refill(from origin, count uint64) {
 	// A refill ends before its callers time out, so that they receive its error.
-	ctx, cancel := context.WithTimeout(s.client.caller.sender.lifetime, s.client.timeout*9/10)
+	lead := lesser(s.client.timeout/10, 100*time.Millisecond)
+	ctx, cancel := context.WithTimeout(s.client.caller.sender.lifetime, s.client.timeout-lead)
 	defer cancel()
 	// A replaced refill stops retrying, but its response must still reach the fence.
 	isReplaced := func() bool { return from.number != s.refills.Load() }

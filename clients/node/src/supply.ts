@@ -21,8 +21,8 @@ import { type Waiter, Waiters } from "./waiters.js";
 
 /** The pause after a failed refill, unless a caller is waiting. */
 const REFILL_PAUSE_MS = 1_000;
-/** A refill ends before its callers' deadline, so that they receive its error instead of a plain timeout. */
-const REFILL_DEADLINE_FRACTION = 0.9;
+/** A refill ends up to this long before its callers' deadline, so that they receive its error instead of a timeout. */
+const REFILL_LEAD_MS = 100;
 
 export class Supply {
   readonly name: string;
@@ -185,9 +185,10 @@ export class Supply {
     const isCurrent = () => number === this.#refills;
     // If a caller still waits, all buffered ids are reserved for its batch.
     sizer.measure(this.buffer.used + (this.#waiters.first ? this.buffer.size : 0));
+    const timeMs = Math.max(this.#deadlineMs, this.#waiters.latestDeadline - now());
     const lease = this.#leases.refill(this.name, {
       count: sizer.count(this.#waiters.demand - this.buffer.size),
-      until: now() + Math.max(this.#deadlineMs, this.#waiters.latestDeadline - now()) * REFILL_DEADLINE_FRACTION,
+      until: now() + timeMs - Math.min(timeMs / 10, REFILL_LEAD_MS),
       isAbandoned: () => this.#closed || !isCurrent(),
       onSend: () => (this.#sentRefill = number),
       onProblem: (problem) => (isCurrent() ? this.#lastProblem.record(problem) : undefined),

@@ -145,10 +145,7 @@ public final class HighwaterClient implements AutoCloseable {
         sender.cancelAttempts();
     }
 
-    /**
-     * Closes all handles and connections. Buffered ids become a gap. A call that has sent its own request throws
-     * {@link HighwaterException.UnknownOutcome}.
-     */
+    /** Closes all handles and connections. Buffered ids become a gap. A request in flight is not retried. */
     @Override
     public synchronized void close() {
         handles.values().forEach(Sequence::close);

@@ -66,7 +66,6 @@ final class Sender {
     }
 
     private Reply transmit(Request request, Attempt attempt, String query, Map<String, String> headers) {
-        // A concurrent close either finds the attempt here, or has already set the flag.
         inFlight.add(attempt);
         try {
             if (closed) {
@@ -97,6 +96,5 @@ final class Sender {
     void close() {
         closed = true;
         disconnect();
-        cancelAttempts();
     }
 }

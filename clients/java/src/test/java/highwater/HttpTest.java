@@ -256,20 +256,22 @@ class HttpTest extends Support {
     }
 
     @Test
-    void discardAllAndCloseEndConnectionsInUse() throws Exception {
+    void discardAllEndsConnectionsInUseButCloseLetsThemFinish() throws Exception {
         HighwaterClient client = open(withoutHedging((attempt, method, target, headers, body) -> method.equals("GET")
                 ? new Transport.Response(200, Map.of(), "{}")
                 : transport.send(attempt, method, target, headers, "")).nodes(node.toString()));
-        Task<HighwaterException> call = Task.start(() -> errorOf(() -> client.lease("photos", 1)));
+        Task<Grant> call = Task.start(() -> client.lease("photos", 1));
         Socket first = respond(accept(), "");
 
         client.discardAll();
         assertEquals(-1, first.getInputStream().read());
         Socket retry = respond(accept(), "");
         client.close();
+        String response = "HTTP/1.1 201 Created\r\nContent-Length: " + GRANT.length() + "\r\n\r\n" + GRANT;
+        retry.getOutputStream().write(response.getBytes(UTF_8));
 
+        assertEquals(1, call.result().get().first());
         assertEquals(-1, retry.getInputStream().read());
-        assertInstanceOf(UnknownOutcome.class, call.result().get());
     }
 
     private HighwaterClient clientThatReceives(String grant) {
