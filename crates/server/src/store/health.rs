@@ -7,11 +7,11 @@
 use std::io;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use highwater_common::sync::IgnorePoison as _;
 use serde::{Deserialize, Serialize};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::disk::space::DiskSpace;
 use crate::store::db::Database;
@@ -130,9 +130,10 @@ struct TimerState {
 }
 
 impl IoTimer {
-    /// Marks the start of a disk operation. Dropping the guard marks its end.
+    /// Marks the start of a disk operation, unless one is pending. Dropping the guard marks its end.
     pub(super) fn start(&self) -> IoGuard<'_> {
-        self.0.timer_state.lock().ignore_poison().since = Some(Instant::now());
+        let mut timer_state = self.0.timer_state.lock().ignore_poison();
+        timer_state.since.get_or_insert_with(Instant::now);
         IoGuard(self)
     }
 

@@ -137,12 +137,11 @@ impl Backend {
         }
     }
 
-    /// Returns the duration of the simulated disk's next fsync.
+    /// Waits for the simulated disk's next fsync.
     #[cfg(test)]
-    pub(super) fn sync_time(&self) -> std::time::Duration {
-        match self {
-            Self::Sled { .. } => std::time::Duration::ZERO,
-            Self::Memory(disk) => disk.sync_time(),
+    pub(super) async fn wait_for_sync(&self) {
+        if let Self::Memory(disk) = self {
+            disk.wait_for_sync().await;
         }
     }
 

@@ -9,12 +9,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rand::Rng;
+use tokio::time::sleep;
 
 use super::backend::Value;
 use super::{MetaKey, WriteBatch};
 
 /// The default maximum duration of an fsync, slightly more than a good disk needs.
 const SYNC_TIME: Duration = Duration::from_millis(3);
+/// The interval at which a hung fsync checks whether the disk has recovered.
+const HANG_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 thread_local! {
     static DISKS: RefCell<BTreeMap<PathBuf, MemoryDisk>> = const { RefCell::new(BTreeMap::new()) };
@@ -29,6 +32,7 @@ struct Inner {
     visible: Content,
     synced: Content,
     sync_time_max: Duration,
+    is_hung: bool,
     syncs: u64,
 }
 
@@ -45,6 +49,7 @@ impl MemoryDisk {
             visible: Content::default(),
             synced: Content::default(),
             sync_time_max: SYNC_TIME,
+            is_hung: false,
             syncs: 0,
         })));
         DISKS.with_borrow_mut(|disks| disks.insert(path.to_owned(), disk.clone()));
@@ -84,10 +89,19 @@ impl MemoryDisk {
         self.set_sync_time_max(SYNC_TIME);
     }
 
-    /// Returns a random duration for the next fsync.
-    pub(super) fn sync_time(&self) -> Duration {
+    /// Blocks or releases all fsyncs, including one in progress.
+    pub(crate) fn set_hung(&self, is_hung: bool) {
+        self.with(|inner| inner.is_hung = is_hung);
+    }
+
+    /// Waits for the random duration of an fsync, and then for as long as the disk hangs.
+    pub(super) async fn wait_for_sync(&self) {
         let longest = self.with(|inner| inner.sync_time_max);
-        rand::rng().random_range(Duration::ZERO..=longest)
+        let time = rand::rng().random_range(Duration::ZERO..=longest);
+        sleep(time).await;
+        while self.with(|inner| inner.is_hung) {
+            sleep(HANG_POLL_INTERVAL).await;
+        }
     }
 
     pub(super) fn apply(&self, changes: WriteBatch) {

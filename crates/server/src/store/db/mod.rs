@@ -307,10 +307,13 @@ impl Database {
             .map_err(|source| corrupt(FrameError::Content(source)))
     }
 
-    /// Returns the duration of the simulated disk's next fsync.
+    /// Waits for the simulated disk's next fsync. The caller holds the guard while it writes, so
+    /// that the wait and the write are timed as one disk operation.
     #[cfg(test)]
-    pub(super) fn sync_time(&self) -> std::time::Duration {
-        self.backend.sync_time()
+    pub(super) async fn wait_for_sync(&self) -> super::health::IoGuard<'_> {
+        let io_guard = self.io_hook.start_io();
+        self.backend.wait_for_sync().await;
+        io_guard
     }
 
     /// Returns the stored bytes of a metadata value, for format tests.
