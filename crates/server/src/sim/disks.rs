@@ -1,4 +1,4 @@
-//! A simulated machine's disk, with injected power cuts, slow fsyncs and data loss.
+//! A simulated machine's disk, with injected power cuts, slow or hung fsyncs and data loss.
 
 use std::io;
 use std::path::Path;
@@ -13,6 +13,15 @@ pub(super) const POWER_CUT_MESSAGE: &str = "simulated power cut";
 
 /// The countdown value that means no power cut is scheduled.
 const NEVER: u64 = u64::MAX;
+
+/// A fault that delays a disk's fsyncs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum DiskFault {
+    /// Each fsync takes up to this many milliseconds.
+    Slow(u64),
+    /// No fsync completes.
+    Hung,
+}
 
 /// The disk under one node's store.
 #[derive(Debug, Clone)]
@@ -68,6 +77,21 @@ impl MachineDisk {
         match sync_time_max {
             Some(time) => self.database.set_sync_time_max(time),
             None => self.database.reset_sync_time_max(),
+        }
+    }
+
+    pub(super) fn inject(&self, fault: DiskFault) {
+        match fault {
+            DiskFault::Slow(millis) => self.slow_down(Some(Duration::from_millis(millis))),
+            DiskFault::Hung => self.database.set_hung(true),
+        }
+    }
+
+    /// Ends a fault. A slow fsync that is in progress still takes its time.
+    pub(super) fn heal(&self, fault: DiskFault) {
+        match fault {
+            DiskFault::Slow(_) => self.slow_down(None),
+            DiskFault::Hung => self.database.set_hung(false),
         }
     }
 

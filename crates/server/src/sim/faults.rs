@@ -8,6 +8,10 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 
 use super::delay::{self, Scope};
+use super::disks::DiskFault;
+
+/// The name under which an overlap of a disk fault and a partition is counted.
+pub(super) const DISK_AND_PARTITION: &str = "disk fault during a partition";
 
 /// The node that a fault affects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,8 +43,8 @@ pub(super) enum Fault {
     Hold(Target),
     /// Drops each message, and breaks its connection, with this probability per thousand.
     Lossy(u32),
-    /// Makes fsyncs take up to this many milliseconds.
-    SlowDisk(Target, u64),
+    /// Delays or blocks a machine's fsyncs.
+    Disk(Target, DiskFault),
     /// Transfers leadership.
     LeaderTransfer,
     /// Permanently deletes a machine's store, unless it is the leader or nothing was granted yet.
@@ -52,7 +56,7 @@ pub(super) enum Fault {
 
 impl Fault {
     /// The names under which faults are counted.
-    pub(super) const KINDS: [&str; 13] = [
+    pub(super) const KINDS: [&str; 15] = [
         "power cut",
         "power cut of all nodes",
         "power cut during a write",
@@ -66,6 +70,8 @@ impl Fault {
         "lost store",
         "delayed flow",
         "delayed replies",
+        "hung disk",
+        DISK_AND_PARTITION,
     ];
 
     pub(super) fn kind(self) -> &'static str {
@@ -78,13 +84,22 @@ impl Fault {
             Self::Split(_) => 5,
             Self::Hold(_) => 6,
             Self::Lossy(_) => 7,
-            Self::SlowDisk(..) => 8,
+            Self::Disk(_, DiskFault::Slow(_)) => 8,
             Self::LeaderTransfer => 9,
             Self::LoseStore(_) => 10,
             Self::Delay(_, Scope::OneFlow, _) => 11,
             Self::Delay(_, Scope::Replies, _) => 12,
+            Self::Disk(_, DiskFault::Hung) => 13,
         };
         Self::KINDS[at]
+    }
+
+    /// Returns whether one of the two faults affects a disk and the other is a partition.
+    pub(super) fn is_disk_and_partition_with(self, other: Self) -> bool {
+        let is_disk = |fault| matches!(fault, Self::Disk(..));
+        let is_partition =
+            |fault| matches!(fault, Self::Isolate(..) | Self::Mute(_) | Self::Split(_));
+        (is_disk(self) && is_partition(other)) || (is_partition(self) && is_disk(other))
     }
 }
 
@@ -120,6 +135,10 @@ pub(super) fn draw(rng: &mut StdRng, nodes: u64, length: Duration) -> Vec<Schedu
         if scope == Scope::Replies && rng.random_bool(0.6) {
             clear(&mut steps, begins - Duration::from_millis(500)..ends);
         }
+        if scope == Scope::OneFlow {
+            let period = earliest..half + length / 2;
+            steps.extend(disk_fault_and_partition(rng, nodes, period));
+        }
         steps.push(ScheduledFault {
             begins,
             ends,
@@ -147,9 +166,43 @@ fn clear(steps: &mut Vec<ScheduledFault>, period: Range<Duration>) {
     }
 }
 
+/// Draws a disk fault and a partition that overlap within this period. Either may begin or end
+/// first.
+fn disk_fault_and_partition(
+    rng: &mut StdRng,
+    nodes: u64,
+    period: Range<Duration>,
+) -> [ScheduledFault; 2] {
+    let margin = Duration::from_millis(20)..Duration::from_millis(500);
+    let overlap_at = rng.random_range(period.start + margin.end..period.end - margin.end);
+    // A fault of the leader is skipped while there is none, so these faults name their nodes.
+    let disk = Fault::Disk(any_node(rng, nodes), disk_fault(rng));
+    let partition = if rng.random_bool(0.7) {
+        Fault::Isolate(any_node(rng, nodes), None)
+    } else {
+        Fault::Split(rng.random_range(1..nodes))
+    };
+    [disk, partition].map(|fault| ScheduledFault {
+        begins: overlap_at - rng.random_range(margin.clone()),
+        ends: overlap_at + rng.random_range(margin.clone()),
+        fault,
+    })
+}
+
+fn any_node(rng: &mut StdRng, nodes: u64) -> Target {
+    Target::Node(rng.random_range(1..=nodes))
+}
+
+fn disk_fault(rng: &mut StdRng) -> DiskFault {
+    match rng.random_range(0..3) {
+        0 => DiskFault::Slow(rng.random_range(20..400)),
+        1 => DiskFault::Slow(rng.random_range(400..2_500)),
+        _ => DiskFault::Hung,
+    }
+}
+
 fn fault(rng: &mut StdRng, nodes: u64) -> Fault {
-    let node = Target::Node(rng.random_range(1..=nodes));
-    let who = *[Target::Leader, node].choose(rng).unwrap();
+    let who = *[Target::Leader, any_node(rng, nodes)].choose(rng).unwrap();
     match rng.random_range(0..20) {
         0 | 1 => Fault::PowerCut(who),
         2 => Fault::PowerCutAll,
@@ -167,7 +220,7 @@ fn fault(rng: &mut StdRng, nodes: u64) -> Fault {
         10 => Fault::Split(rng.random_range(1..nodes)),
         11..14 => Fault::Hold(who),
         14 => Fault::Lossy(rng.random_range(1..10)),
-        15..17 => Fault::SlowDisk(who, rng.random_range(20..400)),
+        15..17 => Fault::Disk(who, disk_fault(rng)),
         _ => Fault::LeaderTransfer,
     }
 }

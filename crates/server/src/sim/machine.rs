@@ -28,7 +28,7 @@ use crate::frontend::net::Audience;
 use crate::node::engine::{Engine, EngineConfig, EngineStore};
 use crate::security::PeerAuth;
 use crate::service::ServiceHandle;
-use crate::store::{DataDir, Disk, FailureReceiver, FormationRecord, Identity, Store};
+use crate::store::{DataDir, DiskSpace, FailureReceiver, FormationRecord, Identity, Store};
 use crate::table::FeatureLevel;
 use crate::tasks::Tasks;
 use crate::telemetry::audit::{Audit, GrantLog};
@@ -155,7 +155,10 @@ impl Machine {
         let store = store.map_err(|error| error_chain(&error))?;
         self.board
             .record_start(self.id, store.vote, store.last_log_id);
-        let (store, failed, _closed) = EngineStore::split(store, Disk::default());
+        let space = DiskSpace::of(&dir).map_err(|error| error_chain(&error))?;
+        // The watch starts threads, and a node detects a hung disk without it.
+        let (disk, _watch) = store.disk(space, 0);
+        let (store, failed, _closed) = EngineStore::split(store, disk);
         let engine = Engine {
             plan: plan.clone(),
             record: record.clone(),

@@ -21,6 +21,7 @@ mod failover;
 mod faults;
 mod invariants;
 mod machine;
+mod minority;
 mod observer;
 mod operator;
 mod pipelining;

@@ -10,6 +10,7 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 
 use super::disks;
+use super::minority::MinorityOutcome;
 use crate::consensus::Consensus;
 use crate::table::StateHash;
 use crate::types::{LogId, Vote};
@@ -56,6 +57,8 @@ pub(super) struct Observations {
     pub(super) lost: Option<u64>,
     /// Whether a leader has had several entries in flight.
     pub(super) has_pipelined: bool,
+    /// The outcome of the minority's faults, if the run had any.
+    pub(super) minority: Option<MinorityOutcome>,
     running: BTreeMap<u64, Consensus>,
     leaders: BTreeMap<u64, String>,
 }
@@ -111,6 +114,11 @@ impl Observer {
     /// Records that the node lost its store.
     pub(super) fn lost(&self, node: u64) {
         self.0.borrow_mut().lost = Some(node);
+    }
+
+    pub(super) fn record_minority(&self, outcome: MinorityOutcome) {
+        self.note(now(), &format!("{outcome:?}"));
+        self.0.borrow_mut().minority = Some(outcome);
     }
 
     /// Returns the consensus component of a running node.

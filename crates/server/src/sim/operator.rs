@@ -1,13 +1,15 @@
-//! The simulated operator. It transfers leadership on demand, and checks at the end that every node
-//! serves requests.
+//! The simulated operator. It transfers leadership on demand. After the fault phase it runs the
+//! [`MinorityTest`], and checks that every node serves requests.
 
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use highwater_common::sequence::RangeCount;
 use tokio::time::Instant;
 
+use super::minority::MinorityTest;
 use super::observer::wait_ms;
 use super::workers::{Worker, client, sequences};
 
@@ -19,6 +21,7 @@ pub(super) struct Operator {
     pub(super) worker: Worker,
     pub(super) pending_transfers: Rc<Cell<u32>>,
     pub(super) timeout: Duration,
+    pub(super) minority: MinorityTest,
 }
 
 impl Operator {
@@ -32,14 +35,15 @@ impl Operator {
                 drop(all.transfer_leader(None).await);
             }
         }
+        self.minority.run(Instant::now() + self.timeout).await?;
         let deadline = Instant::now() + self.timeout;
         // Wait for the workers to stop, so that the final reads cover all their grants.
         while 0 < self.worker.at_work.get() {
             wait_ms(POLL_INTERVAL_MS).await;
         }
-        let lost = self.worker.board.seen().lost;
-        for node in (1..=self.worker.nodes).filter(|node| Some(*node) != lost) {
-            self.check_node_serves(node, deadline).await?;
+        let nodes = self.worker.intact_nodes().into_iter();
+        for check in join_all(nodes.map(|node| self.check_node_serves(node, deadline))).await {
+            check?;
         }
         for sequence in sequences() {
             while !self.worker.read_final(&all, &sequence).await {

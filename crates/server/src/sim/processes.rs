@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Mutex;
 use std::thread;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::copies;
 use super::faults::Fault;
 use super::run::Run;
+use super::{copies, minority};
 use crate::injected_bugs::{Bug, INJECTED_BUG_VARIABLE};
 
 /// The variable that names the directory for a child's results.
@@ -55,6 +56,8 @@ pub(super) struct RunStats {
     pub(super) grants: usize,
     pub(super) requests: usize,
     pub(super) has_pipelined: bool,
+    /// The longest time without a grant while a minority had faults.
+    pub(super) longest_pause: Option<Duration>,
     pub(super) happened: BTreeMap<String, u64>,
 }
 
@@ -77,6 +80,7 @@ pub(super) fn write_results(run: &Run) {
         grants: run.seen.lines.iter().filter(|line| line.is_grant()).count(),
         requests: run.seen.lines.len(),
         has_pipelined: run.seen.has_pipelined,
+        longest_pause: (run.seen.minority.as_ref()).map(|outcome| outcome.longest_pause),
         happened: happened.collect(),
     };
     fs::write(
@@ -202,7 +206,12 @@ pub(super) fn tally(ended: &[SeedResult]) {
             .filter_map(|ended| ended.stats.happened.get(kind));
         counts.sum()
     };
-    let kinds = || Fault::KINDS.iter().chain(&copies::KINDS);
+    let kinds = || {
+        Fault::KINDS
+            .iter()
+            .chain(&minority::KINDS)
+            .chain(&copies::KINDS)
+    };
     let missing: Vec<_> = kinds().filter(|kind| happened(kind) == 0).collect();
     let grants: usize = ended.iter().map(|ended| ended.stats.grants).sum();
     let requests: usize = ended.iter().map(|ended| ended.stats.requests).sum();
@@ -214,6 +223,12 @@ pub(super) fn tally(ended: &[SeedResult]) {
         ended.len(),
         counts.join(", ")
     );
+    let pauses = ended
+        .iter()
+        .filter_map(|ended| Some((ended.stats.longest_pause?, ended.seed)));
+    if let Some((pause, seed)) = pauses.max() {
+        println!("the longest pause of a working majority was {pause:?}, in seed {seed}");
+    }
     let pipelined = ended.iter().filter(|ended| ended.stats.has_pipelined);
     let pipelined = pipelined.count();
     println!("{pipelined} seeds had several entries in flight");

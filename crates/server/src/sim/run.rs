@@ -16,6 +16,7 @@ use super::delay::{Delay, Scope};
 use super::disks::MachineDisk;
 use super::faults::{self, Fault, ScheduledFault, Target};
 use super::machine::{self, KilledHosts, Machine};
+use super::minority::{self, MinorityTest};
 use super::observer::{NodeExit, Observations, Observer};
 use super::operator::Operator;
 use super::processes::setting;
@@ -27,6 +28,11 @@ const LENGTH: Duration = Duration::from_secs(6);
 /// The time allowed after the last fault for every node to serve a request. A lost response costs a
 /// worker its whole deadline, and a lost connection takes 1 second to detect.
 const RECOVERY_TIME_MAX: Duration = Duration::from_secs(30);
+/// The time after which a run is abandoned. The cluster recovers twice: before and after the faults
+/// of the minority.
+const RUN_TIME_MAX: Duration = LENGTH
+    .saturating_add(minority::LENGTH_MAX)
+    .saturating_add(RECOVERY_TIME_MAX.saturating_mul(3));
 const SAMPLE_TICKS: u32 = 20;
 /// The interval at which a run with an injected bug checks whether it can stop early.
 const SYMPTOM_TICKS: u32 = 1_000;
@@ -74,7 +80,7 @@ pub(super) fn run(seed: u64) -> Run {
         .rng_seed(seed)
         .epoch(SystemTime::UNIX_EPOCH)
         .tick_duration(TICK)
-        .simulation_duration(LENGTH + RECOVERY_TIME_MAX * 2)
+        .simulation_duration(RUN_TIME_MAX * 2)
         .min_message_latency(Duration::ZERO)
         .max_message_latency(Duration::from_millis(rng.random_range(1..15)))
         .repair_rate(0.05)
@@ -111,6 +117,9 @@ pub(super) fn run(seed: u64) -> Run {
     // Drop the Raft handles before their runtimes.
     let seen = world.board.take();
     drop(world.sim);
+    for kind in seen.minority.iter().flat_map(|outcome| &outcome.kinds) {
+        *world.happened.entry(kind).or_default() += 1;
+    }
     Run {
         nodes,
         seen,
@@ -190,6 +199,10 @@ impl Simulation {
             worker: worker(OPERATOR, 0),
             pending_transfers: Rc::clone(&self.pending_transfers),
             timeout: RECOVERY_TIME_MAX,
+            minority: MinorityTest {
+                worker: worker(OPERATOR, rng.random()),
+                disks: (1..=nodes).map(|node| self.disk(node).clone()).collect(),
+            },
         };
         self.sim.client(OPERATOR, operator.run());
     }
@@ -223,6 +236,7 @@ impl Simulation {
             while let Some(step) = coming.next_if(|step| step.begins <= now) {
                 let node = self.inject(step.fault);
                 lasting.push((*step, node));
+                self.count_overlaps(&lasting);
             }
             if LENGTH <= now && lasting.is_empty() && !self.stop.replace(true) {
                 self.heal_all();
@@ -233,7 +247,7 @@ impl Simulation {
             }
             match self.sim.step() {
                 Ok(true) => return Ok(()),
-                Ok(false) if LENGTH + RECOVERY_TIME_MAX * 3 / 2 < now => {
+                Ok(false) if RUN_TIME_MAX < now => {
                     return Err("the workers did not finish in time".to_owned());
                 }
                 Ok(false) => {}
@@ -260,6 +274,27 @@ impl Simulation {
         *self.happened.entry(kind).or_default() += 1;
     }
 
+    /// Counts the overlaps of a disk fault and a partition that the last of these faults began.
+    fn count_overlaps(&mut self, lasting: &[(ScheduledFault, Option<u64>)]) {
+        let Some(((last, node), earlier)) = lasting.split_last() else {
+            return;
+        };
+        // A fault of the leader has no effect if there was none.
+        let has_effect =
+            |fault, node: Option<u64>| node.is_some() || matches!(fault, Fault::Split(_));
+        if !has_effect(last.fault, *node) {
+            return;
+        }
+        for (step, _) in earlier
+            .iter()
+            .filter(|(step, node)| has_effect(step.fault, *node))
+        {
+            if step.fault.is_disk_and_partition_with(last.fault) {
+                self.count(faults::DISK_AND_PARTITION);
+            }
+        }
+    }
+
     /// Injects a fault and returns the affected node, if any.
     fn inject(&mut self, fault: Fault) -> Option<u64> {
         let node = match fault {
@@ -269,7 +304,7 @@ impl Simulation {
             | Fault::Mute(who)
             | Fault::Hold(who)
             | Fault::Delay(who, ..)
-            | Fault::SlowDisk(who, _) => Some(self.find(who)?),
+            | Fault::Disk(who, _) => Some(self.find(who)?),
             Fault::LoseStore(node) => Some(node),
             Fault::PowerCutAll | Fault::Split(_) | Fault::Lossy(_) | Fault::LeaderTransfer => None,
         };
@@ -318,9 +353,8 @@ impl Simulation {
             }
             (Fault::Hold(_), Some(node)) => self.hold(node),
             (Fault::Delay(_, scope, seed), Some(node)) => self.delay(node, scope, seed),
-            (Fault::SlowDisk(_, millis), Some(node)) => {
-                self.disk(node)
-                    .slow_down(Some(Duration::from_millis(millis)));
+            (Fault::Disk(_, fault), Some(node)) => {
+                self.disk(node).inject(fault);
                 true
             }
             (Fault::LoseStore(_), Some(node)) => self.lose_store(node),
@@ -333,7 +367,9 @@ impl Simulation {
 
     /// Ends a fault. This also ends an overlapping fault of the same kind early.
     fn heal(&mut self, fault: Fault, node: Option<u64>) {
-        self.end_partitions();
+        if !matches!(fault, Fault::Disk(..)) {
+            self.end_partitions();
+        }
         match (fault, node) {
             (Fault::PowerCutDuringWrite(..), Some(node)) => self.disk(node).cancel_power_cut(),
             (Fault::PowerCut(_) | Fault::LoseStore(_), Some(node)) => {
@@ -363,7 +399,7 @@ impl Simulation {
                 });
             }
             (Fault::Lossy(_), _) => self.sim.set_fail_rate(0.0),
-            (Fault::SlowDisk(..), Some(node)) => self.disk(node).slow_down(None),
+            (Fault::Disk(_, fault), Some(node)) => self.disk(node).heal(fault),
             (_, None) | (Fault::LeaderTransfer, _) => {}
         }
     }

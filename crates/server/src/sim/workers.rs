@@ -57,7 +57,20 @@ pub(super) fn sequences() -> impl Iterator<Item = SequenceName> {
     SEQUENCES.iter().map(|name| name.parse().unwrap())
 }
 
+/// Returns a sequence without a cache, so that each of its grants needs a commit.
+pub(super) fn plain_sequence() -> SequenceName {
+    SEQUENCES[0].parse().unwrap()
+}
+
 impl Worker {
+    /// Returns the nodes that have not lost their store.
+    pub(super) fn intact_nodes(&self) -> Vec<u64> {
+        let lost = self.board.seen().lost;
+        (1..=self.nodes)
+            .filter(|node| Some(*node) != lost)
+            .collect()
+    }
+
     /// Leases and reads until the stop flag is set.
     pub(super) async fn run(self) -> turmoil::Result {
         let mut rng = StdRng::seed_from_u64(self.seed);
@@ -117,8 +130,9 @@ impl Worker {
                 }
             }
         };
-        // The first sequence has no cache, so every grant raises its mark.
-        let [plain, cached] = [SEQUENCES[0], CACHED].map(|name| name.parse().unwrap());
+        // Every grant of this sequence raises its mark.
+        let plain = plain_sequence();
+        let cached = CACHED.parse().unwrap();
         let reads = (1..=self.nodes).map(async |node| {
             while is_due().await {
                 self.read_without_retry(node, &plain).await;
@@ -172,13 +186,14 @@ impl Worker {
     }
 
     /// Sends one plain HTTP lease to one node, without an idempotency key, and records its outcome.
+    /// Returns whether it succeeded.
     pub(super) async fn lease_without_retry(
         &self,
         node: u64,
         sequence: &SequenceName,
         count: RangeCount,
         deadline: Duration,
-    ) {
+    ) -> bool {
         let sent_ns = now_ns();
         let url = format!(
             "{}/v1/sequences/{sequence}/leases?count={count}&timeout={}ms",
@@ -191,12 +206,14 @@ impl Worker {
             Ok(Err(SendError::NotConnected { .. })) => LeaseOutcome::NotApplied,
             Ok(Err(SendError::Lost { .. })) | Err(_) => LeaseOutcome::Unknown,
         };
+        let is_granted = matches!(outcome, LeaseOutcome::Granted { .. });
         let operation = Operation::Lease {
             count,
             key: None,
             outcome,
         };
         self.record(Some(node), sequence, sent_ns, operation);
+        is_granted
     }
 
     /// Reads a sequence, and records the read if it succeeds.

@@ -1,8 +1,10 @@
-//! Liveness (I10): every node serves requests once the faults have ended.
+//! Liveness (I10): a connected majority with working disks grants while the other nodes have
+//! faults, and every node serves requests once the faults have ended.
 
 use highwater_history::Line;
 
 use super::CheckedRun;
+use crate::sim::minority::PAUSE_MAX;
 
 pub(super) fn violations(CheckedRun { run, .. }: &CheckedRun<'_>) -> Vec<String> {
     let unfinished = run.unfinished.as_ref();
@@ -10,6 +12,14 @@ pub(super) fn violations(CheckedRun { run, .. }: &CheckedRun<'_>) -> Vec<String>
         .map(|why| format!("I10: {why}"))
         .into_iter()
         .collect();
+    if let Some(outcome) = &run.seen.minority
+        && PAUSE_MAX < outcome.longest_pause
+    {
+        violations.push(format!(
+            "I10: a connected majority with working disks granted nothing for {PAUSE_MAX:?}: {:?}",
+            outcome.victims
+        ));
+    }
     if !run.seen.lines.iter().any(Line::is_grant) {
         violations.push("the run is inconclusive: no ids were granted".to_owned());
     }
