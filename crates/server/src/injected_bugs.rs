@@ -64,10 +64,12 @@ pub(crate) enum Bug {
     LeaderClockTrusted,
     /// An entry without a time grants from the mark of a time-based sequence.
     GrantWithoutClock,
+    /// A leader that cannot commit keeps sending heartbeats as long as a quorum acknowledges them.
+    StalledLeaderKept,
 }
 
 impl Bug {
-    pub(crate) const ALL: [Self; 24] = [
+    pub(crate) const ALL: [Self; 25] = [
         Self::RangeEnd,
         Self::ReplyBeforeCommit,
         Self::BatchRenumbered,
@@ -92,6 +94,7 @@ impl Bug {
         Self::CopyAccepted,
         Self::LeaderClockTrusted,
         Self::GrantWithoutClock,
+        Self::StalledLeaderKept,
     ];
 
     /// Returns the name that selects this bug in the environment variable.

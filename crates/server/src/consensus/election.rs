@@ -17,6 +17,11 @@
 //! still reaches can then vote for another node. The leader itself votes only after openraft's
 //! lease of about 3 s has expired, which delays an election that needs its vote.
 //!
+//! A node with a hung disk still acknowledges heartbeats. A leader therefore also counts as without
+//! a quorum while it commits nothing and a voter is silent, because that voter may complete a
+//! majority with working disks. If all voters respond, a majority of the disks is slow, and no other
+//! leader would commit sooner.
+//!
 //! Invariant: this module only starts pre-votes, rejects candidates, pauses heartbeats, and ends
 //! the period in which Raft ignores candidates. Raft is safe under any such timing, and no read
 //! relies on a lease.
@@ -24,7 +29,7 @@
 use std::time::Duration;
 
 use openraft::ServerState;
-use openraft::async_runtime::Instant as _;
+use openraft::async_runtime::{Instant as _, WatchReceiver as _};
 use openraft::errors::Fatal;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use rand::Rng as _;
@@ -33,6 +38,8 @@ use tokio::time::{Instant, sleep_until};
 use super::handle::RaftHandle;
 use super::history::HistoryCheck;
 use crate::config::Timing;
+#[cfg(test)]
+use crate::injected_bugs::Bug;
 use crate::types::{LogId, TypeConfig, Vote};
 
 /// The number of times that consecutive failed elections double the timeout. openraft's fallback
@@ -46,6 +53,7 @@ struct VoteState {
     /// The time since the vote changed or the leader was last heard from.
     silence: Duration,
     last_log_id: Option<LogId>,
+    committed: Option<LogId>,
     is_leader: bool,
 }
 
@@ -56,6 +64,7 @@ impl VoteState {
             vote: *state.vote_ref(),
             silence: (state.vote_last_modified()).map_or(Duration::ZERO, |at| at.elapsed()),
             last_log_id: state.log_ids.last().copied(),
+            committed: state.local_committed().copied(),
             is_leader: state.server_state == ServerState::Leader,
         });
         state.await
@@ -80,6 +89,25 @@ impl VoteState {
         };
         self.is_following(handle)
             .then(|| lease.saturating_sub(silence))
+    }
+
+    /// Returns whether this node is a leader that has lost its quorum, or whose quorum cannot write
+    /// while another one might. `committed_before` is its commit index at the previous check.
+    fn is_without_quorum(&self, handle: &RaftHandle, committed_before: Option<LogId>) -> bool {
+        if !self.is_leader {
+            return false;
+        }
+        if self.committed != committed_before {
+            return false;
+        }
+        if !handle.has_leader_contact() {
+            return true;
+        }
+        #[cfg(test)]
+        if Bug::StalledLeaderKept.is_injected() {
+            return false;
+        }
+        self.committed < self.last_log_id && has_silent_voter(handle)
     }
 
     /// Returns this node's place among the voters that may replace the leader. The highest id comes
@@ -147,11 +175,13 @@ pub(super) async fn run_timer(handle: &RaftHandle) -> Result<(), Fatal<TypeConfi
     let mut crashes = handle.peers().crashes().changes();
     let mut timer = Timer::new(VoteState::read(handle).await?.vote);
     let mut without_quorum_since = None;
+    let mut committed = None;
     loop {
         let state = VoteState::read(handle).await?;
         timer.observe(state.vote);
         let timing = handle.timing();
-        let is_without_quorum = state.is_leader && !handle.has_leader_contact();
+        let is_without_quorum = state.is_without_quorum(handle, committed);
+        committed = state.committed;
         without_quorum_since =
             is_without_quorum.then(|| without_quorum_since.unwrap_or_else(Instant::now));
         let is_paused =
@@ -190,6 +220,19 @@ pub(super) async fn run_timer(handle: &RaftHandle) -> Result<(), Fatal<TypeConfi
             sleep_until(due).await;
         }
     }
+}
+
+/// Returns whether another voter has not acknowledged this leader within the maximum election
+/// timeout.
+fn has_silent_voter(handle: &RaftHandle) -> bool {
+    let limit = handle.timing().election_max();
+    let metrics = handle.raft().metrics();
+    let metrics = metrics.borrow_watched();
+    let silence = |voter| Some(metrics.heartbeat.as_ref()?.get(&voter)?.as_ref()?.elapsed());
+    let voters = metrics.membership_config.membership().voter_ids();
+    voters
+        .filter(|voter| *voter != handle.node())
+        .any(|voter| silence(voter).is_none_or(|silence| limit <= silence))
 }
 
 /// Returns whether a leader that has had no quorum for this long sends no heartbeats. It alternates:

@@ -19,11 +19,12 @@ const OUT_OF_ORDER: &str = "I2: a grant of";
 /// A gap in a sequence without a cache. An unfinished run can report false gaps in the cached one.
 const GAP: &str = "of photos, and no request with an unknown outcome explains the gap";
 const STALE_READ: &str = "is below a write that completed before it started";
+const NO_GRANT: &str = "I10: a connected majority with working disks granted nothing";
 const DIVERGED: &str = "I8: after entry";
 
 /// The bugs that the simulation detects, each with a seed that does so and the symptom. A bug has
 /// no seed here if only rare seeds detect it. It then has a test instead.
-const FOUND_BY_SEED: [(Bug, Option<u64>, &str); 18] = [
+const FOUND_BY_SEED: [(Bug, Option<u64>, &str); 19] = [
     (Bug::RangeEnd, Some(1), "I1: the mark would fall"),
     (Bug::ReplyBeforeCommit, Some(1), OVERLAP),
     (Bug::BatchRenumbered, None, GAP),
@@ -42,13 +43,14 @@ const FOUND_BY_SEED: [(Bug, Option<u64>, &str); 18] = [
     (Bug::StaleAcknowledgement, Some(1), STALE_READ),
     (Bug::HistoryNotCompared, Some(3), "I7: a rollback made"),
     (Bug::CopyAccepted, Some(3), "I12: a copy"),
+    (Bug::StalledLeaderKept, None, NO_GRANT),
 ];
 
-/// The test that detects each bug, and the symptom. Only rare seeds detect the first 5 bugs, and no
+/// The test that detects each bug, and the symptom. Only rare seeds detect the first 6 bugs, and no
 /// seed detects the others. A seed has no time-based sequence, and too few workers to fill a queue.
 /// It also rarely produces two leaders within one round trip, or a very brief partition of the
 /// leader.
-const FOUND_BY_TEST: [(Bug, &str, &str); 11] = [
+const FOUND_BY_TEST: [(Bug, &str, &str); 12] = [
     (
         Bug::BatchRenumbered,
         "sim::pipelining::leader_crash_with_several_entries_in_flight_applies_each_lease_once",
@@ -73,6 +75,11 @@ const FOUND_BY_TEST: [(Bug, &str, &str); 11] = [
         Bug::WindowsKept,
         "consensus::cached::windows::tests::later_leadership_of_the_same_node_inherits_no_windows",
         "expected a wait for a reservation, got Granted",
+    ),
+    (
+        Bug::StalledLeaderKept,
+        "sim::failover::leader_whose_quorum_includes_a_hung_follower_is_replaced",
+        NO_GRANT,
     ),
     (
         Bug::QueueUnbounded,

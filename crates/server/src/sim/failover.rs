@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use turmoil::Sim;
 use turmoil::net::{TcpListener, TcpStream};
 
+use super::disks::{DiskFault, MachineDisk};
 use super::machine::{KilledHosts, Machine, PEER_PORT, name};
 use super::observer::{Observer, wait_ms};
 use super::processes::run_seeded;
@@ -19,6 +20,8 @@ use crate::config::Timing;
 
 /// Enough for an election and a grant on this network.
 const ELECTION_AND_GRANT: Duration = Duration::from_millis(50);
+/// Enough for a leader that cannot commit to pause its heartbeats, and for the election that follows.
+const STALL_AND_ELECTION_MS: u64 = 2_000;
 
 fn proxy(id: u64) -> String {
     format!("proxy-{id}")
@@ -36,6 +39,7 @@ pub(super) struct Cluster {
     pub(super) sim: Sim<'static>,
     pub(super) board: Observer,
     killed: KilledHosts,
+    disks: Vec<MachineDisk>,
     clients: Rc<Clients>,
     _directory: tempfile::TempDir,
 }
@@ -54,6 +58,7 @@ impl Cluster {
             sim: builder.build(),
             board: Observer::default(),
             killed: KilledHosts::default(),
+            disks: Vec::new(),
             clients: Rc::default(),
             _directory: directory,
         };
@@ -62,6 +67,7 @@ impl Cluster {
                 peer_host,
                 ..Machine::new(id, nodes, &path, &cluster.board)
             };
+            cluster.disks.push(machine.disk.clone());
             let Self { sim, killed, .. } = &mut cluster;
             killed.add(sim, name(id), move || machine.clone().run());
             killed.add(sim, proxy(id), move || run_proxy(id));
@@ -79,6 +85,10 @@ impl Cluster {
 
     fn restart(&mut self, host: String) {
         self.killed.restart(&mut self.sim, host);
+    }
+
+    fn disk(&self, node: u64) -> &MachineDisk {
+        &self.disks[usize::try_from(node - 1).unwrap()]
     }
 
     pub(super) fn run_ms(&mut self, millis: u64) {
@@ -105,6 +115,18 @@ impl Cluster {
     /// Returns the current term and leader.
     pub(super) fn leadership(&self) -> (u64, u64) {
         self.board.leadership().unwrap()
+    }
+
+    /// Asserts that another node soon replaces a leader that cannot commit, and grants.
+    fn assert_stalled_leader_is_replaced(&mut self, leader: u64) {
+        self.run_ms(STALL_AND_ELECTION_MS);
+        let grants = self.clients.grants.get();
+        self.run_ms(200);
+        assert!(
+            grants < self.clients.grants.get(),
+            "I10: a connected majority with working disks granted nothing"
+        );
+        assert_ne!(self.leadership().1, leader);
     }
 
     /// Applies a fault repeatedly, and asserts that the term stays the same and that grants follow.
@@ -186,6 +208,62 @@ fn silent_leader_is_replaced_when_its_lease_expires() {
         let lease = timing.election_max();
         let expected = lease - timing.heartbeat()..=lease + ELECTION_AND_GRANT;
         assert!(expected.contains(&pause), "{pause:?}");
+    });
+}
+
+/// The leader's heartbeats still reach a quorum, but only one disk of that quorum works.
+#[test]
+#[ignore = "slow: run scripts/test-faults"]
+fn hung_leader_that_reaches_only_one_follower_is_replaced() {
+    run_seeded(|| {
+        let mut cluster = Cluster::start(3, name);
+        let (_, leader) = cluster.leadership();
+
+        cluster.disk(leader).inject(DiskFault::Hung);
+        cluster.sim.partition(name(leader), name(leader % 3 + 1));
+
+        cluster.assert_stalled_leader_is_replaced(leader);
+    });
+}
+
+/// The two partitioned nodes need the vote of the follower that still hears from the leader.
+#[test]
+#[ignore = "slow: run scripts/test-faults"]
+fn leader_whose_quorum_includes_a_hung_follower_is_replaced() {
+    run_seeded(|| {
+        let mut cluster = Cluster::start(5, name);
+        let (_, leader) = cluster.leadership();
+        let followers: Vec<u64> = (1..=5).filter(|id| *id != leader).collect();
+
+        cluster.disk(followers[0]).inject(DiskFault::Hung);
+        for follower in &followers[1..3] {
+            cluster.sim.partition(name(leader), name(*follower));
+        }
+
+        cluster.assert_stalled_leader_is_replaced(leader);
+    });
+}
+
+#[test]
+#[ignore = "slow: run scripts/test-faults"]
+fn leader_survives_stalled_commits_if_no_other_majority_can_commit() {
+    run_seeded(|| {
+        for is_follower_partitioned in [false, true] {
+            let mut cluster = Cluster::start(3, name);
+            let (term, leader) = cluster.leadership();
+            if is_follower_partitioned {
+                for other in (1..=3).filter(|id| *id != leader % 3 + 1) {
+                    cluster.sim.partition(name(other), name(leader % 3 + 1));
+                }
+            }
+
+            (1..=3).for_each(|id| cluster.disk(id).inject(DiskFault::Hung));
+            cluster.run_ms(4_500);
+            (1..=3).for_each(|id| cluster.disk(id).heal(DiskFault::Hung));
+
+            cluster.time_to_grants(1);
+            assert_eq!(cluster.leadership(), (term, leader));
+        }
     });
 }
 
