@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from . import Refused, UnknownOutcome, _constants
-from ._hedging import HedgedCall
 from ._credentials import Token
+from ._hedging import HedgedCall
 from ._protocol import Failure, Request, Response, Result
 from ._runtime import Attempt, Race, now
 from ._timing import Deadline

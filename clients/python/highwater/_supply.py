@@ -211,7 +211,8 @@ class Supply:
         """Requires the lock. The caller passes the result to `_start` after it has released the lock."""
         sizer, began = self._sizer, now()
         plan, expires = self._plan(needed), instant(self.max_age)
-        until = began + client.deadline * 0.9  # the refill gives up before its waiters do, so they receive its error
+        # The refill gives up before its waiters do, so that they receive its error.
+        until = began + client.deadline - min(client.deadline / 10, 0.1)
         link = Refill(lambda: refill.is_over, self._cause.record)
 
         async def run() -> None:

@@ -734,7 +734,7 @@ class Buffers(Case):
         self.assertIn("nothing was changed: http://", str(raised.exception))
         self.assertEqual(raised.exception.code, "no_leader")
 
-        node.faults.append(after(gate))
+        node.faults.extend([after(gate)] * 10)  # for every attempt
         with self.assertRaises(highwater.HighwaterError):
             self.photos(node, deadline=0.2).next_id()
         gate.set()
