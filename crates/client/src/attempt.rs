@@ -24,14 +24,20 @@ pub(crate) const UNAUTHENTICATED: u16 = 401;
 /// Test: `node_timeout_is_shorter_than_client_deadline`.
 const MARGIN_MAX: Duration = Duration::from_millis(250);
 
+/// Whether another attempt of the call is in flight.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum AttemptKind {
+    Lone,
+    Hedged,
+}
+
 /// One transmission of a request.
 #[derive(Debug)]
 pub(crate) struct Attempt<'a> {
     pub(crate) request: &'a Request,
     pub(crate) node: &'a NodeUrl,
     pub(crate) authorization: Option<HeaderValue>,
-    /// Whether another attempt of the call is in flight.
-    pub(crate) is_hedged: bool,
+    pub(crate) kind: AttemptKind,
     pub(crate) deadline: Instant,
 }
 
@@ -62,7 +68,10 @@ impl Client {
         url.query_pairs_mut()
             .extend_pairs(&request.query)
             .append_pair("timeout", &format!("{}ms", node_timeout.as_millis()));
-        let hedged = HeaderValue::from_static(if attempt.is_hedged { "true" } else { "false" });
+        let hedged = HeaderValue::from_static(match attempt.kind {
+            AttemptKind::Lone => "false",
+            AttemptKind::Hedged => "true",
+        });
         let mut builder = connections
             .request(request.method.clone(), url)
             .header(HEDGED_HEADER, hedged);

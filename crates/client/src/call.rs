@@ -164,7 +164,7 @@ impl<'a> Call<'a> {
             request: self.request,
             node: candidate.url,
             authorization: shared.credentials.authorization(),
-            is_hedged: !self.in_flight.is_empty(),
+            kind: self.in_flight.next_kind(),
             deadline: self.deadline,
         };
         self.in_flight.start(async move {
@@ -282,8 +282,7 @@ impl<'a> Call<'a> {
         if !self.in_flight.is_empty() || self.history.has_unknown() {
             return false;
         }
-        self.request
-            .should_shrink_for_rate(facts, candidate.is_retry())
+        self.request.should_shrink_for_rate(facts, candidate)
     }
 
     fn back_off(&mut self, candidate: Candidate<'a>, retry_after: Option<Duration>) {

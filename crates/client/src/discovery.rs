@@ -12,7 +12,7 @@ use highwater_common::wire::{ClusterBody, ProblemFacts};
 use reqwest::Method;
 use tokio::time::Instant;
 
-use crate::attempt::Attempt;
+use crate::attempt::{Attempt, AttemptKind};
 use crate::request::{Effect, Request};
 use crate::response::AttemptOutcome;
 use crate::{Client, ClientError};
@@ -55,7 +55,7 @@ impl Client {
             request: &request,
             node: &url,
             authorization: None,
-            is_hedged: false,
+            kind: AttemptKind::Lone,
             deadline: Instant::now() + self.deadline.min(PROBE_TIME),
         };
         let facts = &mut ProblemFacts::default();

@@ -13,6 +13,8 @@ use futures_core::future::BoxFuture;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout_at};
 
+use crate::attempt::AttemptKind;
+
 /// How long a lone attempt may be unanswered before the next one starts. A failover takes less, so
 /// the node may be frozen or partitioned.
 /// Test: `unanswered_attempts_start_at_doubling_times`.
@@ -40,6 +42,15 @@ impl<'a, T> InFlight<'a, T> {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.attempts.is_empty()
+    }
+
+    /// Returns the kind of an attempt that starts now.
+    pub(crate) fn next_kind(&self) -> AttemptKind {
+        if self.is_empty() {
+            AttemptKind::Lone
+        } else {
+            AttemptKind::Hedged
+        }
     }
 
     pub(crate) fn start(&mut self, attempt: impl Future<Output = T> + Send + 'a) {

@@ -8,6 +8,7 @@ use reqwest::Method;
 use serde::Serialize;
 
 use crate::history::LastErrorResponse;
+use crate::nodes::Candidate;
 use crate::response::SuccessResponse;
 use crate::{IdempotencyKey, to_json};
 
@@ -165,14 +166,18 @@ impl Request {
     /// Returns whether a smaller lease is better than waiting for a rate quota. That is the case if
     /// this lease needs more than one second's quota, or if other workers used up the quota while
     /// it waited.
-    pub(crate) fn should_shrink_for_rate(&self, facts: ProblemFacts, has_waited: bool) -> bool {
+    pub(crate) fn should_shrink_for_rate(
+        &self,
+        facts: ProblemFacts,
+        candidate: Candidate<'_>,
+    ) -> bool {
         let Some(count) = self.shrinkable_count() else {
             return false;
         };
         let Some(rate) = facts.ids_per_second else {
             return false;
         };
-        rate < u64::from(count.get()) || has_waited
+        rate < u64::from(count.get()) || candidate.is_retry()
     }
 
     fn shrinkable_count(&self) -> Option<RangeCount> {

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::attempt::{ATTEMPT_TIME_MIN, Attempt, NODE_TIMEOUT_MIN, UNAUTHENTICATED};
+use crate::attempt::{ATTEMPT_TIME_MIN, Attempt, AttemptKind, NODE_TIMEOUT_MIN, UNAUTHENTICATED};
 use crate::hedging::InFlight;
 use crate::nodes::backoff;
 use crate::request::{Effect, Request};
@@ -162,7 +162,7 @@ impl Client {
             sleep(backoff(earlier)).await;
         }
         let mut in_flight = InFlight::new(self.deadline);
-        in_flight.start(self.query_cluster(node, false, latest));
+        in_flight.start(self.query_cluster(node, AttemptKind::Lone, latest));
         let mut failed_hedges = 0;
         loop {
             let start = in_flight.next_start(Instant::now() + backoff(failed_hedges));
@@ -174,7 +174,7 @@ impl Client {
             match report {
                 None => {
                     self.shared().resolver.rotate(node.host());
-                    in_flight.start(self.query_cluster(node, true, latest));
+                    in_flight.start(self.query_cluster(node, AttemptKind::Hedged, latest));
                 }
                 Some(report) if report.is_failure() && !in_flight.is_empty() => failed_hedges += 1,
                 Some(report) => return report,
@@ -182,7 +182,7 @@ impl Client {
         }
     }
 
-    async fn query_cluster(&self, node: &NodeUrl, is_hedged: bool, deadline: Instant) -> Report {
+    async fn query_cluster(&self, node: &NodeUrl, kind: AttemptKind, deadline: Instant) -> Report {
         // Any token may read this route. The node reports its own cluster id even if its peers do
         // not respond in time.
         let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None)
@@ -192,7 +192,7 @@ impl Client {
             request: &request,
             node,
             authorization: credentials.authorization(),
-            is_hedged,
+            kind,
             deadline,
         };
         let authorization = &attempt.authorization;

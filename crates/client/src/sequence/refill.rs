@@ -22,7 +22,7 @@ use tokio::time::sleep_until;
 
 use super::buffer::Piece;
 use super::size::{RangePlan, Sizer};
-use super::supply::{Supply, Waiter};
+use super::supply::Supply;
 use super::{NextError, telemetry};
 use crate::history::{LastErrorResponse, is_error_response};
 use crate::retries::with_jitter;
@@ -74,10 +74,10 @@ impl WaitCause {
         }
     }
 
-    /// Returns the error for a waiter whose deadline has passed. If the error has no response of a
-    /// node, it gets the latest one, unless that precedes both the call and the latest range.
-    fn explain(&self, mut error: ClientError, supply: &Supply, waiter: &Waiter) -> NextError {
-        let began = waiter.until - supply.client().deadline();
+    /// Returns the error for a call that `began` at that time and has timed out. If the error has
+    /// no response of a node, it gets the latest one, unless that precedes both the call and the
+    /// latest range.
+    fn explain(&self, mut error: ClientError, began: Instant) -> NextError {
         if let ClientError::Unavailable { last, .. } | ClientError::Unknown { last, .. } =
             &mut error
             && !is_error_response(last)
@@ -275,7 +275,8 @@ impl Refill {
         } else {
             self.supply.wake_waiters(|waiter| {
                 let is_due = waiter.until <= Instant::now();
-                is_due.then(|| Err(self.cause.explain(error.clone(), &self.supply, waiter)))
+                let began = waiter.until - self.supply.client().deadline();
+                is_due.then(|| Err(self.cause.explain(error.clone(), began)))
             });
             self.failures = Some((error, failed_before + 1));
         }
@@ -333,7 +334,8 @@ pub(super) async fn run_with_waiter_timeouts<T>(
             () = supply.wait_for_demand() => {}
             () = first_due => supply.wake_waiters(|waiter| {
                 let is_due = waiter.until <= Instant::now();
-                is_due.then(|| Err(cause.explain(elapsed(supply, failure.as_ref()), supply, waiter)))
+                let began = waiter.until - supply.client().deadline();
+                is_due.then(|| Err(cause.explain(elapsed(supply, failure.as_ref()), began)))
             }),
         }
     }
@@ -356,8 +358,39 @@ fn elapsed(supply: &Supply, failure: Option<&ClientError>) -> ClientError {
 
 #[cfg(test)]
 mod tests {
+    use highwater_common::wire::ProblemOutcome;
+
     use super::*;
     use crate::FakeCluster;
+    use crate::tests::problem;
+
+    #[tokio::test]
+    async fn waiter_gets_an_error_response_unless_it_precedes_the_call_and_the_latest_range() {
+        let client = FakeCluster::new().client_builder().build().unwrap();
+        let deadline = client.deadline();
+        let problem = Box::new(problem(429, "quota", ProblemOutcome::NotApplied));
+        let quota = Setback {
+            node: client.first_node(),
+            reason: SetbackReason::Problem(problem),
+        };
+        let supply = Supply::new(client, "photos".parse().unwrap(), None);
+        let mut cause = WaitCause::new();
+        let before = Instant::now();
+        cause.last_error.record(&quota);
+        let after = Instant::now() + deadline;
+
+        for (began, last_success, has_quota) in [
+            (before, after, true),
+            (after, before, true),
+            (after, after, false),
+        ] {
+            cause.last_success = last_success;
+
+            let error = cause.explain(elapsed(&supply, None), began);
+
+            assert_eq!(error.to_string().contains("quota"), has_quota, "{error}");
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn backoff_is_short_while_a_caller_waits() {

@@ -195,3 +195,15 @@ async fn pinned_client_uses_only_nodes_of_its_cluster() {
     assert_mismatch(&lease(&pinned(&[&other])).await.unwrap_err());
     assert_eq!(other.requests().len(), 0);
 }
+
+#[tokio::test]
+async fn waiting_restore_that_responds_alone_does_not_fence_the_running_cluster() {
+    let waiting = Stub::start([rejected(503, "starting")]).await;
+    let status = r#"{"cluster":"restored","epoch":9,"restore_wait":"no majority"}"#;
+    waiting.reply_to_probes([http_reply(200, status)]);
+    let running = node("a", 1, 1).await;
+    running.reply_to_probes([Reply::Hang]);
+    let client = builder(&[&waiting, &running]).build().unwrap();
+
+    assert_eq!(lease(&client).await.unwrap().cluster(), "a");
+}

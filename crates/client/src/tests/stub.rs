@@ -27,9 +27,9 @@ pub(super) enum Reply {
     /// Sends this part of the body, then stalls.
     Stall(&'static str),
     /// Waits for the notification, and then replies.
-    After(Arc<Notify>, Box<Reply>),
+    After(Arc<Notify>, Box<Self>),
     /// Notifies, and then replies.
-    Notifying(Arc<Notify>, Box<Reply>),
+    Notifying(Arc<Notify>, Box<Self>),
 }
 
 /// A request that a stub received.
