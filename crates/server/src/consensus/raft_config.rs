@@ -38,8 +38,6 @@ pub(super) fn raft_config(timing: Timing, retention: Retention) -> Result<Config
         install_snapshot_timeout: millis(SNAPSHOT_INSTALL_TIMEOUT),
         max_payload_entries: APPEND_ENTRIES_MAX,
         max_append_entries: Some(APPEND_ENTRIES_MAX),
-        // The default of up to 1 s would keep a restarted follower out for longer than an election.
-        backoff: Some("20ms 40ms ..200ms".to_owned()),
         ..Config::default()
     };
     config.validate()

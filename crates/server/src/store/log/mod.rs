@@ -25,7 +25,6 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::{Stream, TryStreamExt, stream};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
@@ -357,32 +356,13 @@ impl RaftLogReader<TypeConfig> for LogReader {
         if starts || end <= start {
             return Ok(entries);
         }
-        // The log was truncated or purged after openraft computed the range. Either the leader that
-        // requested it has stepped down, or the peer needs a snapshot. openraft detects both after
-        // an empty result.
+        // openraft's contract forbids an empty page, but a leader that has stepped down can
+        // truncate its log during a read. openraft discards the result of such a stale read, unless
+        // it is an error, which would stop Raft. It sends any other empty page as a heartbeat.
         if self.shared.cache().lacks(start) {
             return Ok(Vec::new());
         }
         Err(missing(start))
-    }
-
-    /// Reads one page at a time, so that applying a long log does not load all of it into memory.
-    async fn entries_stream<RB>(
-        &mut self,
-        range: RB,
-    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
-    where
-        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
-    {
-        let Range { start, end } = indices(&range);
-        stream::try_unfold((self.clone(), start), move |(reader, at)| async move {
-            let page = reader.page(at..end).await?;
-            let next = page.last().map(|last| last.index() + 1);
-            io::Result::Ok(
-                next.map(|next| (stream::iter(page.into_iter().map(Ok)), (reader, next))),
-            )
-        })
-        .try_flatten()
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::{fs, io};
 
 use bytes::Bytes;
-use futures::{StreamExt, stream};
+use futures::stream;
 use highwater_common::sequence::{RangeCount, SequenceName, Settings};
 use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage, RaftStateMachine};
@@ -212,14 +212,10 @@ pub(super) async fn build(store: &mut Store) -> SnapshotFile {
     builder.build_snapshot().await.unwrap().snapshot
 }
 
-/// Returns all entries, and asserts that range reads and streamed reads agree.
+/// Returns all entries.
 pub(super) async fn entries(store: &mut Store) -> Vec<Entry> {
     let mut reader = store.log.get_log_reader().await;
-    let entries = reader.try_get_log_entries(..).await.unwrap();
-    let paged: Vec<_> = reader.entries_stream(..).await.collect().await;
-    let paged: Vec<_> = paged.into_iter().map(Result::unwrap).collect();
-    assert_eq!(paged, entries);
-    entries
+    reader.try_get_log_entries(..).await.unwrap()
 }
 
 pub(super) async fn stored_vote(store: &mut Store) -> Option<Vote> {
