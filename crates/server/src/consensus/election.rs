@@ -68,6 +68,13 @@ impl VoteState {
             && handle.last_append().at().is_some()
     }
 
+    /// Returns whether openraft elects this node without a timeout. It does so for a sole voter,
+    /// but not if that voter's last vote was for another node.
+    fn elects_itself(&self, handle: &RaftHandle) -> bool {
+        self.vote.leader_id().node_id == handle.node()
+            && handle.raft().voter_ids().eq([handle.node()])
+    }
+
     /// Returns the time until this node gives up on the leader that it follows, if it follows one.
     /// The lease is measured from no earlier than `since`.
     fn lease_left(&self, handle: &RaftHandle, since: Option<Instant>) -> Option<Duration> {
@@ -166,8 +173,7 @@ pub(super) async fn run_timer(handle: &RaftHandle) -> Result<(), Fatal<TypeConfi
             }
             None => timer.remaining(timing, state.silence),
         };
-        // openraft elects a sole voter without a timeout.
-        if state.is_leader || handle.raft().voter_ids().eq([handle.node()]) {
+        if state.is_leader || state.elects_itself(handle) {
             wait = timing.election_max();
         } else if wait.is_zero() {
             state.drop_lease(handle).await?;

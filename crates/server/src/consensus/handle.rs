@@ -148,9 +148,15 @@ impl RaftHandle {
     pub(crate) fn leadership(&self) -> Option<Leadership> {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
-        let is_leader =
-            metrics.vote.is_committed() && metrics.vote.leader_id().node_id == self.node();
-        is_leader.then(|| *metrics.vote.leader_id())
+        // The metrics have the stored vote, which still names this node after a restart.
+        if !metrics.state.is_leader() {
+            return None;
+        }
+        if !metrics.vote.is_committed() {
+            return None;
+        }
+        let leadership = *metrics.vote.leader_id();
+        (leadership.node_id == self.node()).then_some(leadership)
     }
 
     /// Returns a receiver that is notified when the leadership or membership changes.
@@ -203,6 +209,9 @@ impl RaftHandle {
     /// Returns whether a request sent now is likely to reach a leader. That holds if, within the
     /// maximum election timeout, this node was acknowledged by a quorum as the leader or accepted
     /// an append as a follower.
+    ///
+    /// It does not show that a quorum can write, because a follower acknowledges heartbeats while
+    /// its writes are pending. `Monitor::has_working_leader` checks that too.
     pub(crate) fn has_leader_contact(&self) -> bool {
         let limit = self.timing().election_max();
         match self.raft.as_leader() {
