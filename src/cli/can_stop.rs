@@ -1,15 +1,12 @@
 //! `highwater cluster status --can-stop N`: decides whether the cluster keeps a healthy quorum
 //! without node N, and whether the node could rejoin.
 
-use highwater_common::wire::{ClusterBody, ClusterStatusBody, MemberBody, MemberDisk};
+use highwater_common::health::Voters;
+use highwater_common::wire::{ClusterBody, ClusterStatusBody, MemberDisk};
 use serde::Serialize;
 
 use super::error::Exit;
-use super::health::{Failure, Health, tls_problems, voters};
-
-/// A voter that lags by more entries than this is still catching up. Grants would wait for it if
-/// another voter stopped. The entries in flight to a distant voter count as lag.
-const LAG_MAX: u64 = 128;
+use super::health::{Health, tls_problems};
 
 /// The decision and the vote count behind it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -63,33 +60,31 @@ fn evaluate(node: u64, cluster: &ClusterBody) -> (bool, String) {
     if cluster.leader.is_none() {
         return (false, Health::of(cluster).reason());
     }
-    let count = voters(cluster).count();
-    let needed = count / 2 + 1;
-    let others = voters(cluster).filter(|member| member.id != node);
-    let (healthy, unhealthy): (Vec<&MemberBody>, Vec<&MemberBody>) =
-        others.partition(|member| is_healthy(member));
-    let remaining = healthy.len();
+    let voters = Voters::of(&cluster.members);
+    let count = voters.count();
+    let needed = voters.quorum();
+    let others: Vec<u64> = voters.available().filter(|id| *id != node).collect();
+    let remaining = others.len();
     let mut reason =
         format!("{remaining} of {count} voters would remain, and a quorum needs {needed}");
-    for member in unhealthy {
-        let why = Failure::of(member).map_or("is lagging", Failure::text);
-        reason.push_str(&format!("; node {} {why}", member.id));
+    for (id, failure) in voters.failed().filter(|(id, _)| *id != node) {
+        reason.push_str(&format!("; node {id} {}", failure.text()));
+    }
+    if remaining < needed {
+        return (false, reason);
     }
     // A voter with a full disk persists entries, but as the leader it would reject writes.
-    let is_full = |member: &&MemberBody| member.disk == Some(MemberDisk::Full);
-    if needed <= remaining && healthy.iter().all(is_full) {
+    let mut successors = cluster.members.iter().filter(|it| others.contains(&it.id));
+    if successors.all(|member| member.disk == Some(MemberDisk::Full)) {
         return (false, format!("{reason}, but all of them have a full disk"));
     }
-    (needed <= remaining, reason)
-}
-
-fn is_healthy(member: &MemberBody) -> bool {
-    Failure::of(member).is_none() && member.lag.is_some_and(|lag| lag <= LAG_MAX)
+    (true, reason)
 }
 
 #[cfg(test)]
 mod tests {
-    use highwater_common::wire::MemberRole;
+    use highwater_common::health::LAG_MAX;
+    use highwater_common::wire::{MemberBody, MemberRole};
 
     use super::*;
 
@@ -165,7 +160,7 @@ mod tests {
         let (can, text) = decide(2, three([Some(0), Some(0), Some(LAG_MAX + 1)]));
 
         assert!(!can);
-        assert!(text.ends_with("; node 3 is lagging"), "{text}");
+        assert!(text.ends_with("; node 3 is catching up"), "{text}");
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Judges a cluster's health from its status, for `cluster status`, `wait` and `top`.
 
+use highwater_common::health::{Failure, Voters};
 use highwater_common::wire::{
     ClusterBody, ClusterStatusBody, MemberBody, MemberDisk, MemberRole, RestoreBody,
 };
@@ -7,50 +8,8 @@ use serde::Serialize;
 
 use super::error::Exit;
 
-/// A member that lags by more entries than this degrades the cluster. `HighwaterFollowerLagging`
-/// has the same threshold, which is far above the lag of a healthy follower under load.
-const DEGRADED_LAG: u64 = 5_000;
-
 /// The manual's section on a cluster that has no leader or no quorum.
 pub(super) const QUORUM_RUNBOOK: &str = "docs/operate/alerts.md#highwaternoleader";
-
-/// The reason why a member cannot persist entries, and so does not count toward a quorum. A full
-/// disk is no such reason: the node stops proposing writes, but still replicates them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Failure {
-    Unreachable,
-    StalledDisk,
-}
-
-impl Failure {
-    /// Returns the member's failure, if one is known. Without a leader, a 0.1.0 node knows none.
-    pub(super) fn of(member: &MemberBody) -> Option<Self> {
-        match (member.reachable, member.disk) {
-            (Some(false), _) => Some(Self::Unreachable),
-            (_, Some(MemberDisk::Stuck)) => Some(Self::StalledDisk),
-            _ => None,
-        }
-    }
-
-    /// Returns the words that follow "node N".
-    pub(super) fn text(self) -> &'static str {
-        match self {
-            Self::Unreachable => "is unreachable",
-            Self::StalledDisk => "has a stalled disk",
-        }
-    }
-}
-
-/// Returns the members that vote.
-pub(super) fn voters(cluster: &ClusterBody) -> impl Iterator<Item = &MemberBody> {
-    (cluster.members.iter()).filter(|member| member.role != MemberRole::Learner)
-}
-
-/// Returns the ids of the voters with this failure.
-pub(super) fn failed_voters(cluster: &ClusterBody, failure: Failure) -> Vec<u64> {
-    let failed = voters(cluster).filter(|member| Failure::of(member) == Some(failure));
-    failed.map(|member| member.id).collect()
-}
 
 /// Describes the members that stay connected only as long as their open connections last.
 pub(super) fn tls_problems(status: &ClusterStatusBody) -> Vec<String> {
@@ -85,7 +44,8 @@ pub(super) struct Health {
 impl Health {
     pub(super) fn of(cluster: &ClusterBody) -> Self {
         let outage = outage(cluster);
-        let members: Vec<String> = cluster.members.iter().filter_map(problem).collect();
+        let problem_of = |member| problem(member, &cluster.members);
+        let members: Vec<String> = cluster.members.iter().filter_map(problem_of).collect();
         let health = match (&outage, members.is_empty()) {
             (Some(_), _) => State::Unavailable,
             (None, false) => State::Degraded,
@@ -169,12 +129,12 @@ pub(super) fn with_runbook(text: &str, runbook: Option<&str>) -> String {
 /// Describes the loss of the quorum, if too few voters are available. A leader that has lost its
 /// quorum still reports itself as leader.
 pub(super) fn quorum_loss(members: &[MemberBody]) -> Option<String> {
-    let voters = members.iter().filter(|it| it.role != MemberRole::Learner);
-    let count = voters.clone().count();
-    let available = voters.filter(|member| Failure::of(member).is_none());
-    let (available, needed) = (available.count(), count / 2 + 1);
+    let voters = Voters::of(members);
+    let count = voters.count();
     // A node that has not yet received the membership lists no voters.
-    (0 < count && available < needed).then(|| {
+    (0 < count && !voters.has_quorum()).then(|| {
+        let available = voters.available().count();
+        let needed = voters.quorum();
         format!("quorum lost: {available} of {count} voters available, and a quorum needs {needed}")
     })
 }
@@ -194,14 +154,15 @@ fn outage(cluster: &ClusterBody) -> Option<String> {
     is_rejecting.then(|| "the leader rejects writes".to_owned())
 }
 
-fn problem(member: &MemberBody) -> Option<String> {
+fn problem(member: &MemberBody, members: &[MemberBody]) -> Option<String> {
     let id = member.id;
-    if let Some(failure) = Failure::of(member) {
-        return Some(format!("node {id} {}", failure.text()));
+    match (Failure::of_member(member, members), member.lag) {
+        (Some(Failure::CatchingUp), Some(lag)) => {
+            Some(format!("node {id} is {lag} entries behind the leader"))
+        }
+        (Some(failure), _) => Some(format!("node {id} {}", failure.text())),
+        (None, _) => {
+            (member.disk == Some(MemberDisk::Full)).then(|| format!("node {id} has a full disk"))
+        }
     }
-    if member.disk == Some(MemberDisk::Full) {
-        return Some(format!("node {id} has a full disk"));
-    }
-    let lag = member.lag.filter(|lag| DEGRADED_LAG < *lag)?;
-    Some(format!("node {id} is {lag} entries behind the leader"))
 }

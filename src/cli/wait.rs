@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use highwater_client::{Client, ClientError, SetbackReason};
-use highwater_common::wire::ClusterBody;
+use highwater_common::health::{Failure, Voters};
 use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 
 use super::args::{NodeUrls, block_on, parse_duration};
 use super::error::{CliError, Exit};
-use super::health::{Failure, failed_voters, runbook, voters};
+use super::health::runbook;
 use super::output::{Output, or_dash};
 
 const EXAMPLES: &str = "\
@@ -19,8 +19,8 @@ Examples:
   highwater wait --ready --timeout 2m && ./start-workers
 
 The command polls the cluster until the condition holds. On a timeout it prints
-the unmet condition. A voter counts if it responds to the leader and its disk is
-not stalled.
+the unmet condition. A voter counts if it responds to the leader, its disk is
+not stalled and it has caught up.
 
 Exit codes: 0 the condition holds, 7 timed out, 8 no node responded";
 
@@ -44,10 +44,10 @@ pub(super) struct Args {
 /// The condition to wait for.
 #[derive(Debug, clap::Args)]
 struct Condition {
-    /// Wait until the cluster has a leader and a majority of voters is reachable (the default)
+    /// Wait until the cluster has a leader and a majority of voters is available (the default)
     #[arg(long)]
     ready: bool,
-    /// Wait until at least N voters are reachable
+    /// Wait until at least N voters are available
     #[arg(long, value_name = "N")]
     members: Option<usize>,
 }
@@ -59,10 +59,7 @@ struct Readiness {
     voters: usize,
     reachable: usize,
     #[serde(skip)]
-    silent: Vec<u64>,
-    /// The reachable voters that cannot persist entries.
-    #[serde(skip)]
-    stalled: Vec<u64>,
+    health: Voters,
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
@@ -83,7 +80,8 @@ impl Args {
             let next = Instant::now() + POLL_INTERVAL;
             let timeout_error = match client.cluster_status().await {
                 Ok(status) => {
-                    let readiness = Readiness::of(&status.cluster);
+                    let voters = Voters::of(&status.cluster.members);
+                    let readiness = Readiness::new(status.cluster.leader, voters);
                     let Some(missing) = status.restore_wait.or(self.condition.missing(&readiness))
                     else {
                         return Ok(readiness);
@@ -124,56 +122,59 @@ impl Args {
 impl Condition {
     /// Describes the unmet condition, or returns `None` if it holds.
     fn missing(&self, readiness: &Readiness) -> Option<String> {
-        let Readiness {
-            leader,
-            voters,
-            reachable,
-            silent,
-            stalled,
-        } = readiness;
-        let needs_quorum = self.ready || self.members.is_none();
-        let majority = if needs_quorum { voters / 2 + 1 } else { 0 };
-        let needed = self.members.unwrap_or(0).max(majority);
-        let available = reachable.saturating_sub(stalled.len());
-        let silent = clause(silent, Failure::Unreachable);
-        if leader.is_none() {
+        let voters = &readiness.health;
+        let silent = clause(voters, Failure::Unreachable);
+        if readiness.leader.is_none() {
             return Some(format!("the cluster has no leader{silent}"));
         }
+        let needs_quorum = self.ready || self.members.is_none();
+        let majority = if needs_quorum { voters.quorum() } else { 0 };
+        let needed = self.members.unwrap_or(0).max(majority);
+        let available = voters.available().count();
         if needed <= available {
             return None;
         }
-        let state = if stalled.is_empty() {
+        let state = if available == voters.reachable() {
             "reachable"
         } else {
             "available"
         };
-        let stalled = clause(stalled, Failure::StalledDisk);
+        let count = voters.count();
+        let impaired = impaired_clauses(voters);
         Some(format!(
-            "{available} of {voters} voters {state}, {needed} required{silent}{stalled}"
+            "{available} of {count} voters {state}, {needed} required{silent}{impaired}"
         ))
     }
 }
 
-/// Returns a clause that names the nodes with this failure, or nothing if there are none.
-fn clause(nodes: &[u64], failure: Failure) -> String {
-    let nodes: Vec<String> = nodes.iter().map(u64::to_string).collect();
-    match (&nodes[..], failure) {
-        ([], _) => String::new(),
-        ([one], _) => format!("; node {one} {}", failure.text()),
-        (_, Failure::Unreachable) => format!("; nodes {} are unreachable", nodes.join(", ")),
-        (_, Failure::StalledDisk) => format!("; nodes {} have stalled disks", nodes.join(", ")),
+/// Returns a clause that names the voters with this failure, or nothing if there are none.
+fn clause(voters: &Voters, failure: Failure) -> String {
+    let nodes: Vec<String> = voters
+        .failed_with(failure)
+        .map(|id| id.to_string())
+        .collect();
+    let list = nodes.join(", ");
+    match (nodes.len(), failure) {
+        (0, _) => String::new(),
+        (1, _) => format!("; node {list} {}", failure.text()),
+        (_, Failure::Unreachable) => format!("; nodes {list} are unreachable"),
+        (_, Failure::StalledDisk) => format!("; nodes {list} have stalled disks"),
+        (_, Failure::CatchingUp) => format!("; nodes {list} are catching up"),
     }
 }
 
+/// Returns the clauses that name the voters that are reachable but unavailable.
+fn impaired_clauses(voters: &Voters) -> String {
+    clause(voters, Failure::StalledDisk) + &clause(voters, Failure::CatchingUp)
+}
+
 impl Readiness {
-    fn of(cluster: &ClusterBody) -> Self {
-        let reachable = voters(cluster).filter(|member| member.reachable == Some(true));
+    fn new(leader: Option<u64>, voters: Voters) -> Self {
         Self {
-            leader: cluster.leader,
-            voters: voters(cluster).count(),
-            reachable: reachable.count(),
-            silent: failed_voters(cluster, Failure::Unreachable),
-            stalled: failed_voters(cluster, Failure::StalledDisk),
+            leader,
+            voters: voters.count(),
+            reachable: voters.reachable(),
+            health: voters,
         }
     }
 
@@ -182,11 +183,11 @@ impl Readiness {
             leader,
             voters,
             reachable,
-            ..
+            health,
         } = self;
         let leader = or_dash(*leader);
-        let stalled = clause(&self.stalled, Failure::StalledDisk);
-        format!("node {leader} is the leader; {reachable} of {voters} voters reachable{stalled}")
+        let impaired = impaired_clauses(health);
+        format!("node {leader} is the leader; {reachable} of {voters} voters reachable{impaired}")
     }
 }
 
@@ -200,14 +201,8 @@ mod tests {
     };
 
     fn readiness(leader: Option<u64>, voters: u64, silent: &[u64]) -> Readiness {
-        let voters = usize::try_from(voters).unwrap();
-        Readiness {
-            leader,
-            voters,
-            reachable: voters - silent.len(),
-            silent: silent.to_vec(),
-            stalled: Vec::new(),
-        }
+        let voter = |id| (id, silent.contains(&id).then_some(Failure::Unreachable));
+        Readiness::new(leader, (1..=voters).map(voter).collect())
     }
 
     #[test]

@@ -219,7 +219,7 @@ async fn change_that_risks_quorum_is_rejected_with_counts() {
             (problem.status, problem.code.as_str()),
             (409, "quorum_at_risk")
         );
-        let arithmetic = "with 1 reachable, and a quorum needs 2: start";
+        let arithmetic = "with 1 available, and a quorum needs 2: start";
         assert!(problem.detail.contains(arithmetic), "{problem:?}");
     }
     assert_eq!(fixture.members().await.len(), before);

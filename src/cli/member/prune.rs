@@ -1,5 +1,6 @@
 //! `highwater member prune`: removes the members that are not in a list of peer addresses.
 
+use highwater_common::health::Failure;
 use highwater_common::wire::{MemberBody, MemberRole};
 use highwater_server::types::Address;
 use serde_json::json;
@@ -14,7 +15,7 @@ impl MemberClient<'_> {
         let is_kept =
             |member: &MemberBody| keep.iter().any(|at| at.eq_ignore_ascii_case(&member.peer));
         let members = self.list_from_leader().await?;
-        let (kept, mut surplus): (Vec<_>, Vec<_>) = members.into_iter().partition(is_kept);
+        let (kept, mut surplus): (Vec<_>, Vec<_>) = members.iter().cloned().partition(is_kept);
         let kept = count_voters(&kept);
         let voters = kept + count_voters(&surplus);
         if kept * 2 < voters {
@@ -24,9 +25,7 @@ impl MemberClient<'_> {
             let text = "no member to remove (unchanged)";
             return self.output.data(text, &json!({ "changed": false }));
         }
-        // Removing unreachable members first keeps the quorum, and removing the leader last needs
-        // only one leadership transfer.
-        surplus.sort_by_key(|member| (member.reachable, member.role == MemberRole::Leader));
+        surplus.sort_by_key(|member| removal_order(member, &members));
         for member in surplus {
             self.remove(member.id).await?;
         }
@@ -55,4 +54,38 @@ impl MemberClient<'_> {
 fn count_voters(members: &[MemberBody]) -> usize {
     let is_voter = |member: &&MemberBody| member.role != MemberRole::Learner;
     members.iter().filter(is_voter).count()
+}
+
+/// Returns a member's sort key. Removing unavailable members first keeps the quorum, and removing
+/// the leader last needs only one leadership transfer.
+fn removal_order(member: &MemberBody, members: &[MemberBody]) -> impl Ord + use<> {
+    let is_available = Failure::of_member(member, members).is_none();
+    (is_available, member.role == MemberRole::Leader)
+}
+
+#[cfg(test)]
+mod tests {
+    use highwater_common::wire::MemberDisk;
+
+    use super::*;
+
+    #[test]
+    fn stalled_voter_is_removed_first_and_the_leader_last() {
+        let member = |id, role, disk| MemberBody {
+            reachable: Some(true),
+            lag: Some(0),
+            disk: Some(disk),
+            ..MemberBody::unknown(id, role)
+        };
+        let members = [
+            member(1, MemberRole::Leader, MemberDisk::Fit),
+            member(2, MemberRole::Follower, MemberDisk::Fit),
+            member(3, MemberRole::Follower, MemberDisk::Stuck),
+        ];
+
+        let mut sorted = members.clone();
+        sorted.sort_by_key(|member| removal_order(member, &members));
+
+        assert_eq!(sorted.map(|member| member.id), [3, 2, 1]);
+    }
 }

@@ -1,11 +1,11 @@
 //! The summary at the top of `highwater top`: leader, quorum, next exhaustion and disk health.
 
+use highwater_common::health::Voters;
 use highwater_common::wire::{ClusterBody, MemberDisk, SequenceStatusBody};
 use ratatui::style::{Color, Modifier};
 use ratatui::text::{Line, Span};
 
 use super::{Dashboard, Sample};
-use crate::cli::health::{Failure, failed_voters, voters};
 use crate::cli::screen::{Colours, fit};
 
 /// An fsync that takes at least this long is shown as slow, as on the status page.
@@ -50,19 +50,18 @@ pub(super) fn lines(
 
 /// Returns the lines that name the leader and show how many more nodes can fail.
 fn quorum_lines(cluster: &ClusterBody, colours: Colours) -> [Line<'static>; 2] {
-    let voters = voters(cluster).count();
-    let silent = failed_voters(cluster, Failure::Unreachable).len();
-    let stalled = failed_voters(cluster, Failure::StalledDisk).len();
-    let reachable = voters.saturating_sub(silent);
-    let available = reachable.saturating_sub(stalled);
-    let quorum = voters / 2 + 1;
-    let counts = match stalled {
-        0 => format!(" Voters reachable: {reachable} of {voters}."),
-        _ => format!(" Voters that can write: {available} of {voters}."),
+    let voters = Voters::of(&cluster.members);
+    let count = voters.count();
+    let available = voters.available().count();
+    let quorum = voters.quorum();
+    let counts = if available == voters.reachable() {
+        format!(" Voters reachable: {available} of {count}.")
+    } else {
+        format!(" Voters that can write: {available} of {count}.")
     };
     let alarm = |text: String| Line::styled(text, colours.alarm());
     // A leader that has lost its quorum still reports itself as leader, so check the quorum first.
-    let Some(spare) = available.checked_sub(quorum) else {
+    let Some(spare) = voters.spare() else {
         return [
             alarm(" Quorum lost: the cluster cannot grant ids.".to_owned()),
             alarm(format!("{counts} A quorum needs {quorum}.")),
@@ -76,7 +75,7 @@ fn quorum_lines(cluster: &ClusterBody, colours: Colours) -> [Line<'static>; 2] {
         return [alarm(text.to_owned()), Line::raw(counts)];
     };
     let tolerance = match spare {
-        0 if voters == 1 => {
+        0 if count == 1 => {
             let text = format!("{counts} A single node has no fault tolerance.");
             Line::styled(text, colours.style(Color::Yellow))
         }

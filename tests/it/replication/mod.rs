@@ -4,6 +4,7 @@ mod auto_join;
 mod bootstrap;
 mod copies;
 mod crash;
+mod disks;
 mod feature_levels;
 mod formation;
 mod join;

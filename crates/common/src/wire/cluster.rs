@@ -19,7 +19,8 @@ pub struct ClusterBody {
     /// All members, ordered by id.
     pub members: Vec<MemberBody>,
     /// The number of additional voters that can fail without losing the quorum. A voter that is
-    /// unreachable or has a stalled disk counts as failed. Null if there is no leader.
+    /// unreachable, has a stalled disk or is catching up counts as failed. Null if there is no
+    /// leader.
     pub tolerates_loss_of: Option<u64>,
     /// The active feature level, which determines the commands that the log may contain.
     pub feature_level: u32,

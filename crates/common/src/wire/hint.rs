@@ -92,7 +92,7 @@ hints! {
             " shows another healthy voter";
         WAIT_FOR_CATCH_UP = "retry when the node has caught up; "
             ["GET /v1/cluster" => "`highwater cluster status`"] " shows its lag";
-        START_VOTERS = "start or replace the unreachable voters first; "
+        START_VOTERS = "start or replace the unavailable voters first; "
             ["GET /v1/cluster" => "`highwater cluster status`"] " shows them";
         START_NODES = "the first use of this feature needs every node, so start or remove the \
             unreachable ones, then retry; "

@@ -148,7 +148,9 @@ impl Handle {
             Ok(Err(_gone)) if send_state.abandon() => Err(SubmitError::Stopping),
             Ok(Err(_gone)) => Err(SubmitError::LeaderLost),
             Err(_elapsed) if !send_state.abandon() => Err(SubmitError::TimedOut),
-            Err(_elapsed) if !self.consensus.has_leader_contact() => Err(SubmitError::NoLeader),
+            Err(_elapsed) if !self.consensus.monitor.has_working_leader() => {
+                Err(SubmitError::NoLeader)
+            }
             Err(_elapsed) => Err(SubmitError::ExpiredInQueue),
         }
     }

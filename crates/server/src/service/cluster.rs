@@ -44,6 +44,8 @@ pub(crate) enum NotReady {
     Draining,
     DiskStuck,
     NoLeader,
+    /// Stalled disks leave too few available voters for a quorum.
+    QuorumStalled,
     DiskFull,
     /// An `--auto-join` node is not a voter yet, or has not replaced its predecessor.
     Joining,
@@ -71,21 +73,30 @@ impl ServiceHandle {
         if service.stopping.is_cancelled() {
             return Err(NotReady::Draining);
         }
-        match service.consensus.monitor.disk().state() {
-            // Check this first: a stuck disk also keeps the node from hearing from its leader.
-            DiskState::Stuck => Err(NotReady::DiskStuck),
-            _ if !service.consensus.has_leader_contact() => Err(NotReady::NoLeader),
-            DiskState::Full => Err(NotReady::DiskFull),
-            DiskState::Fit if !service.batcher.has_session() => Err(NotReady::Starting),
-            // A follower can get its session before it has applied the initial feature level.
-            DiskState::Fit if service.consensus.tables().with_table(Table::is_new) => {
-                Err(NotReady::Starting)
-            }
-            DiskState::Fit => self
-                .promotion
-                .as_ref()
-                .map_or(Ok(()), |state| *state.borrow()),
+        let consensus = &service.consensus;
+        let disk = consensus.monitor.disk().state();
+        // Check this first: a stuck disk can also keep the node from hearing from its leader.
+        if disk == DiskState::Stuck {
+            return Err(NotReady::DiskStuck);
         }
+        if consensus.monitor.is_quorum_stalled() {
+            return Err(NotReady::QuorumStalled);
+        }
+        if !consensus.has_leader_contact() {
+            return Err(NotReady::NoLeader);
+        }
+        if disk == DiskState::Full {
+            return Err(NotReady::DiskFull);
+        }
+        if !service.batcher.has_session() {
+            return Err(NotReady::Starting);
+        }
+        // A follower can get its session before it has applied the initial feature level.
+        if consensus.tables().with_table(Table::is_new) {
+            return Err(NotReady::Starting);
+        }
+        let promotion = self.promotion.as_ref();
+        promotion.map_or(Ok(()), |state| *state.borrow())
     }
 
     /// Queries every member and returns the cluster's status. Any caller may do this, even during

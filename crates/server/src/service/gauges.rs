@@ -49,8 +49,9 @@ fn add_raft_gauges(gauges: &mut GaugeSet, consensus: Option<&Consensus>) {
     let count = |read: fn(&Progress) -> u64| progress.map(|progress| float(read(progress)));
     gauges.add(
         "ready",
-        "1 if this node is a leader with a quorum or recently heard from the leader, otherwise 0",
-        consensus.map(|consensus| consensus.has_leader_contact()),
+        "1 if this node is a leader with a quorum or recently heard from the leader, and stalled \
+         disks do not block the quorum, otherwise 0",
+        consensus.map(|consensus| consensus.monitor.has_working_leader()),
     );
     gauges.add(
         "halted",

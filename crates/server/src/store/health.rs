@@ -10,6 +10,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use highwater_common::sync::IgnorePoison as _;
+use highwater_common::wire::MemberDisk;
 use serde::{Deserialize, Serialize};
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -42,6 +43,16 @@ pub(crate) enum DiskState {
     Full,
     /// A write or fsync has been pending for at least [`IO_TIME_MAX`].
     Stuck,
+}
+
+impl From<DiskState> for MemberDisk {
+    fn from(state: DiskState) -> Self {
+        match state {
+            DiskState::Fit => Self::Fit,
+            DiskState::Full => Self::Full,
+            DiskState::Stuck => Self::Stuck,
+        }
+    }
 }
 
 /// A handle for querying disk health. Clones share the same state.

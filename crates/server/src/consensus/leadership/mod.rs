@@ -14,13 +14,14 @@ pub(super) mod transfer;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
+use highwater_common::health::{Failure, Lag};
 use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::time::{Instant, timeout_at};
 
 use self::disk_failover::DiskFailover;
 use super::handle::RaftHandle;
 use super::read::Reads;
-use crate::store::Disk;
+use crate::store::{Disk, DiskState};
 
 /// The component that transfers this node's leadership.
 #[derive(Debug)]
@@ -49,6 +50,20 @@ impl LeaderTransfer {
     pub(super) fn proposal_lock(&self) -> &ProposalLock {
         &self.proposal_lock
     }
+}
+
+/// Checks whether a voter can lead, or returns the words that follow "node N". It must be available
+/// and have free space. `disk` is `None` if the voter did not respond.
+///
+/// Lag is not checked here, because a transfer waits until the successor has the last entry.
+fn check_successor(disk: Option<DiskState>) -> Result<(), &'static str> {
+    if let Some(failure) = Failure::of(disk.map(Into::into), Lag::Unmeasured) {
+        return Err(failure.text());
+    }
+    if disk == Some(DiskState::Full) {
+        return Err("has a full disk");
+    }
+    Ok(())
 }
 
 /// The lock that excludes proposals during a leadership transfer. The entries in flight share it,

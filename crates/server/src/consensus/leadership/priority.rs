@@ -10,10 +10,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::LeaderTransfer;
+use super::{LeaderTransfer, check_successor};
 use crate::consensus::handle::Leader;
 use crate::consensus::peer::messages::{Call, Reply};
-use crate::store::DiskState;
 use crate::types::{LogId, Member, NodeId};
 
 /// The interval between polls, and the timeout of each.
@@ -104,9 +103,11 @@ impl LeaderTransfer {
     ) -> Option<u32> {
         let deadline = Instant::now() + POLL_INTERVAL;
         let status = self.handle.status_of(id, member, deadline).await?;
-        let is_healthy =
-            status.disk == DiskState::Fit && applied <= status.applied.map(LogId::from);
-        if !is_healthy || status.version == RELEASE_WITHOUT_PRIORITIES {
+        check_successor(Some(status.disk)).ok()?;
+        if status.applied.map(LogId::from) < applied {
+            return None;
+        }
+        if status.version == RELEASE_WITHOUT_PRIORITIES {
             return None;
         }
         match self

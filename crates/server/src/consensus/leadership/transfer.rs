@@ -15,7 +15,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use tokio::time::{Instant, timeout_at};
 
-use super::LeaderTransfer;
+use super::{LeaderTransfer, check_successor};
 use crate::consensus::forward::{LeaderError, call_leader};
 use crate::consensus::handle::Leader;
 use crate::consensus::peer::messages::{
@@ -202,10 +202,9 @@ impl LeaderTransfer {
                 (*id, member, disk)
             });
             let disk_states = join_all(queries).await;
-            let is_healthy = |disk: &Option<DiskState>| *disk == Some(DiskState::Fit);
             let eligible: BTreeMap<NodeId, Member> = disk_states
                 .iter()
-                .filter(|(_, _, disk)| is_healthy(disk))
+                .filter(|(_, _, disk)| check_successor(*disk).is_ok())
                 .map(|(id, member, _)| (*id, (*member).clone()))
                 .collect();
             if !eligible.is_empty() {
@@ -215,9 +214,9 @@ impl LeaderTransfer {
             // does not change that quickly.
             let silent = disk_states.iter().any(|(_, _, disk)| disk.is_none());
             if !silent || until <= Instant::now() {
-                let why = disk_states
-                    .iter()
-                    .map(|(id, _, disk)| describe_ineligible(*id, *disk));
+                let why = disk_states.iter().filter_map(|(id, _, disk)| {
+                    Some(format!("node {id} {}", check_successor(*disk).err()?))
+                });
                 return Err(TransferError::NoEligibleVoter {
                     why: join_reasons(why.collect()),
                 });
@@ -310,15 +309,6 @@ impl LeaderTransfer {
             }
         }
         Err(TransferError::NoNewLeader { to, within })
-    }
-}
-
-fn describe_ineligible(id: NodeId, disk: Option<DiskState>) -> String {
-    match disk {
-        None => format!("node {id} is unreachable"),
-        Some(DiskState::Fit) => format!("node {id} is healthy"),
-        Some(DiskState::Full) => format!("node {id} has a full disk"),
-        Some(DiskState::Stuck) => format!("node {id} has an unresponsive disk"),
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Any node accepts a change, which identifies members by id, and forwards it to the leader. The
 //! leader runs one change at a time. Each change first checks whether the target state already
-//! holds, so a client can retry after a lost response. A change that would leave too few reachable
+//! holds, so a client can retry after a lost response. A change that would leave too few available
 //! voters for a quorum is rejected, and the error gives the numbers.
 //!
 //! openraft changes voters through a joint membership, unless the old and new quorums intersect. If a
@@ -48,11 +48,16 @@ use crate::types::{LogId, Member, NodeId, StoredMembership};
 /// voter would have to wait for it. The entries in flight to a distant node count as lag. A
 /// promotion waits, and gets 503 `not_caught_up` at its deadline.
 /// Test: `learner_is_promoted_only_after_catching_up`.
-const LAG_MAX: u64 = 128;
+const PROMOTION_LAG_MAX: u64 = 128;
 /// Maximum time for checking which members are reachable. A voter that has not responded counts as
 /// unavailable.
 /// Test: `change_that_risks_quorum_is_rejected_with_counts`.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum time that a change waits for reachable voters to become available. A slow disk counts as
+/// stalled for a moment, and a new leader has yet to learn each voter's progress. After this time
+/// the change gets 409 `quorum_at_risk`.
+/// Test: `stalled_voter_cannot_be_relied_on_but_can_be_removed`.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The failure of a membership change.
 pub(crate) type MemberError = LeaderError<MemberRefusal>;
@@ -145,14 +150,14 @@ impl MembershipManager {
     }
 
     /// Returns whether this node is in contact with a leader and has applied all but at most
-    /// `LAG_MAX` of the entries that it knows to be committed.
+    /// `PROMOTION_LAG_MAX` of the entries that it knows to be committed.
     pub(crate) fn has_caught_up(&self) -> bool {
         let metrics = self.handle.raft().metrics();
         let metrics = metrics.borrow_watched();
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index());
         let (committed, applied) = (metrics.cluster_committed, metrics.last_applied);
         self.handle.has_leader_contact()
-            && index(committed) <= index(applied).saturating_add(LAG_MAX)
+            && index(committed) <= index(applied).saturating_add(PROMOTION_LAG_MAX)
     }
 
     /// Reads the membership and the members' status, and performs the next step of the change.
@@ -162,28 +167,14 @@ impl MembershipManager {
         deadline: Instant,
     ) -> Result<MemberChangeOutcome, MemberReply> {
         let membership = self.confirmed_membership(deadline).await?;
-        // Use at most half of the remaining time. An unresponsive member consumes all of that, and
-        // the change itself needs time too.
-        let now = Instant::now();
-        let half = deadline.saturating_duration_since(now) / 2;
-        let view = self
-            .monitor
-            .collect_status(now + half.min(STATUS_TIMEOUT))
-            .await;
-        let state = ClusterState {
-            leader: self.handle.node(),
-            membership,
-            view,
-            table: self.handle.tables().table(),
-        };
-        match state.plan(change)? {
+        match self.plan(change, &membership, deadline).await? {
             Action::Nothing => Ok(MemberChangeOutcome::Unchanged),
             Action::TransferLeader => Err(self.transfer_leader_first(LeaderReply::NotLeader).await),
             Action::Change {
                 changes,
                 former_voters,
             } => {
-                self.write_membership(changes, former_voters, &state.membership, deadline)
+                self.write_membership(changes, former_voters, &membership, deadline)
                     .await?;
                 Ok(MemberChangeOutcome::Changed)
             }
@@ -191,7 +182,7 @@ impl MembershipManager {
                 let written = self.write_membership(
                     changes,
                     FormerVoters::KeepAsLearners,
-                    &state.membership,
+                    &membership,
                     deadline,
                 );
                 written.await?;
@@ -204,6 +195,45 @@ impl MembershipManager {
                     },
                 )
             }
+        }
+    }
+
+    /// Queries the members, and returns the next action of the change.
+    async fn plan(
+        &self,
+        change: &MemberChange,
+        membership: &StoredMembership,
+        deadline: Instant,
+    ) -> Result<Action, MemberReply> {
+        // Each wait uses at most half of the remaining time, because the change needs time too.
+        let after = |limit: Duration| {
+            let now = Instant::now();
+            now + limit.min(deadline.saturating_duration_since(now) / 2)
+        };
+        let recover_by = after(RECOVERY_TIMEOUT);
+        loop {
+            let view = self.monitor.collect_status(after(STATUS_TIMEOUT)).await;
+            if view.leader.is_none() {
+                return Err(LeaderReply::NotLeader);
+            }
+            let state = ClusterState {
+                leader: self.handle.node(),
+                membership: membership.clone(),
+                view,
+                table: self.handle.tables().table(),
+            };
+            let rejection = match state.plan(change) {
+                Ok(action) => return Ok(action),
+                Err(rejection) => rejection,
+            };
+            if !state.may_recover(&rejection) {
+                return Err(rejection);
+            }
+            let next_attempt = Instant::now() + self.handle.timing().heartbeat();
+            if recover_by <= next_attempt {
+                return Err(rejection);
+            }
+            tokio::time::sleep_until(next_attempt).await;
         }
     }
 

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use highwater_common::health::Failure;
 use openraft::ChangeMembers;
 
-use super::LAG_MAX;
+use super::PROMOTION_LAG_MAX;
 use crate::consensus::peer::messages::{
     ClusterView, LeaderReply, MemberChange, MemberRefusal, MemberReply, MemberView,
 };
@@ -77,7 +78,7 @@ impl ClusterState {
     }
 
     fn auto_promote(&self, node: NodeId) -> Result<Action, MemberReply> {
-        match self.view.unavailable_voters().next() {
+        match self.view.unavailable_voter() {
             Some(voter) if !self.is_voter(node) => {
                 Err(LeaderReply::Refused(MemberRefusal::VoterUnavailable {
                     voter,
@@ -177,11 +178,14 @@ impl ClusterState {
 
     fn check_caught_up(&self, node: NodeId) -> Result<(), MemberReply> {
         self.check_member(node)?;
-        let view = self.view.members.get(&node);
-        // Require reachability too: a learner that is down may still show no lag.
-        let answering = view.filter(|view| view.reachable == Some(true));
-        let lag = answering.and_then(MemberView::lag);
-        if lag.is_some_and(|lag| lag <= LAG_MAX) {
+        let lag = match self.view.failure(node) {
+            // Such a learner may still show no lag.
+            Some(Failure::Unreachable | Failure::StalledDisk) => None,
+            Some(Failure::CatchingUp) | None => {
+                self.view.members.get(&node).and_then(MemberView::lag)
+            }
+        };
+        if lag.is_some_and(|lag| lag <= PROMOTION_LAG_MAX) {
             return Ok(());
         }
         Err(LeaderReply::Refused(MemberRefusal::NotCaughtUp {
@@ -217,24 +221,27 @@ impl ClusterState {
         self.membership.voter_ids().any(|voter| voter == node)
     }
 
-    /// Rejects a voter set unless a majority of it is reachable.
-    fn check_quorum(&self, voters: &BTreeSet<NodeId>) -> Result<(), MemberReply> {
-        let is_reachable = |id: &&NodeId| {
-            let member = self.view.members.get(id);
-            member.is_some_and(|member| member.reachable == Some(true))
-        };
-        let (answering, silent): (Vec<NodeId>, Vec<NodeId>) =
-            voters.iter().partition(|id| is_reachable(id));
-        let needed = voters.len() / 2 + 1;
-        if needed <= answering.len() {
+    /// Rejects a voter set unless a majority of it is available.
+    fn check_quorum(&self, ids: &BTreeSet<NodeId>) -> Result<(), MemberReply> {
+        let voters = self.view.as_voters(ids.iter().copied());
+        if voters.has_quorum() {
             return Ok(());
         }
         let count = |number: usize| u64::try_from(number).unwrap_or(u64::MAX);
         Err(LeaderReply::Refused(MemberRefusal::LosesQuorum {
-            voters: voters.iter().copied().collect(),
-            answering: count(answering.len()),
-            needed: count(needed),
-            silent,
+            voters: ids.iter().copied().collect(),
+            answering: count(voters.available().count()),
+            needed: count(voters.quorum()),
+            silent: voters.failed().map(|(id, _)| id.into()).collect(),
         }))
+    }
+
+    /// Returns whether this rejection is due only to voters that respond, and so may recover soon.
+    pub(super) fn may_recover(&self, rejection: &MemberReply) -> bool {
+        let LeaderReply::Refused(MemberRefusal::LosesQuorum { voters, .. }) = rejection else {
+            return false;
+        };
+        let voters = self.view.as_voters(voters.iter().copied());
+        voters.quorum() <= voters.reachable()
     }
 }

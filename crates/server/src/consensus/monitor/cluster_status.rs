@@ -1,6 +1,5 @@
 //! Collects the status of all members for operators. It backs `/v1/cluster`.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -22,6 +21,11 @@ use crate::types::{Member, NodeId};
 /// How long before its deadline the leader stops waiting for members. The peer server abandons a
 /// call at the deadline, which would discard the status of the members that did reply.
 const REPLY_MARGIN: Duration = Duration::from_millis(2);
+/// Maximum time that the leader waits for the first acknowledgment of a member that responds. It
+/// covers the pause between replication attempts, so that an election or a restart does not show a
+/// healthy member as catching up. After this time the member's lag is reported as unknown.
+/// Test: `voter_without_an_acknowledgment_is_unavailable`.
+const FIRST_ACK_TIMEOUT: Duration = Duration::from_millis(250);
 
 impl Monitor {
     /// Returns the leader's view of the cluster. If no leader replies, this node queries the members
@@ -31,7 +35,7 @@ impl Monitor {
         Ok(self.view(deadline).await)
     }
 
-    async fn view(&self, deadline: Instant) -> ClusterView {
+    pub(super) async fn view(&self, deadline: Instant) -> ClusterView {
         let reported = match self.handle.leader() {
             Leader::Local(_) => Some(self.collect_status(deadline).await),
             Leader::Remote(id, member) => {
@@ -109,29 +113,44 @@ impl Monitor {
     /// Queries all members concurrently and adds their replication progress. Only the leader knows
     /// that progress, so any other node returns its local view.
     pub(crate) async fn collect_status(&self, deadline: Instant) -> ClusterView {
-        let mut view = self.local_view();
-        let (is_leader, last, matched) = {
-            let metrics = self.handle.raft().metrics();
-            let metrics = metrics.borrow_watched();
-            let matched: BTreeMap<NodeId, u64> = metrics
-                .replication
-                .iter()
-                .flatten()
-                .filter_map(|(id, log_id)| Some((*id, log_id.as_ref()?.index())))
-                .collect();
-            (metrics.state.is_leader(), metrics.last_log_index, matched)
-        };
-        if !is_leader {
-            return view;
-        }
-        view.leader = Some(self.handle.node());
-        for (id, member) in &mut view.members {
-            let own = *id == self.handle.node();
-            member.leader_last = last;
-            member.matched = if own { last } else { matched.get(id).copied() };
+        let state = self.handle.raft().server_metrics().borrow_watched().state;
+        if !state.is_leader() {
+            return self.local_view();
         }
         let deadline = deadline.checked_sub(REPLY_MARGIN).unwrap_or(deadline);
-        self.query_members(view, deadline).await
+        let acks_by = deadline.min(Instant::now() + FIRST_ACK_TIMEOUT);
+        let mut view = self.query_members(self.local_view(), deadline).await;
+        let mut changes = self.handle.raft().data_metrics();
+        loop {
+            self.add_progress(&mut view);
+            if !view.members.values().any(awaits_first_ack) {
+                return view;
+            }
+            let Ok(Ok(())) = timeout_at(acks_by, changes.changed()).await else {
+                return view;
+            };
+        }
+    }
+
+    /// Adds the leader and each member's replication progress, if this node is still the leader.
+    fn add_progress(&self, view: &mut ClusterView) {
+        let own = self.handle.node();
+        // Each lag is compared with the length of the leader's log, so read both at the same time.
+        if let Some(status) = view.members.get_mut(&own).and_then(|it| it.status.as_mut()) {
+            status.log = self.log_status();
+        }
+        let metrics = self.handle.raft().metrics();
+        let metrics = metrics.borrow_watched();
+        if !metrics.state.is_leader() {
+            return;
+        }
+        let last = metrics.last_log_index;
+        let matched = |id| Some(metrics.replication.as_ref()?.get(id)?.as_ref()?.index());
+        view.leader = Some(own);
+        for (id, member) in &mut view.members {
+            member.leader_last = last;
+            member.matched = if *id == own { last } else { matched(id) };
+        }
     }
 
     /// Queries all members of `view` concurrently and adds their status.
@@ -191,4 +210,9 @@ impl Monitor {
             members: membership.nodes().map(view).collect(),
         }
     }
+}
+
+/// Returns whether the member responds, but has acknowledged no entry to the leader yet.
+fn awaits_first_ack(member: &MemberView) -> bool {
+    member.status.is_some() && member.matched.is_none()
 }

@@ -1,5 +1,5 @@
-//! Observes the cluster: member status, Raft progress, replica divergence, and peer and leader
-//! events.
+//! Observes the cluster: member status, Raft progress, a stalled quorum, replica divergence, and
+//! peer and leader events.
 //!
 //! [`Monitor`] owns the load samples, and holds the other sources of this node's status: the disk,
 //! the log size and the highest supported feature level.
@@ -13,12 +13,14 @@ mod leader_events;
 mod peer_events;
 mod poll;
 pub(super) mod progress;
+mod quorum_stall;
 mod sentinels;
 mod tls_check;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use self::quorum_stall::QuorumStall;
 use self::sentinels::Sentinels;
 use self::tls_check::TlsCheck;
 use super::handle::RaftHandle;
@@ -40,6 +42,7 @@ pub(crate) struct Monitor {
     recent: LoadSampler,
     /// The members whose latest status reported a stalled disk. Each poll refreshes it.
     stalled: Mutex<BTreeSet<NodeId>>,
+    quorum_stall: QuorumStall,
     pub(crate) history: LoadHistory,
     sentinels: Sentinels,
     tls_check: tokio::sync::Mutex<TlsCheck>,
@@ -62,6 +65,7 @@ impl Monitor {
             level_max,
             recent,
             stalled: Mutex::default(),
+            quorum_stall: QuorumStall::default(),
             history: LoadHistory::default(),
             sentinels: Sentinels::default(),
             tls_check: tokio::sync::Mutex::default(),

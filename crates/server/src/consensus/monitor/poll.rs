@@ -1,5 +1,5 @@
 //! Polls the status of every member. Each round updates the measured latency, extends the load
-//! history and checks for divergence.
+//! history, and checks for divergence and for a stalled quorum.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,6 +29,8 @@ impl Monitor {
             if let Some(diverged) = self.check_divergence(&view) {
                 return diverged;
             }
+            self.check_quorum_stall(&view, Instant::now() + INTERVAL)
+                .await;
         }
     }
 

@@ -1,5 +1,7 @@
 //! Tests of membership changes that the leader rejects, or starts but does not finish.
 
+use highwater_common::health::Failure;
+
 use super::stored::{cluster, sequence, stored_leader};
 use super::*;
 use crate::consensus::forward::call_leader;
@@ -41,6 +43,29 @@ async fn leader_rejects_only_automatic_promotions_while_a_voter_is_down() {
     apply(MemberChange::Promote { node: id(4) }).await;
     // A retry finds its target state.
     apply(automatic(4)).await;
+}
+
+// The voter cannot store the leader's vote, so it responds to queries but accepts no entry.
+#[tokio::test(flavor = "multi_thread")]
+async fn voter_without_an_acknowledgment_is_unavailable() {
+    let cluster = cluster(3).await;
+    let mut nodes = Vec::new();
+    for slot in &cluster.slots {
+        nodes.push(slot.start(Retention::default()).await);
+    }
+    cluster.slots[2].disk.hang();
+    let members = cluster.members.clone();
+    nodes[0].consensus.raft().initialize(members).await.unwrap();
+    sequence(&nodes, "p").await;
+    let monitor = &stored_leader(&nodes).await.consensus.monitor;
+    let voters = async || monitor.collect_status(deadline()).await.voters();
+
+    wait_until_async(async || voters().await.reachable() == 3).await;
+    let failed: Vec<_> = voters().await.failed().collect();
+    cluster.slots[2].disk.resume();
+
+    assert_eq!(failed, [(3, Failure::CatchingUp)]);
+    wait_until_async(async || voters().await.spare() == Some(1)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -56,19 +56,20 @@ pub(crate) enum MemberRefusal {
     #[error("node {node} cannot become a voter yet: {}", describe_lag(*lag))]
     NotCaughtUp {
         node: NodeId,
-        /// The number of entries that it lacks, or `None` if it is unreachable.
+        /// The number of entries that it lacks, or `None` if it is unreachable or its disk is
+        /// stalled.
         lag: Option<u64>,
     },
-    /// The change would leave too few reachable voters for a quorum.
+    /// The change would leave too few available voters for a quorum.
     #[error("the change would leave {}", describe_voters(voters, *answering, *needed, silent))]
     LosesQuorum {
         /// The voters after the change.
         voters: Vec<NodeId>,
-        /// The number of those voters that are reachable.
+        /// The number of those voters that are available.
         answering: u64,
         /// The quorum size.
         needed: u64,
-        /// The unreachable voters.
+        /// The unavailable voters.
         silent: Vec<NodeId>,
     },
     /// The change removes or demotes the leader, and the leadership transfer failed.
@@ -82,8 +83,7 @@ pub(crate) enum MemberRefusal {
     /// Another membership change is in progress.
     #[error("another membership change is in progress")]
     Busy,
-    /// A voter is unreachable or its disk hangs. Sent only in reply to
-    /// [`MemberChange::AutoPromote`].
+    /// A voter is unavailable. Sent only in reply to [`MemberChange::AutoPromote`].
     #[error("voter {voter} is unavailable")]
     VoterUnavailable { voter: NodeId },
 }
@@ -91,7 +91,7 @@ pub(crate) enum MemberRefusal {
 fn describe_lag(lag: Option<u64>) -> String {
     match lag {
         Some(lag) => format!("it is {lag} log entries behind"),
-        None => "it is unreachable".to_owned(),
+        None => "it is unreachable, has a stalled disk or is catching up".to_owned(),
     }
 }
 
@@ -106,7 +106,7 @@ fn describe_voters(voters: &[NodeId], answering: u64, needed: u64, silent: &[Nod
     }
     let (voters, silent) = (join_ids(voters), join_ids(silent));
     format!(
-        "voters {voters} with {answering} reachable, and a quorum needs {needed}: start or \
-         replace the unreachable voters ({silent})"
+        "voters {voters} with {answering} available, and a quorum needs {needed}: start or \
+         replace the unavailable voters ({silent})"
     )
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use highwater_common::health::{Failure, Lag, Voters};
 use serde::{Deserialize, Serialize};
 
 use crate::formats::LogIdFormat;
@@ -60,17 +61,33 @@ pub(crate) struct ClusterView {
 }
 
 impl ClusterView {
-    /// Returns the voters that cannot persist entries: they did not reply, or their disk hangs. A
-    /// voter with a full disk still can.
-    pub(crate) fn unavailable_voters(&self) -> impl Iterator<Item = NodeId> {
-        let is_unavailable = |member: &MemberView| {
-            let status = member.status.as_ref();
-            status.is_none_or(|status| status.disk == DiskState::Stuck)
+    /// Returns the reason why a node is unavailable, or `None` if it is available.
+    pub(crate) fn failure(&self, id: NodeId) -> Option<Failure> {
+        let Some(member) = self.members.get(&id) else {
+            return Some(Failure::Unreachable);
         };
-        self.members
-            .iter()
-            .filter(move |(_, member)| member.votes && is_unavailable(member))
-            .map(|(id, _)| *id)
+        let leader = self.leader.and_then(|leader| self.members.get(&leader));
+        let lag = leader.map_or(Lag::Unmeasured, |leader| {
+            let retained = leader.status.as_ref().map(|status| status.log.entries);
+            Lag::behind_leader(member.lag(), retained)
+        });
+        Failure::of(member.status.as_ref().map(|it| it.disk.into()), lag)
+    }
+
+    /// Returns the current voters.
+    pub(crate) fn voters(&self) -> Voters {
+        let voters = self.members.iter().filter(|(_, member)| member.votes);
+        self.as_voters(voters.map(|(id, _)| *id))
+    }
+
+    /// Returns the voters of a membership in which exactly these nodes vote.
+    pub(crate) fn as_voters(&self, ids: impl Iterator<Item = NodeId>) -> Voters {
+        ids.map(|id| (id.get(), self.failure(id))).collect()
+    }
+
+    /// Returns a voter that is unavailable, if there is one.
+    pub(crate) fn unavailable_voter(&self) -> Option<NodeId> {
+        self.voters().failed().next().map(|(id, _)| id.into())
     }
 }
 

@@ -7,8 +7,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use highwater_common::wire::{
-    ClusterBody, ClusterStatusBody, MemberBody, MemberDisk, MemberRole, PeerTlsFailureBody,
-    TransferBody, TransferredBody,
+    ClusterBody, ClusterStatusBody, MemberBody, MemberRole, PeerTlsFailureBody, TransferBody,
+    TransferredBody,
 };
 use serde::Deserialize;
 
@@ -19,7 +19,6 @@ use crate::frontend::http::error::ApiError;
 use crate::frontend::http::extract::{Options, Timeout, WriteOptions, WriteRequest};
 use crate::frontend::http::json::Object;
 use crate::service::{ClusterStatus, NotReady};
-use crate::store::DiskState;
 use crate::types::{LogId, NodeId};
 
 #[derive(Debug, Deserialize)]
@@ -89,6 +88,7 @@ pub(crate) async fn ready(State(api): State<Api>) -> (StatusCode, &'static str) 
         Err(NotReady::Draining) => "draining\n",
         Err(NotReady::DiskStuck) => "disk does not answer\n",
         Err(NotReady::NoLeader) => "no leader\n",
+        Err(NotReady::QuorumStalled) => "no quorum: too few voters can write to their disks\n",
         Err(NotReady::DiskFull) => "disk full\n",
         Err(NotReady::Joining) => "joining\n",
         Err(NotReady::VoterUnavailable) => {
@@ -104,10 +104,7 @@ pub(crate) async fn ready(State(api): State<Api>) -> (StatusCode, &'static str) 
 pub(super) fn describe(status: ClusterStatus) -> ClusterBody {
     let view = status.view;
     let leader = view.leader;
-    let voters = view.members.values().filter(|member| member.votes).count();
-    let available = voters - view.unavailable_voters().count();
-    let quorum = voters / 2 + 1;
-    let spare = u64::try_from(available.saturating_sub(quorum)).unwrap_or(u64::MAX);
+    let spare = u64::try_from(view.voters().spare().unwrap_or(0)).unwrap_or(u64::MAX);
     ClusterBody {
         cluster: status.cluster.to_string(),
         epoch: status.epoch,
@@ -155,11 +152,7 @@ fn describe_member(id: NodeId, leader: Option<NodeId>, view: MemberView) -> Memb
         snapshot_index: log.and_then(|log| log.snapshot_index),
         insecure: view.status.as_ref().map(|status| status.insecure),
         feature_level_max: view.status.as_ref().map(|status| status.level_max.get()),
-        disk: view.status.as_ref().map(|status| match status.disk {
-            DiskState::Fit => MemberDisk::Fit,
-            DiskState::Full => MemberDisk::Full,
-            DiskState::Stuck => MemberDisk::Stuck,
-        }),
+        disk: view.status.as_ref().map(|status| status.disk.into()),
         sync_ms: load.and_then(|load| millis(load.sync_us)),
         uptime_seconds: load.map(|load| load.uptime_seconds),
         grants_per_second: load.map(|load| load.grants_per_second),

@@ -15,12 +15,15 @@ const shortened = (name) => name.length <= 32 ? name : `${name.slice(0, 20)}…$
 const nodes = (members) => `${members.length === 1 ? "Node" : "Nodes"} ${members.map(({ id }) => id).join(", ")}`;
 
 // A leader can keep its role after it loses its quorum, so this counts the voters.
-function voting({ members }) {
+function voting({ members, tolerates_loss_of: spare }) {
     const voters = members.filter(({ role }) => role !== "learner");
     const silent = voters.filter(({ reachable }) => reachable === false);
     const stalled = voters.filter(({ disk }) => disk === "stuck");
     const quorum = Math.floor(voters.length / 2) + 1;
-    return { voters, silent, stalled, quorum, isLost: voters.length - silent.length - stalled.length < quorum };
+    const writing = voters.length - silent.length - stalled.length;
+    // The node also leaves out the voters that are catching up.
+    const isCatchingUp = spare !== null && spare < writing - quorum;
+    return { voters, silent, stalled, quorum, isCatchingUp, isLost: writing < quorum };
 }
 
 // Returns the reason why the cluster cannot grant ids, or "" if it can.
@@ -48,7 +51,7 @@ export function health(cluster) {
         return ["bad", voting(cluster).isLost ? "Quorum lost" : "No leader"];
     }
     const isWell = (member) => member.reachable && member.disk === "fit" && !isSlow(member);
-    return cluster.members.every(isWell) ? ["ok", "Healthy"] : ["warn", "Degraded"];
+    return cluster.members.every(isWell) && !voting(cluster).isCatchingUp ? ["ok", "Healthy"] : ["warn", "Degraded"];
 }
 
 export function leader(cluster, events) {
@@ -63,11 +66,12 @@ export function leader(cluster, events) {
 }
 
 export function loss(cluster) {
-    const { voters, silent, stalled, quorum, isLost } = voting(cluster);
+    const { voters, silent, stalled, quorum, isCatchingUp, isLost } = voting(cluster);
     const spare = cluster.tolerates_loss_of;
     const failures = [
         silent.length && `${nodes(silent)} ${silent.length === 1 ? "is" : "are"} unreachable.`,
         stalled.length && `${nodes(stalled)} ${stalled.length === 1 ? "has a stalled disk" : "have stalled disks"}.`,
+        isCatchingUp && "A voter is catching up.",
     ].filter(Boolean);
     const answering = failures.join(" ") || `All ${voters.length} voters are reachable.`;
     if (isLost) {

@@ -7,8 +7,9 @@
 use std::future::pending;
 use std::time::Duration;
 
+use highwater_common::health::Voters;
 use highwater_common::secrets::TokenSecret;
-use highwater_common::wire::{ClusterBody, MemberRole};
+use highwater_common::wire::ClusterBody;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -290,14 +291,9 @@ async fn wait_for_cluster(survey: &Survey, throttle: &mut LogThrottle) -> Cluste
     }
 }
 
-/// Returns whether the cluster has a leader that reaches a majority of the voters.
+/// Returns whether the cluster has a leader and a quorum of available voters.
 fn has_quorum(status: &ClusterBody) -> bool {
-    let voters = status
-        .members
-        .iter()
-        .filter(|member| member.role != MemberRole::Learner);
-    let reachable = voters.clone().filter(|voter| voter.reachable == Some(true));
-    status.leader.is_some() && voters.count() / 2 < reachable.count()
+    status.leader.is_some() && Voters::of(&status.members).has_quorum()
 }
 
 fn log_wait(throttle: &mut LogThrottle, error: &str) {

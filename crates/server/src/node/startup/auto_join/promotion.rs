@@ -206,7 +206,7 @@ impl Promotion {
 /// Returns the request that promotes `node`. The leader checks the voters again while it holds the
 /// membership lock, unless a voter runs an older release.
 fn promotion(node: NodeId, view: &ClusterView) -> Result<MemberChange, Obstacle> {
-    if let Some(voter) = view.unavailable_voters().next() {
+    if let Some(voter) = view.unavailable_voter() {
         return Err(Obstacle::VoterUnavailable { voter, node });
     }
     // Any voter may be the leader when the request arrives.

@@ -1,0 +1,92 @@
+//! Detects that stalled disks leave the cluster without a quorum that can write.
+//!
+//! A follower replies to heartbeats while its writes are pending, so the leader keeps its role and
+//! every node stays in contact with it. Each node therefore checks the voters itself, after each
+//! poll in which a member reports a stalled disk.
+//!
+//! Invariant: the result never keeps a batch from being proposed, so a wrong one fails no lease.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use tokio::time::Instant;
+
+use super::Monitor;
+use crate::consensus::peer::messages::ClusterView;
+use crate::store::DiskState;
+
+/// The number of consecutive polls without a quorum from which a node is not ready. They span at
+/// least 2 s, so a write has then been pending for 5 s, the default timeout of a lease. A disk that
+/// is only slow completes its write before that, and load balancers must keep its cluster.
+const STALLED_POLLS: u32 = 3;
+
+/// The number of consecutive polls in which stalled disks left no quorum.
+#[derive(Debug, Default)]
+pub(super) struct QuorumStall(AtomicU32);
+
+impl QuorumStall {
+    fn extend(&self) {
+        let polls = self.0.load(Ordering::Relaxed).saturating_add(1);
+        self.0.store(polls, Ordering::Relaxed);
+        if polls == STALLED_POLLS {
+            tracing::error!("quorum lost: too many voters have a stalled disk or are unavailable");
+        }
+    }
+
+    fn end(&self) {
+        if STALLED_POLLS <= self.0.swap(0, Ordering::Relaxed) {
+            tracing::info!("stalled disks no longer block the quorum");
+        }
+    }
+
+    fn is_lasting(&self) -> bool {
+        STALLED_POLLS <= self.0.load(Ordering::Relaxed)
+    }
+}
+
+impl Monitor {
+    /// Returns whether stalled disks have left the cluster without a quorum for several seconds.
+    pub(crate) fn is_quorum_stalled(&self) -> bool {
+        self.quorum_stall.is_lasting()
+    }
+
+    /// Returns whether this node is in contact with a leader whose quorum can write.
+    pub(crate) fn has_working_leader(&self) -> bool {
+        self.handle.has_leader_contact() && !self.is_quorum_stalled()
+    }
+
+    /// Updates the stall after a poll of the members.
+    pub(super) async fn check_quorum_stall(&self, polled: &ClusterView, deadline: Instant) {
+        let mut statuses = polled.members.values().flat_map(|member| &member.status);
+        if !statuses.any(|status| status.disk == DiskState::Stuck) {
+            return self.quorum_stall.end();
+        }
+        // Use the leader's view, because it may reach voters that this node does not.
+        if self.view(deadline).await.voters().has_quorum() {
+            return self.quorum_stall.end();
+        }
+        self.quorum_stall.extend();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // An fsync of 4 s counts as stalled for 1 s, which at most 2 polls can see.
+    #[test]
+    fn repeated_short_stalls_do_not_add_up() {
+        let stall = QuorumStall::default();
+
+        for _ in 0..3 {
+            stall.extend();
+            stall.extend();
+            assert!(!stall.is_lasting());
+            stall.end();
+        }
+
+        for _ in 0..3 {
+            stall.extend();
+        }
+        assert!(stall.is_lasting());
+    }
+}
