@@ -62,7 +62,13 @@ impl LeaderTransfer {
                 last_logged = None;
                 continue;
             }
-            let result = self.transfer_leader(None).await;
+            // If all disks are slow, this node's write ends while the successor catches up. An
+            // election would then only stop grants for several more fsyncs.
+            let is_unhealthy = || self.disk.state() != DiskState::Fit;
+            let result = self.transfer_leader_if(None, is_unhealthy).await;
+            if result == Err(TransferError::NotNeeded) {
+                continue;
+            }
             self.disk_failover.attempted.store(true, Ordering::Release);
             let pause = match result {
                 Ok(peer) => {

@@ -56,6 +56,9 @@ pub(crate) enum TransferError {
         /// The timeout.
         within: Duration,
     },
+    /// The reason for the transfer ended while it waited for the successor.
+    #[error("the transfer is no longer needed")]
+    NotNeeded,
     /// The successor rejected the request, or the request was never sent.
     #[error("cannot transfer leadership to node {to}: {reason}")]
     Refused {
@@ -91,6 +94,16 @@ impl LeaderTransfer {
         &self,
         to: Option<NodeId>,
     ) -> Result<NodeId, TransferError> {
+        self.transfer_leader_if(to, || true).await
+    }
+
+    /// Runs [`LeaderTransfer::transfer_leader`], but asks the successor to take over only if
+    /// `is_needed` still holds once it has caught up.
+    pub(in crate::consensus) async fn transfer_leader_if(
+        &self,
+        to: Option<NodeId>,
+        is_needed: impl FnOnce() -> bool,
+    ) -> Result<NodeId, TransferError> {
         let Leader::Local(leadership) = self.handle.leader() else {
             return Err(TransferError::NotLeader);
         };
@@ -105,6 +118,9 @@ impl LeaderTransfer {
         let Some((successor, last)) = self.wait_for_caught_up_voter(&eligible, until).await else {
             return Err(TransferError::Behind { within });
         };
+        if !is_needed() {
+            return Err(TransferError::NotNeeded);
+        }
         self.transfer_to(leadership, successor, &eligible, last)
             .await
     }

@@ -192,3 +192,17 @@ async fn transfer_request_without_the_current_vote_is_rejected() {
     assert!(roles.grants().await);
     assert_eq!(leader.consensus.leader(), before);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transfer_that_is_no_longer_needed_keeps_the_leader() {
+    let cluster = cluster(3).await;
+    let nodes = cluster.start(Retention::default()).await;
+    sequence(&nodes, "p").await;
+    let leader = &stored_leader(&nodes).await.consensus;
+    let before = leader.leadership();
+
+    let result = leader.transfer.transfer_leader_if(None, || false).await;
+
+    assert_eq!(result, Err(TransferError::NotNeeded));
+    assert_eq!(leader.leadership(), before);
+}
