@@ -167,7 +167,7 @@ impl Handle {
             Some(Ok(Err(_gone))) if send_state.abandon() => Err(SubmitError::Stopping),
             Some(Ok(Err(_gone))) => Err(SubmitError::LeaderLost),
             _ if !send_state.abandon() => Err(SubmitError::TimedOut),
-            _ if !self.consensus.has_leader_contact() => Err(SubmitError::NoLeader),
+            _ if !self.consensus.monitor.has_working_leader() => Err(SubmitError::NoLeader),
             _ => Err(SubmitError::ExpiredInQueue),
         }
     }

@@ -83,7 +83,7 @@ impl MachineDisk {
     pub(super) fn inject(&self, fault: DiskFault) {
         match fault {
             DiskFault::Slow(millis) => self.slow_down(Some(Duration::from_millis(millis))),
-            DiskFault::Hung => self.database.set_hung(true),
+            DiskFault::Hung => self.database.hang(),
         }
     }
 
@@ -91,7 +91,7 @@ impl MachineDisk {
     pub(super) fn heal(&self, fault: DiskFault) {
         match fault {
             DiskFault::Slow(_) => self.slow_down(None),
-            DiskFault::Hung => self.database.set_hung(false),
+            DiskFault::Hung => self.database.resume(),
         }
     }
 

@@ -15,7 +15,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use tokio::time::{Instant, timeout_at};
 
-use super::LeaderTransfer;
+use super::{LeaderTransfer, check_successor};
 use crate::consensus::forward::{LeaderError, call_leader};
 use crate::consensus::handle::Leader;
 use crate::consensus::peer::messages::{
@@ -56,6 +56,9 @@ pub(crate) enum TransferError {
         /// The timeout.
         within: Duration,
     },
+    /// The reason for the transfer ended while it waited for the successor.
+    #[error("the transfer is no longer needed")]
+    NotNeeded,
     /// The successor rejected the request, or the request was never sent.
     #[error("cannot transfer leadership to node {to}: {reason}")]
     Refused {
@@ -91,6 +94,16 @@ impl LeaderTransfer {
         &self,
         to: Option<NodeId>,
     ) -> Result<NodeId, TransferError> {
+        self.transfer_leader_if(to, || true).await
+    }
+
+    /// Runs [`LeaderTransfer::transfer_leader`], but asks the successor to take over only if
+    /// `is_needed` still holds once it has caught up.
+    pub(in crate::consensus) async fn transfer_leader_if(
+        &self,
+        to: Option<NodeId>,
+        is_needed: impl FnOnce() -> bool,
+    ) -> Result<NodeId, TransferError> {
         let Leader::Local(leadership) = self.handle.leader() else {
             return Err(TransferError::NotLeader);
         };
@@ -105,6 +118,9 @@ impl LeaderTransfer {
         let Some((successor, last)) = self.wait_for_caught_up_voter(&eligible, until).await else {
             return Err(TransferError::Behind { within });
         };
+        if !is_needed() {
+            return Err(TransferError::NotNeeded);
+        }
         self.transfer_to(leadership, successor, &eligible, last)
             .await
     }
@@ -202,10 +218,9 @@ impl LeaderTransfer {
                 (*id, member, disk)
             });
             let disk_states = join_all(queries).await;
-            let is_healthy = |disk: &Option<DiskState>| *disk == Some(DiskState::Fit);
             let eligible: BTreeMap<NodeId, Member> = disk_states
                 .iter()
-                .filter(|(_, _, disk)| is_healthy(disk))
+                .filter(|(_, _, disk)| check_successor(*disk).is_ok())
                 .map(|(id, member, _)| (*id, (*member).clone()))
                 .collect();
             if !eligible.is_empty() {
@@ -215,9 +230,9 @@ impl LeaderTransfer {
             // does not change that quickly.
             let silent = disk_states.iter().any(|(_, _, disk)| disk.is_none());
             if !silent || until <= Instant::now() {
-                let why = disk_states
-                    .iter()
-                    .map(|(id, _, disk)| describe_ineligible(*id, *disk));
+                let why = disk_states.iter().filter_map(|(id, _, disk)| {
+                    Some(format!("node {id} {}", check_successor(*disk).err()?))
+                });
                 return Err(TransferError::NoEligibleVoter {
                     why: join_reasons(why.collect()),
                 });
@@ -310,15 +325,6 @@ impl LeaderTransfer {
             }
         }
         Err(TransferError::NoNewLeader { to, within })
-    }
-}
-
-fn describe_ineligible(id: NodeId, disk: Option<DiskState>) -> String {
-    match disk {
-        None => format!("node {id} is unreachable"),
-        Some(DiskState::Fit) => format!("node {id} is healthy"),
-        Some(DiskState::Full) => format!("node {id} has a full disk"),
-        Some(DiskState::Stuck) => format!("node {id} has an unresponsive disk"),
     }
 }
 

@@ -89,9 +89,14 @@ impl MemoryDisk {
         self.set_sync_time_max(SYNC_TIME);
     }
 
-    /// Blocks or releases all fsyncs, including one in progress.
-    pub(crate) fn set_hung(&self, is_hung: bool) {
-        self.with(|inner| inner.is_hung = is_hung);
+    /// Blocks all fsyncs, including one in progress.
+    pub(crate) fn hang(&self) {
+        self.with(|inner| inner.is_hung = true);
+    }
+
+    /// Lets blocked fsyncs complete.
+    pub(crate) fn resume(&self) {
+        self.with(|inner| inner.is_hung = false);
     }
 
     /// Waits for the random duration of an fsync, and then for as long as the disk hangs.
