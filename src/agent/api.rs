@@ -118,8 +118,12 @@ async fn next_ids_within(
             }
         }
     };
+    let began = std::time::Instant::now();
     let taken = timeout(limit, retrying).await;
-    taken.map_err(|_elapsed| RequestError::NoIds { limit })
+    taken.map_err(|_elapsed| RequestError::NoIds {
+        limit,
+        cause: handle.cause_of_wait(began).map(Box::new),
+    })
 }
 
 /// Forwards a lease to the cluster, with the caller's idempotency key and timeout if it sent them.

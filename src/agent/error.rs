@@ -7,7 +7,7 @@ use axum::body::Body;
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use highwater_client::{ClientError, NextError};
+use highwater_client::{ClientError, NextError, Setback};
 use highwater_common::wire::{Problem, ProblemBody, ProblemCode, ProblemFacts, ProblemOutcome};
 use highwater_server::cross_site::{CROSS_SITE_HINT, CrossSite};
 
@@ -34,8 +34,14 @@ pub(super) enum RequestError {
     InvalidBody { reason: String },
     #[error("invalid idempotency key: {reason}")]
     InvalidKey { reason: String },
-    #[error("the buffer has too few ids, and the cluster granted no more within {limit:?}")]
-    NoIds { limit: Duration },
+    #[error(
+        "the buffer has too few ids, and the cluster granted no more within {limit:?}{}",
+        cause.as_ref().map(|cause| format!(": {cause}")).unwrap_or_default()
+    )]
+    NoIds {
+        limit: Duration,
+        cause: Option<Box<Setback>>,
+    },
     #[error("the agent has requests in flight for {HANDLES_MAX} other sequences")]
     TooManySequences,
     #[error("cannot open the sequence: {reason}")]

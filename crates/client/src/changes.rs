@@ -31,7 +31,7 @@ pub enum Run {
 /// call is cancelled.
 ///
 /// If the response to one attempt is missing and another finds nothing to change, the first may
-/// have made the change. The call then reports a change.
+/// have made the change. The fields `fresh` and `changed` are then true.
 #[derive(Debug, Clone, Copy)]
 pub struct Changes<'a> {
     client: &'a Client,

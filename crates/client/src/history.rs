@@ -85,20 +85,40 @@ impl AttemptHistory {
 /// The latest error response to any of a handle's leases. A caller's deadline can pass while a
 /// lease is in flight, so the handle cannot wait for that lease's error. Clones share the value.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct LastErrorResponse(Arc<Mutex<Option<(Setback, Instant)>>>);
+pub(crate) struct LastErrorResponse(Arc<Mutex<Option<ErrorResponse>>>);
+
+#[derive(Debug)]
+struct ErrorResponse {
+    setback: Setback,
+    arrived: Instant,
+    /// Whether a lease has succeeded since.
+    is_resolved: bool,
+}
 
 impl LastErrorResponse {
     /// Records the failure if it is a node's error response.
     pub(crate) fn record(&self, setback: &Setback) {
         if is_error_response(setback) {
-            *self.0.lock().ignore_poison() = Some((setback.clone(), Instant::now()));
+            *self.0.lock().ignore_poison() = Some(ErrorResponse {
+                setback: setback.clone(),
+                arrived: Instant::now(),
+                is_resolved: false,
+            });
         }
     }
 
-    /// Returns the response unless it arrived before `time`.
-    pub(crate) fn since(&self, time: Instant) -> Option<Setback> {
-        let (setback, arrived) = self.0.lock().ignore_poison().clone()?;
-        (time <= arrived).then_some(setback)
+    pub(crate) fn record_success(&self) {
+        if let Some(last) = self.0.lock().ignore_poison().as_mut() {
+            last.is_resolved = true;
+        }
+    }
+
+    /// Returns the response if it may have delayed a call that `began` at that time.
+    pub(crate) fn cause_of_wait(&self, began: Instant) -> Option<Setback> {
+        let last = self.0.lock().ignore_poison();
+        let last = last.as_ref()?;
+        let is_stale = last.is_resolved && last.arrived < began;
+        (!is_stale).then(|| last.setback.clone())
     }
 }
 
@@ -155,6 +175,19 @@ mod tests {
         history.record_unknown(failure(SetbackReason::Elapsed), Enough);
 
         assert_eq!(history.unknown_cause(), Some(&*response("disk_full")));
+    }
+
+    #[test]
+    fn error_response_explains_a_wait_unless_it_was_resolved_before_the_call() {
+        let last_error = LastErrorResponse::default();
+        let before = Instant::now();
+        last_error.record(&response("quota"));
+        let after = Instant::now() + std::time::Duration::from_secs(1);
+        let explains = |began| last_error.cause_of_wait(began).is_some();
+
+        assert!(explains(before) && explains(after));
+        last_error.record_success();
+        assert!(explains(before) && !explains(after));
     }
 
     #[test]

@@ -324,6 +324,20 @@ async fn short_timeout_parameter_replaces_the_deadline() {
 }
 
 #[tokio::test]
+async fn request_with_its_own_timeout_reports_the_quota_that_delayed_it() {
+    let directory = tempdir().unwrap();
+    let quota = ["--quota", "p ids_per_second=1"];
+    let cluster = start_cluster(directory.path(), ClusterSize::One, program(), &quota).await;
+    create_sequence(&cluster, "p").await;
+    let agent = Agent::for_cluster(&cluster).await;
+
+    let response = agent.post("p/next?count=1000&timeout=3s", "", &[]).await;
+
+    assert_eq!(response.field("code"), "unavailable");
+    assert!(response.text.contains("quota"), "{}", response.text);
+}
+
+#[tokio::test]
 async fn long_timeout_parameter_outlasts_the_deadline() {
     let directory = tempdir().unwrap();
     let mut cluster = one_node(directory.path()).await;

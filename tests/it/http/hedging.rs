@@ -42,11 +42,12 @@ async fn hedged_request_waits_for_pending_commits() {
     let cluster = start_cluster(directory.path(), ClusterSize::One, disk.program(&[]), &[]).await;
     create_sequence(&cluster, "p").await;
     let url = cluster.url(1).unwrap();
-    let lease = async |timeout, header| {
+    let lease = async |key: u32, timeout, header| {
         let url = format!("{url}/v1/sequences/p/leases?timeout={timeout}");
-        send("POST", &url, "", &[header]).await
+        let key = format!("Idempotency-Key: {key}");
+        send("POST", &url, "", &[header, &key]).await
     };
-    assert_eq!(lease("60s", HEDGED).await.field("first"), "1");
+    assert_eq!(lease(1, "60s", HEDGED).await.field("first"), "1");
     disk.inject(DiskFault {
         call: "fsync,fdatasync",
         path: "node-1",
@@ -54,22 +55,19 @@ async fn hedged_request_waits_for_pending_commits() {
         action: DiskAction::Hang,
     });
 
-    let (first, after_the_commit) = tokio::join!(lease("60s", FIRST), async {
-        disk.wait_until_hit().await;
-        // This read is served after the node has published the new end of its log.
-        assert!(!is_retired(&url, "p").await);
-        let expired = lease("200ms", HEDGED).await;
-        assert_eq!(expired.field("outcome"), "not_applied", "{}", expired.text);
-        disk.clear();
-        lease("60s", HEDGED).await
-    });
+    let pending = lease(2, "1s", FIRST).await;
+    assert_eq!(pending.field("outcome"), "unknown", "{}", pending.text);
 
-    assert_eq!(first.field("first"), "2");
+    let expired = lease(3, "200ms", HEDGED).await;
+    disk.clear();
+    let after_the_commit = lease(4, "60s", HEDGED).await;
+
+    assert_eq!(expired.field("outcome"), "not_applied", "{}", expired.text);
     assert_eq!(after_the_commit.field("first"), "3");
 }
 
 #[tokio::test]
-async fn node_that_resumes_from_a_pause_drops_only_abandoned_changes() {
+async fn node_that_resumes_from_a_pause_drops_only_abandoned_changes_and_counts_no_error() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = start_cluster(directory.path(), ClusterSize::One, program(), &[]).await;
     let url = cluster.url(1).unwrap();
@@ -84,6 +82,11 @@ async fn node_that_resumes_from_a_pause_drops_only_abandoned_changes() {
         let response = read_response(stream).await;
         assert_eq!(is_retired(&url, sequence).await, is_applied, "{response}");
     }
+    let metrics = send("GET", &format!("{url}/metrics"), "", &[]).await.text;
+    let mut counts = metrics
+        .lines()
+        .filter(|line| line.contains("\"overloaded\""));
+    assert!(counts.all(|line| line.ends_with(" 0")), "{metrics}");
 }
 
 #[tokio::test]

@@ -41,11 +41,12 @@ use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::ptr;
 use std::task::Poll;
+use std::time::Instant;
 
 use highwater_common::sequence::{IdForm, Range, RangeCount, SequenceName};
 
 use crate::per_process::PerProcess;
-use crate::{Client, Grant};
+use crate::{Client, Grant, Setback};
 use builder::Options;
 use handle::Handle;
 
@@ -176,6 +177,14 @@ impl Sequence {
     pub fn remaining(&self) -> u64 {
         let handle = self.handle.get();
         handle.map_or(0, |handle| handle.supply.remaining())
+    }
+
+    /// Returns the error response that delayed a call which `began` at that time. The agent uses
+    /// this if a request has its own timeout.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cause_of_wait(&self, began: Instant) -> Option<Setback> {
+        self.handle.get()?.supply.last_error().cause_of_wait(began)
     }
 
     /// Drops the buffered ids and returns them. The range of a refill in flight is dropped when it

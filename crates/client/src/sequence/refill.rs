@@ -22,9 +22,9 @@ use tokio::time::sleep_until;
 
 use super::buffer::Piece;
 use super::size::{RangePlan, Sizer};
-use super::supply::Supply;
+use super::supply::{Supply, Waiter};
 use super::{NextError, telemetry};
-use crate::history::{LastErrorResponse, is_error_response};
+use crate::history::is_error_response;
 use crate::retries::with_jitter;
 use crate::{ClientError, FenceReason, Grant, Setback, SetbackReason};
 
@@ -55,38 +55,6 @@ pub(super) struct Refill {
     changes: u64,
     /// The last error and the number of consecutive failures.
     failures: Option<(ClientError, u32)>,
-    cause: WaitCause,
-}
-
-/// The node's explanation of why callers are waiting.
-#[derive(Debug, Clone)]
-pub(super) struct WaitCause {
-    last_error: LastErrorResponse,
-    /// When the latest range arrived, or the handle was opened.
-    last_success: Instant,
-}
-
-impl WaitCause {
-    pub(super) fn new() -> Self {
-        Self {
-            last_error: LastErrorResponse::default(),
-            last_success: Instant::now(),
-        }
-    }
-
-    /// Returns the error for a call that `began` at that time and has timed out. If the error has
-    /// no response of a node, it gets the latest one, unless that precedes both the call and the
-    /// latest range.
-    fn explain(&self, mut error: ClientError, began: Instant) -> NextError {
-        if let ClientError::Unavailable { last, .. } | ClientError::Unknown { last, .. } =
-            &mut error
-            && !is_error_response(last)
-            && let Some(response) = self.last_error.since(began.min(self.last_success))
-        {
-            **last = response;
-        }
-        error.into()
-    }
 }
 
 /// The next step after a failed lease.
@@ -106,7 +74,6 @@ impl Refill {
             highest: None,
             changes: 0,
             failures: None,
-            cause: WaitCause::new(),
         }
     }
 
@@ -156,8 +123,7 @@ impl Refill {
             None => self.sizer.next(started, supply.used()),
         };
         let count = self.sizer.cover(count, supply.start_lease());
-        let cause = self.cause.clone();
-        let leased = run_with_waiter_timeouts(&supply, failure, &cause, self.lease(count));
+        let leased = run_with_waiter_timeouts(&supply, failure, self.lease(count));
         let grant = match leased.await {
             Ok(grant) => grant,
             // The error may predate the change, so try again.
@@ -178,7 +144,7 @@ impl Refill {
                 .restart_measurement(Instant::now(), supply.used());
         }
         self.highest = Some(grant.last());
-        self.cause.last_success = Instant::now();
+        supply.last_error().record_success();
         let range = Piece {
             first: grant.first(),
             increment: grant.increment(),
@@ -198,7 +164,7 @@ impl Refill {
         let mut tries_left = SMALLER_LEASES_MAX;
         loop {
             let mut facts = ProblemFacts::default();
-            let last_error = &self.cause.last_error;
+            let last_error = self.supply.last_error();
             let leased =
                 client.lease_for_refill(&sequence, count, self.highest, &mut facts, last_error);
             let problem = match leased.await {
@@ -275,8 +241,7 @@ impl Refill {
         } else {
             self.supply.wake_waiters(|waiter| {
                 let is_due = waiter.until <= Instant::now();
-                let began = waiter.until - self.supply.client().deadline();
-                is_due.then(|| Err(self.cause.explain(error.clone(), began)))
+                is_due.then(|| Err(with_cause(error.clone(), &self.supply, waiter)))
             });
             self.failures = Some((error, failed_before + 1));
         }
@@ -314,7 +279,6 @@ impl Refill {
 pub(super) async fn run_with_waiter_timeouts<T>(
     supply: &Supply,
     failure: Option<ClientError>,
-    cause: &WaitCause,
     work: impl Future<Output = T>,
 ) -> T {
     let mut work = pin!(work);
@@ -334,11 +298,22 @@ pub(super) async fn run_with_waiter_timeouts<T>(
             () = supply.wait_for_demand() => {}
             () = first_due => supply.wake_waiters(|waiter| {
                 let is_due = waiter.until <= Instant::now();
-                let began = waiter.until - supply.client().deadline();
-                is_due.then(|| Err(cause.explain(elapsed(supply, failure.as_ref()), began)))
+                is_due.then(|| Err(with_cause(elapsed(supply, failure.as_ref()), supply, waiter)))
             }),
         }
     }
+}
+
+/// Gives a waiter's timeout the error response that delayed it, unless the timeout has its own.
+fn with_cause(mut error: ClientError, supply: &Supply, waiter: &Waiter) -> NextError {
+    let began = waiter.until - supply.client().deadline();
+    if let ClientError::Unavailable { last, .. } | ClientError::Unknown { last, .. } = &mut error
+        && !is_error_response(last)
+        && let Some(response) = supply.last_error().cause_of_wait(began)
+    {
+        **last = response;
+    }
+    error.into()
 }
 
 /// Returns the error for a waiter whose deadline passes while a lease is in flight.
@@ -358,39 +333,8 @@ fn elapsed(supply: &Supply, failure: Option<&ClientError>) -> ClientError {
 
 #[cfg(test)]
 mod tests {
-    use highwater_common::wire::ProblemOutcome;
-
     use super::*;
     use crate::FakeCluster;
-    use crate::tests::problem;
-
-    #[tokio::test]
-    async fn waiter_gets_an_error_response_unless_it_precedes_the_call_and_the_latest_range() {
-        let client = FakeCluster::new().client_builder().build().unwrap();
-        let deadline = client.deadline();
-        let problem = Box::new(problem(429, "quota", ProblemOutcome::NotApplied));
-        let quota = Setback {
-            node: client.first_node(),
-            reason: SetbackReason::Problem(problem),
-        };
-        let supply = Supply::new(client, "photos".parse().unwrap(), None);
-        let mut cause = WaitCause::new();
-        let before = Instant::now();
-        cause.last_error.record(&quota);
-        let after = Instant::now() + deadline;
-
-        for (began, last_success, has_quota) in [
-            (before, after, true),
-            (after, before, true),
-            (after, after, false),
-        ] {
-            cause.last_success = last_success;
-
-            let error = cause.explain(elapsed(&supply, None), began);
-
-            assert_eq!(error.to_string().contains("quota"), has_quota, "{error}");
-        }
-    }
 
     #[tokio::test(start_paused = true)]
     async fn backoff_is_short_while_a_caller_waits() {

@@ -69,3 +69,14 @@ async fn expired_lookup_is_repeated() {
 
     lease(&client).await.unwrap();
 }
+
+#[tokio::test]
+async fn long_running_request_is_not_hedged_at_the_only_url() {
+    let stub = Stub::start([Reply::Hang]).await;
+    let builder = Client::builder().nodes([stub.address.to_string()]);
+    let client = builder.deadline(Duration::from_secs(1)).build().unwrap();
+
+    let error = client.backup().await.unwrap_err();
+
+    assert!(error.what().contains("after 1 attempt in"), "{error}");
+}

@@ -141,9 +141,6 @@ impl Handle {
         deadline: Instant,
         abandoned: Option<&CancellationToken>,
     ) -> Result<Committed, SubmitError> {
-        if abandoned.is_some_and(CancellationToken::is_cancelled) {
-            return Err(SubmitError::ExpiredInQueue);
-        }
         let send_state = Arc::new(SendState::default());
         let (reply, response) = oneshot::channel();
         let bytes = u32::try_from(encoded_len(&command)).unwrap_or(u32::MAX);

@@ -18,8 +18,8 @@
 //! lease of about 3 s has expired, which delays an election that needs its vote.
 //!
 //! A node with a hung disk still acknowledges heartbeats. A leader therefore also counts as without
-//! a quorum while it commits nothing and a voter is silent, because that voter may complete a
-//! majority with working disks. If all voters respond, a majority of the disks is slow, and no other
+//! a quorum while its commits are stalled and a voter is silent, because that voter may complete
+//! a majority with working disks. If all voters respond, a majority of the disks is slow, and no other
 //! leader would commit sooner.
 //!
 //! Invariant: this module only starts pre-votes, rejects candidates, pauses heartbeats, and ends
@@ -42,6 +42,9 @@ use crate::config::Timing;
 use crate::injected_bugs::Bug;
 use crate::types::{LogId, TypeConfig, Vote};
 
+/// The time without a commit after which a leader's quorum counts as unable to write. It is the
+/// default timeout of a lease. A faster quorum still grants, and an election would need its disks too.
+const COMMIT_STALL: Duration = Duration::from_secs(5);
 /// The number of times that consecutive failed elections double the timeout. openraft's fallback
 /// timer cuts a wait short after about 3 s.
 const DOUBLINGS: u32 = 4;
@@ -99,12 +102,12 @@ impl VoteState {
     }
 
     /// Returns whether this node is a leader that has lost its quorum, or whose quorum cannot write
-    /// while another one might. `committed_before` is its commit index at the previous check.
-    fn is_without_quorum(&self, handle: &RaftHandle, committed_before: Option<LogId>) -> bool {
+    /// while another one might.
+    fn is_without_quorum(&self, handle: &RaftHandle, commits: Commits) -> bool {
         if !self.is_leader {
             return false;
         }
-        if self.committed != committed_before {
+        if commits == Commits::Advancing {
             return false;
         }
         if !handle.has_leader_contact() {
@@ -114,7 +117,7 @@ impl VoteState {
         if Bug::StalledLeaderKept.is_injected() {
             return false;
         }
-        self.committed < self.last_log_id && has_silent_voter(handle)
+        commits == Commits::Stalled && has_silent_voter(handle)
     }
 
     /// Returns this node's place among the voters that may replace the leader. The highest id comes
@@ -144,6 +147,42 @@ impl VoteState {
             handle.raft().handle_transfer_leader(request).await?.ok();
         }
         Ok(())
+    }
+}
+
+/// A leader's commits since the previous check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Commits {
+    Advancing,
+    /// Nothing was committed, but the log is idle or the disks may only be slow.
+    Waiting,
+    /// An entry has waited for `COMMIT_STALL`.
+    Stalled,
+}
+
+/// Follows the commit index from one check to the next.
+#[derive(Debug, Default)]
+struct CommitWatch {
+    committed: Option<LogId>,
+    pending_since: Option<Instant>,
+}
+
+impl CommitWatch {
+    fn observe(&mut self, state: &VoteState) -> Commits {
+        if self.committed != state.committed {
+            self.committed = state.committed;
+            self.pending_since = None;
+            return Commits::Advancing;
+        }
+        if !state.is_leader || state.last_log_id <= state.committed {
+            self.pending_since = None;
+            return Commits::Waiting;
+        }
+        let since = self.pending_since.get_or_insert_with(Instant::now);
+        if since.elapsed() < COMMIT_STALL {
+            return Commits::Waiting;
+        }
+        Commits::Stalled
     }
 }
 
@@ -182,13 +221,12 @@ pub(super) async fn run_timer(handle: &RaftHandle) -> Result<(), Fatal<TypeConfi
     let mut crashes = handle.peers().crashes().changes();
     let mut timer = Timer::new(VoteState::read(handle).await?.vote);
     let mut without_quorum_since = None;
-    let mut committed = None;
+    let mut commit_watch = CommitWatch::default();
     loop {
         let state = VoteState::read(handle).await?;
         timer.observe(state.vote);
         let timing = handle.timing();
-        let is_without_quorum = state.is_without_quorum(handle, committed);
-        committed = state.committed;
+        let is_without_quorum = state.is_without_quorum(handle, commit_watch.observe(&state));
         without_quorum_since =
             is_without_quorum.then(|| without_quorum_since.unwrap_or_else(Instant::now));
         let is_paused =

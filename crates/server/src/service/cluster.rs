@@ -17,10 +17,11 @@ use crate::table::{Command, FeatureLevel, NodeInfo, Outcome, RestoreSteps, Table
 use crate::telemetry::metrics::Load;
 use crate::types::{ClusterId, NodeId, OtherSentinel};
 
-/// How long to wait for the members' status: longer than a slow fsync, but short enough for
-/// interactive use. A member that has not responded is shown as unreachable.
+/// How long to wait for the members' status. It is shorter than the clients' hedging delay, so that
+/// one silent member does not make this node look slow. A member that has not responded is shown as
+/// unreachable.
 /// Test: `frozen_member_is_reported_unreachable`.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// The state of the cluster as this node sees it.
 #[derive(Debug)]

@@ -8,14 +8,25 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::sync::CancellationToken;
 
 use super::{RequestContext, Service, ServiceError};
 use crate::batcher::{SubmitError, unless_abandoned};
 
 /// The longest time that a client gets to receive the earlier response and disconnect. The hedged
 /// request then proceeds.
-/// Test: `hedged_request_waits_for_pending_commits`.
+/// Not reached: a test would have to assert on timing.
 const DISCONNECT_WAIT_MAX: Duration = Duration::from_millis(100);
+
+impl RequestContext<'_> {
+    /// Fails as not applied if the client has abandoned the request.
+    pub(crate) fn check_not_abandoned(self) -> Result<(), ServiceError> {
+        if self.abandoned.is_some_and(CancellationToken::is_cancelled) {
+            return Err(SubmitError::ExpiredInQueue.into());
+        }
+        Ok(())
+    }
+}
 
 impl Service {
     /// Waits until the entries that are now in this node's log are committed. Fails as not applied

@@ -18,13 +18,15 @@ impl Service {
     pub(super) async fn submit(
         &self,
         command: Command,
-        RequestContext {
+        context: RequestContext<'_>,
+    ) -> Result<Committed, ServiceError> {
+        context.check_not_abandoned()?;
+        let RequestContext {
             caller,
             deadline,
             abandoned,
             ..
-        }: RequestContext<'_>,
-    ) -> Result<Committed, ServiceError> {
+        } = context;
         let needed = command.required_level();
         // Every version supports level 1 commands, including leases, so they skip the check.
         if FeatureLevel::FIRST < needed {

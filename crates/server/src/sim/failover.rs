@@ -21,7 +21,7 @@ use crate::config::Timing;
 /// Enough for an election and a grant on this network.
 const ELECTION_AND_GRANT: Duration = Duration::from_millis(50);
 /// Enough for a leader that cannot commit to pause its heartbeats, and for the election that follows.
-const STALL_AND_ELECTION_MS: u64 = 2_000;
+const STALL_AND_ELECTION_MS: u64 = 7_500;
 
 fn proxy(id: u64) -> String {
     format!("proxy-{id}")
@@ -258,12 +258,32 @@ fn leader_survives_stalled_commits_if_no_other_majority_can_commit() {
             }
 
             (1..=3).for_each(|id| cluster.disk(id).inject(DiskFault::Hung));
-            cluster.run_ms(4_500);
+            cluster.run_ms(STALL_AND_ELECTION_MS);
             (1..=3).for_each(|id| cluster.disk(id).heal(DiskFault::Hung));
 
             cluster.time_to_grants(1);
             assert_eq!(cluster.leadership(), (term, leader));
         }
+    });
+}
+
+/// The three followers could elect another leader, which would not commit any sooner.
+#[test]
+#[ignore = "slow: run scripts/test-faults"]
+fn leader_survives_a_slow_commit_while_one_of_five_nodes_is_down() {
+    run_seeded(|| {
+        let mut cluster = Cluster::start(5, name);
+        let (term, leader) = cluster.leadership();
+        let down = leader % 5 + 1;
+        cluster.kill(name(down));
+        let followers = || (1..=5).filter(|id| ![leader, down].contains(id));
+
+        followers().for_each(|id| cluster.disk(id).inject(DiskFault::Hung));
+        cluster.run_ms(4_000);
+        followers().for_each(|id| cluster.disk(id).heal(DiskFault::Hung));
+
+        cluster.time_to_grants(20);
+        assert_eq!(cluster.leadership(), (term, leader));
     });
 }
 

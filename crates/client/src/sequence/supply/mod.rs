@@ -18,6 +18,7 @@ use super::aged::{AgedBuffer, Demand};
 use super::buffer::{Allocation, Buffer, Cursor, Empty, Piece};
 use super::size::RangePlan;
 use super::{NextError, telemetry};
+use crate::history::LastErrorResponse;
 use crate::{Client, ClientError};
 
 /// The buffered ids and waiters of one handle.
@@ -33,6 +34,7 @@ pub(super) struct Supply {
     ledger: Mutex<Ledger>,
     waiters: Mutex<Vec<Waiter>>,
     halt: Mutex<Option<Halt>>,
+    last_error: LastErrorResponse,
     /// Wakes the refill task when a caller starts waiting or the buffer runs low.
     wake: Notify,
     /// Wakes the refill task when the client has changed the sequence.
@@ -94,6 +96,7 @@ impl Supply {
             }),
             waiters: Mutex::default(),
             halt: Mutex::default(),
+            last_error: LastErrorResponse::default(),
             wake: Notify::new(),
             changed: Notify::new(),
         }
@@ -105,6 +108,10 @@ impl Supply {
 
     pub(super) fn sequence(&self) -> &SequenceName {
         &self.sequence
+    }
+
+    pub(super) fn last_error(&self) -> &LastErrorResponse {
+        &self.last_error
     }
 
     pub(super) fn has_max_age(&self) -> bool {

@@ -431,8 +431,7 @@ async fn waiter_times_out_while_a_lease_is_in_flight() {
     let (sender, receiver) = oneshot::channel();
     supply.add_waiter_for_test(std::time::Instant::now(), sender);
 
-    let cause = refill::WaitCause::new();
-    let output = refill::run_with_waiter_timeouts(&supply, None, &cause, receiver)
+    let output = refill::run_with_waiter_timeouts(&supply, None, receiver)
         .await
         .unwrap();
 

@@ -10,9 +10,10 @@ use super::Reads;
 use crate::types::{LogId, Member, NodeId};
 
 /// Maximum time to wait for the members. A member that is down would never reply. The response
-/// lists the members that have not confirmed the change.
+/// lists the members that have not confirmed the change. It is shorter than the clients' hedging
+/// delay.
 /// Test: `partitioned_node_grants_nothing_to_revoked_token`.
-pub(crate) const APPLY_BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const APPLY_BARRIER_TIMEOUT: Duration = Duration::from_millis(700);
 
 impl Reads {
     /// Waits until every member has applied the entry at `index`. Returns the members that have not

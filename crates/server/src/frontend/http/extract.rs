@@ -155,11 +155,14 @@ where
             peer: parts.extensions.get().map(|ClientAddress(peer)| *peer),
             headers: parts.headers,
         };
-        if request.disconnect.is_some() && permission == Permission::Admin {
+        let is_change = permission == Permission::Admin;
+        if is_change && request.disconnect.is_some() {
             // A node that resumes from a pause must notice the disconnect before it makes a change.
             yield_now().await;
+            request.context().check_not_abandoned()?;
         }
-        if is_hedged {
+        // A client omits the key only for a cached sequence, whose leases need no commit.
+        if is_hedged && (is_change || request.key.is_some()) {
             Box::pin(request.service.hold_hedged(request.context())).await?;
         }
         Ok(request)

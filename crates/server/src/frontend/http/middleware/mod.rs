@@ -42,6 +42,7 @@ use crate::config::Protocol;
 use crate::config::TrustedProxy;
 use crate::cross_site::{BrowserPolicy, CrossSite};
 use crate::frontend::net::error_log::ErrorLog;
+use crate::frontend::net::http1::Disconnect;
 use crate::telemetry::audit::{Audit, GrantLog};
 use crate::telemetry::trace::Span;
 
@@ -157,6 +158,7 @@ where
         let is_audited = shared.audit.is_enabled();
         let audited = is_audited.then(|| AuditedRequest::new(&mut request, client));
         let sampled_span = sampled_span(&request);
+        let disconnect = request.extensions().get::<Disconnect>().cloned();
         let mut request = request.map(Body::new);
         let is_lease = is_lease(&request);
         // A join request needs the address too, if the node listens on a wildcard.
@@ -180,10 +182,14 @@ where
                 span.serve(&request_line, response, status).await
             })),
         };
-        Box::pin(response.map(move |response| {
+        Box::pin(response.map(move |mut response| {
             drop(body_permit);
             if let Some(audited) = audited {
                 audited.record(&response, &shared.audit);
+            }
+            // The client has used another attempt or given up, so this error is no failed request.
+            if disconnect.is_some_and(|Disconnect(token)| token.is_cancelled()) {
+                response.extensions_mut().remove::<ProblemExtension>();
             }
             let response = if is_read {
                 shared.api.shared.body_budget.reserve_response(response)
