@@ -15,8 +15,7 @@ use crate::batcher::{SubmitError, unless_abandoned};
 
 /// The longest time that a client gets to receive the earlier response and disconnect. The hedged
 /// request then proceeds.
-/// Not reached: a test would have to assert on timing.
-const DISCONNECT_WAIT_MAX: Duration = Duration::from_millis(100);
+const DISCONNECT_GRACE: Duration = Duration::from_millis(100);
 
 impl RequestContext<'_> {
     /// Fails as not applied if the client has abandoned the request.
@@ -38,7 +37,7 @@ impl Service {
         let hold = async {
             let began = Instant::now();
             self.consensus.reads.wait_for_pending_commits().await;
-            sleep(began.elapsed().min(DISCONNECT_WAIT_MAX)).await;
+            sleep(began.elapsed().min(DISCONNECT_GRACE)).await;
         };
         let held = unless_abandoned(context.abandoned, timeout_at(context.deadline, hold));
         match held.await {
