@@ -23,11 +23,8 @@ mod queue;
 mod request;
 
 use std::collections::BTreeSet;
-use std::future::pending;
-use std::pin::pin;
 use std::sync::Arc;
 
-use futures::future::{Either, select};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -164,8 +161,16 @@ impl Handle {
             Some(Ok(Err(_gone))) if send_state.abandon() => Err(SubmitError::Stopping),
             Some(Ok(Err(_gone))) => Err(SubmitError::LeaderLost),
             _ if !send_state.abandon() => Err(SubmitError::TimedOut),
-            _ if !self.consensus.monitor.has_working_leader() => Err(SubmitError::NoLeader),
-            _ => Err(SubmitError::ExpiredInQueue),
+            _ => Err(self.unsent_error()),
+        }
+    }
+
+    /// Returns the error for a request that expired or was abandoned before it was sent.
+    pub(crate) fn unsent_error(&self) -> SubmitError {
+        if self.consensus.monitor.has_working_leader() {
+            SubmitError::ExpiredInQueue
+        } else {
+            SubmitError::NoLeader
         }
     }
 }
@@ -175,15 +180,9 @@ pub(crate) async fn unless_abandoned<T>(
     abandoned: Option<&CancellationToken>,
     work: impl Future<Output = T>,
 ) -> Option<T> {
-    let cancelled = async {
-        match abandoned {
-            Some(token) => token.cancelled().await,
-            None => pending().await,
-        }
-    };
-    match select(pin!(work), pin!(cancelled)).await {
-        Either::Left((result, _)) => Some(result),
-        Either::Right(((), _)) => None,
+    match abandoned {
+        Some(token) => token.run_until_cancelled(work).await,
+        None => Some(work.await),
     }
 }
 

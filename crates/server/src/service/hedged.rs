@@ -42,8 +42,7 @@ impl Service {
         let held = unless_abandoned(context.abandoned, timeout_at(context.deadline, hold));
         match held.await {
             Some(Ok(())) => Ok(()),
-            _ if !self.consensus.monitor.has_working_leader() => Err(SubmitError::NoLeader.into()),
-            _ => Err(SubmitError::ExpiredInQueue.into()),
+            _ => Err(self.batcher.unsent_error().into()),
         }
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! - The client shuts down its side after the request. This module enables hyper's `half_close`.
 //!   A client that has disconnected looks the same, so its request runs until its deadline.
-//!   A client that hedges never does that, and its request gets a [`Disconnect`] signal.
+//!   A client that hedges never half-closes, so its request gets a [`Disconnect`] signal.
 //! - The response is ready before the request body has been read. See `watch_body`.
 
 use std::convert::Infallible;
