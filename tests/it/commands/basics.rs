@@ -6,10 +6,10 @@ use crate::support::cli::{highwater, highwater_with_stdin};
 
 const GRANT: &str = r#"{"v":1,"worker":"w1","node":2,"sequence":"photos","count":3,"key":null,"sent_ns":1,"received_ns":2,"outcome":"granted","first":1,"last":3,"increment":1}"#;
 
-/// Returns an address that was free a moment ago, so nothing listens on it.
+/// Returns an address on which nothing listens. It stays claimed, so that no other test can take it.
 fn unused_address() -> String {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.local_addr().unwrap().to_string()
+    let claimed = highwater_harness::ClaimedPort::claim(1).unwrap().leak();
+    claimed[0].address().to_string()
 }
 
 #[test]

@@ -67,10 +67,14 @@ fn unknown(status: u16) -> Reply {
     problem_reply(problem(status, "timed_out", ProblemOutcome::Unknown), "")
 }
 
-/// Returns an address that was free a moment ago, so that nothing listens on it.
-async fn unused_address() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    listener.local_addr().unwrap().to_string()
+/// Returns an address on which nothing listens. It stays bound, so that no other test can take it.
+fn unused_address() -> String {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    Box::leak(Box::new(socket))
+        .local_addr()
+        .unwrap()
+        .to_string()
 }
 
 fn client(nodes: impl IntoIterator<Item = String>) -> Client {
@@ -178,7 +182,7 @@ fn timeout_ms(requests: &str) -> u64 {
 #[tokio::test]
 async fn unreachable_node_fails_over() {
     let stub = Stub::start([granted(), granted_from(4, "")]).await;
-    let client = client([unused_address().await, stub.address.to_string()]);
+    let client = client([unused_address(), stub.address.to_string()]);
 
     lease(&client).await.unwrap();
     lease(&client).await.unwrap();
@@ -458,7 +462,7 @@ async fn sequence_that_disappears_has_a_hint_against_creating_it() {
 
 #[tokio::test]
 async fn refused_connection_is_reported_as_unavailable() {
-    let address = unused_address().await;
+    let address = unused_address();
     let client = Client::builder()
         .nodes([address.clone()])
         .deadline(Duration::from_secs(1))

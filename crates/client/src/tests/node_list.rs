@@ -61,7 +61,7 @@ async fn check_waits_for_a_busy_node() {
 async fn check_passes_without_nodes_that_hang_or_are_down() {
     let (hangs, good) = (Stub::start([Reply::Hang]).await, node("c", 1, 1).await);
     hangs.reply_to_probes([Reply::Hang]);
-    let minority = builder(&[&hangs, &good]).nodes([unused_address().await]);
+    let minority = builder(&[&hangs, &good]).nodes([unused_address()]);
     let majority = builder(&[&hangs, &good, &good]);
 
     for client in [minority, majority] {

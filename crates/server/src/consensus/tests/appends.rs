@@ -246,8 +246,8 @@ async fn lost_connection_ends_the_stream_with_an_error() {
 
 #[tokio::test]
 async fn stream_to_a_dead_peer_fails_as_unreachable() {
-    let (socket, address) = free_socket().await;
-    drop(socket);
+    let port = closed_port();
+    let address = port.address();
     let mut client = Caller::new().client_to(&member(NODE, address)).await;
 
     let option = RPCOption::new(Duration::from_millis(40));
@@ -263,8 +263,8 @@ async fn stream_to_a_dead_peer_fails_as_unreachable() {
 
 #[tokio::test]
 async fn stream_opens_once_the_peer_is_reachable() {
-    let (socket, address) = free_socket().await;
-    drop(socket);
+    let port = closed_port();
+    let address = port.address();
     let mut client = Caller::new().client_to(&member(NODE, address)).await;
     let option = || RPCOption::new(Duration::from_millis(40));
     let requests = || stream::iter([append_after(1)]);

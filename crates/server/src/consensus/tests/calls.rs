@@ -199,8 +199,8 @@ async fn transfer_response_round_trip_preserves_the_error() {
 
 #[tokio::test]
 async fn call_to_a_dead_peer_fails_fast_as_not_sent() {
-    let (socket, address) = free_socket().await;
-    drop(socket);
+    let port = closed_port();
+    let address = port.address();
     let caller = Caller::new();
     let member = member(NODE, address);
 
@@ -286,7 +286,8 @@ async fn calls_in_flight_are_lost_with_their_connection() {
 
 #[tokio::test]
 async fn link_reconnects_after_the_peer_restarts() {
-    let first = Node::start().await;
+    let port = closed_port();
+    let first = Node::start_on(TcpListener::bind(port.address()).await.unwrap());
     let caller = Caller::new();
     let member = first.member();
     assert_eq!(caller.call(&first, Call::Status).await, Ok(status_reply()));
@@ -465,8 +466,8 @@ async fn pool_connects_to_members_and_drops_former_members() {
 async fn address_change_opens_a_new_connection() {
     let node = Node::start().await;
     let caller = Caller::new();
-    let (socket, elsewhere) = free_socket().await;
-    drop(socket);
+    let port = closed_port();
+    let elsewhere = port.address();
 
     let moved = member(NODE, elsewhere);
     let call = caller

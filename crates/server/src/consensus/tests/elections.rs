@@ -6,7 +6,7 @@ use crate::consensus::Retention;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restarted_former_leader_has_no_leadership() {
-    let cluster = cluster(2).await;
+    let cluster = cluster(2);
     let nodes = cluster.start(Retention::default()).await;
     sequence(&nodes, "p").await;
     let leader = stored_leader(&nodes).await.consensus.node();
@@ -23,7 +23,7 @@ async fn restarted_former_leader_has_no_leadership() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sole_voter_that_followed_another_node_does_not_need_the_fallback_timer() {
-    let cluster = cluster(2).await;
+    let cluster = cluster(2);
     let nodes = cluster.start_with_learners().await;
     let voter = &nodes[0].consensus;
     let term = voter.leadership().unwrap().term + 1;

@@ -85,7 +85,7 @@ fn install(
 // databendlabs/openraft#2116: the purge after each snapshot waits for its installation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn concurrent_snapshots_are_installed_in_order() {
-    let cluster = cluster(3).await;
+    let cluster = cluster(3);
     let node = follower(&cluster).await;
     let mut installed = JoinSet::new();
 
@@ -110,7 +110,7 @@ async fn concurrent_snapshots_are_installed_in_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_that_ends_inside_the_log_is_applied_from_the_log() {
-    let cluster = cluster(3).await;
+    let cluster = cluster(3);
     let node = follower(&cluster).await;
 
     with_timeout(install(&cluster, &node, 1, 80)).await;
@@ -134,7 +134,7 @@ async fn follower_with_stale_tail(cluster: &Cluster, last: u64) -> StoredNode {
 async fn snapshot_replaces_a_stale_tail_of_a_later_term() {
     // The tail ends before, at and after the snapshot's last index.
     for last in [101, 110, 120, 130] {
-        let cluster = cluster(3).await;
+        let cluster = cluster(3);
         let node = follower_with_stale_tail(&cluster, last).await;
 
         with_timeout(install(&cluster, &node, 4, 120)).await;
@@ -149,7 +149,7 @@ async fn snapshot_replaces_a_stale_tail_of_a_later_term() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tail_survives_a_snapshot_that_is_rejected_or_ends_before_it() {
-    let cluster = cluster(3).await;
+    let cluster = cluster(3);
     let node = follower_with_stale_tail(&cluster, 110).await;
 
     // The first sender is deposed. The second snapshot ends before the tail.
@@ -168,7 +168,7 @@ async fn last_log_id(node: &StoredNode) -> Option<LogId> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_ignores_the_commit_index_of_a_later_leadership() {
-    let cluster = cluster(3).await;
+    let cluster = cluster(3);
     let node = follower(&cluster).await;
     let request = |leader_commit| AppendEntriesRequest {
         vote: leader_vote(1),
@@ -198,7 +198,7 @@ async fn follower_ignores_the_commit_index_of_a_later_leadership() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn appends_of_one_leader_do_not_count_as_changes() {
-    let cluster = cluster(3).await;
+    let cluster = cluster(3);
     let node = follower(&cluster).await;
     let mut changes = node.consensus.changes();
     let committed = changes.wait_for(|now| now.committed_membership_config.log_id().is_some());

@@ -13,7 +13,7 @@ fn level(number: u32) -> FeatureLevel {
 /// Returns a cluster whose nodes support level 2, except those in `held_back`, which support level
 /// 1.
 async fn level_2_cluster_except(nodes: u64, held_back: &[u64]) -> Cluster {
-    let mut cluster = cluster(nodes).await;
+    let mut cluster = cluster(nodes);
     for slot in &mut cluster.slots {
         let held_back = held_back.contains(&slot.node.get());
         slot.level_max = level(if held_back { 1 } else { 2 });
@@ -123,7 +123,7 @@ async fn level_check_is_retried_at_the_next_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_cluster_with_an_unreachable_member_starts_at_the_first_level() {
-    let cluster = cluster(3).await;
+    let cluster = cluster(3);
     let mut nodes = cluster.start(Retention::default()).await;
     nodes.remove(2).stop().await;
     let leader = &stored_leader(&nodes).await.consensus;

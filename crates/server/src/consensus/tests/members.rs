@@ -10,7 +10,7 @@ use crate::consensus::{MemberChange, MemberChangeOutcome, MemberError, MemberRef
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_rejects_only_automatic_promotions_while_a_voter_is_down() {
-    let cluster = cluster(5).await;
+    let cluster = cluster(5);
     let mut nodes = cluster.start_with_learners().await;
     let first = nodes[0].consensus.clone();
     let apply = async |change: MemberChange| {
@@ -48,7 +48,7 @@ async fn leader_rejects_only_automatic_promotions_while_a_voter_is_down() {
 // The voter cannot store the leader's vote, so it responds to queries but accepts no entry.
 #[tokio::test(flavor = "multi_thread")]
 async fn voter_without_an_acknowledgment_is_unavailable() {
-    let cluster = cluster(3).await;
+    let cluster = cluster(3);
     let mut nodes = Vec::new();
     for slot in &cluster.slots {
         nodes.push(slot.start(Retention::default()).await);
@@ -70,7 +70,7 @@ async fn voter_without_an_acknowledgment_is_unavailable() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn uncommitted_change_is_not_reported_as_done() {
-    let cluster = cluster(2).await;
+    let cluster = cluster(2);
     let nodes = cluster.start_with_learners().await;
     let leader = &nodes[0].consensus;
     let remove = || MemberChange::Remove { node: id(2) };
@@ -95,7 +95,7 @@ async fn uncommitted_change_is_not_reported_as_done() {
 // to it fails.
 #[tokio::test(flavor = "multi_thread")]
 async fn partial_leader_replacement_is_reported_as_unknown() {
-    let mut cluster = cluster(2).await;
+    let mut cluster = cluster(2);
     cluster.slots[1].free_bytes_min = u64::MAX;
     let nodes = cluster.start_with_learners().await;
     let leader = &nodes[0].consensus;
@@ -120,7 +120,7 @@ async fn partial_leader_replacement_is_reported_as_unknown() {
 // The successor accepts the transfer but cannot persist its vote, so it may take over later.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_removal_with_an_unfinished_transfer_is_reported_as_unknown() {
-    let cluster = cluster(2).await;
+    let cluster = cluster(2);
     let nodes = cluster.start(Retention::default()).await;
     sequence(&nodes, "s").await;
     let leader = stored_leader(&nodes).await;
@@ -147,7 +147,7 @@ async fn leader_removal_with_an_unfinished_transfer_is_reported_as_unknown() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn started_change_is_unknown_unless_the_next_leader_finishes_it() {
-    let nodes = cluster(1).await.start_with_learners().await;
+    let nodes = cluster(1).start_with_learners().await;
     let leader = &nodes[0].consensus;
     let outcome = async |next: LeaderReply<MemberChangeOutcome, MemberRefusal>| {
         let mut replies = vec![next, LeaderReply::Started];

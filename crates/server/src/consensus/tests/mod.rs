@@ -28,6 +28,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
+use highwater_harness::ClaimedPort;
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
@@ -163,6 +164,12 @@ async fn free_socket() -> (TcpListener, SocketAddr) {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap();
     (socket, address)
+}
+
+/// Returns a port on which nothing listens until the test binds it. An ephemeral port would not do,
+/// because another test can take it while it is closed.
+fn closed_port() -> ClaimedPort {
+    ClaimedPort::claim(1).unwrap().remove(0)
 }
 
 /// Accepts the first connection with this purpose and completes its handshake. Nothing serves it

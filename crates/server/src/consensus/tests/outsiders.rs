@@ -54,7 +54,7 @@ async fn remove_learner(leader: &StoredNode, learner: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unknown_node_with_another_history_does_not_stop_one_of_several_voters() {
-    let cluster = cluster(3).await;
+    let cluster = cluster(3);
     let nodes = cluster.start(Retention::default()).await;
     sequence(&nodes, "photos").await;
     let leader = stored_leader(&nodes).await;
@@ -68,7 +68,7 @@ async fn unknown_node_with_another_history_does_not_stop_one_of_several_voters()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sole_voter_exits_for_a_later_member_but_not_for_a_copy_or_a_removed_node() {
-    let cluster = cluster(3).await;
+    let cluster = cluster(3);
     let nodes = cluster.start_with_learners().await;
     let voter = &nodes[0];
     remove_learner(voter, 3).await;
@@ -88,7 +88,7 @@ async fn sole_voter_exits_for_a_later_member_but_not_for_a_copy_or_a_removed_nod
 
 #[tokio::test(flavor = "multi_thread")]
 async fn halt_spreads_unless_a_removed_node_caused_it() {
-    let cluster = cluster(4).await;
+    let cluster = cluster(4);
     let nodes = cluster.start_with_learners().await;
     remove_learner(&nodes[0], 4).await;
     wait_until(|| nodes[1].consensus.handle.has_left(id(4))).await;

@@ -60,7 +60,7 @@ pub(super) struct Cluster {
 pub(super) struct NodeSlot {
     pub(super) node: NodeId,
     pub(super) path: PathBuf,
-    address: SocketAddr,
+    port: ClaimedPort,
     pub(super) disk: Disk,
     /// The free-space threshold below which the disk counts as full.
     pub(super) free_bytes_min: u64,
@@ -80,7 +80,7 @@ pub(super) struct StoredNode {
 }
 
 /// Creates the directories of `nodes` nodes that share one formation record.
-pub(super) async fn cluster(nodes: u64) -> Cluster {
+pub(super) fn cluster(nodes: u64) -> Cluster {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster {
         slots: Vec::new(),
@@ -89,18 +89,18 @@ pub(super) async fn cluster(nodes: u64) -> Cluster {
     };
     let mut dirs = Vec::new();
     for node in 1..=nodes {
+        let port = closed_port();
         let path = cluster._directory.path().join(format!("node-{node}"));
-        let (_, address) = free_socket().await;
         let dir = DataDir::open(&path).unwrap();
         let member = Member {
             incarnation: dir.identity().incarnation,
-            ..member(node, address)
+            ..member(node, port.address())
         };
         cluster.members.insert(id(node), member);
         cluster.slots.push(NodeSlot {
             node: id(node),
             path,
-            address,
+            port,
             disk: Disk::default(),
             free_bytes_min: 0,
             level_max: FeatureLevel::LATEST,
@@ -198,7 +198,7 @@ impl NodeSlot {
             tasks: tasks.clone(),
             audit: Audit::default(),
         };
-        tasks.spawn(listener.serve(TcpListener::bind(self.address).await.unwrap()));
+        tasks.spawn(listener.serve(TcpListener::bind(self.port.address()).await.unwrap()));
         consensus.raft().run();
         tasks.spawn(consensus.clone().run_election_timer());
         tasks.spawn(Arc::clone(&consensus.reads).run_leader_checks());
@@ -305,7 +305,7 @@ pub(super) async fn sequence(nodes: &[StoredNode], name: &str) -> Command {
 /// Returns a stopped three-node cluster whose nodes have applied the same entries, and the last of
 /// those entries.
 async fn stopped_at_one_entry() -> (Cluster, Option<LogId>) {
-    let cluster = cluster(3).await;
+    let cluster = cluster(3);
     let mut nodes = cluster.start(Retention::default()).await;
     sequence(&nodes, "s").await;
     let applied = stored_leader(&nodes).await.applied();
@@ -387,7 +387,7 @@ async fn only_the_diverged_node_reports_divergence() {
 // A limit on the entry count alone does not bound the log's size.
 #[tokio::test(flavor = "multi_thread")]
 async fn log_of_large_batches_is_purged_by_size() {
-    let cluster = cluster(1).await;
+    let cluster = cluster(1);
     let retention = Retention::default();
     let nodes = cluster.start(retention).await;
     let batch = large_batch(sequence(&nodes, &"n".repeat(32)).await);
@@ -439,7 +439,7 @@ impl BlockingReader {
 // Linearizable reads (I6): a client that reads immediately after a response must see that write.
 #[tokio::test(flavor = "multi_thread")]
 async fn write_completes_only_after_its_table_is_published() {
-    let cluster = cluster(1).await;
+    let cluster = cluster(1);
     let nodes = cluster.start(Retention::default()).await;
     let consensus = &stored_leader(&nodes).await.consensus;
 
@@ -464,7 +464,7 @@ async fn write_completes_only_after_its_table_is_published() {
 // applied it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn follower_read_waits_until_the_read_index_is_applied() {
-    let cluster = cluster(3).await;
+    let cluster = cluster(3);
     let nodes = cluster.start(Retention::default()).await;
     let grant = sequence(&nodes, "s").await;
     let created = stored_leader(&nodes).await.applied();
@@ -490,7 +490,7 @@ async fn follower_read_waits_until_the_read_index_is_applied() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn proposer_queue_and_entry_size_are_bounded() {
-    let cluster = cluster(1).await;
+    let cluster = cluster(1);
     // The test counts the entries in the log, so none may be purged.
     let retention = Retention {
         snapshot_bytes_min: u64::MAX,
@@ -511,7 +511,8 @@ async fn proposer_queue_and_entry_size_are_bounded() {
         let (reply, answer) = oneshot::channel();
         let forwarded = ForwardedBatch {
             batch: encoded.clone(),
-            deadline: deadline(),
+            // The last batch waits for all the others, and each may take `TEST_TIMEOUT`.
+            deadline: Instant::now() + 300 * TEST_TIMEOUT,
             required: None,
             traced: Vec::new(),
             reply,
@@ -542,7 +543,7 @@ async fn assert_stalled_follower_gets_a_snapshot(
     retention: Retention,
     batch_of: impl Fn(Command) -> Vec<Command>,
 ) {
-    let cluster = cluster(3).await;
+    let cluster = cluster(3);
     let nodes = cluster.start(retention).await;
     let commands = batch_of(sequence(&nodes, &"n".repeat(32)).await);
     let created = stored_leader(&nodes).await.applied();

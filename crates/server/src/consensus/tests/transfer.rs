@@ -22,7 +22,7 @@ struct Roles {
 
 impl Roles {
     async fn new() -> Self {
-        let mut cluster = cluster(3).await;
+        let mut cluster = cluster(3);
         let mut nodes = cluster.start(Retention::default()).await;
         let grant = sequence(&nodes, "s").await;
         stored_leader(&nodes).await;
@@ -136,7 +136,7 @@ async fn leader_resumes_proposing_after_a_failed_transfer() {
 // The successor may have received the request, so the transfer must not be reported as rejected.
 #[tokio::test(flavor = "multi_thread")]
 async fn transfer_whose_reply_is_lost_has_an_unknown_outcome() {
-    let nodes = cluster(1).await.start(Retention::default()).await;
+    let nodes = cluster(1).start(Retention::default()).await;
     let leader = &stored_leader(&nodes).await.consensus;
     let Leader::Local(leadership) = leader.leader() else {
         panic!("expected node 1 to be the leader");
@@ -195,7 +195,7 @@ async fn transfer_request_without_the_current_vote_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transfer_that_is_no_longer_needed_keeps_the_leader() {
-    let cluster = cluster(3).await;
+    let cluster = cluster(3);
     let nodes = cluster.start(Retention::default()).await;
     sequence(&nodes, "p").await;
     let leader = &stored_leader(&nodes).await.consensus;

@@ -10,7 +10,7 @@ use crate::table::{BatchResult, Command, EntryId, GrantPart, Outcome, Refusal};
 // A deposed leader can learn a reservation's outcome after its successor has raised `max_value`.
 #[tokio::test(flavor = "multi_thread")]
 async fn outdated_rejection_of_a_reservation_does_not_reject_the_lease() {
-    let cluster = cluster(1).await;
+    let cluster = cluster(1);
     let nodes = cluster.start(Retention::default()).await;
     let leader = stored_leader(&nodes).await;
     let sequence: SequenceName = "s".parse().unwrap();
