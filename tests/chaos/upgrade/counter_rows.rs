@@ -81,7 +81,10 @@ async fn upgraded_node_uses_the_same_sequence_for_a_row_or_fails() {
     assert_continues(&fixture, "Bare", 11).await;
     import(&fixture, "t:bare", 3).await;
     let error = increment(&fixture, 1, "Bare").await.unwrap_err();
-    assert!(error.contains("sequence advance t:bare 15`"), "{error}");
+    assert!(
+        error.contains("up to 15, which is ahead of t:bare"),
+        "{error}"
+    );
     // Release 0.2.0 names a row only by its key.
     if !version.starts_with(b"highwater 0.2.") {
         import(&fixture, "t:bare", 15).await;

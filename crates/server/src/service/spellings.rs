@@ -11,10 +11,14 @@
 //!   and [`Service::confirm`] repeats it on a linearizable read after the grant. If it still holds,
 //!   every table that has the new sequence also has this grant.
 
+mod conflict;
+mod lookalike;
+
 use std::collections::BTreeSet;
 
 use highwater_common::sequence::{Range, SequenceName, source};
 
+pub(crate) use self::conflict::NameConflict;
 use super::{Permission, RequestContext, Service, ServiceError};
 use crate::config::Protocol;
 use crate::table::Table;
@@ -22,14 +26,34 @@ use crate::table::Table;
 /// The number of spellings that a search without regard to letter case follows.
 const CASE_VARIANTS: usize = 16;
 
-/// The names of one counter. The alias of the first name is one of them too.
+/// The names that the sequence of one counter may have.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Spellings {
-    /// The name in the request, or `table:key` for a counter row.
-    pub(crate) first: SequenceName,
-    /// All names of a counter row, in the order in which rules may create them. Each matches in
-    /// any letter case. The list is empty for any other counter.
-    pub(crate) row: Vec<SequenceName>,
+pub(crate) enum Spellings {
+    /// A key, table or sequence. Its other name is its alias, with or without `public.`.
+    Named(SequenceName),
+    /// A MySQL counter row.
+    Row(Row),
+}
+
+/// The names of a MySQL counter row. Each matches in any letter case.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Row {
+    /// `table:key`.
+    pub(crate) own: SequenceName,
+    /// `table:7` for the key `'007'`. It equals `own` for other keys, and with `--mysql-exact-rows`.
+    pub(crate) unpadded: SequenceName,
+    /// The other names that the row may have used, such as the table's or the key's. A table in
+    /// `--mysql-exact-rows` has none.
+    pub(crate) fallbacks: Vec<SequenceName>,
+}
+
+/// Whether a request creates its sequence if that is missing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Creation {
+    Never,
+    /// Only if an auto-create rule covers the name, as for a lease.
+    ByRule,
+    Always,
 }
 
 /// The sequence of a counter according to one table.
@@ -37,63 +61,56 @@ pub(crate) struct Spellings {
 pub(crate) struct Choice {
     pub(crate) name: SequenceName,
     /// The highest position among the counter's other names.
-    floor: Option<(u64, SequenceName)>,
+    floor: Option<Floor>,
     is_provisional: bool,
 }
 
-/// The reason why a counter's sequence could repeat the counter's ids.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum NameConflict {
-    #[error(
-        "sequences {name} and {other} both exist; to keep {name}, run `highwater sequence retire \
-         {other}`"
-    )]
-    BothActive {
-        name: SequenceName,
-        other: SequenceName,
-    },
-    #[error(
-        "this counter may have used {other}, which is ahead of {name}; run {}`highwater sequence \
-         advance {name} {}`",
-        if *is_active { String::new() } else { creation(name) },
-        mark.map_or_else(|| format!("<mark of {other}>"), |mark| mark.to_string())
-    )]
-    Behind {
-        name: SequenceName,
-        is_active: bool,
-        other: SequenceName,
-        /// `None` if the caller may not read the other sequence.
-        mark: Option<u64>,
-    },
-    #[error("this counter's sequence changed during the request; retry")]
-    Changed,
-}
-
-fn creation(name: &SequenceName) -> String {
-    format!("`highwater sequence create {name}` with the counter's settings, and then ")
+/// The highest id that a counter may have received under another name.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Floor {
+    mark: u64,
+    name: SequenceName,
 }
 
 impl From<SequenceName> for Spellings {
-    fn from(first: SequenceName) -> Self {
-        let row = Vec::new();
-        Self { first, row }
+    fn from(name: SequenceName) -> Self {
+        Self::Named(name)
     }
 }
 
 impl Spellings {
-    fn listed(&self) -> impl Iterator<Item = SequenceName> {
-        let listed = self.row.iter().chain([&self.first]);
-        listed.cloned().chain(source::alias(&self.first))
+    /// Returns the name in the request, or `table:key` for a counter row.
+    pub(crate) fn own(&self) -> &SequenceName {
+        match self {
+            Self::Named(name) => name,
+            Self::Row(row) => &row.own,
+        }
+    }
+
+    /// Returns the counter's names in the order in which rules may create them.
+    fn listed(&self) -> Vec<SequenceName> {
+        let mut listed = Vec::new();
+        if let Self::Row(row) = self {
+            listed.push(row.unpadded.clone());
+            listed.extend_from_slice(&row.fallbacks);
+        }
+        listed.push(self.own().clone());
+        listed.extend(source::alias(self.own()));
+        listed
     }
 
     /// Returns the listed names, and for a counter row also their other letter cases in the table.
-    fn names(&self, table: &Table) -> impl Iterator<Item = SequenceName> {
-        let mut searched = BTreeSet::new();
-        let keyed = self.listed().filter(move |name| {
-            !self.row.is_empty() && searched.insert(name.as_str().to_ascii_lowercase())
-        });
-        self.listed()
-            .chain(keyed.flat_map(|name| in_any_case(table, &name)))
+    fn names(&self, table: &Table) -> Vec<SequenceName> {
+        let mut names = self.listed();
+        if let Self::Row(_) = self {
+            let mut searched = BTreeSet::new();
+            for name in names.clone() {
+                if searched.insert(name.as_str().to_ascii_lowercase()) {
+                    names.extend(in_any_case(table, &name));
+                }
+            }
+        }
+        names
     }
 
     /// Returns the counter's sequence, or the name that it would get, and any reason not to use it.
@@ -102,57 +119,116 @@ impl Spellings {
         table: &Table,
         has_rule: impl Fn(&SequenceName) -> bool,
     ) -> (Choice, Option<NameConflict>) {
-        let (first, is_row) = (&self.first, !self.row.is_empty());
-        let names: Vec<_> = self.names(table).collect();
-        let mut active = names.iter().filter(|name| is_active(table, name));
-        let one = active.next();
-        let another = active.find(|name| Some(*name) != one);
-        // A purged name may have had any mark, so it takes precedence, and its leases fail.
-        let purged = names.iter().find(|name| table.is_purged(name));
-        // A floor shows that the row's own sequence existed before a restore.
-        let has_own = is_active(table, first) || table.restore_steps().floor(first).is_some();
-        // For the key '007', this is the name of the row 7. For other keys, it is `first`.
-        let unpadded = self.row.first();
-        let own = (is_row && has_own)
-            .then_some(first)
-            .or(another.and(unpadded));
-        let name = (purged.or(own).or(one))
-            .or_else(|| names.iter().find(|name| table.get(name).is_some()))
-            .cloned()
-            .or_else(|| self.listed().find(has_rule))
-            .unwrap_or_else(|| first.clone());
-        let others = names.iter().filter(|other| **other != name);
-        let floors = others.filter_map(|other| Some((position(table, other)?, other.clone())));
+        let names = self.names(table);
+        let name = match self.known_name(table, &names) {
+            Some(name) => name.clone(),
+            None => self.new_name(has_rule),
+        };
         let choice = Choice {
-            floor: floors.max(),
-            is_provisional: !is_active(table, &name) || is_row && name != *first,
+            floor: highest_other(table, &names, &name),
+            is_provisional: self.can_be_overturned(table, &name),
             name,
         };
-        // Requests that spell the counter differently would use this sequence at the same time.
-        let rival = unpadded
-            .or(another)
-            .filter(|other| *other != first && is_active(table, other));
-        let conflict = match rival {
-            _ if purged.is_some() => None,
-            Some(other) if is_active(table, first) => Some(NameConflict::BothActive {
-                name: first.clone(),
-                other: other.clone(),
-            }),
-            _ => choice.behind(table, position(table, &choice.name)),
-        };
+        let conflict = self.conflict(table, &choice);
         (choice, conflict)
+    }
+
+    /// Returns the name that takes precedence among those that the table knows.
+    fn known_name<'a>(
+        &'a self,
+        table: &Table,
+        names: &'a [SequenceName],
+    ) -> Option<&'a SequenceName> {
+        // A purged name may have had any mark, so no other name is safe. Its leases fail.
+        if let Some(purged) = names.iter().find(|name| table.is_purged(name)) {
+            return Some(purged);
+        }
+        if let Self::Row(row) = self
+            && let Some(name) = row.name_with_key(table, names)
+        {
+            return Some(name);
+        }
+        if let Some(active) = names.iter().find(|name| is_active(table, name)) {
+            return Some(active);
+        }
+        // A retired sequence fails its leases, whereas a new one would restart the counter.
+        names.iter().find(|name| table.get(name).is_some())
+    }
+
+    /// Returns the name for a counter without a sequence: the first that a rule can create.
+    fn new_name(&self, has_rule: impl Fn(&SequenceName) -> bool) -> SequenceName {
+        let by_rule = self.listed().into_iter().find(has_rule);
+        by_rule.unwrap_or_else(|| self.own().clone())
+    }
+
+    /// Returns whether the creation of another sequence would take precedence over this name.
+    fn can_be_overturned(&self, table: &Table, name: &SequenceName) -> bool {
+        if !is_active(table, name) {
+            return true;
+        }
+        match self {
+            Self::Named(_) => false,
+            Self::Row(row) => *name != row.own,
+        }
+    }
+
+    /// Returns the reason, if any, why the chosen sequence could repeat the counter's ids.
+    fn conflict(&self, table: &Table, choice: &Choice) -> Option<NameConflict> {
+        // The state machine rejects the lease with its own error.
+        if table.is_purged(&choice.name) {
+            return None;
+        }
+        // Requests that spell the counter differently would use both sequences at the same time.
+        if let Some(other) = self.other_request_name()
+            && is_active(table, self.own())
+            && is_active(table, &other)
+        {
+            let name = self.own().clone();
+            return Some(NameConflict::BothActive { name, other });
+        }
+        choice.behind(position(table, &choice.name))
+    }
+
+    /// Returns the own name of a request that spells this counter in the other way.
+    fn other_request_name(&self) -> Option<SequenceName> {
+        match self {
+            Self::Named(name) => source::alias(name),
+            Self::Row(row) if row.unpadded != row.own => Some(row.unpadded.clone()),
+            Self::Row(_) => None,
+        }
+    }
+}
+
+impl Row {
+    /// Returns `table:key` if the row must use it instead of a fallback.
+    fn name_with_key(&self, table: &Table, names: &[SequenceName]) -> Option<&SequenceName> {
+        if is_active(table, &self.own) {
+            return Some(&self.own);
+        }
+        // A floor shows that the row's own sequence existed before a restore.
+        if table.restore_steps().floor(&self.own).is_some() {
+            return Some(&self.own);
+        }
+        // The row may have used any of several fallbacks, so it needs a sequence that is past all.
+        let active: BTreeSet<_> = names.iter().filter(|name| is_active(table, name)).collect();
+        if 1 < active.len() {
+            return Some(&self.unpadded);
+        }
+        None
     }
 }
 
 impl Choice {
     /// Returns the conflict if another name of the counter is ahead of this position.
-    fn behind(&self, table: &Table, position: Option<u64>) -> Option<NameConflict> {
-        let (mark, other) = self.floor.as_ref()?;
-        (position < Some(*mark)).then(|| NameConflict::Behind {
+    fn behind(&self, position: Option<u64>) -> Option<NameConflict> {
+        let floor = self.floor.as_ref()?;
+        if position.is_some_and(|position| floor.mark <= position) {
+            return None;
+        }
+        Some(NameConflict::Behind {
             name: self.name.clone(),
-            is_active: is_active(table, &self.name),
-            other: other.clone(),
-            mark: Some(*mark),
+            other: floor.name.clone(),
+            mark: Some(floor.mark),
         })
     }
 
@@ -162,13 +238,20 @@ impl Choice {
         // The mark is not enough: a cached sequence grants ids below it.
         let position = range.first().checked_sub(1);
         if !self.is_provisional {
-            return self.behind(table, position);
+            return self.behind(position);
         }
         let (now, conflict) = spellings.choose(table, |_| false);
-        if now.name == self.name && !table.is_purged(&now.name) {
-            return conflict.or_else(|| now.behind(table, position));
+        if conflict.is_some() {
+            return conflict;
         }
-        conflict.or(Some(NameConflict::Changed))
+        if now.name != self.name {
+            return Some(NameConflict::Changed);
+        }
+        // A purge has removed the mark that would keep another name above this grant.
+        if table.is_purged(&now.name) {
+            return Some(NameConflict::Changed);
+        }
+        now.behind(position)
     }
 }
 
@@ -178,13 +261,12 @@ impl Service {
         &self,
         context: RequestContext<'_>,
         spellings: &Spellings,
+        creation: Creation,
     ) -> Result<Choice, ServiceError> {
         let has_rule = |name: &SequenceName| self.settings_for(name, context.protocol).is_some();
         let local = self.consensus.tables().with_table(|table| {
             let (choice, conflict) = spellings.choose(table, has_rule);
-            let is_used = (table.get(&choice.name))
-                .is_some_and(|found| !found.retired && found.high.is_some());
-            (is_used && conflict.is_none()).then_some(choice)
+            (conflict.is_none() && is_in_use(table, &choice.name)).then_some(choice)
         });
         if let Some(choice) = local {
             return Ok(choice);
@@ -192,7 +274,17 @@ impl Service {
         // Only a table that has all committed entries may start a counter or reject the request.
         let (table, _) = Box::pin(self.table_for_write(context.deadline)).await?;
         let (choice, conflict) = spellings.choose(&table, has_rule);
-        reject(context, &choice, conflict).map(|()| choice)
+        reject(context, &choice, conflict)?;
+        let may_create = match creation {
+            Creation::Never => false,
+            Creation::ByRule => has_rule(&choice.name),
+            Creation::Always => true,
+        };
+        if may_create {
+            let conflict = lookalike::conflict(&table, context.protocol, spellings, &choice.name);
+            reject(context, &choice, conflict)?;
+        }
+        Ok(choice)
     }
 
     /// Returns the counter's sequence according to this node's table, which may be stale.
@@ -203,7 +295,8 @@ impl Service {
     ) -> SequenceName {
         let has_rule = |name: &SequenceName| self.settings_for(name, protocol).is_some();
         let tables = self.consensus.tables();
-        tables.with_table(|table| spellings.choose(table, has_rule).0.name)
+        let (choice, _) = tables.with_table(|table| spellings.choose(table, has_rule));
+        choice.name
     }
 
     /// Fails if the counter must not use a range that was granted from the chosen sequence.
@@ -232,16 +325,33 @@ fn reject(
     let Some(mut conflict) = conflict else {
         return Ok(());
     };
-    let check = |name: &SequenceName| {
-        context
-            .caller
-            .check_sequence(Permission::ReadSequence, name)
-    };
-    check(&choice.name)?;
-    if let NameConflict::Behind { other, mark, .. } = &mut conflict {
-        *mark = mark.filter(|_| check(other).is_ok());
+    let caller = context.caller;
+    caller.check_sequence(Permission::ReadSequence, &choice.name)?;
+    if let NameConflict::Behind { other, mark, .. } = &mut conflict
+        && caller
+            .check_sequence(Permission::ReadSequence, other)
+            .is_err()
+    {
+        *mark = None;
     }
     Err(Box::new(conflict).into())
+}
+
+/// Returns the highest position among `names`, except that of `chosen`.
+fn highest_other(table: &Table, names: &[SequenceName], chosen: &SequenceName) -> Option<Floor> {
+    let others = names.iter().filter(|name| *name != chosen);
+    let floors = others.filter_map(|name| {
+        let mark = position(table, name)?;
+        let name = name.clone();
+        Some(Floor { mark, name })
+    });
+    floors.max()
+}
+
+/// Returns whether the sequence is active and has a mark.
+fn is_in_use(table: &Table, name: &SequenceName) -> bool {
+    let found = table.get(name);
+    found.is_some_and(|found| !found.retired && found.high.is_some())
 }
 
 fn is_active(table: &Table, name: &SequenceName) -> bool {
@@ -260,27 +370,26 @@ fn position(table: &Table, name: &SequenceName) -> Option<u64> {
 
 /// Returns the spellings of `name`, in any letter case, with which a known name starts.
 fn in_any_case(table: &Table, name: &SequenceName) -> Vec<SequenceName> {
-    let mut prefixes = vec![None];
-    for character in name.as_str().chars() {
-        let mut characters = vec![
+    let mut prefixes: Vec<SequenceName> = Vec::new();
+    for (index, character) in name.as_str().char_indices() {
+        let mut cases = vec![
             character.to_ascii_lowercase(),
             character.to_ascii_uppercase(),
         ];
-        characters.dedup();
-        let longer = prefixes.iter().flat_map(|prefix: &Option<SequenceName>| {
-            let prefix = prefix.as_ref().map_or("", SequenceName::as_str);
-            characters
-                .iter()
-                .map(move |character| format!("{prefix}{character}").parse().ok())
-        });
-        let used = longer.filter(|prefix: &Option<SequenceName>| {
-            prefix
-                .as_ref()
-                .is_some_and(|prefix| table.has_prefix(prefix))
-        });
-        prefixes = used.take(CASE_VARIANTS).collect();
+        cases.dedup();
+        let shorter: Vec<&str> = match index {
+            0 => vec![""],
+            _ => prefixes.iter().map(SequenceName::as_str).collect(),
+        };
+        prefixes = shorter
+            .iter()
+            .flat_map(|prefix| cases.iter().map(move |case| format!("{prefix}{case}")))
+            .filter_map(|longer| longer.parse().ok())
+            .filter(|longer| table.has_prefix(longer))
+            .take(CASE_VARIANTS)
+            .collect();
     }
-    prefixes.into_iter().flatten().collect()
+    prefixes
 }
 
 #[cfg(test)]

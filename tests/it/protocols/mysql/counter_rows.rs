@@ -5,6 +5,7 @@ use std::fs;
 use futures::future::join_all;
 
 use super::packets::Client;
+use crate::support::examples::{assert_prints, console_examples, read_section};
 use crate::support::protocols::{Server, suggested_commands};
 
 async fn start(options: &[&str], marks: &str) -> (Server, Client) {
@@ -33,41 +34,85 @@ async fn row_works_with_one_sequence_or_if_its_own_is_not_behind() {
 }
 
 #[tokio::test]
-async fn row_behind_another_of_its_names_fails_until_the_suggested_commands_run() {
+async fn row_behind_another_of_its_names_fails_until_its_own_is_advanced() {
     let marks = "t:low,3 low,10 Two,20 TWO,5 t,30 t:1,17 t:8,9 cached,50";
     let (server, mut client) = start(&[], marks).await;
     server.cli("sequence create t:cached --cache 100").await;
     server.cli("lease t:cached").await;
 
-    for (key, id) in [
-        ("'low'", 11),
-        ("'two'", 21),
-        ("1", 31),
-        ("'08'", 31),
-        ("'cached'", 51),
+    for (key, own, mark) in [
+        ("'low'", "t:low", 10),
+        ("'two'", "t:two", 20),
+        ("1", "t:1", 30),
+        ("'08'", "t:8", 30),
+        ("'cached'", "t:cached", 50),
     ] {
         let error = client.increment(key).await.unwrap_err();
-        for command in suggested_commands(&error) {
-            server.cli(command).await;
-        }
-        let next = client.increment(key).await.unwrap();
-        assert!(
-            next == id || key == "'cached'" && id < next,
-            "{next}: {error}"
-        );
+        let facts = format!("up to {mark}, which is ahead of {own};");
+        assert!(error.contains(&facts), "{error}");
+
+        fs::write(
+            server.path("own.csv"),
+            format!("sequence,at_least\n{own},{mark}"),
+        )
+        .unwrap();
+        server.cli("sequence import own.csv").await;
+
+        assert!(mark < client.increment(key).await.unwrap(), "{key}");
     }
+}
+
+// An advance would not last here, because another application keeps using the table's sequence.
+#[tokio::test]
+async fn conflict_of_a_row_names_the_flag_and_suggests_no_command() {
+    let (_server, mut client) = start(&[], "t:orders,20 orders,9000").await;
+
+    let error = client.increment("'orders'").await.unwrap_err();
+
+    assert!(error.contains("--mysql-exact-rows"), "{error}");
+    assert_eq!(suggested_commands(&error).next(), None);
+}
+
+#[tokio::test]
+async fn documented_separation_continues_a_row_above_all_its_ids_with_its_limit() {
+    let mut server = Server::start(&[]).await;
+    server
+        .cli("sequence create orders --start 41 --column integer")
+        .await;
+    let update = "UPDATE orders SET n = LAST_INSERT_ID(n + 1) WHERE shop = 7";
+    let mut client = Client::login(&server).await;
+    for id in 41..=45 {
+        assert_eq!(client.insert_id(update).await, Ok(id));
+    }
+
+    let url = format!("http://{}", server.address("api"));
+    let section = read_section(
+        "docs/operate/upgrade.md",
+        "Counter rows with fallback names",
+    );
+    for (command, output) in console_examples(section) {
+        assert_prints(&server.path(""), &url, &command, &output);
+    }
+    server.stop().await;
+    let server = server.start_again(&["--mysql-exact-rows", "orders"]).await;
+
+    server.cli("lease orders 100").await;
+    let mut client = Client::login(&server).await;
+    assert_eq!(client.insert_id(update).await, Ok(46));
+    let shown = server.cli("sequence show orders:7").await;
+    assert!(shown.contains("max_value  2147483647"), "{shown}");
 }
 
 #[tokio::test]
 async fn exact_rows_ignore_the_sequences_of_the_table_and_the_key() {
-    let marks = "t,40 t:1,17 acme,50 t:7,60 t:Zed,70";
+    let marks = "t,40 t:1,17 acme,50 t:7,60 t:007,5 t:Zed,70";
     let (_server, mut client) = start(&["--mysql-exact-rows", "other,t"], marks).await;
 
     for (key, id) in [
         ("1", 18),
         ("2", 1),
         ("'acme'", 1),
-        ("'007'", 1),
+        ("'007'", 6),
         ("'zed'", 71),
     ] {
         assert_eq!(client.increment(key).await, Ok(id), "{key}");
@@ -79,9 +124,8 @@ async fn padded_key_and_its_number_do_not_use_two_sequences() {
     let (server, mut client) = start(&[], "t:007,50 t:7,50").await;
 
     let error = client.increment("'007'").await.unwrap_err();
-    for command in suggested_commands(&error) {
-        server.cli(command).await;
-    }
+    assert!(error.contains("t:007 and t:7 both exist"), "{error}");
+    server.cli("sequence retire t:7").await;
 
     assert_eq!(client.increment("'007'").await, Ok(51));
     client.increment("7").await.unwrap_err();
@@ -109,4 +153,78 @@ async fn concurrent_first_updates_of_a_row_all_succeed() {
 
     ids.sort();
     assert_eq!(ids, (1..=8).map(Ok).collect::<Vec<_>>());
+}
+
+#[tokio::test]
+async fn row_that_was_imported_under_an_equal_key_is_not_created_again() {
+    let marks = "t:2026-03-09,50 t:7,50 t:0042,50 T:1.50,50";
+    for options in [&["--mysql-exact-rows", "t"][..], &[]] {
+        let (_server, mut client) = start(options, marks).await;
+
+        for key in ["'20260309'", "260309", "'2026-3-9'", "'007'", "42", "'1.5'"] {
+            match client.increment(key).await {
+                Ok(id) => assert!(50 < id, "{key} restarted at {id} with {options:?}"),
+                Err(error) => assert!(error.contains("was not created"), "{error}"),
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn distinct_keys_are_created() {
+    let marks = "t:1-11,50 t:7,50 other:8,50";
+    let (_server, mut client) = start(&["--mysql-exact-rows", "t"], marks).await;
+
+    for key in ["'11-1'", "70", "8"] {
+        assert_eq!(client.increment(key).await, Ok(1), "{key}");
+    }
+}
+
+#[tokio::test]
+async fn next_day_is_created_after_a_purge_that_covers_its_other_spellings() {
+    let marks = "t:20251231,50 t:20260101,50";
+    let (server, mut client) = start(&["--mysql-exact-rows", "t"], marks).await;
+
+    // This range includes t:2026-01-02 and t:020260102, which never existed.
+    server
+        .cli("sequence purge --prefix t: --before t:20260101 --yes")
+        .await;
+
+    assert_eq!(client.increment("20260102").await, Ok(1));
+}
+
+#[tokio::test]
+async fn similar_key_works_once_it_is_created_as_documented() {
+    let options = ["--auto-create-prefix=orders:*", "--mysql-exact-rows=orders"];
+    let (server, mut client) = start(&options, "orders:7,50").await;
+    let update = |key| format!("UPDATE orders SET n = LAST_INSERT_ID(n + 1) WHERE shop = {key}");
+    client.insert_id(&update("'007'")).await.unwrap_err();
+
+    let names = read_section("docs/guide/protocols.md", "Names");
+    let (similar, _) = names.split_once("### Name conflicts").unwrap();
+    let url = format!("http://{}", server.address("api"));
+    for (command, output) in console_examples(similar) {
+        assert_prints(&server.path(""), &url, &command, &output);
+    }
+
+    assert_eq!(client.insert_id(&update("'007'")).await, Ok(1));
+    assert_eq!(client.insert_id(&update("7")).await, Ok(51));
+}
+
+#[tokio::test]
+async fn table_that_was_imported_in_another_letter_case_is_not_created_again() {
+    let (_server, mut client) = start(&["--auto-create-prefix=Tick*"], "tickets,50").await;
+
+    for statement in [
+        "CREATE TABLE IF NOT EXISTS Tickets (id int AUTO_INCREMENT PRIMARY KEY)",
+        "CREATE SEQUENCE IF NOT EXISTS TICKETS",
+        "REPLACE INTO Tickets (stub) VALUES ('a')",
+    ] {
+        let error = client.insert_id(statement).await.unwrap_err();
+        assert!(error.contains("MySQL may treat it as tickets"), "{error}");
+    }
+
+    // Without a rule nothing would be created, so the table is just unknown.
+    let error = client.insert_id("REPLACE INTO TICKETS (stub) VALUES ('a')");
+    assert!(error.await.unwrap_err().contains("unknown_sequence"));
 }

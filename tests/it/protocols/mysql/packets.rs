@@ -94,8 +94,14 @@ impl Client {
     /// Increments the row of table `t` with this key. Returns an id below 251, or the error's message.
     pub(super) async fn increment(&mut self, key: &str) -> Result<u8, String> {
         let update = format!("UPDATE t SET n = LAST_INSERT_ID(n + 1) WHERE k = {key}");
-        match &self.command(QUERY, update).await.receive().await[..] {
+        self.insert_id(&update).await
+    }
+
+    /// Runs a statement. Returns an insert id below 251, or the error's message.
+    pub(super) async fn insert_id(&mut self, statement: &str) -> Result<u8, String> {
+        match &self.command(QUERY, statement).await.receive().await[..] {
             [0, 1, id, ..] => Ok(*id),
+            [0, ..] => panic!("{statement} succeeded without changing a row"),
             error => Err(String::from_utf8_lossy(&error[9..]).into_owned()),
         }
     }

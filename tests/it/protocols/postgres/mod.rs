@@ -2,3 +2,4 @@
 
 mod applications;
 mod messages;
+mod names;

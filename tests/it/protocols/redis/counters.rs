@@ -1,6 +1,6 @@
 //! The ways in which applications and frameworks name, start and increment a counter.
 
-use crate::support::protocols::{Server, address, suggested_commands, three_nodes};
+use crate::support::protocols::{Server, address, three_nodes};
 use crate::support::redis::Wire;
 use crate::support::timeouts::WAIT_TIMEOUT;
 
@@ -160,11 +160,14 @@ async fn all_spellings_of_a_key_reach_one_sequence_and_fail_if_there_are_two() {
         server.cli(&format!("sequence {command}")).await;
     }
 
-    // The first error retires one sequence, and the second advances the other.
-    for _ in 0..2 {
+    for (error, fix) in [
+        ("both exist", "retire public.carts"),
+        ("up to 499, which is ahead of carts", "advance carts 499"),
+    ] {
         wire.send("INCR carts\r\n").await;
-        let error = wire.reply().await;
-        server.cli(suggested_commands(&error).next().unwrap()).await;
+        let reply = wire.reply().await;
+        assert!(reply.contains(error), "{reply}");
+        server.cli(&format!("sequence {fix}")).await;
     }
 
     wire.expect(&[
@@ -207,13 +210,24 @@ async fn name_conflict_shows_a_mark_only_to_a_token_that_may_read_it() {
 
     for (name, scope, text) in [
         ("a", "lease:y", "(denied,"),
-        ("b", "lease:x", "x <mark of public.x>`"),
-        ("c", "read", "x 499`"),
+        ("b", "lease:x", "used public.x, which"),
+        ("c", "read", "used public.x up to 499, which"),
     ] {
         let token = server.create_token(name, &format!("--scope {scope}")).await;
         wire.expect(&[(&format!("AUTH {token}"), "+OK")]).await;
         wire.send("GET x\r\n").await;
         let error = wire.reply().await;
         assert!(error.contains(text), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn keys_that_a_database_could_confuse_are_separate_counters() {
+    let server = Server::start(&["--auto-create"]).await;
+    let mut wire = connect(&server).await;
+    let long = "k".repeat(63);
+
+    for key in ["t:7", "t:007", "T:7", &long, &format!("{long}2")] {
+        wire.expect(&[(&format!("INCR {key}"), ":1")]).await;
     }
 }

@@ -19,7 +19,7 @@ use crate::support::namespaces::enter_private_network;
 use crate::support::node::{
     Node, run_to_exit, serve_args, wait_until, wait_until_ready, with_args,
 };
-use crate::support::protocols::{address, suggested_commands};
+use crate::support::protocols::address;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// The address of node 1 in the cluster file of each fixture.
@@ -224,9 +224,11 @@ async fn counter_rows_return_their_next_ids_under_each_name() {
             // Release 0.3.0 used that other sequence.
             if query.contains("keyahead") {
                 let error = String::from_utf8(update().await.stderr).unwrap();
-                let command = suggested_commands(&error).next().unwrap();
-                let words: Vec<_> = command.split(' ').chain(["--url", &url]).collect();
-                assert_eq!(highwater(&words).exit, 0, "{error}");
+                let (_, facts) = error.split_once(" up to ").unwrap();
+                let (facts, _) = facts.split_once(';').unwrap();
+                let (mark, own) = facts.split_once(", which is ahead of ").unwrap();
+                let advance = ["sequence", "advance", own, mark, "--url", &url];
+                assert_eq!(highwater(&advance).exit, 0, "{error}");
             }
             let output = update().await;
             let (id, error) = (

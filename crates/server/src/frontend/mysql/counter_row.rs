@@ -2,7 +2,7 @@
 
 use super::error::Error;
 use super::value::{Operand, Value, parenthesized};
-use crate::frontend::session::{ClientSession, Spellings, sequence_name};
+use crate::frontend::session::{ClientSession, Row, Spellings, sequence_name};
 use crate::frontend::sql::Cursor;
 
 pub(super) const UPDATE_HINT: &str =
@@ -137,10 +137,17 @@ impl Increment {
         if session.has_exact_rows(table) {
             names = vec![own.clone()];
         }
-        let valid = names.iter().filter_map(|name| sequence_name(name).ok());
-        let row: Vec<_> = valid.collect();
-        let first = sequence_name(own).or_else(|invalid| row.first().cloned().ok_or(invalid))?;
-        Ok(Spellings { first, row })
+        // A fallback can be a valid name even if `table:key` is too long.
+        let mut valid = names.iter().filter_map(|name| sequence_name(name).ok());
+        let unpadded = match valid.next() {
+            Some(name) => name,
+            None => sequence_name(&own)?,
+        };
+        Ok(Spellings::Row(Row {
+            own: sequence_name(own).unwrap_or_else(|_| unpadded.clone()),
+            unpadded,
+            fallbacks: valid.collect(),
+        }))
     }
 }
 

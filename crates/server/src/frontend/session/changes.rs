@@ -26,7 +26,7 @@ impl ClientSession {
     ) -> Result<bool, Failure> {
         let request = self.request()?;
         let (service, context) = (&request.service, request.context());
-        let name = request.resolve(name).await?;
+        let name = request.resolve_to_create(name).await?;
         let result = if service.follows_rule(&name, settings, context.protocol) {
             Box::pin(service.create_by_rule(context, name.clone(), settings)).await
         } else {

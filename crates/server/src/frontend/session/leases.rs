@@ -11,7 +11,7 @@ use highwater_common::wire::ProblemCode;
 
 use super::{ClientSession, Failure, Request};
 use crate::service::bulk::Leases;
-use crate::service::{ChargedLease, Choice, Consistency, ServiceError, Spellings};
+use crate::service::{ChargedLease, Choice, Consistency, Creation, ServiceError, Spellings};
 use crate::table::{GrantPart, GrantParts, Refusal};
 
 /// The highest id that the clients of these protocols can represent.
@@ -64,7 +64,7 @@ impl Lease {
 
     /// Fails if the client would misread `range` and so use ids that it was not granted.
     fn check(&self, range: Range) -> Result<Range, Failure> {
-        let (name, increment) = (&self.sequence.first, range.increment().get());
+        let (name, increment) = (self.sequence.own(), range.increment().get());
         if self.reported == Reported::AsOneNumber && 1 < range.count() && increment != 1 {
             return Err(Failure::new(
                 ProblemCode::InvalidCount,
@@ -120,7 +120,7 @@ impl ClientSession {
     /// Leases one range of an existing time-based sequence. It never creates a sequence, because a
     /// counter's ids would be far below those that the client expects.
     pub(crate) async fn lease_time_based(&self, lease: &Lease) -> Result<Range, Failure> {
-        let (request, name) = (self.request()?, &lease.sequence.first);
+        let (request, name) = (self.request()?, lease.sequence.own());
         // This node's table may lack a recent creation, so only a linearizable read may reject.
         if (request.require_time_based(name, Consistency::Local).await).is_err() {
             (request.require_time_based(name, Consistency::Linearizable)).await?;
@@ -246,7 +246,7 @@ impl Request<'_> {
     async fn choose(&self, lease: &Lease) -> Result<Choice, Failure> {
         Ok(self
             .service
-            .resolve(self.context(), &lease.sequence)
+            .resolve(self.context(), &lease.sequence, Creation::ByRule)
             .await?)
     }
 

@@ -27,10 +27,12 @@ pub(crate) use self::connection::{COMMAND_BYTES_MAX, Connection};
 pub(crate) use self::failure::{Failure, quoted};
 pub(crate) use self::leases::{Lease, Reported};
 pub(crate) use self::listener::Listener;
-pub(crate) use crate::service::{Spellings, bulk};
+pub(crate) use crate::service::{Row, Spellings, bulk};
 
 use super::net::connections::ConnectionPermit;
-use crate::service::{Caller, Consistency, Permission, RequestContext, Service, ServiceError};
+use crate::service::{
+    Caller, Consistency, Creation, Permission, RequestContext, Service, ServiceError,
+};
 use crate::table::{Refusal, Sequence, TokenHash};
 use crate::telemetry::audit::{Event, RequestRecord};
 
@@ -65,9 +67,24 @@ impl Request<'_> {
         }
     }
 
+    /// Returns the sequence that a name stands for.
     async fn resolve(&self, name: &SequenceName) -> Result<SequenceName, Failure> {
+        self.resolve_with(name, Creation::Never).await
+    }
+
+    /// Returns the sequence that a name stands for, or fails if this listener must not create it.
+    async fn resolve_to_create(&self, name: &SequenceName) -> Result<SequenceName, Failure> {
+        self.resolve_with(name, Creation::Always).await
+    }
+
+    async fn resolve_with(
+        &self,
+        name: &SequenceName,
+        creation: Creation,
+    ) -> Result<SequenceName, Failure> {
         let spellings = name.clone().into();
-        Ok(self.service.resolve(self.context(), &spellings).await?.name)
+        let resolved = self.service.resolve(self.context(), &spellings, creation);
+        Ok(resolved.await?.name)
     }
 }
 

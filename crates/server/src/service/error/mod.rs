@@ -174,10 +174,7 @@ impl ServiceError {
                  ever leased from it",
             ),
             Self::UnsafePurge(error) => kind(ProblemCode::InvalidBody, error.hint()),
-            Self::NameConflict(_) => kind(
-                ProblemCode::InvalidName,
-                "to keep two counters apart instead, see docs/guide/protocols.md#name-conflicts",
-            ),
+            Self::NameConflict(conflict) => kind(ProblemCode::InvalidName, conflict.hint()),
             Self::At { error, .. } => error.kind(),
             Self::Starting | Self::NoCluster | Self::Initializing(_) => {
                 kind(ProblemCode::Starting, hint::WAIT_UNTIL_READY)

@@ -28,10 +28,13 @@ fn name(text: &str) -> SequenceName {
 }
 
 fn spellings(names: &[&str]) -> Spellings {
-    let row = names[1..].iter().copied().map(name).collect();
-    Spellings {
-        first: name(names[0]),
-        row,
+    match names {
+        [own, unpadded, fallbacks @ ..] => Spellings::Row(Row {
+            own: name(own),
+            unpadded: name(unpadded),
+            fallbacks: fallbacks.iter().copied().map(name).collect(),
+        }),
+        _ => Spellings::Named(name(names[0])),
     }
 }
 
@@ -52,7 +55,7 @@ enum Step {
     },
     Grant,
     Confirm,
-    /// Follows the errors' instructions until the counter works.
+    /// Merges the sequences that the errors name until the counter works.
     Fix,
 }
 
@@ -143,14 +146,8 @@ impl Cluster {
         if let Some(NameConflict::BothActive { other, .. }) = conflict(&self.table) {
             self.apply(Command::Retire { sequence: other });
         }
-        if let Some(NameConflict::Behind {
-            name,
-            is_active,
-            mark,
-            ..
-        }) = conflict(&self.table)
-        {
-            if !is_active {
+        if let Some(NameConflict::Behind { name, mark, .. }) = conflict(&self.table) {
+            if !is_active(&self.table, &name) {
                 self.create(name.clone());
             }
             self.apply(Command::Advance {

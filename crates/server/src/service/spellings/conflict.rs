@@ -1,0 +1,50 @@
+//! The errors for a counter whose name could repeat its ids.
+//!
+//! They suggest no command. The fix depends on whether the names are one counter, which only the
+//! operator knows, and neither an advance nor a creation can be undone.
+
+use highwater_common::sequence::SequenceName;
+
+/// The reason why a counter's sequence could repeat the counter's ids.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum NameConflict {
+    #[error("sequences {name} and {other} both exist, and this counter may have used either")]
+    BothActive {
+        name: SequenceName,
+        other: SequenceName,
+    },
+    #[error(
+        "this counter may have used {other}{}, which is ahead of {name}",
+        mark.map(|mark| format!(" up to {mark}")).unwrap_or_default()
+    )]
+    Behind {
+        name: SequenceName,
+        other: SequenceName,
+        /// `None` if the caller may not read the other sequence.
+        mark: Option<u64>,
+    },
+    #[error("sequence {name} was not created, because {database} may treat it as {other}")]
+    Lookalike {
+        name: SequenceName,
+        other: SequenceName,
+        database: &'static str,
+    },
+    #[error("this counter's sequence changed during the request")]
+    Changed,
+}
+
+impl NameConflict {
+    pub(crate) fn hint(&self) -> &'static str {
+        match self {
+            Self::BothActive { .. } | Self::Behind { .. } => {
+                "docs/guide/protocols.md#name-conflicts has the steps to merge one counter or to \
+                 separate two, which for MySQL rows end with --mysql-exact-rows"
+            }
+            Self::Lookalike { .. } => {
+                "if they are one counter, send the existing name; otherwise create the new one \
+                 with highwater sequence create, as in docs/guide/protocols.md#similar-names"
+            }
+            Self::Changed => "retry the request",
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Keeps a SQL listener from creating a name that its database could treat as an existing one.
+//!
+//! A database exports one spelling of a name, and the application may send another. Creating that
+//! one would restart the imported counter. Only the operator knows whether they are one counter, so
+//! the listener rejects the creation, and the HTTP API still allows it.
+//!
+//! The check looks up a bounded number of spellings, and only for a name that does not exist.
+
+mod row_key;
+
+use highwater_common::sequence::{SequenceName, source};
+
+use super::{NameConflict, Spellings, in_any_case};
+use crate::config::Protocol;
+use crate::table::Table;
+
+/// The length to which PostgreSQL truncates an identifier (`NAMEDATALEN - 1`).
+const POSTGRES_IDENTIFIER_BYTES: usize = 63;
+
+/// Returns the reason, if any, why this listener must not create `name` for the counter.
+pub(super) fn conflict(
+    table: &Table,
+    protocol: Protocol,
+    counter: &Spellings,
+    name: &SequenceName,
+) -> Option<NameConflict> {
+    if is_known(table, name) {
+        return None;
+    }
+    // The state machine rejects a purged name with its own error.
+    if table.is_purged(name) {
+        return None;
+    }
+    let (database, other) = match (protocol, counter) {
+        (Protocol::Postgres, _) => ("PostgreSQL", same_after_truncation(table, name)?),
+        (Protocol::Mysql, Spellings::Named(_)) => ("MySQL", in_another_case(table, name)?),
+        (Protocol::Mysql, Spellings::Row(row)) => ("MySQL", with_equal_key(table, &row.own)?),
+        _ => return None,
+    };
+    Some(NameConflict::Lookalike {
+        name: name.clone(),
+        other,
+        database,
+    })
+}
+
+/// Returns whether a sequence has this name, or had it before a restore.
+///
+/// A purged name does not count, because a purge also covers names that never existed. The range
+/// before `order:20260101` includes `order:2026-01-02`, which would block the next day's counter.
+fn is_known(table: &Table, name: &SequenceName) -> bool {
+    table.get(name).is_some() || table.restore_steps().floor(name).is_some()
+}
+
+/// Finds a name that differs only in letter case, which MySQL ignores in table names if
+/// `lower_case_table_names` is set.
+fn in_another_case(table: &Table, name: &SequenceName) -> Option<SequenceName> {
+    let mut spellings = in_any_case(table, name).into_iter();
+    spellings.find(|other| is_known(table, other))
+}
+
+/// Finds a row of the same table whose key is the same number, date or UUID.
+fn with_equal_key(table: &Table, row: &SequenceName) -> Option<SequenceName> {
+    let (table_name, key) = row.as_str().split_once(':')?;
+    let keys = row_key::equal_keys(key);
+    if keys.is_empty() {
+        return None;
+    }
+    for prefix in in_any_case(table, &format!("{table_name}:").parse().ok()?) {
+        let mut rows = keys
+            .iter()
+            .filter_map(|key| format!("{prefix}{key}").parse().ok());
+        if let Some(other) = rows.find(|other| is_known(table, other)) {
+            return Some(other);
+        }
+    }
+    None
+}
+
+/// Finds a name that is equal to `name` once PostgreSQL has truncated both.
+fn same_after_truncation(table: &Table, name: &SequenceName) -> Option<SequenceName> {
+    let text = name.as_str();
+    let (schema, object) = match text.split_once('.') {
+        Some((schema, object)) => (format!("{}.", truncated(schema)), object),
+        None => (String::new(), text),
+    };
+    let exported: SequenceName = format!("{schema}{}", truncated(object)).parse().ok()?;
+    let alias = source::alias(&exported);
+    for short in [exported].into_iter().chain(alias) {
+        if is_known(table, &short) {
+            return Some(short);
+        }
+        // The operator may have imported the name in full, as another client sends it.
+        if POSTGRES_IDENTIFIER_BYTES <= object.len()
+            && let Some((long, _)) = table.page(Some(&short), None).next()
+        {
+            return Some(long.clone());
+        }
+    }
+    None
+}
+
+fn truncated(identifier: &str) -> &str {
+    let start = identifier.get(..POSTGRES_IDENTIFIER_BYTES);
+    start.unwrap_or(identifier)
+}
