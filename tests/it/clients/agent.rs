@@ -285,6 +285,18 @@ const MALFORMED_LEASES: &[(&str, &str, &[&str], u16, &str)] = &[
 ];
 
 #[tokio::test]
+async fn empty_quoted_key_is_rejected() {
+    let directory = tempdir().unwrap();
+    let cluster = one_node(directory.path()).await;
+    let agent = Agent::for_cluster(&cluster).await;
+
+    let response = agent.post("p/leases", "", &["idempotency-key: \"\""]).await;
+
+    assert_eq!(response.status, 400);
+    assert_eq!(response.json()["code"], "invalid_key");
+}
+
+#[tokio::test]
 async fn malformed_leases_keep_the_responses_of_the_first_release() {
     let directory = tempdir().unwrap();
     let cluster = one_node(directory.path()).await;

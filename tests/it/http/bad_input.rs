@@ -518,6 +518,9 @@ async fn invalid_settings_marks_and_keys_are_rejected() {
                 .header(&format!("Idempotency-Key: {}", "k".repeat(256)))
                 .expect_error(400, "invalid_key", INVALID_KEY_DETAIL),
             lease("")
+                .header("Idempotency-Key: \"\"")
+                .expect_error(400, "invalid_key", INVALID_KEY_DETAIL),
+            lease("")
                 .header("Idempotency-Key: a")
                 .header("Idempotency-Key: b")
                 .expect_error(400, "invalid_key", INVALID_KEY_DETAIL),

@@ -41,9 +41,14 @@ impl IdempotencyKey {
     /// does not fit with them, and 0.1.0 never stored such a value.
     ///
     /// # Errors
-    /// [`IdempotencyKeyError`] if the value is not a valid key in either form.
+    /// [`IdempotencyKeyError`] if the value is the empty string in quotes, or is not a valid key in
+    /// either form.
     #[doc(hidden)]
     pub fn from_header(value: &str) -> Result<Self, IdempotencyKeyError> {
+        // A client sends this if its variable for the key is unset. All its requests would share it.
+        if value == "\"\"" {
+            return Err(IdempotencyKeyError);
+        }
         let unquoted = || unquote(value).ok_or(IdempotencyKeyError)?.parse::<Self>();
         value.parse::<Self>().or_else(|_too_long| unquoted())
     }
