@@ -3,6 +3,7 @@
 mod closing;
 mod fairness;
 mod mysql;
+mod positions;
 mod postgres;
 mod redis;
 mod segment;

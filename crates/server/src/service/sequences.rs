@@ -1,5 +1,5 @@
 //! Changes to sequences: create, alter, widen, retire, advance and import. Each requires the
-//! `admin` scope and supports a dry run.
+//! `admin` scope and supports a dry run, except for skipping cached ids.
 
 use highwater_common::sequence::{IdForm, SequenceName, Settings, TimeLayout};
 use highwater_common::wire::{IdempotencyKey, ProblemOutcome};
@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use super::error::unexpected_outcome;
 use super::idempotency::KeyText;
-use super::{Execution, RequestContext, Service, ServiceError};
+use super::{Execution, Permission, RequestContext, Service, ServiceError};
 use crate::batcher::SubmitError;
 use crate::table::{
     Changes, Command, ImportOutcome, ImportParts, KeyedReply, Outcome, RedoError, Refusal,
@@ -207,6 +207,44 @@ impl Service {
             id_form,
             execution,
         })
+    }
+
+    /// Advances a cached sequence to a value below its mark, which skips its windows if they hold an
+    /// id at or below `to`. The mark stays, even while a restore is pending.
+    ///
+    /// A lease can skip a window too. `permission` is therefore `Admin` or `Lease`, and a caller
+    /// without the `admin` scope pays for a window from its quotas.
+    pub(crate) async fn skip_cached(
+        &self,
+        context: RequestContext<'_>,
+        sequence: &SequenceName,
+        to: u64,
+        permission: Permission,
+    ) -> Result<(), ServiceError> {
+        let caller = context.caller;
+        let found = self.consensus.tables().with_table(|table| {
+            let found = table.get(sequence)?;
+            Some((found.high?, found.settings.cache()))
+        });
+        // The name may have resolved to another sequence since the caller read its mark.
+        let Some((_, cache)) = found.filter(|(high, _)| to <= *high) else {
+            return Err(ServiceError::Refused(Refusal::WindowClosed));
+        };
+        if permission == Permission::Admin || caller.check(Permission::Admin).is_ok() {
+            self.authorize_change(context).await?;
+        } else {
+            caller.check_sequence(Permission::Lease, sequence)?;
+            if !(caller.charge_discarded(cache) && self.quotas.charge_discarded(sequence, cache)) {
+                return Err(ServiceError::Refused(Refusal::WindowClosed));
+            }
+        }
+        let sequence = sequence.clone();
+        let advance = Command::Advance { sequence, to };
+        match self.change(advance, context).await? {
+            Outcome::Advanced { .. } => Ok(()),
+            Outcome::Refused(refusal) => Err(ServiceError::Refused(refusal)),
+            _ => Err(unexpected_outcome()),
+        }
     }
 
     /// Imports the high-water marks of external counters. Returns one result per part, in order.

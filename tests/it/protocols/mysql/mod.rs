@@ -1,4 +1,4 @@
 //! The MySQL front end.
 
 mod counter_rows;
-mod packets;
+pub(super) mod packets;

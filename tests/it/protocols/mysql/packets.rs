@@ -21,7 +21,7 @@ const RESET_CONNECTION: u8 = 0x1f;
 /// The body that executes statement 1 without parameters.
 const FIRST_STATEMENT: [u8; 9] = [1, 0, 0, 0, 0, 1, 0, 0, 0];
 
-pub(super) struct Client(TcpStream);
+pub(crate) struct Client(TcpStream);
 
 impl Client {
     async fn connect(server: &Server) -> Self {
@@ -37,7 +37,11 @@ impl Client {
     }
 
     pub(super) async fn login(server: &Server) -> Self {
-        let mut client = Self::connect(server).await;
+        Self::login_at(server.address("mysql")).await
+    }
+
+    pub(crate) async fn login_at(address: SocketAddr) -> Self {
+        let mut client = Self::connect_to(address).await;
         client.send_handshake().await;
         assert_eq!(client.receive().await[0], 0);
         client
@@ -101,7 +105,7 @@ impl Client {
     }
 
     /// Sends a `SELECT` of one column, and returns its row.
-    async fn row(&mut self, query: &str) -> Vec<u8> {
+    pub(crate) async fn row(&mut self, query: &str) -> Vec<u8> {
         assert_eq!(self.command(QUERY, query).await.receive().await, [1]);
         let _column_and_eof = (self.receive().await, self.receive().await);
         let row = self.receive().await;

@@ -86,7 +86,7 @@ async fn rejected_query_leases_nothing() {
     .await;
 
     for (sql, state) in [
-        ("SELECT setval('c', 50)", "22003"),
+        ("SELECT setval('c', 0)", "22003"),
         ("SELECT nextval('s'); DELETE FROM t", "0A000"),
         ("SELECT nextval('s'), nextval('missing')", "42P01"),
         ("SELECT currval('s'), nextval('s')", "55000"),

@@ -100,6 +100,28 @@ async fn login_needs_tls_and_a_valid_token() {
 }
 
 #[tokio::test]
+async fn lease_scope_skips_cached_ids_but_cannot_raise_the_mark() {
+    let server = Server::start_secure(&[]).await;
+    server.cli("sequence create s --cache 1000").await;
+    server.cli("next s").await;
+    let token = server.create_token("app", "--scope lease:s").await;
+    let reader = server.create_token("reader", "--scope read").await;
+    let quota = "--scope lease:s --ids-per-second 1";
+    let limited = server.create_token("limited", quota).await;
+    let mut limited = Console::open(&arguments(&server, Some(&limited)));
+    let mut console = Console::open(&arguments(&server, Some(&token)));
+    let mut read_only = Console::open(&arguments(&server, Some(&reader)));
+
+    assert_eq!(read_only.run("DO SETVAL(s, 500)").await, "error 1142");
+    assert!(limited.run("DO SETVAL(s, 500)").await.starts_with("error"));
+    assert_eq!(console.run("DO SETVAL(s, 1001)").await, "error 1142");
+    assert_eq!(console.run("DO SETVAL(s, 1)").await, "0 rows, id 0");
+    assert_eq!(server.cli("next s").await, "2");
+    assert_eq!(console.run("DO SETVAL(s, 500)").await, "0 rows, id 0");
+    assert_eq!(server.cli("next s").await, "1001");
+}
+
+#[tokio::test]
 async fn scopes_and_revocation_apply_to_an_open_connection() {
     let server = Server::start_secure(&[]).await;
     server.cli("sequence create Tickets64").await;

@@ -9,7 +9,8 @@ use highwater_common::wire::ProblemCode;
 use super::command::{Command, CounterCommand, Key, SUPPORTED};
 use super::reply::{Error, Reply};
 use super::script::check_no_failed_script;
-use crate::frontend::session::{ClientSession, Failure, starting_above};
+use crate::frontend::session::{ClientSession, Failure, Permission, starting_above};
+use crate::table::Sequence;
 
 async fn execute(session: &ClientSession, command: CounterCommand) -> Result<Reply, Failure> {
     let as_text = |value: Option<i128>| value.map_or(Reply::Null, Reply::text);
@@ -81,13 +82,13 @@ pub(super) fn check_expiry(session: &ClientSession, name: &SequenceName) -> Resu
 
 /// Returns the value of a counter. A retired sequence keeps its value, so `SETNX` cannot revive it.
 async fn value(session: &ClientSession, name: &SequenceName) -> Result<Option<i128>, Failure> {
-    Ok(session.get(name).await?.map(|found| {
-        let before_start = i128::from(found.settings.start()) - 1;
-        found
-            .high
-            .map_or(before_start, i128::from)
-            .max(before_start)
-    }))
+    Ok(session.get(name).await?.as_ref().map(value_of))
+}
+
+fn value_of(found: &Sequence) -> i128 {
+    let before_start = i128::from(found.settings.start()) - 1;
+    let high = found.high.map_or(before_start, i128::from);
+    high.max(before_start)
 }
 
 async fn read(session: &ClientSession, key: &Key) -> Result<Option<i128>, Failure> {
@@ -105,29 +106,32 @@ async fn read_each(session: &ClientSession, keys: &[Key]) -> Result<Vec<Option<i
     Ok(values)
 }
 
-/// Raises a counter to `to`, or creates it there. Fails if it is higher, because the client would
-/// otherwise assume that the counter went back.
+/// Raises a counter to `to`, or creates it there. Fails if it is known to be higher, because the
+/// client would otherwise assume that the counter went back.
 async fn set(session: &ClientSession, name: &SequenceName, to: u64) -> Result<(), Failure> {
-    let check = |current: Option<i128>| match current {
-        Some(current) if i128::from(to) < current => Err(Failure::new(
+    let backward = |current: i128| {
+        Failure::new(
             ProblemCode::BelowGranted,
             format!("cannot set {name} to {to}, because it is at {current}"),
             "a sequence only moves forward",
-        )),
-        _ => Ok(()),
+        )
     };
-    let mut current = value(session, name).await?;
+    let mut found = session.get(name).await?;
     check_no_failed_script(session, name)?;
-    if current.is_none() {
+    if found.is_none() {
         if create(session, name, to).await? {
             return Ok(());
         }
-        current = value(session, name).await?;
+        found = session.get(name).await?;
     }
-    check(current)?;
-    // If the mark has passed `to` since the read, the advance may still have closed a window.
-    let previous = session.advance(name, to).await?.previous;
-    check(previous.map(i128::from)).map_err(Failure::after_lease)
+    let found = found.ok_or_else(|| Failure::unknown_sequence(name))?;
+    if to.saturating_add(1) < found.settings.start() {
+        return Err(backward(value_of(&found)));
+    }
+    let higher = session.set_position(name, &found, to, Permission::Admin);
+    higher
+        .await?
+        .map_or(Ok(()), |mark| Err(backward(mark.into())))
 }
 
 /// Returns whether this call created the counter. It reads first, so that a token that only leases

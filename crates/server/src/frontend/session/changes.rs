@@ -1,12 +1,12 @@
 //! Changes to sequences. Each is recorded in the audit log, and needs the `admin` scope unless it
-//! creates a name that a lease could create too.
+//! creates a name or skips ids that a lease could create or skip too.
 
 use highwater_common::sequence::{SequenceName, Settings};
 use highwater_common::wire::ProblemCode;
 
 use super::{ClientSession, Failure, Request};
 use crate::frontend::net::Audience;
-use crate::service::{Advance, Advanced, Alter, DryRun, ServiceError};
+use crate::service::{Advance, Advanced, Alter, DryRun, Permission, ServiceError};
 use crate::table::{Changes, Sequence};
 use crate::telemetry::audit::{Event, RequestRecord};
 
@@ -69,9 +69,49 @@ impl ClientSession {
         request.audited(&format!("retire {name}"), result)
     }
 
-    /// Raises the high-water mark to at least `to`. If the mark is already higher, this changes
-    /// nothing, and the result shows it.
-    pub(crate) async fn advance(&self, name: &SequenceName, to: u64) -> Result<Advanced, Failure> {
+    /// Ensures that no later id is `to` or lower. Returns the mark, and changes nothing, if the
+    /// sequence is known to be past `to`.
+    ///
+    /// `found` must come from a linearizable read. Raising the mark needs the `admin` scope, and
+    /// skipping cached ids below it needs `skip_permission`.
+    pub(crate) async fn set_position(
+        &self,
+        name: &SequenceName,
+        found: &Sequence,
+        to: u64,
+        skip_permission: Permission,
+    ) -> Result<Option<u64>, Failure> {
+        // Only the leader knows which ids below the mark of a cached sequence are still free.
+        let may_be_cached = 0 < found.settings.cache() && found.settings.start() <= to;
+        let mark = if found.retired || found.high <= Some(to) {
+            self.advance(name, to).await?.previous
+        } else if may_be_cached {
+            self.skip_cached(name, to, skip_permission).await?;
+            return Ok(None);
+        } else {
+            found.high
+        };
+        Ok(mark.filter(|&mark| to < mark && !may_be_cached))
+    }
+
+    async fn skip_cached(
+        &self,
+        name: &SequenceName,
+        to: u64,
+        permission: Permission,
+    ) -> Result<(), Failure> {
+        let request = self.request()?;
+        if permission == Permission::Admin {
+            self.check_audience()?;
+        }
+        let name = request.resolve(name).await?;
+        let service = &request.service;
+        let result = Box::pin(service.skip_cached(request.context(), &name, to, permission)).await;
+        request.audited(&format!("advance {name} to={to}"), result)
+    }
+
+    /// Raises the high-water mark to at least `to`.
+    async fn advance(&self, name: &SequenceName, to: u64) -> Result<Advanced, Failure> {
         let (request, name) = self.change_request(name).await?;
         let (service, context) = (&request.service, request.context());
         let advance = Advance {

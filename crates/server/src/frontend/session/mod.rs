@@ -27,10 +27,10 @@ pub(crate) use self::connection::{COMMAND_BYTES_MAX, Connection};
 pub(crate) use self::failure::{Failure, quoted};
 pub(crate) use self::leases::{Lease, Reported};
 pub(crate) use self::listener::Listener;
-pub(crate) use crate::service::{Spellings, bulk};
+pub(crate) use crate::service::{Permission, Spellings, bulk};
 
 use super::net::connections::ConnectionPermit;
-use crate::service::{Caller, Consistency, Permission, RequestContext, Service, ServiceError};
+use crate::service::{Caller, Consistency, RequestContext, Service, ServiceError};
 use crate::table::{Refusal, Sequence, TokenHash};
 use crate::telemetry::audit::{Event, RequestRecord};
 

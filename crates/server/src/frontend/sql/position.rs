@@ -6,7 +6,7 @@
 
 use highwater_common::sequence::{SequenceName, Settings};
 
-use crate::frontend::session::{ClientSession, Failure, starting_above};
+use crate::frontend::session::{ClientSession, Failure, Permission, starting_above};
 
 /// The value to which a statement sets a sequence.
 #[derive(Debug, Clone, Copy)]
@@ -32,12 +32,13 @@ impl Position {
         Some(Self { mark, is_used })
     }
 
-    /// Raises the sequence's mark, or creates the sequence if a rule covers it. Returns the mark if
-    /// it is already past this position.
+    /// Moves the sequence as [`ClientSession::set_position`] does, or creates it if a rule covers it.
+    /// Returns the mark if the sequence is known to be past this position.
     pub(crate) async fn set(
         self,
         session: &ClientSession,
         name: &SequenceName,
+        skip_permission: Permission,
     ) -> Result<Option<u64>, Failure> {
         let mut found = session.get(name).await?;
         if let (None, Some(rule)) = (&found, session.rule(name)) {
@@ -50,12 +51,9 @@ impl Position {
         // The increment is unknown without the sequence, so this must not advance one that is new.
         let found = found.ok_or_else(|| Failure::unknown_sequence(name))?;
         let to = self.mark_in(found.settings);
-        let past = |high: Option<u64>| high.filter(|&high| to < high);
-        // An advance into a cache's window would discard the rest of the window.
-        if !found.retired && past(found.high).is_some() {
-            return Ok(found.high);
-        }
-        Ok(past(session.advance(name, to).await?.previous))
+        session
+            .set_position(name, &found, to, skip_permission)
+            .await
     }
 
     fn mark_in(self, settings: Settings) -> u64 {
