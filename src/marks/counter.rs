@@ -120,6 +120,9 @@ impl Counter {
             // below the next value, as Hibernate's pooled optimizer does.
             mark = stored.saturating_add((start - stored).rem_euclid(increment));
         }
+        let last_value = mark - (mark - start).rem_euclid(increment);
+        let in_next_block = (last_value.max(0) < stored)
+            .then(|| Warning::InNextBlock(sequence.clone(), self.stored));
         // Ids become JSON strings above the default limit, so it stays unless they have reached it.
         let default = i128::from(NUMBER_SAFE_MAX);
         let limit = if mark < default {
@@ -149,7 +152,10 @@ impl Counter {
             sequence,
             body,
             origin,
-            warnings: wide.into_iter().chain(unnamed).chain(behind).collect(),
+            warnings: [wide, unnamed, behind, in_next_block]
+                .into_iter()
+                .flatten()
+                .collect(),
         })
     }
 }

@@ -65,6 +65,15 @@ pub(crate) struct Mark {
 }
 
 impl Mark {
+    /// Returns whether the sequence continues with the value that its source would return next.
+    pub(crate) fn follows_source(&self) -> bool {
+        match self.origin {
+            Origin::List => false,
+            Origin::Counter => self.body.increment.is_some(),
+            Origin::LastValue => true,
+        }
+    }
+
     /// Returns the name and the floor for a restore. `settings` looks up a sequence in the backup,
     /// which supplies the increment that a last value lacks.
     pub(crate) fn into_floor(

@@ -4,6 +4,7 @@
 use highwater_client::Consistency;
 use highwater_common::wire::SequenceBody;
 
+use super::blocks::{self, Values};
 use super::tables::describe_advance;
 use super::{Change, confirmation};
 use crate::cli::args::block_on;
@@ -29,8 +30,22 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<(), CliError> {
     }
     let client = change.connect.client()?;
     let changes = client.changes(change.run());
-    let advanced = change.with_context(block_on(changes.advance(&change.sequence, args.to))?)?;
+    let name = &change.sequence;
+    let advance = block_on(async {
+        let advanced = changes.advance(name, args.to).await?;
+        // The advance has succeeded, so a failed read only omits the note.
+        let found = client
+            .reads(Consistency::Linearizable)
+            .sequence(name)
+            .await
+            .ok();
+        Ok((advanced, found))
+    });
+    let (advanced, found) = change.with_context(advance?)?;
     change.note_dry_run(output);
+    if found.is_some_and(|found| Values::of(&found, advanced.high).overlap(args.to)) {
+        blocks::note([name], output);
+    }
     output.data(describe_advance(&advanced, change.run()), &advanced)
 }
 

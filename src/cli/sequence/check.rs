@@ -1,6 +1,7 @@
 //! `highwater sequence check`: verifies that each sequence's high-water mark covers the ids that a
 //! database already holds, or that a running counter is within its margin.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use highwater_client::{Client, ClientError};
@@ -12,7 +13,9 @@ use super::super::args::{Connect, block_on};
 use super::super::error::{CliError, Exit};
 use super::super::mark_files::{Dumps, FORMATS, read};
 use super::super::output::{Output, Table, or_dash};
-use super::existing::{self, is_covered};
+use super::blocks::{self, Values};
+use super::existing::{self, Existing, is_covered};
+use super::list_names;
 use super::margin::{self, Margin};
 use super::targets::resolve;
 use crate::marks::Mark;
@@ -84,6 +87,9 @@ async fn check(
     {
         output.note(MARGIN_NOTE);
     }
+    if !args.margin {
+        warn_of_covered_ids(&marks, &existing, output);
+    }
     for mark in marks {
         let found = existing.get(&mark.sequence);
         let finding = match found {
@@ -114,6 +120,35 @@ async fn check(
         findings,
         margins,
     })
+}
+
+/// Names the sequences whose clients can receive a listed id again, although the mark covers it.
+fn warn_of_covered_ids(marks: &[Mark], existing: &Existing, output: &Output) {
+    let mut cached = BTreeSet::new();
+    let mut overlapping = BTreeSet::new();
+    for mark in marks {
+        let Some(found) = existing.get(&mark.sequence) else {
+            continue;
+        };
+        if found.retired || !is_covered(mark.body.at_least, found) {
+            continue;
+        }
+        let value = mark.body.at_least.get().unwrap_or(u64::MAX);
+        if 0 < found.cache && found.start.get() <= Some(value) {
+            cached.insert(&mark.sequence);
+        }
+        if !mark.follows_source() && Values::of(found, found.high).overlap(value) {
+            overlapping.insert(&mark.sequence);
+        }
+    }
+    if !cached.is_empty() {
+        output.note(format_args!(
+            "warning: a cache can still grant ids below the mark of {}; if the listed ids did not \
+             come from Highwater, import this list",
+            list_names(&cached)
+        ));
+    }
+    blocks::note(overlapping, output);
 }
 
 async fn is_purged(client: &Client, name: &SequenceName) -> Result<bool, CliError> {

@@ -18,6 +18,7 @@ use super::super::error::{CliError, Exit, problem_exit};
 use super::super::mark_files::{Dumps, FORMATS, PROGRESS_INTERVAL, read};
 use super::super::output::{Format, Output, format_duration};
 use super::DRY_RUN_NOTE;
+use super::blocks::{self, Values};
 use super::existing::{self, Existing, is_covered};
 use super::margin::{self, Margin};
 use super::targets::{resolve, without_settings};
@@ -99,6 +100,9 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
                 output.note(format_args!("{}: warning: {warning}", mark.location));
             }
         }
+        let lines = marks.iter().zip(&results);
+        let overlapping = lines.filter(|(mark, imported)| overlaps(mark, imported, &existing));
+        blocks::note(overlapping.map(|(mark, _)| &mark.sequence), output);
         Ok::<_, CliError>((marks, results))
     })??;
     if run == Run::Dry {
@@ -187,6 +191,18 @@ fn merge_new_names(marks: &mut [Mark], existing: &Existing) {
     }
 }
 
+/// Returns whether the sequence's next block has an id that the line covers.
+fn overlaps(mark: &Mark, imported: &ImportedBody, existing: &Existing) -> bool {
+    if imported.high.is_none() || mark.follows_source() {
+        return false;
+    }
+    let values = match existing.get(&mark.sequence) {
+        Some(found) => Values::of(found, imported.high),
+        None => Values::of_new(&mark.body, imported.high),
+    };
+    values.overlap(mark.body.at_least.get().unwrap_or(u64::MAX))
+}
+
 /// Returns a warning if a name stays below the mark, or its sequence moves far ahead of the clock.
 /// A prefix rule can create a missing sequence, and an operator can revive a retired one.
 fn warning(mark: &Mark, imported: &ImportedBody, existing: &Existing) -> Option<String> {
@@ -204,8 +220,8 @@ fn warning(mark: &Mark, imported: &ImportedBody, existing: &Existing) -> Option<
     let lead_ms = layout.lead_ms(at_least.get(), clock::unix_ms());
     let lead = format_duration(lead_ms / 1_000);
     (SUSPICIOUS_LEAD_MS < lead_ms).then_some(format!(
-        "the mark of {name} is {lead} ahead of the clock; if the generator's layout is not \
-         {layout}, retire the sequence and create it again with the right --time"
+        "the mark of {name} is {lead} ahead of the clock; check that the generator's layout is \
+         {layout} (see docs/guide/migrate.md#snowflake-generators)"
     ))
 }
 

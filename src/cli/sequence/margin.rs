@@ -13,9 +13,7 @@ use crate::cli::error::CliError;
 use crate::cli::output::{Table, or_dash};
 use crate::marks::Mark;
 
-const EXISTS_HINT: &str = "a margin cannot grow, so watch an existing one with `highwater sequence \
-    check --margin`; if no client has used the sequence, retire it, and create it again with the \
-    list's settings and a --start above";
+const EXISTS_HINT: &str = "a margin must precede the sequence's first id, and cannot grow; see docs/reference/import.md#margins";
 const TOO_LARGE_HINT: &str = "use a smaller margin for this sequence, or widen its column";
 
 /// An old counter's position in its margin.
@@ -64,7 +62,7 @@ pub(super) fn reserve(
     let start = if let Some(found) = found {
         if value(found.start) <= end {
             let why = format!("it exists, and may have granted ids from {}", found.start);
-            return reject(why, &format!("{EXISTS_HINT} {end}"));
+            return reject(why, EXISTS_HINT);
         }
         // The cluster rejects a listed start that is out of step with the sequence.
         let step = |start| value(start).checked_rem(value(found.increment));

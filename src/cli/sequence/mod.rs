@@ -2,6 +2,7 @@
 
 mod advance;
 mod alter;
+mod blocks;
 mod check;
 mod column;
 pub(super) mod confirmation;
@@ -13,13 +14,14 @@ mod tables;
 mod targets;
 pub(super) mod time;
 
+use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
 use clap::Subcommand;
 use highwater_client::{ChangeStatus, Client, ClientError, Consistency, ListQuery, Reads, Run};
 use highwater_common::sequence::{SequenceName, TimeLayout};
 use highwater_common::wire::{
-    ColumnType, CreateBody, Number, SequenceStatusBody, SequenceStatusesBody,
+    ColumnType, CreateBody, Number, SequenceBody, SequenceStatusBody, SequenceStatusesBody,
 };
 
 use super::args::{Connect, block_on};
@@ -74,7 +76,8 @@ Examples:
   highwater sequence advance photos 5000     # the next id is 5001
   highwater sequence advance photos 5000 --dry-run
 
-The high-water mark never decreases. A value at or below it has no effect.
+The high-water mark never decreases. A value at or below it skips only cached
+ids. Clients keep the ids that they have already leased.
 
 On a terminal, an advance that would use up more than half of the remaining ids
 asks for confirmation. If you decline, the exit code is 2.";
@@ -90,6 +93,10 @@ twice is not an error.";
 
 /// The note that precedes the result of a dry run.
 const DRY_RUN_NOTE: &str = "dry run: nothing was changed";
+
+/// The number of sequences that a note names. It counts the others.
+/// Test: `block_note_counts_the_names_beyond_its_limit`.
+const NOTE_NAMES_MAX: usize = 20;
 
 /// The largest page size that nodes accept.
 const PAGE_MAX: NonZeroU32 = match NonZeroU32::new(1_000) {
@@ -255,7 +262,31 @@ fn create(args: &Create, output: &Output) -> Result<(), CliError> {
              created it"
         ),
     };
-    args.change.print_result(output, text, &created)
+    args.change.print_result(output, text, &created)?;
+    if change != ChangeStatus::NotNeeded && first_block_overlaps(&created) {
+        blocks::note([sequence], output);
+    }
+    Ok(())
+}
+
+/// Returns whether a new sequence's first block has ids from before its creation.
+fn first_block_overlaps(created: &SequenceBody) -> bool {
+    let start = created.start.get().unwrap_or(0);
+    // A start within the first increment only selects the remainder of the ids.
+    let skips_values = created.increment.get() < Some(start);
+    let below_start = if skips_values { start - 1 } else { 0 };
+    let high = created.high.and_then(Number::get).unwrap_or(0);
+    blocks::Values::of(created, created.high).overlap(high.max(below_start))
+}
+
+/// Joins the names for a note.
+fn list_names(names: &BTreeSet<&SequenceName>) -> String {
+    let listed = names.iter().take(NOTE_NAMES_MAX).map(|name| name.as_str());
+    let listed = Vec::from_iter(listed).join(", ");
+    match names.len().saturating_sub(NOTE_NAMES_MAX) {
+        0 => listed,
+        more => format!("{listed} and {more} more"),
+    }
 }
 
 fn show(args: &Show, output: &Output) -> Result<(), CliError> {

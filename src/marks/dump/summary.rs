@@ -8,8 +8,8 @@ use super::super::{List, Origin, Purpose};
 use super::objects::{Kind, Object, Source, TableColumn};
 
 const NO_DEFINITIONS: &str = "the dump does not define its sequences, as with --data-only, so a \
-    new sequence gets increment 1; if the source has a larger one, ids can repeat: retire such a \
-    sequence, create it with its increment, and import a dump with the schema";
+    new sequence gets increment 1; if the source has a larger one, ids can repeat, so import a dump \
+    with the schema";
 /// Parts of the names that applications give to their own counter tables and columns.
 const COUNTER_WORDS: [&str; 6] = ["seq", "counter", "next", "last", "max", "current"];
 /// Maximum number of levels of partitions or inheritance that are followed, which ends a cycle.

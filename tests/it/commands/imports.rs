@@ -1,4 +1,5 @@
-//! Imports that leave a margin, fail in part, or are ahead of the clock.
+//! Imports that leave a margin, fail in part or are ahead of the clock, and the notes on blocks and
+//! caches.
 
 use std::path::Path;
 use std::time::UNIX_EPOCH;
@@ -8,7 +9,9 @@ use tempfile::TempDir;
 
 use super::lists::backup;
 use crate::support::cli::{CliOutput, highwater, highwater_with_stdin};
-use crate::support::node::{Node, serve_args, wait_until_ready};
+use crate::support::node::{Node, serve_args, wait_until_ready, with_args};
+use crate::support::protocols::address;
+use crate::support::redis::Wire;
 
 struct Fixture {
     url: String,
@@ -196,4 +199,84 @@ async fn rehearsal_warns_of_a_mark_far_ahead_of_the_clock() {
 
     assert!(warns(now), "the generator counts from 1970");
     assert!(!warns(now + 30_000 - 1_288_834_974_657));
+}
+
+const BLOCK_NOTE: &str = "protocols.md#blocks-in-sql";
+
+#[tokio::test]
+async fn commands_note_a_next_block_that_overlaps_their_value() {
+    let node = Fixture::start().await;
+    let notes = |words: &str, input: &str| node.run(words, input, 0).err.contains(BLOCK_NOTE);
+    let dump = |stored: u64| {
+        format!(
+            "CREATE SEQUENCE d INCREMENT 50; CREATE TABLE t (id int DEFAULT nextval('d'));
+             INSERT INTO t VALUES ({stored}); SELECT setval('d', 101);"
+        )
+    };
+    let new = "sequence,at_least,increment\nq,1000,50";
+
+    assert!(!notes("sequence create p --increment 50", ""));
+    assert!(notes("sequence import - --dry-run", &list(1_000)));
+    assert!(notes("sequence import -", &list(1_000)));
+    assert!(notes("sequence check -", &list(1_000)));
+    assert!(notes("sequence import -", new));
+    assert!(notes("sequence advance p 2000", ""));
+    assert!(notes("sequence create r --start 1001 --increment 50", ""));
+    assert!(notes("sequence import - --dry-run", &dump(120)));
+    node.run("sequence retire p", "", 0);
+    assert!(notes("sequence create p --increment 50", ""));
+
+    assert!(!notes("sequence advance p 2001", ""));
+    assert!(!notes("sequence check -", &list(2_000)));
+    assert!(!notes("sequence import - --dry-run", &dump(101)));
+    assert!(!notes("sequence create even --start 2 --increment 2", ""));
+    assert!(!notes("sequence create plain --start 1001", ""));
+    assert!(!notes("sequence advance plain 2000", ""));
+    assert_eq!([node.next("p"), node.next("q")], [2_051, 1_001]);
+}
+
+#[tokio::test]
+async fn block_note_counts_the_names_beyond_its_limit() {
+    let node = Fixture::start().await;
+    let rows = Vec::from_iter((10..32).map(|number| format!("s{number},1000,50")));
+    let marks = format!("sequence,at_least,increment\n{}", rows.join("\n"));
+
+    let notes = node.run("sequence import -", &marks, 0).err;
+
+    assert!(notes.contains("s28, s29 and 2 more;"), "{notes}");
+}
+
+#[tokio::test]
+async fn check_warns_of_a_cache_and_the_suggested_import_skips_it() {
+    let node = Fixture::start().await;
+    node.run("sequence create p --cache 1000", "", 0);
+    assert_eq!(node.next("p"), 1);
+
+    let checked = node.run("sequence check -", &list(500), 0);
+
+    assert!(checked.err.contains("import this list"), "{}", checked.err);
+    node.run("sequence import -", &list(500), 0);
+    assert_eq!(node.next("p"), 1_001);
+}
+
+#[tokio::test]
+async fn set_below_a_cached_mark_skips_no_restore_advance() {
+    let directory = tempfile::tempdir().unwrap();
+    let data_dir = directory.path().join("node");
+    let backup = backup(directory.path()).await;
+    let target = format!("--data-dir={}", data_dir.display());
+    let stopped = "--old-cluster-is-stopped";
+    highwater(&["restore", &backup, &target, "--advance-by=100000", stopped]);
+    let arguments = with_args(serve_args(&data_dir), &["--redis-listen=127.0.0.1:0"]);
+    let _node = Node::start(&directory.path().join("node.log"), arguments);
+    let url = wait_until_ready(&data_dir).await;
+    highwater(&["sequence", "create", "p", "--cache=1000", "--url", &url]);
+    let mut redis = Wire::connect(address(&data_dir, "redis")).await;
+
+    let exchanges = [
+        ("INCR p", ":100001"),
+        ("SET p 100001", "+OK"),
+        ("INCR p", ":100002"),
+    ];
+    redis.expect(&exchanges).await;
 }
