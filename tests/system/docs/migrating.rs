@@ -4,8 +4,8 @@
 mod margin;
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::Path;
+use std::{env, fs};
 
 use tempfile::TempDir;
 use tokio::process::Command;
@@ -109,6 +109,7 @@ impl Recipe {
         let (binary, clients) = (env!("CARGO_BIN_EXE_highwater"), &self.clients);
         let script = format!("exec 2>&1\nhighwater() {{ {binary} \"$@\"; }}\n{clients}\n{command}");
         let mut shell = Command::new("sh");
+        shell.env_clear().env("PATH", env::var_os("PATH").unwrap());
         shell.args(["-c", &script]).env("HIGHWATER_URL", &self.url);
         shell.env("no_proxy", "127.0.0.1");
         shell.current_dir(self.directory.path()).kill_on_drop(true);
@@ -952,5 +953,25 @@ async fn application_import_fails_if_old_role_can_still_insert() {
 
     assert!(error.contains("is NULL or empty"), "{error}");
     recipe.assert_nothing_imported().await;
+    server.stop_postgres().await;
+}
+
+#[tokio::test]
+async fn application_check_finds_an_id_of_a_forgotten_writer() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = postgres_with_old_app(directory.path()).await;
+    let recipe = shop(&server, APPLICATION, PHOTOS).await;
+    recipe.cut_over().await.unwrap();
+    let (check, _) = recipe.commands.last().unwrap();
+
+    server
+        .run("shop", "INSERT INTO photos VALUES (43020)")
+        .await;
+
+    let error = recipe.shell(check).await.unwrap_err();
+    assert!(error.contains("above the mark"), "{error}");
+    let import = "highwater sequence import now.csv";
+    recipe.shell(import).await.unwrap();
+    assert_eq!(recipe.next("photos").await, 43_021);
     server.stop_postgres().await;
 }

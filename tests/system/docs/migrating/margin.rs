@@ -10,10 +10,8 @@ use super::{
     postgres, psql, redis_cli, sections,
 };
 use crate::support::databases::{Database, Redis};
+use crate::support::examples::read_section;
 use crate::support::node::wait_until;
-
-/// The limit in the page's examples.
-const DOCUMENTED_LIMIT: &str = "1005000";
 
 /// Starts the recipe for a source. Every command gets the definitions that precede the import.
 async fn recipe(source: &str, clients: &str) -> Recipe {
@@ -48,6 +46,18 @@ impl Recipe {
         let command = format!("highwater sequence show {sequence} --json");
         let shown: Value = serde_json::from_str(&self.shell(&command).await.unwrap()).unwrap();
         shown[field].to_string().trim_matches('"').parse().unwrap()
+    }
+
+    /// Retires the sequence, and returns the page's statement for an old counter with this increment.
+    async fn rollback(&self, source: &str, sequence: &str, increment: u64) -> String {
+        let retire = format!("highwater sequence retire {sequence}");
+        self.shell(&retire).await.unwrap();
+        let section = read_section("docs/reference/import.md", "Roll back");
+        assert!(section.contains("plus the old counter's increment"));
+        let next = self.show(sequence, "next").await + increment;
+        let (_, row) = section.split_once(&format!("| {source} | `")).unwrap();
+        let (statement, _) = row.split_once('`').unwrap();
+        statement.replace("NEXT", &next.to_string())
     }
 }
 
@@ -128,8 +138,7 @@ impl Rollout<'_> {
         recipe.shell(&recipe.commands[0].0).await.unwrap();
         let limit = (recipe.show(sequence, "start").await - 1).to_string();
         for (command, _) in &recipe.commands[1..] {
-            let command = command.replace(DOCUMENTED_LIMIT, &limit);
-            recipe.shell(&command).await.unwrap();
+            recipe.shell(command).await.unwrap();
         }
 
         for side in [Side::New, Side::Old] {
@@ -140,15 +149,8 @@ impl Rollout<'_> {
             }
         }
 
-        let retire = format!("highwater sequence retire {sequence}");
-        recipe.shell(&retire).await.unwrap();
         recipe.check_margin().await.unwrap();
-        let next = recipe.show(sequence, "next").await.to_string();
-        let section = &sections()[MARGIN_REFERENCE];
-        let (_, row) = section
-            .split_once(&format!("| {} | `", self.source))
-            .unwrap();
-        let statement = row.split_once('`').unwrap().0.replace("NEXT", &next);
+        let statement = recipe.rollback(self.source, sequence, 1).await;
         recipe
             .shell(&self.execute.replace("{}", &statement))
             .await
@@ -218,6 +220,12 @@ async fn postgres_writers_move_and_cap_keeps_blocks_within_the_limit() {
     let stop = format!("INSERT INTO orders VALUES ({id}); CALL highwater.read_marks(stop => true)");
     server.run("shop", &stop).await;
     idle.check_margin().await.unwrap();
+    let granted = idle.next("blocks").await;
+    let statement = idle.rollback("PostgreSQL", "blocks", 30).await;
+    let statement = statement.replace("orders_id_seq", "blocks");
+    server.run("shop", &statement).await;
+    let first_of_block = "psql -XAt shop -c \"SELECT nextval('blocks') - 29\"";
+    assert!(granted < idle.id(first_of_block).await);
     let error = idle
         .shell("echo {} > margins.json; psql -Xq shop -f cap.sql")
         .await;
