@@ -11,7 +11,7 @@ use super::select::Expression;
 use super::statement::Statement;
 use super::value::Value;
 use crate::frontend::session::{
-    ClientSession, Failure, Lease, Permission, Reported, Spellings, quoted, sequence_name,
+    ClientSession, Failure, Lease, Reported, Spellings, quoted, sequence_name,
 };
 use crate::frontend::sql::Position;
 
@@ -126,10 +126,7 @@ impl State {
             } => {
                 let value = value.resolve(parameters)?.integer()?;
                 let position = Position::new(value, *usage).ok_or_else(out_of_range)?;
-                let name = sequence_name(sequence)?;
-                // A low value is not an error in MariaDB, so applications send one at every start,
-                // with a token that only leases.
-                let higher = position.set(session, &name, Permission::Lease).await?;
+                let higher = position.set(session, &sequence_name(sequence)?).await?;
                 if column.is_some() {
                     return row(vec![higher.map_or(Value::Integer(value), |_| Value::Null)]);
                 }

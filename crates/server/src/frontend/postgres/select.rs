@@ -11,7 +11,7 @@ use super::error::Error;
 use super::statement::{Argument, Column, Expression, Select, Source};
 use super::value::{Format, TEXT, Value};
 use super::{Backend, settings};
-use crate::frontend::session::{Failure, Lease, Permission, Reported, sequence_name};
+use crate::frontend::session::{Failure, Lease, Reported, sequence_name};
 use crate::frontend::sql::{Position, Usage};
 
 /// Maximum rows of a result.
@@ -309,7 +309,7 @@ impl Backend {
         };
         let position =
             position.ok_or_else(|| backward(format!("the value is too low for \"{name}\"")))?;
-        match position.set(&self.session, name, Permission::Admin).await? {
+        match position.set(&self.session, name).await? {
             Some(high) => Err(backward(format!("\"{name}\" is already at {high}"))),
             None => Ok(()),
         }

@@ -128,6 +128,8 @@ async fn set(session: &ClientSession, name: &SequenceName, to: u64) -> Result<()
     if to.saturating_add(1) < found.settings.start() {
         return Err(backward(value_of(&found)));
     }
+    // A client that emulates `INCR` with `GET` and `SET` could repeat an id, so a token that only
+    // leases must never succeed here.
     let higher = session.set_position(name, &found, to, Permission::Admin);
     higher
         .await?

@@ -38,7 +38,6 @@ impl Position {
         self,
         session: &ClientSession,
         name: &SequenceName,
-        skip_permission: Permission,
     ) -> Result<Option<u64>, Failure> {
         let mut found = session.get(name).await?;
         if let (None, Some(rule)) = (&found, session.rule(name)) {
@@ -51,8 +50,9 @@ impl Position {
         // The increment is unknown without the sequence, so this must not advance one that is new.
         let found = found.ok_or_else(|| Failure::unknown_sequence(name))?;
         let to = self.mark_in(found.settings);
+        // Applications send a low value at every start, with a token that only leases.
         session
-            .set_position(name, &found, to, skip_permission)
+            .set_position(name, &found, to, Permission::Lease)
             .await
     }
 
