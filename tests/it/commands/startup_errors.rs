@@ -25,8 +25,8 @@ use crate::support::node::{
     wrapped_command,
 };
 
-const RECOVERY_HINT: &str =
-    "put back the data directory exactly as the node left it, or replace the node with a new one";
+const RECOVERY_HINT: &str = "put back the data directory exactly as the node left \
+    it, or replace the node with a new one; see docs/operate/troubleshoot.md#recovery";
 
 // --- Data directory
 
@@ -54,11 +54,11 @@ async fn non_directory_path_is_rejected() {
 
     let no_directory = |path: &Path| {
         let path = path.display().to_string().replace('\n', " ");
-        format!("{path} is not a directory; move it, or choose another data directory")
+        format!("{path} is not a directory; check the path and the mount")
     };
     let leads_nowhere = format!(
-        "{} is a symlink to {}, which does not exist; mount or create the target, or choose \
-         another data directory",
+        "{} is a symlink to {}, which does not exist; mount its disk, and create the target \
+         only for a new node",
         link.display(),
         target.display()
     );
@@ -352,7 +352,7 @@ async fn directory_in_use_is_rejected_and_its_node_unaffected() {
     let before = lease_photos(std::slice::from_ref(&url)).await;
 
     let line = format!(
-        "{} is in use by another process; stop that process, or choose another data directory",
+        "{} is in use by another process; check the path, or stop that process first",
         data_dir.display()
     );
     let refusal = runtime_failure("directory_refused", line);
@@ -488,8 +488,7 @@ async fn bootstrap_blocked_by_wiped_member_logs_recovery_steps() {
     let refused = wait_until_died(&mut cluster).await;
     let log = guard.path().join("node-1.log");
     let line = "waiting for a member to form the cluster node=3 error=\"unreachable: start the \
-     node; if it lost its data directory and the cluster has never served requests, empty the \
-     data directories of all members and restart them\"";
+     node; if it lost its data directory, see docs/operate/troubleshoot.md#recovery\"";
     wait_until("node 1 logs that node 3 is unreachable", async || {
         fs::read_to_string(&log).unwrap().contains(line)
     })

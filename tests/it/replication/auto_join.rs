@@ -20,7 +20,7 @@ const WAITING: &str = "to start a new cluster, run highwater init";
 const DISCARDED: &str = "discarded the permission of highwater init";
 const REMOVED: &str = "it joins again when it is restarted";
 const VOTER_UNAVAILABLE: &str =
-    "joining: a voter is unavailable; start it, or run highwater member replace if it is gone";
+    "joining: a voter is unavailable; start it, or see this node's log if it is gone";
 
 /// Up to 5 nodes.
 struct Pods {

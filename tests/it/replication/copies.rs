@@ -231,7 +231,7 @@ async fn assert_halts_after_a_second_history(leases: u64) {
         let response = send("POST", &url, r#"{"count":1}"#, &[]).await;
         assert_eq!(response.status, 503);
         assert!(response.field("detail").contains("rolled back or copied"));
-        assert!(response.field("hint").contains("restore a new cluster"));
+        assert!(response.field("hint").ends_with("#history-conflict"));
     }
     site.stop(&ALL).await;
     assert_eq!(site.stored_mark(3).await, last);

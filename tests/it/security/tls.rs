@@ -360,8 +360,8 @@ async fn world_readable_key_or_secret_is_rejected() {
         let refusal = usage_failure(
             "not_protected",
             &format!(
-                "secret file {path} is accessible to other users (mode 644); run chmod 600 on it, \
-                 and rotate the secret if it may have leaked"
+                "secret file {path} is accessible to other users (mode 644); {}",
+                highwater_common::secrets::MODE_ADVICE
             ),
         );
 

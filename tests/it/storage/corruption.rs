@@ -27,8 +27,8 @@ const CORRUPTIONS: usize = 40;
 const LONG_LOG_THRESHOLD: usize = 500;
 /// Number of nodes started concurrently. A start spends most of its time waiting.
 const CONCURRENT_STARTS: usize = 4;
-const RECOVERY_HINT: &str =
-    "put back the data directory exactly as the node left it, or replace the node with a new one";
+const RECOVERY_HINT: &str = "put back the data directory exactly as the node left \
+    it, or replace the node with a new one; see docs/operate/troubleshoot.md#recovery";
 
 /// Returns the number of leases in each of the node's two runs. The longer log includes a snapshot
 /// and a purge, which happen every 10,000 entries.

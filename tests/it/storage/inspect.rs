@@ -270,7 +270,7 @@ async fn rejects_invalid_or_locked_directory() {
         (
             "data",
             1,
-            "is in use by another process; stop that process, or choose another data directory",
+            "is in use by another process; check the path, or stop that process first",
         ),
         ("file", 2, "is not a data directory: it is a file"),
         ("missing", 2, "is not a data directory: it does not exist"),

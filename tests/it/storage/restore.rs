@@ -536,7 +536,7 @@ async fn offline_backup_rejects_in_use_or_empty_directory() {
     fs::create_dir(&empty).unwrap();
 
     let in_use = format!(
-        "{} is in use by another process; stop that process, or choose another data directory",
+        "{} is in use by another process; check the path, or stop that process first",
         data_dir.display()
     );
     assert_fails_with(

@@ -17,6 +17,12 @@ use crate::{platform, random};
 /// Test: `secret_over_size_limit_is_rejected`.
 const SECRET_BYTES_MAX: u64 = 64 * 1024;
 
+/// The fix for a secret file that other users can access. Mode 600 alone would lock a service out
+/// of a file that root owns, such as a mounted secret.
+pub const MODE_ADVICE: &str = "if this process's user owns it, run chmod 600 on it; if root owns \
+    it, give it this process's group and run chmod 640 on it; rotate the secret if it may have \
+    leaked";
+
 /// Returns the contents of a secret file without a byte order mark or surrounding whitespace. Fails
 /// if other users can access the file, or if it is larger than `SECRET_BYTES_MAX`.
 pub(crate) fn read(path: &Path) -> Result<String, SecretError> {
@@ -161,8 +167,7 @@ pub enum SecretError {
     },
     /// The file is accessible to other users, so the secret may have leaked.
     #[error(
-        "secret file {} is accessible to other users (mode {mode:o}); run chmod 600 on it, and \
-         rotate the secret if it may have leaked",
+        "secret file {} is accessible to other users (mode {mode:o}); {MODE_ADVICE}",
         path.display()
     )]
     Open {
@@ -254,8 +259,7 @@ mod tests {
             if others {
                 let shown = path.display();
                 let expected = format!(
-                    "secret file {shown} is accessible to other users (mode {mode:o}); run chmod \
-                     600 on it, and rotate the secret if it may have leaked"
+                    "secret file {shown} is accessible to other users (mode {mode:o}); {MODE_ADVICE}"
                 );
                 assert_eq!(read.unwrap_err().to_string(), expected);
             } else {

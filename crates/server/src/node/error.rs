@@ -176,7 +176,7 @@ mod tests {
     use crate::codec;
     use crate::consensus::DurablePosition;
     use crate::node::open_files::connections_for_limit;
-    use crate::store::{ForeignDial, error_samples};
+    use crate::store::{ForeignDial, RECOVERY_ADVICE, error_samples};
     use crate::types::{ClusterId, Incarnation, Leadership, LogId, NodeId, Vote};
 
     /// Every message, sorted. To update the file, run the tests with `HIGHWATER_TEST_GOLDEN=write`.
@@ -187,10 +187,7 @@ mod tests {
     );
     /// The placeholders for the long advice that ends most messages, and for random ids.
     const PLACEHOLDERS: [(&str, &str); 5] = [
-        (
-            "put back the data directory exactly as the node left it, or replace the node with a new one",
-            "RECOVERY",
-        ),
+        (RECOVERY_ADVICE, "RECOVERY"),
         ("00000000000000000000000000000001", "CLUSTER"),
         ("00000000000000000000000000000002", "OTHER CLUSTER"),
         ("00000000000000000000000000000003", "INCARNATION"),
@@ -445,7 +442,8 @@ mod tests {
 
         let messages = messages();
         assert!(20 < quotes.len(), "{quotes:?}");
-        assert!(page.contains(PLACEHOLDERS[0].0));
+        let (advice, _link) = RECOVERY_ADVICE.split_once("; see ").unwrap();
+        assert!(page.contains(advice));
         for quote in quotes {
             assert!(
                 messages.iter().any(|message| message.contains(quote)),

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use highwater_common::secrets::MODE_ADVICE;
 use highwater_common::trust::FILE_BYTES_MAX;
 
 use super::secret::{SECRET_BYTES_MIN, SECRETS_MAX};
@@ -23,8 +24,8 @@ pub enum SecurityError {
     TooLarge { path: PathBuf },
     /// Users other than its owner can read a secret file, so the secret may have leaked.
     #[error(
-        "secret file {} is accessible to other users (mode {mode:03o}); run chmod 600 on it, and \
-         rotate the secret if it may have leaked", path.display()
+        "secret file {} is accessible to other users (mode {mode:03o}); {MODE_ADVICE}",
+        path.display()
     )]
     UnsafePermissions {
         path: PathBuf,

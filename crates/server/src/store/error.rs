@@ -18,14 +18,12 @@ use crate::types::{LogId, NodeId};
 ///
 /// Rejoining under the old node id is deliberately not offered, because it could create two
 /// majorities. The runbook for a node that refuses to start describes both options.
-pub(crate) const RECOVERY_ADVICE: &str =
-    "put back the data directory exactly as the node left it, or replace the node with a new one";
+pub(crate) const RECOVERY_ADVICE: &str = "put back the data directory exactly as the node left \
+    it, or replace the node with a new one; see docs/operate/troubleshoot.md#recovery";
 
-/// The advice for a history conflict.
-pub(crate) const CONFLICT_ADVICE: &str = "if that data came from a copy of the cluster and no disk \
-    was rolled back, follow \"Clear a mistaken halt\" in the troubleshooting guide; otherwise stop \
-    all nodes, back up each with highwater backup --from-dir, and restore a new cluster from all \
-    of them, with --advance-suggested and with --floors GRANT_LOG for each nonempty grant log";
+/// The advice for a history conflict. Only the operator can know its cause.
+pub(crate) const CONFLICT_ADVICE: &str = "the fix depends on whether a disk was rolled back, or \
+    that data came from a copy of the cluster; see docs/operate/troubleshoot.md#history-conflict";
 
 /// An error opening a data directory or its store. A failed open repairs nothing, although sled
 /// writes its own bookkeeping when it opens.
@@ -40,13 +38,13 @@ pub enum StoreError {
         cause: io::Error,
     },
     /// The data directory, or one of its ancestors, is not a directory.
-    #[error("{path} is not a directory; move it, or choose another data directory")]
+    #[error("{path} is not a directory; check the path and the mount")]
     NotDirectory { path: PathBuf },
     /// The data directory, or one of its ancestors, is a dangling symlink. Its disk may not be
     /// mounted.
     #[error(
-        "{path} is a symlink to {target}, which does not exist; mount or create the target, or \
-         choose another data directory"
+        "{path} is a symlink to {target}, which does not exist; mount its disk, and create the \
+         target only for a new node"
     )]
     DanglingSymlink {
         /// The link.
@@ -55,9 +53,7 @@ pub enum StoreError {
         target: PathBuf,
     },
     /// Another process holds the directory's lock.
-    #[error(
-        "{path} is in use by another process; stop that process, or choose another data directory"
-    )]
+    #[error("{path} is in use by another process; check the path, or stop that process first")]
     Locked {
         /// The data directory.
         path: PathBuf,

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::disk::bootstrap_state::BootstrapState;
-use super::disk::identity::DataDir;
+use super::disk::identity::{self, DataDir, Identity};
 use crate::store::error::StoreError;
 use crate::store::recovery;
 use crate::types::ClusterId;
@@ -13,8 +13,8 @@ use crate::types::ClusterId;
 pub enum InitError {
     /// The directory already belongs to a cluster.
     #[error(
-        "{} already belongs to cluster {cluster}; start it with highwater serve, or choose an \
-         empty directory",
+        "{} already belongs to cluster {cluster}, so it needs no init; to add a node to that \
+         cluster, see docs/operate/members.md",
         path.display()
     )]
     AlreadyMember {
@@ -33,16 +33,34 @@ pub enum InitError {
 ///
 /// Fails if the directory already belongs to a cluster, was reset or cannot be used.
 pub fn init(path: &Path) -> Result<(), InitError> {
-    let dir = DataDir::open(path)?;
+    let dir = DataDir::open(path).map_err(|error| open_error(path, error))?;
     recovery::check_no_orphan(&dir)?;
-    if let Some(record) = &dir.identity().formation {
-        return Err(InitError::AlreadyMember {
-            path: path.to_path_buf(),
-            cluster: record.cluster,
-        });
+    if let Some(error) = membership_error(path, dir.identity()) {
+        return Err(error);
     }
     if super::was_reset(path) {
         return Err(StoreError::WasReset { path: path.into() }.into());
     }
     Ok(dir.set_bootstrap_state(Some(BootstrapState::Allowed))?)
+}
+
+/// Reports a running member as a member, because stopping it would not let `init` succeed.
+fn open_error(path: &Path, error: StoreError) -> InitError {
+    if !matches!(error, StoreError::Locked { .. }) {
+        return error.into();
+    }
+    // The file is replaced atomically, so reading it needs no lock.
+    let Ok(Some((identity, _))) = identity::read(path) else {
+        return error.into();
+    };
+    membership_error(path, &identity).unwrap_or(error.into())
+}
+
+/// Returns the error for a directory that belongs to a cluster, or `None` if it does not.
+fn membership_error(path: &Path, identity: &Identity) -> Option<InitError> {
+    let record = identity.formation.as_ref()?;
+    Some(InitError::AlreadyMember {
+        path: path.to_path_buf(),
+        cluster: record.cluster,
+    })
 }

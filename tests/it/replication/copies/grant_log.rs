@@ -33,7 +33,7 @@ async fn assert_reports_lost_grant(site: &Site, ids: &[u64], mark: u64) {
             "{detail}"
         );
         assert!(detail.contains(&format!("its mark is {mark},")), "{detail}");
-        assert!(response.field("hint").contains("--floors GRANT_LOG"));
+        assert!(response.field("hint").ends_with("#history-conflict"));
     }
 }
 
@@ -226,7 +226,8 @@ async fn runbook_clears_a_halt_that_one_line_from_a_copy_caused() {
     let log = site.spawn(2).wait_until_failed().await;
     let (error, heading) = (log.lines().last().unwrap(), "Clear a mistaken halt");
     assert!(
-        error.contains("grant log of node 1") && error.contains(heading),
+        error.contains("grant log of node 1")
+            && error.ends_with("troubleshoot.md#history-conflict"),
         "{log}"
     );
     let steps = examples(read_section("docs/operate/troubleshoot.md", heading));

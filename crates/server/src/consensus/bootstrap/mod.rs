@@ -46,8 +46,8 @@ const UNREACHABLE: &str = "unreachable";
 const OTHER_FILE: &str = "cluster file differs: use the same file on all nodes";
 /// A member that loses its directory after the record was created cannot return, and the cluster
 /// never starts without it.
-const UNREACHABLE_BEFORE_INIT: &str = "unreachable: start the node; if it lost its data directory and the cluster has never served \
-     requests, empty the data directories of all members and restart them";
+const UNREACHABLE_BEFORE_INIT: &str = "unreachable: start the node; if it lost its data \
+    directory, see docs/operate/troubleshoot.md#recovery";
 const NOT_ADOPTED: &str = "has not stored the formation record yet";
 const OTHER_CLUSTER: &str = "belongs to another cluster: start it with the correct data directory";
 
@@ -70,7 +70,8 @@ pub enum FormationError {
     #[error(
         "node {node} has lost its data: node {reported_by} of cluster {cluster} has it on record \
          as incarnation {known}, but this data directory is incarnation {own}; put the original \
-         data directory back, or replace the node with a new one"
+         data directory back, or replace the node with a new one; see \
+         docs/operate/troubleshoot.md#recovery"
     )]
     Wiped {
         /// This node.
@@ -537,7 +538,8 @@ mod tests {
                 format!(
                     "node {node} has lost its data: node 2 of cluster {cluster} has it on record \
                      as incarnation {known}, but this data directory is incarnation {own}; put \
-                     the original data directory back, or replace the node with a new one"
+                     the original data directory back, or replace the node with a new one; see \
+                     docs/operate/troubleshoot.md#recovery"
                 )
             );
         }

@@ -30,12 +30,12 @@ impl RestoreWait {
     pub(crate) const fn advice(&self) -> &'static str {
         match self {
             Self::Starting | Self::Minority { .. } => {
-                "start the other hosts, and check their logs if they do not join; only if they \
-                 are permanently lost, run highwater cluster force-quorum"
+                "start the other hosts, and check their logs if they do not join; if they are \
+                 permanently lost, see docs/operate/backup.md#restore-with-too-few-hosts"
             }
             Self::SecondRestore(_) => {
-                "keep this node running, and stop all the others; then run highwater reset on \
-                 each of them, and start it again"
+                "keep only one restore, which must be the one that has granted ids if any has; \
+                 see docs/reference/recovery.md#a-restored-node-waits"
             }
             Self::OtherCluster(_) => {
                 "if that cluster is unrelated, remove its address from --join or the cluster \

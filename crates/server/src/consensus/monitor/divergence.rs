@@ -20,7 +20,7 @@ use crate::types::{LogId, NodeId};
     "node {node} has diverged from the other replicas (I8): after entry {index} its state hash \
      is {own}, but a majority of nodes have {peer_hash}. If no disk was rolled back or copied, the \
      cause is faulty memory or a faulty binary: restart node {node}, and replace the machine if \
-     this happens again. Otherwise follow \"History conflict\" in the troubleshooting guide"
+     this happens again. Otherwise see docs/operate/troubleshoot.md#history-conflict"
 )]
 pub struct DivergenceError {
     /// This node.

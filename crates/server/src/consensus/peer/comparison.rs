@@ -95,8 +95,7 @@ impl HistoryConflict {
             Self::Members(_) | Self::LostGrant { .. } => CONFLICT_ADVICE,
             Self::UnverifiedGrant { .. } => {
                 "if no disk was rolled back, move that grant log aside and restart the node; \
-                 otherwise stop all nodes, and restore a new cluster with --advance-suggested and \
-                 with --floors GRANT_LOG for each nonempty grant log"
+                 otherwise see docs/operate/troubleshoot.md#history-conflict"
             }
         }
     }

@@ -13,8 +13,8 @@ pub enum BootstrapError {
     /// `--require-init` is set and the directory was not prepared.
     #[error(
         "{} contains no cluster data, and --require-init forbids creating a new cluster; mount or \
-         put back the data directory, or run highwater reset to replace the node; run highwater \
-         init only for the first start of a new cluster",
+         put back the data directory, or see docs/operate/troubleshoot.md#recovery; run \
+         highwater init only for the first start of a new cluster",
         path.display()
     )]
     NotInitialized {
@@ -24,7 +24,7 @@ pub enum BootstrapError {
     /// `--cluster-id` is set and the directory belongs to no cluster.
     #[error(
         "{} contains no data for cluster {pinned}, which --cluster-id requires; mount or put back \
-         the data directory, or run highwater reset to replace the node",
+         the data directory, or see docs/operate/troubleshoot.md#recovery",
         path.display()
     )]
     NoCluster {
@@ -66,7 +66,8 @@ pub enum BootstrapError {
          cluster {own} in an empty directory, but node {} of cluster {} expects its node {} at \
          this address; mount or put back the original data directory, or empty {} and replace the \
          node with a new one (start it with --join, then run highwater member replace {}); start \
-         with --cluster-id {own} only if the clusters are unrelated",
+         with --cluster-id {own} only if the clusters are unrelated; first see \
+         docs/operate/troubleshoot.md#the-node-may-have-lost-its-data",
         dial.from, dial.cluster, dial.to, path.display(), dial.to
     )]
     Conflict {

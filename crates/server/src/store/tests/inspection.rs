@@ -351,7 +351,7 @@ async fn rejects_non_data_directory_and_directory_in_use() {
     assert_eq!(
         refused,
         format!(
-            "{} is in use by another process; stop that process, or choose another data directory",
+            "{} is in use by another process; check the path, or stop that process first",
             used.path().display()
         )
     );
@@ -383,7 +383,7 @@ fn fails_if_node_starts_during_inspection() {
     assert_eq!(
         refused,
         format!(
-            "{} is in use by another process; stop that process, or choose another data directory",
+            "{} is in use by another process; check the path, or stop that process first",
             guard.path().display()
         )
     );

@@ -236,7 +236,7 @@ async fn data_directory_lock_is_exclusive() {
     assert_eq!(
         error.to_string(),
         format!(
-            "{} is in use by another process; stop that process, or choose another data directory",
+            "{} is in use by another process; check the path, or stop that process first",
             path.display()
         )
     );

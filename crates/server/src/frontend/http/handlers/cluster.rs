@@ -92,7 +92,7 @@ pub(crate) async fn ready(State(api): State<Api>) -> (StatusCode, &'static str) 
         Err(NotReady::DiskFull) => "disk full\n",
         Err(NotReady::Joining) => "joining\n",
         Err(NotReady::VoterUnavailable) => {
-            "joining: a voter is unavailable; start it, or run highwater member replace if it is gone\n"
+            "joining: a voter is unavailable; start it, or see this node's log if it is gone\n"
         }
         Err(NotReady::SharedPeerAddress) => {
             "joining: another member has this peer address; give each node its own --peer-advertise\n"

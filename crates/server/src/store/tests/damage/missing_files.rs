@@ -157,15 +157,16 @@ async fn file_or_dangling_symlink_is_rejected_as_data_directory() {
         let error = DataDir::open(&path).unwrap_err().to_string();
 
         let at = at.display();
-        let what = if path.starts_with(&file) {
-            format!("{at} is not a directory; move it, or ")
+        let expected = if path.starts_with(&file) {
+            format!("{at} is not a directory; check the path and the mount")
         } else {
             let target = target.display();
             format!(
-                "{at} is a symlink to {target}, which does not exist; mount or create the target, or "
+                "{at} is a symlink to {target}, which does not exist; mount its disk, and create \
+                 the target only for a new node"
             )
         };
-        assert_eq!(error, format!("{what}choose another data directory"));
+        assert_eq!(error, expected);
     }
     assert!(!target.exists());
 }
