@@ -2,7 +2,7 @@
 //! without node N, and whether the node could rejoin.
 
 use highwater_common::health::Voters;
-use highwater_common::wire::{ClusterBody, ClusterStatusBody, MemberDisk};
+use highwater_common::wire::{ClusterBody, ClusterStatusBody, MemberDisk, MemberRole};
 use serde::Serialize;
 
 use super::error::Exit;
@@ -14,17 +14,32 @@ pub(super) struct CanStop {
     node: u64,
     can_stop: bool,
     reason: String,
+    /// The words between the node and the reason.
+    #[serde(skip)]
+    verdict: &'static str,
 }
+
+const CAN_STOP: &str = "can be stopped";
+const CANNOT_STOP: &str = "cannot be stopped";
+/// The check fails because no healthy quorum would remain, but this node is not the cause.
+const LEARNER_WITHOUT_QUORUM: &str =
+    "is a learner and does not affect the quorum, but the cluster has no healthy quorum";
 
 impl CanStop {
     /// Decides whether `node` can be stopped. Returns `None` if it is not a member.
     pub(super) fn of(node: u64, cluster: &ClusterBody) -> Option<Self> {
-        cluster.members.iter().find(|member| member.id == node)?;
+        let member = cluster.members.iter().find(|member| member.id == node)?;
         let (can_stop, reason) = evaluate(node, cluster);
+        let verdict = match (can_stop, member.role) {
+            (true, _) => CAN_STOP,
+            (false, MemberRole::Learner) => LEARNER_WITHOUT_QUORUM,
+            (false, _) => CANNOT_STOP,
+        };
         Some(Self {
             node,
             can_stop,
             reason,
+            verdict,
         })
     }
 
@@ -34,6 +49,7 @@ impl CanStop {
         let problems = tls_problems(status).join("; ");
         if self.can_stop && !problems.is_empty() {
             self.can_stop = false;
+            self.verdict = CANNOT_STOP;
             self.reason = format!(
                 "it may be unable to rejoin; {problems}; renew the peer certificates first"
             );
@@ -42,9 +58,7 @@ impl CanStop {
     }
 
     pub(super) fn text(&self) -> String {
-        let Self { node, reason, .. } = self;
-        let can = if self.can_stop { "can" } else { "cannot" };
-        format!("node {node} {can} be stopped: {reason}")
+        format!("node {} {}: {}", self.node, self.verdict, self.reason)
     }
 
     pub(super) fn exit(&self) -> Exit {

@@ -4,6 +4,7 @@ pub(super) mod hints;
 
 use std::error::Error;
 use std::fmt::{self, Display};
+use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue};
 use highwater_client::{BuildError, ClientError, TrustError};
@@ -122,6 +123,8 @@ impl CliError {
         match self {
             Self::Usage { diagnostic, .. } | Self::Input { diagnostic, .. } => diagnostic.clone(),
             Self::Client(error) => Diagnostic::from_client_error(error),
+            Self::UnfinishedChange { error, retry } => Diagnostic::from_client_error(error)
+                .hint(format_args!("{}; {retry}", hints::for_error(error))),
             Self::Sequence { sequence, source } => Diagnostic::for_sequence(sequence, source),
             Self::NotImported {
                 location,
@@ -133,12 +136,7 @@ impl CliError {
                 within,
                 missing,
                 runbook,
-            } => Diagnostic::new(format_args!("the cluster is not ready after {within:?}"))
-                .because(missing)
-                .hint(with_runbook(
-                    "start the missing nodes, or raise --timeout",
-                    *runbook,
-                )),
+            } => not_ready_diagnostic(*within, missing, *runbook),
             Self::NoAnswer { within, last } => {
                 Diagnostic::new(format_args!("no node responded within {within:?}"))
                     .because(last)
@@ -150,8 +148,9 @@ impl CliError {
             }
             Self::NoCode { code } => Diagnostic::new(format_args!("unknown error code {code:?}"))
                 .hint("`highwater errors` lists all codes"),
-            Self::NoLearner => Diagnostic::new("the cluster has no learner to promote")
-                .hint("start a new node with `highwater serve --join`, then retry"),
+            Self::NoLearner => {
+                Diagnostic::new("the cluster has no learner to promote").hint(hints::NO_LEARNER)
+            }
             Self::Exists { path } => {
                 Diagnostic::new(format_args!("{} already exists", path.display()))
                     .hint("choose another name, or overwrite it with --force")
@@ -188,6 +187,14 @@ impl CliError {
             | Self::Server(_) => Diagnostic::new(one_line(self)),
         }
     }
+}
+
+/// Builds the diagnostic for a cluster that did not meet a condition in time.
+fn not_ready_diagnostic(within: Duration, missing: &str, runbook: Option<&str>) -> Diagnostic {
+    let fix = "check the nodes with `highwater cluster status`, or raise --timeout";
+    Diagnostic::new(format_args!("the cluster is not ready after {within:?}"))
+        .because(missing)
+        .hint(with_runbook(fix, runbook))
 }
 
 /// Builds the diagnostic for an import that stopped at `location` after `done` lines.

@@ -18,6 +18,7 @@ use highwater_server::offline::{BackupError, InitError, InspectError, RestoreErr
 use highwater_server::security::SecurityError;
 use rustix::io::Errno;
 
+use super::diagnostic::hints::NO_LEARNER;
 use super::diagnostic::{Diagnostic, SEE_HELP};
 use super::health::QUORUM_RUNBOOK;
 use crate::agent::AgentError;
@@ -86,6 +87,13 @@ pub(super) enum CliError {
     /// The cluster rejected the request or did not respond.
     #[error(transparent)]
     Client(#[from] ClientError),
+    /// A membership change may have promoted the learner, so a retry must name it.
+    #[error("{error}; {retry}")]
+    UnfinishedChange {
+        error: ClientError,
+        /// The advice for the retry, with a command that names the node.
+        retry: String,
+    },
     /// A request about one sequence failed.
     #[error("{sequence}")]
     Sequence {
@@ -122,10 +130,7 @@ pub(super) enum CliError {
     )]
     NoLeader,
     /// There is no learner to promote.
-    #[error(
-        "the cluster has no learner to promote; start a new node with `highwater serve --join`, \
-         then retry"
-    )]
+    #[error("the cluster has no learner to promote; {NO_LEARNER}")]
     NoLearner,
     /// There are several learners, and the user named none.
     #[error(
@@ -237,6 +242,7 @@ impl CliError {
             _ if self.is_temporary_setup_failure() => Exit::Internal,
             Self::Client(source) | Self::Sequence { source, .. } => client_exit(source),
             Self::NotImported { source, .. } => client_exit(source),
+            Self::UnfinishedChange { error, .. } => client_exit(error),
             Self::Usage { .. }
             | Self::SeveralLearners { .. }
             | Self::Nodes(_)
@@ -295,6 +301,7 @@ impl CliError {
         match self {
             Self::Client(error) | Self::Sequence { source: error, .. } => client_error_code(error),
             Self::NotImported { source, .. } => client_error_code(source),
+            Self::UnfinishedChange { error, .. } => client_error_code(error),
             Self::Usage { .. } | Self::Nodes(BuildError::Deadline { .. }) => "usage",
             Self::Nodes(BuildError::Token(_)) => "invalid_token_file",
             Self::Nodes(BuildError::Authorities(_)) => "invalid_ca_file",
@@ -339,6 +346,7 @@ impl CliError {
         match self {
             Self::Client(error) | Self::Sequence { source: error, .. } => Some(error.outcome()),
             Self::NotImported { source, .. } => Some(source.outcome()),
+            Self::UnfinishedChange { error, .. } => Some(error.outcome()),
             _ => None,
         }
     }

@@ -36,7 +36,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
             output.data(table, &json!({"errors": all}))?;
         }
         Some(code) => {
-            let found = error_docs().find(|doc| doc.code == code);
+            let found = error_docs().find(|doc| doc.is_named(code));
             let found = found.ok_or_else(|| CliError::NoCode { code: code.clone() })?;
             output.data(&found, &found)?;
         }
@@ -62,6 +62,13 @@ fn error_docs() -> impl Iterator<Item = ErrorDoc> {
 }
 
 impl ErrorDoc {
+    /// Returns whether `name` is this code, or a client library's name for it, such as
+    /// `UnknownOutcome` or Go's `ErrFenced`.
+    fn is_named(&self, name: &str) -> bool {
+        let name = name.strip_prefix("Err").unwrap_or(name).replace('_', "");
+        self.code.replace('_', "").eq_ignore_ascii_case(&name)
+    }
+
     /// Parses a section of four paragraphs: the code, its status and outcome, its meaning, and the
     /// fix. A test checks that every section has this form.
     fn parse(section: &'static str) -> Option<Self> {

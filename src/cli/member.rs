@@ -3,6 +3,7 @@
 //! Each change names a target state, so it is safe to retry. The subcommand retries until its
 //! timeout.
 
+mod advice;
 mod prune;
 
 use std::time::Duration;
@@ -36,8 +37,9 @@ Start a new node with an empty data directory and the URL of any member:
   highwater serve --join http://127.0.0.1:7101 --data-dir ./data/4 \\
     --listen 127.0.0.1:7104 --peer-listen 127.0.0.1:7204
 
-Membership changes are idempotent, so they are safe to retry. Each waits up to
---timeout (30s by default) for its preconditions.
+Membership changes are safe to retry. Name the new node when you retry add or
+replace, because it may already be a voter. Each change waits up to --timeout
+(30s by default) for its preconditions.
 
 Exit codes: 4 too few voters would be reachable after the change, 8 a
 precondition was not met in time. In both cases nothing was changed.";
@@ -213,7 +215,8 @@ impl MemberClient<'_> {
             }
             MemberCommand::Add { node, .. } => {
                 let node = self.resolve_learner(*node, None).await?;
-                self.promote(node).await
+                let promoted = self.promote(node).await;
+                promoted.map_err(|error| advice::with_retry(error, &format!("add {node}")))
             }
             MemberCommand::Promote { node, .. } => self.promote(*node).await,
             MemberCommand::Demote { node, .. } => {
@@ -233,11 +236,14 @@ impl MemberClient<'_> {
             MemberCommand::Replace { old, with, .. } => {
                 let new = self.resolve_learner(*with, Some(*old)).await?;
                 let changed = self.change(async || members().replace(*old, new).await);
+                let retry = format!("replace {old} --with {new}");
+                let changed = changed.await;
+                let changed = changed.map_err(|error| advice::with_retry(error, &retry))?;
                 let what = format!("is not a member, and node {new} is a voter");
                 let done = ChangeResult {
                     node: *old,
                     with: Some(new),
-                    changed: changed.await?,
+                    changed,
                 };
                 self.print_result(&what, &done)
             }
@@ -295,8 +301,10 @@ impl MemberClient<'_> {
                 [] if self.until <= Instant::now() => return Err(CliError::NoLearner),
                 [] => {
                     if !announced {
-                        self.output
-                            .note("waiting for a new node: start one with highwater serve --join");
+                        self.output.note(format_args!(
+                            "waiting for a new node: {}",
+                            hints::NO_LEARNER
+                        ));
                         announced = true;
                     }
                 }
@@ -314,8 +322,12 @@ impl MemberClient<'_> {
         let mut unknown = None;
         match self.retry_recording(request, &mut unknown).await {
             Ok(changed) => Ok(changed || unknown.is_some()),
-            // An earlier call may have been applied, even if the last one was not.
-            Err(error) => Err(with_earlier_unknown(error, unknown).into()),
+            Err(error) => {
+                // An earlier call may have been applied, even if the last one was not.
+                let mut error = with_earlier_unknown(error, unknown);
+                self.add_member_failures(&mut error).await;
+                Err(error.into())
+            }
         }
     }
 

@@ -10,6 +10,11 @@ use crate::cli::health::{QUORUM_RUNBOOK, with_runbook};
 const CHECK_PORT: &str = "check that --url has the node's API port (--listen), not its peer port, \
                           and that the node is running";
 
+/// The fix for a membership change that finds no learner. An earlier attempt may have promoted it.
+pub(in crate::cli) const NO_LEARNER: &str = "start a new node as in `highwater member --help`, \
+    then retry; to continue an interrupted change, name its node: `highwater member add ID` or \
+    `highwater member replace OLD --with ID`";
+
 /// Returns the fix for a failed request, or an empty string if none is known.
 pub(in crate::cli) fn for_error(error: &ClientError) -> String {
     let fix = match error {
@@ -56,7 +61,8 @@ fn for_connection(failure: ConnectionFailure) -> &'static str {
     use ConnectionFailure as F;
     match failure {
         F::Refused => {
-            "no node is running at this address: start one with `highwater serve`, or set --url"
+            "no node is running at this address: start it with its usual command, or set --url; \
+             `highwater serve` without its data directory starts a new cluster"
         }
         F::UnknownHost => "check the host name in --url or HIGHWATER_URL",
         F::LookupTimedOut => "check this machine's DNS servers, or raise --timeout",
@@ -73,18 +79,19 @@ fn for_connection(failure: ConnectionFailure) -> &'static str {
             "set --ca-cert or HIGHWATER_CA_CERT to the certificate of the cluster's CA (ca.crt)"
         }
         F::WrongHost => {
-            "set --url to a host that the certificate lists, or reissue it with \
-             `highwater cert node HOST --force`"
+            "set --url to a host that the certificate lists, or reissue it for all of the node's \
+             names as in docs/operate/security.md#renew-a-certificate"
         }
         F::Expired => {
-            "renew it with `highwater cert node HOST --force`, or correct this machine's clock"
+            "correct this machine's clock, or renew it for all of the node's names as in \
+             docs/operate/security.md#renew-a-certificate"
         }
         F::NotYetValid => {
             "check the clocks of this machine and of the one that ran `highwater cert node`"
         }
         F::CaAsNode => {
-            "issue a node certificate with `highwater cert node HOST`, and pass it to the node's \
-             --tls-cert"
+            "set the node's --tls-cert to a node certificate, as in \
+             docs/operate/security.md#enable-tls"
         }
     }
 }
@@ -108,22 +115,17 @@ pub(in crate::cli) fn for_problem(problem: &Problem) -> &str {
     }
 }
 
-/// Returns the fix for a rejected line of an import. A node's own hint may suggest a lower mark or
-/// another name, which would leave the application's sequence below its stored ids.
+/// Returns the fix for a rejected line of an import. A node's own hint assumes a request for
+/// one sequence, and not a list that has the marks and settings of another system.
 pub(in crate::cli) fn for_import(problem: &Problem) -> &str {
     match problem.code.as_str() {
         "sequence_exists" => {
-            "compare the settings with `highwater sequence show NAME`, and \
-             change them with `sequence alter`, or with `sequence retire` and `sequence create` for \
-             start and increment; never lower an increment, because clients may use it as a block size"
+            "compare the settings with `highwater sequence show NAME`, and change them with \
+             `sequence alter`; for start and increment, see `highwater errors immutable_setting`"
         }
         "above_max_value" => {
             "keep the mark and raise max_value as far as the columns allow: in the list for a new \
              sequence, or with `highwater sequence alter NAME --max-value N`"
-        }
-        "retired" => {
-            "if NAME is still needed and not purged, recreate it with `highwater sequence create \
-             NAME` and its earlier --start and --increment"
         }
         _ => for_problem(problem),
     }

@@ -69,7 +69,7 @@ async fn unknown_sequence_suggests_similar_active_name() {
     }
     for name in ["album", "tickets"] {
         let text = run(&format!("lease {name}"), &url, 3).err;
-        assert!(text.contains(&format!("sequence create {name}`")), "{text}");
+        assert!(text.contains("errors unknown_sequence`"), "{text}");
     }
 }
 
@@ -91,7 +91,10 @@ async fn unknown_sequence_keeps_its_hint_if_listing_is_denied() {
     let as_worker = run(&format!("lease photo --token-file {worker}"), &url, 3).err;
 
     assert!(as_admin.contains("did you mean `photos`?"), "{as_admin}");
-    assert!(as_worker.contains("sequence create photo`"), "{as_worker}");
+    assert!(
+        as_worker.contains("errors unknown_sequence`"),
+        "{as_worker}"
+    );
 }
 
 #[tokio::test]

@@ -133,7 +133,7 @@ async fn unreachable_address_names_the_network_failure() {
             &closed,
             8,
             "connection refused",
-            "`highwater serve`, or set --url"
+            "start it with its usual command, or set --url"
         ),
         scratch.fails(&full, 8, "the connection timed out", "firewall"),
         scratch.fails(
@@ -205,7 +205,7 @@ async fn tls_failures_are_described_in_words() {
             "--ca-cert",
         ),
         ("elsewhere", "not valid for this host name", "--url"),
-        ("expired", "has expired", "highwater cert node"),
+        ("expired", "has expired", "#renew-a-certificate"),
         ("early", "not valid yet", "clocks"),
         ("ca", "presents a CA certificate", "--tls-cert"),
     ];
@@ -311,7 +311,7 @@ async fn rejected_change_names_the_command_that_helps() {
             "lease full 1",
             5,
             "exhausted",
-            "`highwater sequence alter full --column int8 --allow-string-ids`",
+            "docs/guide/sequences.md#widen-a-sequence",
         ),
         (
             "sequence alter full --column int8",
@@ -330,7 +330,7 @@ async fn rejected_change_names_the_command_that_helps() {
             "lease typo 1",
             3,
             "does not exist",
-            "`highwater sequence create typo`",
+            "`highwater errors unknown_sequence`",
         ),
         ("member remove 1", 4, "voter", "add another voter first"),
     ] {

@@ -95,7 +95,9 @@ async fn mark_applies_to_each_existing_spelling_and_keeps_the_increment() {
     assert_eq!(run("sequence check -", list).exit, 0);
     assert_eq!(rejected.exit, 4);
     assert!(
-        rejected.err.contains("`sequence retire`"),
+        rejected
+            .err
+            .contains("`highwater errors immutable_setting`"),
         "{}",
         rejected.err
     );

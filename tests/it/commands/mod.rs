@@ -1,5 +1,6 @@
 //! The command line.
 
+mod advice;
 mod basics;
 mod bench;
 mod configuration;

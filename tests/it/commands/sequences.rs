@@ -202,8 +202,7 @@ async fn retired_sequence_rejects_leases_and_resumes_when_recreated() {
     assert_eq!(again, retired);
     assert_eq!(unused, "unused is retired; it never granted an id\n");
     let hint = shell.err("lease p", 4);
-    let recreate = "recreate this one with `highwater sequence create p`";
-    assert!(hint.contains(recreate), "{hint}");
+    assert!(hint.contains("`highwater errors retired`"), "{hint}");
     let is_retired = "the sequence is retired";
     assert_eq!(shell.rejection_reason("lease p", 4), is_retired);
     assert_eq!(

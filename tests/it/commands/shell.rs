@@ -119,7 +119,7 @@ async fn wait_succeeds_when_ready_or_reports_what_is_missing() {
     assert_eq!(
         three.err,
         "highwater: the cluster is not ready after 3s\n  cause: 2 of 3 voters reachable, 3 required; node 3 is unreachable\n  \
-         hint: start the missing nodes, or raise --timeout\n"
+         hint: check the nodes with `highwater cluster status`, or raise --timeout\n"
     );
     let error: Value = serde_json::from_str(&three_json.err).unwrap();
     assert_eq!(
@@ -130,7 +130,7 @@ async fn wait_succeeds_when_ready_or_reports_what_is_missing() {
              node 3 is unreachable",
             "what": "the cluster is not ready after 3s",
             "why": "2 of 3 voters reachable, 3 required; node 3 is unreachable",
-            "hint": "start the missing nodes, or raise --timeout",
+            "hint": "check the nodes with `highwater cluster status`, or raise --timeout",
         })
     );
 }

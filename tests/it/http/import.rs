@@ -190,10 +190,7 @@ async fn marks_only_advance_and_rejections_name_their_line() {
         .lines()
         .partition(|line| line.starts_with("  hint: "));
     assert_eq!(errors, refused);
-    assert!(
-        hints[1].contains("highwater sequence create gone"),
-        "{hints:?}"
-    );
+    assert!(hints[1].contains("`highwater errors retired`"), "{hints:?}");
     assert_eq!(
         partly.out,
         "1 created, 2 advanced, 1 unchanged, 3 refused: correct the rejected lines and repeat the \

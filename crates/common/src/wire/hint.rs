@@ -1,7 +1,10 @@
 //! The hints whose wording depends on the audience: HTTP, the command line, or Redis and SQL.
 //!
 //! A node sends the HTTP wording, and the command line looks up its own by the whole text. After
-//! rewording a hint, keep the released wording in a row named `_`. `NAME` stands for the sequence.
+//! rewording a hint, add its released wording to `REWORDED`. `NAME` stands for the sequence.
+//!
+//! No hint offers a command that creates a sequence. A node does not know the settings that the
+//! clients rely on, or whether the name has issued ids elsewhere.
 
 use super::ProblemCode;
 
@@ -9,7 +12,7 @@ use super::ProblemCode;
 /// wordings for each group. The two differ only in the part `[http => command line]`.
 macro_rules! hints {
     ($($table:ident {
-        $($name:tt = $($start:literal)? [$http:literal => $cli:literal] $($end:literal)?;)+
+        $($name:ident = $($start:literal)? [$http:literal => $cli:literal] $($end:literal)?;)+
     })+) => {$(
         $(#[doc = concat!($($start,)? $http $(, $end)?)]
         pub const $name: &str = concat!($($start,)? $http $(, $end)?);)+
@@ -23,53 +26,41 @@ macro_rules! hints {
 hints! {
     // Hints that name a route.
     ROUTES {
-        CREATE_SEQUENCE = "check the name, or create the sequence with "
-            ["PUT /v1/sequences/NAME" => "`highwater sequence create NAME`"];
-        CREATE_SEPARATELY =
-            "lease from this sequence in a separate request first, or create it with "
-            ["PUT /v1/sequences/NAME" => "`highwater sequence create NAME`"];
         COMPARE_SETTINGS = "compare the settings with "
-            ["GET /v1/sequences/NAME" => "`highwater sequence show NAME`"] ", or use another name";
+            ["GET /v1/sequences/NAME" => "`highwater sequence show NAME`"]
+            "; another name would start over, so use one only for unrelated ids";
         SHOW_MARK = ["GET /v1/sequences/NAME" => "`highwater sequence show NAME`"]
             " shows the high-water mark";
-        RECREATE = "use another sequence, or recreate this one with "
-            ["PUT /v1/sequences/NAME" => "`highwater sequence create NAME`"];
-        RECREATE_THEN_WIDEN = "create it with that max_value, and then raise max_value with "
-            ["PATCH /v1/sequences/NAME" => "`highwater sequence alter NAME --max-value N`"]
-            ", which skips the ids that the old cluster may have granted";
-        OMIT_SETTING = "omit this setting, or create a new sequence with "
-            ["PUT /v1/sequences/NAME" => "`highwater sequence create`"];
         RAISE_MAX_LEASE = "lease fewer ids, or raise max_lease with "
             ["PATCH /v1/sequences/NAME" => "`highwater sequence alter NAME --max-lease N`"];
-        RAISE_MAX_VALUE = "raise max_value with "
+        RAISE_MAX_VALUE =
+            "if every column that stores the ids can hold larger ones, raise max_value with "
             ["PATCH /v1/sequences/NAME" => "`highwater sequence alter NAME --max-value N`"];
-        LEASE_FEWER = "lease fewer ids, or raise max_value with "
+        LEASE_FEWER = "lease fewer ids; if every column that stores the ids can hold larger ones, \
+            raise max_value with "
             ["PATCH /v1/sequences/NAME" => "`highwater sequence alter NAME --max-value N`"];
-        ADVANCE_LESS = "advance to max_value or less, or first raise max_value with "
+        ADVANCE_LESS = "check the value; if it is right and every column that stores the ids can \
+            hold larger ones, first raise max_value with "
             ["PATCH /v1/sequences/NAME" => "`highwater sequence alter NAME --max-value N`"];
-        REPLACE_SEQUENCE = "max_value cannot be raised above 2^64 - 1; create a new sequence with "
-            ["PUT /v1/sequences/NAME" => "`highwater sequence create`"];
+        // The command lines of releases 0.3.0 and 0.4.0 offer widening only for this wording.
         WIDEN_EXHAUSTED =
-            "if all clients accept ids as JSON strings, raise max_value past 2^53 - 1 with "
-            ["PATCH /v1/sequences/NAME?allow_string_ids=true"
-            => "`highwater sequence alter NAME --column int8 --allow-string-ids`"];
-        FINISH_RESTORE = "use a larger max_value; if the name has no floor, you can instead stop its \
-            workers, restore all other sequences, use "
-            ["POST /v1/cluster/finish-restore" => "`highwater cluster finish-restore`"]
-            " and then import the highest id that was ever leased";
+            "if all clients accept ids as JSON strings, raise max_value past 2^53 - 1 "
+            ["with PATCH /v1/sequences/NAME?allow_string_ids=true"
+            => "as in docs/guide/sequences.md#widen-a-sequence"];
         LIST_TOKENS = ["GET /v1/tokens" => "`highwater token list`"] " lists the tokens";
         USE_TOKEN_NAME = "use the token's name in the path, not its secret; "
             ["GET /v1/tokens" => "`highwater token list`"] " lists the names";
         USE_CURRENT_TOKEN = "use a current token of this cluster; an admin can check with "
             ["GET /v1/tokens" => "`highwater token list`"];
         USE_SCOPED_TOKEN = "use a token that has this scope; an admin can create one with "
-            ["PUT /v1/tokens/NAME" => "`highwater token create --scope`"];
+            ["PUT /v1/tokens/NAME" => "`highwater token create TOKEN_NAME --scope SCOPE`"];
         ROTATE_TOKEN = "use another name, or rotate it with "
-            ["PUT /v1/tokens/NAME" => "`highwater token rotate`"];
+            ["PUT /v1/tokens/NAME" => "`highwater token rotate TOKEN_NAME`"];
         REVOKE_TOKEN = "revoke an unused token with "
-            ["DELETE /v1/tokens/NAME" => "`highwater token revoke`"];
+            ["DELETE /v1/tokens/NAME" => "`highwater token revoke TOKEN_NAME`"];
         RAISE_SEQUENCE_LIMIT = "use an existing sequence, or have an admin raise the limit with "
-            ["PUT /v1/tokens/NAME/sequence-limit" => "`highwater token sequence-limit`"];
+            ["PUT /v1/tokens/NAME/sequence-limit"
+            => "`highwater token sequence-limit TOKEN_NAME N`"];
         WAIT_FOR_QUOTA = "retry after a pause, or have an admin raise the limit of the token ("
             ["GET /v1/tokens" => "`highwater token list`"] ") or the node's --quota";
         FIT_QUOTA = "lease fewer ids, or have an admin raise the limit of the token ("
@@ -90,10 +81,12 @@ hints! {
             ["GET /v1/cluster" => "`highwater cluster status`"] " shows another healthy voter";
         WAIT_FOR_VOTER = "retry when " ["GET /v1/cluster" => "`highwater cluster status`"]
             " shows another healthy voter";
-        WAIT_FOR_CATCH_UP = "retry when the node has caught up; "
-            ["GET /v1/cluster" => "`highwater cluster status`"] " shows its lag";
-        START_VOTERS = "start or replace the unavailable voters first; "
-            ["GET /v1/cluster" => "`highwater cluster status`"] " shows them";
+        WAIT_FOR_CATCH_UP = "retry when the node is available; "
+            ["GET /v1/cluster" => "`highwater cluster status`"]
+            " shows whether it is unreachable, has a stalled disk or lags";
+        START_VOTERS = ["GET /v1/cluster" => "`highwater cluster status`"]
+            " shows whether each voter is unreachable, has a stalled disk or lags; if one is lost, \
+            see docs/operate/members.md#replace-a-node";
         START_NODES = "the first use of this feature needs every node, so start or remove the \
             unreachable ones, then retry; "
             ["GET /v1/cluster" => "`highwater cluster status`"] " shows them";
@@ -108,19 +101,18 @@ hints! {
         DESCRIBE_QUERY =
             ["GET /openapi.json describes the query parameters of each endpoint" => ""];
         DESCRIBE_BODY = ["GET /openapi.json describes the request body of each endpoint" => ""];
-
-        // The wordings of release 0.1.0.
-        _ = ["GET /v1/cluster/members" => "`highwater member list`"] " to see the members";
-        _ = ["GET /v1/cluster" => "`highwater cluster status`"] " to see the members";
-        _ = ["GET /v1/cluster" => "`highwater cluster status`"] " to see who leads";
-        _ = ["GET /v1/cluster" => "`highwater cluster status`"]
-            " to see which version the members run";
-        _ = ["GET /v1/tokens" => "`highwater token list`"] " to see all of them";
-        _ = "revoke one with " ["DELETE /v1/tokens/NAME" => "`highwater token revoke`"];
-        _ = "use another sequence, or create this one again with "
-            ["PUT /v1/sequences/NAME" => "`highwater sequence create NAME`"];
-        _ = "remove a node that is not needed, with "
-            ["DELETE /v1/cluster/members/ID" => "`highwater member remove ID`"];
+    }
+    // Hints that refer to the error reference, which the command line can print.
+    REFERENCES {
+        CREATE_SEQUENCE = "check the name and the cluster; create the sequence only if it has \
+            never issued ids, here or in another system; see "
+            ["docs/reference/errors.md#unknown_sequence" => "`highwater errors unknown_sequence`"];
+        RECREATE = "find out why it was retired; to use it again, it needs all of its earlier \
+            settings; see "
+            ["docs/reference/errors.md#retired" => "`highwater errors retired`"];
+        OMIT_SETTING = "omit this setting; if it must change, see "
+            ["docs/reference/errors.md#immutable_setting"
+            => "`highwater errors immutable_setting`"];
     }
     // Hints that name only a header or a query parameter.
     OPTIONS {
@@ -136,10 +128,76 @@ hints! {
     }
 }
 
+/// The hint for a missing sequence in a request that would create others with different settings.
+pub const CREATE_SEPARATELY: &str = "lease from this sequence in a separate request first";
+/// The hint for recreating a retired sequence with a higher maximum during a pending restore.
+pub const RECREATE_THEN_WIDEN: &str = "create it with all of its earlier settings, and then raise \
+    max_value as in docs/reference/recovery.md#pending-restores";
+/// The hint for an exhausted sequence that has the highest possible maximum.
+pub const REPLACE_SEQUENCE: &str = "max_value cannot be raised above 2^64 - 1; a new sequence \
+    would start over, so its ids need another column";
+/// The hint for a sequence that a pending restore would exhaust.
+pub const FINISH_RESTORE: &str = "use a larger max_value if every column that stores the ids can \
+    hold it; see docs/reference/recovery.md#pending-restores";
+/// The hint for a purged name.
+pub const CHECK_DATE: &str = "if the name contains a date, check the client's clock; another name \
+    would start over, so use one only for unrelated ids";
+/// The hint for a time layout that would soon be exhausted.
+pub const EXTEND_LAYOUT: &str = "use a later since_ms or a smaller shift, or raise max_value if \
+    every column that stores the ids can hold larger ones";
+/// The hint for any request that a node has no capacity for, which need not be a lease.
+pub const RETRY_LATER: &str =
+    "retry after a pause; if the error persists, check the nodes for high load or a stalled disk";
+
+/// The hints that nodes of earlier releases send, each with the hint that has replaced it.
+#[rustfmt::skip]
+const REWORDED: &[(&str, &str)] = &[
+    // Up to release 0.1.0.
+    ("GET /v1/cluster/members to see the members", LIST_MEMBERS),
+    ("GET /v1/cluster to see the members", LIST_VOTERS),
+    ("GET /v1/cluster to see who leads", CHECK_LEADER),
+    ("GET /v1/cluster to see which version the members run", MATCH_VERSION),
+    ("GET /v1/tokens to see all of them", LIST_TOKENS),
+    ("GET the sequence to see its settings, or use another name", COMPARE_SETTINGS),
+    ("revoke one with DELETE /v1/tokens/NAME", REVOKE_TOKEN),
+    ("use another sequence, or create this one again with PUT /v1/sequences/NAME", RECREATE),
+    ("remove a node that is not needed, with DELETE /v1/cluster/members/ID", REMOVE_NODE),
+    // Up to release 0.3.0.
+    ("use a larger max_value; if the name has no floor, you can instead use \
+      POST /v1/cluster/finish-restore and then import its last id", FINISH_RESTORE),
+    // Up to release 0.4.0.
+    ("check the name, or create the sequence with PUT /v1/sequences/NAME", CREATE_SEQUENCE),
+    ("lease from this sequence in a separate request first, or create it with \
+      PUT /v1/sequences/NAME", CREATE_SEPARATELY),
+    ("compare the settings with GET /v1/sequences/NAME, or use another name", COMPARE_SETTINGS),
+    ("use another sequence, or recreate this one with PUT /v1/sequences/NAME", RECREATE),
+    ("create it with that max_value, and then raise max_value with PATCH /v1/sequences/NAME, \
+      which skips the ids that the old cluster may have granted", RECREATE_THEN_WIDEN),
+    ("omit this setting, or create a new sequence with PUT /v1/sequences/NAME", OMIT_SETTING),
+    ("retire the sequence, and create it again with the new layout", OMIT_SETTING),
+    ("raise max_value with PATCH /v1/sequences/NAME", RAISE_MAX_VALUE),
+    ("lease fewer ids, or raise max_value with PATCH /v1/sequences/NAME", LEASE_FEWER),
+    ("advance to max_value or less, or first raise max_value with PATCH /v1/sequences/NAME",
+        ADVANCE_LESS),
+    ("max_value cannot be raised above 2^64 - 1; create a new sequence with \
+      PUT /v1/sequences/NAME", REPLACE_SEQUENCE),
+    ("use a larger max_value; if the name has no floor, you can instead stop its workers, restore \
+      all other sequences, use POST /v1/cluster/finish-restore and then import the highest id \
+      that was ever leased", FINISH_RESTORE),
+    ("use another name; if the name contains today's date, check the client's clock", CHECK_DATE),
+    ("raise max_value, or use a later since_ms or a smaller shift", EXTEND_LAYOUT),
+    ("retry after a pause; lease larger ranges to send fewer requests", RETRY_LATER),
+    ("retry when the node has caught up; GET /v1/cluster shows its lag", WAIT_FOR_CATCH_UP),
+    ("start or replace the unreachable voters first; GET /v1/cluster shows them", START_VOTERS),
+];
+
 /// Returns the command line's wording of a node's hint, or the hint itself if it has no other. The
 /// result is empty if the hint does not apply to the command line.
 pub fn for_cli(hint: &str) -> &str {
-    let found = ROUTES.iter().chain(OPTIONS).find(|(http, _)| *http == hint);
+    let reworded = REWORDED.iter().find(|(released, _)| *released == hint);
+    let hint = reworded.map_or(hint, |(_, current)| current);
+    let mut wordings = ROUTES.iter().chain(REFERENCES).chain(OPTIONS);
+    let found = wordings.find(|(http, _)| *http == hint);
     found.map_or(hint, |(_, cli)| cli)
 }
 
@@ -154,9 +212,9 @@ pub fn for_session(code: ProblemCode, hint: &'static str) -> &'static str {
             "retry; a repeated lease may leave a gap, but never a duplicate"
         }
         ProblemCode::Exhausted | ProblemCode::AboveMaxValue => {
-            "see highwater sequence alter --help for how far the maximum can be raised"
+            "if every column that stores the ids can hold larger ones, raise the maximum; see \
+             highwater sequence alter --help"
         }
-        ProblemCode::Retired => "use another sequence",
         ProblemCode::Unauthenticated => "use a current token of this cluster",
         ProblemCode::NoLeader => "retry; if the error persists, run highwater status",
         _ if ROUTES.iter().any(|(http, _)| *http == hint) => "highwater errors explains each code",
@@ -183,10 +241,14 @@ mod tests {
     }
 
     #[test]
-    fn hint_of_release_0_1_0_has_a_command_line_wording() {
+    fn hint_of_an_earlier_release_gets_the_current_wording() {
         assert_eq!(
             for_cli("GET /v1/cluster to see who leads"),
-            "`highwater cluster status` to see who leads"
+            "check the current leader with `highwater cluster status`"
+        );
+        assert_eq!(
+            for_cli("use another sequence, or recreate this one with PUT /v1/sequences/NAME"),
+            for_cli(RECREATE)
         );
     }
 
@@ -195,29 +257,16 @@ mod tests {
     #[test]
     fn hints_keep_the_parts_that_release_0_2_0_reads() {
         for (hint, part) in [
-            (CREATE_SEQUENCE, "PUT /v1/sequences/NAME"),
-            (CREATE_SEPARATELY, "PUT /v1/sequences/NAME"),
             (COMPARE_SETTINGS, "GET /v1/sequences/NAME"),
             (SHOW_MARK, "GET /v1/sequences/NAME"),
-            (RECREATE, "PUT /v1/sequences/NAME"),
-            (
-                RECREATE_THEN_WIDEN,
-                "max_value with PATCH /v1/sequences/NAME",
-            ),
-            (OMIT_SETTING, "a new sequence with PUT /v1/sequences/NAME"),
             (RAISE_MAX_LEASE, "max_lease with PATCH /v1/sequences/NAME"),
             (RAISE_MAX_VALUE, "max_value with PATCH /v1/sequences/NAME"),
             (LEASE_FEWER, "max_value with PATCH /v1/sequences/NAME"),
             (ADVANCE_LESS, "max_value with PATCH /v1/sequences/NAME"),
             (
-                REPLACE_SEQUENCE,
-                "a new sequence with PUT /v1/sequences/NAME",
-            ),
-            (
                 WIDEN_EXHAUSTED,
                 "PATCH /v1/sequences/NAME?allow_string_ids=true",
             ),
-            (FINISH_RESTORE, "POST /v1/cluster/finish-restore"),
             (LIST_TOKENS, "GET /v1/tokens"),
             (USE_TOKEN_NAME, "GET /v1/tokens"),
             (USE_CURRENT_TOKEN, "GET /v1/tokens"),

@@ -324,7 +324,7 @@ fn warn_of_exhaustion(
                 used_percent = at,
                 remaining = %headroom.remaining,
                 exhausted_in_seconds = headroom.exhausted_in_seconds,
-                "sequence is nearly exhausted; raise its max_value or create a new sequence"
+                "sequence is nearly exhausted; see docs/operate/alerts.md#highwatersequencenearend"
             );
             events.publish(Event::NearExhaustion {
                 sequence: name.clone(),

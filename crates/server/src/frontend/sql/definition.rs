@@ -174,7 +174,7 @@ impl Definition {
             if self.is_conditional && Some(increment) < options.changes.increment {
                 let detail =
                     format!("sequence \"{name}\" already exists with increment {increment}");
-                let hint = "use that increment, or drop the sequence and create it again";
+                let hint = "use that increment, or see docs/reference/errors.md#immutable_setting";
                 Failure::new(ProblemCode::ImmutableSetting, detail, hint)
             } else {
                 let detail = format!("sequence \"{name}\" already exists");

@@ -42,8 +42,8 @@ pub(super) fn members_kind(error: &MemberError) -> Kind {
         }
         MemberRefusal::LosesQuorum { voters, .. } if voters.is_empty() => kind(
             ProblemCode::QuorumAtRisk,
-            "add another voter first, starting it with `highwater serve --join`; to shut the \
-             cluster down, stop the node instead",
+            "add another voter first, as in docs/operate/members.md#from-one-node-to-three; to \
+             shut the cluster down, stop the node instead",
         ),
         MemberRefusal::LosesQuorum { .. } | MemberRefusal::VoterUnavailable { .. } => {
             kind(ProblemCode::QuorumAtRisk, hint::START_VOTERS)

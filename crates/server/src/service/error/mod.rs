@@ -228,10 +228,7 @@ pub(crate) fn kind(code: ProblemCode, hint: &'static str) -> Kind {
 }
 
 pub(crate) fn overloaded() -> Kind {
-    kind(
-        ProblemCode::Overloaded,
-        "retry after a pause; lease larger ranges to send fewer requests",
-    )
+    kind(ProblemCode::Overloaded, hint::RETRY_LATER)
 }
 
 fn no_leader() -> Kind {

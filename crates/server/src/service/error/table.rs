@@ -15,10 +15,7 @@ pub(super) fn refusal_kind(refusal: &Refusal) -> Kind {
         Refusal::Exhausted { .. } => (ProblemCode::Exhausted, hint::LEASE_FEWER),
         Refusal::AboveMaximum { .. } => (ProblemCode::AboveMaxValue, hint::ADVANCE_LESS),
         Refusal::Retired => (ProblemCode::Retired, hint::RECREATE),
-        Refusal::Purged => (
-            ProblemCode::Retired,
-            "use another name; if the name contains today's date, check the client's clock",
-        ),
+        Refusal::Purged => (ProblemCode::Retired, hint::CHECK_DATE),
         Refusal::TooManyPurgedRanges { .. } => (
             ProblemCode::TooManySequences,
             "purge only prefixes that were purged before",
@@ -43,7 +40,7 @@ pub(super) fn refusal_kind(refusal: &Refusal) -> Kind {
         }
         Refusal::NamesReserved { .. } => (
             ProblemCode::TooManySequences,
-            "use an existing sequence, or have an admin create this one",
+            "have an admin create this sequence, with the settings of its prefix rule if it has one",
         ),
         Refusal::RestoreExhausts { .. } => (ProblemCode::Exhausted, hint::FINISH_RESTORE),
         Refusal::KeyReused => (ProblemCode::KeyReused, hint::USE_NEW_KEY),
@@ -72,23 +69,15 @@ fn time_kind(refusal: &TimeRefusal) -> Kind {
         ),
         TimeRefusal::SpanTooLong { .. } => (InvalidCount, "split it into several requests"),
         TimeRefusal::Cached => (InvalidBody, "set cache to 0, or use a counter"),
-        TimeRefusal::IncrementTooLarge => {
-            (InvalidBody, "use a smaller increment or a larger shift")
-        }
+        TimeRefusal::IncrementTooLarge => (InvalidBody, "use a larger shift, or a counter"),
         TimeRefusal::MaxLeaseTooLarge { .. } => (InvalidBody, "lower max_lease, or omit it"),
         TimeRefusal::StartsInFuture => (
             InvalidBody,
             "set since_ms to a past Unix time in milliseconds",
         ),
-        TimeRefusal::EndsSoon { .. } => (
-            InvalidBody,
-            "raise max_value, or use a later since_ms or a smaller shift",
-        ),
+        TimeRefusal::EndsSoon { .. } => (InvalidBody, hint::EXTEND_LAYOUT),
         TimeRefusal::Ahead { .. } => (InvalidBody, "use an earlier since_ms or a larger shift"),
-        TimeRefusal::LayoutFixed { .. } => (
-            ImmutableSetting,
-            "retire the sequence, and create it again with the new layout",
-        ),
+        TimeRefusal::LayoutFixed { .. } => (ImmutableSetting, hint::OMIT_SETTING),
     };
     kind(code, hint)
 }

@@ -107,6 +107,6 @@ fn describe_voters(voters: &[NodeId], answering: u64, needed: u64, silent: &[Nod
     let (voters, silent) = (join_ids(voters), join_ids(silent));
     format!(
         "voters {voters} with {answering} available, and a quorum needs {needed}: start or \
-         replace the unavailable voters ({silent})"
+         repair the unavailable voters ({silent})"
     )
 }
