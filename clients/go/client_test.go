@@ -149,7 +149,7 @@ func TestVariablePinsARealClientWithoutAClusterID(t *testing.T) {
 	t.Setenv("HIGHWATER_CLUSTER_ID", strings.Repeat("b", 32))
 	node := scriptedNode(t, func(w http.ResponseWriter, _ *http.Request) { writeGrant(w, 1, 1) })
 	err := errorOf(open(t, New, Config{URLs: []string{node}}).Lease(background, "photos", 1))
-	equal(t, strings.Contains(fails(t, err, ErrFenced).Error(), "restart this process"), true)
+	equal(t, strings.Contains(fails(t, err, ErrFenced).Error(), "#fenced-refills"), true)
 	equal(t, open(t, New, Config{ClusterID: FakeClusterID}).fence.pinned, FakeClusterID)
 	succeed(open(t, new(FakeCluster).NewClient, Config{}).CreateSequence(background, "photos"))
 }

@@ -52,7 +52,8 @@ func readToken(secret, path string) (string, *Error) {
 			return "", newError(ErrInvalid, "cannot read the token file %s: %v", path, err).causedBy(err)
 		}
 		if !isPrivate(info) {
-			return "", newError(ErrInvalid, "%s is accessible to other users; run chmod 600 on it and rotate the token", path)
+			const hint = "run chmod 600 on it, make this process's user its owner, and rotate the token"
+			return "", newError(ErrInvalid, "%s is accessible to other users; %s", path, hint)
 		}
 		secret, source = string(content), path
 	}

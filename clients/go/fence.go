@@ -9,6 +9,10 @@ import (
 // fencedSequencesMax limits the fence's memory. It forgets the least recently leased sequence.
 const fencedSequencesMax = 100_000
 
+// fencedHint is the advice for every sign that ids may repeat. The fix depends on what happened to
+// the cluster.
+const fencedHint = "stop taking ids, and follow docs/guide/clients.md#fenced-refills"
+
 type identity struct {
 	Cluster string `json:"cluster"`
 	Epoch   number `json:"epoch"`
@@ -80,16 +84,14 @@ func (f *fence) allows(other identity) bool {
 
 // conflict returns why the client must not use a cluster, or "" if it may. It requires the lock.
 func (f *fence) conflict(other identity) string {
-	const hint = "check the node list, or restart this process if the cluster was replaced on purpose"
 	switch {
 	case f.pinned != "" && other.Cluster != f.pinned:
-		const pinnedHint = hint + ", with the new id in ClusterID or HIGHWATER_CLUSTER_ID"
-		return fmt.Sprintf("this client is pinned to cluster %s, not %s; %s", f.pinned, other.Cluster, pinnedHint)
+		const settings = "ClusterID or HIGHWATER_CLUSTER_ID"
+		return fmt.Sprintf("this client is pinned to cluster %s by %s, not to %s", f.pinned, settings, other.Cluster)
 	case other.Epoch < f.current.Epoch:
-		const epochHint = "if the old cluster is still running after a restore, stop it; otherwise " + hint
-		return fmt.Sprintf("this client has seen epoch %d, and the node has epoch %d; %s", f.current.Epoch, other.Epoch, epochHint)
+		return fmt.Sprintf("this client has seen epoch %d, and the node has epoch %d", f.current.Epoch, other.Epoch)
 	case other.Epoch == f.current.Epoch && other.Cluster != f.current.Cluster:
-		return fmt.Sprintf("this client already uses cluster %s, not %s; %s", f.current.Cluster, other.Cluster, hint)
+		return fmt.Sprintf("this client already uses cluster %s, not %s", f.current.Cluster, other.Cluster)
 	}
 	return ""
 }
@@ -102,7 +104,7 @@ func (f *fence) bind(node string, reported identity) *Error {
 		f.current = identity{}
 	}
 	if conflict := f.conflict(reported); conflict != "" {
-		return newError(ErrFenced, "%s must not be used: %s", node, conflict)
+		return newError(ErrFenced, "%s must not be used: %s; %s", node, conflict, fencedHint)
 	}
 	f.current = reported
 	return nil
@@ -112,7 +114,8 @@ func (f *fence) bind(node string, reported identity) *Error {
 // the request, because responses to concurrent leases may arrive in any order.
 func (f *fence) accept(grant Grant, highestWhenSent mark) *Error {
 	reject := func(reason string) *Error {
-		return newError(ErrFenced, "%d to %d of %s must not be used: %s", grant.First, grant.Last, grant.Sequence, reason)
+		ids := fmt.Sprintf("%d to %d of %s", grant.First, grant.Last, grant.Sequence)
+		return newError(ErrFenced, "%s must not be used: %s; %s", ids, reason, fencedHint)
 	}
 	origin := identity{grant.Cluster, number(grant.Epoch)}
 	f.mu.Lock()
@@ -133,8 +136,7 @@ func (f *fence) accept(grant Grant, highestWhenSent mark) *Error {
 	if required := past.floor.raisedTo(highestWhenSent); required.isSet && grant.First <= required.id {
 		past.floor = required
 		const cause = "the cluster was rolled back, or restored with too small an advance"
-		const hint = "stop the workers, advance the sequence above every id that was ever granted, and call Discard"
-		err := reject(fmt.Sprintf("%d was already granted, so %s; %s", required.id, cause, hint))
+		err := reject(fmt.Sprintf("%d was already granted, so %s", required.id, cause))
 		err.repeatsIDs = true
 		return err
 	}

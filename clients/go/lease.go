@@ -69,8 +69,7 @@ func (c *Client) lease(ctx context.Context, name string, count uint64, rules cal
 		// A cluster never forgets a sequence. The node's hint to create it would repeat a counter's ids.
 		if past.highest.isSet && err.Code == "unknown_sequence" {
 			c.caller.topology.repeatCheck()
-			const hint = "check the node list, or recover the sequence above every id that was ever granted"
-			err.message = fmt.Sprintf("sequence %s no longer exists, so the node is in another cluster; %s", name, hint)
+			err.message = fmt.Sprintf("sequence %s no longer exists, so the node is in another cluster; %s", name, fencedHint)
 		}
 		return Grant{}, err
 	}

@@ -240,8 +240,7 @@ func (t *topology) choose(members, reports []report) (*report, *Error) {
 	for _, r := range candidates {
 		list = append(list, fmt.Sprintf("%s is in %s (epoch %d)", r.url, r.Cluster, r.Epoch))
 	}
-	const hint = "stop the wrong nodes or remove them from the list"
-	return nil, newError(ErrFenced, "the nodes belong to different clusters: %s; %s", strings.Join(list, ", "), hint)
+	return nil, newError(ErrFenced, "the nodes belong to different clusters: %s; %s", strings.Join(list, ", "), fencedHint)
 }
 
 // newest returns the first report with the highest epoch, or nil if there is none.

@@ -106,7 +106,7 @@ class ClusterId(Case):
     def test_variable_pins_a_real_client_that_has_no_option(self):
         self.marks.cluster, address = "a" * 32, self.node().address
         with mock.patch.dict(os.environ, HIGHWATER_CLUSTER_ID="b" * 32):
-            with self.assertRaisesRegex(highwater.Fenced, "new id in HIGHWATER_CLUSTER_ID"):
+            with self.assertRaisesRegex(highwater.Fenced, "by HIGHWATER_CLUSTER_ID.*#fenced-refills"):
                 self.client(address).lease("photos")
             highwater.Client(address, cluster_id="a" * 32, deadline=PATIENCE).lease("photos")
             FakeCluster().client(deadline=PATIENCE).create_sequence("photos")
@@ -122,4 +122,4 @@ class ClusterId(Case):
             client.lease("photos")
             self.marks.cluster, self.marks.epoch = "new", 1
 
-            self.assertRaisesRegex(highwater.Fenced, "node list.*restart this process", client.lease, "photos")
+            self.assertRaisesRegex(highwater.Fenced, "#fenced-refills", client.lease, "photos")

@@ -60,7 +60,9 @@ export function unavailable(last: Failure | undefined): Unavailable {
 
 export function refused({ problem, hint }: Failure, path = ""): Refused {
   const sequence = problem?.code === "unknown_sequence" && /^\/v1\/sequences\/([^/?]+)/.exec(path)?.[1];
-  if (sequence) hint = `check the name, or create it with \`highwater sequence create ${sequence}\``;
+  if (sequence) {
+    hint = `check the name; if the sequence has never existed, create it with \`highwater sequence create ${sequence}\``;
+  }
   return new Refused(`${problem?.detail ?? problem?.code}; ${hint}`, problem);
 }
 

@@ -86,7 +86,8 @@ function readSecret(path: string): string {
   // A file that root owns may be readable by its group, which is how Kubernetes and systemd provide secrets.
   const forbidden = status.uid === 0 ? 0o037 : 0o077;
   if (process.platform !== "win32" && (status.mode & forbidden) !== 0) {
-    throw new Error(`${path} is accessible to other users: run chmod 600 on it and rotate the token`);
+    const hint = "run chmod 600 on it, make this process's user its owner, and rotate the token";
+    throw new Error(`${path} is accessible to other users: ${hint}`);
   }
   return checkSecret(text, path);
 }

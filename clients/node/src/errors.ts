@@ -57,6 +57,9 @@ export class Fenced extends HighwaterError {
   override readonly outcome = "unknown";
 }
 
+/** The advice for every sign that ids may repeat. The fix depends on what happened to the cluster. */
+export const FENCED_HINT = "stop taking ids, and follow docs/guide/clients.md#fenced-refills";
+
 /** A grant is not above the client's earlier grants. Callers see it as `Fenced`. */
 export class RepeatedIds extends Fenced {}
 

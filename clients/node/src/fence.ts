@@ -1,14 +1,13 @@
 // Rejects grants that contradict earlier ones. They come from a cluster that was restored with too small an advance,
 // or from an old cluster that still runs alongside its successor.
 
-import { Fenced, RepeatedIds } from "./errors.js";
+import { FENCED_HINT, Fenced, RepeatedIds } from "./errors.js";
 import type { Grant } from "./results.js";
 
 /** The most sequences that the fence remembers. It forgets the least recently leased one first. */
 const SEQUENCES_MAX = 100_000;
 /** Lower than every id. */
 const NO_ID = -1n;
-const OTHER_CLUSTER_HINT = "check the node list, or restart this process if the cluster was replaced on purpose";
 
 export interface ClusterIdentity {
   readonly cluster: string;
@@ -59,15 +58,14 @@ export class Fence {
   conflict({ cluster, epoch }: ClusterIdentity): string | undefined {
     const current = this.#current ?? { cluster, epoch };
     if (this.pinned !== undefined && cluster !== this.pinned) {
-      const hint = `${OTHER_CLUSTER_HINT}, with the new id in clusterId or HIGHWATER_CLUSTER_ID`;
-      return `this client is pinned to cluster ${this.pinned}, not ${cluster}; ${hint}`;
+      return `this client is pinned to cluster ${this.pinned} by clusterId or HIGHWATER_CLUSTER_ID, not to ${cluster}`;
     }
     if (epoch < current.epoch) {
-      const hint = `if the old cluster is still running after a restore, stop it; otherwise ${OTHER_CLUSTER_HINT}`;
-      return `this client has seen epoch ${current.epoch}, and cluster ${cluster} has epoch ${epoch}; ${hint}`;
+      const cause = "so the old cluster is still running after a restore, or this is an unrelated cluster";
+      return `this client has seen epoch ${current.epoch}, and cluster ${cluster} has epoch ${epoch}, ${cause}`;
     }
     if (epoch === current.epoch && cluster !== current.cluster) {
-      return `this client already uses cluster ${current.cluster}, not ${cluster}; ${OTHER_CLUSTER_HINT}`;
+      return `this client already uses cluster ${current.cluster}, not ${cluster}`;
     }
     return undefined;
   }
@@ -76,7 +74,7 @@ export class Fence {
   bind(node: string, identity: ClusterIdentity): void {
     if (this.#sequences.size === 0) this.#current = undefined;
     const conflict = this.conflict(identity);
-    if (conflict) throw new Fenced(`${node} must not be used: ${conflict}`);
+    if (conflict) throw new Fenced(`${node} must not be used: ${conflict}; ${FENCED_HINT}`);
     this.#current = identity;
   }
 
@@ -86,7 +84,7 @@ export class Fence {
    */
   accept(grant: Grant, highestWhenSent: bigint | undefined): void {
     const { sequence, cluster, epoch, first, last, cached } = grant;
-    const message = (reason: string) => `${first} to ${last} of ${sequence} must not be used: ${reason}`;
+    const message = (reason: string) => `${first} to ${last} of ${sequence} must not be used: ${reason}; ${FENCED_HINT}`;
     const conflict = this.conflict(grant);
     if (conflict) throw new Fenced(message(conflict));
     const history = this.#sequences.get(sequence) ?? { cluster, cached, highest: NO_ID, floor: NO_ID };
@@ -96,8 +94,7 @@ export class Fence {
     if (first <= required) {
       history.floor = required;
       const cause = "the cluster was rolled back, or restored with too small an advance";
-      const hint = "stop the workers, advance the sequence above every id that was ever granted, and call discard";
-      throw new RepeatedIds(message(`${required} was already granted, so ${cause}; ${hint}`));
+      throw new RepeatedIds(message(`${required} was already granted, so ${cause}`));
     }
     this.#current = { cluster, epoch };
     this.#sequences.delete(sequence);

@@ -3,7 +3,7 @@
 import type { Success } from "./attempt.js";
 import type { Caller } from "./caller.js";
 import { now } from "./clock.js";
-import { isTransient, type Problem, Refused, Unavailable, UnknownOutcome } from "./errors.js";
+import { FENCED_HINT, isTransient, type Problem, Refused, Unavailable, UnknownOutcome } from "./errors.js";
 import type { Fence } from "./fence.js";
 import { Keys } from "./keys.js";
 import { Grant, type SequenceState, toSequenceState } from "./results.js";
@@ -94,8 +94,8 @@ export class Leases {
       if (!(history && error instanceof Refused && error.code === "unknown_sequence")) throw error;
       // A cluster never forgets a sequence. The node's hint to create it would repeat a counter's ids.
       this.#topology.repeatCheck();
-      const hint = "check the node list, or recover the sequence above every id that was ever granted";
-      throw new Refused(`sequence ${name} no longer exists, so the node is in another cluster; ${hint}`, error.problem);
+      const cause = `sequence ${name} no longer exists, so the node is in another cluster`;
+      throw new Refused(`${cause}; ${FENCED_HINT}`, error.problem);
     });
     // A grant from a restored or foreign cluster means that some nodes must be excluded.
     if (grant.cluster !== (this.#fence.cluster ?? grant.cluster)) this.#topology.repeatCheck();

@@ -6,7 +6,7 @@
 import { NODE_TIMEOUT_MIN_MS, refused, type Sender, unavailable } from "./attempt.js";
 import { now, uptime } from "./clock.js";
 import { learnMembers } from "./discovery.js";
-import { Fenced, Unavailable } from "./errors.js";
+import { FENCED_HINT, Fenced, Unavailable } from "./errors.js";
 import type { Fence } from "./fence.js";
 import type { Nodes } from "./nodes.js";
 import { CLUSTER_REQUEST, type Member, type Report, survey, toReport } from "./survey.js";
@@ -148,8 +148,7 @@ export class Topology {
     this.#mismatch = agrees ? [] : candidates;
     if (agrees) return newest ?? members[0];
     const list = candidates.map(({ node, cluster, epoch }) => `${node} is in ${cluster} (epoch ${epoch})`).join(", ");
-    const hint = "stop the wrong nodes or remove them from the list";
-    throw new Fenced(`the nodes belong to different clusters: ${list}; ${hint}`);
+    throw new Fenced(`the nodes belong to different clusters: ${list}; ${FENCED_HINT}`);
   }
 }
 

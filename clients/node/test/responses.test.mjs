@@ -90,7 +90,7 @@ test("a grant that contradicts an earlier one is fenced", async (t) => {
   const later = { ...GRANT, first: 2, last: 2 };
   for (const [earlier, grant, message] of [
     [GRANT, GRANT, /1 was already granted/],
-    [GRANT, { ...later, cluster: "b".repeat(32) }, /already uses cluster a{32}.*restart this process/],
+    [GRANT, { ...later, cluster: "b".repeat(32) }, /already uses cluster a{32}.*#fenced-refills/],
   ]) {
     const { client } = await scripted(t, [201, earlier], [201, grant]);
     await client.lease("photos");

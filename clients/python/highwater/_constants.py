@@ -52,3 +52,5 @@ NUMBERS = {
     "start", "increment", "max_value", "high", "next", "remaining", "previous", "first", "last", "count", "epoch",
 }  # fmt: skip
 GRANT_FIELDS = ("sequence", "first", "last", "count", "increment", "epoch", "cluster", "term", "index")
+# The advice for every sign that ids may repeat. The fix depends on what happened to the cluster.
+FENCED_HINT = "stop taking ids, and follow docs/guide/clients.md#fenced-refills"

@@ -27,7 +27,8 @@ def _read_token(path: str) -> str:
     with open(path, encoding="ascii") as file:
         status = os.fstat(file.fileno())
         if os.name == "posix" and status.st_mode & (0o077 if status.st_uid else 0o037):
-            raise ValueError(f"{path} is accessible to other users: run chmod 600 on it and rotate the token")
+            fix = "run chmod 600 on it, make this process's user its owner, and rotate the token"
+            raise ValueError(f"{path} is accessible to other users: {fix}")
         return _validate(file.read().strip())
 
 

@@ -181,8 +181,7 @@ class Discovery:
         if len(set(reported.values())) > 1:
             self._mismatch = reported
             found = ", ".join(f"{node} is in {cluster} (epoch {epoch})" for node, (epoch, cluster) in reported.items())
-            fix = "stop the wrong nodes or remove them from the list"
-            raise Fenced(f"the nodes belong to different clusters: {found}; {fix}")
+            raise Fenced(f"the nodes belong to different clusters: {found}; {_constants.FENCED_HINT}")
         if len(survey.foreign) == len(survey.listed):
             node = survey.listed[0]
             self._client._fence.bind(node, survey.foreign[node]["epoch"], survey.foreign[node]["cluster"])  # raises

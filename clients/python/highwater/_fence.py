@@ -7,8 +7,7 @@ import re
 import threading
 
 from . import Fenced, Grant
-
-_IF_REPLACED = "if the cluster was replaced on purpose, restart this process"
+from ._constants import FENCED_HINT
 
 
 class Fence:
@@ -50,14 +49,11 @@ class Fence:
         """Returns why this client must not use the cluster, or None if it may."""
         seen_epoch, seen_cluster = self._latest or (epoch, cluster)
         if self.pinned not in (None, cluster):
-            fix = f"check the node list; {_IF_REPLACED} with the new id in {self._setting}"
-            return f"this client is pinned to the cluster {self.pinned}, not {cluster}; {fix}"
+            return f"this client is pinned to the cluster {self.pinned} by {self._setting}, not to {cluster}"
         if epoch < seen_epoch:
-            fix = f"check the node list, and stop an old cluster that is still running after a restore; {_IF_REPLACED}"
-            return f"this client has seen epoch {seen_epoch}, but cluster {cluster} is in epoch {epoch}; {fix}"
+            return f"this client has seen epoch {seen_epoch}, but cluster {cluster} is in epoch {epoch}"
         if epoch == seen_epoch and cluster != seen_cluster:
-            fix = f"check the node list; {_IF_REPLACED}"
-            return f"this client already uses cluster {seen_cluster}, not {cluster}; {fix}"
+            return f"this client already uses cluster {seen_cluster}, not {cluster}"
         return None
 
     def bind(self, node: str, epoch: int, cluster: str) -> None:
@@ -67,7 +63,7 @@ class Fence:
                 self._latest = None  # before the first grant, the latest check decides
             reason = self.rejection_reason(epoch, cluster)
             if reason:
-                raise Fenced(f"{node} must not be used: {reason}")
+                raise Fenced(f"{node} must not be used: {reason}; {FENCED_HINT}")
             self._latest = (epoch, cluster)
 
     def admit(self, grant: Grant, floor: int | None) -> None:
@@ -79,15 +75,14 @@ class Fence:
         with self.lock:
             reason = self.rejection_reason(grant.epoch, grant.cluster)
             if reason:
-                raise Fenced(f"{rejected}: {reason}")
+                raise Fenced(f"{rejected}: {reason}; {FENCED_HINT}")
             epoch, before_epoch = self._before_epoch.get(grant.sequence, (grant.epoch, -1))
             if epoch < grant.epoch:
                 before_epoch = self._highest.get(grant.sequence, -1)
             floor = before_epoch if floor is None else max(floor, before_epoch)
             if grant.first <= floor:
                 cause = "a restore advanced the sequence too little, or the nodes' disks were rolled back"
-                fix = "stop taking ids, advance it past all issued ids, and call discard() on each client"
-                error = Fenced(f"{rejected}: {floor} was already granted, so {cause}; {fix}")
+                error = Fenced(f"{rejected}: {floor} was already granted, so {cause}; {FENCED_HINT}")
                 error._repeats_ids = True
                 raise error
             self._latest = (grant.epoch, grant.cluster)

@@ -260,5 +260,5 @@ def _fill_fixture(instance: models.Model, using: str) -> None:
         if isinstance(field, IdField) and not field.null and getattr(instance, field.attname) is None:
             value = field.pre_save(instance, add=True)
             if field.primary_key and model._base_manager.using(using).filter(pk=value).exists():
-                fix = f"advance the sequence {field.sequence} above the stored ids"
+                fix = f"advance the sequence {field.sequence} above the stored ids, and restart the workers"
                 raise IntegrityError(f"the new id {value} already exists in {model._meta.db_table}: {fix}")

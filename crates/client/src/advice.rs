@@ -44,6 +44,11 @@ impl SetbackReason {
     }
 }
 
+/// The advice for every sign that ids may repeat. The fix depends on what happened to the cluster,
+/// which a client cannot know.
+pub(crate) const FENCED_HINT: &str =
+    "stop taking ids, and follow docs/guide/clients.md#fenced-refills";
+
 const ADD_PORT: &str = "a URL without a port means port 80, or 443 for https: add the node's port, \
                         as in HOST:7101, or check the proxy if you use one";
 const CHECK_NODE: &str = "check that the node is running, and that this is its API address";

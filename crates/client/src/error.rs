@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use highwater_common::wire::{Problem, ProblemOutcome};
 
+use crate::advice::FENCED_HINT;
 use crate::{FenceReason, Grant, NodeUrl};
 
 /// The error of a failed call.
@@ -110,7 +111,7 @@ impl ClientError {
             Self::Refused { problem } => &problem.hint,
             Self::Unavailable { last, .. } => last.port_advice().unwrap_or(last.reason.advice()),
             Self::Unknown { way_out, .. } => way_out,
-            Self::Fenced { reason, .. } => reason.advice(),
+            Self::Fenced { .. } => FENCED_HINT,
         }
     }
 

@@ -28,8 +28,8 @@ const REMEMBERED_MAX: usize = 100_000;
 pub enum FenceReason {
     /// The grant is not above the ids that this client had received before it sent the request.
     #[error(
-        "this client has already received ids up to {highest}, so the cluster was restored with \
-         too small an advance"
+        "this client has already received ids up to {highest}, so the cluster was rolled back, or \
+         restored with too small an advance"
     )]
     NotAbove {
         /// The highest id received before the request.
@@ -51,26 +51,6 @@ pub enum FenceReason {
         /// The id of the expected cluster.
         seen: String,
     },
-}
-
-impl FenceReason {
-    /// Returns the suggested fix.
-    pub(crate) fn advice(&self) -> &'static str {
-        match self {
-            Self::NotAbove { .. } => {
-                "run `highwater sequence advance` with a value above every id that was ever \
-                 granted, with all workers stopped, and discard their buffered ids"
-            }
-            Self::OldEpoch { .. } => {
-                "stop the old cluster and check the node list; if the cluster was replaced on \
-                 purpose, restart this process"
-            }
-            Self::OtherCluster { .. } => {
-                "check the node list; if the cluster was replaced on purpose, restart this \
-                 process, with the new cluster id if it is pinned"
-            }
-        }
-    }
 }
 
 /// How many of the client's nodes reported a cluster.
@@ -318,9 +298,8 @@ mod tests {
         assert_eq!(
             overlapping.to_string(),
             "do not use ids 20 to 29 of photos, granted in epoch 2: this client has already \
-             received ids up to 20, so the cluster was restored with too small an advance; run \
-             `highwater sequence advance` with a value above every id that was ever granted, with \
-             all workers stopped, and discard their buffered ids"
+             received ids up to 20, so the cluster was rolled back, or restored with too small an \
+             advance; stop taking ids, and follow docs/guide/clients.md#fenced-refills"
         );
         fence.admit(grant(21, 1, "a"), previous_highest).unwrap();
     }

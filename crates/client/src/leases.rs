@@ -15,9 +15,8 @@ use crate::request::{Effect, Request};
 use crate::{Client, ClientError, DEADLINE_MAX, DEADLINE_MIN, FenceReason, Grant, IdempotencyKey};
 
 /// Replaces a node's advice to create a sequence from which this client already has ids.
-const LOST_SEQUENCE_HINT: &str = "this client already has ids of the sequence, so check the node \
-    list; if the cluster was replaced or restored, the sequence must start above every id that was \
-    ever granted";
+const LOST_SEQUENCE_HINT: &str = "this client already has ids of the sequence, so creating it \
+    again could repeat them; stop taking ids, and follow docs/guide/clients.md#fenced-refills";
 
 /// What a lease is for.
 #[derive(Debug)]

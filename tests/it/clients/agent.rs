@@ -492,7 +492,7 @@ async fn fenced_request_is_logged() {
     let fenced = agent.post("p/leases", "", &[]).await;
 
     assert_eq!(fenced.field("code"), "fenced");
-    assert!(fenced.field("hint").contains("restart this process"));
+    assert!(fenced.field("hint").contains("#fenced-refills"));
     let (log, _) = agent.stop().await;
     assert!(log.contains("ERROR") && log.contains("fenced"), "{log}");
 }

@@ -16,6 +16,7 @@ use highwater_common::sync::IgnorePoison as _;
 use highwater_common::wire::ProblemCode;
 use tokio::time::{Instant, timeout_at};
 
+use crate::advice::FENCED_HINT;
 use crate::attempt::ATTEMPT_TIME_MIN;
 use crate::fence::{Fence, ReportedBy};
 use crate::{Client, ClientError, NodeUrl};
@@ -203,27 +204,22 @@ fn select<'a>(
     if let Some(pinned) = fence.pinned() {
         let member = members.find(|(_, found)| found.cluster == pinned);
         return member.map(Some).ok_or_else(|| {
-            mismatch(
-                format!("no reachable node belongs to cluster {pinned}: {node} belongs to cluster {cluster}"),
-                "check the node list; if the cluster was restored or replaced on purpose, restart \
-                 this process with the new cluster id",
-            )
+            mismatch(format!(
+                "no reachable node belongs to cluster {pinned}: {node} belongs to cluster {cluster}"
+            ))
         });
     }
     let is_in_use = fence.has_grants_from(cluster);
     let is_superseded = |found: &Identity| is_in_use && found.epoch < newest.epoch;
     match members.find(|(_, found)| found.cluster != *cluster && !is_superseded(found)) {
         None => Ok(Some((node, newest))),
-        Some((other_node, Identity { cluster: other, .. })) => Err(mismatch(
-            format!(
-                "the nodes belong to different clusters: {node} to {cluster}, and {other_node} to {other}"
-            ),
-            "stop the node that does not belong to your cluster, or remove it from the node list",
-        )),
+        Some((other_node, Identity { cluster: other, .. })) => Err(mismatch(format!(
+            "the nodes belong to different clusters: {node} to {cluster}, and {other_node} to {other}"
+        ))),
     }
 }
 
-fn mismatch(detail: String, hint: &str) -> ClientError {
-    let problem = Box::new(ProblemCode::ClusterMismatch.problem(detail, hint));
+fn mismatch(detail: String) -> ClientError {
+    let problem = Box::new(ProblemCode::ClusterMismatch.problem(detail, FENCED_HINT));
     ClientError::Refused { problem }
 }

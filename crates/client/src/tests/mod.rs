@@ -453,7 +453,7 @@ async fn sequence_that_disappears_has_a_hint_against_creating_it() {
 
     let error = lease(&client).await.unwrap_err();
 
-    assert!(error.way_out().contains("above every id"), "{error:?}");
+    assert!(error.way_out().contains("#fenced-refills"), "{error:?}");
 }
 
 #[tokio::test]

@@ -13,8 +13,8 @@ final class Fence {
     static final long NO_ID = -1;
     /** The most sequences that the fence remembers. It forgets the least recently used one first. */
     private static final int SEQUENCES_MAX = 100_000;
-    private static final String OTHER_CLUSTER_HINT =
-            "; check the node list, and if the cluster was replaced on purpose, restart this process";
+    /** The advice for every sign that ids may repeat. The fix depends on what happened to the cluster. */
+    static final String HINT = "stop taking ids, and follow docs/guide/clients.md#fenced-refills";
 
     /** Even a replayed or concurrent grant must exceed {@code floor}. A restore or a duplicate grant raises it. */
     record History(String cluster, long highest, long floor, boolean cached) {
@@ -51,15 +51,15 @@ final class Fence {
     /** Returns why the client must not use this cluster, or null if it may. */
     synchronized String conflict(String cluster, long epoch) {
         if (pinned != null && !pinned.equals(cluster)) {
-            return "this client is pinned to cluster " + pinned + ", not " + cluster + OTHER_CLUSTER_HINT
-                    + " with the new id in clusterId or HIGHWATER_CLUSTER_ID";
+            return "this client is pinned to cluster " + pinned + " by clusterId or HIGHWATER_CLUSTER_ID, not to "
+                    + cluster;
         }
         if (epoch < currentEpoch) {
             return "this client has seen epoch " + currentEpoch + ", so cluster " + cluster
-                    + " is unrelated, or is an old cluster that must be stopped" + OTHER_CLUSTER_HINT;
+                    + " is unrelated, or is an old cluster that must be stopped";
         }
         if (epoch == currentEpoch && usesOtherThan(cluster)) {
-            return "this client already uses cluster " + currentCluster + ", not " + cluster + OTHER_CLUSTER_HINT;
+            return "this client already uses cluster " + currentCluster + ", not " + cluster;
         }
         return null;
     }
@@ -72,7 +72,7 @@ final class Fence {
         }
         String conflict = conflict(cluster, epoch);
         if (conflict != null) {
-            throw new Fenced(node + " must not be used: " + conflict, false);
+            throw new Fenced(node + " must not be used: " + conflict + "; " + HINT, false);
         }
         currentCluster = cluster;
         currentEpoch = epoch;
@@ -94,8 +94,8 @@ final class Fence {
         long required = Math.max(floor, highestWhenSent);
         if (grant.first() <= required) {
             sequences.replace(name, new History(old.cluster, old.highest, required, old.cached));
-            throw fenced(grant, required + " was already granted, so a restore advanced the sequence too little; "
-                    + "stop taking ids, advance it above every id ever granted, and call discard on each client", true);
+            String cause = "the cluster was rolled back, or restored with too small an advance";
+            throw fenced(grant, required + " was already granted, so " + cause, true);
         }
         currentCluster = grant.cluster();
         currentEpoch = grant.epoch();
@@ -107,6 +107,6 @@ final class Fence {
 
     private static Fenced fenced(Grant grant, String reason, boolean repeatsIds) {
         String ids = grant.first() + " to " + grant.last() + " of " + grant.sequence();
-        return new Fenced(ids + " must not be used: " + reason, repeatsIds);
+        return new Fenced(ids + " must not be used: " + reason + "; " + HINT, repeatsIds);
     }
 }

@@ -98,7 +98,7 @@ final class Leases {
                 topology.repeatCheck();
                 // The node's hint to create the sequence would repeat a counter's ids.
                 throw error.withMessage("sequence " + name + " no longer exists, so the node is in another cluster; "
-                        + "check the node list, or recover the sequence above every id that was ever granted");
+                        + Fence.HINT);
             }
             throw error;
         }

@@ -47,7 +47,8 @@ final class Token {
                 // Kubernetes and systemd provide secrets in files that root owns and a group may read.
                 if (((int) status.get("mode") & ((int) status.get("uid") == 0 ? 037 : 077)) != 0) {
                     throw new IllegalArgumentException(
-                            file + " is accessible to other users: run chmod 600 on it and rotate the token");
+                            file + " is accessible to other users: run chmod 600 on it, "
+                                    + "make this process's user its owner, and rotate the token");
                 }
             }
             return check(new String(input.readNBytes(FILE_BYTES_MAX), ISO_8859_1), file.toString());

@@ -200,7 +200,6 @@ final class Topology {
         String list = candidates.stream()
                 .map(one -> one.node() + " is in " + one.cluster() + " (epoch " + one.epoch() + ")")
                 .collect(Collectors.joining(", "));
-        throw new Fenced("the nodes belong to different clusters: " + list
-                + "; stop the wrong nodes or remove them from the list", false);
+        throw new Fenced("the nodes belong to different clusters: " + list + "; " + Fence.HINT, false);
     }
 }

@@ -43,7 +43,7 @@ class InputTest extends Support {
     void clusterIdVariablePinsUnlessEmptyOrOverridden() {
         String other = "a".repeat(32);
 
-        assertMentions("restart this process with the new id",
+        assertMentions("#fenced-refills",
                 assertThrows(HighwaterException.Fenced.class, () -> open(withVariable(other)).lease("photos", 1)));
         open(withVariable(other).clusterId(FakeCluster.CLUSTER_ID)).createSequence("photos");
         open(withVariable("F".repeat(32))).createSequence("photos");
