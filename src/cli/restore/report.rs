@@ -108,18 +108,24 @@ impl Report {
                 serve = format!("{serve} --{flag} {}", quote(&address.to_string()));
             }
         }
-        let next = if was_reset(&args.data_dir) {
-            "start all nodes as before, after updating any --cluster-id".to_owned()
+        let (runbook, next) = if was_reset(&args.data_dir) {
+            let next = "start all nodes as before, after updating any --cluster-id";
+            ("restore", next.to_owned())
         } else {
-            format!("{serve} --cluster-id {cluster}")
+            let next = format!("{serve} --cluster-id {cluster}");
+            ("restore-on-other-machines", next)
         };
         let mut more = more(self.sequences.len()) + &floors::text(&self.sources.floors);
-        more.push_str("\ntake a new backup before workers connect: restoring this one again would repeat their ids");
         if self.pending {
-            more.push_str(
-                "\nnew sequences are advanced too, until you run highwater cluster finish-restore",
-            );
+            more.push_str("\nnew sequences are advanced too, until the restore is finished");
         }
+        more.push_str(
+            "\nonce the new cluster has granted ids, restoring this backup again would repeat them",
+        );
+        more.push_str(
+            "\nbefore you start a node, read the remaining steps: docs/operate/backup.md#",
+        );
+        more.push_str(runbook);
         format!("{table}{more}\nrestored as cluster {cluster}, epoch {epoch}: {next}")
     }
 }
