@@ -20,8 +20,8 @@ pub(crate) fn read_section(path: &str, heading: &str) -> &'static str {
     rest.split_once("\n## ").map_or(rest, |(text, _)| text)
 }
 
-/// Parses the `console` and `sh` blocks of a page, in order. A line that starts with `> ` continues
-/// a command.
+/// Parses the `console` and `sh` blocks of a page, in order. A command continues in a `console` line
+/// that starts with `> `, and after an `sh` line that ends with `&&`.
 pub(crate) fn examples(page: &str) -> Vec<Example> {
     let mut found: Vec<Example> = Vec::new();
     let mut block = None;
@@ -37,6 +37,10 @@ pub(crate) fn examples(page: &str) -> Vec<Example> {
             (Some(kind), line) => {
                 let command = line.strip_prefix("$ ").filter(|_| kind == "console");
                 match (command.or((kind == "sh").then_some(line)), found.last_mut()) {
+                    (Some(more), Some(last)) if last.command.ends_with("&&") => {
+                        last.command.push('\n');
+                        last.command.push_str(more);
+                    }
                     (Some(command), _) => found.push(Example {
                         command: command.to_owned(),
                         output: (kind == "console").then(String::new),
@@ -75,12 +79,14 @@ pub(crate) fn console_examples(page: &str) -> Vec<(String, String)> {
 }
 
 /// Runs a shell command in `directory` against `urls`, and returns its standard output and standard
-/// error.
+/// error. The shell inherits only `PATH`.
 pub(crate) fn run(directory: &Path, urls: &str, command: &str) -> (String, String) {
     let binary = env!("CARGO_BIN_EXE_highwater");
     let script = format!("highwater() {{ {binary} \"$@\"; }}; {command}");
     let output = Command::new("sh")
         .args(["-c", &script])
+        .env_clear()
+        .env("PATH", std::env::var_os("PATH").unwrap())
         .env("HIGHWATER_URL", urls)
         .current_dir(directory)
         .output()

@@ -5,15 +5,15 @@ use std::path::{Path, PathBuf};
 
 use highwater::wire::{ClusterBody, MemberBody};
 use serde_json::Value;
-use tokio::time::timeout;
+use tokio::task::spawn_blocking;
 
-use crate::support::cluster::{WAIT_TIMEOUT, three_nodes};
+use crate::support::cluster::three_nodes;
 use crate::support::examples::{
     Example, assert_prints, console_examples, examples, matches, read_section,
 };
 use crate::support::manual::read_page;
 use crate::support::node::{
-    Node, lease_photos, os_args, serve_args, wait_for, wait_until_ready, with_args,
+    Node, lease_photos, os_args, serve_args, wait_for, wait_until, wait_until_ready, with_args,
 };
 use crate::support::process::http_client;
 
@@ -79,14 +79,7 @@ pub(crate) async fn run_page(
     for (command, output) in console_examples(page) {
         let Some(arguments) = command.strip_suffix(" &") else {
             wait_until_settled(nodes).await;
-            assert_prints(directory, urls, &command, &output);
-            if command.starts_with("kill ") {
-                let killed = |path: &Path| {
-                    let path = path.strip_prefix(directory).unwrap();
-                    command.contains(&format!("{}/ready.json", path.display()))
-                };
-                wait_until_exited(nodes, killed).await;
-            }
+            assert_prints_while_reaping(directory, urls, command, output, nodes).await;
             continue;
         };
         let arguments = arguments.strip_prefix("highwater ").unwrap();
@@ -101,13 +94,26 @@ pub(crate) async fn run_page(
     }
 }
 
-/// Waits for the selected nodes to exit, as a reader of the page would before running the next
-/// command.
-async fn wait_until_exited(nodes: &mut [(PathBuf, Node)], is_selected: impl Fn(&Path) -> bool) {
-    for (_, node) in nodes.iter_mut().filter(|(path, _)| is_selected(path)) {
-        let ended = timeout(WAIT_TIMEOUT, node.child.wait()).await;
-        ended.expect("the node exits").unwrap();
-    }
+/// Runs a command and checks its output. Meanwhile it reaps the nodes that exit, as the reader's
+/// shell would, so that the command can wait for one.
+async fn assert_prints_while_reaping(
+    directory: &Path,
+    urls: &str,
+    command: String,
+    output: String,
+    nodes: &mut [(PathBuf, Node)],
+) {
+    let directory = directory.to_owned();
+    let urls = urls.to_owned();
+    let shell = spawn_blocking(move || assert_prints(&directory, &urls, &command, &output));
+    wait_until("the command has finished", async || {
+        for (_, node) in nodes.iter_mut() {
+            node.child.try_wait().unwrap();
+        }
+        shell.is_finished()
+    })
+    .await;
+    shell.await.unwrap();
 }
 
 /// Returns a page's code blocks in this language.

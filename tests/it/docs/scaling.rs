@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::support::cluster::send;
-use crate::support::examples::{assert_prints, console_examples, read_section};
+use crate::support::examples::{assert_prints, console_examples, read_section, run};
 use crate::support::node::{Node, serve_args, wait_until, wait_until_ready};
 
 const PAGE: &str = "docs/operate/capacity.md";
@@ -52,6 +52,34 @@ async fn scaling_out_page_examples_print_documented_output() {
         }
     }
     assert_eq!(highest, 1_003, "the examples must lease from both clusters");
+}
+
+#[tokio::test]
+async fn documented_move_keeps_the_settings_of_a_sequence() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_new, new_url) = cluster(directory.path(), "new").await;
+    let (_old, old_url) = cluster(directory.path(), "old").await;
+    let settings = json!({"start": 2, "increment": 50, "max_value": 2_147_483_647, "cache": 100});
+    let old = format!("{old_url}/v1/sequences/orders.id");
+    send("PUT", &old, &settings.to_string(), &[]).await;
+    send("POST", &format!("{old}/leases"), "", &[]).await;
+    let section = read_section(PAGE, "Scale out");
+    let (_, steps) = section.split_once("### Move a sequence").unwrap();
+    let steps = steps.replace("http://127.0.0.1:7101", &new_url);
+    let steps = steps.replace("http://127.0.0.1:7111", &old_url);
+
+    let mut leases = Vec::new();
+    for (command, _) in console_examples(&steps) {
+        leases.extend(range(&run(directory.path(), "", &command).0));
+    }
+
+    // The old cluster had reserved the 100 ids from 2 to 4,952.
+    assert_eq!(leases, [(5_002, 5_102)]);
+    let new = format!("{new_url}/v1/sequences/orders.id");
+    let moved = send("GET", &new, "", &[]).await.json();
+    for (name, value) in settings.as_object().unwrap() {
+        assert_eq!(moved[name], *value, "{name}");
+    }
 }
 
 /// Leases single values from the cluster that the routing table names, until 20 have come from

@@ -143,11 +143,11 @@ async fn routine_operations_work_with_the_packaged_paths_and_users() {
         systemctl start highwater";
     site.on(&[2], inspect);
 
-    site.sh("cd ~/production; ./cli sequence create orders; ./cli lease orders 5000");
+    site.sh("cd ~/production; ./cli sequence create orders --increment 50; ./cli lease orders 100");
     let advanced = site.sh("~/production/cli sequence advance orders 3000000000");
-    assert!(advanced.contains("from 5000 "), "{advanced}");
+    assert!(advanced.contains("from 4951 "), "{advanced}");
     site.follow(read_page(DEPLOYMENT), "### Recover from a mistaken advance");
-    assert_eq!(site.sh("~/production/cli next orders-2"), "5001\n");
+    assert_eq!(site.sh("~/production/cli next orders-2 2"), "5001\n5051\n");
 
     assert_staging_is_a_separate_cluster(&site);
 }
@@ -220,6 +220,16 @@ fn assert_only_removal_stops_the_service(site: &Site) {
     wait_for("ExecMainStatus=1");
 }
 
+/// Deletes the entry of host 3, and asserts that a node starts with the file that lacks it.
+fn assert_removed_host_leaves_the_cluster_file(site: &Site) {
+    site.sh(r"sed -zi 's/\[\[node]]\nid = 3\n[^[]*//' ~/production/cluster.toml");
+    site.follow(read_page(DEPLOYMENT), "### Update the cluster file");
+    let files = site.on(&[1, 2, 4, 5], "cat /etc/highwater/cluster.toml");
+    assert!(!files.contains("10.0.0.3"), "{files}");
+    site.on(&[4], "systemctl restart highwater");
+    site.sh("~/production/cli wait --ready --members 4");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "boots several hosts: run scripts/test-release"]
 async fn cluster_with_tls_proxies_and_grant_logs_grows_and_shrinks() {
@@ -251,6 +261,8 @@ async fn cluster_with_tls_proxies_and_grant_logs_grows_and_shrinks() {
     let load = new_load(&site, directory.path());
     load.add("three".to_owned(), 1, &["https://10.0.0.1:7101".to_owned()]);
     site.follow(page, "### Grow to five hosts");
+    site.follow(page, "### Update the cluster file");
+    site.on(&[1], "grep 10.0.0.5 /etc/highwater/cluster.toml");
     let status = site.sh("~/production/cli status");
     assert!(status.contains("voter failures tolerated: 2"), "{status}");
     site.on(&[4], "systemctl restart highwater");
@@ -259,6 +271,7 @@ async fn cluster_with_tls_proxies_and_grant_logs_grows_and_shrinks() {
     site.on(&[4, 5], "test -f /var/log/highwater-grants/grants");
 
     assert_only_removal_stops_the_service(&site);
+    assert_removed_host_leaves_the_cluster_file(&site);
     load.wait_until_granted(50).await;
     finish_with_gaps(load).await;
 }

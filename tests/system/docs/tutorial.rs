@@ -62,6 +62,7 @@ fn follow(page: &str) {
     Command::new("unshare")
         .args(["--pid", "--kill-child", "--mount-proc", "bash", "-c"])
         .arg(steps.collect::<String>())
+        .env_clear()
         .env("PATH", path)
         .envs([STABLE_LEADER])
         .env("PYTHONDONTWRITEBYTECODE", "1")

@@ -1,7 +1,7 @@
 //! Tests the detection of a rollback through a grant log.
 
 use super::*;
-use crate::support::examples::{examples, read_section, run};
+use crate::support::examples::{Example, examples, read_section, run};
 
 /// Returns a stopped cluster whose disks are all rolled back from mark 1100 to mark 100. Only node 1
 /// has a grant log.
@@ -229,13 +229,18 @@ async fn runbook_clears_a_halt_that_one_line_from_a_copy_caused() {
         error.contains("grant log of node 1") && error.contains(heading),
         "{log}"
     );
-    let steps = examples(read_section("docs/operate/troubleshoot.md", heading));
-    assert_eq!(steps.len(), 2);
-    for (step, ids) in steps.iter().zip([&[1][..], &ALL]) {
-        for id in ids {
-            let command = format!("DIR={id} GRANT_LOG={id}.grants; {}", step.command);
-            assert_eq!(run(site.directory.path(), "", &command).1, "");
-        }
+    let section = read_section("docs/operate/troubleshoot.md", heading);
+    let [move_log, delete_record] = &examples(section)[..] else {
+        panic!("the section must have 2 commands");
+    };
+    let follow = |step: &Example, variable: &str, value: String| {
+        assert!(section.contains(&format!("set `{variable}` to")));
+        let command = format!("{variable}={value}\n{}", step.command);
+        assert_eq!(run(site.directory.path(), "", &command).1, "");
+    };
+    follow(move_log, "GRANT_LOG", "1.grants".to_owned());
+    for id in ALL {
+        follow(delete_record, "DATA_DIR", id.to_string());
     }
     site.start(&ALL).await;
 
