@@ -61,7 +61,8 @@ export function unavailable(last: Failure | undefined): Unavailable {
 export function refused({ problem, hint }: Failure, path = ""): Refused {
   const sequence = problem?.code === "unknown_sequence" && /^\/v1\/sequences\/([^/?]+)/.exec(path)?.[1];
   if (sequence) {
-    hint = `check the name; if the sequence has never existed, create it with \`highwater sequence create ${sequence}\``;
+    const command = `highwater sequence create ${sequence}`;
+    hint = `check the name; if the sequence has never existed, create it with \`${command}\``;
   }
   return new Refused(`${problem?.detail ?? problem?.code}; ${hint}`, problem);
 }

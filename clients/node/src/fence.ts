@@ -84,7 +84,8 @@ export class Fence {
    */
   accept(grant: Grant, highestWhenSent: bigint | undefined): void {
     const { sequence, cluster, epoch, first, last, cached } = grant;
-    const message = (reason: string) => `${first} to ${last} of ${sequence} must not be used: ${reason}; ${FENCED_HINT}`;
+    const ids = `${first} to ${last} of ${sequence}`;
+    const message = (reason: string) => `${ids} must not be used: ${reason}; ${FENCED_HINT}`;
     const conflict = this.conflict(grant);
     if (conflict) throw new Fenced(message(conflict));
     const history = this.#sequences.get(sequence) ?? { cluster, cached, highest: NO_ID, floor: NO_ID };
