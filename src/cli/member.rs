@@ -75,7 +75,8 @@ Examples:
   highwater member replace 3           replace node 3 with the only learner
   highwater member replace 3 --with 4
 
-The replacement is one membership change, so the number of voters is constant.";
+The number of voters stays constant. If the command is interrupted, run it again
+with --with.";
 const PRUNE_EXAMPLES: &str = "\
 Examples:
   highwater member prune --keep ids-0:7201,ids-1:7201,ids-2:7201

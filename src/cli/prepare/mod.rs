@@ -249,32 +249,15 @@ impl Args {
         // The archives are named after the spelling in the cluster file.
         let members = self.hosts.iter().filter_map(|host| plan.member(host));
         let hosts: Vec<_> = members.map(|it| it.host.to_string()).collect();
-        let hosts = hosts.join(" ");
-        let install = match self.package {
-            Some(_) => format!("ssh root@$h apt-get install -y /{PACKAGE_PATH}"),
-            None => "# Install Highwater and its systemd unit on the host.".to_owned(),
-        };
-        let (subcommand, advice) = if self.update {
-            (
-                "reset",
-                "Copy cluster.toml to the other hosts if you added one",
-            )
+        let hosts = hosts.join(", ");
+        let procedure = if self.update {
+            "docs/operate/deploy.md#runbooks"
         } else {
-            (
-                "init",
-                "Run init only once, and never from configuration management",
-            )
+            "docs/operate/deploy.md#install-the-hosts"
         };
         format!(
-            "\
-Wrote {dir}. It contains the cluster's secrets, so keep it private.
-Next, for each host h in {hosts}:
-  ssh root@$h tar -xkC / <{dir}/$h.tar
-  {install}
-  ssh root@$h runuser -u highwater -- highwater {subcommand} --data-dir /var/lib/highwater
-  ssh root@$h systemctl enable --now highwater
-{advice}. Then check the cluster:
-  {dir}/cli wait --ready"
+            "Wrote {dir}. It contains the cluster's secrets, so keep it private.\n\
+             Next, install {hosts} as in {procedure}"
         )
     }
 }

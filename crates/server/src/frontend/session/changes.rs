@@ -156,7 +156,8 @@ pub(crate) fn starting_above(settings: Settings, used: u64) -> Result<Settings, 
     let moved = moved.ok_or_else(|| {
         let detail =
             format!("the sequence would have no id above {used}: its maximum is {max_value}");
-        let hint = "use highwater sequence import with a larger max_value";
+        let hint =
+            "use highwater sequence import with a larger max_value, if every column can hold it";
         Failure::new(ProblemCode::AboveMaxValue, detail, hint)
     })?;
     Ok(moved.with_cache(settings.cache()))
