@@ -4,7 +4,7 @@
 use std::sync::LazyLock;
 
 /// The environment variable that names the bug to inject.
-pub(crate) const INJECTED_BUG_VARIABLE: &str = "HIGHWATER_TEST_PLANTED";
+pub(crate) const INJECTED_BUG_VARIABLE: &str = "HIGHWATER_TEST_INJECTED_BUG";
 
 static ACTIVE_BUG: LazyLock<Option<Bug>> = LazyLock::new(|| {
     let name = std::env::var(INJECTED_BUG_VARIABLE).ok()?;

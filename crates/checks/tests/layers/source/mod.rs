@@ -6,7 +6,6 @@ mod layer_violations;
 mod links;
 mod platform;
 pub(crate) mod references;
-mod shape;
 mod tiers;
 
 use std::collections::BTreeMap;

@@ -2,7 +2,6 @@
 //! ones without a cross compiler, and `scripts/cross-check` finds any other that does not compile.
 
 use super::rust_files;
-use super::shape::split_tests;
 
 /// The paths that may contain anything. Fault injection runs only on Linux.
 const EXEMPT: &[&str] = &[
@@ -38,6 +37,20 @@ fn uses(line: &str, call: &str) -> bool {
     !line.trim_start().starts_with("//") && prefixes.any(|prefix| !prefix.ends_with('_'))
 }
 
+/// Returns the part of a file that precedes its tests.
+fn code_before_tests<'t>(file: &str, text: &'t str) -> &'t str {
+    if super::is_test_file(file) {
+        return "";
+    }
+    let tests_start = text.match_indices("\n#[cfg(test)]\n").find(|(at, _)| {
+        // Only an inline module starts the tests. A module in its own file can be declared
+        // anywhere.
+        let line = text[*at..].lines().nth(2).unwrap_or_default();
+        line.contains("mod ") && line.ends_with('{')
+    });
+    &text[..tests_start.map_or(text.len(), |(at, _)| at)]
+}
+
 #[test]
 fn platform_specific_calls_are_in_the_platform_module() {
     let mut found = Vec::new();
@@ -48,7 +61,7 @@ fn platform_specific_calls_are_in_the_platform_module() {
         }
         let unix_only = if is_in(CLIENT) { UNIX_ONLY } else { &[] };
         let text = text.replace("#[cfg(all(test, unix))]", "#[cfg(test)]");
-        for (line, number) in split_tests(&file, &text).0.lines().zip(1..) {
+        for (line, number) in code_before_tests(&file, &text).lines().zip(1..) {
             let calls = SPECIFIC.iter().chain(unix_only);
             let calls = calls.filter(|call| uses(line, call));
             found.extend(calls.map(|call| format!("{file}:{number}: {call}")));
