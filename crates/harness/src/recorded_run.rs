@@ -136,7 +136,7 @@ impl RecordedRun {
     pub(crate) async fn record_duplicate(&self, grant: &Grant, sequence: &SequenceName) {
         let now = monotonic_ns();
         let line = Line {
-            worker: "planted".to_owned(),
+            worker: "injected".to_owned(),
             node: grant.node(),
             sequence: sequence.clone(),
             sent_ns: now,

@@ -615,7 +615,6 @@ async fn temporary_failure_to_read_a_file_exits_with_code_1() {
 
 // --- Cluster file and flags
 
-#[expect(clippy::too_many_lines, reason = "a table of cases")]
 #[tokio::test]
 async fn invalid_cluster_file_fails_before_creating_files() {
     let guard = tempfile::tempdir().unwrap();

@@ -216,7 +216,6 @@ async fn immutable_settings_and_max_value_below_mark_are_rejected() {
         .await;
 }
 
-#[expect(clippy::too_many_lines, reason = "a table of cases")]
 #[tokio::test]
 async fn multi_lease_is_rejected_atomically_with_position() {
     let subject = RejectionFixture::start().await;

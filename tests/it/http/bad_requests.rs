@@ -230,7 +230,6 @@ async fn only_unsupported_content_types_and_encodings_are_rejected() {
         .await;
 }
 
-#[expect(clippy::too_many_lines, reason = "a table of cases")]
 #[tokio::test]
 async fn invalid_query_is_rejected() {
     let subject = RejectionFixture::start().await;

@@ -125,7 +125,6 @@ impl<'table> EntryApplier<'table> {
         outcome
     }
 
-    #[expect(clippy::too_many_lines, reason = "one short arm per command")]
     fn execute(&mut self, command: &Command) -> Outcome {
         let done = match command {
             Command::Grant { sequence, count } => self.grant(sequence, *count),
