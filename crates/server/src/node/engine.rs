@@ -14,8 +14,8 @@ use tokio_util::sync::CancellationToken;
 use crate::batcher::{Batcher, Relay};
 use crate::config::{AutoCreate, Config, Exposure, SnapshotInterval, Timing};
 use crate::consensus::{
-    self, BootInfo, Consensus, ConsensusError, DurablePosition, Inbound, InitialMembers, LocalNode,
-    Peers, Proposer, Retention, StoreParts,
+    self, BootInfo, Consensus, ConsensusError, DurablePosition, Gate, Inbound, InitialMembers,
+    LocalNode, Peers, Proposer, Retention, StoreParts,
 };
 use crate::security::PeerAuth;
 use crate::service::headroom::HeadroomMonitor;
@@ -121,16 +121,16 @@ impl Engine {
             },
             exposure: self.exposure,
         };
-        let (timing, metrics) = (self.config.timing, self.metrics.clone());
+        let timing = self.config.timing;
+        let metrics = self.metrics.clone();
         let peers = Peers::new(local, timing, self.tasks.clone(), self.peer_auth.clone());
         let retention = Retention::from_interval(self.config.snapshot_interval);
-        let consensus = Consensus::build(store.raft, peers, timing, retention, metrics).await?;
-        if self
-            .bootstrap_state
-            .is_some_and(BootstrapState::is_unused_restore)
-        {
-            consensus.membership.restore_gate.close();
-        }
+        let gate = match self.bootstrap_state {
+            Some(state) if state.is_unused_restore() => Gate::RESTORED,
+            _ => Gate::Open,
+        };
+        let consensus =
+            Consensus::build(store.raft, peers, timing, retention, metrics, gate).await?;
         let service = self.spawn_tasks(&consensus, store.snapshots, store.last_log_id, inbound);
         Ok((consensus, service))
     }
@@ -164,14 +164,17 @@ impl Engine {
             self.record.clone(),
         )));
         consensus.raft().run();
-        let (audit, events, plan) = (self.audit.clone(), self.events.clone(), self.plan.clone());
+        let audit = self.audit.clone();
+        let events = self.events.clone();
+        let plan = self.plan.clone();
         consensus.spawn_maintenance_tasks(&self.tasks, audit, events, last_log_id, plan);
         self.tasks
             .spawn(consensus.clone().record_history_conflict(self.dir.clone()));
         consensus.spawn_leader_priority(&self.tasks, self.config.leader_priority);
         let recovered = self.watch_recovery(consensus.clone(), last_log_id);
         let rate_tracker = RateTracker::new(consensus.tables().clone());
-        let (node, recovery) = (consensus.clone(), recovered.clone());
+        let node = consensus.clone();
+        let recovery = recovered.clone();
         let catch_up = move || wait_until_caught_up(node.clone(), recovery.clone());
         self.tasks.spawn(rate_tracker.clone().run(catch_up));
         let headroom_monitor = HeadroomMonitor::new(consensus.clone(), rate_tracker.clone());
@@ -201,7 +204,8 @@ impl Engine {
     ) -> watch::Receiver<bool> {
         let (recovered, receiver) = watch::channel(false);
         let plan = self.plan.clone();
-        let (grant_log, cluster) = (self.grant_log.clone(), self.record.cluster);
+        let grant_log = self.grant_log.clone();
+        let cluster = self.record.cluster;
         let dialed_by = Instant::now() + self.redial_time;
         self.tasks.spawn(async move {
             let grants = grant_log.recent_grants(cluster).await;
@@ -219,6 +223,7 @@ impl Engine {
             let is_alone = consensus.raft().voter_ids().eq([consensus.node()]);
             let rejection = timeout_at(dialed_by, consensus.membership.wait_for_rejection());
             if is_alone && started_with.is_some() && rejection.await.is_ok() {
+                tracing::debug!("not recovering: a later member has rejected this sole voter");
                 return;
             }
             if !consensus.check_grants(&grants).await {

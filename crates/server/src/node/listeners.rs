@@ -122,7 +122,8 @@ impl ApiServer<'_> {
         let middleware = middleware.with_logs(self.audit.clone(), self.grant_log);
         let middleware = middleware.with_browsers(self.browser_policy());
         let middleware = middleware.with_proxies(&self.config.trusted_proxies);
-        let (shutdown, tls) = (self.shutdown.clone(), self.tls.cloned());
+        let shutdown = self.shutdown.clone();
+        let tls = self.tls.cloned();
         let served = http::serve(listener, middleware, shutdown, connections, tls);
         self.tasks.spawn(served);
         Ok(())

@@ -90,7 +90,9 @@ async fn run_until_stopped(
         }
         Either::Right((node, _)) => node?,
     };
-    let (audit, grant_log, drain) = (node.audit.clone(), node.grant_log.clone(), node.drain());
+    let audit = node.audit.clone();
+    let grant_log = node.grant_log.clone();
+    let drain = node.drain();
     let started = match select(stop.as_mut(), pin!(node.start())).await {
         Either::Left(((), _)) => {
             drain.begin();
@@ -423,7 +425,8 @@ impl Node {
     /// Reports the node's identity, addresses and limits, which an operator needs first when
     /// troubleshooting.
     fn report_started(&self, node: NodeId, record: &FormationRecord) {
-        let (node, version) = (node.get(), env!("CARGO_PKG_VERSION"));
+        let node = node.get();
+        let version = env!("CARGO_PKG_VERSION");
         let reached_at = self.sockets.advertised_addresses();
         tracing::info!(
             node,

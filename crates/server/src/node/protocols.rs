@@ -78,7 +78,8 @@ impl ApiServer<'_> {
 
     fn serve_protocol(&self, listener: Listener, bound: &BoundSocket) -> Result<(), ServerError> {
         let socket = bound.listener()?;
-        let (config, tasks) = (&self.config.protocols, self.tasks);
+        let config = &self.config.protocols;
+        let tasks = self.tasks;
         match listener.protocol {
             Protocol::Http => {}
             Protocol::Redis => tasks.spawn(listener.run(socket, redis::serve)),

@@ -57,7 +57,8 @@ impl Node {
 
     /// Reopens the audit log and the grant log at each reload request.
     pub(super) fn reopen_logs_on(&self, mut reloads: watch::Receiver<()>) {
-        let (audit, grant_log) = (self.audit.clone(), self.grant_log.clone());
+        let audit = self.audit.clone();
+        let grant_log = self.grant_log.clone();
         self.tasks.spawn(async move {
             while reloads.changed().await.is_ok() {
                 audit.reopen();

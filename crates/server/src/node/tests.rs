@@ -57,7 +57,8 @@ impl Fixture {
         let store = Store::open(&data, FeatureLevel::LATEST).unwrap();
         let (store, _failed, _closed) = EngineStore::split(store, Disk::default());
         let grant_log = GrantLog::open(&directory.path().join("grants")).unwrap();
-        let (metrics, tasks) = (Metrics::default(), Tasks::default());
+        let metrics = Metrics::default();
+        let tasks = Tasks::default();
         let engine = Engine {
             plan: plan.clone(),
             record: record.clone(),
@@ -85,7 +86,8 @@ impl Fixture {
             .await
             .unwrap();
 
-        let (service, secret) = (Arc::new(service), TokenSecret::generate());
+        let service = Arc::new(service);
+        let secret = TokenSecret::generate();
         let (_sender, receiver) = watch::channel(Some(Arc::clone(&service)));
         let node = Arc::new(OnceLock::from(plan.node));
         let handle = ServiceHandle::new(node, receiver, metrics, Some(&secret));

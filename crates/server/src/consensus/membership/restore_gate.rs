@@ -54,52 +54,94 @@ pub(crate) enum RestoreQuorum {
     Forced,
 }
 
-/// The gate of one node. It is open unless the node was restored and has never granted.
-#[derive(Debug, Default)]
-pub(crate) struct RestoreGate(watch::Sender<Option<(RestoreWait, RestoreQuorum)>>);
+/// Whether a node may grant ids.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Gate {
+    /// An open gate never closes.
+    Open,
+    /// The node was restored and has never granted.
+    Closed {
+        reason: RestoreWait,
+        /// The quorum for the next check of the hosts.
+        quorum: RestoreQuorum,
+    },
+}
+
+impl Gate {
+    /// The first state of a restored node.
+    pub(crate) const RESTORED: Self = Self::Closed {
+        reason: RestoreWait::Starting,
+        quorum: RestoreQuorum::Majority,
+    };
+
+    fn awaits_forced_check(&self) -> bool {
+        matches!(
+            self,
+            Self::Closed {
+                quorum: RestoreQuorum::Forced,
+                ..
+            }
+        )
+    }
+}
+
+/// The gate of one node, which the host check opens.
+#[derive(Debug)]
+pub(crate) struct RestoreGate(watch::Sender<Gate>);
 
 impl RestoreGate {
-    pub(crate) fn close(&self) {
-        self.0
-            .send_replace(Some((RestoreWait::Starting, RestoreQuorum::Majority)));
+    pub(crate) fn new(first: Gate) -> Self {
+        Self(watch::Sender::new(first))
+    }
+
+    pub(crate) fn state(&self) -> Gate {
+        self.0.borrow().clone()
     }
 
     /// Fails while the gate is closed.
     pub(crate) fn check(&self) -> Result<(), RestoreWait> {
-        self.0
-            .borrow()
-            .clone()
-            .map_or(Ok(()), |(wait, _)| Err(wait))
+        match self.state() {
+            Gate::Open => Ok(()),
+            Gate::Closed { reason, .. } => Err(reason),
+        }
     }
 
-    /// Returns the quorum for the next check of the hosts.
-    pub(crate) fn quorum(&self) -> RestoreQuorum {
-        let state = self.0.borrow();
-        state
-            .as_ref()
-            .map_or(RestoreQuorum::Majority, |state| state.1)
-    }
-
-    /// Records the result of a check with the quorum `used`. A forced quorum applies to one check,
-    /// so that a rejected request does not take effect later.
+    /// Records the result of a check with the quorum `used`.
     pub(crate) fn record(&self, used: RestoreQuorum, result: Result<(), RestoreWait>) {
-        self.0.send_modify(|state| {
-            let requested = state.take().map(|state| state.1).filter(|it| *it != used);
-            let next = requested.unwrap_or(RestoreQuorum::Majority);
-            *state = result.err().map(|wait| (wait, next));
+        self.0.send_modify(|gate| {
+            debug_assert!(*gate != Gate::Open, "only a closed gate is checked");
+            let Err(reason) = result else {
+                *gate = Gate::Open;
+                return;
+            };
+            // A forced quorum applies to one check, so that a rejected request does not take effect
+            // later. A request that arrived during this check has not had its own yet.
+            let quorum = if gate.awaits_forced_check() && used != RestoreQuorum::Forced {
+                RestoreQuorum::Forced
+            } else {
+                RestoreQuorum::Majority
+            };
+            *gate = Gate::Closed { reason, quorum };
         });
     }
 
     /// Requests a check that needs no majority, and waits for it. Returns whether the gate was
     /// closed before.
     pub(crate) async fn force(&self) -> Result<bool, RestoreWait> {
-        let was_closed = self.0.send_if_modified(|state| {
-            *state = state.take().map(|(wait, _)| (wait, RestoreQuorum::Forced));
-            state.is_some()
+        let was_closed = self.0.send_if_modified(|gate| match gate {
+            Gate::Open => false,
+            Gate::Closed { quorum, .. } => {
+                *quorum = RestoreQuorum::Forced;
+                true
+            }
         });
-        let is_decided = |state: &Option<_>| !matches!(state, Some((_, RestoreQuorum::Forced)));
+        tracing::debug!(
+            was_closed,
+            "requested a check of the hosts without a majority"
+        );
+        let mut changes = self.0.subscribe();
         // `self` holds the sender, so the channel never closes.
-        drop(self.0.subscribe().wait_for(is_decided).await);
+        drop(changes.wait_for(|gate| !gate.awaits_forced_check()).await);
         self.check().map(|()| was_closed)
     }
 }

@@ -4,7 +4,6 @@
 //! A cluster file has peer addresses, so its hosts are probed there, which needs no `--ca-cert`.
 //! Only the API reports the epoch, so it is queried once a probe has found another cluster.
 
-use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -15,12 +14,11 @@ use tokio::time::{Instant, sleep};
 use super::join_addresses::url_address;
 use super::rules::{self, Host, OwnCluster, Stage};
 use super::survey::{Report, Survey};
-use super::{BootstrapError, absolute};
+use super::{BootstrapError, absolute, store_state};
 use crate::config::ClusterMode;
-use crate::consensus::{self, Consensus, LogThrottle};
-use crate::host;
+use crate::consensus::{self, Consensus, Gate, LogThrottle};
 use crate::node::{Node, ServerError};
-use crate::store::{BootstrapState, FormationRecord, StoreError};
+use crate::store::{BootstrapState, FormationRecord};
 use crate::types::Address;
 
 /// The pause between checks of a node that lacks a connection to a member, or has no other member.
@@ -49,10 +47,20 @@ impl<'a> HostCheck<'a> {
     pub(super) async fn before_opening(&self) -> Result<(), ServerError> {
         let Node { config, dir, .. } = self.node;
         let state = dir.bootstrap_state()?;
-        if self.lists_unknown_hosts() && !state.is_some_and(BootstrapState::is_unused_restore) {
-            rules::check_cluster_file(config, self.record, &[], &self.probe_peers().await)?;
+        // A restored node waits for its hosts instead.
+        if state.is_some_and(BootstrapState::is_unused_restore) {
+            return Ok(());
         }
-        Ok(())
+        // A file that matches the directory needs no probe.
+        if !rules::lists_unknown_hosts(config, self.record) {
+            return Ok(());
+        }
+        let hosts = self.probe_peers().await;
+        tracing::debug!(
+            ?hosts,
+            "probed the hosts of a cluster file that differs from the directory"
+        );
+        Ok(rules::check_cluster_file(config, self.record, &[], &hosts)?)
     }
 
     /// Checks the hosts once. `wait_for_failure` finds those that do not respond in time.
@@ -60,8 +68,12 @@ impl<'a> HostCheck<'a> {
         &self,
         consensus: &Consensus,
     ) -> Result<(), ServerError> {
-        let is_pinned = self.node.config.bootstrap.cluster_id.is_some();
-        if is_pinned || consensus.membership.restore_gate.check().is_err() {
+        // The operator has named the cluster that this node belongs to.
+        if self.node.config.bootstrap.cluster_id.is_some() {
+            return Ok(());
+        }
+        // A restored node waits for its hosts instead.
+        if consensus.membership.restore_gate.check().is_err() {
             return Ok(());
         }
         self.check(consensus, Stage::Starting, &mut LogThrottle::default())
@@ -77,74 +89,88 @@ impl<'a> HostCheck<'a> {
         loop {
             sleep(CHECK_INTERVAL).await;
             // No other cluster can have the address of a connected member.
-            if (!consensus.reaches_all_peers() || self.lists_unknown_hosts())
-                && let Err(error) = self.check(consensus, Stage::Serving, &mut throttle).await
+            if consensus.reaches_all_peers()
+                && !rules::lists_unknown_hosts(&self.node.config, self.record)
             {
+                continue;
+            }
+            if let Err(error) = self.check(consensus, Stage::Serving, &mut throttle).await {
                 return error;
             }
         }
     }
 
+    /// Fails if a listed host that runs another cluster must stop this node.
     async fn check(
         &self,
         consensus: &Consensus,
-        mut stage: Stage,
+        own_stage: Stage,
         throttle: &mut LogThrottle,
     ) -> Result<(), ServerError> {
-        let (config, record) = (&self.node.config, self.record);
+        let config = &self.node.config;
         let hosts = self.find_hosts().await;
-        if hosts
-            .iter()
-            .any(|it| it.cluster == record.cluster && it.epoch.is_some())
-        {
-            stage = Stage::Serving;
-        }
-        for host in hosts.iter().filter(|host| host.cluster != record.cluster) {
-            let table = consensus.tables().table();
-            let peers = consensus.other_members().await;
-            let has_admitted = record.node.get().saturating_add(1) < table.nodes().next();
-            let own = OwnCluster {
-                id: record.cluster,
-                epoch: table.header().epoch,
-                was_always_alone: record.members.len() == 1 && peers.is_empty() && !has_admitted,
-                peers,
-            };
-            rules::check_host(config, &own, host, stage)?;
-            rules::check_cluster_file(config, record, &own.peers, &hosts)?;
+        let stage = rules::cluster_stage(self.record.cluster, &hosts, own_stage);
+        for host in &hosts {
+            if host.cluster == self.record.cluster {
+                continue;
+            }
+            let own = self.own_cluster(consensus).await;
+            let result = rules::check_host(config, &own, host, stage)
+                .and_then(|()| rules::check_cluster_file(config, self.record, &own.peers, &hosts));
+            if let Err(error) = result {
+                tracing::debug!(?host, ?own, ?stage, "a listed host stops this node");
+                return Err(error.into());
+            }
             if throttle.is_due(host.api.as_str(), Instant::now()) {
-                let (api, other) = (&host.api, host.cluster);
-                tracing::warn!(%api, %other, "ignoring a listed host that runs another cluster");
+                tracing::debug!(?host, ?own, ?stage, "a listed host does not stop this node");
+                tracing::warn!(
+                    api = %host.api,
+                    other = %host.cluster,
+                    "ignoring a listed host that runs another cluster"
+                );
             }
         }
         Ok(())
     }
 
+    async fn own_cluster(&self, consensus: &Consensus) -> OwnCluster {
+        let table = consensus.tables().table();
+        let peers = consensus.other_members().await;
+        let started_alone = self.record.members.len() == 1;
+        let has_admitted = self.record.node.get().saturating_add(1) < table.nodes().next();
+        OwnCluster {
+            id: self.record.cluster,
+            epoch: table.header().epoch,
+            was_always_alone: started_alone && peers.is_empty() && !has_admitted,
+            peers,
+        }
+    }
+
+    /// Opens the gate of a restored node once the rules allow it.
     async fn wait_for_majority(&self, consensus: &Consensus) -> Result<(), ServerError> {
         let Some(BootstrapState::Restored { backup_epoch }) = self.node.dir.bootstrap_state()?
         else {
             return Ok(());
         };
-        let (gate, config) = (&consensus.membership.restore_gate, &self.node.config);
+        let own = self.record.cluster;
+        let gate = &consensus.membership.restore_gate;
         let mut throttle = LogThrottle::default();
-        while gate.check().is_err() {
-            let quorum = gate.quorum();
+        while let Gate::Closed { quorum, .. } = gate.state() {
             let hosts = self.find_hosts().await;
-            // This is stored, because the other cluster's hosts could be reset and then join this one.
-            let mut others = hosts.iter().filter(|it| it.cluster != self.record.cluster);
-            if let Some(host) = others.find(|it| !it.is_waiting && Some(backup_epoch) < it.epoch) {
-                self.store(Some(BootstrapState::Outdated(host.cluster)))
-                    .await?;
-                let path = absolute(&config.data_dir);
-                let rival = format!("{} at {}", host.cluster, host.api);
-                return Err(BootstrapError::Outdated { path, rival }.into());
+            if let Some(rival) = rules::find_granting_restore(own, backup_epoch, &hosts) {
+                tracing::debug!(?rival, backup_epoch, "another restore has begun to grant");
+                return Err(self.give_up(rival).await);
             }
-            let result = rules::check_restore(config, self.record.cluster, &hosts, quorum);
+            let result = rules::check_restore(&self.node.config, own, &hosts, quorum);
             match &result {
                 Ok(()) => {
-                    self.store(None).await?;
+                    tracing::debug!(?hosts, ?quorum, "enough hosts have joined the restore");
+                    // The file goes first, so that a cluster that has granted never waits again.
+                    store_state(&self.node.dir, None).await?;
                     tracing::info!("the restored cluster begins to grant ids");
                 }
                 Err(wait) if throttle.is_due(&wait.to_string(), Instant::now()) => {
+                    tracing::debug!(?hosts, ?quorum, "the restore must wait");
                     tracing::warn!(error = %wait, hint = wait.advice(), "not granting ids yet");
                 }
                 Err(_) => {}
@@ -155,27 +181,16 @@ impl<'a> HostCheck<'a> {
         Ok(())
     }
 
-    async fn store(&self, state: Option<BootstrapState>) -> Result<(), StoreError> {
-        let dir = self.node.dir.clone();
-        let stored = host::blocking(move || dir.set_bootstrap_state(state)).await;
-        stored.map_err(StoreError::io("write", self.node.dir.path()))?
-    }
-
-    /// Returns whether the directory's record lacks at least half of the hosts in the cluster file.
-    fn lists_unknown_hosts(&self) -> bool {
-        let ClusterMode::Formation { members, join, .. } = &self.node.config.mode else {
-            return false;
-        };
-        let known: BTreeSet<_> = self
-            .record
-            .members
-            .values()
-            .map(|it| it.peer.as_str())
-            .collect();
-        let unknown = members
-            .values()
-            .filter(|it| !known.contains(it.peer.as_str()));
-        !join.is_automatic && members.len() <= 2 * unknown.count()
+    /// Marks this restore as outdated, and returns the error. The mark is stored, because the
+    /// rival's hosts could be reset and then join this cluster.
+    async fn give_up(&self, rival: &Host) -> ServerError {
+        let outdated = BootstrapState::Outdated(rival.cluster);
+        if let Err(error) = store_state(&self.node.dir, Some(outdated)).await {
+            return error.into();
+        }
+        let path = absolute(&self.node.config.data_dir);
+        let rival = format!("{} at {}", rival.cluster, rival.api);
+        BootstrapError::Outdated { path, rival }.into()
     }
 
     /// Returns the listed hosts that respond and belong to a cluster, including this one.
@@ -184,13 +199,19 @@ impl<'a> HostCheck<'a> {
             return self.query_apis().await;
         }
         let mut hosts = self.probe_peers().await;
-        if hosts.iter().any(|host| host.cluster != self.record.cluster) {
-            for reported in self.query_apis().await {
-                let is_same = |host: &&mut Host| host.cluster == reported.cluster;
-                for host in hosts.iter_mut().filter(is_same) {
-                    if host.epoch < reported.epoch {
-                        (host.epoch, host.is_waiting) = (reported.epoch, reported.is_waiting);
-                    }
+        if hosts.iter().all(|host| host.cluster == self.record.cluster) {
+            return hosts;
+        }
+        // One API of a cluster speaks for all its hosts, and the highest epoch is the current one.
+        for reported in self.query_apis().await {
+            let Some(epoch) = reported.epoch else {
+                continue;
+            };
+            for host in &mut hosts {
+                let is_news = host.epoch.is_none_or(|known| known < epoch);
+                if host.cluster == reported.cluster && is_news {
+                    host.epoch = Some(epoch);
+                    host.is_waiting = reported.is_waiting;
                 }
             }
         }
@@ -202,9 +223,10 @@ impl<'a> HostCheck<'a> {
             return Vec::new();
         };
         let probes = members.iter().map(async |(id, listed)| {
-            let record = match id == node {
-                true => self.record.clone(),
-                false => consensus::identify(&self.node.peer_auth, &listed.peer, *id).await?,
+            let record = if id == node {
+                self.record.clone()
+            } else {
+                consensus::identify(&self.node.peer_auth, &listed.peer, *id).await?
             };
             Some(Host {
                 api: listed.api.clone(),

@@ -80,21 +80,29 @@ fn cluster_of(dir: &DataDir) -> Option<ClusterId> {
     record.map(|record| record.cluster)
 }
 
+/// Replaces the bootstrap state on a blocking thread.
+async fn store_state(dir: &DataDir, state: Option<BootstrapState>) -> Result<(), StoreError> {
+    let locked = dir.clone();
+    let stored = crate::host::blocking(move || locked.set_bootstrap_state(state)).await;
+    stored.map_err(StoreError::io("write", dir.path()))?
+}
+
 impl Node {
     /// Returns the initial members, or the nodes to join through.
     pub(super) fn start_mode(&self) -> StartMode {
-        let stored = self.dir.identity().formation.as_ref();
-        let (stored, join) = (stored.map(|record| record.node), self.config.join());
-        if let (None, Some(join)) = (stored, join) {
-            return StartMode::Join(join.clone());
-        }
+        let Some(record) = &self.dir.identity().formation else {
+            return match self.config.join() {
+                Some(join) => StartMode::Join(join.clone()),
+                None => StartMode::Known(self.configured_plan()),
+            };
+        };
         let configured = self.configured_plan();
         // The id of a node that has joined, or was restored in place, is not in its configuration.
-        let assigned = stored.filter(|_| join.is_some() || was_reset(self.dir.path()));
-        StartMode::Known(match assigned {
-            Some(node) if node != configured.node => self.single_member_plan(node),
-            _ => configured,
-        })
+        let has_assigned_id = self.config.join().is_some() || was_reset(self.dir.path());
+        if has_assigned_id && record.node != configured.node {
+            return StartMode::Known(self.single_member_plan(record.node));
+        }
+        StartMode::Known(configured)
     }
 
     /// Returns the members in the cluster file, or else this node alone as node 1.

@@ -10,10 +10,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{BootstrapError, absolute, cluster_of, rules};
+use super::{BootstrapError, absolute, cluster_of, rules, store_state};
 use crate::config::Config;
 use crate::consensus::ForeignDials;
-use crate::host;
 use crate::store::{BootstrapState, DataDir, ForeignDial, StoreError};
 use crate::types::ClusterId;
 
@@ -42,6 +41,7 @@ impl Probation {
         let found = dir.bootstrap_state()?;
         let next = rules::next_state(config, cluster_of(dir), found);
         if next != found {
+            tracing::debug!(?found, ?next, "changing the bootstrap state");
             dir.set_bootstrap_state(next)?;
         }
         self.is_active = next.is_some_and(|state| !state.is_unused_restore());
@@ -85,22 +85,22 @@ impl Probation {
 async fn probation(dir: &DataDir, dials: &ForeignDials) -> Option<ForeignDial> {
     let dial = timeout(PROBATION, dials.wait()).await.ok();
     if dial.is_none() {
-        store_state(dir, None).await;
+        tracing::debug!("probation has ended without a dial from another cluster");
+        store_or_stay_on_probation(dir, None).await;
     }
     dial
 }
 
 async fn store_conflict(dir: &DataDir, own: ClusterId, dial: ForeignDial) -> BootstrapError {
-    store_state(dir, Some(BootstrapState::Conflict(dial))).await;
+    tracing::debug!(%own, ?dial, "another cluster dialed this node during probation");
+    store_or_stay_on_probation(dir, Some(BootstrapState::Conflict(dial))).await;
     let path = absolute(dir.path());
     BootstrapError::Conflict { path, own, dial }
 }
 
-/// Writes the state on a blocking thread. If that fails, the directory stays on probation, which is
-/// safe.
-async fn store_state(dir: &DataDir, state: Option<BootstrapState>) {
-    let dir = dir.clone();
-    if let Ok(Err(error)) = host::blocking(move || dir.set_bootstrap_state(state)).await {
+/// Stores the state. If that fails, the directory stays on probation, which is safe.
+async fn store_or_stay_on_probation(dir: &DataDir, state: Option<BootstrapState>) {
+    if let Err(error) = store_state(dir, state).await {
         tracing::error!(%error, "cannot save the bootstrap state; the next start will be on probation again");
     }
 }

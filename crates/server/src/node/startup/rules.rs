@@ -13,7 +13,7 @@ mod tests;
 use std::collections::BTreeSet;
 
 use super::{BootstrapError, JoinError, absolute};
-use crate::config::{BootstrapGuard, ClusterMode, Config};
+use crate::config::{ClusterMode, Config};
 use crate::consensus::{RestoreQuorum, RestoreWait};
 use crate::store::{BootstrapState, FormationRecord};
 use crate::types::{Address, ClusterId, Member, NodeId};
@@ -65,32 +65,85 @@ pub(super) fn check(
     cluster: Option<ClusterId>,
     state: Option<BootstrapState>,
 ) -> Result<(), BootstrapError> {
-    let BootstrapGuard {
-        cluster_id,
-        require_init,
-    } = config.bootstrap;
+    let result = match cluster {
+        Some(own) => check_directory_with_data(config, own, state),
+        None => check_empty_directory(config, state),
+    };
+    tracing::debug!(
+        cluster = cluster.map(tracing::field::display),
+        bootstrap_state = state.map(tracing::field::debug),
+        pinned_cluster = config.bootstrap.cluster_id.map(tracing::field::display),
+        require_init = config.bootstrap.require_init,
+        joins = config.join().is_some(),
+        may_start = result.is_ok(),
+        "checked the data directory"
+    );
+    result
+}
+
+/// Fails if an empty directory must not start a new cluster. It may have replaced a lost one.
+fn check_empty_directory(
+    config: &Config,
+    state: Option<BootstrapState>,
+) -> Result<(), BootstrapError> {
     let path = absolute(&config.data_dir);
-    match (cluster, cluster_id, state) {
-        (Some(found), Some(pinned), _) if found != pinned => Err(BootstrapError::OtherCluster {
+    // Joining never starts a cluster.
+    if config.join().is_some() {
+        return Ok(());
+    }
+    // `--cluster-id` names a cluster that exists, and a new one would get another id.
+    if let Some(pinned) = config.bootstrap.cluster_id {
+        return Err(BootstrapError::NoCluster { path, pinned });
+    }
+    // Without a guard, only probation can detect a lost directory.
+    if !config.bootstrap.require_init {
+        return Ok(());
+    }
+    // The permission of `highwater init` is in the directory, so it is lost with the data.
+    if state != Some(BootstrapState::Allowed) {
+        return Err(BootstrapError::NotInitialized { path });
+    }
+    Ok(())
+}
+
+/// Fails if a directory of the cluster `own` must not run.
+fn check_directory_with_data(
+    config: &Config,
+    own: ClusterId,
+    state: Option<BootstrapState>,
+) -> Result<(), BootstrapError> {
+    let path = absolute(&config.data_dir);
+    if let Some(pinned) = config.bootstrap.cluster_id
+        && pinned != own
+    {
+        return Err(BootstrapError::OtherCluster {
             path,
-            found,
+            found: own,
             pinned,
-        }),
-        (Some(own), None, Some(BootstrapState::Conflict(dial))) if dial.cluster != own => {
+        });
+    }
+    match state {
+        // An older cluster expected a member here, so this one may repeat its ids.
+        Some(BootstrapState::Conflict(dial)) => {
+            // The operator has confirmed that the clusters are unrelated.
+            if config.bootstrap.cluster_id.is_some() {
+                return Ok(());
+            }
+            // The original directory was copied back over the new one.
+            if dial.cluster == own {
+                return Ok(());
+            }
             Err(BootstrapError::Conflict { path, own, dial })
         }
-        (Some(_), _, Some(BootstrapState::Outdated(other))) => {
+        // Another restore has granted the ids that this one would. No option overrides that.
+        Some(BootstrapState::Outdated(other)) => {
             let rival = other.to_string();
             Err(BootstrapError::Outdated { path, rival })
         }
-        (Some(_), ..) => Ok(()),
-        // Joining never starts a cluster.
-        (None, ..) if config.join().is_some() => Ok(()),
-        (None, Some(pinned), _) => Err(BootstrapError::NoCluster { path, pinned }),
-        (None, None, _) if require_init && state != Some(BootstrapState::Allowed) => {
-            Err(BootstrapError::NotInitialized { path })
-        }
-        (None, None, _) => Ok(()),
+        Some(
+            BootstrapState::Allowed | BootstrapState::Probation | BootstrapState::Restored { .. },
+        )
+        | None => Ok(()),
     }
 }
 
@@ -105,21 +158,52 @@ pub(super) fn next_state(
     cluster: Option<ClusterId>,
     found: Option<BootstrapState>,
 ) -> Option<BootstrapState> {
-    let probation = (!has_ephemeral_peer_port(config)).then_some(BootstrapState::Probation);
-    match (cluster, found) {
-        (None, _) if config.join().is_some() => None,
-        (None, Some(BootstrapState::Allowed)) => found,
-        // A node that lists no hosts has none to wait for.
-        (Some(_), Some(BootstrapState::Restored { .. })) => {
-            found.filter(|_| 0 < listed_count(config))
-        }
-        // The operator has confirmed that this is the intended cluster.
-        (Some(_), _) if config.bootstrap.cluster_id.is_some() => None,
-        // The original directory was copied back over the new one.
-        (Some(own), Some(BootstrapState::Conflict(dial))) if dial.cluster == own => None,
-        (None, _) | (Some(_), Some(BootstrapState::Allowed)) => probation,
-        (Some(_), _) => found,
+    match cluster {
+        Some(own) => next_state_with_data(config, own, found),
+        None => next_state_when_empty(config, found),
     }
+}
+
+fn next_state_when_empty(config: &Config, found: Option<BootstrapState>) -> Option<BootstrapState> {
+    // Joining starts no cluster, so it needs neither a permission nor probation.
+    if config.join().is_some() {
+        return None;
+    }
+    // The permission of `highwater init` lasts until the cluster exists.
+    if found == Some(BootstrapState::Allowed) {
+        return found;
+    }
+    state_of_new_cluster(config)
+}
+
+fn next_state_with_data(
+    config: &Config,
+    own: ClusterId,
+    found: Option<BootstrapState>,
+) -> Option<BootstrapState> {
+    match found? {
+        // A node that lists no hosts has none to wait for.
+        BootstrapState::Restored { .. } if listed_count(config) == 0 => None,
+        // `--cluster-id` does not end this wait, because a second restore could be pinned too.
+        BootstrapState::Restored { .. } => found,
+        // The operator has confirmed that this is the intended cluster.
+        _ if config.bootstrap.cluster_id.is_some() => None,
+        // The original directory was copied back over the new one.
+        BootstrapState::Conflict(dial) if dial.cluster == own => None,
+        // The permission is used up.
+        BootstrapState::Allowed => state_of_new_cluster(config),
+        BootstrapState::Probation | BootstrapState::Conflict(_) | BootstrapState::Outdated(_) => {
+            found
+        }
+    }
+}
+
+/// Returns probation, unless no peer of an older cluster could dial this node.
+fn state_of_new_cluster(config: &Config) -> Option<BootstrapState> {
+    if has_ephemeral_peer_port(config) {
+        return None;
+    }
+    Some(BootstrapState::Probation)
 }
 
 /// Checks the cluster that a new node is about to join against `--cluster-id`.
@@ -140,40 +224,84 @@ pub(super) fn check_host(
     host: &Host,
     stage: Stage,
 ) -> Result<(), JoinError> {
-    let is_evidence = if host.is_among(&own.peers) {
-        // A restore that grants nothing may be a mistake, so it does not stop a running cluster. It
-        // only keeps the old cluster from being revived.
-        !host.is_waiting || stage == Stage::Starting
-    } else {
-        // Until a cluster has a second member, the list names its intended members.
-        own.was_always_alone && !host.is_waiting
+    // The operator has named the cluster that this node belongs to.
+    if config.bootstrap.cluster_id.is_some() {
+        return Ok(());
+    }
+    if !can_stop_this_node(own, host, stage) {
+        return Ok(());
+    }
+    // Without its epoch, a successor cannot be told from a node that lost its data.
+    let Some(host_epoch) = host.epoch else {
+        return Ok(());
     };
-    let (true, None, Some(epoch)) = (is_evidence, config.bootstrap.cluster_id, host.epoch) else {
+    // Each restore raises the epoch. A node that lost its data starts at the first epoch, so it can
+    // never stop a member this way.
+    if own.epoch < host_epoch {
+        return Err(JoinError::Superseded {
+            own: own.id,
+            other: host.cluster,
+            address: host.api.clone(),
+        });
+    }
+    // A cluster that has had a second member stops only for its successor.
+    if !own.was_always_alone {
+        return Ok(());
+    }
+    // A node that is configured to join, but has a cluster of its own, once started without the
+    // option.
+    let Some(join) = config.join() else {
         return Ok(());
     };
     // With `--auto-join` all nodes have the same list, so a restored node can meet its predecessor
     // there. The predecessor stops itself.
-    let is_joiner = config
-        .join()
-        .is_some_and(|join| !join.is_automatic || own.epoch == epoch);
-    let (is_older, is_alone) = (own.epoch < epoch, own.was_always_alone);
-    let (own, other, address) = (own.id, host.cluster, host.api.clone());
-    // A node that lost its data starts at the first epoch, so it can never stop a member this way.
-    if is_older {
-        return Err(JoinError::Superseded {
-            own,
-            other,
-            address,
-        });
+    if join.is_automatic && host_epoch < own.epoch {
+        return Ok(());
     }
-    if is_alone && is_joiner {
-        return Err(JoinError::NeverJoined {
-            own,
-            other,
-            address,
-        });
+    Err(JoinError::NeverJoined {
+        own: own.id,
+        other: host.cluster,
+        address: host.api.clone(),
+    })
+}
+
+/// Returns whether the cluster on this host says anything about this node's cluster.
+fn can_stop_this_node(own: &OwnCluster, host: &Host, stage: Stage) -> bool {
+    let is_member = host.is_among(&own.peers);
+    // A restore that grants nothing may be a mistake, so it does not stop a running cluster. It
+    // only keeps the old cluster from being revived.
+    if host.is_waiting {
+        return is_member && stage == Stage::Starting;
     }
-    Ok(())
+    // Until a cluster has a second member, the list names its intended members.
+    is_member || own.was_always_alone
+}
+
+/// Returns `Serving` if a listed host already serves this cluster, and otherwise this node's stage.
+pub(super) fn cluster_stage(own: ClusterId, hosts: &[Host], own_stage: Stage) -> Stage {
+    // Only a host that serves the API reports an epoch.
+    let serves = |host: &Host| host.cluster == own && host.epoch.is_some();
+    if hosts.iter().any(serves) {
+        return Stage::Serving;
+    }
+    own_stage
+}
+
+/// Returns whether the directory's record lacks at least half of the hosts in the cluster file.
+pub(super) fn lists_unknown_hosts(config: &Config, record: &FormationRecord) -> bool {
+    let ClusterMode::Formation { members, join, .. } = &config.mode else {
+        return false;
+    };
+    // A directory that was reset joins through the file, so its record need not match it.
+    if join.is_automatic {
+        return false;
+    }
+    let is_recorded = |peer: &Address| {
+        let mut recorded = record.members.values();
+        recorded.any(|member| member.peer.as_str() == peer.as_str())
+    };
+    let unknown = members.values().filter(|listed| !is_recorded(&listed.peer));
+    members.len() <= 2 * unknown.count()
 }
 
 /// Fails if the operator gave this node the wrong directory or cluster file: no other listed host
@@ -187,20 +315,49 @@ pub(super) fn check_cluster_file(
     peers: &[(NodeId, Member)],
     hosts: &[Host],
 ) -> Result<(), JoinError> {
-    let (same, mut others): (Vec<_>, Vec<_>) = hosts
-        .iter()
-        .partition(|host| host.cluster == record.cluster);
-    let was_member = |host: &Host| record.members.values().any(|it| host.has_address_of(it));
-    others.retain(|host| host.is_among(peers) || !was_member(host));
-    let is_outnumbered = same.len() == 1 && listed_count(config) <= 2 * others.len();
-    match others.first() {
-        Some(host) if is_outnumbered && config.join().is_none() => Err(JoinError::OtherFile {
-            node: record.node,
-            own: record.cluster,
-            other: host.cluster,
-        }),
-        _ => Ok(()),
+    // `check_host` covers a list that only says where to join.
+    if config.join().is_some() {
+        return Ok(());
     }
+    // `hosts` includes this node. A second host of its cluster confirms the directory and the file.
+    let in_own_cluster = hosts.iter().filter(|host| host.cluster == record.cluster);
+    if in_own_cluster.count() != 1 {
+        return Ok(());
+    }
+    let was_removed = |host: &Host| {
+        let was_member = record.members.values().any(|it| host.has_address_of(it));
+        was_member && !host.is_among(peers)
+    };
+    let others: Vec<&Host> = hosts
+        .iter()
+        .filter(|host| host.cluster != record.cluster)
+        .filter(|host| !was_removed(host))
+        .collect();
+    let Some(other) = others.first() else {
+        return Ok(());
+    };
+    // A minority may be the misconfigured hosts.
+    if 2 * others.len() < listed_count(config) {
+        return Ok(());
+    }
+    Err(JoinError::OtherFile {
+        node: record.node,
+        own: record.cluster,
+        other: other.cluster,
+    })
+}
+
+/// Returns a host of another cluster that was also restored after the backup, and has begun to
+/// grant. The restored cluster `own` would repeat its ids, so it must never grant.
+pub(super) fn find_granting_restore(
+    own: ClusterId,
+    backup_epoch: u64,
+    hosts: &[Host],
+) -> Option<&Host> {
+    hosts.iter().find(|host| {
+        let is_later_restore = host.epoch.is_some_and(|epoch| backup_epoch < epoch);
+        host.cluster != own && is_later_restore && !host.is_waiting
+    })
 }
 
 /// Fails while the restored cluster `own` must not begin to grant. Only listed hosts count, because
@@ -211,17 +368,25 @@ pub(super) fn check_restore(
     hosts: &[Host],
     quorum: RestoreQuorum,
 ) -> Result<(), RestoreWait> {
-    let others = hosts.iter().filter(|host| host.cluster != own);
+    let mut others: Vec<&Host> = hosts.iter().filter(|host| host.cluster != own).collect();
+    // The hosts respond in any order, and the reason should stay the same.
+    others.sort_by_key(|host| host.api.as_str());
     // A cluster that may have granted ids is reported first, because it must not be reset.
-    match others.min_by_key(|host| (host.is_waiting, host.api.as_str())) {
-        Some(host) if host.is_waiting => return Err(RestoreWait::SecondRestore(host.api.clone())),
-        Some(host) => return Err(RestoreWait::OtherCluster(host.api.clone())),
-        None => {}
+    if let Some(host) = others.iter().find(|host| !host.is_waiting) {
+        return Err(RestoreWait::OtherCluster(host.api.clone()));
+    }
+    if let Some(host) = others.first() {
+        return Err(RestoreWait::SecondRestore(host.api.clone()));
+    }
+    // The operator has declared that the hosts which do not respond are lost.
+    if quorum == RestoreQuorum::Forced {
+        return Ok(());
     }
     // Several URLs may lead to one node.
-    let joined: BTreeSet<NodeId> = hosts.iter().map(|host| host.node).collect();
-    let (joined, listed) = (joined.len(), listed_count(config));
-    if quorum == RestoreQuorum::Majority && 2 * joined <= listed {
+    let nodes: BTreeSet<NodeId> = hosts.iter().map(|host| host.node).collect();
+    let joined = nodes.len();
+    let listed = listed_count(config);
+    if 2 * joined <= listed {
         return Err(RestoreWait::Minority { joined, listed });
     }
     Ok(())

@@ -70,7 +70,8 @@ impl Survey {
                 urls: vec![url.clone()],
                 ..all.clone()
             };
-            let (url, client) = (url.clone(), client(&one, token)?);
+            let url = url.clone();
+            let client = client(&one, token)?;
             targets.push(Target { url, client });
         }
         Ok(Self(targets))

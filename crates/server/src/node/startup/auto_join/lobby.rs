@@ -133,7 +133,8 @@ impl Lobby<'_> {
         }
         let own = self.sockets.advertised_addresses();
         let own = wait_for_addresses(&own, &self.join_config.urls).await;
-        let (peer, incarnation) = (own.peer.as_str(), dir.identity().incarnation.to_string());
+        let peer = own.peer.as_str();
+        let incarnation = dir.identity().incarnation.to_string();
         let mut members = cluster.members.iter();
         let other = members.find(|other| other.peer == peer && other.incarnation != incarnation)?;
         let id = other.id;
@@ -160,7 +161,8 @@ impl Lobby<'_> {
         let mut throttle = LogThrottle::default();
         let deadline = Instant::now() + PERMISSION_LIFETIME;
         loop {
-            let (mut unclear, mut is_listed) = (None, false);
+            let mut unclear = None;
+            let mut is_listed = false;
             let objection = survey.find(|target, report| match report {
                 Report::Member(status) => Some(format!(
                     "{} belongs to cluster {}",
@@ -221,7 +223,9 @@ impl Lobby<'_> {
         absence: ServiceError,
         work: impl Future<Output = T>,
     ) -> Result<T, ServerError> {
-        let (shutdown, tasks, events) = (Shutdown::default(), Tasks::default(), Events::default());
+        let shutdown = Shutdown::default();
+        let tasks = Tasks::default();
+        let events = Events::default();
         let (_no_service, service) = watch::channel(None);
         let metrics = self.metrics.clone();
         let handle = ServiceHandle::new(Default::default(), service, metrics, self.admin_token);

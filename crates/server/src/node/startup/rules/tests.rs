@@ -162,13 +162,16 @@ impl Fixture {
 
     fn config(&self, options: &str) -> Config {
         let address = |text: &str| text.parse().unwrap();
-        let (api, peer) = (address("127.0.0.1:7101"), address("127.0.0.1:7201"));
+        let api = address("127.0.0.1:7101");
+        let peer = address("127.0.0.1:7201");
         let mut config = Config::new("data".into(), api, peer);
         for option in options.split_whitespace() {
             match option {
                 "--cluster" => {
                     let listed = |(id, member): (NodeId, types::Member)| {
-                        let (api, peer, protocols) = (member.api, member.peer, BTreeMap::new());
+                        let api = member.api;
+                        let peer = member.peer;
+                        let protocols = BTreeMap::new();
                         (
                             id,
                             MemberConfig {
@@ -178,7 +181,8 @@ impl Fixture {
                             },
                         )
                     };
-                    let (node, members) = (1.into(), [1, 2, 3].map(member).map(listed).into());
+                    let node = 1.into();
+                    let members = [1, 2, 3].map(member).map(listed).into();
                     config.mode = ClusterMode::Formation {
                         node,
                         members,
@@ -203,7 +207,8 @@ impl Fixture {
     }
 
     fn state(&self, file: File) -> Option<BootstrapState> {
-        let (from, to) = (2.into(), 1.into());
+        let from = 2.into();
+        let to = 1.into();
         let dialed_by = |cluster| BootstrapState::Conflict(ForeignDial { cluster, from, to });
         match file {
             Absent => None,
