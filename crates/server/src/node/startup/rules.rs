@@ -292,7 +292,7 @@ pub(super) fn lists_unknown_hosts(config: &Config, record: &FormationRecord) -> 
     let ClusterMode::Formation { members, join, .. } = &config.mode else {
         return false;
     };
-    // A directory that was reset joins through the file, so its record need not match it.
+    // A node that joins automatically only looks for its cluster there, so the two need not match.
     if join.is_automatic {
         return false;
     }
