@@ -37,12 +37,14 @@ impl NameConflict {
     pub(crate) fn hint(&self) -> &'static str {
         match self {
             Self::BothActive { .. } | Self::Behind { .. } => {
-                "docs/guide/protocols.md#name-conflicts has the steps to merge one counter or to \
-                 separate two, which for MySQL rows end with --mysql-exact-rows"
+                "merge the sequences if they are one counter, and otherwise separate them \
+                 (MySQL rows then need --mysql-exact-rows); first read \
+                 docs/guide/protocols.md#name-conflicts"
             }
             Self::Lookalike { .. } => {
-                "if they are one counter, send the existing name; otherwise create the new one \
-                 with highwater sequence create, as in docs/guide/protocols.md#similar-names"
+                "merge the names if they are one counter; only for two counters, use highwater \
+                 sequence create with all settings; first read \
+                 docs/guide/protocols.md#similar-names"
             }
             Self::Changed => "retry the request",
         }

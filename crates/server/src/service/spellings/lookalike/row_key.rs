@@ -46,14 +46,17 @@ impl<'a> Number<'a> {
             Some(unsigned) => ("-", unsigned),
             None => ("", key),
         };
-        let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, "0"));
-        if !is_digits(whole) || !is_digits(fraction) {
+        let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
+        if !is_digits(&[whole, fraction].concat()) {
             return None;
         }
+        let whole = whole.trim_start_matches('0');
+        let fraction = fraction.trim_end_matches('0');
+        let is_zero = whole.is_empty() && fraction.is_empty();
         Some(Self {
-            sign,
-            whole: whole.trim_start_matches('0'),
-            fraction: fraction.trim_end_matches('0'),
+            sign: if is_zero { "" } else { sign },
+            whole,
+            fraction,
         })
     }
 
@@ -86,7 +89,10 @@ struct Date {
 impl Date {
     /// Parses `2026-3-9`, `26.03.09`, `20260309` and the like, with an optional time of midnight.
     fn parse(key: &str) -> Option<Self> {
-        let text = key.strip_suffix("t00:00:00").unwrap_or(key);
+        let (text, time) = key.split_once('t').unwrap_or((key, ""));
+        if !time.chars().all(|part| matches!(part, '0' | ':' | '.')) {
+            return None;
+        }
         let parts: Vec<&str> = if is_digits(text) {
             Self::split_digits(text)?
         } else {
@@ -108,11 +114,11 @@ impl Date {
         Some(Self { year, month, day })
     }
 
-    /// Splits `YYMMDD`, `YYYYMMDD` or `YYYYMMDD000000`.
+    /// Splits `YYMMDD` or `YYYYMMDD`, which the time `000000` may follow.
     fn split_digits(digits: &str) -> Option<Vec<&str>> {
         let date = match digits.len() {
             6 | 8 => digits,
-            14 => digits.strip_suffix("000000")?,
+            12 | 14 => digits.strip_suffix("000000")?,
             _ => return None,
         };
         let (year, rest) = date.split_at_checked(date.len() - 4)?;
@@ -224,9 +230,23 @@ mod tests {
     }
 
     #[test]
-    fn any_literal_of_a_date_finds_the_spelling_that_mysql_prints() {
-        for sent in ["2026-3-09", "2026-03-09t00:00:00", "20260309000000"] {
+    fn other_literals_of_a_date_find_the_spelling_that_mysql_prints() {
+        for sent in [
+            "2026-3-09",
+            "2026-03-09t00:00",
+            "2026-03-09t00:00:00.000",
+            "20260309t000000",
+            "20260309000000",
+            "260309000000",
+        ] {
             assert!(finds(sent, "2026-03-09"), "{sent}");
+        }
+    }
+
+    #[test]
+    fn other_literals_of_a_number_find_the_spelling_that_mysql_prints() {
+        for (sent, printed) in [("42.", "0042"), (".5", "0.50"), ("-0", "0")] {
+            assert!(finds(sent, printed), "{sent}");
         }
     }
 
@@ -241,6 +261,7 @@ mod tests {
             ("1.5", "15"),
             ("260309", "20260309"),
             ("1926-03-09", "26-03-09"),
+            ("2026-03-09t09:00", "2026-03-09"),
             ("acme-007", "acme-7"),
         ] {
             assert!(!finds(one, other), "{one} must not find {other}");
