@@ -77,6 +77,7 @@ impl CachedHandle {
                     let outcome = Outcome::Refused(refusal);
                     return Ok(Some(Committed { outcome, entry }));
                 }
+                // `DiskFull` means "not applied", which holds only if no attempt took values.
                 Some(CachedReply::DiskFull) if failure == SubmitError::NoLeader => {
                     return Err(SubmitError::DiskFull);
                 }
@@ -255,7 +256,22 @@ async fn call(
             consensus.cached.confirm_cached_replies(replies).await
         }
         Either::Left((Err(CallError::NotSent { .. }), _)) => vec![CachedReply::NotTaken; count],
-        Either::Left(_) | Either::Right(_) => vec![CachedReply::Unconfirmed; count],
+        Either::Left(_) => {
+            tracing::debug!(
+                peer = %id,
+                leases = count,
+                "no valid response to relayed cached leases"
+            );
+            vec![CachedReply::Unconfirmed; count]
+        }
+        Either::Right(_) => {
+            tracing::debug!(
+                peer = %id,
+                leases = count,
+                "leader was replaced before it responded to cached leases"
+            );
+            vec![CachedReply::Unconfirmed; count]
+        }
     }
 }
 

@@ -85,21 +85,31 @@ impl Forwarder {
     pub(super) async fn deliver(
         &self,
         waiting: Vec<PendingRequest>,
-        place: BatchHeader,
+        header: BatchHeader,
     ) -> Delivery {
         let mut changes = self.consensus.changes();
-        let mut in_flight = InFlightBatch::new(waiting, place);
+        let mut in_flight = InFlightBatch::new(waiting, header);
+        let mut is_waiting_for_leader = false;
         while in_flight.has_waiters() {
             let leader = match self.find_leader() {
                 Ok(leader) => leader,
                 Err(NoLeaderReason::DiskStuck) if in_flight.was_never_appended() => {
                     return in_flight.reject(SubmitError::DiskStuck);
                 }
-                Err(_) => {
+                Err(reason) => {
+                    if !is_waiting_for_leader {
+                        tracing::debug!(
+                            ?header,
+                            ?reason,
+                            "holding a batch until a leader is in contact"
+                        );
+                    }
+                    is_waiting_for_leader = true;
                     self.consensus.wait_for_change(&mut changes).await;
                     continue;
                 }
             };
+            is_waiting_for_leader = false;
             let Some(encoded) = in_flight.prepare_send(self.consensus.timing()) else {
                 continue;
             };
@@ -116,14 +126,20 @@ impl Forwarder {
                     return in_flight.end_session();
                 }
                 ForwardReply::Unknown => {
-                    tracing::debug!(?place, ?leader, "no response to forwarded batch");
+                    tracing::debug!(?header, ?leader, "no response to forwarded batch");
                     in_flight.freeze(batch);
                 }
                 ForwardReply::NotLeader { .. }
                 | ForwardReply::Overloaded
                 | ForwardReply::Expired
                 | ForwardReply::DiskFull => {
-                    tracing::debug!(?place, ?leader, ?reply, "leader rejected forwarded batch");
+                    tracing::debug!(
+                        ?header,
+                        ?leader,
+                        ?reply,
+                        may_be_applied = !in_flight.was_never_appended(),
+                        "leader rejected forwarded batch"
+                    );
                     in_flight.release_requests();
                 }
             }
@@ -167,7 +183,10 @@ impl Forwarder {
                 _ => OpenSessionResult::NotYet,
             },
             ForwardReply::DiskFull => OpenSessionResult::Disk(SubmitError::DiskFull),
-            _ => OpenSessionResult::NotYet,
+            reply => {
+                tracing::debug!(?leader, ?reply, "batch session not opened; retrying");
+                OpenSessionResult::NotYet
+            }
         }
     }
 
@@ -202,7 +221,13 @@ impl Forwarder {
                 .await
                 {
                     Either::Left((reply, _)) => reply,
-                    Either::Right(((), _)) => ForwardReply::Unknown,
+                    Either::Right(((), _)) => {
+                        tracing::debug!(
+                            peer = %id,
+                            "leader was replaced before it responded to a batch"
+                        );
+                        ForwardReply::Unknown
+                    }
                 }
             }
             Leader::Unknown => ForwardReply::NotLeader { leader: None },
@@ -237,8 +262,14 @@ impl Forwarder {
         let result = self.consensus.call(id, member, call, encoded.reply_by);
         match result.await {
             Ok(Reply::Forward(reply)) => reply,
-            Ok(_) | Err(CallError::Lost { .. }) => ForwardReply::Unknown,
-            Err(CallError::NotSent { .. }) => ForwardReply::NotLeader { leader: None },
+            Ok(_) => ForwardReply::Unknown,
+            Err(error) => {
+                tracing::debug!(peer = %id, %error, "cannot forward a batch");
+                match error {
+                    CallError::Lost { .. } => ForwardReply::Unknown,
+                    CallError::NotSent { .. } => ForwardReply::NotLeader { leader: None },
+                }
+            }
         }
     }
 }
@@ -272,6 +303,10 @@ struct InFlightBatch {
 
 impl InFlightBatch {
     fn new(waiting: Vec<PendingRequest>, header: BatchHeader) -> Self {
+        debug_assert!(
+            header.ack < header.number,
+            "a batch that acknowledges itself would be stale"
+        );
         Self {
             waiting,
             header,
@@ -297,7 +332,8 @@ impl InFlightBatch {
             self.waiting.retain(|pending| pending.send_state.claim());
         }
         let deadlines = || self.waiting.iter().map(|pending| pending.deadline);
-        let (first, last) = (deadlines().min()?, deadlines().max()?);
+        let first = deadlines().min()?;
+        let last = deadlines().max()?;
         let (batch, propose_by) = match &self.frozen {
             // The batch may already be in the log, so an early rejection gains nothing. Keep trying
             // until the last deadline.
@@ -322,6 +358,13 @@ impl InFlightBatch {
 
     /// Records that a send of these bytes may have been appended.
     fn freeze(&mut self, batch: Bytes) {
+        // Clones of `Bytes` share their buffer, so the addresses suffice.
+        debug_assert!(
+            self.frozen
+                .as_ref()
+                .is_none_or(|frozen| frozen.as_ptr_range() == batch.as_ptr_range()),
+            "I5: a frozen batch must be sent with the same bytes"
+        );
         self.frozen = Some(batch);
     }
 
@@ -348,7 +391,12 @@ impl InFlightBatch {
         Delivery::Done
     }
 
+    /// Fails all requests as not applied.
     fn reject(self, error: SubmitError) -> Delivery {
+        debug_assert!(
+            self.was_never_appended(),
+            "I5: a batch that may have been appended has an unknown outcome"
+        );
         for pending in self.waiting {
             pending.respond(Err(error));
         }
@@ -359,11 +407,30 @@ impl InFlightBatch {
     /// appended, and otherwise fails them with an unknown outcome.
     fn end_session(mut self) -> Delivery {
         self.release_requests();
-        let never_appended = self.was_never_appended();
-        let (not_applied, lost) = self.waiting.into_iter().partition(|_| never_appended);
-        let lost: Vec<PendingRequest> = lost;
-        lost.into_iter().for_each(PendingRequest::fail_as_unknown);
-        Delivery::SessionOver { not_applied }
+        let header = self.header;
+        let requests = self.waiting.len();
+        if self.was_never_appended() {
+            tracing::debug!(
+                ?header,
+                requests,
+                "session ended; retrying a batch in the next one"
+            );
+            return Delivery::SessionOver {
+                not_applied: self.waiting,
+            };
+        }
+        // A new session could not recognize the batch, and might apply it a second time.
+        tracing::debug!(
+            ?header,
+            requests,
+            "session ended; the outcome of a batch stays unknown"
+        );
+        for pending in self.waiting {
+            pending.fail_as_unknown();
+        }
+        Delivery::SessionOver {
+            not_applied: Vec::new(),
+        }
     }
 }
 
@@ -450,7 +517,8 @@ mod tests {
             to: 2,
         };
 
-        let (there, back) = ([one.clone(), two.clone()], [two, one]);
+        let there = [one.clone(), two.clone()];
+        let back = [two, one];
         assert_ne!(hash(&there[..1]), hash(&back[..1]));
         assert_ne!(hash(&there), hash(&back));
     }

@@ -158,10 +158,24 @@ impl Handle {
         let _abandon_guard = AbandonOnDrop(&send_state);
         match unless_abandoned(abandoned, timeout_at(deadline, response)).await {
             Some(Ok(Ok(result))) => result,
-            Some(Ok(Err(_gone))) if send_state.abandon() => Err(SubmitError::Stopping),
-            Some(Ok(Err(_gone))) => Err(SubmitError::LeaderLost),
-            _ if !send_state.abandon() => Err(SubmitError::TimedOut),
-            _ => Err(self.unsent_error()),
+            // The batcher dropped the request without a response.
+            Some(Ok(Err(_gone))) => {
+                let is_unsent = send_state.abandon();
+                if is_unsent {
+                    Err(SubmitError::Stopping)
+                } else {
+                    Err(SubmitError::LeaderLost)
+                }
+            }
+            // The deadline passed, or the caller abandoned the request.
+            Some(Err(_)) | None => {
+                let is_unsent = send_state.abandon();
+                if is_unsent {
+                    Err(self.unsent_error())
+                } else {
+                    Err(SubmitError::TimedOut)
+                }
+            }
         }
     }
 
@@ -238,6 +252,7 @@ impl Batcher {
     pub(crate) async fn run(mut self) {
         loop {
             let session = self.open_session().await;
+            tracing::debug!(?session, "batch session opened");
             self.has_session.send_replace(true);
             if self.serve(session).await == ServeExit::QueueClosed {
                 return;
@@ -285,7 +300,8 @@ impl Batcher {
                     // Yield so that concurrent requests can join this batch instead of waiting
                     // behind it. Once is enough, because the leader also merges batches.
                     yield_for_batch(1).await;
-                    let (waiting, header) = (self.queue.fill(first), numbers.next());
+                    let waiting = self.queue.fill(first);
+                    let header = numbers.next();
                     batches.start(async move {
                         (header.number, forwarder.deliver(waiting, header).await)
                     });
@@ -298,7 +314,17 @@ impl Batcher {
                     }
                 }
                 Some(Step::Start(None)) => return ServeExit::QueueClosed,
-                None => return ServeExit::SessionOver,
+                None => {
+                    debug_assert!(
+                        is_session_over,
+                        "an idle session must have room for a batch"
+                    );
+                    debug_assert!(
+                        numbers.in_flight.is_empty(),
+                        "every batch must finish before the next session opens"
+                    );
+                    return ServeExit::SessionOver;
+                }
             }
         }
     }
@@ -343,6 +369,7 @@ impl BatchNumbers {
     /// Allocates the next batch number. The header acknowledges all batches before the oldest one
     /// in flight.
     fn next(&mut self) -> BatchHeader {
+        debug_assert!(self.has_room(), "the session cannot store another result");
         self.last += 1;
         self.in_flight.insert(self.last);
         let oldest = self.in_flight.first().copied().unwrap_or(self.last);
@@ -354,7 +381,8 @@ impl BatchNumbers {
     }
 
     fn complete(&mut self, number: u64) {
-        self.in_flight.remove(&number);
+        let was_in_flight = self.in_flight.remove(&number);
+        debug_assert!(was_in_flight, "batch {number} must finish only once");
     }
 }
 
@@ -416,7 +444,8 @@ mod tests {
             PeerAuth::default(),
         );
         let timing = Timing::default();
-        let (retention, metrics) = (Retention::default(), Metrics::default());
+        let retention = Retention::default();
+        let metrics = Metrics::default();
         let built = Consensus::build(parts, peers, timing, retention, metrics);
         (built.await.unwrap(), directory)
     }
@@ -532,7 +561,8 @@ mod tests {
     #[tokio::test]
     async fn full_queue_rejects_a_request_immediately() {
         let (_batcher, handle, _directory) = idle_batcher().await;
-        let (soon, late) = (Duration::from_millis(300), Duration::from_secs(60));
+        let soon = Duration::from_millis(300);
+        let late = Duration::from_secs(60);
         let deadline = Instant::now() + soon;
         let waiting = join_all((0..QUEUE_MAX).map(|_| handle.submit(grant_command(), deadline)));
         let mut waiting = std::pin::pin!(waiting);
@@ -586,7 +616,8 @@ mod tests {
         let (proposals, queue) = Proposer::queue();
         tasks.spawn(Proposer::new(consensus.clone(), queue).run());
         let (batcher, handle) = Batcher::new(consensus.clone(), proposals.clone());
-        let (forwarder, origin) = (batcher.forwarder.clone(), batcher.origin);
+        let forwarder = batcher.forwarder.clone();
+        let origin = batcher.origin;
         consensus.raft().run();
         let members = BTreeMap::from([(consensus.node(), Member::default())]);
         consensus.raft().initialize(members).await.unwrap();
