@@ -9,7 +9,8 @@
 //! are returned unconfirmed, because the log checks them when it applies the command.
 //!
 //! [`WindowCache`] owns the windows. `windows` and `sequence_windows` keep track of their values,
-//! `reserve` proposes new windows, and `pause` holds them while the proposer commits an entry.
+//! and `reserve` proposes new windows. The proposer pauses them while it commits an entry that
+//! could close them.
 //!
 //! Invariants:
 //!
@@ -20,7 +21,6 @@
 //!
 //! The full argument is in `docs/internals/cached-sequences.md`.
 
-mod pause;
 mod reserve;
 mod sequence_windows;
 mod windows;
@@ -33,14 +33,14 @@ use highwater_common::sync::IgnorePoison as _;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
-use self::sequence_windows::ReservationResult;
+use self::sequence_windows::{ReservationResult, has_injected_bug};
 use self::windows::{TakeResult, Windows};
 use super::handle::RaftHandle;
 use super::peer::messages::{CachedLease, CachedReplies, CachedReply, ValueUse};
 use super::read::Reads;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
-use crate::table::{Refusal, Table};
+use crate::table::{Batch, BatchOutcome, Refusal, Table};
 use crate::telemetry::metrics::Loss;
 use crate::types::{Leadership, NodeId};
 
@@ -71,7 +71,7 @@ impl WindowCache {
     }
 
     fn windows(&self) -> MutexGuard<'_, Windows> {
-        // No code panics while holding this lock.
+        // Only a failed assertion panics while holding this lock, and the process then exits.
         self.windows.lock().ignore_poison()
     }
 
@@ -178,6 +178,39 @@ impl WindowCache {
         }
     }
 
+    /// Pauses the windows that these batches could close. Call it before proposing the batches. If
+    /// it returns true, call [`WindowCache::resume`] before proposing the next entry.
+    pub(crate) fn pause<'a>(&self, batches: impl Iterator<Item = &'a Batch>) -> bool {
+        self.windows()
+            .pause(batches.flat_map(|batch| &batch.commands))
+    }
+
+    /// Closes the paused windows that these batches have made unusable, and resumes the others. The
+    /// caller must pass every batch that may have been applied, with its outcome if that is known.
+    pub(crate) fn resume<'a>(
+        &self,
+        batches: impl Iterator<Item = (&'a Batch, Option<&'a BatchOutcome>)>,
+    ) {
+        let mut windows = self.windows();
+        let tables = self.handle.tables();
+        for (batch, outcome) in batches {
+            let answered = match outcome {
+                // A stale batch changed nothing.
+                Some(BatchOutcome::Stale) => continue,
+                Some(BatchOutcome::Applied(answered)) => Some(answered),
+                None => None,
+            };
+            for (position, command) in batch.commands.iter().enumerate() {
+                let applied = answered.and_then(|answered| {
+                    let outcome = answered.outcomes.get(position)?;
+                    Some((answered.entry.index, outcome))
+                });
+                tables.with_table(|table| windows.apply_outcome(command, applied, table));
+            }
+        }
+        windows.resume();
+    }
+
     /// Closes the windows of a leadership that has ended. Without this call they would stay open,
     /// and their loss uncounted, until this node leads again.
     pub(crate) fn close_stale_windows(&self) {
@@ -194,13 +227,13 @@ impl WindowCache {
         leases: &[CachedLease],
         deadline: Instant,
     ) -> (Vec<CachedReply>, Option<Leadership>) {
-        let Some(owner) = self
-            .handle
-            .leadership()
-            .filter(|_| self.can_confirm_leadership())
-        else {
-            return (vec![CachedReply::NotTaken; leases.len()], None);
+        let not_taken = || (vec![CachedReply::NotTaken; leases.len()], None);
+        let Some(owner) = self.handle.leadership() else {
+            return not_taken();
         };
+        if !self.can_confirm_leadership() {
+            return not_taken();
+        }
         let attempts: Vec<TakeResult> = {
             let mut windows = self.windows();
             let take = |lease| self.take(&mut windows, owner, lease);
@@ -211,6 +244,7 @@ impl WindowCache {
             self.complete_lease(owner, lease, attempt, deadline).await
         });
         let replies = join_all(completions).await;
+        debug_assert_eq!(replies.len(), leases.len(), "each lease needs a reply");
         let needs_confirmation = leases.iter().zip(&replies).any(|(lease, reply)| {
             lease.value_use == ValueUse::Response && matches!(reply, CachedReply::Granted(..))
         });
@@ -256,7 +290,8 @@ impl WindowCache {
         mut attempt: TakeResult,
         deadline: Instant,
     ) -> CachedReply {
-        let (mut is_fresh, mut opened) = (false, 0);
+        let mut is_fresh = false;
+        let mut opened = 0;
         let is_command = lease.value_use == ValueUse::Command;
         loop {
             match attempt {
@@ -322,6 +357,11 @@ impl WindowCache {
     async fn confirm_leadership(&self, owner: Leadership, deadline: Instant) -> bool {
         let confirmed = self.reads.leader_check().confirm(deadline).await;
         let confirmed_leadership = confirmed.map(|confirmed| confirmed.leadership);
+        // The round read this node's vote after `owner` was read, and a vote never decreases.
+        debug_assert!(
+            confirmed_leadership.is_none_or(|confirmed| owner <= confirmed) || has_injected_bug(),
+            "I2: a round confirmed a leadership before {owner}, so it began too early"
+        );
         #[cfg(test)]
         if Bug::WindowsKept.is_injected() {
             return confirmed_leadership.is_some();

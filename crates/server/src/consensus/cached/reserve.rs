@@ -48,6 +48,11 @@ impl WindowCache {
             self.handle.wait_for_change(&mut changes).await;
         }
         let replies = replies.unwrap_or_else(|| vec![ProposalOutcome::Lost; requests.len()]);
+        debug_assert_eq!(
+            replies.len(),
+            requests.len(),
+            "each reservation needs an outcome"
+        );
         let mut windows = self.windows();
         for (request, reply) in requests.iter().zip(replies) {
             windows.finish_reservation(owner, request, reply);

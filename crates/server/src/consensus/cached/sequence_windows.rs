@@ -3,13 +3,17 @@
 //! Values are taken in ascending order from the current window, and then from the next one. Once a
 //! value of the next window is taken, the rest of the current window is discarded. Each value is
 //! therefore taken at most once (uniqueness, I1) and values only increase (ordering, I2).
+//!
+//! The numbered rules are those of `docs/internals/cached-sequences.md`.
 
 use std::mem;
 
-use highwater_common::sequence::{Range, RangeCount};
+use highwater_common::sequence::{Range, RangeCount, SequenceName};
 use tokio::sync::watch;
 
 use crate::consensus::peer::messages::ValueUse;
+#[cfg(test)]
+use crate::injected_bugs::Bug;
 use crate::table::{EntryId, Grant, Outcome, Refusal, Reservation};
 use crate::telemetry::metrics::{Loss, WindowMetrics};
 
@@ -97,25 +101,71 @@ impl SequenceWindows {
     /// reserved them. Returns `None` if no window can serve the lease.
     pub(super) fn take(
         &mut self,
+        sequence: &SequenceName,
         count: RangeCount,
         value_use: ValueUse,
         metrics: &WindowMetrics,
     ) -> Option<(Grant, EntryId)> {
-        // The log accepts a command's values only if they are from the latest reservation.
-        let needs_latest = value_use == ValueUse::Command;
-        self.serves_commands |= needs_latest;
-        if needs_latest
-            && (self.pending.is_some() || self.latest_index() <= self.unrecorded_through)
-        {
+        debug_assert!(self.paused.is_none(), "I2: paused windows grant nothing");
+        debug_assert!(
+            self.next.is_none() || self.current.is_some(),
+            "a next window must follow a current one"
+        );
+        match value_use {
+            ValueUse::Response => self
+                .take_from_current(count)
+                .or_else(|| self.take_from_next(sequence, count, metrics)),
+            ValueUse::Command => self.take_for_command(sequence, count, metrics),
+        }
+    }
+
+    /// Takes values from the latest window only. The log accepts a command's values only if their
+    /// reservation is the latest command on the sequence (rule 6).
+    fn take_for_command(
+        &mut self,
+        sequence: &SequenceName,
+        count: RangeCount,
+        metrics: &WindowMetrics,
+    ) -> Option<(Grant, EntryId)> {
+        self.serves_commands = true;
+        // The pending reservation may reach the log before the command.
+        if self.pending.is_some() {
             return None;
         }
-        if (!needs_latest || self.next.is_none())
-            && let Some(granted) = self.current.as_mut().and_then(|window| window.take(count))
-        {
-            return Some(granted);
+        // No window exists, or another command may have followed its reservation.
+        if self.latest_index() <= self.unrecorded_through {
+            return None;
         }
+        let (grant, entry) = if self.next.is_some() {
+            self.take_from_next(sequence, count, metrics)?
+        } else {
+            self.take_from_current(count)?
+        };
+        debug_assert_eq!(
+            entry.index,
+            self.latest_index(),
+            "a command's values must come from the latest window"
+        );
+        Some((grant, entry))
+    }
+
+    fn take_from_current(&mut self, count: RangeCount) -> Option<(Grant, EntryId)> {
+        self.current.as_mut()?.take(count)
+    }
+
+    /// Takes values from the next window, and makes it current. The rest of the current window is
+    /// lost, because later grants must be higher (ordering, I2; rule 4).
+    fn take_from_next(
+        &mut self,
+        sequence: &SequenceName,
+        count: RangeCount,
+        metrics: &WindowMetrics,
+    ) -> Option<(Grant, EntryId)> {
         let granted = self.next.as_mut()?.take(count)?;
-        self.switch_to_next(metrics);
+        let ended = mem::replace(&mut self.current, self.next.take());
+        let lost = ended.map_or(0, |window| window.free());
+        tracing::debug!(%sequence, lost, "window ended because a lease needs the next one");
+        metrics.lost(Loss::Remainder, lost);
         Some(granted)
     }
 
@@ -124,17 +174,13 @@ impl SequenceWindows {
         self.unrecorded_through = self.unrecorded_through.max(index);
     }
 
-    /// Returns the log index of the latest window, or 0 if there is none.
-    fn latest_index(&self) -> u64 {
-        let latest = self.next.as_ref().or(self.current.as_ref());
-        latest.map_or(0, |window| window.entry.index)
+    fn latest(&self) -> Option<&Window> {
+        self.next.as_ref().or(self.current.as_ref())
     }
 
-    /// Makes the next window current. The rest of the current window is lost, because later grants
-    /// must be higher (ordering, I2).
-    fn switch_to_next(&mut self, metrics: &WindowMetrics) {
-        let discarded = mem::replace(&mut self.current, self.next.take());
-        metrics.lost(Loss::Remainder, discarded.map_or(0, |window| window.free()));
+    /// Returns the log index of the latest window, or 0 if there is none.
+    fn latest_index(&self) -> u64 {
+        self.latest().map_or(0, |window| window.entry.index)
     }
 
     /// Returns the number of free values in both windows.
@@ -166,59 +212,119 @@ impl SequenceWindows {
     }
 
     /// Records the outcome of the pending reservation and wakes its waiters.
-    pub(super) fn finish_reservation(&mut self, reply: ProposalOutcome, metrics: &WindowMetrics) {
-        let count = self.pending.as_ref().map(|pending| pending.count);
+    pub(super) fn finish_reservation(
+        &mut self,
+        sequence: &SequenceName,
+        reply: ProposalOutcome,
+        metrics: &WindowMetrics,
+    ) {
+        let pending = self.pending.take();
+        debug_assert!(
+            pending.is_some() || has_injected_bug(),
+            "only the pending reservation may finish"
+        );
         let result = match reply {
             ProposalOutcome::Applied(entry, Outcome::Reserved(reserved)) => {
-                let window = Window {
-                    entry,
-                    reserved,
-                    free: Some(reserved.range.first()),
-                };
-                let slot = match &self.current {
-                    Some(_) => &mut self.next,
-                    None => &mut self.current,
-                };
-                // A next window already exists if a lease did not fit into it.
-                let discarded = slot.replace(window);
-                metrics.lost(Loss::Remainder, discarded.map_or(0, |window| window.free()));
-                let values = values_from(reserved.range.first(), reserved.range);
-                let demand = self.pending.as_ref().map(|pending| pending.demand);
-                let excessive = demand.filter(|demand| values < *demand);
-                Some(excessive.map_or(ReservationResult::Opened, ReservationResult::Contended))
+                let demand = pending.as_ref().map_or(0, |pending| pending.demand);
+                let range = reserved.range;
+                tracing::debug!(%sequence, %range, index = entry.index, demand, "window reserved");
+                self.open(sequence, entry, reserved, metrics);
+                if values_from(range.first(), range) < demand {
+                    Some(ReservationResult::Contended(demand))
+                } else {
+                    Some(ReservationResult::Opened)
+                }
             }
             ProposalOutcome::Applied(_, Outcome::Refused(refusal)) => {
+                tracing::debug!(%sequence, %refusal, "window reservation rejected");
                 self.is_last |= matches!(refusal, Refusal::Exhausted { .. });
+                let count = pending.as_ref().map(|pending| pending.count);
                 count.map(|count| ReservationResult::Refused(count, refusal))
             }
             ProposalOutcome::Applied(..) | ProposalOutcome::Lost => {
+                tracing::debug!(%sequence, "window reservation lost; waiting leases will retry");
                 // The reservation may have replaced the table's record of the latest window.
                 self.mark_unusable_for_commands(self.latest_index());
                 None
             }
-            ProposalOutcome::DiskFull => Some(ReservationResult::DiskFull),
+            ProposalOutcome::DiskFull => {
+                tracing::debug!(%sequence, "window not reserved because the disk is full");
+                Some(ReservationResult::DiskFull)
+            }
         };
         // If there is no result, dropping the sender makes all waiters retry.
-        if let (Some(pending), Some(result)) = (self.pending.take(), result) {
+        if let Some(pending) = pending
+            && let Some(result) = result
+        {
             pending.result.send_replace(result);
         }
+    }
+
+    /// Adds the window that `entry` reserved, as the latest one.
+    fn open(
+        &mut self,
+        sequence: &SequenceName,
+        entry: EntryId,
+        reserved: Reservation,
+        metrics: &WindowMetrics,
+    ) {
+        let window = Window {
+            entry,
+            reserved,
+            free: Some(reserved.range.first()),
+        };
+        // One leadership reserves these windows one after the other, and each raises the mark.
+        debug_assert!(
+            self.latest().is_none_or(|latest| latest.precedes(&window)) || has_injected_bug(),
+            "I1, I2: {window:?} of {sequence} does not follow {:?}",
+            self.latest()
+        );
+        let slot = match &self.current {
+            Some(_) => &mut self.next,
+            None => &mut self.current,
+        };
+        // A next window already exists if a lease did not fit into it.
+        let replaced = slot.replace(window);
+        let lost = replaced.map_or(0, |window| window.free());
+        if 0 < lost {
+            tracing::debug!(%sequence, lost, "unused window ended because a later one replaces it");
+        }
+        metrics.lost(Loss::Remainder, lost);
     }
 }
 
 impl Window {
+    /// Takes the lowest `count` free values, so that each is taken once and in order (rule 1).
     fn take(&mut self, count: RangeCount) -> Option<(Grant, EntryId)> {
         let Reservation {
             range: whole,
             id_form,
             max_lease,
         } = self.reserved;
-        let range = Range::starting_at(self.free?, count, whole.increment())
-            .filter(|range| range.last() <= whole.last() && count <= max_lease)?;
+        let first = self.free?;
+        debug_assert!(
+            (whole.first()..=whole.last()).contains(&first) || has_injected_bug(),
+            "I1: the free value {first} is outside its window {whole}"
+        );
+        let range = Range::starting_at(first, count, whole.increment())?;
+        if whole.last() < range.last() {
+            return None;
+        }
+        // The table rejects such a lease, so a window must not serve it.
+        if max_lease < count {
+            return None;
+        }
         self.free = range
             .last()
             .checked_add(whole.increment().get())
             .filter(|next| *next <= whole.last());
         Some((Grant { range, id_form }, self.entry))
+    }
+
+    /// Returns whether `other` was reserved by a later entry and has only higher values.
+    fn precedes(&self, other: &Self) -> bool {
+        self.entry.index < other.entry.index
+            && self.reserved.range.last() < other.reserved.range.first()
     }
 
     /// Returns whether less than `1 / parts` of the window is free.
@@ -237,4 +343,14 @@ impl Window {
 /// Returns the number of values in `range` from `first` to its end, inclusive.
 pub(super) fn values_from(first: u64, range: Range) -> u64 {
     ((range.last() - first) / range.increment()).saturating_add(1)
+}
+
+/// Returns whether a test has injected a bug. Several bugs break the rules of windows, and their
+/// tests expect the symptom that a client sees.
+pub(super) fn has_injected_bug() -> bool {
+    #[cfg(test)]
+    if Bug::ALL.into_iter().any(Bug::is_injected) {
+        return true;
+    }
+    false
 }

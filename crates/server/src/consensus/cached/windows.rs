@@ -8,6 +8,8 @@
 //! nothing. They then close, together with their pending reservation, unless the outcome shows that
 //! the command does not affect their free values. Values therefore only increase (ordering, I2),
 //! and a rejected command loses none (a rejected request changes nothing, I5).
+//!
+//! The numbered rules are those of `docs/internals/cached-sequences.md`.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -99,10 +101,12 @@ impl Windows {
         value_use: ValueUse,
         reservable: impl Fn() -> Reservable,
     ) -> TakeResult {
+        // Only the leadership that reserved a window takes values from it (rule 1).
+        if self.owner.is_some_and(|current| owner < current) {
+            return TakeResult::NotOwner;
+        }
+        // A new leadership starts with no windows (rule 3).
         if self.owner != Some(owner) {
-            if Some(owner) < self.owner {
-                return TakeResult::NotOwner;
-            }
             self.reset(owner);
         }
         if !self.active.contains_key(sequence) {
@@ -115,10 +119,12 @@ impl Windows {
         let Some(sequence_windows) = self.active.get_mut(sequence) else {
             return TakeResult::NotCached;
         };
+        // The command in flight may end these windows (rule 2).
         if let Some(paused) = &sequence_windows.paused {
             return TakeResult::Wait(paused.subscribe());
         }
-        if let Some((grant, entry)) = sequence_windows.take(*count, value_use, &self.metrics) {
+        let taken = sequence_windows.take(sequence, *count, value_use, &self.metrics);
+        if let Some((grant, entry)) = taken {
             // Do not reserve ahead for a command: the new reservation would invalidate the window
             // that its values come from.
             if value_use == ValueUse::Response
@@ -148,6 +154,10 @@ impl Windows {
     /// Call it before proposing the commands. Afterwards call [`Windows::apply_outcome`] for each
     /// command that may have been applied, and then [`Windows::resume`].
     pub(super) fn pause<'a>(&mut self, commands: impl Iterator<Item = &'a Command>) -> bool {
+        debug_assert!(
+            self.paused.is_empty(),
+            "I2: no entry may be proposed while windows are paused"
+        );
         if self.active.is_empty() && self.older.is_empty() {
             return false;
         }
@@ -169,13 +179,15 @@ impl Windows {
     }
 
     fn pause_sequence(&mut self, sequence: &SequenceName) {
-        if let Some(sequence_windows) = self
-            .sequence_windows_mut(sequence)
-            .filter(|sequence_windows| sequence_windows.paused.is_none())
-        {
-            sequence_windows.paused = Some(watch::Sender::new(ReservationResult::Pending));
-            self.paused.push(sequence.clone());
+        let Some(sequence_windows) = self.sequence_windows_mut(sequence) else {
+            return;
+        };
+        // An earlier command of the same entry has paused them.
+        if sequence_windows.paused.is_some() {
+            return;
         }
+        sequence_windows.paused = Some(watch::Sender::new(ReservationResult::Pending));
+        self.paused.push(sequence.clone());
     }
 
     /// Returns the sequences in the range that have windows.
@@ -195,19 +207,25 @@ impl Windows {
         applied: Option<(u64, &Outcome)>,
         table: &Table,
     ) {
-        match (command, applied) {
-            (_, Some((_, outcome))) if outcome.is_unchanged() => {}
-            (
-                Command::Create { sequence, .. },
-                Some((index, Outcome::Created { fresh: false, .. })),
-            ) => {
+        // Without an outcome, the command may have changed anything (rule 2).
+        let Some((index, outcome)) = applied else {
+            self.close_for(command, "the outcome of a command is unknown");
+            return;
+        };
+        // The command was rejected or replayed.
+        if outcome.is_unchanged() {
+            return;
+        }
+        match (command, outcome) {
+            // The creation was identical to the existing sequence.
+            (Command::Create { sequence, .. }, Outcome::Created { fresh: false, .. }) => {
                 self.mark_unusable_for_commands(sequence, index);
             }
             (
                 Command::Advance { sequence, to } | Command::AdvanceKeyed { sequence, to, .. },
-                Some((index, Outcome::Advanced { .. })),
+                Outcome::Advanced { .. },
             ) => self.apply_advance(sequence, *to, index),
-            (Command::Import { parts }, Some((index, Outcome::Imported { parts: outcomes }))) => {
+            (Command::Import { parts }, Outcome::Imported { parts: outcomes }) => {
                 for (part, outcome) in parts.iter().zip(outcomes) {
                     match outcome {
                         // The import's margin can lie inside a window, without raising the mark.
@@ -215,17 +233,25 @@ impl Windows {
                             let floor = table.floor_after(&part.sequence, part.at_least, None);
                             self.apply_advance(&part.sequence, floor, index);
                         }
-                        ImportOutcome::Done { .. } => self.close_if_paused(&part.sequence),
+                        ImportOutcome::Done { .. } => {
+                            self.close_if_paused(&part.sequence, "an import raised the mark");
+                        }
                         ImportOutcome::Refused(_) => {}
                     }
                 }
             }
-            (Command::Purge { names }, _) => {
-                for sequence in self.sequences_in(names) {
-                    self.close_if_paused(&sequence);
-                }
+            _ => self.close_for(command, "a command changed the sequence"),
+        }
+    }
+
+    /// Closes all windows that were paused for this command.
+    fn close_for(&mut self, command: &Command, reason: &'static str) {
+        if let Command::Purge { names } = command {
+            for sequence in self.sequences_in(names) {
+                self.close_if_paused(&sequence, reason);
             }
-            _ => command.for_each_closed_window(|sequence| self.close_if_paused(sequence)),
+        } else {
+            command.for_each_closed_window(|sequence| self.close_if_paused(sequence, reason));
         }
     }
 
@@ -253,11 +279,12 @@ impl Windows {
             .is_some_and(|sequence_windows| 0 < sequence_windows.free())
     }
 
+    /// Keeps the windows only if all their free values are above the advance (rule 2).
     fn apply_advance(&mut self, sequence: &SequenceName, to: u64, index: u64) {
         if self.is_above(sequence, to) {
             self.mark_unusable_for_commands(sequence, index);
         } else {
-            self.close_if_paused(sequence);
+            self.close_if_paused(sequence, "an advance or import may reach the free ids");
         }
     }
 
@@ -269,15 +296,21 @@ impl Windows {
 
     /// Closes the sequence's windows if they are paused. Windows that are not paused were created
     /// after the pause, so their reservations follow the entry in the log.
-    fn close_if_paused(&mut self, sequence: &SequenceName) {
-        if let Some(sequence_windows) = self
-            .sequence_windows(sequence)
-            .filter(|sequence_windows| sequence_windows.paused.is_some())
-        {
-            self.metrics.lost(Loss::Command, sequence_windows.free());
-            self.active.remove(sequence);
-            self.older.remove(sequence);
+    fn close_if_paused(&mut self, sequence: &SequenceName, reason: &'static str) {
+        let Some(sequence_windows) = self.sequence_windows(sequence) else {
+            return;
+        };
+        if sequence_windows.paused.is_none() {
+            return;
         }
+        let lost = sequence_windows.free();
+        // A sequence without a window can be paused for every lease that the log grants.
+        if sequence_windows.current.is_some() {
+            tracing::debug!(%sequence, lost, reason, "windows ended by another command");
+        }
+        self.metrics.lost(Loss::Command, lost);
+        self.active.remove(sequence);
+        self.older.remove(sequence);
     }
 
     fn sequence_windows(&self, sequence: &SequenceName) -> Option<&SequenceWindows> {
@@ -292,7 +325,9 @@ impl Windows {
 
     /// Closes all windows unless they belong to the leadership `current`.
     pub(super) fn close_stale(&mut self, current: Option<Leadership>) {
-        if let Some(owner) = self.owner.filter(|owner| Some(*owner) != current) {
+        if let Some(owner) = self.owner
+            && current != Some(owner)
+        {
             self.reset(owner);
         }
     }
@@ -330,10 +365,8 @@ impl Windows {
         self.metrics.reserved(reserved);
         #[cfg(test)]
         let still_needed = still_needed || Bug::LateReservation.is_injected();
-        let active = [&mut self.active, &mut self.older].into_iter();
-        let sequence_windows = active
-            .filter_map(|active| active.get_mut(&request.sequence))
-            .next();
+        let recent = self.active.get_mut(&request.sequence);
+        let sequence_windows = recent.or_else(|| self.older.get_mut(&request.sequence));
         let Some(sequence_windows) = sequence_windows.filter(|_| still_needed) else {
             // Discard the reservation whatever its outcome: higher values may have been granted
             // since.
@@ -341,19 +374,29 @@ impl Windows {
             self.metrics.lost(Loss::Late, reserved);
             return;
         };
-        sequence_windows.finish_reservation(reply, &self.metrics);
+        sequence_windows.finish_reservation(&request.sequence, reply, &self.metrics);
     }
 
     /// Discards all windows and queued reservations, and makes `owner` the owning leadership.
     fn reset(&mut self, owner: Leadership) {
+        debug_assert!(
+            self.owner.is_none_or(|previous| previous <= owner),
+            "I2: windows must not return to an earlier leadership"
+        );
         #[cfg(test)]
         if Bug::WindowsKept.is_injected() {
             self.owner = Some(owner);
             return;
         }
+        let sequences = self.active.len() + self.older.len();
         let active = mem::take(&mut self.active).into_values();
         let closed = active.chain(mem::take(&mut self.older).into_values());
-        self.record_loss(Loss::Leadership, closed);
+        let lost = self.record_loss(Loss::Leadership, closed);
+        if let Some(leadership) = self.owner
+            && 0 < sequences
+        {
+            tracing::debug!(%leadership, sequences, lost, "windows ended with their leadership");
+        }
         self.requests.waiting.clear();
         self.owner = Some(owner);
     }
@@ -363,16 +406,28 @@ impl Windows {
     fn insert(&mut self, sequence: &SequenceName, sequence_windows: SequenceWindows) {
         if CACHED_SEQUENCES_MAX / 2 <= self.active.len() {
             let unused = mem::replace(&mut self.older, mem::take(&mut self.active));
-            self.record_loss(Loss::Unused, unused.into_values());
+            let sequences = unused.len();
+            let lost = self.record_loss(Loss::Unused, unused.into_values());
+            tracing::debug!(
+                sequences,
+                lost,
+                "evicted the windows of the least recently used sequences"
+            );
         }
+        debug_assert!(
+            self.active.len() + self.older.len() < CACHED_SEQUENCES_MAX,
+            "I9: no room for the windows of another sequence"
+        );
         self.active.insert(sequence.clone(), sequence_windows);
     }
 
-    fn record_loss(&self, loss: Loss, closed: impl Iterator<Item = SequenceWindows>) {
+    /// Counts the free values of these windows as lost, and returns their number.
+    fn record_loss(&self, loss: Loss, closed: impl Iterator<Item = SequenceWindows>) -> u64 {
         let free = closed
             .map(|sequence_windows| sequence_windows.free())
             .fold(0, u64::saturating_add);
         self.metrics.lost(loss, free);
+        free
     }
 
     fn is_needed(&self, request: &ReservationRequest) -> bool {
@@ -473,34 +528,37 @@ mod tests {
 
     /// The windows of node 1 in term 1, leasing from sequence `p`. On drop it checks that every
     /// reserved value is granted, lost or free.
-    struct Fixture(Windows, u64);
+    struct Fixture {
+        windows: Windows,
+        granted_values: u64,
+    }
 
     impl Drop for Fixture {
         fn drop(&mut self) {
             if !std::thread::panicking() {
-                let Self(
-                    Windows {
-                        metrics,
-                        active,
-                        older,
-                        ..
-                    },
-                    granted,
-                ) = self;
+                let Windows {
+                    metrics,
+                    active,
+                    older,
+                    ..
+                } = &self.windows;
                 let free: u64 = active
                     .values()
                     .chain(older.values())
                     .map(SequenceWindows::free)
                     .sum();
                 let lost = metrics.count_lost(&Loss::ALL);
-                assert_eq!(metrics.count_reserved(), *granted + lost + free);
+                assert_eq!(metrics.count_reserved(), self.granted_values + lost + free);
             }
         }
     }
 
     impl Fixture {
         fn new() -> Self {
-            Self(Windows::default(), 0)
+            Self {
+                windows: Windows::default(),
+                granted_values: 0,
+            }
         }
 
         /// Starts with a window of `first..=last`, reserved by entry 5.
@@ -513,18 +571,22 @@ mod tests {
 
         fn take_by(&mut self, owner: Leadership, size: u32, value_use: ValueUse) -> TakeResult {
             let attempt = self
-                .0
+                .windows
                 .take(owner, &part(size), value_use, || Reservable::Yes);
             if let TakeResult::Granted(grant, _) = &attempt {
-                self.1 += values_from(grant.range.first(), grant.range);
+                self.granted_values += values_from(grant.range.first(), grant.range);
             }
             attempt
         }
 
         #[track_caller]
         fn assert_lost(&self, loss: Loss, values: u64) {
-            assert_eq!(self.0.metrics.count_lost(&[loss]), values);
-            assert_eq!(self.0.metrics.count_lost(&Loss::ALL), values, "{loss:?}");
+            assert_eq!(self.windows.metrics.count_lost(&[loss]), values);
+            assert_eq!(
+                self.windows.metrics.count_lost(&Loss::ALL),
+                values,
+                "{loss:?}"
+            );
         }
 
         fn take(&mut self, size: u32, value_use: ValueUse) -> TakeResult {
@@ -542,7 +604,7 @@ mod tests {
         }
 
         fn requests(&mut self) -> Vec<ReservationRequest> {
-            self.0
+            self.windows
                 .requests(100)
                 .map(|(_, requests)| requests)
                 .unwrap_or_default()
@@ -559,7 +621,8 @@ mod tests {
         #[track_caller]
         fn reserve(&mut self, reply: ProposalOutcome) {
             let request = self.request();
-            self.0.finish_reservation(leadership(1, 1), &request, reply);
+            self.windows
+                .finish_reservation(leadership(1, 1), &request, reply);
         }
     }
 
@@ -656,14 +719,14 @@ mod tests {
         );
         assert!(first.has_changed().is_ok_and(|result| !result));
 
-        let request_id = fixture.0.requests.request_id;
+        let request_id = fixture.windows.requests.request_id;
         let request = ReservationRequest {
             request_id,
             sequence: name("p"),
             count: count(20),
         };
         fixture
-            .0
+            .windows
             .finish_reservation(leadership(1, 1), &request, reserved(6, 5, 31));
 
         assert!(first.has_changed().is_err() && second.has_changed().is_err());
@@ -743,7 +806,7 @@ mod tests {
         ] {
             let mut fixture = Fixture::with(1, 100);
 
-            fixture.0.close(&[advance_of("q"), command.clone()]);
+            fixture.windows.close(&[advance_of("q"), command.clone()]);
 
             let result = fixture.expect_wait(1);
             drop(result);
@@ -771,15 +834,15 @@ mod tests {
     #[test]
     fn paused_window_grants_nothing_and_survives_a_rejected_command() {
         let mut fixture = Fixture::with(1, 100);
-        assert!(fixture.0.pause([advance(500)].iter()));
+        assert!(fixture.windows.pause([advance(500)].iter()));
         let result = fixture.expect_wait(1);
         assert!(fixture.requests().is_empty());
 
         let rejected = Outcome::Refused(Refusal::KeyReused);
         fixture
-            .0
+            .windows
             .apply_outcome(&advance(500), Some((6, &rejected)), &Table::default());
-        fixture.0.resume();
+        fixture.windows.resume();
 
         assert_eq!(*result.borrow(), ReservationResult::Resumed);
         assert_eq!(fixture.granted(1), (1, 1, 5));
@@ -796,11 +859,11 @@ mod tests {
             let mut fixture = Fixture::with(1, 100);
             fixture.granted(10);
 
-            fixture.0.pause([advance(to)].iter());
+            fixture.windows.pause([advance(to)].iter());
             fixture
-                .0
+                .windows
                 .apply_outcome(&advance(to), Some((6, &advanced)), &Table::default());
-            fixture.0.resume();
+            fixture.windows.resume();
 
             fixture.assert_lost(Loss::Command, lost);
             drop(expect_wait(fixture.take(1, ValueUse::Command)));
@@ -810,11 +873,11 @@ mod tests {
     #[test]
     fn is_above_is_false_with_only_a_pending_reservation() {
         let mut fixture = Fixture::new();
-        assert!(fixture.0.is_above(&name("p"), 5));
+        assert!(fixture.windows.is_above(&name("p"), 5));
 
         let _result = fixture.expect_wait(1);
 
-        assert!(!fixture.0.is_above(&name("p"), 5));
+        assert!(!fixture.windows.is_above(&name("p"), 5));
     }
 
     #[test]
@@ -832,7 +895,7 @@ mod tests {
 
         for value_use in [ValueUse::Response, ValueUse::Command] {
             let attempt = fixture
-                .0
+                .windows
                 .take(leadership(1, 1), &part(11), value_use, exhausted);
             assert!(matches!(attempt, TakeResult::Refused(_)), "{attempt:?}");
         }
@@ -865,12 +928,12 @@ mod tests {
         let mut fixture = Fixture::new();
         let result = fixture.expect_wait(1);
         let request = fixture.request();
-        fixture.0.close(&[advance(1_000)]);
+        fixture.windows.close(&[advance(1_000)]);
         assert!(result.has_changed().is_err(), "waiting requests must retry");
         let _again = fixture.expect_wait(1);
 
         fixture
-            .0
+            .windows
             .finish_reservation(leadership(1, 1), &request, reserved(5, 1, 100));
 
         let _waits = fixture.expect_wait(1);
@@ -899,10 +962,10 @@ mod tests {
     fn close_stale_discards_windows_of_a_former_leadership() {
         for current in [None, Some(leadership(2, 2)), Some(leadership(3, 1))] {
             let mut fixture = Fixture::with(1, 100);
-            fixture.0.close_stale(Some(leadership(1, 1)));
+            fixture.windows.close_stale(Some(leadership(1, 1)));
             assert_eq!(fixture.granted(1), (1, 1, 5));
 
-            fixture.0.close_stale(current);
+            fixture.windows.close_stale(current);
 
             fixture.assert_lost(Loss::Leadership, 99);
             drop(fixture.expect_wait(1));
@@ -927,7 +990,7 @@ mod tests {
     fn counting_the_largest_window_does_not_overflow() {
         let mut fixture = Fixture::with(0, u64::MAX);
 
-        fixture.0.close(&[advance(1)]);
+        fixture.windows.close(&[advance(1)]);
 
         fixture.assert_lost(Loss::Command, u64::MAX);
     }
@@ -952,7 +1015,7 @@ mod tests {
         let _result = expect_wait(fixture.take_by(later, 1, ValueUse::Response));
 
         fixture
-            .0
+            .windows
             .finish_reservation(leadership(1, 1), &request, reserved(5, 1, 100));
 
         drop(expect_wait(fixture.take_by(later, 1, ValueUse::Response)));
@@ -966,7 +1029,7 @@ mod tests {
         drop(expect_wait(fixture.take(1, ValueUse::Command)));
 
         fixture
-            .0
+            .windows
             .finish_reservation(leadership(1, 1), &request, reserved(6, 11, 20));
 
         assert_eq!(granted(fixture.take(9, ValueUse::Command)), (11, 19, 6));
@@ -1003,10 +1066,10 @@ mod tests {
             let part = GrantPart { sequence, count };
             drop(
                 fixture
-                    .0
+                    .windows
                     .take(owner, &part, ValueUse::Response, || Reservable::Yes),
             );
-            assert!(fixture.0.len() <= CACHED_SEQUENCES_MAX);
+            assert!(fixture.windows.len() <= CACHED_SEQUENCES_MAX);
         };
         (0..CACHED_SEQUENCES_MAX / 2).for_each(&mut take);
         assert_eq!(
@@ -1021,10 +1084,10 @@ mod tests {
             let part = GrantPart { sequence, count };
             drop(
                 fixture
-                    .0
+                    .windows
                     .take(owner, &part, ValueUse::Response, || Reservable::Yes),
             );
-            assert!(fixture.0.len() <= CACHED_SEQUENCES_MAX);
+            assert!(fixture.windows.len() <= CACHED_SEQUENCES_MAX);
         };
         (CACHED_SEQUENCES_MAX / 2..2 * CACHED_SEQUENCES_MAX).for_each(&mut take);
 
