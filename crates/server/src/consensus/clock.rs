@@ -89,7 +89,8 @@ impl JumpDetector {
     /// Records a sample. Returns the direction and size of a jump, if one should be logged.
     fn observe(&mut self, sample: Sample) -> Option<(&'static str, Duration)> {
         let last = self.last.replace(sample)?;
-        let [then, now] = [last.unix_ms, sample.unix_ms].map(Duration::from_millis);
+        let then = Duration::from_millis(last.unix_ms);
+        let now = Duration::from_millis(sample.unix_ms);
         let earliest = then + sample.before.duration_since(last.after);
         let latest = then + sample.after.duration_since(last.before);
         let (direction, size) = match now.checked_sub(latest) {
@@ -233,7 +234,8 @@ mod tests {
 
     #[test]
     fn only_large_jumps_are_reported_and_once_per_minute_and_direction() {
-        let (mut jumps, start) = (JumpDetector::default(), Instant::now());
+        let mut jumps = JumpDetector::default();
+        let start = Instant::now();
         // All times are in seconds.
         for (event, before, time, after, expected) in [
             ("start", 0, 1_000, 0, None),

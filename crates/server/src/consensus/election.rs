@@ -174,7 +174,9 @@ impl CommitWatch {
             self.pending_since = None;
             return Commits::Advancing;
         }
-        if !state.is_leader || state.last_log_id <= state.committed {
+        // `None` is an empty log, which is below every log id.
+        let has_uncommitted = state.committed < state.last_log_id;
+        if !state.is_leader || !has_uncommitted {
             self.pending_since = None;
             return Commits::Waiting;
         }
@@ -183,6 +185,50 @@ impl CommitWatch {
             return Commits::Waiting;
         }
         Commits::Stalled
+    }
+}
+
+/// A leader's quorum, followed from one check to the next.
+#[derive(Debug, Default)]
+struct QuorumWatch {
+    commits: CommitWatch,
+    /// When this node became a leader without a quorum, if it is one.
+    lost_at: Option<Instant>,
+    pauses_heartbeats: bool,
+}
+
+impl QuorumWatch {
+    fn observe(&mut self, handle: &RaftHandle, state: &VoteState, timing: Timing) {
+        let commits = self.commits.observe(state);
+        if !state.is_without_quorum(handle, commits) {
+            if self.lost_at.is_some() && state.is_leader {
+                tracing::debug!(?commits, "this leader has a working quorum");
+            }
+            self.lost_at = None;
+            self.pauses_heartbeats = false;
+            return;
+        }
+        if self.lost_at.is_none() {
+            tracing::debug!(
+                ?commits,
+                is_acknowledged = handle.has_leader_contact(),
+                "this leader has no working quorum"
+            );
+        }
+        let without_quorum = self.lost_at.get_or_insert_with(Instant::now).elapsed();
+        let pauses = pauses_heartbeats(without_quorum, timing);
+        if pauses == self.pauses_heartbeats {
+            return;
+        }
+        self.pauses_heartbeats = pauses;
+        if pauses {
+            tracing::debug!(
+                ?without_quorum,
+                "pausing heartbeats so that followers can elect another leader"
+            );
+        } else {
+            tracing::debug!(?without_quorum, "resuming heartbeats to find a quorum");
+        }
     }
 }
 
@@ -203,12 +249,18 @@ pub(super) async fn prepare_for_candidate(
             return Ok(None);
         }
     }
-    if has_leader || !history.accepts_candidate(request.vote, request.last_log_id) {
-        return Ok(Some(VoteResponse::new(
-            state.vote,
-            state.last_log_id,
-            false,
-        )));
+    let rejection = VoteResponse::new(state.vote, state.last_log_id, false);
+    if has_leader {
+        tracing::debug!(
+            candidate = %request.vote.leader_id(),
+            leader = %state.vote.leader_id(),
+            silence = ?state.silence,
+            "rejecting a candidate because this node still hears from its leader"
+        );
+        return Ok(Some(rejection));
+    }
+    if !history.accepts_candidate(request.vote, request.last_log_id) {
+        return Ok(Some(rejection));
     }
     state.drop_lease(handle).await?;
     Ok(None)
@@ -220,21 +272,29 @@ pub(super) async fn run_timer(handle: &RaftHandle) -> Result<(), Fatal<TypeConfi
     let mut changes = handle.changes();
     let mut crashes = handle.peers().crashes().changes();
     let mut timer = Timer::new(VoteState::read(handle).await?.vote);
-    let mut without_quorum_since = None;
-    let mut commit_watch = CommitWatch::default();
+    let mut quorum_watch = QuorumWatch::default();
     loop {
         let state = VoteState::read(handle).await?;
         timer.observe(state.vote);
         let timing = handle.timing();
-        let is_without_quorum = state.is_without_quorum(handle, commit_watch.observe(&state));
-        without_quorum_since =
-            is_without_quorum.then(|| without_quorum_since.unwrap_or_else(Instant::now));
-        let is_paused =
-            without_quorum_since.is_some_and(|since| pauses_heartbeats(since.elapsed(), timing));
-        handle.raft().runtime_config().heartbeat(!is_paused);
+        quorum_watch.observe(handle, &state, timing);
+        handle
+            .raft()
+            .runtime_config()
+            .heartbeat(!quorum_watch.pauses_heartbeats);
         let mut wait = match state.lease_left(handle, Some(timer.started)) {
-            Some(Duration::ZERO) => timer.until_turn(timing, state.rank(handle)),
+            Some(Duration::ZERO) => {
+                let rank = state.rank(handle);
+                if timer.turns.is_none() {
+                    log_lost_leader(handle, &state, timing, rank);
+                }
+                timer.until_turn(timing, rank)
+            }
             Some(left) => {
+                if timer.turns.is_some() {
+                    let leader = state.vote.leader_id();
+                    tracing::debug!(%leader, "heard from the leader again; ending the pre-votes");
+                }
                 timer.turns = None;
                 // Wake early, to detect any pause of this process that lasts most of the lease.
                 left.min(timing.election_min())
@@ -244,6 +304,7 @@ pub(super) async fn run_timer(handle: &RaftHandle) -> Result<(), Fatal<TypeConfi
         if state.is_leader || state.elects_itself(handle) {
             wait = timing.election_max();
         } else if wait.is_zero() {
+            log_pre_vote(&state, &timer);
             state.drop_lease(handle).await?;
             handle.raft().trigger().elect(true).await?;
             timer.record_pre_vote(timing, state.rank(handle));
@@ -260,10 +321,40 @@ pub(super) async fn run_timer(handle: &RaftHandle) -> Result<(), Fatal<TypeConfi
         }
         while timing.heartbeat() < due.elapsed() {
             // This process was paused. Heartbeats may be unread, or the leader was paused too.
+            let late = due.elapsed();
+            tracing::debug!(?late, "this process was paused; postponing any election");
             due = Instant::now() + timing.reply_time() * 2;
             sleep_until(due).await;
         }
     }
+}
+
+fn log_lost_leader(handle: &RaftHandle, state: &VoteState, timing: Timing, rank: Rank) {
+    let leader = state.vote.leader_id();
+    tracing::debug!(
+        %leader,
+        has_exited = handle.peers().crashes().has_crashed(leader.node_id),
+        silence = ?state.silence,
+        timeout = ?timing.election_max(),
+        voters_ahead = rank.ahead,
+        "giving up on the leader; waiting for this node's turn to start a pre-vote"
+    );
+}
+
+fn log_pre_vote(state: &VoteState, timer: &Timer) {
+    let reason = match timer.turns {
+        Some(turns) if turns.taken == 0 => "the leader is lost",
+        Some(_) => "the previous pre-vote started no election",
+        None => "no leader was heard from before the election timeout",
+    };
+    tracing::debug!(
+        reason,
+        vote = %state.vote,
+        last = state.last_log_id.map(tracing::field::display),
+        silence = ?state.silence,
+        terms_without_leader = timer.elections,
+        "starting a pre-vote"
+    );
 }
 
 /// Returns whether another voter has not acknowledged this leader within the maximum election
@@ -345,6 +436,12 @@ impl Timer {
         } else if vote.leader_id().term != self.vote.leader_id().term {
             self.elections = self.elections.saturating_add(1);
         }
+        tracing::debug!(
+            from = %self.vote,
+            to = %vote,
+            has_leader = vote.is_committed(),
+            "vote changed; restarting the election timer"
+        );
         self.vote = vote;
         self.restart();
     }
@@ -402,8 +499,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn follower_waits_for_its_rank_and_then_backs_off() {
         let mut timer = Timer::new(Vote::new_committed(1, NodeId::from(2)));
-        let (ahead, candidates) = (1, 2);
-        let rank = Rank { ahead, candidates };
+        let rank = Rank {
+            ahead: 1,
+            candidates: 2,
+        };
 
         let waits = [(); 7].map(|()| {
             let wait = timer.until_turn(Timing::default(), rank);

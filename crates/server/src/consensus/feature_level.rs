@@ -93,7 +93,14 @@ impl LevelCheck {
             return LeaderReply::NotLeader;
         };
         let mut lacking = self.query_levels(&nodes, until).await;
-        lacking.retain(|_, known| *known < Some(level));
+        // A node that has not responded is assumed to lack the level.
+        lacking.retain(|_, known| known.is_none_or(|known| known < level));
+        tracing::debug!(
+            %level,
+            nodes = ?nodes.keys(),
+            ?lacking,
+            "checked which nodes support a feature level"
+        );
         if lacking.is_empty() {
             return LeaderReply::Done(());
         }
@@ -113,10 +120,16 @@ impl LevelCheck {
                 && is_new()
             {
                 let levels = self.query_levels(&nodes, deadline()).await;
-                match levels.into_values().min().flatten() {
-                    None | Some(FeatureLevel::FIRST) => return,
-                    Some(level) => self.propose_level(level, leadership).await,
+                let level = highest_common_level(&levels);
+                tracing::debug!(
+                    %level,
+                    supported = ?levels,
+                    "chose the feature level of a new cluster"
+                );
+                if level == FeatureLevel::FIRST {
+                    return;
                 }
+                self.propose_level(level, leadership).await;
             }
             if is_new() {
                 self.handle.wait_for_change(&mut changes).await;
@@ -185,4 +198,12 @@ impl LevelCheck {
         }
         None
     }
+}
+
+/// Returns the highest level that all nodes support. That is the first level if a node has not
+/// responded.
+fn highest_common_level(levels: &BTreeMap<NodeId, Option<FeatureLevel>>) -> FeatureLevel {
+    // `None` is below every level.
+    let lowest = levels.values().copied().min().flatten();
+    lowest.unwrap_or(FeatureLevel::FIRST)
 }

@@ -49,7 +49,8 @@ impl Consensus {
         let log = log.await.map_err(|_stopped| ReadError::Stopped)?;
         let mark = |grant: &LoggedGrant| table.get(&grant.sequence).and_then(|found| found.high);
         let is_above_mark = |grant: &LoggedGrant| {
-            mark(grant) < Some(grant.last) && !table.is_purged(&grant.sequence)
+            // A missing sequence, or one without a mark, has lost the grant unless it was purged.
+            mark(grant).is_none_or(|mark| mark < grant.last) && !table.is_purged(&grant.sequence)
         };
         // Other nodes may have granted past the mark since the rollback.
         let lacks_entry = |grant: &LoggedGrant| {
@@ -59,14 +60,14 @@ impl Consensus {
         };
         let is_lost = |grant: &&LoggedGrant| is_above_mark(grant) || lacks_entry(grant);
         let lost: Vec<_> = grants.iter().filter(is_lost).collect();
-        let Some(grant) = lost
-            .iter()
-            .find(|grant| is_above_mark(grant))
-            .or(lost.first())
-        else {
+        // Prefer to report a grant above its mark, because its ids could be granted again.
+        let above_mark = lost.iter().find(|grant| is_above_mark(grant));
+        let Some(grant) = above_mark.or(lost.first()) else {
             return Ok(true);
         };
-        let (node, sequence, last) = (self.node(), grant.sequence.clone(), grant.last);
+        let node = self.node();
+        let sequence = grant.sequence.clone();
+        let last = grant.last;
         if grant.is_verified || 1 < lost.len() {
             self.history.halt(&HistoryConflict::LostGrant {
                 node,

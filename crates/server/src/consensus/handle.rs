@@ -51,8 +51,14 @@ pub(crate) struct RaftHandle {
     latency: LatencyTracker,
     metrics: Metrics,
     last_append: LastAppend,
-    /// The vote that a waiting request saw last, and when one first saw it.
-    vote_seen: Mutex<(Option<Vote>, Instant)>,
+    vote_seen: Mutex<VoteSeen>,
+}
+
+/// The vote that a waiting request saw last.
+struct VoteSeen {
+    vote: Option<Vote>,
+    /// When a request first saw this vote.
+    since: Instant,
 }
 
 impl std::fmt::Debug for RaftHandle {
@@ -79,7 +85,10 @@ impl RaftHandle {
             latency: LatencyTracker::new(timing),
             metrics,
             last_append: LastAppend::default(),
-            vote_seen: Mutex::new((None, Instant::now())),
+            vote_seen: Mutex::new(VoteSeen {
+                vote: None,
+                since: Instant::now(),
+            }),
         }
     }
 
@@ -129,6 +138,11 @@ impl RaftHandle {
         &self.last_append
     }
 
+    /// Returns this node's vote from Raft's metrics, which may lag behind the Raft core.
+    pub(super) fn vote(&self) -> Vote {
+        self.raft.server_metrics().borrow_watched().vote
+    }
+
     /// Returns the current leader, according to this node.
     pub(crate) fn leader(&self) -> Leader {
         if let Ok(leader) = self.raft.as_leader() {
@@ -136,9 +150,15 @@ impl RaftHandle {
         }
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
-        let known = metrics.current_leader.filter(|id| *id != self.node());
-        match known.and_then(|id| Some((id, metrics.membership_config.get_node(&id)?.clone()))) {
-            Some((id, member)) => Leader::Remote(id, member),
+        let Some(id) = metrics.current_leader else {
+            return Leader::Unknown;
+        };
+        // The metrics can name this node although it does not lead.
+        if id == self.node() {
+            return Leader::Unknown;
+        }
+        match metrics.membership_config.get_node(&id) {
+            Some(member) => Leader::Remote(id, member.clone()),
             None => Leader::Unknown,
         }
     }
@@ -186,12 +206,15 @@ impl RaftHandle {
     /// Returns the time since a waiting request first saw the current leadership, or `None` during
     /// an election.
     fn leadership_age(&self) -> Option<Duration> {
-        let vote = self.raft.server_metrics().borrow_watched().vote;
+        let vote = self.vote();
         let mut seen = self.vote_seen.lock().ignore_poison();
-        if seen.0 != Some(vote) {
-            *seen = (Some(vote), Instant::now());
+        if seen.vote != Some(vote) {
+            *seen = VoteSeen {
+                vote: Some(vote),
+                since: Instant::now(),
+            };
         }
-        vote.is_committed().then(|| seen.1.elapsed())
+        vote.is_committed().then(|| seen.since.elapsed())
     }
 
     /// Resolves when a leader other than `leader` is known.
@@ -253,6 +276,7 @@ impl RaftHandle {
     pub(crate) fn applied_membership(&self) -> Option<StoredMembership> {
         let membership = self.membership();
         let (_, applied) = self.tables().table_at();
+        // `None` is an empty log, which is below every log id.
         (*membership.log_id() <= applied).then_some(membership)
     }
 

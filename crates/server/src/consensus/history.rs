@@ -31,7 +31,6 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use highwater_common::sync::IgnorePoison as _;
-use openraft::async_runtime::WatchReceiver as _;
 use openraft::entry::RaftEntry as _;
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::watch;
@@ -129,15 +128,27 @@ impl HistoryCheck {
     /// Returns whether a candidate with this last entry has everything that is known to be
     /// committed. Unless disks were rolled back, no other candidate can win anyway.
     pub(super) fn accepts_candidate(&self, vote: Vote, last: Option<LogId>) -> bool {
+        let peer = vote.leader_id().node_id;
+        // A voter that has not been dialed may know of more committed entries.
         if !self.has_dialed_members() {
+            tracing::debug!(%peer, "rejecting a candidate until this node has dialed every voter");
             return false;
         }
-        let peer = vote.leader_id().node_id;
         let committed = *self.reported_commit.lock().ignore_poison();
-        if last < committed && self.is_due(peer) {
+        // `None` is an empty log, which is below every log id.
+        if committed <= last {
+            return true;
+        }
+        tracing::debug!(
+            %peer,
+            last = last.map(tracing::field::display),
+            committed = committed.map(tracing::field::display),
+            "rejecting a candidate whose log ends before a committed entry"
+        );
+        if self.is_due(peer) {
             tracing::info!(%peer, "not voting for a candidate that lacks committed entries");
         }
-        committed <= last
+        false
     }
 
     /// Returns whether this process has tried once to compare histories with every voter.
@@ -145,7 +156,8 @@ impl HistoryCheck {
         if self.has_dialed.load(Ordering::Acquire) {
             return true;
         }
-        let (peers, membership) = (self.handle.peers(), self.handle.membership());
+        let peers = self.handle.peers();
+        let membership = self.handle.membership();
         let mut others = membership.voter_ids().filter(|id| *id != peers.node());
         let has_dialed = others.all(|id| {
             let member = membership.get_node(&id);
@@ -169,14 +181,19 @@ impl HistoryCheck {
     /// Returns whether this node loses nothing by installing the snapshot. The logs may no longer
     /// overlap, so the marks are compared too.
     pub(super) async fn accepts_snapshot(&self, vote: Vote, snapshot: &Snapshot) -> bool {
-        let (leader, last) = (vote.leader_id().node_id, snapshot.meta.last_log_id);
+        let leader = vote.leader_id().node_id;
+        let last = snapshot.meta.last_log_id;
         if self.is_contradicted(vote, last.into_iter()) {
             self.compare_again(leader).await;
             return false;
         }
         let (table, applied) = self.handle.tables().table_at();
-        // Raft skips an older snapshot.
-        if last <= applied || table.len() == 0 {
+        // Raft skips an older snapshot. `None` is an empty log, which is below every log id.
+        if last <= applied {
+            return true;
+        }
+        // An empty table has no marks to lose.
+        if table.len() == 0 {
             return true;
         }
         let file = snapshot.snapshot.clone();
@@ -208,9 +225,11 @@ impl HistoryCheck {
         address: &Address,
         hello: PeerHello,
     ) -> Result<BootInfo, HandshakeError> {
-        let (peer, peers) = (hello.to.node, self.handle.peers());
+        let peer = hello.to.node;
+        let peers = self.handle.peers();
         let socket = handshake::connect(address, peers.limits()).await?;
-        let (at, deadline) = (socket.peer, Instant::now() + peers.limits().handshake * 2);
+        let at = socket.peer;
+        let deadline = Instant::now() + peers.limits().handshake * 2;
         // A stall of this node's disk must not count toward the vacancy of the peer's address.
         let stalled = |_elapsed| PeerRefusal::Starting;
         let own = timeout_at(deadline, self.commit_point())
@@ -286,7 +305,8 @@ impl HistoryCheck {
     /// Returns whether this node is the only voter, and another node has committed a later
     /// membership. That membership cannot have been committed without this node.
     async fn is_outgrown(&self, other: CommitPoint) -> bool {
-        let (raft, node) = (self.handle.raft(), self.handle.node());
+        let raft = self.handle.raft();
+        let node = self.handle.node();
         // The metrics list no voters until Raft has started.
         if raft.voter_ids().any(|id| id != node) {
             return false;
@@ -295,6 +315,7 @@ impl HistoryCheck {
         let state = raft.with_raft_state(move |state| {
             let membership = state.membership_state.effective();
             let index = membership.log_id().map(|id| id.index());
+            // `None` means no membership, which is below every index.
             membership.voter_ids().eq([node]) && index < other.membership_index
         });
         // If Raft has stopped, the process exits anyway.
@@ -302,8 +323,11 @@ impl HistoryCheck {
     }
 
     async fn conflicts_with(&self, other: CommitPoint) -> bool {
-        let own = self.handle.tables().applied();
-        let (Some(own), Some(last)) = (own, other.last.map(LogId::from)) else {
+        // An empty history is a prefix of every other.
+        let Some(own) = self.handle.tables().applied() else {
+            return false;
+        };
+        let Some(last) = other.last.map(LogId::from) else {
             return false;
         };
         if !fit_in_one_log(own, last) {
@@ -349,16 +373,14 @@ impl HistoryCheck {
         if Bug::HistoryNotCompared.is_injected() {
             return false;
         }
-        let applied = self.handle.tables().applied();
-        applied.is_some_and(|applied| ids.any(|id| !fit_in_one_log(applied, id)))
-            && self
-                .handle
-                .raft()
-                .server_metrics()
-                .borrow_watched()
-                .vote
-                .leader_id()
-                <= vote.leader_id()
+        let Some(applied) = self.handle.tables().applied() else {
+            return false;
+        };
+        if ids.all(|id| fit_in_one_log(applied, id)) {
+            return false;
+        }
+        let is_deposed = vote.leader_id() < self.handle.vote().leader_id();
+        !is_deposed
     }
 
     fn conflict_with(&self, node: NodeId, last: Option<LogId>) -> HistoryConflict {

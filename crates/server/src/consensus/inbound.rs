@@ -19,6 +19,7 @@ use openraft::vote::RaftLeaderId as _;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use super::Consensus;
 use super::cached::WindowCache;
 use super::election::prepare_for_candidate;
 use super::feature_level::LevelCheck;
@@ -44,20 +45,43 @@ use crate::types::{
 /// The handler for requests from peers.
 #[derive(Debug, Clone)]
 pub(crate) struct Inbound {
-    pub(super) handle: Arc<RaftHandle>,
-    pub(super) reads: Arc<Reads>,
-    pub(super) history: Arc<HistoryCheck>,
-    pub(super) cached: Arc<WindowCache>,
-    pub(super) transfer: Arc<LeaderTransfer>,
-    pub(super) monitor: Arc<Monitor>,
-    pub(super) levels: Arc<LevelCheck>,
-    pub(super) membership: Arc<MembershipManager>,
-    pub(super) snapshots: SnapshotInbox,
-    pub(super) forwards: mpsc::Sender<ForwardedBatch>,
-    pub(super) record: Arc<FormationRecord>,
+    handle: Arc<RaftHandle>,
+    reads: Arc<Reads>,
+    history: Arc<HistoryCheck>,
+    cached: Arc<WindowCache>,
+    transfer: Arc<LeaderTransfer>,
+    monitor: Arc<Monitor>,
+    levels: Arc<LevelCheck>,
+    membership: Arc<MembershipManager>,
+    snapshots: SnapshotInbox,
+    forwards: mpsc::Sender<ForwardedBatch>,
+    record: Arc<FormationRecord>,
 }
 
 impl Inbound {
+    /// Creates the handler. Forwarded batches go to `forwards`, the proposer's queue, and snapshots
+    /// go to `snapshots`.
+    pub(crate) fn new(
+        consensus: Consensus,
+        snapshots: SnapshotInbox,
+        forwards: mpsc::Sender<ForwardedBatch>,
+        record: FormationRecord,
+    ) -> Self {
+        Self {
+            handle: consensus.handle,
+            reads: consensus.reads,
+            history: consensus.history,
+            cached: consensus.cached,
+            transfer: consensus.transfer,
+            monitor: consensus.monitor,
+            levels: consensus.levels,
+            membership: consensus.membership,
+            snapshots,
+            forwards,
+            record: Arc::new(record),
+        }
+    }
+
     /// Passes an empty append to Raft. If the log has another entry at the index of `prev_log_id`,
     /// Raft truncates the log from there, unless that entry is committed or `vote` is outdated.
     async fn append_nothing(
@@ -89,9 +113,10 @@ impl Inbound {
         snapshot: Option<LogId>,
     ) -> Result<(), Fatal<TypeConfig>> {
         let first_stale = self.handle.raft().with_raft_state(move |state| {
-            let (log, snapshot) = (&state.log_ids, snapshot?);
+            let log = &state.log_ids;
+            let snapshot = snapshot?;
             let end = log.last()?.index().min(snapshot.index());
-            let is_stale = |index: &u64| Some(snapshot) < log.get(*index);
+            let is_stale = |index: &u64| log.get(*index).is_some_and(|entry| snapshot < entry);
             (0..=end).rev().take_while(is_stale).last()
         });
         let Some(index) = first_stale.await? else {
@@ -132,7 +157,8 @@ impl PeerService for Inbound {
         boot_info: BootInfo,
         at: SocketAddr,
     ) -> Result<(), PeerRefusal> {
-        let (peers, membership) = (self.handle.peers(), self.handle.membership());
+        let peers = self.handle.peers();
+        let membership = self.handle.membership();
         // Raft publishes its stored membership only after it has started.
         let is_starting = membership.log_id().is_none() && self.handle.tables().applied().is_some();
         if is_starting || self.history.conflict().is_some() {
@@ -166,20 +192,30 @@ impl PeerService for Inbound {
         &self,
         mut request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
-        match prepare_for_candidate(&self.handle, &self.history, &mut request).await? {
-            Some(rejection) => Ok(rejection),
-            None => self.handle.raft().vote(request).await,
-        }
+        let candidate = *request.vote.leader_id();
+        let candidate_last = request.last_log_id;
+        let rejection = prepare_for_candidate(&self.handle, &self.history, &mut request).await?;
+        let response = match rejection {
+            Some(rejection) => rejection,
+            None => self.handle.raft().vote(request).await?,
+        };
+        log_vote("vote", candidate, candidate_last, &response);
+        Ok(response)
     }
 
     async fn pre_vote(
         &self,
         mut request: VoteRequest<TypeConfig>,
     ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
-        match prepare_for_candidate(&self.handle, &self.history, &mut request).await? {
-            Some(rejection) => Ok(rejection),
-            None => self.handle.raft().pre_vote(request).await,
-        }
+        let candidate = *request.vote.leader_id();
+        let candidate_last = request.last_log_id;
+        let rejection = prepare_for_candidate(&self.handle, &self.history, &mut request).await?;
+        let response = match rejection {
+            Some(rejection) => rejection,
+            None => self.handle.raft().pre_vote(request).await?,
+        };
+        log_vote("pre-vote", candidate, candidate_last, &response);
+        Ok(response)
     }
 
     async fn transfer_leader(
@@ -299,4 +335,22 @@ impl PeerService for Inbound {
     async fn cluster(&self, within: Duration) -> ClusterView {
         self.monitor.collect_status(Instant::now() + within).await
     }
+}
+
+/// Logs the response to a candidate, with the votes and the logs that Raft compares.
+fn log_vote(
+    request: &'static str,
+    candidate: Leadership,
+    candidate_last: Option<LogId>,
+    response: &VoteResponse<TypeConfig>,
+) {
+    tracing::debug!(
+        request,
+        granted = response.vote_granted,
+        %candidate,
+        candidate_last = candidate_last.map(tracing::field::display),
+        own_vote = %response.vote,
+        own_last = response.last_log_id.map(tracing::field::display),
+        "responded to a candidate"
+    );
 }

@@ -142,7 +142,8 @@ impl State {
     /// Warns when the latency starts to extend the timeouts. Warns again only after it has fallen
     /// well below that point.
     fn warn_once(&mut self, latency: Latency) {
-        let (needed, configured) = (latency.first_acknowledgment(), self.timing.election_min());
+        let needed = latency.first_acknowledgment();
+        let configured = self.timing.election_min();
         if configured < needed && !self.has_warned {
             tracing::warn!(
                 round_trip_ms = latency.round_trip.as_millis(),

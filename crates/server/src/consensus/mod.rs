@@ -1,7 +1,8 @@
 //! Raft integration and the peer protocol.
 //!
 //! [`Consensus`] holds one component per subject, and the layers above call the components
-//! directly. Only this file and `tasks` refer to it. This module knows nothing of HTTP.
+//! directly. Inside this module, only `tasks`, `grant_check` and the constructors of `Proposer` and
+//! `Inbound` refer to it. This module knows nothing of HTTP.
 //!
 //! # Map
 //!
@@ -151,7 +152,9 @@ impl Consensus {
         retention: Retention,
         metrics: Metrics,
     ) -> Result<Self, ConsensusError> {
-        let (mut machine, log_size, disk) = (store.machine, store.log_size, store.disk);
+        let mut machine = store.machine;
+        let log_size = store.log_size;
+        let disk = store.disk;
         let config = Arc::new(raft_config(timing, retention)?);
         let level_max = machine.level_max();
         let lag_limit = LagLimit::new(log_size.clone(), retention.kept, retention.lag);

@@ -47,6 +47,7 @@ pub(crate) enum Step<W, R> {
 impl<F: Future> Pipeline<F> {
     /// Creates a pipeline that keeps up to `fast_link_limit` rounds in flight on a fast link.
     pub(crate) fn new(fast_link_limit: usize) -> Self {
+        debug_assert!(0 < fast_link_limit, "no round could ever start");
         Self {
             rounds: FuturesUnordered::new(),
             fast_link_limit,
@@ -59,7 +60,12 @@ impl<F: Future> Pipeline<F> {
     }
 
     /// Adds a round. It runs while the caller awaits [`Pipeline::next`] or [`Pipeline::finish`].
+    /// Call it at most once for each [`Step::Start`].
     pub(crate) fn start(&mut self, round: F) {
+        debug_assert!(
+            u32::try_from(self.rounds.len()).is_ok_and(|rounds| rounds < ROUNDS_IN_FLIGHT_MAX),
+            "I9: too many rounds in flight"
+        );
         self.last_start = Instant::now();
         self.rounds.push(round);
     }
@@ -101,16 +107,19 @@ impl<F: Future> Pipeline<F> {
         if self.rounds.len() < self.fast_link_limit {
             return Some(Duration::ZERO);
         }
+        if round_trip < SLOW_ROUND_TRIP {
+            return None;
+        }
         let in_flight = u32::try_from(self.rounds.len()).ok()?;
         let millis = u32::try_from(round_trip.as_millis()).unwrap_or(u32::MAX);
         let half = millis.min(ROUNDS_IN_FLIGHT_MAX / 2);
-        if round_trip < SLOW_ROUND_TRIP || 2 * half <= in_flight {
-            None
-        } else if in_flight < half {
-            Some(Duration::ZERO)
-        } else {
-            round_trip.checked_div(half)
+        if 2 * half <= in_flight {
+            return None;
         }
+        if in_flight < half {
+            return Some(Duration::ZERO);
+        }
+        round_trip.checked_div(half)
     }
 }
 
@@ -124,7 +133,8 @@ mod tests {
 
     /// Offers unlimited work whose rounds never finish. Returns the start of each round in ms.
     async fn starts(fast_link_limit: usize, round_trip: Duration) -> Vec<u128> {
-        let (mut pipeline, begin) = (Pipeline::new(fast_link_limit), Instant::now());
+        let mut pipeline = Pipeline::new(fast_link_limit);
+        let begin = Instant::now();
         let mut starts = Vec::new();
         let forever = Duration::from_secs(60);
         while let Ok(Step::Start(())) = timeout(forever, pipeline.next(round_trip, ready(()))).await

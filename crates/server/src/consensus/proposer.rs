@@ -19,6 +19,7 @@
 //!   them.
 //! - Every entry in flight holds a share of the proposal lock, so a transfer waits for all of them.
 
+use std::iter;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +32,7 @@ use openraft::type_config::alias::OneshotReceiverOf;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
+use super::Consensus;
 use super::cached::WindowCache;
 use super::clock::ClusterClock;
 use super::handle::{Leader, RaftHandle};
@@ -89,6 +91,11 @@ impl StateClock {
     /// for its first entry. The remainder carries over to the next entry. Otherwise state time
     /// would stall when entries are less than 1 ms apart.
     fn elapsed_ms(&mut self, leadership: Leadership, now: Instant) -> u32 {
+        debug_assert!(
+            self.counted
+                .is_none_or(|(previous, _)| previous <= leadership),
+            "leaderships must not decrease along the log"
+        );
         let since = match self.counted {
             Some((previous, until)) if previous == leadership => until,
             _ => now,
@@ -107,18 +114,12 @@ impl Proposer {
     }
 
     /// Creates a proposer that serves `queue`.
-    pub(super) fn from_components(
-        handle: Arc<RaftHandle>,
-        cached: Arc<WindowCache>,
-        transfer: Arc<LeaderTransfer>,
-        cluster_clock: Arc<ClusterClock>,
-        queue: mpsc::Receiver<ForwardedBatch>,
-    ) -> Self {
+    pub(crate) fn new(consensus: Consensus, queue: mpsc::Receiver<ForwardedBatch>) -> Self {
         Self {
-            handle,
-            cached,
-            transfer,
-            cluster_clock,
+            handle: consensus.handle,
+            cached: consensus.cached,
+            transfer: consensus.transfer,
+            cluster_clock: consensus.clock,
             queue,
             deferred: None,
             last_batch_size: 0,
@@ -128,7 +129,8 @@ impl Proposer {
 
     /// Rejects all batches until `start` resolves, and then runs. Their senders retry them.
     pub(crate) async fn run_after(mut self, start: impl Future<Output = ()>) {
-        let (mut start, queue) = (pin!(start), &mut self.queue);
+        let mut start = pin!(start);
+        let queue = &mut self.queue;
         while let Either::Right((Some(batch), _)) = select(&mut start, pin!(queue.recv())).await {
             answer(batch, not_leader(&self.handle));
         }
@@ -138,9 +140,11 @@ impl Proposer {
     /// Proposes entries until every sender of the queue is dropped, and then waits for the entries
     /// in flight.
     pub(crate) async fn run(mut self) {
-        let (handle, cached) = (Arc::clone(&self.handle), Arc::clone(&self.cached));
+        let handle = Arc::clone(&self.handle);
+        let cached = Arc::clone(&self.cached);
         let transfer = Arc::clone(&self.transfer);
-        let (handle, cached) = (&*handle, &*cached);
+        let handle = &*handle;
+        let cached = &*cached;
         let mut entries = Pipeline::new(1);
         loop {
             let first = match entries.next(handle.round_trip(), self.next()).await {
@@ -177,8 +181,11 @@ impl Proposer {
                 drop(share);
                 requests
             });
-            while has_paused && let Some(requests) = entries.finish().await {
-                self.last_batch_size = requests;
+            // Propose nothing while windows are paused. Only this entry's outcome may resume them.
+            if has_paused {
+                while let Some(requests) = entries.finish().await {
+                    self.last_batch_size = requests;
+                }
             }
         }
         while entries.finish().await.is_some() {}
@@ -195,6 +202,10 @@ impl Proposer {
     /// Collects as many queued batches as fit into one entry. Rejects those that are expired or
     /// malformed.
     fn collect(&mut self, first: ForwardedBatch) -> Vec<DecodedBatch> {
+        debug_assert!(
+            self.deferred.is_none(),
+            "a deferred batch must start the next entry"
+        );
         let mut group = Vec::new();
         let mut bytes_left = PROPOSAL_BYTES_MAX;
         let mut next = Some(first);
@@ -217,13 +228,15 @@ impl Proposer {
     /// node is not the leader or its disk is full, and any batch that requires a different
     /// leadership.
     fn stage(&mut self, mut group: Vec<DecodedBatch>) -> Option<StagedEntry> {
-        // Without a quorum, the outcome of an appended entry would be unknown.
-        let (Leader::Local(leadership), true) =
-            (self.handle.leader(), self.handle.has_leader_contact())
-        else {
+        let Leader::Local(leadership) = self.handle.leader() else {
             answer_all(group, &not_leader(&self.handle));
             return None;
         };
+        // Without a quorum, the outcome of an appended entry would be unknown.
+        if !self.handle.has_leader_contact() {
+            answer_all(group, &not_leader(&self.handle));
+            return None;
+        }
         let others = group.extract_if(.., |DecodedBatch { forwarded, .. }| {
             forwarded
                 .required
@@ -278,6 +291,7 @@ impl StagedEntry {
     /// Pauses the windows that the entry could close, and submits it to Raft. Raft appends entries
     /// in the order of these calls.
     async fn write(self, handle: &RaftHandle, cached: &WindowCache) -> WrittenEntry {
+        debug_assert!(!self.group.is_empty(), "an entry needs a batch");
         let start = Instant::now();
         let has_paused = cached.pause(self.batches());
         let batches = self
@@ -333,12 +347,17 @@ impl StagedEntry {
 
     /// Resumes or closes the windows that the entry paused, depending on its outcome.
     fn resume(&self, cached: &WindowCache, committed: &Result<EntryOutcome, ForwardReply>) {
-        let (appended, outcomes) = match committed {
-            Ok(applied) => (self.group.len(), applied.batches.as_slice()),
-            Err(ForwardReply::NotLeader { .. }) => (0, [].as_slice()),
-            Err(_) => (self.group.len(), [].as_slice()),
+        let outcomes = match committed {
+            Ok(applied) => applied.batches.as_slice(),
+            // The entry was not appended, so it closes no window.
+            Err(ForwardReply::NotLeader { .. }) => {
+                cached.resume(iter::empty());
+                return;
+            }
+            // The entry may still be applied, with unknown outcomes.
+            Err(_) => [].as_slice(),
         };
-        let batches = self.batches().take(appended).enumerate();
+        let batches = self.batches().enumerate();
         cached.resume(batches.map(|(position, batch)| (batch, outcomes.get(position))));
     }
 }
@@ -459,6 +478,11 @@ fn answer(forwarded: ForwardedBatch, reply: ForwardReply) {
 
 /// Sends each batch its outcomes, and returns the total number of outcomes.
 fn answer_each(group: Vec<DecodedBatch>, outcomes: Vec<BatchOutcome>, took: Duration) -> usize {
+    debug_assert_eq!(
+        group.len(),
+        outcomes.len(),
+        "each batch needs its own outcome"
+    );
     let mut count = 0;
     for (DecodedBatch { forwarded, .. }, outcome) in group.into_iter().zip(outcomes) {
         if let BatchOutcome::Applied(answered) = &outcome {
@@ -486,7 +510,8 @@ mod tests {
 
     #[test]
     fn state_time_carries_the_remainder_of_each_entry() {
-        let (leadership, start) = (Leadership::new(1, 1.into()), Instant::now());
+        let leadership = Leadership::new(1, 1.into());
+        let start = Instant::now();
         for step_us in [300, 1_900] {
             let mut clock = StateClock::default();
             let times = (0..=1_000).map(|entry| start + Duration::from_micros(step_us) * entry);
@@ -499,7 +524,8 @@ mod tests {
 
     #[test]
     fn first_entry_of_a_leadership_carries_no_time() {
-        let (mut clock, start) = (StateClock::default(), Instant::now());
+        let mut clock = StateClock::default();
+        let start = Instant::now();
         clock.elapsed_ms(Leadership::new(1, 1.into()), start);
 
         let later = start + Duration::from_secs(9);

@@ -123,17 +123,17 @@ impl SnapshotTrigger {
                 }
             }
             let snapshot = self.log_size.snapshot();
-            let (after_snapshot, after_applied) =
-                (self.log_size.above(snapshot), self.log_size.above(applied));
+            let after_snapshot = self.log_size.above(snapshot);
+            let after_applied = self.log_size.above(applied);
             let bytes = after_snapshot.bytes.saturating_sub(after_applied.bytes);
-            let due = bytes.checked_div(limit);
-            if Some(0) < due && requested != Some((snapshot, due)) {
+            let multiples = bytes.checked_div(limit).unwrap_or(0);
+            if 0 < multiples && requested != Some((snapshot, multiples)) {
                 // This has no effect if a snapshot is already being built. The check runs again
                 // once that snapshot is current.
                 if self.handle.raft().trigger().snapshot().await.is_err() {
                     return;
                 }
-                requested = Some((snapshot, due));
+                requested = Some((snapshot, multiples));
             }
             if changes.changed().await.is_err() {
                 return;

@@ -1,14 +1,11 @@
-//! The background tasks of the consensus components, including the proposer and the handler for peer
-//! requests. Simulation seeds depend on the order in which they are spawned.
+//! The background tasks of the consensus components. Simulation seeds depend on the order in which
+//! they are spawned.
 
 use std::sync::Arc;
 
-use tokio::sync::mpsc;
-
-use super::peer::handler::ForwardedBatch;
-use super::{Consensus, Inbound, InitialMembers, Proposer};
+use super::{Consensus, InitialMembers};
 use crate::host;
-use crate::store::{DataDir, FormationRecord, SnapshotInbox};
+use crate::store::DataDir;
 use crate::tasks::Tasks;
 use crate::telemetry::audit::Audit;
 use crate::telemetry::events::Events;
@@ -46,7 +43,8 @@ impl Consensus {
         tasks.spawn(async move { this.transfer.transfer_on_disk_fault().await });
         let this = self.clone();
         tasks.spawn(async move { this.membership.run_reconciler().await });
-        let (monitor, sink) = (Arc::clone(&self.monitor), events.clone());
+        let monitor = Arc::clone(&self.monitor);
+        let sink = events.clone();
         tasks.spawn(async move { monitor.emit_leader_events(audit, sink, started_with).await });
         let this = self.clone();
         tasks.spawn(async move { this.monitor.emit_peer_events(events).await });
@@ -61,44 +59,6 @@ impl Consensus {
         let conflict = format!("{conflict}; {}", conflict.advice());
         if let Ok(Err(error)) = host::blocking(move || dir.record_conflict(&conflict)).await {
             tracing::error!(%error, "cannot record the history conflict; do not restart this node");
-        }
-    }
-}
-
-impl Proposer {
-    /// Creates a proposer that serves `queue`.
-    pub(crate) fn new(consensus: Consensus, queue: mpsc::Receiver<ForwardedBatch>) -> Self {
-        Self::from_components(
-            consensus.handle,
-            consensus.cached,
-            consensus.transfer,
-            consensus.clock,
-            queue,
-        )
-    }
-}
-
-impl Inbound {
-    /// Creates the handler. Forwarded batches go to `forwards`, the proposer's queue, and snapshots
-    /// go to `snapshots`.
-    pub(crate) fn new(
-        consensus: Consensus,
-        snapshots: SnapshotInbox,
-        forwards: mpsc::Sender<ForwardedBatch>,
-        record: FormationRecord,
-    ) -> Self {
-        Self {
-            handle: consensus.handle,
-            reads: consensus.reads,
-            history: consensus.history,
-            cached: consensus.cached,
-            transfer: consensus.transfer,
-            monitor: consensus.monitor,
-            levels: consensus.levels,
-            membership: consensus.membership,
-            snapshots,
-            forwards,
-            record: Arc::new(record),
         }
     }
 }

@@ -62,6 +62,10 @@ impl LeaderTransfer {
                 last_logged = None;
                 continue;
             }
+            tracing::debug!(
+                disk = ?state,
+                "giving up leadership because the local disk is unhealthy"
+            );
             // If all disks are slow, this node's write ends while the successor catches up. An
             // election would then only stop grants for several more fsyncs.
             let is_unhealthy = || self.disk.state() != DiskState::Fit;

@@ -59,6 +59,15 @@ impl LeaderTransfer {
             let preferred = self.preferred_voters(applied).await;
             let count = |id: &NodeId| (*id, passed.get(id).map_or(1, |polls| polls + 1));
             passed = preferred.keys().map(count).collect();
+            if !passed.is_empty() {
+                tracing::debug!(
+                    own_priority = self.priority(),
+                    priorities = ?preferred,
+                    polls_passed = ?passed,
+                    polls_needed = STABLE_POLLS,
+                    "found healthy voters with a higher leader priority"
+                );
+            }
             let stable = passed.iter().filter(|(_, polls)| STABLE_POLLS <= **polls);
             let Some(peer) = stable.map(|(id, _)| *id).max_by_key(|id| preferred.get(id)) else {
                 continue;
@@ -104,6 +113,7 @@ impl LeaderTransfer {
         let deadline = Instant::now() + POLL_INTERVAL;
         let status = self.handle.status_of(id, member, deadline).await?;
         check_successor(Some(status.disk)).ok()?;
+        // The voter lags by more than one poll. `None` is an empty log, which is below every id.
         if status.applied.map(LogId::from) < applied {
             return None;
         }

@@ -107,6 +107,23 @@ impl LeaderTransfer {
         let Leader::Local(leadership) = self.handle.leader() else {
             return Err(TransferError::NotLeader);
         };
+        let requested = to.map(NodeId::get);
+        tracing::debug!(%leadership, requested, "starting a leadership transfer");
+        let result = self.run_transfer(leadership, to, is_needed).await;
+        match &result {
+            Ok(leader) => tracing::debug!(%leader, "leadership transfer completed"),
+            Err(error) => tracing::debug!(%error, "leadership transfer did not complete"),
+        }
+        result
+    }
+
+    /// Chooses a successor, waits until it has the last entry, and asks it to take over.
+    async fn run_transfer(
+        &self,
+        leadership: Leadership,
+        to: Option<NodeId>,
+        is_needed: impl FnOnce() -> bool,
+    ) -> Result<NodeId, TransferError> {
         let within = self.handle.timing().election_max();
         let eligible = self.eligible_voters(to, Instant::now() + within).await?;
 
@@ -121,6 +138,12 @@ impl LeaderTransfer {
         if !is_needed() {
             return Err(TransferError::NotNeeded);
         }
+        tracing::debug!(
+            %successor,
+            eligible = ?eligible.keys(),
+            last = last.map(tracing::field::display),
+            "chose the first eligible voter that has the last entry as the successor"
+        );
         self.transfer_to(leadership, successor, &eligible, last)
             .await
     }
@@ -218,11 +241,15 @@ impl LeaderTransfer {
                 (*id, member, disk)
             });
             let disk_states = join_all(queries).await;
-            let eligible: BTreeMap<NodeId, Member> = disk_states
-                .iter()
-                .filter(|(_, _, disk)| check_successor(*disk).is_ok())
-                .map(|(id, member, _)| (*id, (*member).clone()))
-                .collect();
+            let mut eligible = BTreeMap::new();
+            for &(peer, member, disk) in &disk_states {
+                match check_successor(disk) {
+                    Ok(()) => {
+                        eligible.insert(peer, member.clone());
+                    }
+                    Err(reason) => tracing::debug!(%peer, reason, "voter cannot take over"),
+                }
+            }
             if !eligible.is_empty() {
                 return Ok(eligible);
             }
@@ -288,7 +315,7 @@ impl LeaderTransfer {
         let Some(member) = eligible.get(&to) else {
             return refused("the node is not a member".to_owned());
         };
-        let vote = self.handle.raft().server_metrics().borrow_watched().vote;
+        let vote = self.handle.vote();
         let request = TransferLeaderRequest::new(vote, to, last);
         // The successor may wait for its own disk before it replies.
         let deadline = Instant::now() + self.handle.timing().election_max();

@@ -72,7 +72,8 @@ impl MembershipManager {
                     if self.announce_to_all(&membership, &wanted).await {
                         contact = Contact::Established;
                     } else if wanted.peer != recorded.peer && self.is_warning_due("moved") {
-                        let (old, new) = (&recorded.peer, &wanted.peer);
+                        let old = &recorded.peer;
+                        let new = &wanted.peer;
                         tracing::info!(%old, %new, "waiting for the members to accept this node's new address");
                     }
                 } else if contact == Contact::Established {
@@ -145,7 +146,8 @@ impl MembershipManager {
             is_recorded |= self.announce_to(*id, member, own).await;
         }
         if is_recorded {
-            let (node, api, peer) = (self.handle.node(), &own.api, &own.peer);
+            let node = self.handle.node();
+            let Member { api, peer, .. } = own;
             tracing::info!(%node, %api, %peer, "announced this node's addresses to the cluster");
         }
         is_recorded
@@ -211,9 +213,13 @@ impl MembershipManager {
 /// A single node starts with loopback, and learns its address once the cluster has a remote member.
 async fn wanted_address(own: &Address, recorded: &Address, remote: &[Address]) -> Address {
     let recorded = recorded.usable();
-    let kept = recorded.clone().filter(|at| !at.is_loopback());
-    if let Some(address) = own.usable().or(kept) {
+    if let Some(address) = own.usable() {
         return address;
+    }
+    if let Some(address) = &recorded
+        && !address.is_loopback()
+    {
+        return address.clone();
     }
     for other in remote {
         if let Some(address) = own.on_route_to(other).await.filter(|at| !at.is_loopback()) {

@@ -130,7 +130,10 @@ impl MembershipManager {
             // lock.
             self.reconcile_once().await;
             let reply = match self.step(&change, deadline).await {
-                Ok(done) => return LeaderReply::Done(done),
+                Ok(outcome) => {
+                    tracing::debug!(?change, ?outcome, "membership change completed");
+                    return LeaderReply::Done(outcome);
+                }
                 // These conditions can clear with time, so retry.
                 Err(LeaderReply::Refused(
                     refusal @ (MemberRefusal::NotCaughtUp { .. } | MemberRefusal::Busy),
@@ -139,8 +142,22 @@ impl MembershipManager {
                 Err(LeaderReply::NotLeader) if deadline <= Instant::now() => {
                     return rejection.unwrap_or(LeaderReply::NotLeader);
                 }
-                Err(reply) => return reply,
+                Err(reply) => {
+                    tracing::debug!(
+                        ?change,
+                        ?reply,
+                        "membership change did not complete at this node"
+                    );
+                    return reply;
+                }
             };
+            if rejection.as_ref() != Some(&reply) {
+                tracing::debug!(
+                    ?change,
+                    ?reply,
+                    "membership change must wait; retrying until its deadline"
+                );
+            }
             if deadline <= Instant::now() + self.handle.timing().heartbeat() {
                 return reply;
             }
@@ -155,7 +172,8 @@ impl MembershipManager {
         let metrics = self.handle.raft().metrics();
         let metrics = metrics.borrow_watched();
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index());
-        let (committed, applied) = (metrics.cluster_committed, metrics.last_applied);
+        let committed = metrics.cluster_committed;
+        let applied = metrics.last_applied;
         self.handle.has_leader_contact()
             && index(committed) <= index(applied).saturating_add(PROMOTION_LAG_MAX)
     }
@@ -223,7 +241,16 @@ impl MembershipManager {
                 table: self.handle.tables().table(),
             };
             let rejection = match state.plan(change) {
-                Ok(action) => return Ok(action),
+                Ok(action) => {
+                    tracing::debug!(
+                        ?change,
+                        ?action,
+                        voters = ?membership.membership().get_joint_config(),
+                        unavailable_voter = state.view.unavailable_voter().map(NodeId::get),
+                        "planned the next step of a membership change"
+                    );
+                    return Ok(action);
+                }
                 Err(rejection) => rejection,
             };
             if !state.may_recover(&rejection) {
@@ -260,6 +287,11 @@ impl MembershipManager {
         state: &StoredMembership,
         deadline: Instant,
     ) -> Result<(), MemberReply> {
+        debug_assert_eq!(
+            self.lock.available_permits(),
+            0,
+            "only the holder of the lock may change the membership"
+        );
         let keep_as_learners = former_voters == FormerVoters::KeepAsLearners;
         let unchanged = Precondition::LastMembershipLogId {
             last_membership_log_id: *state.log_id(),

@@ -20,6 +20,7 @@ pub(super) enum FormerVoters {
 }
 
 /// The next step toward the target membership.
+#[derive(Debug)]
 pub(super) enum Action {
     Nothing,
     TransferLeader,
@@ -53,13 +54,37 @@ pub(super) struct ClusterState {
 impl ClusterState {
     /// Returns the next action of the change, or the reason for rejecting it.
     pub(super) fn plan(&self, change: &MemberChange) -> Result<Action, MemberReply> {
-        match change {
+        let action = match change {
             MemberChange::Promote { node } => self.promote(*node),
             MemberChange::Demote { node } => self.demote(*node),
             MemberChange::Remove { node } => self.remove(*node),
             MemberChange::Replace { old, new } => self.replace(*old, *new),
             MemberChange::Move { node, member } => self.relocate(*node, member),
             MemberChange::AutoPromote { node } => self.auto_promote(*node),
+        }?;
+        if let Action::Change { changes, .. } | Action::ChangeThenTransferLeader { changes } =
+            &action
+        {
+            debug_assert!(
+                !self.demotes_leader(changes),
+                "the leader must transfer leadership before it stops voting: {changes:?}"
+            );
+        }
+        Ok(action)
+    }
+
+    /// Returns whether these changes remove the leader from the voters.
+    fn demotes_leader(&self, changes: &ChangeMembers<NodeId, Member>) -> bool {
+        if !self.is_voter(self.leader) {
+            return false;
+        }
+        match changes {
+            ChangeMembers::RemoveVoters(ids) | ChangeMembers::RemoveNodes(ids) => {
+                ids.contains(&self.leader)
+            }
+            ChangeMembers::ReplaceAllVoters(ids) => !ids.contains(&self.leader),
+            ChangeMembers::Batch(all) => all.iter().any(|changes| self.demotes_leader(changes)),
+            _ => false,
         }
     }
 
@@ -78,14 +103,15 @@ impl ClusterState {
     }
 
     fn auto_promote(&self, node: NodeId) -> Result<Action, MemberReply> {
-        match self.view.unavailable_voter() {
-            Some(voter) if !self.is_voter(node) => {
-                Err(LeaderReply::Refused(MemberRefusal::VoterUnavailable {
-                    voter,
-                }))
-            }
-            _ => self.promote(node),
+        if self.is_voter(node) {
+            return Ok(Action::Nothing);
         }
+        if let Some(voter) = self.view.unavailable_voter() {
+            return Err(LeaderReply::Refused(MemberRefusal::VoterUnavailable {
+                voter,
+            }));
+        }
+        self.promote(node)
     }
 
     fn demote(&self, node: NodeId) -> Result<Action, MemberReply> {
@@ -149,6 +175,7 @@ impl ClusterState {
         node: NodeId,
         former_voters: FormerVoters,
     ) -> Result<Action, MemberReply> {
+        debug_assert!(self.is_voter(node), "node {node} must be a voter");
         let mut voters = self.voters();
         voters.remove(&node);
         self.check_quorum(&voters)?;
@@ -177,6 +204,7 @@ impl ClusterState {
     }
 
     fn check_caught_up(&self, node: NodeId) -> Result<(), MemberReply> {
+        debug_assert!(!self.is_voter(node), "node {node} is already a voter");
         self.check_member(node)?;
         let lag = match self.view.failure(node) {
             // Such a learner may still show no lag.
@@ -225,6 +253,7 @@ impl ClusterState {
     fn check_quorum(&self, ids: &BTreeSet<NodeId>) -> Result<(), MemberReply> {
         let voters = self.view.as_voters(ids.iter().copied());
         if voters.has_quorum() {
+            debug_assert!(!ids.is_empty(), "a membership needs a voter");
             return Ok(());
         }
         let count = |number: usize| u64::try_from(number).unwrap_or(u64::MAX);

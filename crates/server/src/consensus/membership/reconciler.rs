@@ -44,19 +44,26 @@ impl MembershipManager {
         let Some(membership) = self.handle.applied_membership() else {
             return;
         };
-        let joint = 1 < membership.membership().get_joint_config().len();
+        let is_joint = 1 < membership.membership().get_joint_config().len();
         let mut admitted = self.handle.admitted_nodes();
         admitted.retain(|id, _| membership.get_node(id).is_none());
         // A node of release 0.1.0 admits a wildcard unchecked.
         for member in admitted.values_mut() {
             *member = member.with_usable_addresses();
         }
-        let changes = match (joint, admitted.is_empty()) {
+        let changes = if is_joint {
+            tracing::debug!(
+                voters = ?membership.membership().get_joint_config(),
+                "finishing an interrupted membership change"
+            );
             // An outgoing voter stays as a learner, because it is no longer known whether it was
             // being removed or only demoted.
-            (true, _) => ChangeMembers::AddVoterIds(BTreeSet::new()),
-            (false, false) => ChangeMembers::AddNodes(admitted.clone()),
-            (false, true) => return,
+            ChangeMembers::AddVoterIds(BTreeSet::new())
+        } else if admitted.is_empty() {
+            return;
+        } else {
+            tracing::debug!(nodes = ?admitted.keys(), "adding admitted nodes as learners");
+            ChangeMembers::AddNodes(admitted.clone())
         };
         let deadline = Instant::now() + self.handle.timing().election_max();
         let written =

@@ -43,7 +43,8 @@ impl Reads {
         }
         while Instant::now() < deadline {
             if let Some(status) = self.handle.status_of(id, member, deadline).await
-                && status.applied.map(|applied| LogId::from(applied).index()) >= Some(index)
+                && let Some(applied) = status.applied
+                && index <= LogId::from(applied).index()
             {
                 return true;
             }

@@ -121,6 +121,7 @@ impl Reads {
         let committed = waiter.metrics(
             |metrics| {
                 let committed = metrics.cluster_committed.map(|id| id.index());
+                // `None` is an empty log, which is below every index.
                 pending.min(metrics.last_log_index) <= committed
             },
             "pending commits",
@@ -152,7 +153,7 @@ impl Reads {
         let waited = raft.metrics(
             |metrics| {
                 // Compare whole log ids, not indexes. If the tail was truncated, a shorter log of a
-                // later leadership still covers it.
+                // later leadership still covers it. `None` is an empty log, which every id covers.
                 let committed = metrics.cluster_committed;
                 committed.is_some()
                     && started_with <= committed

@@ -98,6 +98,10 @@ impl LeaderCheck {
         waiters: Vec<Waiter>,
         round: impl Future<Output = Option<Confirmation>>,
     ) {
+        debug_assert!(
+            !waiters.is_empty(),
+            "a round must collect its requests before it begins"
+        );
         let result = round.await;
         if result.is_some() {
             *self.last_success() = Some(Instant::now());
@@ -136,10 +140,14 @@ impl Reads {
     /// Returns whether this node holds `leadership` and forms a quorum together with `other`.
     pub(crate) async fn leads_in_quorum_with(&self, other: NodeId, leadership: Leadership) -> bool {
         let both = BTreeSet::from([self.handle.node(), other]);
-        self.local_leadership().await.is_some_and(|(own, members)| {
-            own.leadership == leadership
-                && is_quorum(&both, members.membership().get_joint_config())
-        })
+        let Some((own, members)) = self.local_leadership().await else {
+            return false;
+        };
+        // Another node may have led between two leaderships of this node.
+        if own.leadership != leadership {
+            return false;
+        }
+        is_quorum(&both, members.membership().get_joint_config())
     }
 
     /// Returns whether this node has neither seen nor voted for a later leadership.
@@ -181,11 +189,13 @@ impl Reads {
             let leadership = *state.vote_ref().leader_id();
             // A new leader does not know the commit index until it commits an entry of its own.
             // Until then the end of its log is the read index.
-            let committed = state.local_committed();
-            let committed = committed.filter(|id| *id.committed_leader_id() == leadership);
+            let read_index = match state.local_committed() {
+                Some(committed) if *committed.committed_leader_id() == leadership => *committed,
+                Some(_) | None => *state.log_ids.last()?,
+            };
             let own = Confirmation {
                 leadership,
-                read_index: *committed.or(state.log_ids.last())?,
+                read_index,
             };
             Some((own, Arc::clone(state.membership_state.effective())))
         });

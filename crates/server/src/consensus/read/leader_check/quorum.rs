@@ -76,11 +76,17 @@ async fn collect<A: Future<Output = Option<Leadership>>>(
     }
     let mut confirmed = BTreeSet::from([own.node_id]);
     while !is_quorum(&confirmed, voters) {
-        match replies.next().await? {
-            (node, Some(seen)) if seen <= own => _ = confirmed.insert(node),
-            (_, Some(_later)) => return None,
-            (_, None) => {}
+        let (peer, seen) = replies.next().await?;
+        // The other peers may still form a quorum.
+        let Some(seen) = seen else {
+            continue;
+        };
+        if own < seen {
+            tracing::debug!(%peer, %own, %seen, "leadership check found a later leadership");
+            return None;
         }
+        let is_first_reply = confirmed.insert(peer);
+        debug_assert!(is_first_reply, "a round must ask node {peer} only once");
     }
     Some(confirmed)
 }
@@ -115,7 +121,7 @@ mod tests {
         let queried = RefCell::new(Vec::new());
         let query = |node: NodeId| {
             queried.borrow_mut().push(node.get());
-            let peer = peers.iter().find(|peer| peer.0 == node.get());
+            let peer = peers.iter().find(|(id, _, _)| *id == node.get());
             // A former voter confirms immediately.
             let (_, delay, seen) = peer.copied().unwrap_or((0, 0, OWN));
             async move {
@@ -123,7 +129,7 @@ mod tests {
                 seen.map(|(term, leader)| Leadership::new(term, leader.into()))
             }
         };
-        let voters = peers.iter().map(|peer| peer.0).chain([1]);
+        let voters = peers.iter().map(|(id, _, _)| *id).chain([1]);
         let voters = [voters.map(NodeId::from).collect()];
         let confirmed = poll.confirms(Leadership::new(5, 1.into()), &voters, query);
         (confirmed.await, queried.take())
@@ -167,7 +173,8 @@ mod tests {
 
         assert_eq!(wait_for_round(&poll, &two).await, (true, vec![2, 3, 4, 5]));
         assert_eq!(wait_for_round(&poll, &two).await, (true, vec![3, 5]));
-        assert!(!wait_for_round(&poll, &one).await.0);
+        let (confirmed, _) = wait_for_round(&poll, &one).await;
+        assert!(!confirmed);
     }
 
     #[tokio::test(start_paused = true)]
