@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::sync::watch;
+use tracing::debug;
 
 use crate::types::NodeId;
 
@@ -26,11 +27,19 @@ pub(crate) struct Connections {
 
 /// An open connection from a peer. The connection drops it when it closes.
 #[derive(Debug)]
-pub(crate) struct InboundConnection(CrashDetector, NodeId);
+pub(crate) struct InboundConnection {
+    detector: CrashDetector,
+    peer: NodeId,
+}
 
 impl Connections {
     fn has_crashed(&self, peer: NodeId) -> bool {
-        self.refusing.contains(&peer) && !self.inbound.contains_key(&peer)
+        // The peer still holds a connection, so a refusal may come from a firewall.
+        if self.inbound.contains_key(&peer) {
+            return false;
+        }
+        // Closed connections alone may be the work of a proxy.
+        self.refusing.contains(&peer)
     }
 }
 
@@ -48,7 +57,10 @@ impl CrashDetector {
     /// Records a connection from the peer.
     pub(crate) fn register_inbound(&self, peer: NodeId) -> InboundConnection {
         self.update(peer, |state| *state.inbound.entry(peer).or_default() += 1);
-        InboundConnection(self.clone(), peer)
+        InboundConnection {
+            detector: self.clone(),
+            peer,
+        }
     }
 
     /// Records that the peer's machine refused a connection attempt.
@@ -63,19 +75,36 @@ impl CrashDetector {
 
     fn update<T>(&self, peer: NodeId, change: impl FnOnce(&mut Connections) -> T) {
         self.0.send_if_modified(|state| {
-            let before = state.has_crashed(peer);
+            let had_crashed = state.has_crashed(peer);
             change(state);
-            state.has_crashed(peer) != before
+            let has_crashed = state.has_crashed(peer);
+            if has_crashed == had_crashed {
+                return false;
+            }
+            if has_crashed {
+                debug!(%peer, "peer seems to have exited: it refuses dials and has no connection");
+            } else {
+                debug!(
+                    %peer,
+                    is_refusing = state.refusing.contains(&peer),
+                    is_connected = state.inbound.contains_key(&peer),
+                    "peer no longer seems to have exited"
+                );
+            }
+            true
         });
     }
 }
 
 impl Drop for InboundConnection {
     fn drop(&mut self) {
-        let Self(detector, peer) = self;
-        detector.update(*peer, |state| {
-            if let Some(open @ 2..) = state.inbound.remove(peer) {
-                state.inbound.insert(*peer, open - 1);
+        let peer = self.peer;
+        self.detector.update(peer, |state| {
+            let open = state.inbound.remove(&peer).unwrap_or(0);
+            debug_assert!(0 < open, "a connection is counted until it closes");
+            // A peer without connections has no entry.
+            if 1 < open {
+                state.inbound.insert(peer, open - 1);
             }
         });
     }
@@ -87,11 +116,13 @@ mod tests {
 
     #[test]
     fn peer_has_crashed_only_while_it_refuses_connections_and_has_none_open() {
-        let (detector, peer) = (CrashDetector::default(), NodeId::from(2));
+        let detector = CrashDetector::default();
+        let peer = NodeId::from(2);
         let changes = detector.changes();
         assert!(!detector.has_crashed(peer));
 
-        let [first, second] = [peer; 2].map(|peer| detector.register_inbound(peer));
+        let first = detector.register_inbound(peer);
+        let second = detector.register_inbound(peer);
         detector.record_refusal(peer);
         drop(first);
         assert!(!detector.has_crashed(peer) && !changes.has_changed().unwrap());

@@ -21,18 +21,30 @@ pub(crate) struct ForeignDials(watch::Sender<Option<ForeignDial>>);
 impl ForeignDials {
     /// Records a handshake if it comes from another cluster and is meant for another data
     /// directory.
-    ///
-    /// A member of a new cluster may be dialed before it has adopted the cluster id, but only under
-    /// its own incarnation.
     pub(crate) fn observe(&self, hello: &PeerHello, own: &Identity) {
-        let cluster = own.formation.as_ref().map(|record| record.cluster);
-        if cluster != Some(hello.cluster) && hello.to.incarnation != own.incarnation {
-            self.record(ForeignDial {
-                cluster: hello.cluster,
-                from: hello.from.node,
-                to: hello.to.node,
-            });
+        // The caller is in this node's cluster.
+        let own_cluster = own.formation.as_ref().map(|record| record.cluster);
+        if own_cluster == Some(hello.cluster) {
+            return;
         }
+        // A member of a new cluster may be dialed before it has adopted the cluster id, but only
+        // under its own incarnation.
+        if hello.to.incarnation == own.incarnation {
+            return;
+        }
+        tracing::debug!(
+            cluster = %hello.cluster,
+            peer = %hello.from.node,
+            expected_node = %hello.to.node,
+            expected_incarnation = %hello.to.incarnation,
+            own_incarnation = %own.incarnation,
+            "another cluster expects one of its members at this address"
+        );
+        self.record(ForeignDial {
+            cluster: hello.cluster,
+            from: hello.from.node,
+            to: hello.to.node,
+        });
     }
 
     /// Records a dial and wakes the waiters.
@@ -54,6 +66,9 @@ impl ForeignDials {
 
 /// Returns the time within which a running, reachable peer dials a node that has started to listen
 /// on `address`.
+///
+/// A sole voter waits this long after each restart, because only a later member's connection can
+/// show that it was rolled back.
 ///
 /// Peers are assumed to use this node's heartbeat or the default one.
 pub(crate) fn redial_time(timing: Timing, address: IpAddr) -> Duration {
@@ -78,7 +93,8 @@ mod tests {
 
     #[test]
     fn redial_time_exceeds_the_longest_pause_of_a_peer() {
-        let (loopback, remote) = ([127, 0, 0, 1].into(), [0, 0, 0, 0].into());
+        let loopback = [127, 0, 0, 1].into();
+        let remote = [0, 0, 0, 0].into();
         for millis in [10, 40, 200, 10_000] {
             let timing = Timing::from_heartbeat_ms(millis).unwrap();
             for peer in [timing, Timing::default()].map(Limits::from) {

@@ -217,7 +217,8 @@ mod tests {
         let address = socket.local_addr().unwrap();
         let (client, server) = tokio::join!(TcpStream::connect(address), socket.accept());
         let connection = |stream: TcpStream| Connection::new(stream.try_into().unwrap(), 100);
-        (connection(client.unwrap()), connection(server.unwrap().0))
+        let (server, _) = server.unwrap();
+        (connection(client.unwrap()), connection(server))
     }
 
     #[tokio::test]

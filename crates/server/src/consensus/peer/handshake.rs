@@ -254,7 +254,8 @@ pub(crate) async fn dial(
     hello: PeerHello,
 ) -> Result<Connection, HandshakeError> {
     let socket = Socket::connect(address).await?;
-    Ok(greet(socket, peer_auth, address, hello).await?.0)
+    let (connection, _boot_info) = greet(socket, peer_auth, address, hello).await?;
+    Ok(connection)
 }
 
 /// Completes the handshake on a connected socket, and also returns the peer's [`BootInfo`].
@@ -310,45 +311,55 @@ pub(crate) async fn reply(connection: &mut Connection, reply: &HelloReply) -> io
 
 /// Checks whether a node with the identity `mine` accepts the caller.
 ///
-/// `known` returns the incarnation that the membership records for a node id. An unknown id is
-/// accepted, because the caller may have joined after the end of this node's log.
+/// `known` returns the incarnation that the membership records for a node id.
 pub(super) fn check(
     hello: &PeerHello,
     mine: &Identity,
     known: impl Fn(NodeId) -> Option<Incarnation>,
 ) -> Result<(), PeerRefusal> {
+    // Without a formation record, this node has no identity to compare with.
     let Some(formation) = &mine.formation else {
         return Err(PeerRefusal::NotFormed);
     };
+    // Node ids and log ids have a meaning only within one cluster.
     if hello.cluster != formation.cluster {
         return Err(PeerRefusal::OtherCluster {
             remote: formation.cluster,
             local: hello.cluster,
         });
     }
+    // The caller would count this node's replies as those of another member.
     if hello.to.node != formation.node {
         return Err(PeerRefusal::OtherNode {
             remote: formation.node,
             requested: hello.to.node,
         });
     }
+    // The caller is this node itself, or a copy of it.
     if hello.from.node == formation.node {
         return Err(PeerRefusal::SameNode {
             node: formation.node,
         });
     }
-    let same = |peer: PeerIdentity, known: Incarnation| {
-        if peer.incarnation == known {
-            return Ok(());
-        }
-        Err(PeerRefusal::OtherIncarnation {
-            node: peer.node,
-            known,
-            given: peer.incarnation,
-        })
+    // The caller expects the votes and entries of a data directory that this node does not have.
+    check_incarnation(hello.to, mine.incarnation)?;
+    // An unknown caller may have joined after the end of this node's log.
+    let Some(on_record) = known(hello.from.node) else {
+        return Ok(());
     };
-    same(hello.to, mine.incarnation)?;
-    known(hello.from.node).map_or(Ok(()), |known| same(hello.from, known))
+    // A caller that lost its data directory has forgotten its votes.
+    check_incarnation(hello.from, on_record)
+}
+
+fn check_incarnation(given: PeerIdentity, known: Incarnation) -> Result<(), PeerRefusal> {
+    if given.incarnation == known {
+        return Ok(());
+    }
+    Err(PeerRefusal::OtherIncarnation {
+        node: given.node,
+        known,
+        given: given.incarnation,
+    })
 }
 
 fn with_preamble<T: Serialize>(message: &T) -> Bytes {

@@ -93,6 +93,17 @@ enum State {
     Down(Arc<str>),
 }
 
+/// The outcome of a comparison of histories that lets a link connect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ComparisonOutcome {
+    /// No comparison was requested.
+    NotRequested,
+    /// Nothing shows that the histories differ.
+    Consistent,
+    /// The peer closed every request without a reply, as an older release does.
+    Unanswered,
+}
+
 /// An error for a link that has no open connection.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("no connection: {reason}")]
@@ -239,12 +250,18 @@ impl Reconnector {
         }
     }
 
+    /// Connects to the peer, unless one of the two nodes is rolled back, is a copy or has halted.
     async fn dial(&self) -> Result<Connection, HandshakeError> {
         // A halted node opens no connection.
         if let Some(conflict) = self.comparer().and_then(|comparer| comparer.conflict()) {
             return Err(conflict.into());
         }
-        let is_skipped = self.is_permanent() && self.compare_histories().await?;
+        // Only the permanent link always compares, because each election opens the others again.
+        let comparison = if self.is_permanent() {
+            self.compare_histories().await?
+        } else {
+            ComparisonOutcome::NotRequested
+        };
         let socket = handshake::connect(&self.address, self.limits).await?;
         let greeted = handshake::greet(socket, &self.peer_auth, &self.address, self.hello);
         let (connection, boot_info) = timeout(self.limits.handshake, greeted)
@@ -252,24 +269,54 @@ impl Reconnector {
             .map_err(|_elapsed| HandshakeError::TimedOut)??;
         let peer = self.hello.to.node;
         self.checks.rollback_guard.record_acceptance(peer);
-        // Another link can reach a new process first, and its appends would hide that it is a copy.
-        // It compares only then, because each election opens new links.
-        let is_compared = || self.compared().get(&peer) == Some(&boot_info.process);
-        if !self.is_permanent() && !is_compared() && self.comparer().is_some() {
-            let is_older_release = self.compare_histories().await?;
-            if !is_older_release && !is_compared() {
-                // The comparison reached another process at this address.
-                return Err(PeerRefusal::Starting.into());
-            }
+        if !self.is_permanent() {
+            self.compare_if_new(boot_info.process).await?;
         }
         self.register(boot_info)?;
-        if is_skipped {
-            if self.target.occupant().compares_histories {
-                return Err(PeerRefusal::Starting.into());
-            }
-            self.compared().insert(peer, boot_info.process);
+        if comparison == ComparisonOutcome::Unanswered {
+            self.accept_as_older_release(boot_info.process)?;
         }
         Ok(connection)
+    }
+
+    /// Compares histories with a process that this link has reached before the permanent one. This
+    /// link's appends would otherwise hide that the process is a copy.
+    async fn compare_if_new(&self, process: u64) -> Result<(), HandshakeError> {
+        if self.is_compared(process) {
+            return Ok(());
+        }
+        // Raft is not built yet or has stopped, so this node has no history to compare.
+        if self.comparer().is_none() {
+            return Ok(());
+        }
+        // An older release cannot compare, and must still receive appends during an upgrade.
+        if self.compare_histories().await? == ComparisonOutcome::Unanswered {
+            return Ok(());
+        }
+        // The comparison has its own connection, which can reach another process at this address.
+        if !self.is_compared(process) {
+            let peer = self.hello.to.node;
+            debug!(%peer, process, "redialing, because the comparison reached another process");
+            return Err(PeerRefusal::Starting.into());
+        }
+        Ok(())
+    }
+
+    /// Exempts a process that has replied to no comparison from further ones.
+    fn accept_as_older_release(&self, process: u64) -> Result<(), PeerRefusal> {
+        let peer = self.hello.to.node;
+        // This process has compared before, so it is not an older release.
+        if self.target.occupant().compares_histories {
+            debug!(%peer, process, "redialing, because the comparison got no reply");
+            return Err(PeerRefusal::Starting);
+        }
+        debug!(%peer, process, "peer seems to run a release that does not compare histories");
+        self.compared().insert(peer, process);
+        Ok(())
+    }
+
+    fn is_compared(&self, process: u64) -> bool {
+        self.compared().get(&self.hello.to.node) == Some(&process)
     }
 
     fn compared(&self) -> MutexGuard<'_, BTreeMap<NodeId, u64>> {
@@ -280,11 +327,10 @@ impl Reconnector {
         self.checks.comparer.get().and_then(Weak::upgrade)
     }
 
-    /// Compares histories with the peer. Returns whether the comparison was skipped, because the peer
-    /// seems to run an older release.
-    async fn compare_histories(&self) -> Result<bool, HandshakeError> {
+    /// Compares histories with the peer. Fails if the two nodes must not connect.
+    async fn compare_histories(&self) -> Result<ComparisonOutcome, HandshakeError> {
         let Some(comparer) = self.comparer() else {
-            return Ok(false);
+            return Ok(ComparisonOutcome::NotRequested);
         };
         for _ in 0..COMPARISON_ATTEMPTS {
             match comparer.compare_with(&self.address, self.hello).await {
@@ -293,15 +339,16 @@ impl Reconnector {
                     self.target.occupant().compares_histories = true;
                     self.compared()
                         .insert(self.hello.to.node, boot_info.process);
-                    return Ok(false);
+                    return Ok(ComparisonOutcome::Consistent);
                 }
                 Err(HandshakeError::Connection(_)) => {}
                 Err(error) => return Err(error),
             }
         }
-        Ok(true)
+        Ok(ComparisonOutcome::Unanswered)
     }
 
+    /// Checks the process for a rollback, and records it as the one at the member's address.
     fn register(&self, boot_info: BootInfo) -> Result<(), PeerRefusal> {
         let rollback_guard = &self.checks.rollback_guard;
         rollback_guard.register_process(self.hello.to, boot_info)?;

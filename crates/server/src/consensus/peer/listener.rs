@@ -125,18 +125,15 @@ impl<S: PeerService> PeerAcceptor<S> {
             let result = timeout(self.limits.handshake, self.run_handshake(socket));
             handshake.run_until_cancelled(result).await
         };
-        let admitted = match result {
-            Some(Ok(Ok(Some(admitted)))) => admitted,
-            Some(Ok(Ok(None))) => return,
-            Some(Ok(Err(error))) => return debug!(%error, "peer handshake failed"),
-            Some(Err(_elapsed)) => {
-                let error = HandshakeError::TimedOut;
-                return debug!(%error, "peer handshake failed");
-            }
-            None => {
-                let error = "too many concurrent handshakes";
-                return debug!(error, "peer handshake failed");
-            }
+        let Some(result) = result else {
+            let error = "too many concurrent handshakes";
+            return debug!(error, "peer handshake failed");
+        };
+        let admitted = match result.unwrap_or_else(|_elapsed| Err(HandshakeError::TimedOut)) {
+            Ok(Some(admitted)) => admitted,
+            // The reply was a refusal, or ended a probe or a comparison.
+            Ok(None) => return,
+            Err(error) => return debug!(%error, "peer handshake failed"),
         };
         let peer = admitted.hello.from.node;
         if let Err(error) = self.serve(admitted).await {
@@ -179,15 +176,29 @@ impl<S: PeerService> PeerAcceptor<S> {
                 // older release, and connect without a comparison.
                 Ok(service) => {
                     let compared = service.compare(hello.from.node, connection.peer, other);
-                    timeout(self.limits.connect, compared).await.map_or(
-                        HelloReply::Refused(PeerRefusal::Starting),
-                        HelloReply::Compared,
-                    )
+                    match timeout(self.limits.connect, compared).await {
+                        Ok(comparison) => HelloReply::Compared(comparison),
+                        Err(_elapsed) => {
+                            debug!(
+                                peer = %hello.from.node,
+                                timeout = ?self.limits.connect,
+                                "comparison of histories timed out, so the peer must retry"
+                            );
+                            HelloReply::Refused(PeerRefusal::Starting)
+                        }
+                    }
                 }
                 Err(refusal) => self.refuse(&hello, refusal),
             },
             Hello::Peer(hello) => match self.check(&hello, connection.peer) {
                 Ok((service, permit)) => {
+                    debug!(
+                        peer = %hello.from.node,
+                        process = hello.boot_info.process,
+                        from = %connection.peer,
+                        purpose = ?hello.purpose,
+                        "peer accepted"
+                    );
                     let welcome = HelloReply::Accepted(service.boot_info());
                     handshake::reply(&mut connection, &welcome).await?;
                     return Ok(Some(AcceptedPeer {
@@ -260,6 +271,7 @@ impl<S: PeerService> PeerAcceptor<S> {
         })
     }
 
+    /// Checks the caller's identity, then its process, and then the connection limit.
     fn check(
         &self,
         hello: &PeerHello,
@@ -281,7 +293,12 @@ impl<S: PeerService> PeerAcceptor<S> {
         handshake::check(hello, &self.listener.identity.borrow(), known)?;
         let service = service.ok_or(PeerRefusal::Starting)?;
         let node = hello.from.node;
-        if service.incarnation_of(node).is_none() && service.has_removed(node) {
+        // The caller is a member.
+        if service.incarnation_of(node).is_some() {
+            return Ok(service);
+        }
+        // Any other caller was removed, or has joined after the end of this node's log.
+        if service.has_removed(node) {
             return Err(PeerRefusal::Removed { node });
         }
         Ok(service)
@@ -294,7 +311,8 @@ impl<S: PeerService> PeerAcceptor<S> {
             service,
             _permit,
         } = admitted;
-        let (from, limits) = (hello.from, self.limits);
+        let from = hello.from;
+        let limits = self.limits;
         let _inbound = service.register_connection(from.node);
         let watched = service.clone();
         let served = async {

@@ -6,12 +6,15 @@
 //! and accepts another process only if the address is vacant, as it is after the member has moved.
 //!
 //! A restarted node is rejected only briefly, because its peers redial when it connects.
+//!
+//! "Copies" in docs/reference/recovery.md describes what this rule cannot prevent.
 
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tracing::debug;
 
 use super::handshake::{HandshakeError, PeerRefusal};
 use crate::types::NodeId;
@@ -45,7 +48,9 @@ pub(super) struct Occupant {
 impl Occupant {
     /// Records the process that replied at the address.
     pub(super) fn record_process(&mut self, process: u64) {
-        if self.process.replace(process) != Some(process) {
+        if self.process != Some(process) {
+            self.process = Some(process);
+            // The new process may run another release.
             self.compares_histories = false;
         }
         self.absent_since = None;
@@ -56,16 +61,26 @@ impl Occupant {
     /// Records a failed dial.
     pub(super) fn record_failure(&mut self, error: &HandshakeError) {
         let now = Instant::now();
-        let presence = Presence::shown_by(error);
-        self.absent_since =
-            (presence == Presence::Absent).then(|| self.absent_since.unwrap_or(now));
-        self.silent_since =
-            (presence != Presence::Present).then(|| self.silent_since.unwrap_or(now));
-        let is_starting = matches!(error, HandshakeError::Refused(PeerRefusal::Starting));
-        let wait = if is_starting {
-            STARTUP_WAIT
-        } else {
-            Duration::ZERO
+        match Presence::shown_by(error) {
+            Presence::Present => {
+                self.absent_since = None;
+                self.silent_since = None;
+            }
+            // The member may be paused or partitioned, so only the longer delay keeps running.
+            Presence::Unknown => {
+                self.absent_since = None;
+                self.silent_since.get_or_insert(now);
+            }
+            Presence::Absent => {
+                self.absent_since.get_or_insert(now);
+                self.silent_since.get_or_insert(now);
+            }
+        }
+        // A member that is starting will soon report its history, which may show that a candidate
+        // lacks committed entries. After any other failure, a vote has nothing to wait for.
+        let wait = match error {
+            HandshakeError::Refused(PeerRefusal::Starting) => STARTUP_WAIT,
+            _ => Duration::ZERO,
         };
         self.dialed_at.get_or_insert(now + wait);
     }
@@ -75,11 +90,23 @@ impl Occupant {
         self.dialed_at.is_some_and(|at| at <= Instant::now())
     }
 
-    /// Returns whether the member has left the address.
+    /// Returns whether the member seems to have moved away from the address.
     pub(super) fn is_vacant(&self) -> bool {
-        let elapsed = |since: Option<Instant>| since.map(|since| since.elapsed());
-        Some(VACANCY_DELAY) <= elapsed(self.absent_since)
-            || Some(SILENT_VACANCY_DELAY) <= elapsed(self.silent_since)
+        // The address refuses connections, or something other than the member replies there.
+        if self.absent_for().is_some_and(|time| VACANCY_DELAY <= time) {
+            return true;
+        }
+        // The member is paused or unreachable, or its machine is gone.
+        self.silent_for()
+            .is_some_and(|time| SILENT_VACANCY_DELAY <= time)
+    }
+
+    fn absent_for(&self) -> Option<Duration> {
+        self.absent_since.map(|since| since.elapsed())
+    }
+
+    fn silent_for(&self) -> Option<Duration> {
+        self.silent_since.map(|since| since.elapsed())
     }
 
     /// Checks whether `process`, which connects from `given`, may act as the member `node`.
@@ -89,50 +116,83 @@ impl Occupant {
         process: u64,
         given: SocketAddr,
     ) -> Result<(), PeerRefusal> {
-        if self.process == Some(process) || self.is_vacant() {
+        // This node has found the same process at the member's address.
+        if self.process == Some(process) {
             return Ok(());
         }
-        Err(match self.connected_at {
-            Some(running) => PeerRefusal::DuplicateProcess {
+        // The member seems to have moved. A copy looks the same, and can take its place.
+        if self.is_vacant() {
+            debug!(
+                peer = %node,
+                process,
+                from = %given,
+                absent_for = ?self.absent_for(),
+                silent_for = ?self.silent_for(),
+                "accepting a process from elsewhere, because the member has left its address"
+            );
+            return Ok(());
+        }
+        debug!(
+            peer = %node,
+            process,
+            from = %given,
+            member_process = self.process,
+            connected_at = ?self.connected_at,
+            absent_for = ?self.absent_for(),
+            silent_for = ?self.silent_for(),
+            "rejecting a process that this node has not found at the member's address"
+        );
+        // The member is still connected, so the process is a copy. It exits if this lasts.
+        if let Some(running) = self.connected_at {
+            return Err(PeerRefusal::DuplicateProcess {
                 node,
                 running,
                 given,
-            },
-            // Every release retries after this refusal.
-            None => PeerRefusal::Starting,
-        })
+            });
+        }
+        // The process may be the restarted member or a copy, so it waits until a dial finds it or
+        // the address is vacant. Every release retries after this refusal.
+        Err(PeerRefusal::Starting)
     }
 }
 
 /// The evidence that a failed dial gives about the member at the address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Presence {
+    /// The member replied, although the two nodes did not connect.
     Present,
+    /// Nothing replied.
     Unknown,
+    /// The machine replied, but the member did not.
     Absent,
 }
 
 impl Presence {
     fn shown_by(error: &HandshakeError) -> Self {
         match error {
+            // No process listens at the address.
             HandshakeError::Unreachable(cause)
                 if cause.kind() == io::ErrorKind::ConnectionRefused =>
             {
                 Self::Absent
             }
+            // The member may be partitioned or paused.
             HandshakeError::Unreachable(_) | HandshakeError::TimedOut => Self::Unknown,
+            // Another node, or another data directory, is at the address.
             HandshakeError::Refused(
                 PeerRefusal::NotFormed
                 | PeerRefusal::OtherCluster { .. }
                 | PeerRefusal::OtherNode { .. }
                 | PeerRefusal::SameNode { .. }
                 | PeerRefusal::OtherIncarnation { .. },
-            )
-            | HandshakeError::Auth(_)
+            ) => Self::Absent,
+            // Nothing identifies itself as the member. A proxy whose node has left looks like this.
+            HandshakeError::Auth(_)
             | HandshakeError::Connection(_)
             | HandshakeError::Foreign
             | HandshakeError::Layout(_)
             | HandshakeError::Unexpected => Self::Absent,
+            // The member rejected this node, or this node rejected the member.
             HandshakeError::Refused(_) | HandshakeError::Conflict(_) | HandshakeError::Outgrown => {
                 Self::Present
             }
@@ -198,7 +258,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn address_that_accepts_connections_but_never_replies_becomes_vacant() {
-        let (mut occupant, second) = (Occupant::default(), Duration::from_secs(1));
+        let mut occupant = Occupant::default();
+        let second = Duration::from_secs(1);
         for _ in 0..SILENT_VACANCY_DELAY.as_secs() {
             occupant.record_failure(&HandshakeError::TimedOut);
             assert!(!occupant.is_vacant());
@@ -213,7 +274,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn starting_member_counts_as_dialed_only_after_a_wait() {
-        let [mut stopped, mut starting] = [(); 2].map(|()| Occupant::default());
+        let mut stopped = Occupant::default();
+        let mut starting = Occupant::default();
         assert!(!stopped.was_dialed());
 
         stopped.record_failure(&refused());

@@ -136,7 +136,8 @@ impl PeerClient {
             Ok(channel) => channel,
             Err(error) => return Err(Unreachable::new(&error).into()),
         };
-        let (guard, peer) = (self.peers.rollback_guard().clone(), self.peer_identity());
+        let guard = self.peers.rollback_guard().clone();
+        let peer = self.peer_identity();
         if let Some(heartbeats) = &mut self.heartbeats {
             let result = match pin!(requests).next().await {
                 Some(request) => {

@@ -5,16 +5,28 @@
 //! directory, or there are two copies. It could vote twice, or count toward a quorum for entries
 //! that it lacks. Any node that received the higher acknowledgment therefore rejects it.
 //!
+//! This file has both ends of that rejection:
+//!
+//! 1. A member that kept its data records what each peer acknowledges, and checks each new process
+//!    of that peer against the record. See `PeerState`.
+//! 2. A process that a member rejects as rolled back, as a copy or as removed must exit. See
+//!    `RollbackGuard::record_refusal`.
+//!
 //! The records are kept in memory only. If no running node remembers the acknowledgment, the node
-//! is accepted as a lagging one, and `consensus::history` detects any entries that were lost.
+//! is accepted as a lagging one and catches up.
 //!
-//! Peers compare the state that the process started with. Its state at connection time could be
-//! less than what it has since acknowledged on another connection.
+//! The other rules of "Rollbacks and copies" in docs/reference/recovery.md are in these modules:
 //!
-//! A follower that lacks entries it acknowledged is reported to openraft as unreachable. openraft
-//! would otherwise stop the leader, and then each successor. Its `allow_log_reversion` option would
-//! silently resend the entries.
+//! | Rule | Module |
+//! |---|---|
+//! | No leader is elected that lacks a committed entry | `consensus::history` |
+//! | A node from the time when it was the only voter exits | `consensus::history` |
+//! | That node first waits for a member to connect | `foreign_dials::redial_time` |
+//! | All nodes stop with a history conflict | `consensus::history` |
+//! | The grant log shows a lost grant | `consensus::grant_check` |
+//! | A copy cannot act as a member that is at its address | `occupant` |
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
@@ -26,6 +38,7 @@ use openraft::raft::AppendError;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tracing::{debug, error};
 
 use super::append::StreamItem;
 use super::frame::Limits;
@@ -37,6 +50,8 @@ use crate::store::RECOVERY_ADVICE;
 use crate::types::{Incarnation, LogId, NodeId, TypeConfig, Vote};
 
 /// A vote and a last log id that a data directory has made durable.
+///
+/// In both fields, `None` is lower than any value.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DurablePosition {
     /// The leadership that the node last voted for.
@@ -54,12 +69,17 @@ impl DurablePosition {
         }
     }
 
-    /// Returns whether a directory that acknowledged `other` may legitimately be at this position.
-    ///
-    /// Under a newer vote, a leader may have truncated entries. Under the same vote, acknowledged
-    /// entries are never removed.
-    fn covers(self, other: Self) -> bool {
-        other.vote < self.vote || (other.vote == self.vote && other.last <= self.last)
+    /// Returns whether a directory that acknowledged `promised` can be at this position without a
+    /// rollback.
+    fn covers(self, promised: Self) -> bool {
+        match self.vote.cmp(&promised.vote) {
+            // A durable vote never falls.
+            Ordering::Less => false,
+            // Under the same vote, acknowledged entries are never removed.
+            Ordering::Equal => promised.last <= self.last,
+            // A newer leader may have truncated entries, so a shorter log proves nothing.
+            Ordering::Greater => true,
+        }
     }
 }
 
@@ -164,13 +184,15 @@ pub enum RejectedByPeer {
     },
 }
 
+/// The record of what one data directory of a peer has acknowledged to this node.
 #[derive(Debug, Clone, Copy)]
 struct PeerState {
     incarnation: Incarnation,
-    /// The process that this node dialed most recently. Its startup position is not checked again,
-    /// because its acknowledgments move past that position.
+    /// The process that this node dialed most recently.
     process: Option<u64>,
-    position: DurablePosition,
+    /// The highest acknowledged vote, and the last entry that was acknowledged under that vote.
+    promised: DurablePosition,
+    /// The loss that was logged last. The leader keeps retrying, and finds the same loss each time.
     logged_loss: Option<LostEntries>,
 }
 
@@ -197,6 +219,7 @@ impl Default for RollbackGuard {
     }
 }
 
+// The member's end: this node detects that a peer was rolled back.
 impl RollbackGuard {
     /// Fails with [`PeerRefusal::RolledBack`] if a peer's process started with less than the node
     /// has acknowledged. Records nothing, because a process that dials this node may be a copy.
@@ -205,9 +228,15 @@ impl RollbackGuard {
         peer: PeerIdentity,
         boot_info: BootInfo,
     ) -> Result<(), PeerRefusal> {
-        let state = self.lock().get(&peer.node).copied();
-        let state = state.filter(|state| state.incarnation == peer.incarnation);
-        state.map_or(Ok(()), |state| state.check(peer.node, boot_info))
+        // Without a record, a rolled-back node looks like a lagging one.
+        let Some(state) = self.lock().get(&peer.node).copied() else {
+            return Ok(());
+        };
+        // The record is about another data directory. The handshake checks incarnations.
+        if state.incarnation != peer.incarnation {
+            return Ok(());
+        }
+        state.check_process(peer.node, boot_info)
     }
 
     /// Checks a process that this node has dialed, and records it as the peer's current one.
@@ -218,7 +247,7 @@ impl RollbackGuard {
     ) -> Result<(), PeerRefusal> {
         let mut all = self.lock();
         let state = peer_state(&mut all, peer);
-        state.check(peer.node, boot_info)?;
+        state.check_process(peer.node, boot_info)?;
         state.process = Some(boot_info.process);
         // Record only the vote. The last entry may never have been acknowledged to a leader, and
         // may still be truncated.
@@ -228,13 +257,15 @@ impl RollbackGuard {
 
     /// Records that the peer granted a vote.
     pub(super) fn record_vote(&self, peer: PeerIdentity, vote: Vote) {
-        peer_state(&mut self.lock(), peer).raise_vote(Some((*vote.leader_id()).into()));
+        let leadership = LeadershipFormat::from(*vote.leader_id());
+        peer_state(&mut self.lock(), peer).raise_vote(Some(leadership));
     }
 
     /// Records the peer's reply to an append sent under `vote`.
     ///
-    /// A reply that reveals lost entries is turned into an error. openraft assumes that
-    /// acknowledged entries are never lost, and would stop the leader.
+    /// A follower that lacks entries it acknowledged is reported to openraft as unreachable.
+    /// openraft would otherwise stop the leader, and then each successor. Its `allow_log_reversion`
+    /// option would silently resend the entries.
     pub(super) fn check_append_result(
         &self,
         peer: PeerIdentity,
@@ -243,80 +274,21 @@ impl RollbackGuard {
     ) -> StreamItem {
         let leadership = LeadershipFormat::from(*vote.leader_id());
         let mut all = self.lock();
-        let promised = peer_state(&mut all, peer);
+        let state = peer_state(&mut all, peer);
         match &result {
+            // The peer has made the vote durable, and its log up to `matching`.
             Ok(Ok(Some(matching))) => {
-                promised.raise_vote(Some(leadership));
-                promised.acknowledge(leadership, *matching);
+                state.raise_vote(Some(leadership));
+                state.acknowledge(leadership, *matching);
             }
+            // The peer lacks the entry before the append. It is lagging, or has lost that entry.
             Ok(Err(AppendError::Conflict { log_id: prev, .. })) => {
-                promised.check_conflict(peer.node, leadership, prev.index())?;
+                state.check_missing_entry(peer.node, leadership, prev.index())?;
             }
+            // These replies say nothing about an entry.
             Ok(Ok(None) | Err(AppendError::HigherVote(_))) | Err(_) => {}
         }
         result
-    }
-
-    /// Handles a peer's rejection of this node's handshake, and signals if this process must exit.
-    pub(super) fn record_refusal(&self, hello: &PeerHello, refusal: PeerRefusal, limits: Limits) {
-        let (own, reported_by) = (hello.from.node, hello.to.node);
-        let disowned = match refusal {
-            PeerRefusal::RolledBack { node, promised } if node == own => {
-                RejectedByPeer::RolledBack {
-                    node,
-                    reported_by,
-                    promised,
-                    holds: hello.boot_info.position,
-                }
-            }
-            PeerRefusal::DuplicateProcess {
-                node,
-                running,
-                given,
-            } if node == own => {
-                let since = *self
-                    .duplicate_since()
-                    .entry(reported_by)
-                    .or_insert_with(Instant::now);
-                // The peer may not have noticed yet that this process's predecessor is gone.
-                if since.elapsed() < limits.silence * DUPLICATE_SILENCE_TIMEOUTS {
-                    return;
-                }
-                RejectedByPeer::DuplicateProcess {
-                    node,
-                    reported_by,
-                    running,
-                    given,
-                }
-            }
-            PeerRefusal::Removed { node } if node == own => {
-                RejectedByPeer::Removed { node, reported_by }
-            }
-            _ => return,
-        };
-        self.reject(disowned);
-    }
-
-    /// Signals that this process must exit.
-    pub(crate) fn reject(&self, reason: RejectedByPeer) {
-        self.rejection.send_replace(Some(reason));
-    }
-
-    /// Records that a peer accepted this node's handshake.
-    pub(super) fn record_acceptance(&self, by: NodeId) {
-        self.duplicate_since().remove(&by);
-    }
-
-    /// Resolves when a peer reports that this process must stop acting as this node.
-    pub(crate) async fn wait_for_rejection(&self) -> RejectedByPeer {
-        let mut own = self.rejection.subscribe();
-        loop {
-            if let Some(disowned) = *own.borrow_and_update() {
-                return disowned;
-            }
-            // `self` holds the sender, so the channel never closes.
-            drop(own.changed().await);
-        }
     }
 
     /// Forgets the peers for which `keep` returns false.
@@ -328,67 +300,72 @@ impl RollbackGuard {
         // No code panics while holding this lock.
         self.peers.lock().ignore_poison()
     }
-
-    fn duplicate_since(&self) -> MutexGuard<'_, BTreeMap<NodeId, Instant>> {
-        // No code panics while holding this lock.
-        self.duplicate_since.lock().ignore_poison()
-    }
 }
 
 /// Returns the peer's state. A new incarnation starts with no acknowledgments.
 fn peer_state(all: &mut BTreeMap<NodeId, PeerState>, peer: PeerIdentity) -> &mut PeerState {
-    let unknown = PeerState {
+    let empty = PeerState {
         incarnation: peer.incarnation,
         process: None,
-        position: DurablePosition::default(),
+        promised: DurablePosition::default(),
         logged_loss: None,
     };
-    let promised = all.entry(peer.node).or_insert(unknown);
-    if promised.incarnation != peer.incarnation {
-        *promised = unknown;
+    let state = all.entry(peer.node).or_insert(empty);
+    if state.incarnation != peer.incarnation {
+        *state = empty;
     }
-    promised
+    state
 }
 
 impl PeerState {
-    fn check(&self, node: NodeId, boot_info: BootInfo) -> Result<(), PeerRefusal> {
-        let (holds, promised) = (boot_info.position, self.position);
-        let is_known = self.process == Some(boot_info.process);
+    /// Fails if a process of the peer started from an earlier state of its disk.
+    ///
+    /// The check uses the position at startup. The position at connection time could be less than
+    /// what the process has since acknowledged on another connection.
+    fn check_process(&self, node: NodeId, boot_info: BootInfo) -> Result<(), PeerRefusal> {
+        // This process has passed the check, and its acknowledgments have since moved past its
+        // position at startup.
+        if self.process == Some(boot_info.process) {
+            return Ok(());
+        }
         #[cfg(test)]
-        let is_known = is_known || Bug::WipedNodeVotes.is_injected();
-        if is_known || holds.covers(promised) {
+        if Bug::WipedNodeVotes.is_injected() {
+            return Ok(());
+        }
+        let holds = boot_info.position;
+        let promised = self.promised;
+        // The peer has lost nothing that this node relies on. If it lags, it catches up.
+        if holds.covers(promised) {
+            debug!(
+                peer = %node,
+                process = boot_info.process,
+                %holds,
+                %promised,
+                "new process of a peer shows no rollback"
+            );
             return Ok(());
         }
         let refusal = PeerRefusal::RolledBack { node, promised };
-        tracing::error!(peer = %node, error = %refusal, %holds, "peer rejected");
+        error!(peer = %node, error = %refusal, %holds, "peer rejected");
         Err(refusal)
     }
 
-    fn raise_vote(&mut self, vote: Option<LeadershipFormat>) {
-        if self.position.vote < vote {
-            self.position = DurablePosition { vote, last: None };
-        }
-    }
-
-    fn acknowledge(&mut self, leadership: LeadershipFormat, matching: LogId) {
-        if self.position.vote == Some(leadership) {
-            self.position.last = self.position.last.max(Some(matching.into()));
-        }
-    }
-
-    fn check_conflict(
+    /// Fails if the running peer has acknowledged the entry that it now lacks, at index `lacks`.
+    fn check_missing_entry(
         &mut self,
         node: NodeId,
         leadership: LeadershipFormat,
         lacks: u64,
     ) -> Result<(), RPCError<TypeConfig>> {
-        let acknowledged = match self.position {
-            DurablePosition {
-                vote: Some(vote),
-                last: Some(last),
-            } if vote == leadership => LogId::from(last),
-            _ => return Ok(()),
+        // Entries that were acknowledged under another vote may have been truncated since.
+        if self.promised.vote != Some(leadership) {
+            return Ok(());
+        }
+        // The peer has acknowledged no entry to this leader, so it cannot have lost one.
+        let Some(acknowledged) = self.promised.last.map(LogId::from) else {
+            return Ok(());
         };
+        // The peer is only lagging, and catches up.
         if acknowledged.index() < lacks {
             return Ok(());
         }
@@ -397,10 +374,138 @@ impl PeerState {
             acknowledged,
             lacks,
         };
-        if self.logged_loss.replace(lost) != Some(lost) {
-            tracing::error!("{lost}");
+        if self.logged_loss != Some(lost) {
+            self.logged_loss = Some(lost);
+            error!("{lost}");
         }
         Err(Unreachable::new(&lost).into())
+    }
+
+    /// Records that the peer has made `vote` durable.
+    fn raise_vote(&mut self, vote: Option<LeadershipFormat>) {
+        // The vote is on record already, or a delayed reply carries an older one.
+        if vote <= self.promised.vote {
+            return;
+        }
+        // The new leader may truncate the entries that were acknowledged under the previous vote.
+        self.raise_to(DurablePosition { vote, last: None });
+    }
+
+    /// Records that the peer has made its log durable up to `matching`, under `leadership`.
+    fn acknowledge(&mut self, leadership: LeadershipFormat, matching: LogId) {
+        // The peer has since voted for a later leader, which may truncate these entries.
+        if self.promised.vote != Some(leadership) {
+            return;
+        }
+        // A delayed reply must not lower the record.
+        let last = self.promised.last.max(Some(matching.into()));
+        self.raise_to(DurablePosition {
+            vote: Some(leadership),
+            last,
+        });
+    }
+
+    fn raise_to(&mut self, position: DurablePosition) {
+        debug_assert!(
+            position.covers(self.promised),
+            "the record of a peer's acknowledgments never falls"
+        );
+        self.promised = position;
+    }
+}
+
+// The rejected end: this process learns from a member that it must exit.
+impl RollbackGuard {
+    /// Handles the refusal that ended this node's handshake, and signals if this process must exit.
+    pub(super) fn record_refusal(&self, hello: &PeerHello, refusal: PeerRefusal, limits: Limits) {
+        let own = hello.from.node;
+        let reported_by = hello.to.node;
+        match refusal {
+            // A rolled-back node exits immediately, because it could vote twice.
+            PeerRefusal::RolledBack { node, promised } if node == own => {
+                self.reject(RejectedByPeer::RolledBack {
+                    node,
+                    reported_by,
+                    promised,
+                    holds: hello.boot_info.position,
+                });
+            }
+            // A copy exits, and the member continues.
+            PeerRefusal::DuplicateProcess {
+                node,
+                running,
+                given,
+            } if node == own => {
+                // A restarted member looks like a copy until the peer notices that the previous
+                // process is gone.
+                let grace_period = limits.silence * DUPLICATE_SILENCE_TIMEOUTS;
+                let rejected_for = self.start_duplicate_timer(reported_by).elapsed();
+                if rejected_for < grace_period {
+                    debug!(
+                        peer = %reported_by,
+                        %running,
+                        ?rejected_for,
+                        ?grace_period,
+                        "retrying, because a peer is connected to another process of this node"
+                    );
+                    return;
+                }
+                self.reject(RejectedByPeer::DuplicateProcess {
+                    node,
+                    reported_by,
+                    running,
+                    given,
+                });
+            }
+            // A removed node exits immediately, because its id is never used again.
+            PeerRefusal::Removed { node } if node == own => {
+                self.reject(RejectedByPeer::Removed { node, reported_by });
+            }
+            // The refusal is about the peer, is temporary, or may come from a wrong address. The
+            // link keeps dialing.
+            _ => {}
+        }
+    }
+
+    /// Records that a peer accepted this node's handshake, so it no longer takes this process for a
+    /// copy.
+    pub(super) fn record_acceptance(&self, by: NodeId) {
+        let duplicate_since = self.duplicate_since().remove(&by);
+        if duplicate_since.is_some() {
+            debug!(peer = %by, "peer no longer takes this process for a copy");
+        }
+    }
+
+    /// Signals that this process must exit.
+    pub(crate) fn reject(&self, reason: RejectedByPeer) {
+        debug!(%reason, "this process must exit");
+        self.rejection.send_replace(Some(reason));
+    }
+
+    /// Resolves when a peer reports that this process must stop acting as this node.
+    pub(crate) async fn wait_for_rejection(&self) -> RejectedByPeer {
+        let mut rejections = self.rejection.subscribe();
+        loop {
+            if let Some(rejection) = *rejections.borrow_and_update() {
+                return rejection;
+            }
+            // `self` holds the sender, so the channel never closes.
+            drop(rejections.changed().await);
+        }
+    }
+
+    /// Starts timing a peer's rejections of this process as a duplicate, unless that has started
+    /// already. Returns the start.
+    fn start_duplicate_timer(&self, peer: NodeId) -> Instant {
+        *self
+            .duplicate_since()
+            .entry(peer)
+            .or_insert_with(Instant::now)
+    }
+
+    fn duplicate_since(&self) -> MutexGuard<'_, BTreeMap<NodeId, Instant>> {
+        // No code panics while holding this lock.
+        self.duplicate_since.lock().ignore_poison()
     }
 }
 
@@ -575,7 +680,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn duplicate_rejection_is_fatal_only_after_the_grace_period() {
         let rollback_guard = RollbackGuard::default();
-        let (hello, limits) = (hello(), Timing::default().into());
+        let hello = hello();
+        let limits = Timing::default().into();
         let refusal = PeerRefusal::DuplicateProcess {
             node: hello.from.node,
             running: at(1000),
@@ -615,8 +721,10 @@ mod tests {
     #[test]
     fn only_a_rollback_or_removal_of_this_node_is_immediately_fatal() {
         let promised = DurablePosition::default();
-        let (known, given) = (incarnation(5), incarnation(1));
-        let (remote, local) = (fixed(0xc2), fixed(0xc1));
+        let known = incarnation(5);
+        let given = incarnation(1);
+        let remote = fixed(0xc2);
+        let local = fixed(0xc1);
         for (refusal, is_fatal) in [
             (
                 PeerRefusal::RolledBack {

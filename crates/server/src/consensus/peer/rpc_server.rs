@@ -47,7 +47,8 @@ pub(super) async fn serve<S: PeerService>(
     let Connection { reader, writer, .. } = connection;
     let (replies, queued) = mpsc::channel(QUEUE_MAX);
     let served = frames(reader, limits.silence).try_for_each_concurrent(SERVED_MAX, |frame| {
-        let (service, replies) = (&service, &replies);
+        let service = &service;
+        let replies = &replies;
         async move {
             let reply = handle_frame(service, from, frame).await?;
             let sent = replies.send(reply).await;

@@ -57,7 +57,8 @@ impl Heartbeats {
         if self.0.len() < STREAM_IN_FLIGHT_MAX {
             self.0.push_back((Instant::now(), reply.boxed()));
         }
-        let mut result = self.0.front_mut()?.1.as_mut().await;
+        let (_, oldest) = self.0.front_mut()?;
+        let mut result = oldest.as_mut().await;
         self.0.pop_front();
         while matches!(result, Ok(Ok(_)) | Err(_))
             && let Some(next) = self

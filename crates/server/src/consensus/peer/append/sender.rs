@@ -46,7 +46,8 @@ pub(crate) fn send<'a>(
 ) -> impl Stream<Item = StreamItem> + Send + 'a {
     let byte_budget = Arc::new(Semaphore::new(STREAM_BYTES_IN_FLIGHT_MAX));
     let sent = piggyback_commits(requests).then(move |request| {
-        let (channel, byte_budget) = (Arc::clone(&channel), Arc::clone(&byte_budget));
+        let channel = Arc::clone(&channel);
+        let byte_budget = Arc::clone(&byte_budget);
         async move {
             // The semaphore is never closed. A missing permit would only exempt the request from
             // the byte limit.

@@ -104,7 +104,8 @@ fn describe_voters(voters: &[NodeId], answering: u64, needed: u64, silent: &[Nod
     if voters.is_empty() {
         return "no voters, and a cluster needs at least one".to_owned();
     }
-    let (voters, silent) = (join_ids(voters), join_ids(silent));
+    let voters = join_ids(voters);
+    let silent = join_ids(silent);
     format!(
         "voters {voters} with {answering} available, and a quorum needs {needed}: start or \
          repair the unavailable voters ({silent})"
