@@ -27,6 +27,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use openraft::errors::{InitializeError, RaftError};
 use tokio::sync::watch;
+use tracing::debug;
 
 use self::initial_members::InitialMembers;
 use super::handle::RaftHandle;
@@ -115,6 +116,19 @@ pub enum FormationError {
     },
 }
 
+/// The next step of a node that has no formation record.
+#[derive(Debug)]
+enum Step {
+    /// Adopt the record that a member reports.
+    Adopt(FormationRecord),
+    /// Create the cluster's only record.
+    Create,
+    /// Wait for these members, each for its reason.
+    WaitForMembers(BTreeMap<NodeId, &'static str>),
+    /// Wait for the node with the lowest id to create the record.
+    WaitForRecord,
+}
+
 /// Ensures that the directory has a formation record, waiting indefinitely for the other members.
 /// On error this node must not start.
 ///
@@ -126,34 +140,70 @@ pub(crate) async fn form(
     identity: &watch::Sender<Identity>,
     report_missing: impl Fn(String),
 ) -> Result<FormationRecord, FormationError> {
+    // A directory forms a cluster only once.
     if let Some(record) = &dir.identity().formation {
+        debug!(
+            cluster = %record.cluster,
+            node = %record.node,
+            "data directory already belongs to a cluster"
+        );
         return own(record, initial.node);
     }
+    let incarnation = dir.identity().incarnation;
     let mut wait_log = WaitLog::default();
-    loop {
-        let replies = probe_all(initial, dir.identity().incarnation).await;
-        let own_incarnation = dir.identity().incarnation;
-        let reported = reported_record(initial, own_incarnation, &replies)?;
-        let record = match reported {
-            Some(record) => record,
-            None if may_form(initial, &replies) => first_record(initial, own_incarnation, &replies),
-            None => {
-                let missing = missing(initial, &replies);
-                wait_log.log_changes(&missing);
-                if !missing.is_empty() {
-                    let each = missing.iter().map(|(id, why)| format!("node {id} ({why})"));
-                    report_missing(each.collect::<Vec<_>>().join(", "));
-                }
-                tokio::time::sleep(ROUND_PAUSE).await;
-                continue;
+    let record = loop {
+        let replies = probe_all(initial, incarnation, &mut wait_log).await;
+        match next_step(initial, incarnation, &replies)? {
+            Step::Adopt(record) => {
+                debug!(
+                    cluster = %record.cluster,
+                    %incarnation,
+                    "adopting a member's formation record, which lists this data directory"
+                );
+                break record;
             }
-        };
-        dir.adopt(record.clone())?;
-        identity.send_replace(dir.identity().clone());
-        tracing::info!(cluster = %record.cluster, node = %initial.node, "cluster formed");
-        warn_if_even(record.members.len());
-        return Ok(record);
+            Step::Create => {
+                debug!(
+                    members = initial.members.len(),
+                    %incarnation,
+                    "creating the formation record: no member has one, and this id is the lowest"
+                );
+                break first_record(initial, incarnation, &replies);
+            }
+            Step::WaitForMembers(missing) => {
+                wait_log.log_changes(&missing);
+                let each = missing.iter().map(|(id, why)| format!("node {id} ({why})"));
+                report_missing(each.collect::<Vec<_>>().join(", "));
+            }
+            Step::WaitForRecord => wait_log.log_wait_for_record(),
+        }
+        tokio::time::sleep(ROUND_PAUSE).await;
+    };
+    dir.adopt(record.clone())?;
+    identity.send_replace(dir.identity().clone());
+    tracing::info!(cluster = %record.cluster, node = %initial.node, "cluster formed");
+    warn_if_even(record.members.len());
+    Ok(record)
+}
+
+/// Chooses the next step from one round of probes. Fails if this node must not start.
+fn next_step(
+    initial: &InitialMembers,
+    own: Incarnation,
+    replies: &Replies,
+) -> Result<Step, FormationError> {
+    // The cluster exists, and a second record would form a second one.
+    if let Some(record) = reported_record(initial, own, replies)? {
+        return Ok(Step::Adopt(record));
     }
+    if may_form(initial, replies) {
+        return Ok(Step::Create);
+    }
+    let missing = missing(initial, replies);
+    if missing.is_empty() {
+        return Ok(Step::WaitForRecord);
+    }
+    Ok(Step::WaitForMembers(missing))
 }
 
 /// Gives Raft its initial membership once every member has the record. Only the node with the
@@ -166,9 +216,18 @@ pub(crate) async fn initialize(
     let Some(record) = record else {
         return Ok(());
     };
-    let lowest = record.members.keys().next() == Some(&record.node);
-    let initialized = handle.raft().is_initialized().await.unwrap_or(true);
-    if !lowest || initialized {
+    let is_initialized = handle.raft().is_initialized().await.unwrap_or(true);
+    // Raft has a vote or a log already, or has stopped.
+    if is_initialized {
+        return Ok(());
+    }
+    // The other members receive the membership from the first leader.
+    let lowest = record.members.keys().next();
+    if lowest != Some(&record.node) {
+        debug!(
+            lowest = lowest.map(|id| id.get()),
+            "waiting for a leader to send the membership"
+        );
         return Ok(());
     }
     let mut wait_log = WaitLog::default();
@@ -178,6 +237,10 @@ pub(crate) async fn initialize(
     while !all_have_adopted(record, initial, own.incarnation, &mut wait_log).await {
         tokio::time::sleep(ROUND_PAUSE).await;
     }
+    debug!(
+        members = record.members.len(),
+        "initializing raft, because every member has the formation record"
+    );
     match handle.raft().initialize(record.members.clone()).await {
         // `NotAllowed` means that an earlier run of this node, or a leader's first append, has
         // already initialized Raft.
@@ -261,7 +324,11 @@ pub(crate) async fn identify(
 }
 
 /// Probes all other members concurrently. Omits those that fail or do not reply in time.
-async fn probe_all(initial: &InitialMembers, incarnation: Incarnation) -> Replies {
+async fn probe_all(
+    initial: &InitialMembers,
+    incarnation: Incarnation,
+    wait_log: &mut WaitLog,
+) -> Replies {
     let file_hash = initial.file_hash();
     let others = initial
         .members
@@ -275,9 +342,18 @@ async fn probe_all(initial: &InitialMembers, incarnation: Incarnation) -> Replie
             file_hash,
         };
         let reply = probe(&initial.peer_auth, &member.peer, request, PROBE_TIMEOUT);
-        Some((*id, reply.await.ok()?))
+        (*id, reply.await)
     });
-    join_all(requested).await.into_iter().flatten().collect()
+    let mut replies = Replies::new();
+    for (id, result) in join_all(requested).await {
+        match result {
+            Ok(reply) => {
+                replies.insert(id, reply);
+            }
+            Err(error) => wait_log.log_probe_failure(id, &error),
+        }
+    }
+    replies
 }
 
 /// Returns the record that the other members report, adapted for this node to adopt. Fails if the
@@ -288,37 +364,39 @@ fn reported_record(
     replies: &Replies,
 ) -> Result<Option<FormationRecord>, FormationError> {
     let mut reported: Option<(NodeId, &FormationRecord)> = None;
-    let records = replies
-        .iter()
-        .filter_map(|(id, reply)| Some((*id, reply.record.as_ref()?)));
-    for (id, record) in records {
-        match reported {
-            Some((_, first)) if first.cluster != record.cluster => {
-                return Err(FormationError::TwoClusters {
-                    one: first.cluster,
-                    other: record.cluster,
-                });
-            }
-            _ => reported = Some((id, record)),
+    for (id, reply) in replies {
+        let Some(record) = &reply.record else {
+            continue;
+        };
+        // This node cannot know which of two clusters it is meant to be in.
+        if let Some((_, earlier)) = reported
+            && earlier.cluster != record.cluster
+        {
+            return Err(FormationError::TwoClusters {
+                one: earlier.cluster,
+                other: record.cluster,
+            });
         }
+        reported = Some((*id, record));
     }
     let Some((reported_by, record)) = reported else {
         return Ok(None);
     };
     let node = initial.node;
+    // Listing a node in the cluster file does not make it a member of an existing cluster.
     let Some(known) = record.members.get(&node) else {
         return Err(FormationError::NotInRecord {
             node,
             cluster: record.cluster,
         });
     };
+    // The member's votes and entries were in another data directory, so this node could vote twice.
     if known.incarnation != own {
-        let known = known.incarnation;
         return Err(FormationError::Wiped {
             node,
             reported_by,
             cluster: record.cluster,
-            known,
+            known: known.incarnation,
             own,
         });
     }
@@ -328,19 +406,30 @@ fn reported_record(
     }))
 }
 
-/// Returns whether this node may create the record: it has the lowest id, and all other members
-/// replied with the same cluster file hash.
+/// Returns whether this node may create the record, given that no reply contains one.
 fn may_form(initial: &InitialMembers, replies: &Replies) -> bool {
-    initial.members.keys().next() == Some(&initial.node) && missing(initial, replies).is_empty()
+    // Only one node may create a record, or the members could adopt different ones.
+    let lowest = initial.members.keys().next();
+    if lowest != Some(&initial.node) {
+        return false;
+    }
+    // A member that has not replied may hold a record. A member with another cluster file may take
+    // another id for the lowest.
+    missing(initial, replies).is_empty()
 }
 
+/// Creates the record of a new cluster, with the incarnation that each member has reported.
 fn first_record(initial: &InitialMembers, own: Incarnation, replies: &Replies) -> FormationRecord {
+    debug_assert!(
+        may_form(initial, replies),
+        "only the lowest id creates the record, after all members have replied"
+    );
     let members = initial.members.iter().map(|(id, member)| {
+        // Only this node has no reply.
         let incarnation = replies.get(id).map_or(own, |reply| reply.incarnation);
-        let (api, peer) = (member.api.clone(), member.peer.clone());
         let member = Member {
-            api,
-            peer,
+            api: member.api.clone(),
+            peer: member.peer.clone(),
             incarnation,
         };
         (*id, member.with_usable_addresses())
@@ -364,13 +453,14 @@ fn missing(initial: &InitialMembers, replies: &Replies) -> BTreeMap<NodeId, &'st
     others.filter_map(why).collect()
 }
 
+/// Probes the other members, and returns whether each has stored this record.
 async fn all_have_adopted(
     record: &FormationRecord,
     initial: &InitialMembers,
     own: Incarnation,
     wait_log: &mut WaitLog,
 ) -> bool {
-    let replies = probe_all(initial, own).await;
+    let replies = probe_all(initial, own, wait_log).await;
     let others = record.members.keys().filter(|id| **id != record.node);
     let lacking = others.filter_map(|id| match replies.get(id) {
         None => Some((*id, UNREACHABLE_BEFORE_INIT)),
@@ -405,6 +495,9 @@ fn warn_if_even(nodes: usize) {
 #[derive(Debug, Default)]
 struct WaitLog {
     last: BTreeMap<NodeId, &'static str>,
+    /// The latest error of each member's probes.
+    probe_failures: BTreeMap<NodeId, String>,
+    has_logged_wait_for_record: bool,
 }
 
 impl WaitLog {
@@ -416,6 +509,23 @@ impl WaitLog {
             tracing::info!(%node, error = reason, "waiting for a member to form the cluster");
         }
         self.last.clone_from(waiting);
+    }
+
+    fn log_wait_for_record(&mut self) {
+        // No member is missing now, so one that goes missing again is logged again.
+        self.last.clear();
+        if !self.has_logged_wait_for_record {
+            self.has_logged_wait_for_record = true;
+            debug!("all members replied: waiting for the lowest id to create the formation record");
+        }
+    }
+
+    fn log_probe_failure(&mut self, node: NodeId, error: &ProbeError) {
+        let error = error.to_string();
+        if self.probe_failures.get(&node) != Some(&error) {
+            debug!(%node, error, "cannot probe a member");
+            self.probe_failures.insert(node, error);
+        }
     }
 }
 
@@ -548,7 +658,8 @@ mod tests {
     #[test]
     fn conflicting_records_and_records_without_this_node_are_rejected() {
         let incarnations = three();
-        let (one, other) = (record_with(incarnations), record_with(incarnations));
+        let one = record_with(incarnations);
+        let other = record_with(incarnations);
         let replies: Replies = [
             (2.into(), reply(2, incarnations[1], Some(one.clone()))),
             (3.into(), reply(3, incarnations[2], Some(other.clone()))),
