@@ -133,7 +133,7 @@ impl Monitor {
     }
 
     /// Adds the leader and each member's replication progress, if this node is still the leader.
-    fn add_progress(&self, view: &mut ClusterView) {
+    pub(super) fn add_progress(&self, view: &mut ClusterView) {
         let own = self.handle.node();
         // Each lag is compared with the length of the leader's log, so read both at the same time.
         if let Some(status) = view.members.get_mut(&own).and_then(|it| it.status.as_mut()) {

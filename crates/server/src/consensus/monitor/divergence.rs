@@ -14,6 +14,9 @@ use crate::consensus::peer::messages::{ClusterView, NodeStatus};
 use crate::table::StateHash;
 use crate::types::{LogId, NodeId};
 
+/// One node's state hashes, keyed by log index.
+type StateHashes = BTreeMap<u64, StateHash>;
+
 /// A mismatch between this node's state and the state of a majority.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -47,52 +50,89 @@ impl Monitor {
 /// The diverged node is about to exit and cannot report the mismatch afterwards, so every node
 /// exports this count.
 fn differing(node: NodeId, view: &ClusterView) -> u64 {
-    let status = |id| view.members.get(id)?.status.as_ref();
-    let Some(own) = status(&node) else { return 0 };
+    let Some(own) = status_of(node, view) else {
+        return 0;
+    };
     let own_hashes = state_hashes(own);
-    let others = view.members.keys().filter_map(status);
-    let others = others.filter(|other| other.version == own.version);
-    let differing = others.filter(|other| {
-        let peer_hashes = state_hashes(other);
-        let mut both = peer_hashes
-            .iter()
-            .filter_map(|(index, hash)| Some((hash, own_hashes.get(index)?)));
-        both.any(|(peer_hash, own)| peer_hash != own)
-    });
-    differing.map(|_| 1).sum()
+    let mut count = 0;
+    for other in view.members.values().flat_map(|member| &member.status) {
+        // Another version may hash the same state differently.
+        if other.version != own.version {
+            continue;
+        }
+        let differs = state_hashes(other).iter().any(|(index, hash)| {
+            own_hashes
+                .get(index)
+                .is_some_and(|own_hash| own_hash != hash)
+        });
+        if differs {
+            count += 1;
+        }
+    }
+    count
 }
 
+/// Finds the first index at which a majority of the voters agree on a hash that this node lacks.
 fn find_divergence(node: NodeId, view: &ClusterView) -> Option<DivergenceError> {
-    let own = view.members.get(&node)?.status.as_ref()?;
-    let voters = || view.members.iter().filter(|(_, member)| member.votes);
-    let quorum = voters().count() / 2 + 1;
-    let others = voters().filter(|(id, _)| **id != node);
-    let others: Vec<BTreeMap<u64, StateHash>> = others
-        .filter_map(|(_, member)| member.status.as_ref())
-        .filter(|status| status.version == own.version)
-        .map(state_hashes)
-        .collect();
-    state_hashes(own).into_iter().find_map(|(index, own)| {
-        let peer_hashes = || {
-            others
-                .iter()
-                .filter_map(|state_hashes| state_hashes.get(&index))
+    let own = status_of(node, view)?;
+    // The majority is of all voters, including those that cannot be compared.
+    let voters = view.members.values().filter(|member| member.votes).count();
+    let quorum = voters / 2 + 1;
+    let others = hashes_of_other_voters(node, &own.version, view);
+    for (index, own_hash) in state_hashes(own) {
+        // Without a majority for one hash, it is unknown which node has diverged.
+        let Some(peer_hash) = majority_hash(&others, index, quorum) else {
+            continue;
         };
-        let shared_by =
-            |hash: &StateHash| peer_hashes().filter(|peer_hash| *peer_hash == hash).count();
-        let peer_hash =
-            peer_hashes().find(|peer_hash| **peer_hash != own && quorum <= shared_by(peer_hash))?;
-        Some(DivergenceError {
-            node,
-            index,
-            own,
-            peer_hash: *peer_hash,
-        })
-    })
+        if peer_hash != own_hash {
+            return Some(DivergenceError {
+                node,
+                index,
+                own: own_hash,
+                peer_hash,
+            });
+        }
+    }
+    None
 }
 
-/// Returns a node's checkpoint hashes and its current hash, keyed by log index.
-fn state_hashes(status: &NodeStatus) -> BTreeMap<u64, StateHash> {
+/// Returns the hashes of each other voter that can be compared with `node`, which runs `version`.
+fn hashes_of_other_voters(node: NodeId, version: &str, view: &ClusterView) -> Vec<StateHashes> {
+    let mut others = Vec::new();
+    for (id, member) in &view.members {
+        if *id == node {
+            continue;
+        }
+        // A learner is not part of any majority.
+        if !member.votes {
+            continue;
+        }
+        // The voter did not reply to this poll.
+        let Some(status) = &member.status else {
+            continue;
+        };
+        // Another version may hash the same state differently.
+        if status.version != version {
+            continue;
+        }
+        others.push(state_hashes(status));
+    }
+    others
+}
+
+/// Returns the hash that at least `quorum` of these voters have at `index`.
+fn majority_hash(voters: &[StateHashes], index: u64, quorum: usize) -> Option<StateHash> {
+    let hashes = || voters.iter().filter_map(|hashes| hashes.get(&index));
+    let voters_with = |hash: &StateHash| hashes().filter(|other| *other == hash).count();
+    hashes().find(|hash| quorum <= voters_with(hash)).copied()
+}
+
+fn status_of(node: NodeId, view: &ClusterView) -> Option<&NodeStatus> {
+    view.members.get(&node)?.status.as_ref()
+}
+
+/// Returns a node's checkpoint hashes and its current hash.
+fn state_hashes(status: &NodeStatus) -> StateHashes {
     let now = status.applied.map(LogId::from);
     let now = now.map(|last| (last.index(), status.state_hash));
     status.checkpoints.iter().copied().chain(now).collect()

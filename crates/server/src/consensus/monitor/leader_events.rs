@@ -38,7 +38,8 @@ impl Monitor {
                 known = leadership;
                 let after = leaderless.take().map(|since| since.elapsed());
                 self.handle.metrics().raft.elected(after);
-                let (leader, term) = (new.node_id.get(), new.term);
+                let leader = new.node_id.get();
+                let term = new.term;
                 let without_leader_ms = after.map(|after| after.as_millis());
                 tracing::info!(leader, term, without_leader_ms, "leader changed");
                 audit.record(|| audit::Event::Leader { leader, term });

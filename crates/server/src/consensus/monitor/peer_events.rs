@@ -31,19 +31,18 @@ fn reachability_events(
     missing: &mut BTreeSet<NodeId>,
     presence: Vec<(NodeId, bool)>,
 ) -> Vec<Event> {
-    let changes = presence.into_iter().filter_map(|(id, is_up)| {
+    let mut events = Vec::new();
+    for (id, is_up) in presence {
         let node = id.get();
         if is_up {
-            missing
-                .remove(&id)
-                .then_some(Event::MemberReachable { node })
-        } else {
-            missing
-                .insert(id)
-                .then_some(Event::MemberUnreachable { node })
+            if missing.remove(&id) {
+                events.push(Event::MemberReachable { node });
+            }
+        } else if missing.insert(id) {
+            events.push(Event::MemberUnreachable { node });
         }
-    });
-    changes.collect()
+    }
+    events
 }
 
 #[cfg(test)]
@@ -53,7 +52,8 @@ mod tests {
     #[test]
     fn each_reachability_change_emits_one_event() {
         let mut missing = BTreeSet::new();
-        let [one, two] = [1, 2].map(NodeId::from);
+        let one = NodeId::from(1);
+        let two = NodeId::from(2);
         let mut poll =
             |presence: &[(NodeId, bool)]| reachability_events(&mut missing, presence.to_vec());
 

@@ -1,11 +1,13 @@
 //! Polls the status of every member. Each round updates the measured latency, extends the load
-//! history, and checks for divergence and for a stalled quorum.
+//! history, logs changes of availability, and checks for divergence and for a stalled quorum.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use highwater_common::health::Failure;
 use tokio::time::{Instant, sleep};
+use tracing::{Level, debug};
 
 use super::Monitor;
 use super::divergence::DivergenceError;
@@ -17,15 +19,20 @@ use crate::types::NodeId;
 /// the next round.
 const INTERVAL: Duration = Duration::from_secs(1);
 
+/// The voters, each with the reason why it is unavailable, or `None` if it is available.
+type Availability = BTreeMap<NodeId, Option<Failure>>;
+
 impl Monitor {
     /// Polls the members. Resolves only if this node has diverged from them.
     pub(crate) async fn poll_members(&self) -> DivergenceError {
+        let mut logged = Availability::new();
         loop {
             sleep(INTERVAL).await;
             let (view, samples) = self.measure_members().await;
             self.record_latency(&samples);
             let statuses = view.members.values().flat_map(|member| &member.status);
             self.history.record(statuses.map(|status| status.load));
+            self.log_availability(&view, &mut logged);
             if let Some(diverged) = self.check_divergence(&view) {
                 return diverged;
             }
@@ -53,6 +60,30 @@ impl Monitor {
         });
         let samples = join_all(queries).await.into_iter().collect();
         (view, samples)
+    }
+
+    /// Logs each voter whose availability differs from `logged`, and updates `logged`.
+    fn log_availability(&self, polled: &ClusterView, logged: &mut Availability) {
+        if !tracing::enabled!(Level::DEBUG) {
+            return;
+        }
+        // Only the leader knows each voter's lag, so no other node logs that one is catching up.
+        let mut view = polled.clone();
+        self.add_progress(&mut view);
+        let mut current = Availability::new();
+        for (id, member) in view.members.iter().filter(|(_, member)| member.votes) {
+            let failure = view.failure(*id);
+            current.insert(*id, failure);
+            if logged.get(id) == Some(&failure) {
+                continue;
+            }
+            let lag = member.lag();
+            match failure {
+                Some(reason) => debug!(voter = %id, ?reason, lag, "voter is unavailable"),
+                None => debug!(voter = %id, lag, "voter is available"),
+            }
+        }
+        *logged = current;
     }
 
     /// Updates the latency from which the Raft timeouts are derived.

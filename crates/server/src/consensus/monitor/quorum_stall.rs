@@ -33,8 +33,11 @@ impl QuorumStall {
     }
 
     fn end(&self) {
-        if STALLED_POLLS <= self.0.swap(0, Ordering::Relaxed) {
+        let polls = self.0.swap(0, Ordering::Relaxed);
+        if STALLED_POLLS <= polls {
             tracing::info!("stalled disks no longer block the quorum");
+        } else if 0 < polls {
+            tracing::debug!(polls, "quorum stall ended before it affected readiness");
         }
     }
 
@@ -61,8 +64,17 @@ impl Monitor {
             return self.quorum_stall.end();
         }
         // Use the leader's view, because it may reach voters that this node does not.
-        if self.view(deadline).await.voters().has_quorum() {
+        let voters = self.view(deadline).await.voters();
+        if voters.has_quorum() {
             return self.quorum_stall.end();
+        }
+        if !self.quorum_stall.is_lasting() {
+            tracing::debug!(
+                available = voters.available().count(),
+                quorum = voters.quorum(),
+                unavailable = ?voters.failed().collect::<Vec<_>>(),
+                "a disk is stalled, and the available voters form no quorum"
+            );
         }
         self.quorum_stall.extend();
     }

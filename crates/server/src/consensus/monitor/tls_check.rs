@@ -36,15 +36,17 @@ impl Monitor {
             .refreshed
             .is_none_or(|at| REFRESH_INTERVAL <= at.elapsed())
         {
-            let (membership, previous) = (self.handle.membership(), &check.failures);
+            let membership = self.handle.membership();
+            let previous = &check.failures;
             let others = membership.nodes().filter(|(id, _)| **id != peers.node());
             let attempts = others.map(async |(id, member)| {
                 let member = peers.current_member(*id, member);
-                let failure = timeout_at(deadline, self.tls_failure(&member.peer)).await;
-                Some((
-                    *id,
-                    failure.unwrap_or_else(|_elapsed| previous.get(id).cloned())?,
-                ))
+                let failure = match timeout_at(deadline, self.tls_failure(&member.peer)).await {
+                    Ok(failure) => failure,
+                    // A timeout says nothing about the certificates, so the last result stands.
+                    Err(_elapsed) => previous.get(id).cloned(),
+                };
+                failure.map(|failure| (*id, failure))
             });
             let failures = join_all(attempts).await;
             check.failures = failures.into_iter().flatten().collect();
