@@ -179,8 +179,8 @@ fn every_injected_bug_has_a_seed_or_a_test() {
     for bug in Bug::ALL {
         let has_seed = FOUND_BY_SEED
             .iter()
-            .any(|row| row.0 == bug && row.1.is_some());
-        let has_test = FOUND_BY_TEST.iter().any(|row| row.0 == bug);
+            .any(|(listed, seed, _)| *listed == bug && seed.is_some());
+        let has_test = FOUND_BY_TEST.iter().any(|(listed, ..)| *listed == bug);
         assert!(has_seed != has_test, "{bug:?}");
     }
 }

@@ -78,8 +78,10 @@ impl Cluster {
             .simulation_duration(Duration::from_secs(120))
             .max_message_latency(Duration::from_millis(5))
             .tcp_capacity(4_096);
-        let (mut sim, directory) = (builder.build(), memory_directory());
-        let (board, killed) = (Observer::default(), KilledHosts::default());
+        let mut sim = builder.build();
+        let directory = memory_directory();
+        let board = Observer::default();
+        let killed = KilledHosts::default();
         for id in 1..=nodes {
             let machine = Machine::new(id, nodes, directory.path(), &board);
             killed.add(&mut sim, name(id), move || run_node(machine.clone()));
@@ -193,7 +195,8 @@ async fn run_node(machine: Machine) -> turmoil::Result {
 
 async fn run_worker(worker: Worker) -> turmoil::Result {
     let mut rng = StdRng::seed_from_u64(worker.seed);
-    let (client, sequence) = (workers::client(1..=worker.nodes), "events".parse()?);
+    let client = workers::client(1..=worker.nodes);
+    let sequence = "events".parse()?;
     let changes = client.changes(Run::Real).with_time(LAYOUT);
     while (changes
         .create_sequence(&sequence, &CreateBody::default())

@@ -140,7 +140,8 @@ impl Site {
         // Later leases are small, so a second history can be longer and still have a lower mark.
         site.load.count.set(1_000);
         site.load.hosts.replace((1..=nodes).collect());
-        let (grants, load) = (Rc::clone(&site.grants), Rc::clone(&site.load));
+        let grants = Rc::clone(&site.grants);
+        let load = Rc::clone(&site.load);
         let hosts = site.machines.keys();
         let clients: Vec<_> = hosts
             .map(|host| lease(*host, Rc::clone(&grants), Rc::clone(&load)))
@@ -170,7 +171,8 @@ impl Site {
             Intact::Partitioned => self.between(&rolled_back, &others, Sim::partition),
         }
         self.load.count.set(1);
-        let (mut since, mut known) = (self.sim.elapsed(), self.highest_mark(&others));
+        let mut since = self.sim.elapsed();
+        let mut known = self.highest_mark(&others);
         for id in &rolled_back {
             self.machines[id].copy_disk_from(&self.machines[&(id + COPY)]);
             self.restart(*id);
@@ -214,7 +216,8 @@ impl Site {
         let halted = running
             .iter()
             .filter(|(_, node)| node.history.halt_reason().is_some());
-        let (halted, running) = (halted.count() as u64, running.len() as u64);
+        let halted = halted.count() as u64;
+        let running = running.len() as u64;
         if 0 < halted {
             check!(self, halted == running, "only some nodes halted");
             KINDS[1]
@@ -306,7 +309,8 @@ impl Site {
         let most = self.nodes - u64::from(self.rng.random_bool(0.7));
         let count = usize::try_from(self.rng.random_range(1..=most)).unwrap();
         let chosen = (1..=self.nodes).choose_multiple(&mut self.rng, count);
-        let (together, first) = (self.rng.random(), self.rng.random_range(0..STEPS));
+        let together = self.rng.random();
+        let first = self.rng.random_range(0..STEPS);
         let mut draw = || {
             if together {
                 first
@@ -359,10 +363,8 @@ impl Site {
 
     /// Runs the simulation, and checks that no running original lowers its mark.
     fn run_ms(&mut self, millis: u64) {
-        let (end, sequence) = (
-            self.sim.elapsed() + Duration::from_millis(millis),
-            SEQUENCE.parse().unwrap(),
-        );
+        let end = self.sim.elapsed() + Duration::from_millis(millis);
+        let sequence = SEQUENCE.parse().unwrap();
         while self.sim.elapsed() < end {
             for _ in 0..5 {
                 self.sim.step().unwrap();
@@ -474,10 +476,8 @@ impl Drop for Site {
 
 /// Leases at one host and records the grants.
 async fn lease(host: u64, grants: Rc<RefCell<Vec<Grant>>>, load: Rc<Load>) {
-    let (client, sequence) = (
-        workers::client([host].into_iter()),
-        SEQUENCE.parse().unwrap(),
-    );
+    let client = workers::client([host].into_iter());
+    let sequence = SEQUENCE.parse().unwrap();
     let side = if COPY < host {
         Side::Copy
     } else {

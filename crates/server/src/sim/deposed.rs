@@ -45,7 +45,8 @@ impl Cluster {
         let host = format!("request-{}", self.sim.elapsed().as_millis());
         self.sim.client(host, async move {
             let response = transport::send(request).await.unwrap();
-            let (status, text) = (response.status(), response.text().await?);
+            let status = response.status();
+            let text = response.text().await?;
             assert!(status.is_success(), "{text}");
             received.replace(Some(serde_json::from_str(&text)?));
             Ok(())
@@ -88,7 +89,7 @@ impl Cluster {
                 .unwrap();
             Ok(())
         });
-        while self.leadership().1 != successor {
+        while self.leader() != successor {
             self.run_ms(1);
         }
         Deposed {
@@ -132,7 +133,7 @@ fn lease_at_a_deposed_leader_is_above_an_acknowledged_advance_or_import() {
             (&import, &keyed),
         ] {
             let mut cluster = Cluster::start(3, name);
-            let (_, old) = cluster.leadership();
+            let old = cluster.leader();
             cluster.request(old, "PUT /v1/sequences/orders", &json!({"cache": 1000}), "");
             cluster.request(old, LEASES, &json!({}), "earlier");
             let deposed = cluster.depose(old);
@@ -151,12 +152,12 @@ fn lease_at_a_deposed_leader_is_above_an_acknowledged_advance_or_import() {
 fn transfer_to_a_deposed_leader_succeeds_only_once_it_leads_again() {
     run_seeded(|| {
         let mut cluster = Cluster::start(3, name);
-        let (_, old) = cluster.leadership();
+        let old = cluster.leader();
         let deposed = cluster.depose(old);
 
         let transfer = "POST /v1/cluster/transfer-leader";
         cluster.request_deposed(&deposed, transfer, &json!({"to": old}), "");
 
-        assert_eq!(cluster.leadership().1, old);
+        assert_eq!(cluster.leader(), old);
     });
 }

@@ -99,7 +99,8 @@ impl Cluster {
 
     /// Runs until the clients have received this many more grants.
     fn time_to_grants(&mut self, count: u64) -> Duration {
-        let (started, wanted) = (self.sim.elapsed(), self.clients.grants.get() + count);
+        let started = self.sim.elapsed();
+        let wanted = self.clients.grants.get() + count;
         while self.clients.grants.get() < wanted {
             self.run_ms(1);
         }
@@ -117,6 +118,10 @@ impl Cluster {
         self.board.leadership().unwrap()
     }
 
+    pub(super) fn leader(&self) -> u64 {
+        self.board.leader().unwrap()
+    }
+
     /// Asserts that another node soon replaces a leader that cannot commit, and grants.
     fn assert_stalled_leader_is_replaced(&mut self, leader: u64) {
         self.run_ms(STALL_AND_ELECTION_MS);
@@ -126,7 +131,7 @@ impl Cluster {
             grants < self.clients.grants.get(),
             "I10: a connected majority with working disks granted nothing"
         );
-        assert_ne!(self.leadership().1, leader);
+        assert_ne!(self.leader(), leader);
     }
 
     /// Applies a fault repeatedly, and asserts that the term stays the same and that grants follow.
@@ -182,7 +187,7 @@ fn crashed_leader_is_replaced_without_a_timeout() {
     run_seeded(|| {
         for nodes in [3, 5] {
             let mut cluster = Cluster::start(nodes, name);
-            let (_, leader) = cluster.leadership();
+            let leader = cluster.leader();
 
             cluster.board.record_stopped(leader);
             cluster.kill(name(leader));
@@ -198,13 +203,14 @@ fn crashed_leader_is_replaced_without_a_timeout() {
 fn silent_leader_is_replaced_when_its_lease_expires() {
     run_seeded(|| {
         let mut cluster = Cluster::start(3, name);
-        let (_, leader) = cluster.leadership();
+        let leader = cluster.leader();
 
         for other in (1..=3).filter(|id| *id != leader) {
             cluster.sim.hold(name(leader), name(other));
         }
 
-        let (pause, timing) = (cluster.time_to_recover(), Timing::default());
+        let pause = cluster.time_to_recover();
+        let timing = Timing::default();
         let lease = timing.election_max();
         let expected = lease - timing.heartbeat()..=lease + ELECTION_AND_GRANT;
         assert!(expected.contains(&pause), "{pause:?}");
@@ -217,7 +223,7 @@ fn silent_leader_is_replaced_when_its_lease_expires() {
 fn hung_leader_that_reaches_only_one_follower_is_replaced() {
     run_seeded(|| {
         let mut cluster = Cluster::start(3, name);
-        let (_, leader) = cluster.leadership();
+        let leader = cluster.leader();
 
         cluster.disk(leader).inject(DiskFault::Hung);
         cluster.sim.partition(name(leader), name(leader % 3 + 1));
@@ -232,7 +238,7 @@ fn hung_leader_that_reaches_only_one_follower_is_replaced() {
 fn leader_whose_quorum_includes_a_hung_follower_is_replaced() {
     run_seeded(|| {
         let mut cluster = Cluster::start(5, name);
-        let (_, leader) = cluster.leadership();
+        let leader = cluster.leader();
         let followers: Vec<u64> = (1..=5).filter(|id| *id != leader).collect();
 
         cluster.disk(followers[0]).inject(DiskFault::Hung);

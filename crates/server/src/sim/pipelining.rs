@@ -44,7 +44,8 @@ impl Cluster {
     /// Starts a cluster that has measured its latency, has granted id 1 of [`PLAIN`], and has an
     /// open window of [`CACHED`].
     fn start(nodes: u64, round_trip: Duration) -> Self {
-        let (directory, board) = (memory_directory(), Observer::default());
+        let directory = memory_directory();
+        let board = Observer::default();
         let mut sim = turmoil::Builder::new()
             .rng_seed(1)
             .simulation_duration(Duration::from_secs(60))
@@ -193,8 +194,8 @@ fn concurrent_clients_wait_at_most_a_fifth_longer_than_one_client() {
                 (follower, PLAIN, 2),
                 (follower, CACHED, relayed),
             ] {
-                let [one, many] =
-                    [1, CLIENTS].map(|clients| cluster.median_latency(clients, node, sequence));
+                let one = cluster.median_latency(1, node, sequence);
+                let many = cluster.median_latency(CLIENTS, node, sequence);
 
                 let case = format!("{nodes} nodes, {sequence} at {node}: {one:?} and {many:?}");
                 assert_eq!(

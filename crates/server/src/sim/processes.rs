@@ -137,6 +137,9 @@ pub(super) fn run_test(test: &str, bug: Bug) -> Outcome {
 }
 
 /// Runs the calling test again in a child process with seeded randomness, which executes `body`.
+///
+/// `enter_own_process_under` is not enough here. It does not read the child's standard error, so it
+/// would pass a test in which a task of a simulated node has panicked.
 pub(super) fn run_seeded(body: impl FnOnce()) {
     const CHILD: &str = "HIGHWATER_TEST_SIM_CHILD";
     if std::env::var_os(CHILD).is_some() {

@@ -172,7 +172,8 @@ impl Simulation {
     fn set_round_trip(&self, round_trip: Duration) {
         for one in 1..=self.nodes() {
             for other in 1..one {
-                let (one, other) = (machine::name(one), machine::name(other));
+                let one = machine::name(one);
+                let other = machine::name(other);
                 self.sim.set_link_latency(one, other, round_trip / 2);
             }
         }

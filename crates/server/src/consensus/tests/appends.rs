@@ -65,7 +65,8 @@ async fn appends_and_their_replies_keep_their_order() {
     assert_eq!(results, matching(1..301));
     assert_eq!(node.service.shared.appended(), (0..300).collect::<Vec<_>>());
     let received = node.service.shared.appends.lock().unwrap();
-    let (sent, received) = (append_after(7), &received[7]);
+    let sent = append_after(7);
+    let received = &received[7];
     assert_eq!(received.vote, sent.vote);
     assert_eq!(received.entries, sent.entries);
     assert_eq!(received.leader_commit, sent.leader_commit);

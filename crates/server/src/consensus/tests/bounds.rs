@@ -136,7 +136,8 @@ async fn oversized_handshake_reply_is_rejected() {
         stream
     };
 
-    let (open, address) = (PeerAuth::default(), address.into());
+    let open = PeerAuth::default();
+    let address = address.into();
     let (dialed, _stream) = tokio::join!(
         with_timeout(handshake::dial(&open, &address, hello)),
         answer

@@ -34,7 +34,8 @@ impl Comparer for Counter {
 /// Opens a link for each purpose in turn, while comparisons reach `process`. Returns whether each
 /// link connected, and the number of comparisons until then.
 async fn open(process: u64, purposes: &[Purpose]) -> Vec<(bool, usize)> {
-    let (node, caller) = (Node::start().await, Caller::new());
+    let node = Node::start().await;
+    let caller = Caller::new();
     let calls = AtomicUsize::new(0);
     let counter = Arc::new(Counter { process, calls });
     let comparer = Arc::downgrade(&counter);
@@ -42,7 +43,8 @@ async fn open(process: u64, purposes: &[Purpose]) -> Vec<(bool, usize)> {
     let mut results = Vec::new();
     for purpose in purposes {
         let hello = caller.peers.hello(id(NODE), &node.member(), *purpose);
-        let (auth, address) = (PeerAuth::default(), node.address.into());
+        let auth = PeerAuth::default();
+        let address = node.address.into();
         let limits = caller.peers.limits();
         let link = Link::start(auth, address, hello, limits, &caller.tasks, &checks);
         let is_connected = link.channel().await.is_ok();

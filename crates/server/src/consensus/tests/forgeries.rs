@@ -30,10 +30,12 @@ const FORGERIES_MIN: u64 = 300;
 /// Proxies connections to the node and records the bytes sent to it.
 async fn tap(node: &Node, recording: Arc<Mutex<Recording>>) -> SocketAddr {
     let (socket, address) = free_socket().await;
-    let (to, tasks) = (node.address, node.tasks.clone());
+    let to = node.address;
+    let tasks = node.tasks.clone();
     node.tasks.spawn(async move {
         for connection in 0.. {
-            let (mut from_caller, mut to_caller) = socket.accept().await.unwrap().0.into_split();
+            let (caller, _) = socket.accept().await.unwrap();
+            let (mut from_caller, mut to_caller) = caller.into_split();
             let (mut from_node, mut to_node) = TcpStream::connect(to).await.unwrap().into_split();
             let recording = Arc::clone(&recording);
             recording.lock().unwrap().push(Vec::new());
@@ -52,7 +54,8 @@ async fn tap(node: &Node, recording: Arc<Mutex<Recording>>) -> SocketAddr {
 
 /// Records the traffic of a peer that requests a vote, appends an entry and sends a snapshot.
 async fn record_traffic(peer_auth: &PeerAuth) -> Recording {
-    let (node, recording) = (start(peer_auth).await, Arc::default());
+    let node = start(peer_auth).await;
+    let recording = Arc::default();
     let tapped = member(NODE, tap(&node, Arc::clone(&recording)).await);
     let caller = Caller::with_auth(peer_auth.clone(), slow_timing());
     let mut client = caller.client_to(&tapped).await;
@@ -135,11 +138,13 @@ async fn forged_and_replayed_peer_traffic_has_no_effect() {
     let seed = setting("HIGHWATER_TEST_SEED").unwrap_or_else(rand::random);
     let seconds = setting("HIGHWATER_TEST_FORGERY_SECONDS").unwrap_or(0);
     println!("seed {seed}");
-    let (rng, has_panicked) = (&mut StdRng::seed_from_u64(seed), watch_for_panics());
+    let rng = &mut StdRng::seed_from_u64(seed);
+    let has_panicked = watch_for_panics();
     let plaintext = record_traffic(&PeerAuth::default()).await;
     let mut targets = Vec::new();
     for peer_auth in [secret_peer_auth("a"), certificate_peer_auth()] {
-        let (node, encrypted) = (start(&peer_auth).await, record_traffic(&peer_auth).await);
+        let node = start(&peer_auth).await;
+        let encrypted = record_traffic(&peer_auth).await;
         let replayed = send_and_drain(connect(&node).await, &encrypted[0]).await;
         assert!(
             !replayed.is_empty(),
@@ -149,7 +154,8 @@ async fn forged_and_replayed_peer_traffic_has_no_effect() {
     }
     let intruder = Intruder::against("a");
 
-    let (end, mut count) = (Instant::now() + Duration::from_secs(seconds), 0);
+    let end = Instant::now() + Duration::from_secs(seconds);
+    let mut count = 0;
     while count < FORGERIES_MIN || Instant::now() < end {
         let (node, encrypted, _) = targets.choose(rng).unwrap();
         let socket = connect(node).await;

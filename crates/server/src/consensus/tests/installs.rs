@@ -139,7 +139,8 @@ async fn snapshot_replaces_a_stale_tail_of_a_later_term() {
 
         with_timeout(install(&cluster, &node, 4, 120)).await;
 
-        let (snapshot, next) = (log_id(1, 2, 120), log_id(1, 2, 121));
+        let snapshot = log_id(1, 2, 120);
+        let next = log_id(1, 2, 121);
         append(&node, 4, Some(snapshot), entries(1, 121..=121), next).await;
         node.stop().await;
         let node = cluster.slots[0].start(Retention::default()).await;
@@ -205,7 +206,8 @@ async fn appends_of_one_leader_do_not_count_as_changes() {
     drop(with_timeout(committed).await.unwrap());
 
     for index in 101..=110 {
-        let (previous, last) = (log_id(1, 2, index - 1), log_id(1, 2, index));
+        let previous = log_id(1, 2, index - 1);
+        let last = log_id(1, 2, index);
         append(&node, 1, Some(previous), entries(1, index..=index), last).await;
     }
 

@@ -99,7 +99,8 @@ async fn partial_leader_replacement_is_reported_as_unknown() {
     cluster.slots[1].free_bytes_min = u64::MAX;
     let nodes = cluster.start_with_learners().await;
     let leader = &nodes[0].consensus;
-    let (old, new) = (id(1), id(2));
+    let old = id(1);
+    let new = id(2);
 
     let outcome = leader
         .membership

@@ -16,8 +16,10 @@ async fn dial_with_another_history(
     node: &StoredNode,
     from: u64,
 ) -> Result<Comparison, HandshakeError> {
-    let (handle, to) = (&node.consensus.handle, node.consensus.node());
-    let (peers, membership) = (handle.peers(), handle.membership());
+    let handle = &node.consensus.handle;
+    let to = node.consensus.node();
+    let peers = handle.peers();
+    let membership = handle.membership();
     let member = membership.get_node(&to).unwrap();
     let mut hello = peers.hello(to, member, Purpose::Calls);
     hello.from.node = id(from);

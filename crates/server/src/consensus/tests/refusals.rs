@@ -78,7 +78,8 @@ async fn handshake_for_another_node_is_rejected() {
     hello.to.node = id(3);
     let refusal = refusal(&node, hello).await;
 
-    let (remote, requested) = (id(2), id(3));
+    let remote = id(2);
+    let requested = id(3);
     assert_eq!(refusal, PeerRefusal::OtherNode { remote, requested });
     assert_eq!(
         refusal.to_string(),
@@ -181,7 +182,8 @@ async fn dial_fails_on_a_reply_of_another_version() {
         stream
     };
 
-    let (open, address) = (PeerAuth::default(), address.into());
+    let open = PeerAuth::default();
+    let address = address.into();
     let (dialed, _stream) = tokio::join!(
         with_timeout(handshake::dial(&open, &address, hello())),
         answer
@@ -208,7 +210,8 @@ async fn dial_reports_a_foreign_protocol() {
         stream
     };
 
-    let (open, address) = (PeerAuth::default(), address.into());
+    let open = PeerAuth::default();
+    let address = address.into();
     let (dialed, _stream) = tokio::join!(
         with_timeout(handshake::dial(&open, &address, hello())),
         answer

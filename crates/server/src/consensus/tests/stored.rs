@@ -27,25 +27,31 @@ use crate::types::{
 
 /// A disk that a test can stall.
 #[derive(Clone, Default)]
-pub(super) struct Disk(Arc<(Mutex<bool>, Condvar)>);
+pub(super) struct Disk(Arc<DiskShared>);
+
+#[derive(Default)]
+struct DiskShared {
+    hangs: Mutex<bool>,
+    changed: Condvar,
+}
 
 impl Disk {
     pub(super) fn io_hook(&self) -> IoHook {
         let disk = Arc::clone(&self.0);
         IoHook::new(move |_| {
-            let (hangs, changed) = &*disk;
+            let DiskShared { hangs, changed } = &*disk;
             drop(changed.wait_while(hangs.lock().unwrap(), |hangs| *hangs));
             Ok(())
         })
     }
 
     pub(super) fn hang(&self) {
-        *self.0.0.lock().unwrap() = true;
+        *self.0.hangs.lock().unwrap() = true;
     }
 
     pub(super) fn resume(&self) {
-        *self.0.0.lock().unwrap() = false;
-        self.0.1.notify_all();
+        *self.0.hangs.lock().unwrap() = false;
+        self.0.changed.notify_all();
     }
 }
 
@@ -166,7 +172,8 @@ impl NodeSlot {
             boot_info: BootInfo::default(),
             exposure: Exposure::Secure,
         };
-        let (tasks, timing) = (Tasks::default(), stable_timing());
+        let tasks = Tasks::default();
+        let timing = stable_timing();
         let peers = Peers::new(local, timing, tasks.clone(), PeerAuth::default());
         let log_size = store.log_size.clone();
         let disk = store::Disk::new(
@@ -185,7 +192,8 @@ impl NodeSlot {
         let consensus = built.await.unwrap();
         let (proposals, queue) = Proposer::queue();
         tasks.spawn(Proposer::new(consensus.clone(), queue).run());
-        let (snapshots, forwards) = (store.snapshots, proposals.clone());
+        let snapshots = store.snapshots;
+        let forwards = proposals.clone();
         let inbound = Inbound::new(consensus.clone(), snapshots, forwards, record);
         let listener = Listener {
             foreign_dials: ForeignDials::default(),
@@ -570,8 +578,12 @@ async fn assert_stalled_follower_gets_a_snapshot(
     }
     wait_until(|| behind < leader.purged().map(|purged| purged.index())).await;
     let kept = leader.log_size.above(None);
-    let most = (lag.entries.saturating_mul(2), lag.bytes.saturating_mul(2));
-    assert!(kept.entries <= most.0 && kept.bytes <= most.1, "{kept:?}");
+    let entries_max = lag.entries.saturating_mul(2);
+    let bytes_max = lag.bytes.saturating_mul(2);
+    assert!(
+        kept.entries <= entries_max && kept.bytes <= bytes_max,
+        "{kept:?}"
+    );
 
     slot.disk.resume();
     wait_until(|| slow.applied() == leader.applied()).await;

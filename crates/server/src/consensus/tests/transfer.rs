@@ -27,7 +27,8 @@ impl Roles {
         let grant = sequence(&nodes, "s").await;
         stored_leader(&nodes).await;
         let leader = nodes.iter().position(StoredNode::is_leader).unwrap();
-        let (follower, full) = ((leader + 1) % 3, (leader + 2) % 3);
+        let follower = (leader + 1) % 3;
+        let full = (leader + 2) % 3;
         nodes.remove(full).stop().await;
         cluster.slots[full].free_bytes_min = u64::MAX;
         let again = cluster.slots[full].start(Retention::default()).await;
@@ -76,7 +77,8 @@ impl Roles {
 async fn transfer_skips_a_voter_with_a_full_disk() {
     let roles = Roles::new().await;
     let leader = &roles.leader().consensus;
-    let (follower, full) = (roles.id(roles.follower), roles.id(roles.full));
+    let follower = roles.id(roles.follower);
+    let full = roles.id(roles.full);
 
     let refused = with_timeout(leader.transfer.transfer_leader(Some(full))).await;
     let result = with_timeout(leader.transfer.transfer_leader(None)).await;
@@ -158,7 +160,8 @@ async fn transfer_whose_reply_is_lost_has_an_unknown_outcome() {
 async fn transfer_request_without_the_current_vote_is_rejected() {
     let roles = Roles::new().await;
     let leader = roles.leader();
-    let (follower, other) = (roles.id(roles.follower), roles.id(roles.full));
+    let follower = roles.id(roles.follower);
+    let other = roles.id(roles.full);
     let before = leader.consensus.leader();
     let (vote, to) = {
         let metrics = leader.consensus.raft().server_metrics();
