@@ -48,16 +48,31 @@ struct AdviceRow {
 impl Advice {
     /// Builds the preview. `raised` is the table after the restore, if the operator has chosen one.
     pub(super) fn of(backups: &Backups, raised: Option<&Sequences>) -> Self {
-        let (backup, estimator, now_ms) = (&backups.merged, backups.estimator(), backups.now_ms);
-        let pairs = (backup.table.iter()).zip(raised.unwrap_or(&backup.table).iter());
+        let backup = &backups.merged;
+        let estimator = backups.estimator();
+        let now_ms = backups.now_ms;
+
+        // A restore adds and removes no sequence, so both tables have the same names.
+        let raised = raised.unwrap_or(&backup.table);
+        let pairs = backup.table.iter().zip(raised.iter());
         let rows = pairs.map(|((name, sequence), (_, raised))| AdviceRow {
             row: Row::of(name, &raised, sequence.high, now_ms),
             suggested_advance: estimator.suggested(name, &sequence),
         });
         let sequences: Vec<AdviceRow> = rows.collect();
-        let windows = estimator.backups.iter().map(|it| it.growth.window_ms);
-        let rates = windows.zip(&backups.summaries).find(|(ms, _)| 0 < *ms);
+
+        // A backup of a data directory has no rates, so they may come from a less recent backup.
         let lacks_rates = backup.growth.window_ms == 0;
+        let mut window_seconds = None;
+        let mut rates_from = None;
+        let mut parts = estimator.backups.iter().zip(&backups.summaries);
+        if let Some((part, summary)) = parts.find(|(part, _)| 0 < part.growth.window_ms) {
+            window_seconds = Some(part.growth.window_ms / 1_000);
+            if lacks_rates {
+                rates_from = Some(summary.source.clone());
+            }
+        }
+
         Self {
             cluster: backup.cluster.to_string(),
             epoch: backup.table.header().epoch,
@@ -65,10 +80,8 @@ impl Advice {
             taken_ms: backup.taken_ms,
             age_seconds: backup.age_ms(now_ms).map(|age_ms| age_ms / 1_000),
             age_is_lower_bound: lacks_rates,
-            window_seconds: rates.map(|(window_ms, _)| window_ms / 1_000),
-            rates_from: rates
-                .filter(|_| lacks_rates)
-                .map(|(_, part)| part.source.clone()),
+            window_seconds,
+            rates_from,
             suggested_advance: estimator.common_advance(&backup.table),
             sequences,
             has_time_based: (backup.table.iter()).any(|(_, sequence)| sequence.time.is_some()),
@@ -130,12 +143,17 @@ impl Advice {
 
 /// Formats a duration in its two largest units.
 pub(super) fn format_age(seconds: u64) -> String {
-    let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
-    match (days, hours, minutes) {
-        (0, 0, 0) => format!("{seconds} s"),
-        (0, 0, minutes) => format!("{minutes} min {} s", seconds % 60),
-        (0, hours, minutes) => format!("{hours} h {minutes} min"),
-        (days, hours, _) => format!("{days} d {hours} h"),
+    let days = seconds / 86_400;
+    let hours = seconds / 3_600 % 24;
+    let minutes = seconds / 60 % 60;
+    if 0 < days {
+        format!("{days} d {hours} h")
+    } else if 0 < hours {
+        format!("{hours} h {minutes} min")
+    } else if 0 < minutes {
+        format!("{minutes} min {} s", seconds % 60)
+    } else {
+        format!("{seconds} s")
     }
 }
 

@@ -29,7 +29,8 @@ fn read_files(mut input: impl Read) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
     let mut files = Vec::new();
     for entry in tar::Archive::new(&mut input).entries()? {
         let mut entry = entry?;
-        let (path, kind) = (entry.path()?.into_owned(), entry.header().entry_type());
+        let path = entry.path()?.into_owned();
+        let kind = entry.header().entry_type();
         // The tar of macOS stores extended attributes in files with this prefix.
         let name = path.file_name().unwrap_or_default();
         if kind.is_dir() || name.as_encoded_bytes().starts_with(b"._") {

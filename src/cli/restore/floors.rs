@@ -2,6 +2,7 @@
 //!
 //! An *exact* floor is the operator's statement that no higher id was granted. *Evidence* shows only
 //! that an id was granted, so it raises the backup's mark and the advance is counted from there.
+//! The manual calls evidence a lower bound.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -79,7 +80,8 @@ impl<'a> Floors<'a> {
         source: &str,
         values: impl IntoIterator<Item = (SequenceName, u64)>,
     ) {
-        let (table, source) = (self.table(), Rc::<str>::from(source));
+        let table = self.table();
+        let source = Rc::<str>::from(source);
         let floors = if kind == Kind::Exact {
             &mut self.exact
         } else {
@@ -87,19 +89,17 @@ impl<'a> Floors<'a> {
         };
         for (name, value) in values {
             for name in other_spelling(table, &name).into_iter().chain([name]) {
-                if floors
+                // Among equal values, the first source is reported.
+                let is_highest = floors
                     .get(&name)
-                    .is_none_or(|highest| highest.value < value)
-                {
-                    let source = Rc::clone(&source);
-                    floors.insert(
-                        name,
-                        Highest {
-                            value,
-                            kind,
-                            source,
-                        },
-                    );
+                    .is_none_or(|highest| highest.value < value);
+                if is_highest {
+                    let highest = Highest {
+                        value,
+                        kind,
+                        source: Rc::clone(&source),
+                    };
+                    floors.insert(name, highest);
                 }
             }
         }
@@ -109,76 +109,100 @@ impl<'a> Floors<'a> {
         self.exact.is_empty() && self.evidence.is_empty()
     }
 
-    /// Returns the policy for these floors and the advance `by`. Without that advance, the margin of
-    /// evidence is the suggested advance of the raised mark.
+    /// Returns the policy for these floors and the advance `by`.
     pub(super) fn policy(&self, by: Option<u64>) -> RaisePolicy {
-        let estimator = self.backups.estimator();
-        let evidence = self.evidence.iter().map(|(name, floor)| {
-            let suggested = self.table().get(name).map(|sequence| {
-                let high = sequence.high.max(Some(floor.value));
-                estimator.suggested(name, &Sequence { high, ..sequence })
-            });
-            let evidence = Evidence {
-                value: floor.value,
-                margin: by.or(suggested).map_or(Skip::Percent, Skip::Distance),
-            };
-            (name.clone(), evidence)
-        });
-        let exact = self.exact.iter();
-        RaisePolicy {
+        let mut policy = RaisePolicy {
             by,
-            floors: exact
-                .map(|(name, floor)| (name.clone(), floor.value))
-                .collect(),
-            evidence: evidence.collect(),
             now_ms: self.backups.now_ms,
             ..RaisePolicy::default()
+        };
+        for (name, floor) in &self.exact {
+            policy.floors.insert(name.clone(), floor.value);
         }
+        for (name, bound) in &self.evidence {
+            let evidence = Evidence {
+                value: bound.value,
+                margin: self.margin(name, bound.value, by),
+            };
+            tracing::debug!(
+                sequence = %name,
+                lower_bound = bound.value,
+                kind = ?bound.kind,
+                advance_by = by,
+                margin = ?evidence.margin,
+                "chose the advance to add to a lower bound"
+            );
+            policy.evidence.insert(name.clone(), evidence);
+        }
+        policy
     }
 
-    /// Lists the floors in name order. Omits purged names, on which a floor has no effect.
-    pub(super) fn rows(&self, raise: &RaisePolicy) -> Vec<FloorRow> {
-        let row = |(name, floor): (&SequenceName, &Highest)| {
-            let form = match self.table().get(name) {
-                Some(sequence) => sequence.settings.id_form(),
-                None if self.table().is_unused(name) => IdForm::Text,
-                None => return None,
-            };
-            let evidence = raise
-                .evidence
-                .get(name)
-                .filter(|_| floor.kind != Kind::Exact);
-            let margin = match evidence.map(|evidence| evidence.margin) {
-                None => Some(0),
-                Some(Skip::Distance(distance)) => Some(distance),
-                Some(Skip::Percent) => None,
-            };
-            Some(FloorRow {
-                sequence: name.clone(),
-                value: Number::new(floor.value, form),
-                kind: floor.kind,
-                source: Rc::clone(&floor.source),
-                margin: margin.map(|margin| Number::new(margin, form)),
-            })
+    /// Returns the advance to add to evidence that a sequence has reached `value`.
+    fn margin(&self, name: &SequenceName, value: u64, by: Option<u64>) -> Skip {
+        if let Some(distance) = by {
+            return Skip::Distance(distance);
+        }
+        // The number of remaining ids is unknown until the sequence is created.
+        let Some(sequence) = self.table().get(name) else {
+            return Skip::Percent;
         };
+        let raised = Sequence {
+            high: sequence.high.max(Some(value)),
+            ..sequence
+        };
+        Skip::Distance(self.backups.estimator().suggested(name, &raised))
+    }
+
+    /// Lists the floors in name order.
+    pub(super) fn rows(&self, raise: &RaisePolicy) -> Vec<FloorRow> {
         let mut rows: Vec<_> = self
             .exact
             .iter()
             .chain(&self.evidence)
-            .filter_map(row)
+            .filter_map(|(name, floor)| self.row(name, floor, raise))
             .collect();
         rows.sort_by(|one, other| one.sequence.cmp(&other.sequence));
         rows
     }
+
+    /// Returns `None` for a purged name, on which a floor has no effect.
+    fn row(&self, name: &SequenceName, floor: &Highest, raise: &RaisePolicy) -> Option<FloorRow> {
+        let form = match self.table().get(name) {
+            Some(sequence) => sequence.settings.id_form(),
+            None if self.table().is_unused(name) => IdForm::Text,
+            None => return None,
+        };
+        let skip = match raise.evidence.get(name) {
+            Some(evidence) if floor.kind != Kind::Exact => evidence.margin,
+            // Nothing is added to an exact floor, even if the name also has evidence.
+            _ => Skip::Distance(0),
+        };
+        let margin = match skip {
+            Skip::Distance(distance) => Some(Number::new(distance, form)),
+            Skip::Percent => None,
+        };
+        Some(FloorRow {
+            sequence: name.clone(),
+            value: Number::new(floor.value, form),
+            kind: floor.kind,
+            source: Rc::clone(&floor.source),
+            margin,
+        })
+    }
 }
 
-/// Returns the other spelling of `name` if a floor applies to it too: if it exists, or if neither
-/// exists and it is the one without `public.`, which a listener prefers to create.
+/// Returns the spelling of `name` with or without `public.`, if a floor applies to it too.
 fn other_spelling(table: &Table, name: &SequenceName) -> Option<SequenceName> {
-    source::alias(name).filter(|alias| {
-        let is_unqualified = alias.as_str().len() < name.as_str().len();
-        table.get(alias).is_some() || (is_unqualified && table.is_unused(name))
-    })
+    let alias = source::alias(name)?;
+    if table.get(&alias).is_some() {
+        return Some(alias);
+    }
+    // If neither exists, a listener prefers to create the one without `public.`.
+    let is_unqualified = alias.as_str().len() < name.as_str().len();
+    if is_unqualified && table.is_unused(name) {
+        return Some(alias);
+    }
+    None
 }
 
 /// Iterates over the sequences that have a high-water mark.

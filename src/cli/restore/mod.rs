@@ -80,6 +80,13 @@ const SHOWN_MAX: usize = 50;
 /// Maximum number of floors listed individually in the audit log.
 const FLOORS_LOGGED_MAX: usize = 1_000;
 
+/// The description of a missing advance in [`CliError::Undecided`].
+const MISSING_ADVANCE: &str = "how far to raise the marks (--advance-suggested, --advance-by N, \
+    --floor NAME=VALUE or --floors FILE; --no-advance only if no ids were granted after the \
+    backup)";
+/// The description of a missing confirmation in [`CliError::Undecided`].
+const MISSING_STOP: &str = "that the old cluster is stopped (--old-cluster-is-stopped)";
+
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
@@ -140,27 +147,34 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
     let files = Files::read(&args.files, &args.floor_files)?;
     let backups = &Backups::merge(files.parts, files.empty)?;
     let floors = args.read_floors(backups, files.floors, output)?;
-    let raise = &RaisePolicy {
-        estimates: (args.advance_suggested).then(|| Advice::of(backups, None).estimates()),
-        all_sequences_known: args.all_sequences_known,
-        ..floors.policy(args.no_advance.then_some(0).or(args.advance_by))
-    };
+    let raise = &args.policy(backups, &floors);
     let sources = Sources {
         backups: backups.summaries.clone(),
         floors: floors.rows(raise),
     };
+
+    // No advance is safe for every cluster, so there is no default.
     let is_decided = raise.by.is_some() || args.advance_suggested || !floors.is_empty();
-    if !is_decided || !args.old_cluster_is_stopped || args.dry_run {
-        let decision = is_decided.then_some(raise);
-        preview(backups, decision, sources, output)?;
-        if !is_decided || !args.dry_run {
-            return Err(args.undecided(decision));
-        }
+    if !is_decided {
+        preview(backups, None, sources, output)?;
+        return Err(args.missing_advance());
+    }
+    if args.dry_run {
+        preview(backups, Some(raise), sources, output)?;
+        // Fail as the restore would if the options leave out a sequence.
         raise
             .apply(&backups.merged.table)
             .map_err(RestoreError::from)?;
         return Ok(Exit::Ok);
     }
+    // No advance protects against a cluster that is still granting.
+    if !args.old_cluster_is_stopped {
+        preview(backups, Some(raise), sources, output)?;
+        return Err(CliError::Undecided {
+            missing: MISSING_STOP.to_owned(),
+        });
+    }
+
     let addresses = (
         advertisable_address(&args.listen, API_LISTEN_DEFAULT)?,
         advertisable_address(&args.peer_listen, PEER_LISTEN_DEFAULT)?,
@@ -264,6 +278,26 @@ impl Args {
         Ok(floors)
     }
 
+    /// Converts the options of "Choose the advance" in `docs/operate/backup.md` into a policy.
+    fn policy(&self, backups: &Backups, floors: &Floors<'_>) -> RaisePolicy {
+        let estimates = if self.advance_suggested {
+            Some(Advice::of(backups, None).estimates())
+        } else {
+            None
+        };
+        // Unlike a missing advance, an advance of 0 is a decision that covers every sequence.
+        let by = if self.no_advance {
+            Some(0)
+        } else {
+            self.advance_by
+        };
+        RaisePolicy {
+            estimates,
+            all_sequences_known: self.all_sequences_known,
+            ..floors.policy(by)
+        }
+    }
+
     /// Builds the audit log event for this restore.
     fn event(&self, raise: &RaisePolicy, restored: &RestoreSummary) -> Event {
         let floors = raise.highest_floors();
@@ -279,15 +313,13 @@ impl Args {
         }
     }
 
-    fn undecided(&self, raise: Option<&RaisePolicy>) -> CliError {
-        let how_far = "how far to raise the marks (--advance-suggested, --advance-by N, \
-            --floor NAME=VALUE or --floors FILE; --no-advance only if no ids were granted after \
-            the backup)";
-        let stopped = "that the old cluster is stopped (--old-cluster-is-stopped)";
-        let missing = match (raise, self.old_cluster_is_stopped || self.dry_run) {
-            (None, false) => format!("{how_far}, and {stopped}"),
-            (None, true) => how_far.to_owned(),
-            (Some(_), _) => stopped.to_owned(),
+    /// Returns the error for a restore without an advance or a floor. It also names a missing
+    /// confirmation, so that the operator can add both.
+    fn missing_advance(&self) -> CliError {
+        let missing = if self.old_cluster_is_stopped || self.dry_run {
+            MISSING_ADVANCE.to_owned()
+        } else {
+            format!("{MISSING_ADVANCE}, and {MISSING_STOP}")
         };
         CliError::Undecided { missing }
     }

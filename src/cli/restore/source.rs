@@ -163,7 +163,8 @@ impl Backups {
             return String::new();
         }
         let mut table = Table::new().row(["FILE", "AGE", "EPOCH", "LOG ENTRY"]);
-        let (cluster, mut notes) = (self.merged.cluster.to_string(), String::new());
+        let cluster = self.merged.cluster.to_string();
+        let mut notes = String::new();
         for part in &self.summaries {
             let bound = if part.age_is_lower_bound {
                 "at least "
@@ -171,7 +172,8 @@ impl Backups {
                 ""
             };
             let age = (part.age_seconds).map(|age| format!("{bound}{}", format_age(age)));
-            let (source, epoch) = (part.source.clone(), part.epoch.to_string());
+            let source = part.source.clone();
+            let epoch = part.epoch.to_string();
             table = table.row([source, or_dash(age), epoch, or_dash(part.index)]);
             if part.cluster != cluster {
                 notes += &format!(

@@ -1,5 +1,5 @@
 //! Warnings about the results of a restore that need the operator's attention. Each warning lists
-//! every affected sequence.
+//! every affected sequence. "Warnings" in `docs/reference/recovery.md` has their fixes.
 
 use highwater_common::sequence::{SequenceName, source};
 use highwater_server::offline::{LowEstimates, RaisePolicy};
@@ -27,22 +27,12 @@ pub(super) struct Warnings {
 impl Warnings {
     /// Compares the merged table of the backups with the raised one.
     pub(super) fn new(backups: &Backups, after: &Table, raise: &RaisePolicy) -> Self {
-        let (before, now_ms) = (&backups.merged.table, raise.now_ms);
-        let has_ids = |sequence: &Sequence| sequence.settings.next_above(sequence.high).is_some();
-        let exhausted = before.iter().filter(|(name, sequence)| {
-            has_ids(sequence) && after.get(name).is_some_and(|raised| !has_ids(&raised))
-        });
-        let unknown = raise.highest_floors().into_keys().filter(|name| {
-            before.is_unused(name)
-                && source::alias(name).is_none_or(|alias| before.get(&alias).is_none())
-        });
-        let ahead = (after.iter())
-            .filter(|(_, sequence)| sequence.time.is_some() && !sequence.follows_clock(now_ms));
+        let before = &backups.merged.table;
         Self {
-            ahead: ahead.map(|(name, _)| name.clone()).collect(),
-            exhausted: exhausted.map(|(name, _)| name.clone()).collect(),
-            unknown_floors: unknown.collect(),
-            low_estimates: LowEstimates::new(before, raise, now_ms),
+            exhausted: exhausted(before, after),
+            unknown_floors: unknown_floors(before, raise),
+            low_estimates: LowEstimates::new(before, raise, raise.now_ms),
+            ahead: ahead_of_clock(after, raise.now_ms),
             conflicts: backups.conflicts.clone(),
         }
     }
@@ -100,6 +90,48 @@ impl Warnings {
             }
         }
     }
+}
+
+/// Returns the sequences whose last ids the restore skips.
+fn exhausted(before: &Table, after: &Table) -> Vec<SequenceName> {
+    let has_ids = |sequence: &Sequence| sequence.settings.next_above(sequence.high).is_some();
+    let mut names = Vec::new();
+    for (name, sequence) in before.iter() {
+        // The restore did not cause this.
+        if !has_ids(&sequence) {
+            continue;
+        }
+        if after.get(name).is_some_and(|raised| !has_ids(&raised)) {
+            names.push(name.clone());
+        }
+    }
+    names
+}
+
+/// Returns the names whose floor matches no sequence in the backup, and may be misspelled.
+fn unknown_floors(backup: &Table, raise: &RaisePolicy) -> Vec<SequenceName> {
+    let mut names = Vec::new();
+    for name in raise.highest_floors().into_keys() {
+        // The name exists or was purged.
+        if !backup.is_unused(&name) {
+            continue;
+        }
+        // The floor applies to the spelling with or without `public.`.
+        if source::alias(&name).is_some_and(|alias| backup.get(&alias).is_some()) {
+            continue;
+        }
+        names.push(name);
+    }
+    names
+}
+
+/// Returns the time-based sequences that grant as counters until the clock catches up.
+fn ahead_of_clock(table: &Table, now_ms: u64) -> Vec<SequenceName> {
+    table
+        .iter()
+        .filter(|(_, sequence)| sequence.time.is_some() && !sequence.follows_clock(now_ms))
+        .map(|(name, _)| name.clone())
+        .collect()
 }
 
 /// Joins names with commas.

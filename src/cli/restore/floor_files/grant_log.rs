@@ -66,7 +66,8 @@ pub(super) fn read(input: Input, output: &Output) -> Result<BTreeMap<SequenceNam
 
 impl Summary {
     fn read(input: impl Read) -> io::Result<Self> {
-        let (mut input, mut line) = (BufReader::new(input), Vec::new());
+        let mut input = BufReader::new(input);
+        let mut line = Vec::new();
         let mut summary = Self::default();
         while 0 < input
             .by_ref()

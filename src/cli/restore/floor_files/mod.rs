@@ -25,7 +25,8 @@ pub(super) fn read(
     output: &Output,
 ) -> Result<(), CliError> {
     if unpacked.is_none() && path != Path::new("-") && path.is_dir() {
-        let (source, backup) = (display_name(path), salvage(path)?);
+        let source = display_name(path);
+        let backup = salvage(path)?;
         add_backup(Kind::Directory, &Part { source, backup }, floors, output);
         return Ok(());
     }
@@ -42,7 +43,8 @@ pub(super) fn read(
 }
 
 fn read_file(input: Input, floors: &mut Floors<'_>, output: &Output) -> Result<(), CliError> {
-    let (name, kind) = (input.name.clone(), detect(&input.head()));
+    let name = input.name.clone();
+    let kind = detect(&input.head());
     match kind {
         Kind::Backup => {
             for part in read_parts(input.stream(), &name)? {

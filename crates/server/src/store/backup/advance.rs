@@ -1,7 +1,10 @@
 //! Estimates how far a restore must advance each mark to pass the ids that were granted after the
 //! backup (I1, uniqueness).
+//!
+//! The rules are those of "The suggested advance" and "Time-based sequences" in
+//! `docs/reference/recovery.md`.
 
-use highwater_common::sequence::{SequenceName, Settings};
+use highwater_common::sequence::{SequenceName, Settings, TimeLayout};
 
 use super::Backup;
 use crate::table::{Sequence, Skip, Table};
@@ -15,26 +18,106 @@ pub struct AdvanceEstimator<'a> {
     pub now_ms: u64,
 }
 
+/// The kinds of sequence, each of which has its own rule for the suggested advance.
+#[derive(Debug, Clone, Copy)]
+enum SequenceKind {
+    Counter,
+    /// A time-based sequence whose mark was not ahead of the clock.
+    FollowsClock,
+    /// A time-based sequence whose mark was ahead of the clock `age_ms` ago.
+    AheadOfClock {
+        layout: TimeLayout,
+        age_ms: u64,
+    },
+}
+
 impl AdvanceEstimator<'_> {
     /// Safety factor on rate × age. Rates change, and skipped values cost nothing.
     pub const SAFETY_FACTOR: u128 = 10;
 
-    /// Returns the larger of the rate estimate and the sequence's margin. Returns 0 if the sequence
-    /// follows the clock, which then passes every id that the old cluster granted.
+    /// Returns the suggested advance of a sequence.
     pub fn suggested(&self, name: &SequenceName, sequence: &Sequence) -> u64 {
-        let Some(layout) = sequence.time else {
-            return self.rate_estimate(name).max(sequence.margin());
-        };
-        // A mark that was ahead in its backup kept rising, even if the clock has passed it since.
-        let has_mark = |backup: &&Backup| backup.table.get(name).as_ref() == Some(sequence);
-        let source = self.backups.iter().find(has_mark);
-        let age_ms = source.and_then(|it| it.age_ms(self.now_ms)).unwrap_or(0);
-        if sequence.follows_clock(self.now_ms - age_ms) {
-            return 0;
+        match self.kind(name, sequence) {
+            SequenceKind::Counter => self.counter_advance(name, sequence),
+            // The clock has passed every id that the old cluster granted.
+            SequenceKind::FollowsClock => {
+                tracing::debug!(
+                    sequence = %name,
+                    mark = sequence.high,
+                    now_ms = self.now_ms,
+                    "suggesting no advance for a sequence that follows the clock"
+                );
+                0
+            }
+            SequenceKind::AheadOfClock { layout, age_ms } => {
+                self.advance_ahead_of_clock(name, sequence, layout, age_ms)
+            }
         }
+    }
+
+    fn kind(&self, name: &SequenceName, sequence: &Sequence) -> SequenceKind {
+        let Some(layout) = sequence.time else {
+            return SequenceKind::Counter;
+        };
+        // Compare the mark with the time of its backup. A mark that was ahead then kept rising,
+        // even if the clock has passed it since.
+        let age_ms = self.mark_age_ms(name, sequence);
+        if sequence.follows_clock(self.now_ms - age_ms) {
+            return SequenceKind::FollowsClock;
+        }
+        SequenceKind::AheadOfClock { layout, age_ms }
+    }
+
+    /// Returns the age of the most recent backup that has the sequence in this state. Returns 0 if
+    /// the age is unknown, or if the mark comes from another source, such as a lower bound.
+    fn mark_age_ms(&self, name: &SequenceName, sequence: &Sequence) -> u64 {
+        let has_mark = |backup: &&Backup| backup.table.get(name).as_ref() == Some(sequence);
+        let Some(source) = self.backups.iter().find(has_mark) else {
+            return 0;
+        };
+        source.age_ms(self.now_ms).unwrap_or(0)
+    }
+
+    /// Returns the larger of 10% of the counter's remaining ids and the estimate from its rate.
+    fn counter_advance(&self, name: &SequenceName, sequence: &Sequence) -> u64 {
+        let share_of_remaining = sequence.margin();
+        let from_rate = self.rate_estimate(name);
+        let advance = share_of_remaining.max(from_rate);
+        tracing::debug!(
+            sequence = %name,
+            mark = sequence.high,
+            share_of_remaining,
+            from_rate,
+            advance,
+            "suggesting the larger of two estimates for a counter"
+        );
+        advance
+    }
+
+    /// Returns 1 hour of ids or, for a busy sequence, up to the ids of the backup's age.
+    fn advance_ahead_of_clock(
+        &self,
+        name: &SequenceName,
+        sequence: &Sequence,
+        layout: TimeLayout,
+        age_ms: u64,
+    ) -> u64 {
+        let one_hour = sequence.margin();
+        let from_rate = self.rate_estimate(name);
         // The measured growth includes jumps to the clock, which can span years.
-        let elapsed = age_ms.saturating_mul(1 << layout.shift());
-        self.rate_estimate(name).min(elapsed).max(sequence.margin())
+        let from_rate_max = age_ms.saturating_mul(1 << layout.shift());
+        let advance = one_hour.max(from_rate.min(from_rate_max));
+        tracing::debug!(
+            sequence = %name,
+            mark = sequence.high,
+            age_ms,
+            one_hour,
+            from_rate,
+            from_rate_max,
+            advance,
+            "suggesting at least 1 hour of ids for a sequence that was ahead of the clock"
+        );
+        advance
     }
 
     /// Returns one advance for all sequences. It covers every sequence's rate estimate and largest
@@ -45,27 +128,41 @@ impl AdvanceEstimator<'_> {
         let mut affordable = Skip::Percent.distance(&Settings::default(), None);
         for (name, sequence) in table.iter() {
             let settings = sequence.settings;
-            let lease =
+            let largest_lease =
                 u64::from(settings.max_lease().get()).saturating_mul(settings.increment().get());
-            let estimate = self
-                .rate_estimate(name)
-                .min(self.suggested(name, &sequence));
-            needed = estimate.max(lease).max(needed);
-            affordable = sequence.margin().min(affordable);
+            // The suggestion limits the rate estimate of a time-based sequence, whose growth
+            // includes jumps to the clock.
+            let suggested = self.suggested(name, &sequence);
+            let from_rate = self.rate_estimate(name).min(suggested);
+            needed = needed.max(largest_lease).max(from_rate);
+
+            // The margin of a large sequence would exhaust a small one.
+            affordable = affordable.min(sequence.margin());
         }
         needed.max(affordable)
     }
 
-    /// Returns the highest rate × age × `SAFETY_FACTOR` of any backup.
+    /// Returns the highest estimate from the rate of any backup, or 0 if none has a rate.
     fn rate_estimate(&self, name: &SequenceName) -> u64 {
-        let estimates = self.backups.iter().filter_map(|backup| {
-            let since = u128::from(*backup.growth.by_name.get(name)?)
-                .saturating_mul(backup.age_ms(self.now_ms)?.into())
-                .saturating_mul(Self::SAFETY_FACTOR)
-                .div_ceil(backup.growth.window_ms.max(1).into());
-            Some(u64::try_from(since).unwrap_or(u64::MAX))
-        });
-        estimates.max().unwrap_or(0)
+        self.backups
+            .iter()
+            .filter_map(|backup| self.rate_estimate_of(backup, name))
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// Returns `SAFETY_FACTOR` times the distance that the mark would have risen since this backup,
+    /// at the rate that the backup recorded. Returns `None` if the backup recorded no growth of the
+    /// sequence, or if its age is unknown.
+    fn rate_estimate_of(&self, backup: &Backup, name: &SequenceName) -> Option<u64> {
+        let growth = *backup.growth.by_name.get(name)?;
+        let age_ms = backup.age_ms(self.now_ms)?;
+        let window_ms = backup.growth.window_ms.max(1);
+        let estimate = u128::from(growth)
+            .saturating_mul(age_ms.into())
+            .saturating_mul(Self::SAFETY_FACTOR)
+            .div_ceil(window_ms.into());
+        Some(u64::try_from(estimate).unwrap_or(u64::MAX))
     }
 }
 

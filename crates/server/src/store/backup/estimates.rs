@@ -3,13 +3,15 @@
 //! An estimate is trusted only if it exceeds the *demand* of the sequence and all its siblings.
 //! Siblings have the same prefix, increment and `max_value`, like the days of a daily counter. A
 //! name that was created after the backup is assumed to have the demand of its siblings.
+//!
+//! "The suggested advance" in `docs/reference/recovery.md` has these rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_common::sequence::{SequenceName, Settings};
 use serde::Serialize;
 
-use super::raise::RaisePolicy;
+use super::raise::{Protection, RaisePolicy};
 use crate::table::{Sequence, Skip, Table};
 
 /// The highest demand that is assumed: 3 years at 1,000,000 ids per second. A mark beyond that
@@ -28,29 +30,59 @@ pub struct LowEstimates {
     pub prefixes: BTreeSet<String>,
 }
 
-/// What siblings have in common: the prefix, the increment and `max_value`.
-type SiblingKey<'a> = (&'a str, u64, u64);
+/// The name prefix and the settings that siblings have in common.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct SiblingKey<'a> {
+    prefix: &'a str,
+    increment: u64,
+    max_value: u64,
+}
+
+impl<'a> SiblingKey<'a> {
+    /// Returns `None` if the name has no prefix, and therefore no siblings.
+    fn of(name: &'a SequenceName, settings: &Settings) -> Option<Self> {
+        Some(Self {
+            prefix: prefix(name)?,
+            increment: settings.increment().get(),
+            max_value: settings.max_value(),
+        })
+    }
+}
 
 impl LowEstimates {
     /// Checks the estimates that `raise` applies to `backup` at the Unix time `now_ms`.
     pub fn new(backup: &Table, raise: &RaisePolicy, now_ms: u64) -> Self {
         let new_marks = new_marks(backup, raise);
-        let demands = sibling_demands(counters(backup, raise, now_ms), &new_marks);
+        let sibling_demands = sibling_demands(counters(backup, raise, now_ms), &new_marks);
         let mut low = Self::default();
-        for (name, Sequence { settings, high, .. }) in counters(backup, raise, now_ms) {
-            let key = sibling_key(name, &settings);
-            let shared = key.and_then(|key| demands.get(&key).copied());
-            let needed = shared.unwrap_or_else(|| demand(&settings, high));
-            let estimate = raise.estimated_advance(name, &settings, high);
-            if estimate.is_some_and(|estimate| estimate <= needed) {
+        for (name, counter) in counters(backup, raise, now_ms) {
+            let key = SiblingKey::of(name, &counter.settings);
+            // The demand of a group of siblings includes that of this counter.
+            let needed = match key.and_then(|key| sibling_demands.get(&key)) {
+                Some(highest) => *highest,
+                None => demand(&counter.settings, counter.high),
+            };
+            if is_estimate_low(raise, name, &counter, needed) {
                 low.sequences.push(name.clone());
             }
-            let Some((prefix, ..)) = key else {
+
+            // Without a prefix, no name that was created after the backup resembles this one.
+            let Some(SiblingKey { prefix, .. }) = key else {
                 continue;
             };
-            let is_estimated = raise.estimates_new_sequences()
-                || (raise.estimates_margins() && new_marks.contains_key(prefix));
-            if is_estimated && Skip::Percent.distance(&settings, None) <= needed {
+            if !estimates_new_siblings(raise, prefix, &new_marks) {
+                continue;
+            }
+            // A new sibling skips 10% of all its ids, counted from its start.
+            let estimate = Skip::Percent.distance(&counter.settings, None);
+            if estimate <= needed {
+                tracing::debug!(
+                    prefix,
+                    sibling = %name,
+                    estimate,
+                    needed,
+                    "the estimate may be too low for sequences created after the backup"
+                );
                 low.prefixes.insert(prefix.to_owned());
             }
         }
@@ -62,6 +94,45 @@ impl LowEstimates {
     }
 }
 
+/// Returns whether a counter in the backup relies on an estimate that does not exceed `needed`.
+fn is_estimate_low(
+    raise: &RaisePolicy,
+    name: &SequenceName,
+    counter: &Sequence,
+    needed: u64,
+) -> bool {
+    let protection = raise.protection(name, &counter.settings, counter.high);
+    let is_low = match protection {
+        Protection::Estimate(estimate) => estimate <= needed,
+        // The operator has stated how far the old cluster got.
+        Protection::GivenAdvance | Protection::Floor => false,
+        // The restore fails instead of warning.
+        Protection::Undecided => false,
+    };
+    tracing::debug!(
+        sequence = %name,
+        mark = counter.high,
+        ?protection,
+        needed,
+        is_low,
+        "checked whether a sequence relies on a low estimate"
+    );
+    is_low
+}
+
+/// Returns whether a name under `prefix` that is not in the backup relies on an estimate.
+fn estimates_new_siblings(
+    raise: &RaisePolicy,
+    prefix: &str,
+    new_marks: &BTreeMap<&str, u64>,
+) -> bool {
+    if raise.estimates_new_sequences() {
+        return true;
+    }
+    // Even with `--all-sequences-known`, a name that has only evidence gets a margin on top of it.
+    new_marks.contains_key(prefix) && raise.estimates_margins()
+}
+
 /// Iterates over the sequences that do not follow the clock, each with its mark raised to its
 /// evidence.
 fn counters<'a>(
@@ -71,6 +142,7 @@ fn counters<'a>(
 ) -> impl Iterator<Item = (&'a SequenceName, Sequence)> {
     let raised = backup.iter().map(move |(name, sequence)| {
         let evidence = raise.evidence.get(name).map(|found| found.value);
+        // `None` is below every value.
         let high = sequence.high.max(evidence);
         (name, Sequence { high, ..sequence })
     });
@@ -82,10 +154,14 @@ fn counters<'a>(
 fn new_marks<'a>(backup: &Table, raise: &'a RaisePolicy) -> BTreeMap<&'a str, u64> {
     let mut marks = BTreeMap::new();
     for (name, evidence) in &raise.evidence {
-        if let Some(prefix) = prefix(name).filter(|_| backup.is_unused(name)) {
-            let highest: &mut u64 = marks.entry(prefix).or_default();
-            *highest = evidence.value.max(*highest);
+        if !backup.is_unused(name) {
+            continue;
         }
+        let Some(prefix) = prefix(name) else {
+            continue;
+        };
+        let highest: &mut u64 = marks.entry(prefix).or_default();
+        *highest = evidence.value.max(*highest);
     }
     marks
 }
@@ -97,39 +173,40 @@ fn sibling_demands<'a>(
 ) -> BTreeMap<SiblingKey<'a>, u64> {
     let mut demands = BTreeMap::new();
     for (name, Sequence { settings, high, .. }) in counters {
-        if let Some(key @ (prefix, ..)) = sibling_key(name, &settings) {
-            let high = high.max(new_marks.get(prefix).copied());
-            let highest: &mut u64 = demands.entry(key).or_default();
-            *highest = demand(&settings, high).max(*highest);
-        }
+        let Some(key) = SiblingKey::of(name, &settings) else {
+            continue;
+        };
+        // A sibling that was created after the backup may have used more ids than this one.
+        let high = high.max(new_marks.get(key.prefix).copied());
+        let highest: &mut u64 = demands.entry(key).or_default();
+        *highest = demand(&settings, high).max(*highest);
     }
     demands
 }
 
-/// Returns the distance that the sequence has covered since its start, or that of two leases or
-/// windows if that is more.
+/// Returns the distance that an estimate must exceed for a sequence with this mark.
 fn demand(settings: &Settings, high: Option<u64>) -> u64 {
     let distance = |ids: u64| ids.saturating_mul(settings.increment().get());
-    let used = (high.unwrap_or(0)).saturating_sub(settings.start().saturating_sub(1));
-    let lease = settings.cache().max(settings.max_lease().get().into());
-    let demand = used.max(distance(lease.saturating_mul(2)));
-    demand.min(distance(DEMAND_IDS_MAX))
-}
 
-/// Returns `None` if the name has no prefix.
-fn sibling_key<'a>(name: &'a SequenceName, settings: &Settings) -> Option<SiblingKey<'a>> {
-    Some((
-        prefix(name)?,
-        settings.increment().get(),
-        settings.max_value(),
-    ))
+    // Even a sequence that has been idle can grant this much at any moment.
+    let two_leases = distance(u64::from(settings.max_lease().get()).saturating_mul(2));
+    let two_windows = distance(settings.cache().saturating_mul(2));
+    // The sequence may have used as many ids again since the backup.
+    let before_start = settings.start().saturating_sub(1);
+    let used = high.unwrap_or(0).saturating_sub(before_start);
+
+    let demand = two_leases.max(two_windows).max(used);
+    demand.min(distance(DEMAND_IDS_MAX))
 }
 
 /// Returns the text before the first digit or, in a name without digits, up to the last colon.
 fn prefix(name: &SequenceName) -> Option<&str> {
     let name = name.as_str();
-    let digit = name.find(|letter: char| letter.is_ascii_digit());
-    name.get(..digit.or_else(|| Some(name.rfind(':')? + 1))?)
+    if let Some(first_digit) = name.find(|letter: char| letter.is_ascii_digit()) {
+        return name.get(..first_digit);
+    }
+    let last_colon = name.rfind(':')?;
+    name.get(..=last_colon)
 }
 
 #[cfg(test)]
@@ -141,7 +218,8 @@ mod tests {
     /// Builds a backup from names with their `max_value` and mark, and the policy of
     /// `--advance-suggested` without rates. The largest lease is 10.
     fn suggested(sequences: &[(&str, u64, u64)]) -> (Table, RaisePolicy) {
-        let (mut table, mut estimates) = (Table::default(), BTreeMap::new());
+        let mut table = Table::default();
+        let mut estimates = BTreeMap::new();
         for &(name, max_value, high) in sequences {
             let settings = Settings::new(1, 1, max_value, RangeCount::constant(10)).unwrap();
             let sequence = Sequence {

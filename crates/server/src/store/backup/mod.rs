@@ -72,9 +72,11 @@ impl Backup {
     /// Returns the backup's age at the Unix time `now_ms`, or `None` if its timestamp is later or
     /// unknown.
     pub fn age_ms(&self, now_ms: u64) -> Option<u64> {
-        now_ms
-            .checked_sub(self.taken_ms)
-            .filter(|_| self.taken_ms != 0)
+        // A backup of a data directory has the timestamp 0 if its files have no time.
+        if self.taken_ms == 0 {
+            return None;
+        }
+        now_ms.checked_sub(self.taken_ms)
     }
 
     /// Writes the backup, encoding one piece at a time to limit memory use.

@@ -1,5 +1,9 @@
 //! Raises the high-water marks from a backup during a restore. Values granted after the backup are
 //! not in it, and must not be granted again (I1, uniqueness).
+//!
+//! "Choose the advance" in `docs/operate/backup.md` has the rules for the sequences in the backup,
+//! and "Pending restores" in `docs/reference/recovery.md` has those for all other names. The manual
+//! calls [`Evidence`] a lower bound.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,9 +43,40 @@ pub struct Evidence {
 impl Evidence {
     /// Returns the steps that raise a mark to the value, and then by the margin or to `floor`.
     fn steps(self, floor: Option<u64>) -> [RestoreStep; 2] {
-        [(Skip::NONE, Some(self.value)), (self.margin, floor)]
-            .map(|(skip, floor)| RestoreStep { skip, floor })
+        let to_value = RestoreStep {
+            skip: Skip::NONE,
+            floor: Some(self.value),
+        };
+        let beyond_value = RestoreStep {
+            skip: self.margin,
+            floor,
+        };
+        [to_value, beyond_value]
     }
+}
+
+/// The advance that the operator chose.
+#[derive(Debug, Clone, Copy)]
+enum AdvanceOption<'a> {
+    /// `--advance-by`, or `--no-advance` as the distance 0.
+    By(u64),
+    /// `--advance-suggested`, with the estimate of each sequence in the backup.
+    Suggested(&'a BTreeMap<SequenceName, u64>),
+    /// Only `--floor` or `--floors`.
+    FloorsOnly,
+}
+
+/// The measure that keeps a sequence in the backup from repeating ids.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Protection {
+    /// An advance that the operator gave.
+    GivenAdvance,
+    /// A floor that is not below any known mark.
+    Floor,
+    /// An estimated advance by this distance.
+    Estimate(u64),
+    /// No instruction covers the sequence, so the restore fails.
+    Undecided,
 }
 
 /// An error in the instructions for raising marks.
@@ -67,18 +102,7 @@ impl RaisePolicy {
     pub fn apply(&self, table: &Table) -> Result<Table, RaiseError> {
         let mut raised = table.clone();
         for (name, sequence) in table.iter() {
-            let floor = self.floors.get(name).copied();
-            let by = self.advance(name);
-            let evidence = self.evidence.get(name);
-            if floor.is_none() && by.is_none() && evidence.is_none() {
-                return Err(RaiseError::Undecided { name: name.clone() });
-            }
-            let skip = by.map_or(Skip::NONE, Skip::Distance);
-            let raise = |high, step: RestoreStep| step.raise(&sequence.settings, high);
-            let steps = evidence.into_iter().flat_map(|found| found.steps(floor));
-            let high = raise(sequence.high, RestoreStep { skip, floor })
-                .max(steps.fold(sequence.high, raise))
-                .max(sequence.position(self.now_ms));
+            let high = self.raised_mark(name, &sequence)?;
             assert!(
                 sequence.high <= high,
                 "I1: the high-water mark of {name} would decrease"
@@ -89,27 +113,101 @@ impl RaisePolicy {
         Ok(raised)
     }
 
-    /// Returns the advance from the mark of a sequence in the backup.
-    fn advance(&self, name: &SequenceName) -> Option<u64> {
-        let estimate = || self.estimates.as_ref()?.get(name).copied();
-        self.by.or_else(estimate)
+    /// Returns the mark at which a sequence in the backup continues.
+    fn raised_mark(
+        &self,
+        name: &SequenceName,
+        sequence: &Sequence,
+    ) -> Result<Option<u64>, RaiseError> {
+        let advance = self.advance(name);
+        let floor = self.floors.get(name).copied();
+        let evidence = self.evidence.get(name);
+
+        // Without an instruction, the sequence would repeat the ids granted after the backup.
+        if advance.is_none() && floor.is_none() && evidence.is_none() {
+            return Err(RaiseError::Undecided { name: name.clone() });
+        }
+
+        // An advance raises the mark by a distance, and a floor raises it to a value.
+        let skip = advance.map_or(Skip::NONE, Skip::Distance);
+        let by_advance_or_floor =
+            RestoreStep { skip, floor }.raise(&sequence.settings, sequence.high);
+
+        // Evidence is only a lower bound, so its margin is added to it.
+        let mut by_evidence = sequence.high;
+        if let Some(evidence) = evidence {
+            for step in evidence.steps(floor) {
+                by_evidence = step.raise(&sequence.settings, by_evidence);
+            }
+        }
+
+        // A time-based mark rises to the current time.
+        let by_clock = sequence.position(self.now_ms);
+
+        // The highest result takes effect. `None`, which is no mark, is below every value.
+        let raised = by_advance_or_floor.max(by_evidence).max(by_clock);
+        tracing::debug!(
+            sequence = %name,
+            mark = sequence.high,
+            advance,
+            floor,
+            ?evidence,
+            time_based = sequence.time.is_some(),
+            raised,
+            "chose the mark of a restored sequence"
+        );
+        Ok(raised)
     }
 
-    /// Returns the estimate that a sequence in the backup relies on. It relies on none if the
-    /// operator gave the advance, or a floor that covers `high`, the highest known mark.
-    pub(super) fn estimated_advance(
+    fn advance_option(&self) -> AdvanceOption<'_> {
+        if let Some(distance) = self.by {
+            return AdvanceOption::By(distance);
+        }
+        if let Some(estimates) = &self.estimates {
+            return AdvanceOption::Suggested(estimates);
+        }
+        AdvanceOption::FloorsOnly
+    }
+
+    /// Returns the advance from the mark of a sequence in the backup.
+    fn advance(&self, name: &SequenceName) -> Option<u64> {
+        match self.advance_option() {
+            AdvanceOption::By(distance) => Some(distance),
+            AdvanceOption::Suggested(estimates) => estimates.get(name).copied(),
+            AdvanceOption::FloorsOnly => None,
+        }
+    }
+
+    /// Returns the protection of a sequence in the backup whose highest known mark is `high`.
+    pub(super) fn protection(
         &self,
         name: &SequenceName,
         settings: &Settings,
         high: Option<u64>,
-    ) -> Option<u64> {
-        match (self.evidence.get(name), self.floors.get(name)) {
-            _ if self.by.is_some() => None,
-            (_, Some(floor)) if high <= Some(*floor) => None,
-            (Some(found), _) => Some(found.margin.distance(settings, Some(found.value))),
-            (None, Some(_)) => self.advance(name).or(Some(0)),
-            (None, None) => self.advance(name),
+    ) -> Protection {
+        if self.by.is_some() {
+            return Protection::GivenAdvance;
         }
+        // A floor below a known mark cannot cover every id that was leased.
+        let floor = self.floors.get(name).copied();
+        if let Some(floor) = floor
+            && high.is_none_or(|high| high <= floor)
+        {
+            return Protection::Floor;
+        }
+        // The old cluster may have granted more than the evidence shows.
+        if let Some(evidence) = self.evidence.get(name) {
+            let margin = evidence.margin.distance(settings, Some(evidence.value));
+            return Protection::Estimate(margin);
+        }
+        if let Some(suggested) = self.advance(name) {
+            return Protection::Estimate(suggested);
+        }
+        // Only a floor below the mark is left. The restore accepts it, and skips nothing.
+        if floor.is_some() {
+            return Protection::Estimate(0);
+        }
+        Protection::Undecided
     }
 
     /// Returns whether the margins of evidence are estimates.
@@ -119,8 +217,7 @@ impl RaisePolicy {
 
     /// Returns whether a name that has no floor and is not in the backup gets an estimated advance.
     pub(super) fn estimates_new_sequences(&self) -> bool {
-        let step = self.step_for_unknown_name(None);
-        step.is_some_and(|step| step.skip == Skip::Percent)
+        self.skip_for_new_name(None) == Skip::Percent
     }
 
     /// Returns the names that have a floor or evidence, each with the higher of the two.
@@ -137,39 +234,79 @@ impl RaisePolicy {
     fn add_steps(&self, table: &Table, raised: &mut Table) {
         let earlier = table.restore_steps();
         let earlier_names: BTreeSet<_> = earlier.names().collect();
+
+        // A name has steps of its own if this restore or an earlier one gave it a floor or
+        // evidence. A purged name stays purged, even with a floor.
         let mut names = earlier_names.clone();
         let given = self.floors.keys().chain(self.evidence.keys());
         names.extend(given.filter(|name| table.is_unused(name)));
+
         for name in names {
+            // A name's own steps replace the pending ones, so they must start with a copy of those.
             if !earlier_names.contains(name) {
                 for step in earlier.pending() {
                     raised.push_restore_step(Some(name), *step);
                 }
             }
-            let floor = self.floors.get(name).copied();
-            if let Some(evidence) = self.evidence.get(name) {
-                for step in evidence.steps(floor) {
-                    raised.push_restore_step(Some(name), step);
-                }
-            } else if let Some(step) = self.step_for_unknown_name(floor) {
+            let steps = self.steps_for_new_name(name);
+            tracing::debug!(
+                sequence = %name,
+                ?steps,
+                "chose the advance of a name that is not in the backup"
+            );
+            for step in steps {
                 raised.push_restore_step(Some(name), step);
             }
         }
-        if let Some(step) = self.step_for_unknown_name(None) {
+
+        let pending = self.step_for_new_name(None);
+        tracing::debug!(
+            advance_by = self.by,
+            advance_suggested = self.estimates.is_some(),
+            all_sequences_known = self.all_sequences_known,
+            earlier_restores = earlier.pending().len(),
+            step = ?pending,
+            "chose the advance of new sequences without a floor"
+        );
+        if let Some(step) = pending {
             raised.push_restore_step(None, step);
         }
     }
 
-    /// Returns the step for a name that is not in the backup, unless it would change nothing.
-    fn step_for_unknown_name(&self, floor: Option<u64>) -> Option<RestoreStep> {
-        let skip = match (self.by, floor) {
-            (_, None) if self.all_sequences_known => Skip::NONE,
-            (Some(by), _) => Skip::Distance(by),
-            (None, Some(_)) if self.estimates.is_none() => Skip::NONE,
+    /// Returns the steps of this restore for a name that is not in the backup.
+    fn steps_for_new_name(&self, name: &SequenceName) -> Vec<RestoreStep> {
+        let floor = self.floors.get(name).copied();
+        match self.evidence.get(name) {
+            Some(evidence) => evidence.steps(floor).into(),
+            None => self.step_for_new_name(floor).into_iter().collect(),
+        }
+    }
+
+    /// Returns the step for a name that has this floor and no evidence, and is not in the backup.
+    fn step_for_new_name(&self, floor: Option<u64>) -> Option<RestoreStep> {
+        let skip = self.skip_for_new_name(floor);
+        // A step that changes nothing would still leave the restore pending, and raise the feature
+        // level.
+        if skip == Skip::NONE && floor.is_none() {
+            return None;
+        }
+        Some(RestoreStep { skip, floor })
+    }
+
+    /// Returns how far a sequence with this floor skips when it is created.
+    fn skip_for_new_name(&self, floor: Option<u64>) -> Skip {
+        // The operator has declared that the old cluster never used a name without a floor.
+        if self.all_sequences_known && floor.is_none() {
+            return Skip::NONE;
+        }
+        match self.advance_option() {
+            AdvanceOption::By(distance) => Skip::Distance(distance),
+            AdvanceOption::Suggested(_) => Skip::Percent,
+            // The floor covers every id that was leased.
+            AdvanceOption::FloorsOnly if floor.is_some() => Skip::NONE,
             // Floors alone give no bound for a name without one, so that name gets the estimate.
-            (None, _) => Skip::Percent,
-        };
-        (skip != Skip::NONE || floor.is_some()).then_some(RestoreStep { skip, floor })
+            AdvanceOption::FloorsOnly => Skip::Percent,
+        }
     }
 }
 

@@ -11,7 +11,8 @@
 //! | Advance | `to` | [`Table::prepare_redo`] |
 //! | A higher `max_value` | The mark | [`Sequence::skip_widened_range`] |
 //!
-//! This state exists only from feature level 3 on.
+//! "Pending restores" in `docs/reference/recovery.md` has these rules. This state exists only from
+//! feature level 3 on.
 //!
 //! A floor for a name that is not in the backup is stored as a step, because the sequence's
 //! settings are unknown. For an advance, the node that receives the request raises the target
@@ -58,8 +59,8 @@ impl Skip {
         match self {
             Self::Distance(distance) => distance,
             Self::Percent => {
-                let ids =
-                    (settings.remaining_above(high) * u128::from(Self::PERCENT)).div_ceil(100);
+                let remaining = settings.remaining_above(high);
+                let ids = (remaining * u128::from(Self::PERCENT)).div_ceil(100);
                 let ids = u64::try_from(ids).unwrap_or(u64::MAX);
                 ids.saturating_mul(settings.increment().get())
             }
@@ -83,30 +84,41 @@ impl RestoreStep {
     /// the backup.
     pub(crate) fn raise(self, settings: &Settings, high: Option<u64>) -> Option<u64> {
         let distance = self.skip.distance(settings, high);
+        // If the advance and the floor both apply, the higher result takes effect. `None`, which is
+        // no mark or no floor, is below every value.
+        if distance == 0 {
+            return high.max(self.floor);
+        }
         // A mark can be far below `start`, and grants begin at `start`.
-        let from = high.unwrap_or(0).max(settings.start().saturating_sub(1));
-        let advanced = (0 < distance).then(|| from.saturating_add(distance));
-        high.max(advanced).max(self.floor)
+        let before_start = settings.start().saturating_sub(1);
+        let from = high.unwrap_or(0).max(before_start);
+        let advanced = from.saturating_add(distance);
+        Some(advanced).max(self.floor)
     }
 }
 
 /// Returns the mark that a sequence would have if it had been at `position` before these restores.
 ///
-/// A time-based position that the clock has reached needs no estimate, and a percentage would put it
-/// years ahead. Without the time `now`, the position counts as ahead.
+/// Without the time `now`, a time-based position counts as ahead of the clock.
 fn raise<'a>(
     steps: impl IntoIterator<Item = &'a RestoreStep>,
     sequence: &Sequence,
     position: Option<u64>,
     now: Option<u64>,
 ) -> Option<u64> {
-    let follows_clock = |high| Sequence { high, ..*sequence }.follows_clock(now.unwrap_or(0));
-    steps
-        .into_iter()
-        .fold(position, |high, step| match step.skip {
-            Skip::Percent if follows_clock(high) => high.max(step.floor),
-            _ => step.raise(&sequence.settings, high),
-        })
+    let unix_ms = now.unwrap_or(0);
+    let mut high = position;
+    for step in steps {
+        let moved = Sequence { high, ..*sequence };
+        let skip = match step.skip {
+            // A position that the clock has reached needs no estimate, and a percentage would put
+            // it years ahead.
+            Skip::Percent if moved.follows_clock(unix_ms) => Skip::NONE,
+            Skip::Percent | Skip::Distance(_) => step.skip,
+        };
+        high = RestoreStep { skip, ..*step }.raise(&sequence.settings, high);
+    }
+    high
 }
 
 /// The reason why a command must not be proposed while a restore is pending.
@@ -223,18 +235,31 @@ impl Table {
     /// Returns the value that later grants must exceed once this sequence is advanced or imported
     /// to `position`. That is `position` itself unless a restore is pending.
     pub(crate) fn floor_after(&self, name: &SequenceName, position: u64, now: Option<u64>) -> u64 {
+        let Some(found) = self.get(name) else {
+            return position;
+        };
         let steps = self.restore_steps.for_name(name);
-        let found = self.get(name);
-        let raised = found.and_then(|found| raise(steps, &found, Some(position), now));
-        raised.unwrap_or(position)
+        raise(steps, &found, Some(position), now).unwrap_or(position)
     }
 
     /// Returns whether this part of an import must be proposed as an advance, because an import
     /// could skip a percentage of a time-based sequence.
     pub(crate) fn imports_by_advance(&self, part: &ImportPart) -> bool {
-        let found = self.get(&part.sequence);
-        (self.restore_steps.pending.iter()).any(|step| step.skip == Skip::Percent)
-            && found.is_some_and(|it| it.is_time_based() && part.matches_settings(&it.settings))
+        // An import applies a fixed distance correctly to any sequence.
+        let pending = self.restore_steps.pending();
+        if !pending.iter().any(|step| step.skip == Skip::Percent) {
+            return false;
+        }
+        // An import creates a missing sequence as a counter.
+        let Some(found) = self.get(&part.sequence) else {
+            return false;
+        };
+        if !found.is_time_based() {
+            return false;
+        }
+        // An advance does not compare the settings, so a part that differs stays an import, which
+        // rejects it.
+        part.matches_settings(&found.settings)
     }
 
     /// Returns the command to propose in place of `command` while a restore is pending.
@@ -247,50 +272,105 @@ impl Table {
         mut command: Command,
         unix_ms: u64,
     ) -> Result<Command, RedoError> {
-        let steps = self.restore_steps.pending();
-        let (outcome, now) = (self.dry_run(&command, unix_ms), Some(unix_ms));
-        match (&mut command, outcome) {
+        match self.dry_run(&command, unix_ms) {
             // If it were proposed, a concurrent change could let it succeed without a margin.
-            (_, Outcome::Refused(refusal)) => return Err(RedoError::Refused(refusal)),
-            (
-                Command::Advance { sequence, to } | Command::AdvanceKeyed { sequence, to, .. },
-                Outcome::Advanced { .. },
-            ) => {
-                if let Some(mut found) = self.get(sequence) {
-                    let (skip, floor) = (Skip::NONE, found.redo(steps, Some(*to), unix_ms));
-                    let step = RestoreStep { skip, floor };
-                    let advanced = found.advance_after_restore(&[step], *to, now);
-                    advanced.map_err(RedoError::Refused)?;
-                    // The floor exceeds `max_value` only if the mark already does.
-                    *to = floor.unwrap_or(*to).min(found.settings.max_value());
+            Outcome::Refused(refusal) => return Err(RedoError::Refused(refusal)),
+            Outcome::Advanced { .. } => {
+                if let Command::Advance { sequence, to }
+                | Command::AdvanceKeyed { sequence, to, .. } = &mut command
+                {
+                    *to = self.redone_target(sequence, *to, unix_ms)?;
                 }
             }
-            (Command::Create { sequence: name, .. }, Outcome::Created { sequence, .. }) => {
-                if let Some(mut found) = self.get(name) {
-                    let max_value = found.settings.max_value();
-                    let usable = max_value.max(found.high.unwrap_or(0));
-                    (found.settings, found.time) = (sequence.settings, sequence.time);
-                    found.skip_widened_range(steps, max_value, now);
-                    if sequence.high < found.high {
-                        return Err(RedoError::Widens { max_value: usable });
-                    }
-                }
+            Outcome::Created {
+                sequence: result, ..
             }
-            (
-                Command::CreateTimeBased { sequence: name, .. }
-                | Command::MakeTimeBased { sequence: name, .. }
-                | Command::Alter { sequence: name, .. }
-                | Command::Widen { sequence: name, .. },
-                Outcome::Created { sequence, .. } | Outcome::Altered { sequence },
-            ) if sequence.time.is_some() => {
-                let needed = sequence.redo(self.restore_steps.for_name(name), None, unix_ms);
-                if needed.max(self.get(name).and_then(|found| found.high)) < sequence.high {
-                    return Err(RedoError::SkipsYears);
+            | Outcome::Altered { sequence: result } => match &command {
+                Command::Create { sequence, .. } => {
+                    self.check_recreation(sequence, &result, unix_ms)?;
                 }
-            }
+                Command::CreateTimeBased { sequence, .. }
+                | Command::MakeTimeBased { sequence, .. }
+                | Command::Alter { sequence, .. }
+                | Command::Widen { sequence, .. } => {
+                    self.check_time_based_skip(sequence, &result, unix_ms)?;
+                }
+                _ => {}
+            },
             _ => {}
         }
         Ok(command)
+    }
+
+    /// Returns the target that an advance to `to` needs in order to pass the ids that the old
+    /// cluster may have granted from there. Fails if that would leave the sequence no id.
+    fn redone_target(&self, name: &SequenceName, to: u64, unix_ms: u64) -> Result<u64, RedoError> {
+        let Some(mut found) = self.get(name) else {
+            return Ok(to);
+        };
+        let floor = found.redo(self.restore_steps.pending(), Some(to), unix_ms);
+
+        // Try the advance on this copy, because a mark that exhausts the sequence is final.
+        let step = RestoreStep {
+            skip: Skip::NONE,
+            floor,
+        };
+        found
+            .advance_after_restore(&[step], to, Some(unix_ms))
+            .map_err(RedoError::Refused)?;
+
+        // The floor exceeds `max_value` only if the mark already does.
+        Ok(floor.unwrap_or(to).min(found.settings.max_value()))
+    }
+
+    /// Fails if `created` replaces a retired sequence, has a higher `max_value`, and skips less
+    /// than raising `max_value` would.
+    fn check_recreation(
+        &self,
+        name: &SequenceName,
+        created: &Sequence,
+        unix_ms: u64,
+    ) -> Result<(), RedoError> {
+        // A new name skips a part of its whole range.
+        let Some(previous) = self.get(name) else {
+            return Ok(());
+        };
+        let previous_max = previous.settings.max_value();
+        let mut widened = Sequence {
+            settings: created.settings,
+            time: created.time,
+            ..previous
+        };
+        widened.skip_widened_range(self.restore_steps.pending(), previous_max, Some(unix_ms));
+
+        // `None`, which is no mark, is below every value.
+        if widened.high <= created.high {
+            return Ok(());
+        }
+        // A restore can raise the mark above `max_value`, and no lower `max_value` is valid then.
+        let max_value = previous_max.max(previous.high.unwrap_or(0));
+        Err(RedoError::Widens { max_value })
+    }
+
+    /// Fails if `changed` is time-based, and the command would raise its mark further than the
+    /// restores require. Only a percentage does that.
+    fn check_time_based_skip(
+        &self,
+        name: &SequenceName,
+        changed: &Sequence,
+        unix_ms: u64,
+    ) -> Result<(), RedoError> {
+        // A percentage is the right estimate for a counter.
+        if changed.time.is_none() {
+            return Ok(());
+        }
+        let current = self.get(name).and_then(|found| found.high);
+        let required = changed.redo(self.restore_steps.for_name(name), None, unix_ms);
+        // `None`, which is no mark, is below every value.
+        if current.max(required) < changed.high {
+            return Err(RedoError::SkipsYears);
+        }
+        Ok(())
     }
 }
 
@@ -311,15 +391,19 @@ impl Sequence {
         position: Option<u64>,
         unix_ms: u64,
     ) -> Option<u64> {
-        steps.iter().fold(position, |high, step| {
+        let mut high = position;
+        for step in steps {
             let moved = Self { high, ..*self };
             let skip = match step.skip {
+                // The clock has passed every id that the old cluster granted.
                 Skip::Percent if moved.follows_clock(unix_ms) => Skip::NONE,
+                // A counter skips 10% of its ids, and a sequence ahead of the clock skips 1 hour.
                 Skip::Percent => Skip::Distance(moved.margin()),
-                distance => distance,
+                Skip::Distance(_) => step.skip,
             };
-            RestoreStep { skip, ..*step }.raise(&self.settings, high)
-        })
+            high = RestoreStep { skip, ..*step }.raise(&self.settings, high);
+        }
+        high
     }
 
     /// Advances to `position`, and then past the ids that the old cluster may have granted from
@@ -350,15 +434,23 @@ impl Sequence {
         from: Option<u64>,
         now: Option<u64>,
     ) -> Result<(), Refusal> {
-        let raised = raise(steps, self, from, now);
-        let Some(high) = raised.filter(|_| self.high.max(from) < raised) else {
+        // The restores give the sequence no mark.
+        let Some(high) = raise(steps, self, from, now) else {
             return Ok(());
         };
-        if self.settings.next_above(raised).is_none() {
+        // The restores add nothing to the position.
+        if from.is_some_and(|from| high <= from) {
+            return Ok(());
+        }
+        // The mark has already passed the result, as it has when a command is repeated.
+        if self.high.is_some_and(|current| high <= current) {
+            return Ok(());
+        }
+        if self.settings.next_above(Some(high)).is_none() {
             let max_value = self.settings.max_value();
             return Err(Refusal::RestoreExhausts { high, max_value });
         }
-        self.high = raised;
+        self.high = Some(high);
         Ok(())
     }
 
