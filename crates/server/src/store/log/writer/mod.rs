@@ -9,6 +9,7 @@
 //! A checkpoint runs when the next group would overflow the journal or the limit of one database
 //! fsync. It commits all journaled groups to the database together, fsyncs it, and then writes a
 //! superblock slot. A purge, a truncation, a new snapshot and shutdown also force a checkpoint.
+//! Records are removed from the database in batches that each fit one fsync.
 //!
 //! Invariants:
 //!
@@ -17,12 +18,11 @@
 //! - After the first error, nothing is written or retried. All pending and future commands fail,
 //!   openraft stops, and the process exits.
 
-mod purge;
 #[cfg(test)]
 mod simulated;
-mod waiter;
 
 use std::io;
+use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -30,11 +30,12 @@ use openraft::storage::IOFlushed;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
-use self::waiter::Waiter;
-use super::cache::SharedLog;
+use super::cache::{SharedLog, next_index};
 use super::superblock::{HardState, Superblock};
 use crate::formats::{LogIdFormat, VoteFormat};
-use crate::store::db::{META_BYTES_MAX, MetaKey, WriteBatch};
+#[cfg(test)]
+use crate::injected_bugs::Bug;
+use crate::store::db::{End, META_BYTES_MAX, MetaKey, WriteBatch};
 use crate::store::failure::{FailureSender, WriterFailure};
 use crate::store::snapshot::file::SnapshotName;
 use crate::types::{LogId, TypeConfig, Vote};
@@ -83,6 +84,42 @@ pub(crate) enum WriterCommand {
 pub(crate) struct EncodedRecord {
     pub(super) log_id: LogId,
     pub(super) bytes: Bytes,
+}
+
+/// The callback or channel to notify when a command is durable.
+enum Waiter {
+    Append(IOFlushed<TypeConfig>, OwnedSemaphorePermit),
+    Done(Done),
+}
+
+impl WriterCommand {
+    /// Returns the command's waiter, if it has one.
+    fn into_waiter(self) -> Option<Waiter> {
+        match self {
+            Self::Append {
+                flushed, permit, ..
+            } => Some(Waiter::Append(flushed, permit)),
+            Self::SaveVote { done, .. }
+            | Self::Truncate { done, .. }
+            | Self::SetSnapshot { done, .. } => Some(Waiter::Done(done)),
+            Self::SaveCommitted { .. } | Self::Purge { .. } => None,
+        }
+    }
+}
+
+impl Waiter {
+    fn notify(self, result: io::Result<()>) {
+        match self {
+            Self::Append(flushed, permit) => {
+                drop(permit);
+                flushed.io_completed(result);
+            }
+            // The caller may have stopped waiting.
+            Self::Done(done) => {
+                done.send(result).ok();
+            }
+        }
+    }
 }
 
 /// The changes collected for the next journal write, and their waiters.
@@ -206,6 +243,10 @@ impl Writer {
             self.add(command)?;
         }
         self.flush_pending()?;
+        debug_assert!(
+            self.pending.waiters.is_empty(),
+            "a written group left a waiter without a result"
+        );
         self.remove_purged_batch()
     }
 
@@ -226,6 +267,10 @@ impl Writer {
     }
 
     fn add(&mut self, command: WriterCommand) -> io::Result<()> {
+        debug_assert!(
+            self.current_waiter.is_none(),
+            "the previous command's waiter would be lost"
+        );
         match command {
             WriterCommand::Append {
                 records,
@@ -277,7 +322,9 @@ impl Writer {
 
     fn save_vote(&mut self, vote: Vote) -> io::Result<()> {
         let format = VoteFormat::from(vote);
-        if Some(format) < self.hard_state.vote.map(Into::into) {
+        if let Some(stored) = self.hard_state.vote
+            && format < VoteFormat::from(stored)
+        {
             return Err(io::Error::other(format!(
                 "I7: the vote would regress to {vote}"
             )));
@@ -306,6 +353,24 @@ impl Writer {
         if !self.superblock.has_room(&changes) || !self.journaled.changes.has_room_for(&changes) {
             self.checkpoint_journal()?;
         }
+        debug_assert!(
+            self.superblock.has_room(&changes),
+            "the group would overflow the journal"
+        );
+        debug_assert!(
+            self.journaled.changes.has_room_for(&changes),
+            "the next checkpoint would exceed the limit of one database fsync"
+        );
+        // `None` is below every vote and every log id.
+        debug_assert!(
+            self.journaled.hard_state.vote.map(VoteFormat::from)
+                <= self.hard_state.vote.map(VoteFormat::from),
+            "I7: the stored vote would regress"
+        );
+        debug_assert!(
+            self.journaled.hard_state.purged <= self.hard_state.purged,
+            "I7: the stored purge marker would regress"
+        );
         self.superblock.write_group(&self.hard_state, &changes)?;
         self.journaled.changes.extend(changes);
         self.journaled.hard_state = self.hard_state;
@@ -350,9 +415,122 @@ impl Writer {
         self.checkpoint()
     }
 
+    /// Returns whether the database has every change that the writer has accepted.
+    fn is_checkpointed(&self) -> bool {
+        self.pending.changes.is_empty() && self.journaled.changes.is_empty()
+    }
+
     fn notify_waiters(&mut self) {
+        debug_assert!(
+            self.pending.changes.is_empty(),
+            "I3: a command would be acknowledged before it is durable"
+        );
         for waiting in self.pending.waiters.drain(..) {
             waiting.notify(Ok(()));
         }
     }
+
+    /// Durably advances the purge marker. The records below it are removed afterwards, in batches.
+    fn purge(&mut self, upto: LogId) -> io::Result<()> {
+        if self.hard_state.purged.is_some_and(|purged| upto <= purged) {
+            return Ok(());
+        }
+        self.make_room(META_BYTES_MAX)?;
+        self.pending
+            .changes
+            .put_meta(MetaKey::Purged, &LogIdFormat::from(upto));
+        self.hard_state.purged = Some(upto);
+        self.remove_upto = Some(upto.index());
+        let is_beyond = next_index(self.hard_state.last) <= upto.index();
+        if is_beyond {
+            self.hard_state.last = Some(upto);
+        }
+        self.checkpoint()?;
+        if is_beyond {
+            // Remove the old records now. Otherwise the next append would leave a hole after them.
+            self.remove_all_purged()?;
+        }
+        Ok(())
+    }
+
+    /// Truncates the log. Lowers the hard state first, then removes records from the end backward,
+    /// so that a crash at any point leaves no hole.
+    fn truncate(&mut self, after: Option<LogId>) -> io::Result<()> {
+        debug_assert!(
+            self.is_checkpointed(),
+            "the journal would restore truncated records"
+        );
+        // The log cannot end below its purge marker. `None`, an empty log, is below every log id.
+        let last = after.max(self.hard_state.purged);
+        if self.hard_state.last <= last {
+            return Ok(());
+        }
+        self.hard_state.last = last;
+        #[cfg(test)]
+        if Bug::TruncateNotSynced.is_injected() {
+            while self.remove(next_index(last).., End::Back)? == RemovalResult::Some {}
+            return Ok(());
+        }
+        self.write_both_slots()?;
+        while self.remove(next_index(last).., End::Back)? == RemovalResult::Some {}
+        Ok(())
+    }
+
+    fn set_snapshot(&mut self, name: SnapshotName) -> io::Result<()> {
+        self.hard_state.snapshot = Some(name);
+        self.write_both_slots()
+    }
+
+    /// Writes the hard state to both slots, before the caller removes data that the older slot
+    /// references. If the newer slot is corrupted later, the other must not require data that was
+    /// removed deliberately.
+    fn write_both_slots(&mut self) -> io::Result<()> {
+        debug_assert!(
+            self.is_checkpointed(),
+            "I3: a new slot would discard changes that the database lacks"
+        );
+        self.journaled.hard_state = self.hard_state;
+        self.superblock.write(&self.hard_state)?;
+        self.superblock.write(&self.hard_state)
+    }
+
+    fn remove_purged_batch(&mut self) -> io::Result<()> {
+        let Some(upto) = self.remove_upto else {
+            return Ok(());
+        };
+        debug_assert_eq!(
+            self.journaled
+                .hard_state
+                .purged
+                .map(|purged| purged.index()),
+            Some(upto),
+            "I7: records would be removed before their purge marker is durable"
+        );
+        if self.remove(..=upto, End::Front)? == RemovalResult::Nothing {
+            self.remove_upto = None;
+        }
+        Ok(())
+    }
+
+    fn remove_all_purged(&mut self) -> io::Result<()> {
+        while self.remove_upto.is_some() {
+            self.remove_purged_batch()?;
+        }
+        Ok(())
+    }
+
+    fn remove(&self, range: impl RangeBounds<u64>, end: End) -> io::Result<RemovalResult> {
+        let changes = self.shared.database.removals(range, end)?;
+        if changes.is_empty() {
+            return Ok(RemovalResult::Nothing);
+        }
+        self.shared.database.commit(changes)?;
+        Ok(RemovalResult::Some)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum RemovalResult {
+    Nothing,
+    Some,
 }
