@@ -4,6 +4,8 @@
 //! the high-water mark and raises the mark to the last of them. The mark never decreases, which
 //! gives uniqueness (I1) and ordering (I2). A method that fails leaves the sequence unchanged (I5).
 //!
+//! Marks are compared as `Option`s, so a sequence without a mark is below every value.
+//!
 //! An advance raises the mark even if it stays below `start`. The name may be retired and created
 //! again with a lower `start`, and the skipped values must not be granted then either.
 
@@ -168,11 +170,20 @@ impl Sequence {
         })
     }
 
+    /// Raises the mark to the end of a range from [`Self::next_range`].
     fn consume(&mut self, index: u64, range: Range) {
         assert!(
             self.high < Some(range.first()),
             "I1: {range} is not above the mark {:?}",
             self.high
+        );
+        debug_assert!(
+            self.settings.start() <= range.first(),
+            "{range} begins below the sequence's start"
+        );
+        debug_assert!(
+            range.last() <= self.settings.max_value(),
+            "{range} exceeds the sequence's maximum"
         );
         let last = range.last();
         #[cfg(test)]

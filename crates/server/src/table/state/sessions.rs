@@ -103,15 +103,24 @@ impl Sessions {
         };
         add_to_sum(id, &session, sum);
         self.by_id.insert(id, session);
-        let of_node = self
-            .by_id
-            .iter()
-            .filter(|(_, of)| of.origin.node == origin.node);
-        let of_node: Vec<SessionId> = of_node.map(|(id, _)| *id).collect();
+        let of_node = self.ids_of_node(origin.node);
         for oldest in of_node.iter().rev().skip(SESSIONS_PER_NODE_MAX) {
             self.drop_session(*oldest, sum);
         }
+        debug_assert!(
+            self.ids_of_node(origin.node).len() <= SESSIONS_PER_NODE_MAX,
+            "I9: a node has too many sessions"
+        );
         Some(id)
+    }
+
+    /// Returns the ids of a node's sessions, oldest first.
+    fn ids_of_node(&self, node: u64) -> Vec<SessionId> {
+        self.by_id
+            .iter()
+            .filter(|(_, session)| session.origin.node == node)
+            .map(|(id, _)| *id)
+            .collect()
     }
 
     /// Discards the results that the batch acknowledges, and decides what to do with the batch.
@@ -133,19 +142,31 @@ impl Sessions {
         }
     }
 
-    /// Stores the result of a newly applied batch.
+    /// Stores the result of a batch for which [`Self::classify`] has returned
+    /// [`BatchAction::Apply`].
     pub(super) fn store_result(&mut self, batch: &Batch, result: BatchResult, sum: &mut PartsSum) {
-        if let Some(session) = self.by_id.get_mut(&batch.session) {
-            let hash = batch.hash;
-            sum.add(Part::BatchResult(
-                batch.session,
-                batch.number,
-                &hash,
-                &result,
-            ));
-            let answer = StoredResult { hash, result };
-            session.results.insert(batch.number, answer);
-        }
+        // A command of the batch may have opened a session, and so closed this one.
+        let Some(session) = self.by_id.get_mut(&batch.session) else {
+            return;
+        };
+        debug_assert!(
+            session.ack < batch.number,
+            "an acknowledged batch was applied"
+        );
+        debug_assert!(
+            session.results.len() < RESULTS_MAX,
+            "I9: a batch was applied although its session is full"
+        );
+        let hash = batch.hash;
+        sum.add(Part::BatchResult(
+            batch.session,
+            batch.number,
+            &hash,
+            &result,
+        ));
+        let stored = StoredResult { hash, result };
+        let replaced = session.results.insert(batch.number, stored);
+        debug_assert!(replaced.is_none(), "a batch was applied twice");
     }
 
     /// Removes the sessions of all nodes for which `keep` returns false.
@@ -181,6 +202,12 @@ impl Session {
                 sum.remove(Part::BatchResult(id, number, &hash, &result));
             }
         }
+        debug_assert!(
+            self.results
+                .get_min()
+                .is_none_or(|(number, _)| ack < *number),
+            "I9: an acknowledged result is still stored"
+        );
     }
 }
 

@@ -5,14 +5,12 @@
 //! It also replays the stored reply for a known idempotency key, closes the windows of changed
 //! sequences, and keeps the state hash current.
 
-mod create;
-
 #[cfg(test)]
 use std::collections::BTreeMap;
 #[cfg(test)]
 use std::hash::{BuildHasher, RandomState};
 
-use highwater_common::sequence::{RangeCount, SequenceName, Settings};
+use highwater_common::sequence::{RangeCount, SequenceName, Settings, TimeLayout, TokenName};
 
 use super::Table;
 use super::purge::PURGED_PER_ENTRY_MAX;
@@ -22,9 +20,9 @@ use super::staged_grants::StagedGrants;
 #[cfg(test)]
 use crate::table::EntryOutcome;
 use crate::table::{
-    Batch, BatchOutcome, BatchResult, Command, EntryId, FeatureLevel, GrantPart, ImportOutcome,
-    KeyedReply, NodeInfo, Origin, Outcome, Refusal, RequestKey, SessionId, TokenChange, Window,
-    WindowParts, WindowRange,
+    Batch, BatchOutcome, BatchResult, Changes, Command, EntryId, FeatureLevel, GrantPart,
+    ImportOutcome, ImportPart, KeyedReply, NameShare, NodeInfo, Origin, Outcome, Refusal,
+    RequestKey, SessionId, TimeRefusal, TokenChange, TokenId, Window, WindowParts, WindowRange,
 };
 
 /// The state of applying one entry.
@@ -221,7 +219,8 @@ impl<'table> EntryApplier<'table> {
     }
 
     fn grant(&mut self, name: &SequenceName, count: RangeCount) -> Result<Outcome, Refusal> {
-        let (index, now) = (self.entry.index, self.now);
+        let index = self.entry.index;
+        let now = self.now;
         let granted = self.change(name, |found| found.active()?.grant(index, now, count));
         granted.map(Outcome::Granted)
     }
@@ -344,6 +343,185 @@ impl<'table> EntryApplier<'table> {
         outcome
     }
 
+    fn create(
+        &mut self,
+        name: &SequenceName,
+        settings: &Settings,
+        time: Option<TimeLayout>,
+    ) -> Result<Outcome, Refusal> {
+        let now = self.now;
+        let new = Sequence::new(*settings).with_layout(time, now);
+        let new = new.and_then(|new| self.table.after_restores(name, new, now));
+        let created = self.change(name, |found| {
+            let fresh = found.retired;
+            if fresh {
+                // After the backup, the old cluster may have created the name again with a higher
+                // `start`.
+                let restored_high = new.clone()?.high;
+                let mut revived = found.clone();
+                revived.revive(*settings)?;
+                *found = revived.with_layout(time, now)?;
+                found.high = found.high.max(restored_high);
+            } else if (found.settings, found.time) != (*settings, time) {
+                return Err(Refusal::SequenceExists);
+            }
+            Ok((fresh, found.clone()))
+        });
+        let (fresh, sequence) = match created {
+            Err(Refusal::UnknownSequence) => {
+                self.table.check_capacity(0)?;
+                let sequence = new?;
+                self.put(name, sequence.clone());
+                (true, sequence)
+            }
+            created => created?,
+        };
+        Ok(Outcome::Created { fresh, sequence })
+    }
+
+    fn create_with_token(
+        &mut self,
+        token: TokenId,
+        name: &SequenceName,
+        settings: &Settings,
+    ) -> Result<Outcome, Refusal> {
+        self.table.tokens.check(token)?;
+        if let Some(mut found) = self.table.get(name) {
+            found.active()?;
+            return Err(Refusal::SequenceExists);
+        }
+        let mut charge = None;
+        if let Some(token) = self.table.non_admin_token(token) {
+            charge = Some((token.clone(), self.table.charged_share(token, 1)?));
+        }
+        let created = self.create(name, settings, None)?;
+        if let Some((token, share)) = charge {
+            self.table.set_name_share(&token, Some(share));
+        }
+        Ok(created)
+    }
+
+    fn alter(
+        &mut self,
+        name: &SequenceName,
+        alter: impl FnOnce(&mut Sequence) -> Result<(), Refusal>,
+    ) -> Result<Outcome, Refusal> {
+        let steps = self.table.restore_steps.pending().to_vec();
+        let now = self.now;
+        self.change(name, |found| {
+            let max_value = found.settings.max_value();
+            let mut sequence = found.active()?.clone();
+            alter(&mut sequence)?;
+            if sequence.settings.max_value() < max_value {
+                sequence.check_lifetime(now)?;
+            }
+            sequence.skip_widened_range(&steps, max_value, now);
+            *found = sequence.clone();
+            Ok(Outcome::Altered { sequence })
+        })
+    }
+
+    fn make_time_based(
+        &mut self,
+        name: &SequenceName,
+        changes: &Changes,
+        layout: TimeLayout,
+        alter: fn(&mut Sequence, &Changes) -> Result<(), Refusal>,
+    ) -> Result<Outcome, Refusal> {
+        let now = self.now;
+        self.alter(name, |found| {
+            if let Some(layout) = found.time.filter(|current| *current != layout) {
+                return Err(TimeRefusal::LayoutFixed { layout }.into());
+            }
+            let fitting = layout.fit(found.settings.max_lease(), found.settings.increment());
+            let changes = Changes {
+                max_lease: changes.max_lease.or(Some(fitting)),
+                ..changes.clone()
+            };
+            alter(found, &changes)?;
+            *found = found.clone().with_layout(Some(layout), now)?;
+            Ok(())
+        })
+    }
+
+    fn import(&mut self, part: &ImportPart) -> Result<ImportOutcome, Refusal> {
+        let steps = self.table.restore_steps.for_name(&part.sequence).to_vec();
+        let now = self.now;
+        let raise = |found: &mut Sequence| found.advance_after_restore(&steps, part.at_least, now);
+        let advanced = self.change(&part.sequence, |found| {
+            let found = found.active()?;
+            if !part.matches_settings(&found.settings) {
+                return Err(Refusal::SequenceExists);
+            }
+            Ok((raise(found)?, found.settings.id_form()))
+        });
+        let fresh = advanced == Err(Refusal::UnknownSequence);
+        let (Advance { previous, high }, id_form) = if fresh {
+            self.table.check_capacity(0)?;
+            let mut sequence = Sequence::new(part.settings);
+            let advance = raise(&mut sequence)?;
+            self.put(&part.sequence, sequence);
+            (advance, part.settings.id_form())
+        } else {
+            advanced?
+        };
+        self.table.set_window(&part.sequence, None);
+        Ok(ImportOutcome::Done {
+            fresh,
+            previous,
+            high,
+            id_form,
+        })
+    }
+
+    /// Grants leases that carry a token, and charges the names they create to that token.
+    fn grant_all_with_token(
+        &mut self,
+        token: TokenId,
+        key: Option<RequestKey>,
+        parts: &WindowParts,
+        create: Option<&Settings>,
+    ) -> Result<Outcome, Refusal> {
+        self.table.tokens.check(token)?;
+        // Below this level, older versions apply the same command without counting, and all
+        // replicas must agree (determinism, I8).
+        let is_counted = create.is_some() && FeatureLevel::NEW_NAMES <= self.table.header.level;
+        let names = if is_counted {
+            self.table.missing_names(parts)
+        } else {
+            0
+        };
+        let mut charge = None;
+        if 0 < names
+            && let Some(token) = self.table.non_admin_token(token)
+        {
+            charge = Some((token.clone(), self.table.charged_share(token, names)?));
+        }
+        let outcome = self.grant_from_windows(key, parts, create);
+        // A rejected request creates no name, so it is not charged.
+        if matches!(outcome, Outcome::GrantedAll { .. })
+            && let Some((token, share)) = charge
+        {
+            self.table.set_name_share(&token, Some(share));
+        }
+        Ok(outcome)
+    }
+
+    fn limit_names(&mut self, token: &TokenName, limit: u64) -> Result<Outcome, Refusal> {
+        self.table.tokens.get(token).ok_or(Refusal::UnknownToken)?;
+        let share = NameShare {
+            limit,
+            ..self.table.name_share(token)
+        };
+        self.table.set_name_share(token, Some(share));
+        Ok(Outcome::NamesLimited(share))
+    }
+
+    fn finish_restore(&mut self) -> Outcome {
+        let changed = self.table.clear_restore_steps(None);
+        Outcome::RestoreFinished { changed }
+    }
+
     fn open_session(&mut self, origin: Origin) -> Outcome {
         let Table { sessions, sum, .. } = &mut *self.table;
         let id = SessionId::opened_at(self.entry.index);
@@ -400,6 +578,11 @@ impl<'table> EntryApplier<'table> {
     }
 
     fn record_change(&mut self, name: &SequenceName, before: Option<Sequence>, now: Sequence) {
+        // Every change of a sequence passes here. `None`, which is no mark, is below every value.
+        debug_assert!(
+            before.as_ref().and_then(|before| before.high) <= now.high,
+            "I1: a command lowered the mark of {name}"
+        );
         match &mut self.pending {
             Some(pending) if pending.name == *name => pending.now = now,
             _ => {
