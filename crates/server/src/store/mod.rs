@@ -178,6 +178,9 @@ impl Store {
             .max(recovered.state.meta.last_log_id);
         let vote = recovered.persisted.vote;
         let has_pending_token = recovered.has_pending_token();
+        if has_pending_token {
+            tracing::debug!("an entry that is not known to be committed may change the tokens");
+        }
         let shared = recovered.shared;
         let database = Arc::downgrade(&shared.database);
         let (failure_sender, failed) = failure::channel();
@@ -222,7 +225,8 @@ impl Store {
         &self,
         dir: &DataDir,
     ) -> Result<DirectoryWatch, StoreError> {
-        let (path, snapshot) = (dir.path().to_path_buf(), self.snapshot.clone());
+        let path = dir.path().to_path_buf();
+        let snapshot = self.snapshot.clone();
         let watch = crate::host::blocking(move || DirectoryWatch::new(&path, snapshot)).await;
         watch.flatten().map_err(StoreError::io("read", dir.path()))
     }

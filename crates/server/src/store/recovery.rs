@@ -104,6 +104,11 @@ pub(super) fn recover(
         purged: cache.purged,
         snapshot: slot.hard_state.snapshot,
     };
+    tracing::debug!(
+        acknowledged = %or_none(slot.hard_state.last),
+        last = %or_none(persisted.last),
+        "the store passed the startup check; keeping the whole log"
+    );
     // Recovery keeps an unacknowledged log tail, so the hard state must cover it from now on. The
     // journal has been replayed into the database, so this slot may supersede it.
     superblock
@@ -138,11 +143,14 @@ pub(super) fn owner(identity: &Identity, directory: &Path) -> Result<Owner, Stor
 /// changes the identity file.
 pub(super) fn check_no_orphan(dir: &DataDir) -> Result<(), StoreError> {
     let paths = Paths::of(dir.path());
-    if dir.identity().formation.is_some()
-        || detect_store(&paths, dir.store_state())? == StorePresence::Absent
-    {
+    // A member's store is checked when it is opened.
+    if dir.identity().formation.is_some() {
         return Ok(());
     }
+    if detect_store(&paths, dir.store_state())? == StorePresence::Absent {
+        return Ok(());
+    }
+    tracing::debug!("a directory that is in no cluster has a store; checking its owner");
     let found = superblock::read(&paths.superblock)?.owner;
     let expected = unformed_owner(dir.identity(), found);
     superblock::check_owner(&paths.superblock, found, expected)
@@ -165,12 +173,19 @@ fn create_if_new(dir: &DataDir, paths: &Paths, owner: Owner) -> Result<(), Store
     #[cfg(test)]
     let created = created && (!Bug::WipedNodeVotes.is_injected() || paths.superblock.exists());
     if created {
+        tracing::debug!("the identity file records a store, so it must exist");
         return Ok(());
     }
-    if detect_store(paths, StoreState::NeverCreated)? == StorePresence::Absent {
-        remove_unfinished_creation(&paths.database)?;
-        Database::create(&paths.database)?;
-        Superblock::create(&paths.superblock, owner, &HardState::default())?;
+    match detect_store(paths, StoreState::NeverCreated)? {
+        StorePresence::Absent => {
+            tracing::debug!("this directory never had a store; creating one");
+            remove_unfinished_creation(&paths.database)?;
+            Database::create(&paths.database)?;
+            Superblock::create(&paths.superblock, owner, &HardState::default())?;
+        }
+        StorePresence::Present => {
+            tracing::debug!("found a store that the identity file does not record; keeping it");
+        }
     }
     dir.mark_store_created()
 }
@@ -212,6 +227,11 @@ pub(super) fn detect_store(paths: &Paths, state: StoreState) -> Result<StorePres
         Err(StoreError::DatabaseTimeout { .. }) => return found.map(|_| StorePresence::Present),
         Err(_) => false,
     };
+    tracing::debug!(
+        opened = found.is_ok(),
+        has_data,
+        "found a database without a superblock"
+    );
     if has_data {
         return Err(StoreError::DatabaseOrphaned { path: path.clone() });
     }
@@ -223,6 +243,7 @@ fn remove_unfinished_creation(path: &Path) -> Result<(), StoreError> {
     if !path.exists() {
         return Ok(());
     }
+    tracing::debug!(path = %path.display(), "removing a database whose creation was interrupted");
     fs::remove_dir_all(path).map_err(StoreError::io("remove", path))?;
     match path.parent() {
         Some(parent) => {
@@ -256,9 +277,22 @@ pub(super) fn check(
     let mut slot = superblock::read(&paths.superblock)?;
     superblock::check_owner(&paths.superblock, slot.owner, owner)?;
     let persisted = io_hook.state_to_verify(slot.hard_state);
+    tracing::debug!(
+        vote = persisted.vote.map(tracing::field::display),
+        last = %or_none(persisted.last),
+        purged = %or_none(persisted.purged),
+        snapshot = %or_none(persisted.snapshot.and_then(|name| name.last())),
+        journal_groups = slot.groups.len(),
+        "the superblock requires this vote, log and snapshot"
+    );
     let (snapshot, state) = match persisted.snapshot {
         Some(name) => {
             let (file, state) = SnapshotFile::recover(&paths.snapshots, name, level_max)?;
+            tracing::debug!(
+                last = %or_none(state.meta.last_log_id),
+                sequences = state.table.len(),
+                "loaded the snapshot"
+            );
             (Some(file), state)
         }
         None => (None, State::default()),
@@ -269,6 +303,13 @@ pub(super) fn check(
         observe(database);
         check_log(database, persisted)
     })?;
+    tracing::debug!(
+        vote = cache.vote.map(tracing::field::display),
+        last = %or_none(cache.last),
+        purged = %or_none(cache.purged),
+        committed = %or_none(cache.committed),
+        "replayed the journal and read the log"
+    );
     check_log_bounds(persisted, &cache, state.meta.last_log_id)?;
     Ok(VerifiedStore {
         slot,
@@ -285,6 +326,7 @@ fn check_log(database: &Database, slot: HardState) -> Result<LogCache, StoreErro
     let purged = database
         .meta::<LogIdFormat>(MetaKey::Purged)?
         .map(LogId::from);
+    // A purge reaches the database before the slot. `None` is below every log id.
     if purged < slot.purged
         && let Some(persisted) = slot.purged
     {
@@ -314,12 +356,21 @@ fn check_log(database: &Database, slot: HardState) -> Result<LogCache, StoreErro
     Ok(cache)
 }
 
+/// Returns the greater of the database's vote and the superblock's. `None` is below every vote.
 fn greater_vote(stored: Option<VoteFormat>, persisted: Option<Vote>) -> Option<Vote> {
-    stored.max(persisted.map(Into::into)).map(Into::into)
+    if stored < persisted.map(VoteFormat::from) {
+        tracing::debug!(
+            database = stored.map(Vote::from).map(tracing::field::display),
+            superblock = persisted.map(tracing::field::display),
+            "the database lacks the latest vote; using the superblock's"
+        );
+        return persisted;
+    }
+    stored.map(Vote::from)
 }
 
 /// Verifies that the snapshot covers the purged log, and that the log or the snapshot reaches the
-/// last acknowledged entry.
+/// last acknowledged entry. `None` is below every log id.
 fn check_log_bounds(
     slot: HardState,
     cache: &LogCache,

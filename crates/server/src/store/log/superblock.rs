@@ -264,6 +264,19 @@ pub(crate) fn read(path: &Path) -> Result<SuperblockContents, StoreError> {
         hard_state,
         changes,
     } = journal::read(journal, newest.counter).map_err(|_gap| corrupt())?;
+    // If the groups follow a newer slot that is now corrupt, skip ahead so that the next write
+    // replaces that slot and not the only intact one.
+    let counter = match slot {
+        Some(lost_slot) if newest.counter < lost_slot => {
+            tracing::debug!(
+                intact_slot = newest.counter,
+                lost_slot,
+                "the newest superblock slot is corrupt; using the journal that follows it"
+            );
+            lost_slot.saturating_add(1)
+        }
+        _ => newest.counter,
+    };
     Ok(SuperblockContents {
         owner: Owner {
             cluster: newest.cluster,
@@ -272,12 +285,7 @@ pub(crate) fn read(path: &Path) -> Result<SuperblockContents, StoreError> {
         },
         hard_state: hard_state.unwrap_or_else(|| newest.hard_state.into()),
         groups: changes,
-        // If the groups follow a newer slot that is now corrupt, skip ahead so that the next write
-        // replaces that slot and not the only intact one.
-        counter: match slot {
-            Some(lost_slot) if newest.counter < lost_slot => lost_slot.saturating_add(1),
-            _ => newest.counter,
-        },
+        counter,
     })
 }
 
