@@ -305,7 +305,8 @@ mod tests {
 
     #[test]
     fn purge_command_matches_golden_bytes() {
-        let (from, before) = ("a".parse().unwrap(), "b".parse().unwrap());
+        let from = "a".parse().unwrap();
+        let before = "b".parse().unwrap();
         let names = crate::table::NameRange { from, before };
 
         let golden = "14000000 0100000000000000 61 0100000000000000 62";

@@ -341,7 +341,8 @@ impl StoreError {
     /// Rewrites paths under the temporary `copy` of the database to point at the `original`.
     pub(super) fn with_original_path(mut self, copy: &Path, original: &Path) -> Self {
         if let Self::DatabaseCorrupt { reason, .. } = &mut self {
-            let (copy, original) = (copy.to_string_lossy(), original.to_string_lossy());
+            let copy = copy.to_string_lossy();
+            let original = original.to_string_lossy();
             *reason = reason.replace(&*copy, &original);
         }
         if let Self::Io { path, .. }

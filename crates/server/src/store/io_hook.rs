@@ -111,6 +111,6 @@ impl IoHook {
 
 impl std::fmt::Debug for IoHook {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Probe")
+        f.write_str("IoHook")
     }
 }

@@ -40,14 +40,18 @@ pub struct BackupError {
 impl BackupError {
     /// Returns the error for an input that cannot be read.
     pub fn unreadable(path: &Path, source: io::Error) -> Self {
-        let (path, fault) = (path.to_path_buf(), Fault::Read(source));
-        Self { path, fault }
+        Self {
+            path: path.to_path_buf(),
+            fault: Fault::Read(source),
+        }
     }
 
     /// Returns the error for an input without backups.
     pub fn empty(path: &Path) -> Self {
-        let (path, fault) = (path.to_path_buf(), Fault::Empty);
-        Self { path, fault }
+        Self {
+            path: path.to_path_buf(),
+            fault: Fault::Empty,
+        }
     }
 }
 
@@ -99,7 +103,8 @@ impl Backup {
         bytes_max: u64,
     ) -> Result<Vec<Self>, BackupError> {
         let mut input = BufReader::new(input);
-        let (mut backups, mut bytes) = (Vec::new(), Vec::new());
+        let mut backups = Vec::new();
+        let mut bytes = Vec::new();
         loop {
             let path = match backups.len() {
                 0 => source.to_path_buf(),
@@ -177,7 +182,8 @@ fn read_part(input: impl BufRead, bytes: &mut Vec<u8>, bytes_max: u64) -> Result
     let mut start = input.by_ref().take((MAGIC.len() + CHECKSUM_BYTES) as u64);
     start.read_to_end(bytes).map_err(Fault::Read)?;
     let [.., delimiter] = SIGNATURE;
-    let (mut hasher, mut hashed) = (blake3::Hasher::new(), 0);
+    let mut hasher = blake3::Hasher::new();
+    let mut hashed = 0;
     while Backup::has_signature(bytes)
         && 0 < input.read_until(delimiter, bytes).map_err(Fault::Read)?
     {
@@ -207,7 +213,8 @@ fn verify(file: &mut (impl Read + Seek), length: u64) -> Result<u64, Fault> {
     }
     let mut magic = [0; MAGIC.len()];
     file.read_exact(&mut magic).map_err(Fault::Read)?;
-    let ([kind @ .., known], [found_kind @ .., version]) = (*MAGIC, magic);
+    let [kind @ .., known] = *MAGIC;
+    let [found_kind @ .., version] = magic;
     if found_kind != kind {
         return Err(Fault::NotBackup);
     }

@@ -251,7 +251,8 @@ impl Database {
     /// After an error the caller must neither retry nor write anything else: the kernel may have
     /// dropped the pages that it failed to write.
     pub(super) fn commit(&self, changes: WriteBatch) -> io::Result<()> {
-        let (operations, cost) = (changes.operations, changes.cost);
+        let operations = changes.operations;
+        let cost = changes.cost;
         debug_assert!(WriteBatch::default().has_room_for(&changes));
         let _io = self.io_hook.start_io();
         self.backend.apply(changes).map_err(to_io_error)?;

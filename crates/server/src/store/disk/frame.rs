@@ -63,9 +63,10 @@ pub(crate) fn is_newer_version(magic: &[u8], frame: &[u8]) -> bool {
     let Some((found, _)) = frame.split_at_checked(magic.len()) else {
         return false;
     };
-    let (Some((known, kind)), Some((version, found_kind))) =
-        (magic.split_last(), found.split_last())
-    else {
+    let Some((known, kind)) = magic.split_last() else {
+        return false;
+    };
+    let Some((version, found_kind)) = found.split_last() else {
         return false;
     };
     kind == found_kind && known < version && open(found, frame).is_ok()

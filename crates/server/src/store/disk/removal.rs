@@ -47,7 +47,8 @@ impl DataDir {
     /// if the directory is in use or not writable.
     pub(crate) fn set_aside_if_removed(path: &Path) -> Result<(), StoreError> {
         let _lock = directory::create_and_lock(path)?;
-        let (pending, copy) = (path.join(PENDING_NAME), path.join(COPY_NAME));
+        let pending = path.join(PENDING_NAME);
+        let copy = path.join(COPY_NAME);
         if pending.is_dir() {
             move_aside(path, &pending, &copy).map_err(StoreError::io("write", &pending))?;
             tracing::info!(path = %copy.display(), "moved the data of the removed node aside");

@@ -46,7 +46,8 @@ pub(crate) fn check_not_set_aside(path: &Path) -> Result<(), StoreError> {
 }
 
 fn set_aside(path: &Path) -> io::Result<Option<PathBuf>> {
-    let (copies, pending) = (path.join(COPIES_NAME), path.join(PENDING_NAME));
+    let copies = path.join(COPIES_NAME);
+    let pending = path.join(PENDING_NAME);
     if !DataDir::is_vacant(path) {
         let identity = path.join(identity::FILE_NAME);
         ignore_missing(durable_file::publish(&identity, &path.join(IDENTITY_NAME)))?;

@@ -128,7 +128,8 @@ fn copy_tree(from: &Path, to: &Path) -> Result<(), InspectError> {
     fs::create_dir(to).map_err(copy_error(from))?;
     for entry in entries {
         let entry = entry.map_err(StoreError::io("read", from))?;
-        let (path, copy) = (entry.path(), to.join(entry.file_name()));
+        let path = entry.path();
+        let copy = to.join(entry.file_name());
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             copy_tree(&path, &copy)?;
         } else if path.is_file() {

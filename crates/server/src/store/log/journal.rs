@@ -140,7 +140,8 @@ pub(super) fn read(journal: &[u8], newest: u64) -> Result<Groups, Gap> {
     let halves = [first, second];
     let mut groups = Groups::default();
     let mut slots = newest..=newest.saturating_add(1);
-    let (mut number, mut offset) = (0, 0);
+    let mut number = 0;
+    let mut offset = 0;
     while let Some((group, bytes)) = group_at(halves, offset, &slots, |found| found == number) {
         slots = group.slot..=group.slot;
         groups.slot = Some(group.slot);

@@ -113,8 +113,10 @@ impl LogSize {
     /// `log_id` take at most `bytes`. Returns `None` if they already do.
     pub(crate) fn purge_point(&self, log_id: Option<LogId>, bytes: u64) -> Option<u64> {
         let shared = self.shared.upgrade()?;
-        let (cache, end) = (shared.cache(), next_index(log_id));
-        let (all, above) = (cache.span_from(0), cache.span_from(end));
+        let cache = shared.cache();
+        let end = next_index(log_id);
+        let all = cache.span_from(0);
+        let above = cache.span_from(end);
         let first = end.saturating_sub(all.entries.saturating_sub(above.entries));
         (first..end).rfind(|index| above.bytes + bytes < cache.span_from(*index).bytes)
     }

@@ -205,9 +205,10 @@ pub(crate) fn read(file: impl Read) -> Result<(State, Digest), SnapshotError> {
             keys += 1;
         }
     }
-    let all = (table.sessions().len(), table.keys().len());
-    let declared = (header.rest.sessions, header.rest.keys);
-    if (count(all.0), count(all.1)) != declared {
+    if count(table.sessions().len()) != header.rest.sessions {
+        return Err(SnapshotError::Length);
+    }
+    if count(table.keys().len()) != header.rest.keys {
         return Err(SnapshotError::Length);
     }
     read_tokens(&mut file, header.tokens, &mut table)?;

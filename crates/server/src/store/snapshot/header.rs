@@ -160,7 +160,8 @@ impl HeaderFormat {
 
 /// Reads the feature level of a snapshot in any format version, including newer ones.
 pub(super) fn read_level(file: &mut impl Read) -> Result<FeatureLevel, SnapshotError> {
-    let ([kind @ .., first], [found_kind @ .., found]) = (*MAGIC_WITHOUT_TOKENS, read_magic(file)?);
+    let [kind @ .., first] = *MAGIC_WITHOUT_TOKENS;
+    let [found_kind @ .., found] = read_magic(file)?;
     if found_kind != kind {
         return Err(SnapshotError::Format);
     }

@@ -111,7 +111,9 @@ impl IncomingSnapshot {
                 self.length
             )));
         }
-        let (inbox, temporary, file) = (self.inbox, self.temporary, self.file);
+        let inbox = self.inbox;
+        let temporary = self.temporary;
+        let file = self.file;
         host::blocking(move || {
             file.sync_all()?;
             let unreadable =

@@ -112,7 +112,9 @@ impl SkippedValues {
     /// Returns the mark's growth since the start value, excluding skipped values. Returns `None` if
     /// the sequence has no mark, or is time-based: its mark then follows the clock instead of usage.
     fn net_growth(&self, name: &SequenceName, sequence: &Sequence) -> Option<u64> {
-        sequence.high.filter(|_| sequence.time.is_none())?;
+        if sequence.high.is_none() || sequence.time.is_some() {
+            return None;
+        }
         let skipped = self.0.get(name).copied().unwrap_or(0);
         Some(rise(sequence, None).saturating_sub(skipped))
     }
@@ -158,11 +160,9 @@ impl RateTracker {
         loop {
             // Read the skipped values before the table. An advance between the two reads is missed
             // in this sample, but is not counted as usage later.
-            let (at, skipped, table) = (
-                Instant::now(),
-                self.tables.skipped_values(),
-                self.tables.table(),
-            );
+            let at = Instant::now();
+            let skipped = self.tables.skipped_values();
+            let table = self.tables.table();
             let last = self.samples.lock().ignore_poison().last.clone();
             // Sample in the background, because a large table is slow to scan. If no thread is
             // available, the next sample covers both intervals.
@@ -220,8 +220,10 @@ impl Samples {
 
     /// Returns the oldest sample, unless a snapshot has replaced the table since.
     fn oldest(&self, installs: u64) -> Option<Sample> {
-        let oldest = self.before.as_ref().or(self.last.as_ref());
-        oldest.filter(|_| self.installs == installs).cloned()
+        if self.installs != installs {
+            return None;
+        }
+        self.before.as_ref().or(self.last.as_ref()).cloned()
     }
 }
 
@@ -292,7 +294,8 @@ fn sample(at: Instant, table: &Table, skipped: &SkippedValues, last: Option<Samp
             });
         };
         let granted = net_growth.saturating_sub(then.net_growth) / sequence.settings.increment();
-        let (now, mean) = (float(granted) / elapsed.as_secs_f64(), f64::from(then.mean));
+        let now = float(granted) / elapsed.as_secs_f64();
+        let mean = f64::from(then.mean);
         if MEAN_TIME_MIN <= age
             && SPIKE_VALUES_MIN <= granted
             && mean * SPIKE_FACTOR < now
@@ -359,7 +362,8 @@ mod tests {
 
     #[test]
     fn rate_above_ten_times_daily_mean_is_a_spike() {
-        let (mut last, mut high) = (None, 0);
+        let mut last = None;
+        let mut high = 0;
         let start = Instant::now();
         let mut samples = 0;
         let mut rise = |by| {
@@ -414,7 +418,8 @@ mod tests {
             }
             all
         };
-        let (start, skipped) = (Instant::now(), SkippedValues::default());
+        let start = Instant::now();
+        let skipped = SkippedValues::default();
         let quiet = sample(start, &all(1), &skipped, None);
         let quiet = sample(start + MEAN_TIME, &all(2), &skipped, Some(quiet));
 

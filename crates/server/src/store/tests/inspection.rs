@@ -270,7 +270,8 @@ async fn directory_without_store_would_start() {
     assert_eq!(inspect(empty.path()).unwrap().identity, None);
     assert_eq!(tree(empty.path()).len(), 1);
 
-    let (unformed, formed) = (tempfile::tempdir().unwrap(), new_directory());
+    let unformed = tempfile::tempdir().unwrap();
+    let formed = new_directory();
     drop(DataDir::open(unformed.path()).unwrap());
     let (formed, dir) = formed;
     drop(dir);
@@ -329,7 +330,8 @@ async fn orphaned_database_is_rejected_before_and_after_formation() {
 #[tokio::test]
 async fn rejects_non_data_directory_and_directory_in_use() {
     let guard = tempfile::tempdir().unwrap();
-    let (file, missing) = (guard.path().join("file"), guard.path().join("missing"));
+    let file = guard.path().join("file");
+    let missing = guard.path().join("missing");
     fs::write(&file, "").unwrap();
     for (path, what) in [
         (file.as_path(), "it is a file"),
@@ -363,7 +365,8 @@ fn fails_if_node_starts_during_inspection() {
     let (guard, dir) = new_directory();
     drop(dir);
     let file = guard.path().join("identity");
-    let (identity, original) = (fs::read(&file).unwrap(), guard.path().join("whole"));
+    let identity = fs::read(&file).unwrap();
+    let original = guard.path().join("whole");
     fs::rename(&file, &original).unwrap();
     // Replace the identity file with a FIFO. Opening it blocks until the other end is opened, which
     // synchronizes the two threads.

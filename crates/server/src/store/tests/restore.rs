@@ -113,7 +113,8 @@ async fn interrupted_restore_is_rejected_by_startup_and_restore() {
     for made in 1..=parts.len() {
         let left = tempfile::tempdir().unwrap();
         for part in &parts[..made] {
-            let (from, to) = (guard.path().join(part), left.path().join(part));
+            let from = guard.path().join(part);
+            let to = left.path().join(part);
             if from.is_dir() {
                 copy_into(&from, &to);
             } else {

@@ -123,7 +123,8 @@ async fn concurrent_build_and_install_keep_newest_state() {
     let (_source_guard, mut source) = new_store();
     let (guard, mut store) = new_store();
     for round in 0..40_u64 {
-        let (from, to) = (round * 10, round * 10 + 10);
+        let from = round * 10;
+        let to = round * 10 + 10;
         let next = |from, to| (from..to).map(|index| grant(1, index)).collect::<Vec<_>>();
         apply(&mut source, next(from, to)).await;
         apply(&mut store, next(from, to - 5)).await;
@@ -182,7 +183,8 @@ async fn transfer_postpones_builds_until_log_limit() {
         builder.is_some()
     };
 
-    let (first, second) = (sent.transfer(), sent.transfer());
+    let first = sent.transfer();
+    let second = sent.transfer();
     assert!(!builds(&mut store, false).await);
     assert!(
         builds(&mut store, true).await,

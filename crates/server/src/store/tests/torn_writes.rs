@@ -18,7 +18,8 @@ const BEFORE: u64 = 10;
 /// Returns the byte range in which two copies of the database differ.
 fn changed_range(before: &Path, after: &Path) -> Range<usize> {
     let read = |path: &Path| fs::read(path.join("sled/db")).unwrap();
-    let (before, after) = (read(before), read(after));
+    let before = read(before);
+    let after = read(after);
     let changed = |at: &usize| before.get(*at) != after.get(*at);
     let first = (0..after.len()).find(changed).unwrap();
     let last = (0..after.len()).rfind(changed).unwrap();

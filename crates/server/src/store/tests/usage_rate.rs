@@ -21,7 +21,8 @@ async fn advance(store: &mut Store, index: u64, to: u64) {
 }
 
 async fn lease(store: &mut Store, index: u64, text: &str, count: u64) {
-    let (sequence, count) = (name(text), count.try_into().unwrap());
+    let sequence = name(text);
+    let count = count.try_into().unwrap();
     let command = Command::Grant { sequence, count };
     apply(store, [entry_of(1, index, vec![command])]).await;
 }
@@ -172,7 +173,8 @@ async fn ordered_rates_handle_skipped_and_new_names() {
     lease(&mut store, 6, "b", 20).await;
     lease(&mut store, 7, "c", 50).await;
 
-    let (table, rates) = (store.tables.table(), tracker.rates().unwrap());
+    let table = store.tables.table();
+    let rates = tracker.rates().unwrap();
     let mut rate = rates.in_order();
     let found = table.iter().skip(1).map(|(name, one)| rate(name, &one));
 

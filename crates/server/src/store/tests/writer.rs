@@ -167,7 +167,13 @@ async fn truncation_writes_slots_before_removing_records() {
     );
     let syncs = syncs(&steps[4..]);
     assert_eq!(syncs.len(), steps.len() - 4);
-    assert_eq!(syncs.iter().map(|sync| sync.0).sum::<usize>(), 900);
+    assert_eq!(
+        syncs
+            .iter()
+            .map(|(operations, _)| operations)
+            .sum::<usize>(),
+        900
+    );
     for (operations, bytes) in syncs {
         assert!(operations <= CHANGES_OPERATIONS_MAX && bytes <= CHANGES_BYTES_MAX);
     }
@@ -201,7 +207,10 @@ async fn purge_does_not_wait_for_disk() {
         [1, 1],
         "the append and the purge marker"
     );
-    let removed: usize = syncs(&steps)[1..].iter().map(|sync| sync.0).sum();
+    let removed: usize = syncs(&steps)[1..]
+        .iter()
+        .map(|(operations, _)| operations)
+        .sum();
     assert_eq!(removed, 900, "all removals follow the purge marker");
     let copy = copy_of(guard.path());
     let mut reopened = open(copy.path()).unwrap();

@@ -387,7 +387,8 @@ mod tests {
         let refused = run(&mut table, 0, vec![leases(key(next), 1)]);
 
         let limit = GRANTS_MAX as u64;
-        let (seconds, refusal) = (15, |seconds| Refusal::TooManyKeys { limit, seconds });
+        let seconds = 15;
+        let refusal = |seconds| Refusal::TooManyKeys { limit, seconds };
         assert_eq!(refused, [Outcome::Refused(refusal(seconds))]);
         assert_eq!(
             refusal(seconds).to_string(),

@@ -153,7 +153,8 @@ mod tests {
 
     #[test]
     fn matches_btree_map_while_pages_split_and_empty() {
-        let (mut map, mut model) = (NameMap::default(), BTreeMap::new());
+        let mut map = NameMap::default();
+        let mut model = BTreeMap::new();
         let mut copies = Vec::new();
 
         // Fills the map, empties it in another order, and fills it again.

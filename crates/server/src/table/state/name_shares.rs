@@ -198,7 +198,8 @@ mod tests {
                 _ => None,
             }
         };
-        let (created, limit) = (0, 2);
+        let created = 0;
+        let limit = 2;
         table.set_name_share(&worker, Some(NameShare { created, limit }));
 
         assert_eq!(create(&mut table, "a"), None);

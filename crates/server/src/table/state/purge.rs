@@ -138,7 +138,8 @@ impl Table {
             self.sum
                 .remove(Part::PurgedRange(&other.from, &other.before));
             self.purged.remove(&other.from);
-            (from, before) = (from.min(other.from), before.max(other.before));
+            from = from.min(other.from);
+            before = before.max(other.before);
         }
         self.sum.add(Part::PurgedRange(&from, &before));
         self.purged.insert(from, before);

@@ -371,7 +371,8 @@ mod tests {
 
     #[test]
     fn matches_btree_map_and_clones_are_isolated() {
-        let (mut sequences, mut model) = (Sequences::default(), BTreeMap::new());
+        let mut sequences = Sequences::default();
+        let mut model = BTreeMap::new();
         let mut clones = Vec::new();
 
         // Fills several pages, inserts each name twice, and takes clones at many offsets within a

@@ -32,16 +32,19 @@ impl<'part> StagedGrants<'part> {
             Entry::Occupied(copied) => return Ok(copied.into_mut()),
             Entry::Vacant(slot) => slot,
         };
-        let copy = match (table.get(name), create) {
-            (Some(found), _) => found,
-            (None, _) if table.is_purged(name) => return Err(Refusal::Purged),
-            (None, Some(settings)) => {
-                table.check_capacity(self.new_count)?;
-                self.new_count += 1;
-                table.after_restores(name, Sequence::new(*settings), None)?
-            }
-            (None, None) => return Err(Refusal::UnknownSequence),
+        if let Some(found) = table.get(name) {
+            return Ok(slot.insert(found));
+        }
+        // A purged name has lost its mark, so it would start over.
+        if table.is_purged(name) {
+            return Err(Refusal::Purged);
+        }
+        let Some(settings) = create else {
+            return Err(Refusal::UnknownSequence);
         };
+        table.check_capacity(self.new_count)?;
+        self.new_count += 1;
+        let copy = table.after_restores(name, Sequence::new(*settings), None)?;
         Ok(slot.insert(copy))
     }
 }

@@ -885,7 +885,8 @@ fn lease_comparisons_do_not_grow_with_table_size() {
         })
     };
 
-    let [few, many] = [100, 50_000].map(|sequences| lease(&mut many(sequences)));
+    let few = lease(&mut many(100));
+    let many = lease(&mut many(50_000));
 
     assert_eq!(many, few, "comparisons");
 }
@@ -926,7 +927,8 @@ fn page_filters_by_prefix_and_cursor() {
         names.map(|text| create(text, Settings::default())).to_vec(),
     );
     let page = |prefix: &str, after: &str| {
-        let [prefix, after] = [prefix, after].map(|text| text.parse::<SequenceName>().ok());
+        let prefix = prefix.parse::<SequenceName>().ok();
+        let after = after.parse::<SequenceName>().ok();
         let page = table.page(prefix.as_ref(), after.as_ref());
         page.map(|(name, _)| name.to_string()).collect::<Vec<_>>()
     };
@@ -1026,17 +1028,16 @@ impl Model {
             return false;
         };
         let now = known.settings;
-        let lattice = (now.start(), now.increment().get());
-        let requested = (
-            changes.start.unwrap_or(lattice.0),
-            changes.increment.unwrap_or(lattice.1),
-        );
+        let start = now.start();
+        let increment = now.increment().get();
+        let keeps_lattice = changes.start.unwrap_or(start) == start
+            && changes.increment.unwrap_or(increment) == increment;
         let max_value = changes.max_value.unwrap_or(now.max_value());
         let max_lease = changes.max_lease.unwrap_or(now.max_lease());
         let cache = changes.cache.unwrap_or(now.cache());
-        let settings = Settings::new(lattice.0, lattice.1, max_value, max_lease);
+        let settings = Settings::new(start, increment, max_value, max_lease);
         match settings {
-            Ok(settings) if requested == lattice && known.mark <= Some(max_value) => {
+            Ok(settings) if keeps_lattice && known.mark <= Some(max_value) => {
                 known.settings = settings.with_cache(cache);
                 true
             }
@@ -1050,7 +1051,8 @@ impl Model {
     }
 
     fn import(&mut self, part: &ImportPart) -> bool {
-        let (id, at_least) = (part.sequence.as_str(), part.at_least);
+        let id = part.sequence.as_str();
+        let at_least = part.at_least;
         let NamedSettings(named) = part.named;
         match self.sequences.get(id) {
             None if at_least <= part.settings.max_value() => {

@@ -63,7 +63,9 @@ impl Sequence {
     ) -> Result<Self, Refusal> {
         check_settings(time, &self.settings)?;
         let changed = Self { time, ..self };
-        if let Some(layout) = time.filter(|_| time != self.time) {
+        if let Some(layout) = time
+            && time != self.time
+        {
             let now = now.ok_or(TimeRefusal::NoClock)?;
             if now < layout.since_ms() {
                 return Err(TimeRefusal::StartsInFuture.into());
@@ -82,7 +84,8 @@ impl Sequence {
         let Some(layout) = self.time else {
             return Ok(());
         };
-        let (now, max_value) = (now.ok_or(TimeRefusal::NoClock)?, self.settings.max_value());
+        let now = now.ok_or(TimeRefusal::NoClock)?;
+        let max_value = self.settings.max_value();
         if layout.lead_ms(Some(max_value), now) < LIFETIME_MIN_MS {
             return Err(TimeRefusal::EndsSoon { max_value });
         }

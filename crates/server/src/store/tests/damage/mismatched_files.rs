@@ -188,10 +188,8 @@ async fn newer_version_snapshot_is_not_corruption() {
     let snapshot = first_snapshot_path(template.path());
     let mut bytes = fs::read(&snapshot).unwrap();
     bytes[7] = u8::MAX;
-    let (now, then) = (
-        blake3::hash(&fs::read(&snapshot).unwrap()),
-        blake3::hash(&bytes),
-    );
+    let now = blake3::hash(&fs::read(&snapshot).unwrap());
+    let then = blake3::hash(&bytes);
     fs::write(&snapshot, &bytes).unwrap();
 
     // While the superblock still has the original checksum, the change counts as corruption.

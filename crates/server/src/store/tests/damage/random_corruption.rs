@@ -69,7 +69,8 @@ async fn outcome(
     superblock_check: SuperblockCheck,
     corruption: &Corruption,
 ) -> String {
-    let (path, acknowledged) = (path.to_owned(), acknowledged.clone());
+    let path = path.to_owned();
+    let acknowledged = acknowledged.clone();
     let damage = format!("{corruption:?}");
     // Run in a separate task, because wrong data causes a panic.
     let mut opening = JoinSet::new();

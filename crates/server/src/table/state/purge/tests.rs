@@ -12,14 +12,16 @@ fn name(number: usize) -> SequenceName {
 }
 
 fn purge(from: usize, before: usize) -> Command {
-    let (from, before) = (name(from), name(before));
+    let from = name(from);
+    let before = name(before);
     let names = NameRange { from, before };
     Command::Purge { names }
 }
 
 /// Returns a lease that auto-creates a cached sequence.
 fn lease(number: usize) -> Command {
-    let (sequence, count) = (name(number), RangeCount::ONE);
+    let sequence = name(number);
+    let count = RangeCount::ONE;
     Command::GrantAll {
         parts: GrantPart { sequence, count }.into(),
         create: Some(Settings::default().with_cache(10)),
@@ -32,8 +34,10 @@ fn run(table: &mut Table, commands: impl IntoIterator<Item = Command>) -> Vec<Ou
 
 #[test]
 fn purge_leaves_no_trace_of_its_sequences_in_the_table_or_its_hash() {
-    let (mut used, mut unused) = (Table::default(), Table::default());
-    let (sequence, count) = (name(2), RangeCount::ONE);
+    let mut used = Table::default();
+    let mut unused = Table::default();
+    let sequence = name(2);
+    let count = RangeCount::ONE;
     let reserve = Command::Reserve { sequence, count };
 
     run(
@@ -82,7 +86,8 @@ fn one_entry_purges_a_limited_number_of_names_and_none_restarts() {
 
     assert_eq!((first, table.len()), (vec![PARTIAL, PARTIAL], 2));
     let leases = run(&mut table, [lease(all - 3), lease(all - 2)]);
-    let (position, refusal) = (0, Refusal::Purged);
+    let position = 0;
+    let refusal = Refusal::Purged;
     assert_eq!(leases[0], Outcome::RefusedAt { position, refusal });
     assert_eq!(table.get(&name(all - 2)).unwrap().high, Some(2));
     assert_eq!(run(&mut table, [purge(0, all)]), [COMPLETE]);
@@ -110,7 +115,8 @@ fn at_the_range_limit_only_a_purge_that_extends_a_range_succeeds() {
 #[test]
 fn purge_removes_only_the_unused_floors_in_its_range() {
     let mut table = Table::default();
-    let (skip, floor) = (Skip::NONE, Some(5));
+    let skip = Skip::NONE;
+    let floor = Some(5);
     for number in 0..4 {
         table.push_restore_step(Some(&name(number)), RestoreStep { skip, floor });
     }
@@ -122,7 +128,8 @@ fn purge_removes_only_the_unused_floors_in_its_range() {
 
 #[test]
 fn purge_lowers_a_name_share_to_the_number_of_remaining_sequences() {
-    let (mut table, token) = (Table::default(), "worker".parse().unwrap());
+    let mut table = Table::default();
+    let token = "worker".parse().unwrap();
     run(&mut table, (0..5).map(lease));
     let share = |created| NameShare { created, limit: 5 };
     table.set_name_share(&token, Some(share(5)));

@@ -19,7 +19,8 @@ fn command() -> impl Strategy<Value = (SequenceName, Command)> {
     let numbers = (start, 1..4_u64, max_value, 0..600_u64, 1..20_u32);
     ("[ab]", 0..100, numbers).prop_map(|(name, kind, (start, increment, max, to, count))| {
         let name: SequenceName = name.parse().unwrap();
-        let (sequence, count) = (name.clone(), RangeCount::constant(count));
+        let sequence = name.clone();
+        let count = RangeCount::constant(count);
         let settings = Settings::new(start, increment, max, MAX_LEASE).unwrap();
         let changes = |max_value| Changes {
             max_value: Some(max_value),
@@ -30,7 +31,8 @@ fn command() -> impl Strategy<Value = (SequenceName, Command)> {
             18..30 => Command::Retire { sequence },
             30..36 => Command::Advance { sequence, to },
             36..40 => {
-                let (id, request) = (to.into(), 0);
+                let id = to.into();
+                let request = 0;
                 let key = RequestKey { id, request };
                 Command::AdvanceKeyed { key, sequence, to }
             }
@@ -111,13 +113,15 @@ fn run_after_backup(
     skip: Skip,
     commands: Vec<(SequenceName, Command)>,
 ) -> (BTreeMap<SequenceName, Usage>, Vec<(SequenceName, Command)>) {
-    let (mut usages, mut changes) = (BTreeMap::new(), Vec::new());
+    let mut usages = BTreeMap::new();
+    let mut changes = Vec::new();
     for (name, command) in commands {
         let mut next = table.clone();
         let Some(outcome) = run(&mut next, &command) else {
             continue;
         };
-        let (before, settings) = (table.get(&name), next.get(&name).unwrap().settings);
+        let before = table.get(&name);
+        let settings = next.get(&name).unwrap().settings;
         let mut usage = usages.get(&name).copied().unwrap_or(Usage {
             position: before.as_ref().and_then(|found| found.high).unwrap_or(0),
             ..Usage::default()
@@ -151,7 +155,8 @@ fn run_after_backup(
         } else if before.is_none() {
             // A lease creates the name again. The operator does not use its id.
             let count = RangeCount::ONE;
-            let (sequence, create) = (name.clone(), Some(settings));
+            let sequence = name.clone();
+            let create = Some(settings);
             let parts = GrantPart { sequence, count }.into();
             changes.push((name, Command::GrantAll { parts, create }));
         }

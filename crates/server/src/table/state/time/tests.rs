@@ -165,7 +165,8 @@ fn time_beyond_max_value_exhausts_the_sequence() {
 #[test]
 fn invalid_combination_creates_nothing() {
     let future = TimeLayout::new(NOW + 1, 12).unwrap();
-    let (plain, max_value) = (settings(1, 1, 100), JS.default_max_value());
+    let plain = settings(1, 1, 100);
+    let max_value = JS.default_max_value();
     let late_start = settings(JS.floor(NOW + 1_000), 1, 100);
     for (settings, layout, refusal) in [
         (plain.with_cache(5), JS, TimeRefusal::Cached),
@@ -202,7 +203,8 @@ fn invalid_combination_creates_nothing() {
 #[test]
 fn counter_is_converted_unless_its_mark_is_ahead() {
     let counter = |high| {
-        let (mut table, settings) = (Table::default(), settings(1, 4, 1_000_000));
+        let mut table = Table::default();
+        let settings = settings(1, 4, 1_000_000);
         run(
             &mut table,
             None,
@@ -215,7 +217,8 @@ fn counter_is_converted_unless_its_mark_is_ahead() {
         run(&mut table, None, advance(high)).unwrap();
         table
     };
-    let (mut behind, mut ahead) = (counter(500), counter(JS.floor(NOW + 1_000)));
+    let mut behind = counter(500);
+    let mut ahead = counter(JS.floor(NOW + 1_000));
 
     run(&mut behind, NOW, convert(JS)).unwrap();
     let refusal = run(&mut ahead, NOW, convert(JS)).unwrap_err();
@@ -236,10 +239,8 @@ fn counter_is_converted_unless_its_mark_is_ahead() {
 
 #[test]
 fn only_retiring_changes_or_removes_a_layout() {
-    let (settings, other) = (
-        settings(1, 1, 100),
-        TimeLayout::new(JS.since_ms() - 1, 12).unwrap(),
-    );
+    let settings = settings(1, 1, 100);
+    let other = TimeLayout::new(JS.since_ms() - 1, 12).unwrap();
     let mut table = table_with(settings);
     let last = lease(&mut table, NOW, 1).unwrap().last();
     let counter = Command::Create {
@@ -327,7 +328,8 @@ fn parts_of_one_request_together_span_at_most_one_lease() {
 fn pending_restore_adds_its_margin_only_to_a_position_ahead_of_the_clock() {
     let step = |skip, floor| RestoreStep { skip, floor };
     let margin = |position| Skip::Percent.distance(&settings(1, 1, 100), Some(position));
-    let (past, ahead) = (JS.floor(NOW - 1), JS.floor(NOW + 60_000));
+    let past = JS.floor(NOW - 1);
+    let ahead = JS.floor(NOW + 60_000);
     for (position, proposed, expected) in [
         (past, past, past),
         (ahead, ahead + (3_600_000 << 12), ahead + margin(ahead)),
@@ -397,7 +399,8 @@ proptest! {
     fn load_alone_never_puts_a_sequence_ahead(
         leases in prop::collection::vec((0..200_u64, prop_oneof![Just(LEASE_MAX), 1..LEASE_MAX]), 1..60),
     ) {
-        let (mut table, mut now) = (table_with(settings(1, 1, LEASE_MAX)), NOW);
+        let mut table = table_with(settings(1, 1, LEASE_MAX));
+        let mut now = NOW;
 
         for (elapsed_ms, count) in leases {
             now += elapsed_ms;
