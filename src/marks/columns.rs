@@ -23,6 +23,14 @@ pub(super) enum Field {
     Cycle,
 }
 
+/// The names of a field.
+struct Spellings {
+    name: &'static str,
+    normalized: &'static str,
+    /// Other tools' normalized names for the same setting.
+    synonyms: &'static [&'static str],
+}
+
 impl Field {
     const ALL: [Self; 8] = [
         Self::Sequence,
@@ -36,12 +44,11 @@ impl Field {
     ];
 
     pub(super) fn name(self) -> &'static str {
-        self.spellings().0
+        self.spellings().name
     }
 
-    /// Returns the field's name, its normalized name, and other tools' names for the same setting.
-    fn spellings(self) -> (&'static str, &'static str, &'static [&'static str]) {
-        match self {
+    fn spellings(self) -> Spellings {
+        let (name, normalized, synonyms): (_, _, &[&str]) = match self {
             Self::Sequence => ("sequence", "sequence", &[]),
             Self::AtLeast => ("at_least", "atleast", &[]),
             Self::Start => ("start", "start", &["startvalue", "startwith"]),
@@ -52,22 +59,32 @@ impl Field {
             Self::MaxLease => ("max_lease", "maxlease", &[]),
             Self::Schema => ("schema", "schema", &[]),
             Self::Cycle => ("cycle", "cycle", &[]),
+        };
+        Spellings {
+            name,
+            normalized,
+            synonyms,
         }
     }
 
     /// Returns the field with this normalized name.
     fn named(key: &str) -> Option<Self> {
-        (Self::ALL.into_iter()).find(|field| field.spellings().1 == key)
+        (Self::ALL.into_iter()).find(|field| field.spellings().normalized == key)
     }
 
     /// Returns whether an unknown normalized name was probably meant to be this field.
     fn resembles(self, key: &str) -> bool {
-        let (_, own, synonyms) = self.spellings();
+        let spellings = self.spellings();
+        if spellings.synonyms.contains(&key) {
+            return true;
+        }
+        // This is another setting, although it is only 2 edits from `maxvalue`.
+        if key == "minvalue" {
+            return false;
+        }
+        let own = spellings.normalized;
         let typos_max = if own.len() < 7 { 1 } else { 2 };
-        synonyms.contains(&key)
-            || (key != "minvalue"
-                && key.len().abs_diff(own.len()) <= typos_max
-                && strsim::osa_distance(key, own) <= typos_max)
+        key.len().abs_diff(own.len()) <= typos_max && strsim::osa_distance(key, own) <= typos_max
     }
 
     fn is_required(self) -> bool {
@@ -115,7 +132,8 @@ pub(super) fn incomplete_header(names: &[String]) -> Option<Problem> {
 
 /// Explains why the first line of a table is not a header. `names` are its cells.
 pub(super) fn unknown_header(line: &str, names: &[String]) -> Problem {
-    let (line, shown) = (line.trim_start(), Excerpt(line));
+    let shown = Excerpt(line);
+    let line = line.trim_start();
     if line.starts_with("-[ RECORD") || line.starts_with("*****") {
         let why = "the export has one field per line";
         Problem::new(why, "export a table, without \\G or psql -x")

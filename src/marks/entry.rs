@@ -146,7 +146,8 @@ pub(super) fn parse_number(
             Ok(Number::new(value, form))
         }
         Err(error) => {
-            let (field, text) = (field.name(), Excerpt(text));
+            let field = field.name();
+            let text = Excerpt(text);
             let sequence = sequence.escape_debug();
             let why = format!("{field} of {sequence} is {text}, {error}");
             Err(Problem::new(why, error.fix()))

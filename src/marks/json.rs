@@ -40,7 +40,8 @@ fn read<'a>(
     elements: impl Iterator<Item = serde_json::Result<&'a RawValue>>,
     list: &mut List<'_>,
 ) {
-    let (mut line, mut counted) = (1, 0);
+    let mut line = 1;
+    let mut counted = 0;
     let mut ignored = BTreeSet::new();
     for element in elements {
         let element = match element {
@@ -85,7 +86,8 @@ fn object(
     };
     let mut cells = Vec::new();
     for (column, (text, form)) in columns.into_iter().zip(&values) {
-        let (text, form) = (text.trim(), *form);
+        let text = text.trim();
+        let form = *form;
         match column {
             // Without this, `null` and `true` would be valid names.
             Column::Field(Field::Sequence) if form == IdForm::Number && !is_digits(text) => {}
@@ -123,7 +125,8 @@ impl<'de> Visitor<'de> for Members {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-        let (mut keys, mut values) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut values = Vec::new();
         while let Some((key, value)) = map.next_entry::<String, &RawValue>()? {
             keys.push(key);
             values.push(match serde_json::from_str(value.get()) {

@@ -73,8 +73,12 @@ pub(super) fn check_grouping(
         separator, columns, ..
     } = layout;
     let is_too_wide = columns.len() < cells.len();
+    // No other separator also groups digits.
+    if !matches!(separator, b',' | b' ') {
+        return Ok(None);
+    }
     // A database writes every cell of its rows, so a split number would make the row too wide.
-    if !matches!(separator, b',' | b' ') || layout.system.is_some() && !is_too_wide {
+    if layout.system.is_some() && !is_too_wide {
         return Ok(None);
     }
     for (at, pair) in cells.windows(2).enumerate() {
@@ -85,10 +89,15 @@ pub(super) fn check_grouping(
         let is_indian = right.len() == 2
             && is_digits(right)
             && later.next().is_some_and(|last| may_be_split(left, last));
-        if !(is_mark || is_too_wide) || !(may_be_split(left, right) || is_indian) {
+        // Any number may have made a row too wide. In other rows, only the mark is checked.
+        if !is_mark && !is_too_wide {
+            continue;
+        }
+        if !may_be_split(left, right) && !is_indian {
             continue;
         }
         let joined = format!("{left}{}{right}", char::from(*separator));
+        // Quotes or padding between the cells show that they are separate.
         if !text.contains(&joined) {
             continue;
         }

@@ -171,7 +171,8 @@ pub(super) fn trim(text: &str) -> &str {
 
 /// Returns the character positions of each word in a line.
 pub(super) fn word_spans(line: &str) -> Vec<Range<usize>> {
-    let (mut spans, mut start) = (Vec::new(), 0);
+    let mut spans = Vec::new();
+    let mut start = 0;
     for word in line.split(' ') {
         let end = start + word.chars().count();
         if start < end {

@@ -65,6 +65,11 @@ pub(crate) struct Mark {
 }
 
 impl Mark {
+    /// Returns the mark. Validation guarantees that it fits in 64 bits.
+    pub(crate) fn at_least(&self) -> u64 {
+        self.body.at_least.get().unwrap_or(u64::MAX)
+    }
+
     /// Returns whether the sequence continues with the value that its source would return next.
     pub(crate) fn follows_source(&self) -> bool {
         match self.origin {
@@ -80,9 +85,9 @@ impl Mark {
         self,
         settings: impl Fn(&SequenceName) -> Option<Settings>,
     ) -> (SequenceName, u64) {
-        // Validation guarantees that every mark fits in 64 bits.
-        let mut value = self.body.at_least.get().unwrap_or(u64::MAX);
+        let mut value = self.at_least();
         let alias = || settings(&source::alias(&self.sequence)?);
+        // A last value may be the start of a block with one increment of ids.
         if self.origin == Origin::LastValue
             && let Some(found) = settings(&self.sequence).or_else(alias)
         {
@@ -188,11 +193,16 @@ impl List<'_> {
         if let Some(caveat) = system.caveat {
             self.report.warn_once(line, Warning::Caveat(caveat));
         }
-        match counter.entry(Origin::Counter) {
-            _ if counter.position.is_none() && system.has_other_rows => {}
-            Err(Unusable::NoPosition) => self.omit(line, &counter.name, Unusable::NoLastValue),
-            _ => self.add_counter(line, &counter, Origin::Counter),
+        // A table without `auto_increment` is not a counter.
+        if counter.position.is_none() && system.has_other_rows {
+            return Ok(());
         }
+        // Only pg_sequences has other rows without a position, and they need their own advice.
+        if matches!(counter.entry(Origin::Counter), Err(Unusable::NoPosition)) {
+            self.omit(line, &counter.name, Unusable::NoLastValue);
+            return Ok(());
+        }
+        self.add_counter(line, &counter, Origin::Counter);
         Ok(())
     }
 

@@ -118,16 +118,45 @@ pub(super) enum Doubt {
     OwnCounters,
 }
 
+/// The tables or counters that one message names.
+#[derive(Debug)]
+struct Group {
+    /// The line of the first one.
+    line: usize,
+    /// The first names, quoted.
+    names: Vec<String>,
+    /// The number of further names.
+    more: usize,
+}
+
+impl Group {
+    fn new(line: usize) -> Self {
+        Self {
+            line,
+            names: Vec::new(),
+            more: 0,
+        }
+    }
+
+    /// Adds a name, or only counts it if the group already has `names_max`.
+    fn add(&mut self, name: &str, names_max: usize) {
+        if self.names.len() < names_max {
+            self.names.push(format!("{name:?}"));
+        } else {
+            self.more += 1;
+        }
+    }
+}
+
 /// The first error, the number of errors, and the first warnings of each kind.
 #[derive(Debug, Default)]
 pub(super) struct Report {
     first_error: Option<(usize, Problem)>,
     errors: usize,
     is_aborted: bool,
-    /// For each reason, the first line and the names of the counters that cannot be imported.
-    unusable: BTreeMap<Unusable, (usize, Vec<String>)>,
-    /// For each doubt, the first line, the first names and the number of further names.
-    doubts: BTreeMap<Doubt, (usize, Vec<String>, usize)>,
+    /// The counters that cannot be imported, by reason.
+    unusable: BTreeMap<Unusable, Group>,
+    doubts: BTreeMap<Doubt, Group>,
     warnings: Vec<(usize, Warning)>,
     counts: Vec<(Discriminant<Warning>, usize)>,
 }
@@ -148,22 +177,14 @@ impl Report {
 
     /// Records a counter that cannot be imported. Reading continues, so that one error names them all.
     pub(super) fn omit(&mut self, line: usize, name: &str, reason: Unusable) {
-        let (_, names) = self.unusable.entry(reason).or_insert((line, Vec::new()));
-        match names.len() {
-            ..ERRORS_MAX => names.push(format!("{name:?}")),
-            ERRORS_MAX => names.push("and more".to_owned()),
-            _ => {}
-        }
+        let group = self.unusable.entry(reason).or_insert(Group::new(line));
+        group.add(name, ERRORS_MAX);
     }
 
     /// Adds a table or a counter to the warning for `doubt`.
     pub(super) fn doubt(&mut self, line: usize, name: &str, doubt: Doubt) {
-        let (_, names, more) = self.doubts.entry(doubt).or_insert((line, Vec::new(), 0));
-        if names.len() < WARNINGS_MAX {
-            names.push(format!("{name:?}"));
-        } else {
-            *more += 1;
-        }
+        let group = self.doubts.entry(doubt).or_insert(Group::new(line));
+        group.add(name, WARNINGS_MAX);
     }
 
     pub(super) fn is_aborted(&self) -> bool {
@@ -205,27 +226,31 @@ impl Report {
             let what = format!("{file}:{line}: invalid list of {subject}{more}");
             return Err(ListError { what, why, fix });
         }
-        if let Some(line) = self.unusable.values().map(|(line, _)| line).min() {
-            let (why, mut fixes): (Vec<_>, Vec<_>) = (self.unusable.iter())
-                .map(|(reason, (_, names))| {
-                    (format!("{reason}: {}", names.join(", ")), reason.fix())
-                })
-                .unzip();
+        if let Some(line) = self.unusable.values().map(|group| group.line).min() {
+            let mut reasons = Vec::new();
+            let mut fixes = Vec::new();
+            for (reason, group) in &self.unusable {
+                let names = group.names.join(", ");
+                let more = if 0 < group.more { ", and more" } else { "" };
+                reasons.push(format!("{reason}: {names}{more}"));
+                fixes.push(reason.fix());
+            }
             fixes.dedup();
             fixes.push("add --skip NAME for each counter that you handle separately");
             let what = format!("{file}:{line}: some counters cannot be imported");
-            let (why, fix) = (why.join("; "), fixes.join("; "));
+            let why = reasons.join("; ");
+            let fix = fixes.join("; ");
             return Err(ListError { what, why, fix });
         }
         let mut lines: Vec<String> = (self.warnings.iter())
             .map(|(line, warning)| format!("{file}:{line}: warning: {warning}"))
             .collect();
-        for (doubt, (line, mut names, more)) in self.doubts {
-            names.extend((0 < more).then(|| format!("and {more} more")));
-            lines.push(format!(
-                "{file}:{line}: warning: {doubt}: {}",
-                names.join(", ")
-            ));
+        for (doubt, group) in self.doubts {
+            let mut names = group.names.join(", ");
+            if 0 < group.more {
+                names.push_str(&format!(", and {} more", group.more));
+            }
+            lines.push(format!("{file}:{}: warning: {doubt}: {names}", group.line));
         }
         let counts = self.counts.iter();
         let omitted: usize = counts.map(|(_, n)| n.saturating_sub(WARNINGS_MAX)).sum();

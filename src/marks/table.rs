@@ -260,8 +260,17 @@ impl Table<'_, '_> {
             // An empty cell between the two may be a missing value, which must not be closed up.
             let all = self.splitter.split(text, separator);
             let are_adjacent = all.windows(2).any(|pair| pair.iter().eq([name, value]));
-            (are_adjacent && entry::name(name).is_ok() && !value.starts_with(['|', '=', ';']))
-                .then_some(cells)
+            if !are_adjacent {
+                return None;
+            }
+            if entry::name(name).is_err() {
+                return None;
+            }
+            // The line has another separator, as in `photos = 5000` split at its spaces.
+            if value.starts_with(['|', '=', ';']) {
+                return None;
+            }
+            Some(cells)
         })
     }
 
@@ -271,9 +280,12 @@ impl Table<'_, '_> {
         } = &self.layout;
         // A row without any padding is not aligned, as in the output of `sqlcmd -W`.
         let is_padded = text.contains("  ") || text.starts_with(' ') || text.ends_with(' ');
-        let aligned = (!rule.is_empty() && is_padded).then(|| lines::split_aligned(text, rule));
-        let mut cells =
-            (aligned.flatten()).unwrap_or_else(|| self.splitter.split(text, *separator));
+        let aligned = if !rule.is_empty() && is_padded {
+            lines::split_aligned(text, rule)
+        } else {
+            None
+        };
+        let mut cells = aligned.unwrap_or_else(|| self.splitter.split(text, *separator));
         if !self.layout.starts_with_name_and_mark() {
             return cells;
         }
@@ -304,11 +316,7 @@ impl Table<'_, '_> {
         let Layout {
             separator, columns, ..
         } = &self.layout;
-        if let ([Column::Unnamed, ..], [index, rest @ ..]) = (columns.as_slice(), cells.as_slice())
-            && is_digits(index)
-            && cells.len() == columns.len()
-            && rest.iter().all(String::is_empty)
-        {
+        if has_only_row_number(columns, &cells) {
             return Ok(());
         }
         let split = check_grouping(&self.layout, text, &cells)?;
@@ -326,6 +334,20 @@ impl Table<'_, '_> {
         self.rows += 1;
         Ok(())
     }
+}
+
+/// Returns whether a row is blank, except for a number in a first column without a heading.
+fn has_only_row_number(columns: &[Column], cells: &[String]) -> bool {
+    if columns.first() != Some(&Column::Unnamed) {
+        return false;
+    }
+    if cells.len() != columns.len() {
+        return false;
+    }
+    let [index, rest @ ..] = cells else {
+        return false;
+    };
+    is_digits(index) && rest.iter().all(String::is_empty)
 }
 
 /// Parses the line `sep=;`, which tells Excel the separator.

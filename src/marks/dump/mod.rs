@@ -74,8 +74,17 @@ struct Dump<'a, 'b> {
     database: Option<String>,
     /// Whether the statements are the body of a function, after `BEGIN ATOMIC`.
     is_in_function: bool,
-    /// The table and the column list of the latest `INSERT`, which a dump can repeat for every row.
-    insert_head: Option<(usize, String)>,
+    /// The start of the latest `INSERT`, which a dump can repeat for every row.
+    insert_head: Option<InsertHead>,
+}
+
+/// The part of an `INSERT` before its rows.
+#[derive(PartialEq, Eq)]
+struct InsertHead {
+    /// The index of the table.
+    table: usize,
+    /// The text after the table's name, with the list of columns if there is one.
+    text: String,
 }
 
 impl Dump<'_, '_> {
@@ -175,7 +184,8 @@ impl Dump<'_, '_> {
         let system = TABLES.iter().find(|system| system.matches(names));
         let readable = system.filter(|system| system.names_counters(names.len()));
         table.layout = readable.and_then(|system| Some((system, system.columns(names).ok()?)));
-        let (name, line) = (table.counter.name.clone(), table.line);
+        let name = table.counter.name.clone();
+        let line = table.line;
         let is_known = COUNTER_TABLES.iter().any(|known| name.contains(known));
         if table.layout.is_none() && (system.is_some() || is_known) {
             self.list.report.warn_once(line, Warning::UnreadTable(name));
@@ -184,7 +194,8 @@ impl Dump<'_, '_> {
     }
 
     fn insert(&mut self, mut cursor: Cursor<'_>) -> Result<Option<()>, Problem> {
-        let (dialect, found) = (self.dialect, syntax::find(&mut cursor, "into"));
+        let dialect = self.dialect;
+        let found = syntax::find(&mut cursor, "into");
         let at_name = cursor;
         let Some(table) = found.and_then(|()| self.objects.at(&mut cursor)) else {
             return Ok(None);
@@ -217,10 +228,16 @@ impl Dump<'_, '_> {
         };
         let keyword = head.trim_end().rsplit([' ', '\t', '\n', ')']).next()?;
         let has_values = keyword.eq_ignore_ascii_case("values");
-        let head = (index, head);
+        let head = InsertHead {
+            table: index,
+            text: head,
+        };
         if self.insert_head.as_ref() != Some(&head) {
-            let names = items(&head.1, self.dialect, syntax::name);
-            (names.is_some() == rest.is_done()).then_some(())?;
+            let names = items(&head.text, self.dialect, syntax::name);
+            // A list of columns must come directly after the table's name, and nowhere else.
+            if names.is_some() != rest.is_done() {
+                return None;
+            }
             table.set_order(names.as_deref());
             self.insert_head = Some(head);
         }
@@ -274,7 +291,10 @@ impl Dump<'_, '_> {
             if text == "\\." {
                 return Some(());
             } else if !self.list.report.is_aborted() {
-                (text.len() < TEXT_BYTES_MAX - 1).then_some(())?;
+                // The scanner may have cut off a line of this length.
+                if TEXT_BYTES_MAX - 1 <= text.len() {
+                    return None;
+                }
                 self.row(
                     at_name,
                     &text.split('\t').map(str::to_owned).collect::<Vec<_>>(),
@@ -288,7 +308,8 @@ impl Dump<'_, '_> {
     /// Adds the counter in one row of a counter table.
     fn row(&mut self, mut at_name: Cursor<'_>, values: &[String]) -> Option<()> {
         let table = self.objects.at(&mut at_name)?;
-        let (name, (system, columns)) = (table.counter.name.clone(), table.layout.clone()?);
+        let name = table.counter.name.clone();
+        let (system, columns) = table.layout.clone()?;
         if self.list.is_skipped(&name) {
             return Some(());
         }

@@ -69,10 +69,16 @@ impl<'a> Rows<'a> {
                 (b'\'' | b'"' | b'`' | b'$' | b'-' | b'/' | b'#' | b';', _) | (b'A'.., 0) => {
                     return Some(bytes.len() - rest.len() - 1);
                 }
-                (b'(', 0) => (self.depth, self.value) = (1, Value::Empty),
+                (b'(', 0) => {
+                    self.depth = 1;
+                    self.value = Value::Empty;
+                }
                 (b',', 1) => self.end_value(),
                 (b')', 1) => self.end_row(),
-                (b'(' | b'[', _) => (self.depth, self.value) = (self.depth + 1, Value::Unknown),
+                (b'(' | b'[', _) => {
+                    self.depth += 1;
+                    self.value = Value::Unknown;
+                }
                 (b')' | b']', 2..) => self.depth -= 1,
                 _ => self.push(*byte),
             }

@@ -102,7 +102,10 @@ impl<'a> Scanner<'a> {
     /// Returns the next parenthesized list of an `INSERT`, with the text that follows it.
     pub(super) fn row(&mut self) -> Option<String> {
         self.start = self.line;
-        std::mem::take(&mut self.has_rows).then(|| self.code(Until::Row, TEXT_BYTES_MAX))?
+        if !std::mem::take(&mut self.has_rows) {
+            return None;
+        }
+        self.code(Until::Row, TEXT_BYTES_MAX)
     }
 
     /// Passes the rows of an `INSERT` to `rows`. It stops before `ON CONFLICT` or `ON DUPLICATE`.
@@ -111,7 +114,11 @@ impl<'a> Scanner<'a> {
         while self.has_rows && !self.ahead().is_empty() {
             let stop = rows.values(self.ahead());
             self.consume(stop.unwrap_or(self.unread.len()), 0);
-            let (Some(_), &[byte, ref rest @ ..]) = (stop, self.ahead()) else {
+            // The buffer has ended inside the list.
+            if stop.is_none() {
+                continue;
+            }
+            let &[byte, ref rest @ ..] = self.ahead() else {
                 continue;
             };
             if matches!(byte, b'\'' | b'"' | b'`') {
@@ -189,7 +196,9 @@ impl<'a> Scanner<'a> {
                 b'`' if is_mysql => self.quoted(byte, limit),
                 b'$' if !is_mysql && !is_word(self.previous[1]) => self.dollar_quoted(),
                 b'-' | b'/' | b'#' if self.comment() => {
-                    self.text.extend((self.text.len() < limit).then_some(b' '));
+                    if self.text.len() < limit {
+                        self.text.push(b' ');
+                    }
                 }
                 _ => {
                     depth =

@@ -48,7 +48,8 @@ impl Objects {
         let index = table.index;
         if cursor.eat("attach partition") {
             let partition = self.at(&mut cursor)?;
-            (partition.parents, partition.is_partition) = (vec![index], true);
+            partition.parents = vec![index];
+            partition.is_partition = true;
         }
         while !cursor.is_done() {
             let is_renamed =
@@ -100,7 +101,8 @@ impl Objects {
     /// Consumes the name of a parent table, and gives its columns to `child`.
     fn inherit(&mut self, child: usize, cursor: &mut Cursor<'_>) -> Option<()> {
         let parent = self.at(cursor)?;
-        let (parent, names) = (parent.index, parent.names());
+        let names = parent.names();
+        let parent = parent.index;
         let child = self.all.get_mut(child)?;
         child.parents.push(parent);
         names
@@ -158,7 +160,11 @@ impl Objects {
             .use_as_source();
         while cursor.eat(")") || cursor.eat(": :") && cursor.object_name().is_some() {}
         let is_last = cursor.eat(",") || !matches!(cursor.token(), Some(Token::Symbol(_)));
-        (is_first && is_last).then_some(source).or(computed)
+        // The column belongs to the counter only if `nextval` is the whole default.
+        if is_first && is_last {
+            return Some(source);
+        }
+        computed
     }
 }
 

@@ -1,4 +1,6 @@
 //! Combines each counter of a complete dump with the columns that store its ids.
+//!
+//! The rules are those of "Dumps" and "Stored ids" in docs/reference/file-formats.md.
 
 use std::iter::successors;
 
@@ -17,99 +19,189 @@ const COUNTER_WORDS: [&str; 6] = ["seq", "counter", "next", "last", "max", "curr
 const ANCESTORS_MAX: usize = 64;
 
 /// A column, with its table.
-type Place<'a> = (&'a Object, &'a TableColumn);
+#[derive(Debug, Clone, Copy)]
+struct Place<'a> {
+    table: &'a Object,
+    column: &'a TableColumn,
+}
+
+/// What a complete dump shows about the counter of one table, sequence or domain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    /// The object has no counter.
+    NoCounter,
+    /// The object is another system's table, whose rows were added as they were read.
+    CounterTable,
+    /// The dump has the counter's definition and its position.
+    Complete,
+    /// The dump has the position but no definition, as with `pg_dump --data-only`.
+    NoDefinition,
+    /// The counter is an `AUTO_INCREMENT` that is still at 1.
+    Unused,
+    /// The counter has no position, and its stored ids are the floor of a restore.
+    OnlyStoredIds,
+    /// The counter has no position, as with `pg_dump --schema-only` or `--table`.
+    NoPosition,
+    /// The counter cannot be imported.
+    Unusable(Unusable),
+}
+
+/// The facts about the whole dump that the state of a counter depends on.
+#[derive(Debug, Clone, Copy)]
+struct Context {
+    purpose: Purpose,
+    /// Whether any table has the option `AUTO_INCREMENT=`.
+    has_auto_increment_values: bool,
+}
 
 /// Adds the counter of each object to `list`, or reports why it has none.
 pub(super) fn add(objects: &[Object], list: &mut List<'_>) {
-    // MySQL omits `AUTO_INCREMENT=1`, but some tools remove the option from every table.
-    let has_options = (objects.iter())
-        .any(|table| table.kind == Kind::AutoIncrement && table.counter.position.is_some());
+    let has_value =
+        |table: &Object| table.kind == Kind::AutoIncrement && table.counter.position.is_some();
+    let context = Context {
+        purpose: list.purpose,
+        has_auto_increment_values: objects.iter().any(has_value),
+    };
     for (object, places) in objects.iter().zip(id_columns(objects)) {
-        let (line, mut counter) = (object.line, object.counter.clone());
-        if list.is_skipped(&counter.name) {
-            continue;
-        } else if may_hold_counters(object) {
-            list.report.doubt(line, &counter.name, Doubt::OwnCounters);
+        add_object(object, &places, context, list);
+    }
+}
+
+/// Adds the counter of one object. `places` are the columns that store its ids.
+fn add_object(object: &Object, places: &[Place<'_>], context: Context, list: &mut List<'_>) {
+    let line = object.line;
+    let name = &object.counter.name;
+    if list.is_skipped(name) {
+        return;
+    }
+    if may_hold_counters(object) {
+        list.report.doubt(line, name, Doubt::OwnCounters);
+    }
+
+    let mut counter = object.counter.clone();
+    let highest_ids = places.iter().map(|place| place.column.highest);
+    counter.stored = highest_ids.max().unwrap_or(0);
+    counter.narrow(places.iter().filter_map(|place| place.column.limit));
+
+    let origin = match state(object, &counter, context) {
+        State::NoCounter => return,
+        State::CounterTable => return list.report.doubt(line, name, Doubt::NoColumn),
+        State::Unusable(reason) => return list.omit(line, name, reason),
+        State::Complete => Origin::Counter,
+        State::NoDefinition => {
+            list.report.warn_once(line, Warning::Caveat(NO_DEFINITIONS));
+            origin_without_definition(&counter)
         }
-        counter.stored = places
-            .iter()
-            .map(|(_, column)| column.highest)
-            .max()
-            .unwrap_or(0);
-        counter.narrow(places.iter().filter_map(|(_, column)| column.limit));
-        let mut origin = Origin::Counter;
-        match (object.kind, counter.position) {
-            _ if object.layout.is_some() && object.has_data => {
-                list.report.doubt(line, &counter.name, Doubt::NoColumn);
-                continue;
-            }
-            _ if object.layout.is_some() => {
-                list.omit(line, &counter.name, Unusable::NoRows);
-                continue;
-            }
-            // Stored ids miss the deleted rows, but a restore needs only a lower bound.
-            (_, None) if list.purpose == Purpose::Floors && 0 < counter.stored => {
-                list.report.doubt(line, &counter.name, Doubt::NoPosition);
-                counter.raise(Meaning::Last, counter.stored.into());
-            }
-            // The row is probably a placeholder, and a mark cannot be lowered.
-            (_, Some((_, position)))
-                if list.purpose == Purpose::Marks && is_exhausted_by_rows(&counter, position) =>
-            {
-                list.omit(line, &counter.name, Unusable::StoredAtLimit);
-                continue;
-            }
-            (Kind::Undefined | Kind::Table | Kind::Domain, None) if !object.is_counter => continue,
-            (Kind::Undefined, Some((meaning, _))) => {
-                list.report.warn_once(line, Warning::Caveat(NO_DEFINITIONS));
-                if meaning == Meaning::Last && counter.increment.is_none() {
-                    origin = Origin::LastValue;
-                }
-            }
-            (Kind::AutoIncrement, None) if object.has_data || !has_options => {
-                list.omit(line, &counter.name, Unusable::NoAutoIncrement);
-                continue;
-            }
-            (Kind::AutoIncrement, None) => counter.raise(Meaning::Next, 1),
-            _ => {}
+        State::Unused => {
+            counter.raise(Meaning::Next, 1);
+            Origin::Counter
         }
-        list.add_counter(line, &counter, origin);
-        if places.is_empty() {
-            list.report.doubt(line, &counter.name, Doubt::NoColumn);
-        } else if places
-            .iter()
-            .any(|(table, column)| column.rows_read < table.rows)
-        {
-            list.report.doubt(line, &counter.name, Doubt::UnreadIds);
-        } else if places.iter().all(|(table, _)| !table.has_data) {
-            list.report.doubt(line, &counter.name, Doubt::NoRows);
+        State::OnlyStoredIds => {
+            list.report.doubt(line, name, Doubt::NoPosition);
+            counter.raise(Meaning::Last, counter.stored.into());
+            Origin::Counter
+        }
+        // `add_counter` rejects the counter, and may find a more basic reason, such as a cycle.
+        State::NoPosition => Origin::Counter,
+    };
+    list.add_counter(line, &counter, origin);
+    if let Some(doubt) = unchecked_ids(places) {
+        list.report.doubt(line, name, doubt);
+    }
+}
+
+/// Classifies an object. `counter` is its counter, with the stored ids and the columns' limit.
+fn state(object: &Object, counter: &Counter, context: Context) -> State {
+    if object.layout.is_some() {
+        // The positions are the table's rows.
+        if !object.has_data {
+            return State::Unusable(Unusable::NoRows);
+        }
+        return State::CounterTable;
+    }
+    if counter.position.is_none() {
+        return state_without_position(object, counter, context);
+    }
+    // A row that alone would exhaust the counter is probably a placeholder, and an import cannot
+    // be undone, because a mark never decreases.
+    if context.purpose == Purpose::Marks && counter.is_exhausted_by_rows() {
+        return State::Unusable(Unusable::StoredAtLimit);
+    }
+    if object.kind == Kind::Undefined {
+        return State::NoDefinition;
+    }
+    State::Complete
+}
+
+/// Classifies an object for which the dump has no position.
+fn state_without_position(object: &Object, counter: &Counter, context: Context) -> State {
+    // Stored ids miss the deleted rows, but a restore needs only a lower bound.
+    if context.purpose == Purpose::Floors && 0 < counter.stored {
+        return State::OnlyStoredIds;
+    }
+    match object.kind {
+        Kind::Sequence => State::NoPosition,
+        // MySQL omits `AUTO_INCREMENT=1`, so a missing option can mean an unused counter.
+        Kind::AutoIncrement => {
+            // A table with rows has probably used its counter.
+            if object.has_data {
+                return State::Unusable(Unusable::NoAutoIncrement);
+            }
+            // Some tools remove the option from every table.
+            if !context.has_auto_increment_values {
+                return State::Unusable(Unusable::NoAutoIncrement);
+            }
+            State::Unused
+        }
+        Kind::Undefined | Kind::Table | Kind::Domain => {
+            // A column's default can mention a sequence that the dump does not define.
+            if object.is_counter {
+                return State::NoPosition;
+            }
+            State::NoCounter
         }
     }
 }
 
-fn is_exhausted_by_rows(counter: &Counter, position: i128) -> bool {
-    counter
-        .limit
-        .is_some_and(|limit| position < limit && limit <= counter.stored.into())
+/// Returns the origin of a counter that the dump does not define. The mark of a last value depends
+/// on the increment, which an existing sequence or a backup can still supply.
+fn origin_without_definition(counter: &Counter) -> Origin {
+    let meaning = counter.position.map(|position| position.meaning);
+    if meaning == Some(Meaning::Last) && counter.increment.is_none() {
+        return Origin::LastValue;
+    }
+    Origin::Counter
 }
 
-/// Returns, for each object, the columns that store its ids.
+/// Returns the reason why a counter's stored ids are not checked, if there is one.
+fn unchecked_ids(places: &[Place<'_>]) -> Option<Doubt> {
+    // No column belongs to the counter, as with a sequence that only the application calls.
+    if places.is_empty() {
+        return Some(Doubt::NoColumn);
+    }
+    let has_unread_rows = |place: &Place<'_>| place.column.rows_read < place.table.rows;
+    if places.iter().any(has_unread_rows) {
+        return Some(Doubt::UnreadIds);
+    }
+    if places.iter().all(|place| !place.table.has_data) {
+        return Some(Doubt::NoRows);
+    }
+    None
+}
+
+/// Returns, for each object, the columns that store its ids. A column belongs to its own counter,
+/// and to those that it inherits.
 fn id_columns(objects: &[Object]) -> Vec<Vec<Place<'_>>> {
-    let inherited = |(table, column): &Place<'_>| {
-        // A partition also gets rows through its parent, whatever its own default is.
-        (table.is_partition || column.source == Source::None).then_some(())?;
-        let mut parents = table.parents.iter().filter_map(|index| objects.get(*index));
-        parents
-            .find_map(|parent| Some((parent, parent.columns.get(parent.position(&column.name)?)?)))
-    };
     let mut places = vec![Vec::new(); objects.len()];
     for table in objects {
         for column in &table.columns {
-            for (_, ancestor) in successors(Some((table, column)), inherited).take(ANCESTORS_MAX) {
-                if let Source::Counter(index) = ancestor.source
+            let place = Place { table, column };
+            let lineage = successors(Some(place), |child| parent_column(*child, objects));
+            for ancestor in lineage.take(ANCESTORS_MAX) {
+                if let Source::Counter(index) = ancestor.column.source
                     && let Some(places) = places.get_mut(index)
                 {
-                    places.push((table, column));
+                    places.push(place);
                 }
             }
         }
@@ -117,20 +209,57 @@ fn id_columns(objects: &[Object]) -> Vec<Vec<Place<'_>>> {
     places
 }
 
+/// Returns the column of a parent table whose counter also supplies the ids of `child`.
+fn parent_column<'a>(child: Place<'a>, objects: &'a [Object]) -> Option<Place<'a>> {
+    // A child table's own default replaces the parent's. A partition also gets rows through its
+    // parent, whatever its own default is.
+    let has_own_default = child.column.source != Source::None;
+    if has_own_default && !child.table.is_partition {
+        return None;
+    }
+    child.table.parents.iter().find_map(|index| {
+        let table = objects.get(*index)?;
+        let column = table.columns.get(table.position(&child.column.name)?)?;
+        Some(Place { table, column })
+    })
+}
+
 /// Returns whether the rows resemble counters of the application's own design. This causes only a
 /// warning, and never changes a mark.
 fn may_hold_counters(table: &Object) -> bool {
-    let has_word = |name: &str| {
-        COUNTER_WORDS
-            .iter()
-            .any(|word| name.to_lowercase().contains(word))
-    };
-    let may_be_counter = |column: &TableColumn| {
-        let is_key = column.name.to_lowercase().ends_with("id");
-        let has_shape = table.width <= 3 && (table.rows == 1 || !is_key);
-        let has_name = table.width <= 8 && has_word(&column.name) || has_word(&table.counter.name);
-        let is_number = 0 < column.highest && Some(u8::MAX.into()) < column.limit;
-        column.source == Source::None && is_number && (has_shape || has_name)
-    };
-    table.parents.is_empty() && table.columns.iter().any(may_be_counter)
+    // The columns of a partition or a child table get their values as those of the parent do.
+    if !table.parents.is_empty() {
+        return false;
+    }
+    let mut columns = table.columns.iter();
+    columns.any(|column| may_be_counter(table, column))
+}
+
+fn may_be_counter(table: &Object, column: &TableColumn) -> bool {
+    // The database generates the values, and not the application.
+    if column.source != Source::None {
+        return false;
+    }
+    // No row has a positive integer.
+    if column.highest == 0 {
+        return false;
+    }
+    // The type is not an integer, or it is as small as that of a flag.
+    if column.limit.is_none_or(|limit| limit <= u8::MAX.into()) {
+        return false;
+    }
+    if has_counter_word(&table.counter.name) {
+        return true;
+    }
+    if table.width <= 8 && has_counter_word(&column.name) {
+        return true;
+    }
+    // Without such a name, only a narrow table qualifies. In several rows, an id is probably a key.
+    let is_key = column.name.to_lowercase().ends_with("id");
+    table.width <= 3 && (table.rows == 1 || !is_key)
+}
+
+fn has_counter_word(name: &str) -> bool {
+    let name = name.to_lowercase();
+    COUNTER_WORDS.iter().any(|word| name.contains(word))
 }

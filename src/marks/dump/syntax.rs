@@ -8,7 +8,8 @@ use super::super::counter::{Counter, Meaning};
 /// Consumes one item of a comma-separated list, but not the comma or parenthesis after it. Returns
 /// a cursor at each of its tokens outside parentheses.
 pub(super) fn item<'a>(cursor: &mut Cursor<'a>) -> Vec<Cursor<'a>> {
-    let (mut places, mut depth) = (Vec::new(), 0_usize);
+    let mut places = Vec::new();
+    let mut depth = 0_usize;
     loop {
         let mut after = *cursor;
         match after.token() {
@@ -93,12 +94,17 @@ pub(super) fn limit(mut cursor: Cursor<'_>) -> Option<u64> {
 /// Returns the table, as it is written, and the column after `OWNED BY`.
 pub(super) fn owner(mut cursor: Cursor<'_>) -> Option<(&str, String)> {
     find(&mut cursor, "owned by")?;
-    let (start, mut owner) = (cursor, None);
+    let start = cursor;
+    let mut owner = None;
     cursor.identifier()?;
-    while let (table, true) = (start.text_until(cursor), cursor.eat(".")) {
+    // The last part of a qualified name is the column.
+    loop {
+        let table = start.text_until(cursor);
+        if !cursor.eat(".") {
+            return owner;
+        }
         owner = Some((table, cursor.identifier()?));
     }
-    owner
 }
 
 /// Consumes the name of the function `nextval`, which `--quote-all-identifiers` quotes.
@@ -171,5 +177,10 @@ pub(super) fn setval(mut cursor: Cursor<'_>) -> Option<(String, Meaning, i128)> 
         cursor.eat_any(&[", true", ", 1"]);
         Meaning::Last
     };
-    (cursor.eat(")") && find(&mut cursor, "setval").is_none()).then_some((name, meaning, value))
+    cursor.expect(")")?;
+    // The position in a second call would be lost.
+    if find(&mut cursor, "setval").is_some() {
+        return None;
+    }
+    Some((name, meaning, value))
 }
