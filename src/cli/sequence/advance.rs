@@ -72,7 +72,8 @@ fn confirm(args: &Args, output: &Output) -> Result<(), CliError> {
 /// Returns the number of ids that an advance to `to` skips, and the number that remain before it.
 /// Returns `None` if the advance skips nothing or the cluster would reject it.
 fn skipped_and_remaining(sequence: &SequenceBody, to: u64) -> Option<(u128, u128)> {
-    let (next, max_value) = (sequence.next?.get()?, sequence.max_value.get()?);
+    let next = sequence.next?.get()?;
+    let max_value = sequence.max_value.get()?;
     if sequence.retired || max_value < to {
         return None;
     }

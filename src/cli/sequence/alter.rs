@@ -60,7 +60,9 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<(), CliError> {
         alter(args, &body, output)?
     };
     let sequence = &args.change.sequence;
-    let (max_value, cache, max_lease) = (altered.max_value, altered.cache, altered.max_lease);
+    let max_value = altered.max_value;
+    let cache = altered.cache;
+    let max_lease = altered.max_lease;
     let time = altered
         .time
         .map(|layout| format!(", time {layout}"))
@@ -73,7 +75,8 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<(), CliError> {
 
 /// Alters the sequence. If that would widen it, asks the user at the terminal.
 fn alter(args: &Args, body: &AlterBody, output: &Output) -> Result<SequenceStatusBody, CliError> {
-    let (change, name) = (&args.change, &args.change.sequence);
+    let change = &args.change;
+    let name = &args.change.sequence;
     let client = change.connect.client()?;
     let changes = client.changes(change.run()).with_time(args.settings.time);
     match block_on(changes.alter(name, body))? {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use highwater_client::{Client, ClientError};
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::Number;
+use highwater_common::wire::{Number, SequenceStatusBody};
 use serde::Serialize;
 
 use super::super::args::{Connect, block_on};
@@ -14,7 +14,7 @@ use super::super::error::{CliError, Exit};
 use super::super::mark_files::{Dumps, FORMATS, read};
 use super::super::output::{Output, Table, or_dash};
 use super::blocks::{self, Values};
-use super::existing::{self, Existing, is_covered};
+use super::existing::{self, Existing, is_covered, value};
 use super::list_names;
 use super::margin::{self, Margin};
 use super::targets::resolve;
@@ -76,35 +76,31 @@ async fn check(
     args: &Args,
     output: &Output,
 ) -> Result<Report, CliError> {
-    let (checked, mut findings, mut margins) = (marks.len(), Vec::new(), Vec::new());
+    let checked = marks.len();
     let marks = resolve(client, marks, output).await?;
     let existing = existing::read(client, &marks).await?;
-    // Only a sequence that skips its first values can have a margin.
-    if !args.margin
-        && existing
-            .values()
-            .any(|it| it.increment.get() < it.start.get())
-    {
-        output.note(MARGIN_NOTE);
-    }
     if !args.margin {
+        if existing.values().any(may_have_margin) {
+            output.note(MARGIN_NOTE);
+        }
         warn_of_covered_ids(&marks, &existing, output);
     }
+    let mut findings = Vec::new();
+    let mut margins = Vec::new();
     for mark in marks {
         let found = existing.get(&mark.sequence);
-        let finding = match found {
-            Some(found) if args.margin => {
-                margins.push(Margin::below(found.start, &mark));
-                if mark.body.at_least.get() < found.start.get() {
-                    continue;
-                }
-                FindingKind::AboveLimit
-            }
-            Some(found) if is_covered(mark.body.at_least, found) => continue,
-            Some(_) => FindingKind::AboveHigh,
-            // A purged name can grant nothing, but its margin is unknown.
-            None if is_purged(client, &mark.sequence).await? && !args.margin => continue,
-            None => FindingKind::UnknownSequence,
+        let state = match found {
+            Some(found) => State::Exists(found),
+            None => state_of_missing(client, &mark.sequence).await?,
+        };
+        let finding = if args.margin {
+            margins.extend(found.map(|found| Margin::below(found.start, &mark)));
+            check_old_counter(&mark, state)
+        } else {
+            check_stored_id(&mark, state)
+        };
+        let Some(finding) = finding else {
+            continue;
         };
         findings.push(Finding {
             file: mark.location.file.to_string(),
@@ -122,6 +118,44 @@ async fn check(
     })
 }
 
+/// The state of a listed name in the cluster.
+#[derive(Debug, Clone, Copy)]
+enum State<'a> {
+    /// The sequence is active or retired.
+    Exists(&'a SequenceStatusBody),
+    /// A purge has forbidden the name.
+    Purged,
+    Unknown,
+}
+
+/// Checks that Highwater cannot grant an id that a database already stores.
+fn check_stored_id(mark: &Mark, state: State<'_>) -> Option<FindingKind> {
+    match state {
+        State::Exists(found) if is_covered(mark, found) => None,
+        State::Exists(_) => Some(FindingKind::AboveHigh),
+        // A purged name can grant nothing.
+        State::Purged => None,
+        // A sequence that is created later would grant the id.
+        State::Unknown => Some(FindingKind::UnknownSequence),
+    }
+}
+
+/// Checks that an old counter is below its sequence's `start`, where Highwater's ids begin.
+fn check_old_counter(mark: &Mark, state: State<'_>) -> Option<FindingKind> {
+    let is_below = |start| mark.at_least() < start;
+    match state {
+        State::Exists(found) if found.start.get().is_some_and(is_below) => None,
+        State::Exists(_) => Some(FindingKind::AboveLimit),
+        // The margin of a purged sequence is unknown.
+        State::Purged | State::Unknown => Some(FindingKind::UnknownSequence),
+    }
+}
+
+/// Returns whether the sequence skips its first values, as each one with a margin does.
+fn may_have_margin(found: &SequenceStatusBody) -> bool {
+    value(found.increment) < value(found.start)
+}
+
 /// Names the sequences whose clients can receive a listed id again, although the mark covers it.
 fn warn_of_covered_ids(marks: &[Mark], existing: &Existing, output: &Output) {
     let mut cached = BTreeSet::new();
@@ -130,14 +164,20 @@ fn warn_of_covered_ids(marks: &[Mark], existing: &Existing, output: &Output) {
         let Some(found) = existing.get(&mark.sequence) else {
             continue;
         };
-        if found.retired || !is_covered(mark.body.at_least, found) {
+        // A retired sequence grants nothing.
+        if found.retired {
             continue;
         }
-        let value = mark.body.at_least.get().unwrap_or(u64::MAX);
-        if 0 < found.cache && found.start.get() <= Some(value) {
+        // An id above the mark is a finding, and not a warning.
+        if !is_covered(mark, found) {
+            continue;
+        }
+        // A cache can grant any id from `start` up to the mark.
+        if 0 < found.cache && value(found.start) <= mark.at_least() {
             cached.insert(&mark.sequence);
         }
-        if !mark.follows_source() && Values::of(found, found.high).overlap(value) {
+        // A sequence that follows its source hands out the blocks that the source would have.
+        if !mark.follows_source() && Values::of(found, found.high).overlap(mark.at_least()) {
             overlapping.insert(&mark.sequence);
         }
     }
@@ -151,11 +191,19 @@ fn warn_of_covered_ids(marks: &[Mark], existing: &Existing, output: &Output) {
     blocks::note(overlapping, output);
 }
 
-async fn is_purged(client: &Client, name: &SequenceName) -> Result<bool, CliError> {
+/// Finds out why a name was not among the existing sequences.
+async fn state_of_missing(
+    client: &Client,
+    name: &SequenceName,
+) -> Result<State<'static>, CliError> {
     match client.show_sequence(name).await {
-        Err(ClientError::Refused { problem }) if problem.code == "retired" => Ok(true),
-        Err(ClientError::Refused { problem }) if problem.code == "unknown_sequence" => Ok(false),
-        shown => shown.map(|_| false).map_err(CliError::for_sequence(name)),
+        Err(ClientError::Refused { problem }) if problem.code == "retired" => Ok(State::Purged),
+        Err(ClientError::Refused { problem }) if problem.code == "unknown_sequence" => {
+            Ok(State::Unknown)
+        }
+        Err(error) => Err(CliError::for_sequence(name)(error)),
+        // The sequence was created after the others were read, so its mark is not checked.
+        Ok(_) => Ok(State::Unknown),
     }
 }
 
@@ -188,7 +236,8 @@ enum FindingKind {
 
 impl Report {
     fn text(&self) -> String {
-        let (checked, findings) = (self.checked, &self.findings);
+        let checked = self.checked;
+        let findings = &self.findings;
         if findings.is_empty() {
             let bound = if self.margins.is_empty() {
                 "sequence's mark"

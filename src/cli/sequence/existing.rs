@@ -16,10 +16,14 @@ pub(super) type Existing = BTreeMap<SequenceName, SequenceStatusBody>;
 /// list nor a short list for a large cluster takes many requests.
 pub(super) async fn read(client: &Client, marks: &[Mark]) -> Result<Existing, ClientError> {
     let mut unread: BTreeSet<_> = marks.iter().map(|mark| &mark.sequence).collect();
-    let (reads, mut existing) = (client.reads(Consistency::Linearizable), Existing::new());
+    let reads = client.reads(Consistency::Linearizable);
+    let mut existing = Existing::new();
     while let Some(name) = unread.pop_first() {
         match reads.status(name).await {
-            Ok(found) => existing.extend([(name.clone(), found)]),
+            Ok(found) => {
+                existing.insert(name.clone(), found);
+            }
+            // The sequence does not exist, or its name is purged.
             Err(ClientError::Refused { problem })
                 if matches!(problem.code.as_str(), "unknown_sequence" | "retired") => {}
             Err(error) => return Err(error),
@@ -35,18 +39,26 @@ pub(super) async fn read(client: &Client, marks: &[Mark]) -> Result<Existing, Cl
                 existing.insert(found.sequence.clone(), found);
             }
         }
-        unread.retain(|name| page.next.as_ref().is_some_and(|last| last < *name));
+        // A name that the pages have passed over does not exist.
+        let Some(last) = page.next else {
+            break;
+        };
+        unread.retain(|name| last < **name);
     }
     Ok(existing)
 }
 
-/// Returns whether `value` is at or below the high-water mark. Before the first grant, the values
-/// below the next value are covered.
-pub(super) fn is_covered(value: Number, found: &SequenceBody) -> bool {
-    let value = value.get();
-    match (found.high, found.next) {
-        (Some(high), _) => value <= high.get(),
-        (None, Some(next)) => value < next.get(),
-        (None, None) => false,
+/// Returns whether the sequence's high-water mark covers the entry's mark.
+pub(super) fn is_covered(mark: &Mark, found: &SequenceBody) -> bool {
+    if let Some(high) = found.high {
+        return high.get().is_some_and(|high| mark.at_least() <= high);
     }
+    // Before the first grant, the values below the next value are covered.
+    let next = found.next.and_then(Number::get);
+    next.is_some_and(|next| mark.at_least() < next)
+}
+
+/// Unwraps a mark or a setting, which always fits in 64 bits.
+pub(super) fn value(number: Number) -> u64 {
+    number.get().unwrap_or(u64::MAX)
 }

@@ -1,15 +1,17 @@
 //! `highwater sequence import`: creates or advances sequences to the values that other counters
 //! have reached.
+//!
+//! The rules are those of "Import files" in docs/reference/import.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Instant;
 
-use highwater_client::{Changes, ClientError, Run};
+use highwater_client::{Changes, Client, ClientError, Run};
 use highwater_common::clock;
 use highwater_common::sequence::IMPORT_PARTS_MAX;
-use highwater_common::wire::{ImportBody, ImportResult, ImportedBody};
+use highwater_common::wire::{ImportBody, ImportResult, ImportedBody, SequenceStatusBody};
 use serde::Serialize;
 
 use super::super::args::{Connect, block_on};
@@ -19,7 +21,7 @@ use super::super::mark_files::{Dumps, FORMATS, PROGRESS_INTERVAL, read};
 use super::super::output::{Format, Output, format_duration};
 use super::DRY_RUN_NOTE;
 use super::blocks::{self, Values};
-use super::existing::{self, Existing, is_covered};
+use super::existing::{self, Existing, is_covered, value};
 use super::margin::{self, Margin};
 use super::targets::{resolve, without_settings};
 use crate::marks::{Mark, Origin};
@@ -71,7 +73,10 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
-    let dumps = args.margin.map_or(Dumps::Accepted, |_| Dumps::Rejected);
+    let dumps = match args.margin {
+        Some(_) => Dumps::Rejected,
+        None => Dumps::Accepted,
+    };
     let marks = read(&args.files, &args.skip, dumps, output)?;
     if args.margin.is_some() {
         output.note(MARGIN_WARNING);
@@ -80,31 +85,11 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     }
     let client = args.connect.client()?;
     let run = if args.dry_run { Run::Dry } else { Run::Real };
-    let first = marks.first().cloned();
-    let read_error = |error| import_error(first.as_slice(), run, 0, Box::new(error));
-    let mut margins = Vec::new();
-    let (marks, results) = block_on(async {
-        let mut marks = resolve(&client, marks, output).await.map_err(read_error)?;
-        let existing = existing::read(&client, &marks).await.map_err(read_error)?;
-        warn_of_repeated_names(&marks, output);
-        merge_new_names(&mut marks, &existing);
-        if let Some(size) = args.margin {
-            for mark in &mut marks {
-                let found = existing.get(&mark.sequence);
-                margins.push(margin::reserve(size.get(), mark, found)?);
-            }
-        }
-        let results = import(client.changes(run), run, &marks, output).await?;
-        for (mark, imported) in marks.iter().zip(&results) {
-            if let Some(warning) = warning(mark, imported, &existing) {
-                output.note(format_args!("{}: warning: {warning}", mark.location));
-            }
-        }
-        let lines = marks.iter().zip(&results);
-        let overlapping = lines.filter(|(mark, imported)| overlaps(mark, imported, &existing));
-        blocks::note(overlapping.map(|(mark, _)| &mark.sequence), output);
-        Ok::<_, CliError>((marks, results))
-    })??;
+    let Outcome {
+        marks,
+        results,
+        margins,
+    } = block_on(apply(&client, marks, args.margin, run, output))??;
     if run == Run::Dry {
         output.note(DRY_RUN_NOTE);
         list_new_names(&results, output);
@@ -116,11 +101,69 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
         );
     }
     let mut report = Report::of(&marks, results);
+    // A rejected line has not recorded its limit.
     if report.refused == 0 {
         report.margins = margins;
     }
     output.data(margin::describe(&report.margins, report.text()), &report)?;
     Ok(report.exit())
+}
+
+/// The entries that an import has sent, and their results.
+struct Outcome {
+    marks: Vec<Mark>,
+    /// One result for each of `marks`.
+    results: Vec<ImportedBody>,
+    /// One margin for each of `marks`, or none without `--margin`.
+    margins: Vec<Margin>,
+}
+
+/// Fits the entries to the sequences that exist, imports them, and prints the warnings.
+async fn apply(
+    client: &Client,
+    marks: Vec<Mark>,
+    margin_size: Option<NonZeroU64>,
+    run: Run,
+    output: &Output,
+) -> Result<Outcome, CliError> {
+    let first = marks.first().cloned();
+    let read_error = |error| import_error(first.as_slice(), run, 0, Box::new(error));
+
+    // `x` and `public.x` are one counter.
+    let mut marks = resolve(client, marks, output).await.map_err(read_error)?;
+    let existing = existing::read(client, &marks).await.map_err(read_error)?;
+
+    // A name keeps its highest mark.
+    warn_of_repeated_names(&marks, output);
+    merge_new_names(&mut marks, &existing);
+
+    // All margins are checked first, so that an invalid one changes nothing.
+    let mut margins = Vec::new();
+    if let Some(size) = margin_size {
+        for mark in &mut marks {
+            let found = existing.get(&mark.sequence);
+            margins.push(margin::reserve(size.get(), mark, found)?);
+        }
+    }
+
+    let results = import(client.changes(run), run, &marks, output).await?;
+
+    let mut overlapping = Vec::new();
+    for (mark, imported) in marks.iter().zip(&results) {
+        let before = existing.get(&mark.sequence);
+        if let Some(warning) = warning(mark, imported, before) {
+            output.note(format_args!("{}: warning: {warning}", mark.location));
+        }
+        if overlaps(mark, imported, before) {
+            overlapping.push(&mark.sequence);
+        }
+    }
+    blocks::note(overlapping, output);
+    Ok(Outcome {
+        marks,
+        results,
+        margins,
+    })
 }
 
 /// Returns whether the client reports a change only because a lost attempt may have made it.
@@ -148,15 +191,12 @@ fn warn_of_repeated_names(marks: &[Mark], output: &Output) {
     let mut highest: BTreeMap<_, &Mark> = BTreeMap::new();
     for mark in marks {
         let Mark {
-            location,
-            sequence,
-            body,
-            ..
+            location, sequence, ..
         } = mark;
         let Some(other) = highest.insert((&location.file, sequence), mark) else {
             continue;
         };
-        let kept = if other.body.at_least.get() < body.at_least.get() {
+        let kept = if other.at_least() < mark.at_least() {
             mark
         } else {
             other
@@ -178,48 +218,68 @@ fn merge_new_names(marks: &mut [Mark], existing: &Existing) {
     new.sort_by(|a, b| a.sequence.cmp(&b.sequence));
     for entries in new.chunk_by_mut(|a, b| a.sequence == b.sequence) {
         let values = entries.iter().map(|mark| mark.body.at_least);
-        let highest = values.max_by_key(|value| value.get());
-        if let (Some(highest), [first, others @ ..]) = (highest, entries) {
-            first.body.at_least = highest;
-            for Mark { body, .. } in others {
-                body.at_least = highest;
-                body.start = body.start.or(first.body.start);
-                body.increment = body.increment.or(first.body.increment);
-                body.max_value = body.max_value.or(first.body.max_value);
-            }
+        let Some(highest) = values.max_by_key(|at_least| value(*at_least)) else {
+            continue;
+        };
+        let [first, others @ ..] = entries else {
+            continue;
+        };
+        first.body.at_least = highest;
+        for Mark { body, .. } in others {
+            body.at_least = highest;
+            body.start = body.start.or(first.body.start);
+            body.increment = body.increment.or(first.body.increment);
+            body.max_value = body.max_value.or(first.body.max_value);
         }
     }
 }
 
-/// Returns whether the sequence's next block has an id that the line covers.
-fn overlaps(mark: &Mark, imported: &ImportedBody, existing: &Existing) -> bool {
-    if imported.high.is_none() || mark.follows_source() {
+/// Returns whether the sequence's next block has an id that the line covers. `before` is the
+/// sequence before the import, if it existed.
+fn overlaps(mark: &Mark, imported: &ImportedBody, before: Option<&SequenceStatusBody>) -> bool {
+    // The line has set no mark.
+    if imported.high.is_none() {
         return false;
     }
-    let values = match existing.get(&mark.sequence) {
-        Some(found) => Values::of(found, imported.high),
+    // The next block is the one that the source would have handed out.
+    if mark.follows_source() {
+        return false;
+    }
+    let values = match before {
+        Some(before) => Values::of(before, imported.high),
         None => Values::of_new(&mark.body, imported.high),
     };
-    values.overlap(mark.body.at_least.get().unwrap_or(u64::MAX))
+    values.overlap(mark.at_least())
 }
 
 /// Returns a warning if a name stays below the mark, or its sequence moves far ahead of the clock.
-/// A prefix rule can create a missing sequence, and an operator can revive a retired one.
-fn warning(mark: &Mark, imported: &ImportedBody, existing: &Existing) -> Option<String> {
-    let (name, at_least) = (&mark.sequence, mark.body.at_least);
-    let found = existing.get(name);
-    if found.is_some_and(|found| is_covered(at_least, found)) {
+/// `before` is the sequence before the import, if it existed.
+fn warning(
+    mark: &Mark,
+    imported: &ImportedBody,
+    before: Option<&SequenceStatusBody>,
+) -> Option<String> {
+    let name = &mark.sequence;
+    let at_least = mark.body.at_least;
+    // The sequence did not need this line.
+    if before.is_some_and(|before| is_covered(mark, before)) {
         return None;
     }
+    // The line was rejected, and its mark was not raised either. Even a missing or retired
+    // sequence needs the warning, because a prefix rule can create it or an operator can revive it.
     if imported.problem.is_some() && imported.high.is_none() {
         return Some(format!(
             "{name} is still below {at_least}; stop its clients until this line is imported"
         ));
     }
-    let layout = found?.time?;
+    // Only a time-based sequence can be ahead of the clock.
+    let layout = before?.time?;
     let lead_ms = layout.lead_ms(at_least.get(), clock::unix_ms());
+    if lead_ms <= SUSPICIOUS_LEAD_MS {
+        return None;
+    }
     let lead = format_duration(lead_ms / 1_000);
-    (SUSPICIOUS_LEAD_MS < lead_ms).then_some(format!(
+    Some(format!(
         "the mark of {name} is {lead} ahead of the clock; check that the generator's layout is \
          {layout} (see docs/guide/migrate.md#snowflake-generators)"
     ))
@@ -247,7 +307,8 @@ async fn import(
                 let Mark {
                     location, sequence, ..
                 } = mark;
-                let (detail, code) = (&problem.detail, &problem.code);
+                let detail = &problem.detail;
+                let code = &problem.code;
                 output.note(format_args!("{location}: {sequence}: {detail} ({code})"));
                 let hint = hints::with_name(hints::for_import(problem), sequence);
                 if !hint.is_empty() {
@@ -271,11 +332,18 @@ async fn raise_despite_settings(
     mark: &Mark,
     line: &mut ImportedBody,
 ) -> Result<(), ClientError> {
-    if matches!(&line.problem, Some(problem) if problem.code == "sequence_exists") {
-        let body = without_settings(&mark.sequence, mark.body.at_least);
-        for done in changes.import(&[body]).await? {
-            (line.changed, line.previous, line.high) = (done.changed, done.previous, done.high);
-        }
+    let Some(problem) = &line.problem else {
+        return Ok(());
+    };
+    // Any other rejection, such as that of a retired sequence, does not depend on the settings.
+    if problem.code != "sequence_exists" {
+        return Ok(());
+    }
+    let body = without_settings(&mark.sequence, mark.body.at_least);
+    for raised in changes.import(&[body]).await? {
+        line.changed = raised.changed;
+        line.previous = raised.previous;
+        line.high = raised.high;
     }
     Ok(())
 }

@@ -3,11 +3,14 @@
 //! A margin ends just below the sequence's `start`. The mark rises with every grant, so it cannot
 //! show where Highwater's ids begin. No id below `start` is granted, and it changes only if the
 //! sequence is retired and created again.
+//!
+//! The rules are those of "Margins" in docs/reference/import.md.
 
 use highwater_common::sequence::{NUMBER_SAFE_MAX, SequenceName, Settings};
-use highwater_common::wire::{Number, SequenceStatusBody};
+use highwater_common::wire::{ImportBody, Number, SequenceStatusBody};
 use serde::Serialize;
 
+use super::existing::value;
 use crate::cli::diagnostic::Diagnostic;
 use crate::cli::error::CliError;
 use crate::cli::output::{Table, or_dash};
@@ -28,14 +31,48 @@ pub(super) struct Margin {
 }
 
 impl Margin {
+    /// Returns the margin that the old counter at `mark` has below a sequence's `start`.
     pub(super) fn below(start: Number, mark: &Mark) -> Self {
         let limit = value(start).checked_sub(1);
-        let left = limit.and_then(|limit| limit.checked_sub(value(mark.body.at_least)));
+        let left = limit.and_then(|limit| limit.checked_sub(mark.at_least()));
         Self {
             sequence: mark.sequence.clone(),
-            at_least: value(mark.body.at_least).into(),
+            at_least: mark.at_least().into(),
             limit: limit.unwrap_or(0).into(),
             left: left.map(Number::from),
+        }
+    }
+}
+
+/// The reason why a sequence cannot leave a margin.
+#[derive(Debug, Clone, Copy)]
+enum Rejection {
+    /// The sequence exists, and its ids begin inside the margin or below it.
+    Exists { start: Number },
+    /// The margin would take more than half of the ids that remain.
+    TooLarge { max_value: u64 },
+}
+
+impl Rejection {
+    /// Builds the error for an entry whose margin would end at `end`.
+    fn error(self, mark: &Mark, end: u64) -> CliError {
+        let what = Diagnostic::new(format!(
+            "{}: {} cannot leave the ids up to {end} unused; nothing was imported",
+            mark.location, mark.sequence
+        ));
+        let diagnostic = match self {
+            Self::Exists { start } => {
+                let why = format!("it exists, and may have granted ids from {start}");
+                what.because(why).hint(EXISTS_HINT)
+            }
+            Self::TooLarge { max_value } => {
+                let why = format!("that is over half of the ids left up to max_value {max_value}");
+                what.because(why).hint(TOO_LARGE_HINT)
+            }
+        };
+        CliError::Input {
+            code: "invalid_margin",
+            diagnostic,
         }
     }
 }
@@ -47,42 +84,63 @@ pub(super) fn reserve(
     mark: &mut Mark,
     found: Option<&SequenceStatusBody>,
 ) -> Result<Margin, CliError> {
-    let (location, name, body) = (&mark.location, &mark.sequence, &mark.body);
-    let end = value(body.at_least).saturating_add(size);
-    let reject = |why: String, hint: &str| {
-        let what = format!(
-            "{location}: {name} cannot leave the ids up to {end} unused; nothing was imported"
-        );
-        let (code, diagnostic) = (
-            "invalid_margin",
-            Diagnostic::new(what).because(why).hint(hint),
-        );
-        Err(CliError::Input { code, diagnostic })
+    let end = mark.at_least().saturating_add(size);
+    let start = match found {
+        Some(found) => start_of_existing(&mark.body, found, end),
+        None => start_of_new(&mark.body, size, end),
     };
-    let start = if let Some(found) = found {
-        if value(found.start) <= end {
-            let why = format!("it exists, and may have granted ids from {}", found.start);
-            return reject(why, EXISTS_HINT);
-        }
-        // The cluster rejects a listed start that is out of step with the sequence.
-        let step = |start| value(start).checked_rem(value(found.increment));
-        let listed = body.start.filter(|start| step(*start) != step(found.start));
-        listed.unwrap_or(found.start)
-    } else {
-        let [start, increment] = [body.start, body.increment].map(|given| given.map_or(1, value));
-        let max_value = body.max_value.map_or(NUMBER_SAFE_MAX, value);
-        let settings = Settings::new(start, increment, max_value, Settings::MAX_LEASE_DEFAULT);
-        let first = settings.ok().and_then(|new| new.next_above(Some(end)));
-        // Highwater takes over the same writers, so it needs at least as many ids.
-        let Some(first) = first.filter(|_| size <= max_value - end) else {
-            let why = format!("that is over half of the ids left up to max_value {max_value}");
-            return reject(why, TOO_LARGE_HINT);
-        };
-        first.into()
-    };
+    let start = start.map_err(|rejection| rejection.error(mark, end))?;
     let margin = Margin::below(start, mark);
-    (mark.body.start, mark.body.at_least) = (Some(start), margin.limit);
+    // The import records the limit by creating the sequence with a `start` just above it.
+    mark.body.start = Some(start);
+    mark.body.at_least = margin.limit;
     Ok(margin)
+}
+
+/// Returns the `start` to import for a sequence that exists, as when an import is repeated. The
+/// margin must reach `end`.
+fn start_of_existing(
+    body: &ImportBody,
+    found: &SequenceStatusBody,
+    end: u64,
+) -> Result<Number, Rejection> {
+    // A margin cannot grow later, because Highwater grants the ids above it.
+    if value(found.start) <= end {
+        return Err(Rejection::Exists { start: found.start });
+    }
+    let Some(listed) = body.start else {
+        return Ok(found.start);
+    };
+    // A listed start that is out of step with the sequence is sent, so that the cluster rejects it.
+    let remainder = |start| value(start).checked_rem(value(found.increment));
+    if remainder(listed) != remainder(found.start) {
+        return Ok(listed);
+    }
+    Ok(found.start)
+}
+
+/// Returns the `start` of a new sequence: its first value above `end`, where a margin of `size`
+/// ends.
+fn start_of_new(body: &ImportBody, size: u64, end: u64) -> Result<Number, Rejection> {
+    let start = body.start.map_or(1, value);
+    let increment = body.increment.map_or(1, value);
+    let max_value = body.max_value.map_or(NUMBER_SAFE_MAX, value);
+    let too_large = Rejection::TooLarge { max_value };
+    let settings = Settings::new(start, increment, max_value, Settings::MAX_LEASE_DEFAULT);
+    let Ok(settings) = settings else {
+        return Err(too_large);
+    };
+    // The sequence has no value left above the margin.
+    let Some(first) = settings.next_above(Some(end)) else {
+        return Err(too_large);
+    };
+    // A margin may take at most half of the ids that remain. Highwater takes over the same
+    // writers, so it needs at least as many ids.
+    let above_margin = max_value - end;
+    if above_margin < size {
+        return Err(too_large);
+    }
+    Ok(first.into())
 }
 
 /// Returns a table of the margins, if there are any, followed by `summary`.
@@ -92,18 +150,12 @@ pub(super) fn describe(margins: &[Margin], summary: String) -> String {
     }
     let heading = Table::new().row(["SEQUENCE", "VALUE", "LIMIT", "LEFT"]);
     let table = margins.iter().fold(heading, |table, margin| {
-        let [value, limit] = [margin.at_least, margin.limit].map(|id| id.to_string());
         table.row([
             margin.sequence.to_string(),
-            value,
-            limit,
+            margin.at_least.to_string(),
+            margin.limit.to_string(),
             or_dash(margin.left),
         ])
     });
     format!("{table}\n{summary}")
-}
-
-/// Unwraps a mark or a setting, which always fits in 64 bits.
-fn value(number: Number) -> u64 {
-    number.get().unwrap_or(u64::MAX)
 }

@@ -273,7 +273,7 @@ fn create(args: &Create, output: &Output) -> Result<(), CliError> {
 fn first_block_overlaps(created: &SequenceBody) -> bool {
     let start = created.start.get().unwrap_or(0);
     // A start within the first increment only selects the remainder of the ids.
-    let skips_values = created.increment.get() < Some(start);
+    let skips_values = existing::value(created.increment) < start;
     let below_start = if skips_values { start - 1 } else { 0 };
     let high = created.high.and_then(Number::get).unwrap_or(0);
     blocks::Values::of(created, created.high).overlap(high.max(below_start))
