@@ -13,6 +13,7 @@ use highwater_server::offline::{Backup, BackupError, salvage};
 use serde::Serialize;
 
 use super::args::{Connect, block_on};
+use super::atomic_file::{Draft, IfExists, write_error};
 use super::error::{CliError, Exit};
 use super::output::{Format, Output, or_dash};
 
@@ -108,34 +109,23 @@ fn write_file(args: &Args, output: &Output) -> Result<(), CliError> {
     if !args.force && file.exists() {
         return Err(CliError::Exists { path: file.into() });
     }
-    let failed = |source| CliError::Write {
-        path: file.into(),
-        source,
-    };
+    let failed = write_error(file);
     let directory = match file.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         _ => Path::new("."),
     };
-    // Create it in the target directory, so that the rename is atomic. It is deleted if dropped
-    // earlier.
-    let mut temporary = tempfile::Builder::new()
-        .prefix(".highwater-backup-")
-        .tempfile_in(directory)
-        .map_err(failed)?;
-    args.source().fetch(&mut temporary, failed, output)?;
-    temporary.as_file().sync_all().map_err(failed)?;
-    let backup = Backup::read(temporary.reopen().map_err(failed)?, file)?;
-    let bytes = temporary.as_file().metadata().map_err(failed)?.len();
+    let mut draft = Draft::create(directory, file, ".highwater-backup-")?;
+    args.source().fetch(&mut draft.temporary, failed, output)?;
+    draft.sync()?;
+    let backup = Backup::read(draft.temporary.reopen().map_err(failed)?, file)?;
+    let bytes = draft.temporary.as_file().metadata().map_err(failed)?.len();
 
-    let persisted = if args.force {
-        temporary.persist(file)
+    let if_exists = if args.force {
+        IfExists::Replace
     } else {
-        temporary.persist_noclobber(file)
+        IfExists::Fail
     };
-    persisted.map_err(|error| match error.error.kind() {
-        io::ErrorKind::AlreadyExists => CliError::Exists { path: file.into() },
-        _ => failed(error.error),
-    })?;
+    draft.rename(if_exists)?;
     File::open(directory)
         .and_then(|directory| directory.sync_all())
         .map_err(failed)?;

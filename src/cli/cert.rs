@@ -1,9 +1,7 @@
 //! `highwater cert`: generates a certificate authority (CA) and node certificates, for clusters
 //! without an existing PKI.
 
-use std::fs::{self, Permissions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use highwater_common::trust;
@@ -17,6 +15,7 @@ use rcgen::{
 use serde_json::json;
 use time::{Duration, OffsetDateTime};
 
+use super::atomic_file;
 use super::error::{CliError, Exit};
 use super::output::Output;
 
@@ -175,39 +174,19 @@ impl OutputArgs {
     fn write(&self, generated: &PemPair, files: &CertificateFiles) -> Result<(), CliError> {
         let CertificateFiles { certificate, key } = files;
         let existing = [certificate, key].into_iter().find(|path| path.exists());
-        if let (false, Some(path)) = (self.force, existing) {
+        if !self.force
+            && let Some(path) = existing
+        {
             return Err(CliError::Exists { path: path.clone() });
         }
         for (path, text, mode) in [
             (certificate, &generated.certificate, 0o644),
             (key, &generated.key, 0o600),
         ] {
-            write_atomically(&self.dir, path, mode, text.as_bytes())?;
+            atomic_file::write(&self.dir, path, mode, text.as_bytes())?;
         }
         Ok(())
     }
-}
-
-/// Creates or replaces the file `path` through a temporary file in `dir`.
-pub(super) fn write_atomically(
-    dir: &Path,
-    path: &Path,
-    mode: u32,
-    content: &[u8],
-) -> Result<(), CliError> {
-    let written = fs::create_dir_all(dir).and_then(|()| {
-        let mut new = tempfile::Builder::new().tempfile_in(dir)?;
-        new.write_all(content)?;
-        new.as_file()
-            .set_permissions(Permissions::from_mode(mode))?;
-        new.as_file().sync_all()?;
-        new.persist(path)?;
-        Ok(())
-    });
-    written.map_err(|source| CliError::Write {
-        path: path.to_owned(),
-        source,
-    })
 }
 
 fn authority(args: &CaArgs) -> Result<PemPair, CliError> {

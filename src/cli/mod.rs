@@ -5,6 +5,7 @@
 
 mod agent;
 mod args;
+mod atomic_file;
 mod backup;
 mod bench;
 mod can_stop;

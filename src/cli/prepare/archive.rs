@@ -27,7 +27,10 @@ impl Archive {
     }
 
     fn add(&mut self, kind: char, path: &str, mode: u32, content: &[u8]) {
-        let (size, modified, root) = (content.len(), self.modified, 0);
+        let size = content.len();
+        let modified = self.modified;
+        // The user id and the group id of the owner.
+        let root = 0;
         let before = format!(
             "{path:\0<100}{mode:07o}\0{root:07o}\0{root:07o}\0{size:011o}\0{modified:011o}\0"
         );

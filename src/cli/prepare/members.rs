@@ -35,7 +35,8 @@ pub(super) fn append(text: String, listed: &[Member], hosts: &[Host]) -> String 
     let mut sections = vec![text];
     sections.extend(hosts.iter().filter(is_new).zip(1..).map(|(host, offset)| {
         let id = last.saturating_add(offset);
-        let (api, peer) = (host.address(API_PORT), host.address(PEER_PORT));
+        let api = host.address(API_PORT);
+        let peer = host.address(PEER_PORT);
         format!("[[node]]\nid = {id}\napi = \"{api}\"\npeer = \"{peer}\"\n")
     }));
     sections.join("\n")

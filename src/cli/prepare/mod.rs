@@ -21,7 +21,7 @@ use time::OffsetDateTime;
 use super::error::{CliError, Exit};
 use super::output::{Output, quote};
 use super::settings::TOML_BYTES_MAX;
-use super::{cert, input};
+use super::{atomic_file, cert, input};
 use archive::Archive;
 use host::Host;
 use members::Member;
@@ -240,7 +240,7 @@ impl Args {
     /// Creates or replaces a file in the directory atomically, and returns its path.
     fn write(&self, name: &str, mode: u32, content: &[u8]) -> Result<PathBuf, CliError> {
         let path = self.dir.join(name);
-        cert::write_atomically(&self.dir, &path, mode, content)?;
+        atomic_file::write(&self.dir, &path, mode, content)?;
         Ok(path)
     }
 

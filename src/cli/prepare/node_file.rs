@@ -8,8 +8,8 @@ use clap::{Args as _, Command};
 use super::host::Host;
 use super::{API_PORT, CONFIG_DIR, PEER_PORT};
 use crate::cli::error::CliError;
-use crate::cli::settings::{Settings, TOML_BYTES_MAX};
-use crate::cli::{input, serve};
+use crate::cli::serve;
+use crate::cli::settings::{Settings, read_config};
 
 /// The text of one node's config file, from which those of all nodes are derived.
 pub(super) struct Template {
@@ -51,15 +51,16 @@ impl Template {
             )));
         }
         let command = serve::Args::augment_args(Command::new("serve"));
-        let settings = Settings::from_file(&path, &command)?;
-        let text = input::read_text(&path, TOML_BYTES_MAX)?;
+        let text = read_config(&path)?;
+        let settings = Settings::from_config(&path, &text, &command)?;
         if !text.lines().any(sets_node) {
             return Err(invalid(
                 "does not set node: copy it from a host that uses the cluster file",
             ));
         }
         for (name, value) in settings.values() {
-            let (key, value) = (name.replace('-', "_"), value.to_string_lossy());
+            let key = name.replace('-', "_");
+            let value = value.to_string_lossy();
             if key.ends_with("advertise") || (key.ends_with("listen") && !suits_any_host(&value)) {
                 return Err(invalid(&format!(
                     "sets {key} to {value}, which hosts cannot share: remove it from this copy, and set it on each new host"

@@ -16,27 +16,34 @@ use crate::cli::input;
 /// The maximum size of a config file or a cluster file.
 pub(in crate::cli) const TOML_BYTES_MAX: u64 = 1 << 20;
 
-/// Validates the whole file, and adds the settings that no flag or variable has set.
-pub(super) fn merge(
-    path: &Path,
-    command: &Command,
-    settings: &mut Settings,
-) -> Result<(), CliError> {
-    let text = input::read_text(path, TOML_BYTES_MAX).map_err(|error| match error {
+/// Returns the text of a config file.
+pub(in crate::cli) fn read_config(path: &Path) -> Result<String, CliError> {
+    input::read_text(path, TOML_BYTES_MAX).map_err(|error| match error {
         // A config file has one error code for all failures to open or read it.
         CliError::Read { name, source } => CliError::Open { name, source },
         error => error,
-    })?;
+    })
+}
+
+/// Validates `text`, the content of the file `path`, and adds the settings that no flag or variable
+/// has set.
+pub(super) fn merge(
+    path: &Path,
+    text: &str,
+    command: &Command,
+    settings: &mut Settings,
+) -> Result<(), CliError> {
     let file = input::display_name(path);
     let error = |code, problem: String| CliError::Input {
         code,
         diagnostic: Diagnostic::new(format_args!("{file}: {problem}")),
     };
-    let document = Document::new(&text);
+    let document = Document::new(text);
     let table = document.parse().map_err(|reason| error("usage", reason))?;
     let mut lines = BTreeMap::new();
     for entry in document.entries(&table) {
-        let (key, line) = (entry.key, entry.line());
+        let key = entry.key;
+        let line = entry.line();
         let usage = |problem: String| error("usage", entry.locate(&problem));
         let name = key.to_lowercase().replace('_', "-");
         let arg = setting(command, &name, &entry).map_err(usage)?;

@@ -15,7 +15,7 @@ use std::path::Path;
 
 use clap::{Arg, Command};
 
-pub(super) use self::config_file::TOML_BYTES_MAX;
+pub(super) use self::config_file::{TOML_BYTES_MAX, read_config};
 pub(super) use self::value::{check_addresses, clean, is_boolean};
 use super::error::CliError;
 
@@ -81,7 +81,11 @@ impl Settings {
             for flag in flags.iter().filter(|flag| flag.name == name) {
                 settings.add_flag(arg, flag)?;
             }
-            if let (None, Some(variable)) = (settings.source(name), variable(arg))
+            // A flag takes precedence over the variable.
+            if settings.source(name).is_some() {
+                continue;
+            }
+            if let Some(variable) = variable(arg)
                 && let Some(raw) = std::env::var_os(variable)
             {
                 let values = value::split(arg, &raw);
@@ -96,7 +100,8 @@ impl Settings {
         }
         let config = settings.given.get("config");
         if let Some(path) = config.and_then(|(_, values)| values.first().cloned()) {
-            config_file::merge(Path::new(&path), command, &mut settings)?;
+            let path = Path::new(&path);
+            config_file::merge(path, &read_config(path)?, command, &mut settings)?;
         }
         for (name, variable) in blank {
             // In the default directory, a node would start a new cluster and reissue ids.
@@ -113,10 +118,15 @@ impl Settings {
         Ok(settings)
     }
 
-    /// Validates a config file of `command`, and returns its settings. Ignores the environment.
-    pub(super) fn from_file(path: &Path, command: &Command) -> Result<Self, CliError> {
+    /// Validates `text`, the content of the config file `path`, and returns its settings for
+    /// `command`. Ignores the environment.
+    pub(super) fn from_config(
+        path: &Path,
+        text: &str,
+        command: &Command,
+    ) -> Result<Self, CliError> {
         let mut settings = Self::default();
-        config_file::merge(path, command, &mut settings)?;
+        config_file::merge(path, text, command, &mut settings)?;
         Ok(settings)
     }
 
@@ -136,7 +146,8 @@ impl Settings {
         }
         value::check(arg, &values).map_err(|invalid| invalid.error(&format!("--{name}")))?;
         let entry = self.given.entry(name.clone());
-        entry.or_insert((Source::Flag, Vec::new())).1.extend(values);
+        let (_, given) = entry.or_insert((Source::Flag, Vec::new()));
+        given.extend(values);
         Ok(())
     }
 
@@ -185,6 +196,6 @@ pub(super) fn closest<'a>(
 ) -> Option<&'a str> {
     let scored = candidates.map(|candidate| (strsim::jaro_winkler(name, candidate), candidate));
     let similar = scored.filter(|(score, _)| 0.85 <= *score);
-    let (_, best) = similar.max_by(|left, right| left.0.total_cmp(&right.0))?;
+    let (_, best) = similar.max_by(|(left, _), (right, _)| left.total_cmp(right))?;
     Some(best)
 }
