@@ -61,7 +61,8 @@ async fn next(
     body: Body,
 ) -> Result<Response, RequestError> {
     let request = IdRequest::parse(&mut parts, body).await?;
-    let (name, count) = (request.sequence, request.count.get());
+    let name = request.sequence;
+    let count = request.count.get();
     if IDS_MAX < count {
         return Err(count_too_large(count.into()));
     }
@@ -133,7 +134,8 @@ async fn lease(
     body: Body,
 ) -> Result<Response, RequestError> {
     let lease = IdRequest::parse(&mut parts, body).await?;
-    let (client, key) = (handles.client(), idempotency_key(&parts.headers)?);
+    let client = handles.client();
+    let key = idempotency_key(&parts.headers)?;
     let leased = client.forward_lease(&lease.sequence, lease.count, key.as_ref(), lease.timeout);
     let (grant, is_replay) = leased.await.map_err(RequestError::Client)?;
     let mut response = if wants_text(&parts.headers) {

@@ -156,7 +156,8 @@ impl IntoResponse for RequestError {
 
 /// Encodes a problem. A `ClientError` lacks the node's facts, so they come from the text.
 pub(super) fn problem_body(problem: &Problem) -> Body {
-    let (problem, facts) = (problem.clone(), ProblemFacts::default().or_parse(problem));
+    let facts = ProblemFacts::default().or_parse(problem);
+    let problem = problem.clone();
     Body::from(serde_json::to_vec(&ProblemBody { problem, facts }).unwrap_or_default())
 }
 

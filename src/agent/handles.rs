@@ -168,7 +168,8 @@ mod tests {
     #[tokio::test]
     async fn ids_keep_rising_after_an_eviction() {
         let handles = handles();
-        let (photos, settings) = (name(0), CreateBody::default());
+        let photos = name(0);
+        let settings = CreateBody::default();
         let created = handles.client().create_sequence(&photos, &settings);
         created.await.unwrap();
         let before = handles

@@ -70,13 +70,15 @@ pub(crate) async fn run_load(
         LoadMode::Closed => None,
         LoadMode::Open(rate, kind) => {
             let (sender, receiver) = mpsc::unbounded_channel();
-            let (run, arrivals) = (Arc::clone(&run), Arrivals::new(rate, kind));
+            let run = Arc::clone(&run);
+            let arrivals = Arrivals::new(rate, kind);
             tasks.spawn_blocking(move || run.run_scheduler(arrivals, &sender));
             Some(Arc::new(tokio::sync::Mutex::new(receiver)))
         }
     };
     for source in sources {
-        let (run, schedule) = (Arc::clone(&run), schedule.clone());
+        let run = Arc::clone(&run);
+        let schedule = schedule.clone();
         tasks.spawn(async move {
             run.run_client(&source, schedule.as_deref()).await;
             let unused = source.close().await;

@@ -215,7 +215,8 @@ fn progress_line(progress: Progress) -> String {
         p50_us,
         p99_us,
     } = progress;
-    let (p50, p99) = (millis(p50_us), millis(p99_us));
+    let p50 = millis(p50_us);
+    let p99 = millis(p99_us);
     let seconds = elapsed.as_secs();
     format!("{seconds:>4} s  {grants} grants, p50 {p50}, p99 {p99}, {errors} errors")
 }

@@ -99,7 +99,8 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
     } else {
         runtime.block_on(run_target(&target_plan(args), &log))
     };
-    let (verdict, text) = (result.summary.verdict, text(&result));
+    let verdict = result.summary.verdict;
+    let text = text(&result);
     report_result(result, verdict, text, output)
 }
 
@@ -162,7 +163,8 @@ fn choose(
     size: ClusterSize,
 ) -> Result<(Vec<Kind>, Vec<SkippedKind>), HarnessError> {
     let all = chosen.contains(&FaultSelector::All);
-    let (mut kinds, mut left_out) = (Vec::new(), Vec::new());
+    let mut kinds = Vec::new();
+    let mut left_out = Vec::new();
     for kind in Kind::ALL.iter().copied() {
         let named = chosen.contains(&FaultSelector::One(kind));
         if !(named || all || chosen.is_empty()) {
@@ -208,14 +210,16 @@ fn text(result: &RunResult<ChaosSummary>) -> String {
     let verdict = summary.verdict;
     let mut faults = Table::new().row(["FAULT", "EFFECTIVE", "ATTEMPTS", "ACTION"]);
     for covered in &summary.faults {
-        let (happened, tried) = (covered.happened.to_string(), covered.tried.to_string());
+        let happened = covered.happened.to_string();
+        let tried = covered.tried.to_string();
         faults = faults.row([covered.kind.name(), &happened, &tried, covered.kind.what()]);
     }
     let unexplained = result
         .report
         .as_ref()
         .map_or(0, |report| report.gaps_unexplained);
-    let (tally, mut table) = (&summary.tally, Table::new());
+    let tally = &summary.tally;
+    let mut table = Table::new();
     for (what, count) in [
         ("grants", summary.grants),
         ("unknown outcome", summary.unknown),
@@ -242,7 +246,8 @@ fn text(result: &RunResult<ChaosSummary>) -> String {
     if !summary.protocols.is_empty() {
         let mut protocols = Table::new().row(["PROTOCOL", "GRANTS", "UNKNOWN OUTCOME"]);
         for tally in &summary.protocols {
-            let (grants, unknown) = (tally.grants.to_string(), tally.unknown.to_string());
+            let grants = tally.grants.to_string();
+            let unknown = tally.unknown.to_string();
             protocols = protocols.row([tally.protocol, &grants, &unknown]);
         }
         text.push_str(&format!("{protocols}\n"));
@@ -258,7 +263,8 @@ fn text(result: &RunResult<ChaosSummary>) -> String {
             "recovery check finished {seconds} s after the last fault\n"
         ));
     }
-    let (seconds, repeat) = (summary.seconds, &summary.repeat);
+    let seconds = summary.seconds;
+    let repeat = &summary.repeat;
     format!("{text}to repeat: {repeat}\n{verdict} after {seconds} s\n")
 }
 

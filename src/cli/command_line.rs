@@ -152,7 +152,8 @@ impl CommandLine {
         let mut flags = self.flags.clone();
         for flag in &self.leading {
             if settings::find(command, &flag.name).is_none() {
-                let (name, path) = (&flag.name, self.path.join(" "));
+                let name = &flag.name;
+                let path = self.path.join(" ");
                 let text = format!("--{name} does not apply to highwater {path}");
                 return Err(CliError::usage(&text));
             }

@@ -15,7 +15,8 @@ pub(super) const QUORUM_RUNBOOK: &str = "docs/operate/alerts.md#highwaternoleade
 pub(super) fn tls_problems(status: &ClusterStatusBody) -> Vec<String> {
     let own = status.cluster.node;
     let problems = status.peer_tls_failures.iter().map(|failure| {
-        let (node, reason) = (failure.node, &failure.reason);
+        let node = failure.node;
+        let reason = &failure.reason;
         format!("node {own} cannot reconnect to node {node}: {reason}")
     });
     problems.collect()
@@ -46,10 +47,12 @@ impl Health {
         let outage = outage(cluster);
         let problem_of = |member| problem(member, &cluster.members);
         let members: Vec<String> = cluster.members.iter().filter_map(problem_of).collect();
-        let health = match (&outage, members.is_empty()) {
-            (Some(_), _) => State::Unavailable,
-            (None, false) => State::Degraded,
-            (None, true) => State::Healthy,
+        let health = if outage.is_some() {
+            State::Unavailable
+        } else if members.is_empty() {
+            State::Healthy
+        } else {
+            State::Degraded
         };
         let problems = outage.into_iter().chain(members).collect();
         Self {

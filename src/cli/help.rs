@@ -63,7 +63,8 @@ pub(super) fn group_subcommands(root: Command) -> Command {
             .subcommands(names.iter().filter_map(entry));
         group.render_help().ansi().to_string()
     });
-    let (groups, style) = (groups.join("\n"), *root.get_styles().get_header());
+    let groups = groups.join("\n");
+    let style = *root.get_styles().get_header();
     root.help_template(format!(
         "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{groups}\n\
          {style}Options:{style:#}\n{{options}}{{after-help}}"

@@ -81,7 +81,8 @@ impl Input {
     /// Returns the start of the text, with a replacement for each invalid character.
     pub(super) fn head(&self) -> String {
         let encoding = sniff(&self.head).map_or(UTF_8, |(encoding, _)| encoding);
-        encoding.decode(&self.head).0.into_owned()
+        let (text, _, _) = encoding.decode(&self.head);
+        text.into_owned()
     }
 
     /// Returns the whole text, like [`read_text`].

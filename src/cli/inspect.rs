@@ -132,7 +132,9 @@ fn parts(inspection: &Inspection) -> Table {
         rows.push(("node", or_dash(identity.node)));
         rows.push(("incarnation", identity.incarnation.clone()));
         for member in &identity.members {
-            let (id, api, peer) = (member.id, &member.api, &member.peer);
+            let id = member.id;
+            let api = &member.api;
+            let peer = &member.peer;
             rows.push(("initial member", format!("{id}, API {api}, peer {peer}")));
         }
     }
@@ -148,7 +150,8 @@ fn parts(inspection: &Inspection) -> Table {
         rows.push(("snapshot up to", entry(last)));
     }
     if let Some(table) = &inspection.table {
-        let (sequences, epoch) = (table.sequences, table.epoch);
+        let sequences = table.sequences;
+        let epoch = table.epoch;
         rows.push((
             "snapshot table",
             format!("{sequences} sequences, epoch {epoch}"),
@@ -165,7 +168,8 @@ fn parts(inspection: &Inspection) -> Table {
         rows.push(("superblock snapshot", or_dash(snapshot)));
     }
     for unreadable in &inspection.unreadable {
-        let (part, reason) = (unreadable.part, &unreadable.reason);
+        let part = unreadable.part;
+        let reason = &unreadable.reason;
         let why = if Some(reason) == inspection.reason.as_ref() {
             "see above"
         } else {

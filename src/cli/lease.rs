@@ -56,7 +56,8 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
 impl LeaseArgs {
     pub(super) fn request(&self) -> Result<Grant, CliError> {
         let client = self.connect.client()?;
-        let (sequence, count) = (&self.sequence, self.count_option.unwrap_or(self.count));
+        let sequence = &self.sequence;
+        let count = self.count_option.unwrap_or(self.count);
         let leased = match &self.key {
             Some(key) => block_on(client.lease_keyed(sequence, count, key))?,
             None => block_on(client.lease(sequence, count))?,

@@ -137,7 +137,9 @@ impl<R: Read> Read for Progress<'_, R> {
         if PROGRESS_INTERVAL < self.shown.elapsed() {
             self.shown = Instant::now();
             let total = (0 < self.size).then(|| format!(" of {}", self.size >> 20));
-            let (name, read, total) = (self.name, self.bytes >> 20, total.unwrap_or_default());
+            let name = self.name;
+            let read = self.bytes >> 20;
+            let total = total.unwrap_or_default();
             (self.output).progress(format_args!("{name}: read {read}{total} MiB"));
         }
         Ok(count)

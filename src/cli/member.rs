@@ -3,14 +3,14 @@
 //! Each change names a target state, so it is safe to retry. The subcommand retries until its
 //! timeout.
 
-mod advice;
 mod prune;
 
 use std::time::Duration;
 
 use clap::Subcommand;
 use highwater_client::{Client, ClientError, SetbackReason};
-use highwater_common::wire::{MemberRole, MembersBody};
+use highwater_common::health::Failure;
+use highwater_common::wire::{MemberRole, MembersBody, Problem};
 use highwater_server::types::Address;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -217,7 +217,7 @@ impl MemberClient<'_> {
             MemberCommand::Add { node, .. } => {
                 let node = self.resolve_learner(*node, None).await?;
                 let promoted = self.promote(node).await;
-                promoted.map_err(|error| advice::with_retry(error, &format!("add {node}")))
+                promoted.map_err(|error| with_retry(error, &format!("add {node}")))
             }
             MemberCommand::Promote { node, .. } => self.promote(*node).await,
             MemberCommand::Demote { node, .. } => {
@@ -239,7 +239,7 @@ impl MemberClient<'_> {
                 let changed = self.change(async || members().replace(*old, new).await);
                 let retry = format!("replace {old} --with {new}");
                 let changed = changed.await;
-                let changed = changed.map_err(|error| advice::with_retry(error, &retry))?;
+                let changed = changed.map_err(|error| with_retry(error, &retry))?;
                 let what = format!("is not a member, and node {new} is a voter");
                 let done = ChangeResult {
                     node: *old,
@@ -364,6 +364,53 @@ impl MemberClient<'_> {
             }
             sleep(RETRY_INTERVAL).await;
         }
+    }
+
+    /// Adds the failure of each unavailable member, if such a member caused the error. The leader's
+    /// rejection does not distinguish a stopped node from a stalled disk.
+    async fn add_member_failures(&self, error: &mut ClientError) {
+        let Some(problem) = problem_of(error) else {
+            return;
+        };
+        if !matches!(problem.code.as_str(), "quorum_at_risk" | "not_caught_up") {
+            return;
+        }
+        // The error is still correct without the failures.
+        let Ok(members) = self.client.members().list().await else {
+            return;
+        };
+        for member in &members {
+            if let Some(failure) = Failure::of_member(member, &members) {
+                let clause = format!("; node {} {}", member.id, failure.text());
+                problem.detail.push_str(&clause);
+            }
+        }
+    }
+}
+
+/// Returns the node's error response, if the error has one.
+fn problem_of(error: &mut ClientError) -> Option<&mut Problem> {
+    match error {
+        ClientError::Refused { problem } => Some(problem),
+        ClientError::Unavailable { last, .. } | ClientError::Unknown { last, .. } => {
+            match &mut last.reason {
+                SetbackReason::Problem(problem) => Some(problem),
+                _ => None,
+            }
+        }
+        ClientError::Fenced { .. } => None,
+    }
+}
+
+/// Adds the arguments of `highwater member` that continue a promotion with an unknown outcome.
+/// Without the node's id, a retry would find no learner, or promote another one.
+fn with_retry(error: CliError, arguments: &str) -> CliError {
+    match error {
+        CliError::Client(error @ ClientError::Unknown { .. }) => CliError::UnfinishedChange {
+            error,
+            retry: format!("the retry must name the node: `highwater member {arguments}`"),
+        },
+        error => error,
     }
 }
 

@@ -37,11 +37,13 @@ const ABBREVIATION_CHARS_MIN: usize = 3;
 /// attached as [`ContextKind::Custom`].
 pub(super) fn subcommands(root: &Command, mut error: clap::Error) -> clap::Error {
     error.remove(ContextKind::SuggestedSubcommand);
-    let (ErrorKind::InvalidSubcommand, Some(word), Some(usage)) = (
-        error.kind(),
-        error.get(ContextKind::InvalidSubcommand),
-        error.get(ContextKind::Usage),
-    ) else {
+    if error.kind() != ErrorKind::InvalidSubcommand {
+        return error;
+    }
+    let Some(word) = error.get(ContextKind::InvalidSubcommand) else {
+        return error;
+    };
+    let Some(usage) = error.get(ContextKind::Usage) else {
         return error;
     };
     // Only the usage line names the command that lacks the subcommand.

@@ -234,7 +234,8 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
             connect,
         } => {
             let share = block_on(connect.client()?.sequence_limit(&name, limit))??;
-            let (created, limit) = (share.created, share.limit);
+            let created = share.created;
+            let limit = share.limit;
             output.data(
                 format_args!("{name} has created {created} of at most {limit} sequences"),
                 &share,
@@ -300,7 +301,8 @@ fn issue_secret(
         ..request
     };
     let body = block_on(async { client.tokens().put(name, &request).await })??;
-    let (scopes, unconfirmed) = (body.scopes.clone(), body.unconfirmed.clone());
+    let scopes = body.scopes.clone();
+    let unconfirmed = body.unconfirmed.clone();
     match (draft, &args.out) {
         (Some(draft), Some(path)) => {
             draft.replace().map_err(BuildError::Token)?;

@@ -102,7 +102,8 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
         }),
         None => runtime.block_on(run_demo(&plan, console, Some(&log))),
     };
-    let (verdict, text) = (result.summary.verdict, summary::text(&result));
+    let verdict = result.summary.verdict;
+    let text = summary::text(&result);
     report_result(result, verdict, text, output)
 }
 

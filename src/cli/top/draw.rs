@@ -144,9 +144,10 @@ fn role(member: &MemberBody, colours: Colours) -> (&'static str, Style) {
 }
 
 fn disk(member: &MemberBody) -> &'static str {
+    let is_slow = member.sync_ms.is_some_and(|ms| SYNC_SLOW_MS <= ms);
     match member.disk {
         None => "-",
-        Some(MemberDisk::Fit) if Some(SYNC_SLOW_MS) <= member.sync_ms => "slow",
+        Some(MemberDisk::Fit) if is_slow => "slow",
         Some(MemberDisk::Fit) => "ok",
         Some(MemberDisk::Full) => "full",
         Some(MemberDisk::Stuck) => "stalled",

@@ -44,7 +44,8 @@ pub(super) async fn follow(client: &Client, interval: Duration, dashboard: &Send
 /// ones.
 async fn read(mut stream: Download, dashboard: &Sender<Dashboard>) {
     let mut lines = LinesCodec::new_with_max_length(LINE_BYTES_MAX);
-    let (mut bytes, mut newest) = (BytesMut::new(), VecDeque::new());
+    let mut bytes = BytesMut::new();
+    let mut newest = VecDeque::new();
     while let Ok(Some(piece)) = stream.piece().await {
         bytes.extend_from_slice(&piece);
         while let Some(line) = lines.decode(&mut bytes).transpose() {

@@ -190,7 +190,8 @@ impl Args {
             )
         })?;
         let (updates, dashboard) = channel(Dashboard::default());
-        let (client, interval) = (poller.client.clone(), self.interval);
+        let client = poller.client.clone();
+        let interval = self.interval;
         runtime.spawn(async move {
             tokio::select! {
                 () = interrupted => {}

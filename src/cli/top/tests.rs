@@ -131,7 +131,8 @@ fn problems_are_described_in_text() {
 
 #[test]
 fn stalled_disk_reduces_the_fault_tolerance() {
-    let (mut dashboard, mut sample) = (Dashboard::default(), sample());
+    let mut dashboard = Dashboard::default();
+    let mut sample = sample();
     sample.cluster.members[0].disk = Some(MemberDisk::Stuck);
     dashboard.add(sample);
 
@@ -147,7 +148,8 @@ fn stalled_disk_reduces_the_fault_tolerance() {
 #[test]
 fn lost_quorum_is_reported_with_or_without_a_leader() {
     for leader in [Some(2), None] {
-        let (mut dashboard, mut sample) = (Dashboard::default(), sample());
+        let mut dashboard = Dashboard::default();
+        let mut sample = sample();
         sample.cluster.leader = leader;
         for at in [0, 2] {
             sample.cluster.members[at].reachable = Some(false);
@@ -179,7 +181,8 @@ fn failed_refresh_does_not_show_old_health() {
 
 #[test]
 fn numbers_are_never_cut_at_any_width() {
-    let (mut dashboard, mut sample) = (Dashboard::default(), sample());
+    let mut dashboard = Dashboard::default();
+    let mut sample = sample();
     sample.cluster.term = 123_456_789;
     sample.cluster.members[0].id = 4_000_000_001;
     sample.cluster.members[0].lag = Some(987_654_321);
@@ -212,7 +215,8 @@ fn numbers_are_never_cut_at_any_width() {
 
 #[test]
 fn time_based_sequence_shows_its_end_and_layout() {
-    let (mut dashboard, mut sample) = (Dashboard::default(), sample());
+    let mut dashboard = Dashboard::default();
+    let mut sample = sample();
     sample.sequences[1].time = Some("js".parse().unwrap());
     sample.sequences[1].body.max_value = Number::from((1 << 53) - 1);
     dashboard.add(sample);
@@ -224,7 +228,8 @@ fn time_based_sequence_shows_its_end_and_layout() {
 
 #[test]
 fn full_idle_sequence_comes_before_one_that_lasts_centuries() {
-    let (mut dashboard, mut sample) = (Dashboard::default(), sample());
+    let mut dashboard = Dashboard::default();
+    let mut sample = sample();
     sample.sequences[0].body.exhausted_in_seconds = Some(u64::MAX);
     sample.sequences[1].body.used_ratio = 0.99;
     dashboard.add(sample);
@@ -237,7 +242,8 @@ fn full_idle_sequence_comes_before_one_that_lasts_centuries() {
 
 #[test]
 fn slow_disk_is_flagged() {
-    let (mut dashboard, mut sample) = (Dashboard::default(), sample());
+    let mut dashboard = Dashboard::default();
+    let mut sample = sample();
     sample.cluster.members[1].sync_ms = Some(100.0);
     dashboard.add(sample);
 

@@ -23,8 +23,12 @@ pub(super) fn source(path: &Path) -> Result<Source, CliError> {
     if path == Path::new("-") {
         return Ok(Source::stream(name, DecodeReaderBytes::new(io::stdin())));
     }
-    // A pipe can be read only once. The checker reports a file that cannot be read.
-    let Some(Ok((start, file))) = path.is_file().then(|| read_start(path)) else {
+    // A pipe can be read only once.
+    if !path.is_file() {
+        return Ok(Source::file(path));
+    }
+    // The checker reports a file that cannot be read.
+    let Ok((start, file)) = read_start(path) else {
         return Ok(Source::file(path));
     };
     if let Some(format) = input::binary_format(&start) {

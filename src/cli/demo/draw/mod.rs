@@ -59,13 +59,15 @@ fn title(view: &DemoView, colours: Colours) -> Line<'static> {
     let time = match view.phase {
         Phase::Starting => "starting".to_owned(),
         Phase::Running => {
-            let (now, end) = (view.elapsed.as_secs(), view.duration.as_secs());
+            let now = view.elapsed.as_secs();
+            let end = view.duration.as_secs();
             format!("{now} s of {end} s")
         }
         Phase::Finishing => "finishing".to_owned(),
         Phase::Checking => "checking".to_owned(),
     };
-    let (duplicates, order_violations) = (view.stats.duplicates, view.stats.order_violations);
+    let duplicates = view.stats.duplicates;
+    let order_violations = view.stats.order_violations;
     let (so_far, style) = if duplicates + order_violations == 0 {
         let none = "all ids unique and in order so far".to_owned();
         (none, colours.style(Color::Green))
@@ -82,7 +84,8 @@ fn title(view: &DemoView, colours: Colours) -> Line<'static> {
 
 /// Returns the one-sentence status line.
 fn status(view: &DemoView, input: InputState, width: u16, colours: Colours) -> Line<'static> {
-    let (of, quorum) = (view.nodes.len(), view.quorum);
+    let of = view.nodes.len();
+    let quorum = view.quorum;
     let text = match (view.phase, view.leader) {
         (Phase::Checking, _) => " Checking the history of all requests.".to_owned(),
         (Phase::Finishing, _) => " Checking that every node still grants ids.".to_owned(),
@@ -148,7 +151,8 @@ fn draw_stats(frame: &mut Frame<'_>, view: &DemoView, area: Rect, colours: Colou
         ),
         None => String::new(),
     };
-    let (unknown, kills) = (view.unknown, view.leader_kills);
+    let unknown = view.unknown;
+    let kills = view.leader_kills;
     let lines = vec![
         Line::raw(format!(" {rate} grants/s  {latency}")),
         Line::raw(format!(
@@ -202,7 +206,7 @@ fn keys(view: &DemoView, input: InputState, width: u16) -> Line<'static> {
     } else {
         "help"
     };
-    let choose = match input.node {
+    let (choose_key, choose_label) = match input.node {
         _ if width < FULL_TEXT_WIDTH_MIN => (digits, "node"),
         Some(_) => ("Esc".to_owned(), "deselect"),
         None => (digits, "select node"),
@@ -221,7 +225,7 @@ fn keys(view: &DemoView, input: InputState, width: u16) -> Line<'static> {
             key("k".to_owned(), &kill_label),
             key("s".to_owned(), "stop"),
             key("r".to_owned(), "restart"),
-            key(choose.0, choose.1),
+            key(choose_key, choose_label),
             key("p".to_owned(), pause),
             key("q".to_owned(), "quit"),
             key("?".to_owned(), help),

@@ -34,7 +34,8 @@ fn columns(width: u16) -> usize {
 }
 
 fn cell(worker: &WorkerView, colours: Colours) -> Span<'static> {
-    let (name, sequence) = (fit::name(&worker.name, 2), fit::name(&worker.sequence, 11));
+    let name = fit::name(&worker.name, 2);
+    let sequence = fit::name(&worker.sequence, 11);
     let (range, from, style) = match worker.last {
         None => ("-".to_owned(), String::new(), Style::new()),
         Some(last) => {
