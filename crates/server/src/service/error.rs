@@ -4,9 +4,7 @@
 //! request was not applied and changed nothing (I5), or its outcome is unknown. A front end must
 //! keep these two distinct in its own error format.
 
-mod cluster;
-mod table;
-
+use highwater_common::sequence::IdForm;
 use highwater_common::wire::{ProblemCode, ProblemFacts, ProblemOutcome, facts, hint};
 
 use super::purge::UnsafePurge;
@@ -14,9 +12,10 @@ use super::quota::QuotaError;
 use super::spellings::NameConflict;
 use crate::batcher::SubmitError;
 use crate::consensus::{
-    HistoryConflict, LeaderTransferError, LevelError, MemberError, ReadError, RestoreWait,
+    HistoryConflict, LeaderTransferError, LeaderTransferRefusal, LevelError, MemberError,
+    MemberRefusal, ReadError, RestoreWait,
 };
-use crate::table::{Refusal, UNAUTHENTICATED, UnsupportedLevel};
+use crate::table::{Refusal, TimeRefusal, UNAUTHENTICATED, UnsupportedLevel};
 use crate::types::Incarnation;
 
 /// The reason why a well-formed request failed.
@@ -163,7 +162,7 @@ impl ServiceError {
 
     pub(crate) fn kind(&self) -> Kind {
         match self {
-            Self::Refused(refusal) => table::refusal_kind(refusal),
+            Self::Refused(refusal) => refusal_kind(refusal),
             Self::ExhaustedAtLimit(_) => kind(ProblemCode::Exhausted, hint::REPLACE_SEQUENCE),
             Self::ExhaustedAsNumbers(_) => kind(ProblemCode::Exhausted, hint::WIDEN_EXHAUSTED),
             Self::MixedAutoCreate => kind(ProblemCode::UnknownSequence, hint::CREATE_SEPARATELY),
@@ -188,9 +187,9 @@ impl ServiceError {
             Self::NotForced(wait) => kind(ProblemCode::ClusterMismatch, wait.advice()),
             Self::Submit(error) => submit_kind(*error),
             Self::Read(error) => read_kind(error),
-            Self::LeaderTransfer(error) => cluster::leader_transfer_kind(error),
-            Self::Members(error) => cluster::members_kind(error),
-            Self::Level(error) => cluster::level_kind(error),
+            Self::LeaderTransfer(error) => leader_transfer_kind(error),
+            Self::Members(error) => members_kind(error),
+            Self::Level(error) => level_kind(error),
             Self::OlderNode(_) => kind(ProblemCode::OlderNode, hint::MATCH_VERSION),
             Self::Unauthenticated => kind(ProblemCode::Unauthenticated, hint::USE_CURRENT_TOKEN),
             Self::Denied { .. } => kind(ProblemCode::Denied, hint::USE_SCOPED_TOKEN),
@@ -244,6 +243,148 @@ fn submit_kind(error: SubmitError) -> Kind {
         SubmitError::Stopping => kind(ProblemCode::Draining, "retry on another node"),
         SubmitError::TimedOut => kind(ProblemCode::TimedOut, hint::RETRY_WITH_KEY),
         SubmitError::LeaderLost => kind(ProblemCode::LeaderLost, hint::RETRY_WITH_KEY),
+    }
+}
+
+fn refusal_kind(refusal: &Refusal) -> Kind {
+    let (code, hint) = match refusal {
+        Refusal::UnknownSequence => (ProblemCode::UnknownSequence, hint::CREATE_SEQUENCE),
+        Refusal::SequenceExists => (ProblemCode::SequenceExists, hint::COMPARE_SETTINGS),
+        Refusal::LeaseTooLarge { .. } => (ProblemCode::InvalidCount, hint::RAISE_MAX_LEASE),
+        Refusal::Exhausted { left: 0, .. } => (ProblemCode::Exhausted, hint::RAISE_MAX_VALUE),
+        Refusal::Exhausted { .. } => (ProblemCode::Exhausted, hint::LEASE_FEWER),
+        Refusal::AboveMaximum { .. } => (ProblemCode::AboveMaxValue, hint::ADVANCE_LESS),
+        Refusal::Retired => (ProblemCode::Retired, hint::RECREATE),
+        Refusal::Purged => (ProblemCode::Retired, hint::CHECK_DATE),
+        Refusal::TooManyPurgedRanges { .. } => (
+            ProblemCode::TooManySequences,
+            "purge only prefixes that were purged before",
+        ),
+        Refusal::FormFixed {
+            id_form: IdForm::Number,
+            ..
+        } => (ProblemCode::ImmutableSetting, hint::WIDEN),
+        Refusal::ImmutableSetting { .. } | Refusal::FormFixed { .. } => {
+            (ProblemCode::ImmutableSetting, hint::OMIT_SETTING)
+        }
+        Refusal::BelowGranted { .. } => (ProblemCode::BelowGranted, hint::SHOW_MARK),
+        Refusal::BelowStart { .. } => {
+            (ProblemCode::InvalidBody, "set max_value to start or higher")
+        }
+        Refusal::TooManySequences { .. } => (
+            ProblemCode::TooManySequences,
+            "use an existing sequence; retiring one does not free its slot",
+        ),
+        Refusal::NameShareExceeded { .. } => {
+            (ProblemCode::TooManySequences, hint::RAISE_SEQUENCE_LIMIT)
+        }
+        Refusal::NamesReserved { .. } => (
+            ProblemCode::TooManySequences,
+            "have an admin create this sequence, with the settings of its prefix rule if it has one",
+        ),
+        Refusal::RestoreExhausts { .. } => (ProblemCode::Exhausted, hint::FINISH_RESTORE),
+        Refusal::KeyReused => (ProblemCode::KeyReused, hint::USE_NEW_KEY),
+        Refusal::TooManyKeys { .. } | Refusal::WindowClosed => return overloaded(),
+        Refusal::Revoked => (ProblemCode::Unauthenticated, hint::USE_CURRENT_TOKEN),
+        Refusal::UnknownToken => (ProblemCode::UnknownToken, hint::LIST_TOKENS),
+        Refusal::TokenExists => (ProblemCode::TokenExists, hint::ROTATE_TOKEN),
+        Refusal::TokenReused => (
+            ProblemCode::TokenExists,
+            "generate a new random secret for each token and each rotation",
+        ),
+        Refusal::TooManyTokens { .. } => (ProblemCode::TooManyTokens, hint::REVOKE_TOKEN),
+        Refusal::TooManyNodes { .. } => (ProblemCode::TooManyNodes, hint::REMOVE_NODE),
+        Refusal::Time(refusal) => return time_kind(refusal),
+    };
+    kind(code, hint)
+}
+
+fn time_kind(refusal: &TimeRefusal) -> Kind {
+    use ProblemCode::{ImmutableSetting, InvalidBody, InvalidCount, Overloaded};
+    let (code, hint) = match refusal {
+        TimeRefusal::NoClock => (Overloaded, "retry after a pause"),
+        TimeRefusal::TooFast => (
+            Overloaded,
+            "retry after a second, and lease fewer ids per second",
+        ),
+        TimeRefusal::SpanTooLong { .. } => (InvalidCount, "split it into several requests"),
+        TimeRefusal::Cached => (InvalidBody, "set cache to 0, or use a counter"),
+        TimeRefusal::IncrementTooLarge => (InvalidBody, "use a larger shift, or a counter"),
+        TimeRefusal::MaxLeaseTooLarge { .. } => (InvalidBody, "lower max_lease, or omit it"),
+        TimeRefusal::StartsInFuture => (
+            InvalidBody,
+            "set since_ms to a past Unix time in milliseconds",
+        ),
+        TimeRefusal::EndsSoon { .. } => (InvalidBody, hint::EXTEND_LAYOUT),
+        TimeRefusal::Ahead { .. } => (InvalidBody, "use an earlier since_ms or a larger shift"),
+        TimeRefusal::LayoutFixed { .. } => (ImmutableSetting, hint::OMIT_SETTING),
+    };
+    kind(code, hint)
+}
+
+fn leader_transfer_kind(error: &LeaderTransferError) -> Kind {
+    match error {
+        LeaderTransferError::NoLeader => no_leader(),
+        LeaderTransferError::Refused(LeaderTransferRefusal::NotVoter { .. }) => {
+            kind(ProblemCode::UnknownVoter, hint::LIST_VOTERS)
+        }
+        LeaderTransferError::Refused(LeaderTransferRefusal::NoEligibleVoter { .. }) => {
+            kind(ProblemCode::NoSuccessor, hint::LEADER_UNCHANGED)
+        }
+        LeaderTransferError::Unknown { .. } => kind(ProblemCode::TimedOut, hint::CHECK_LEADER),
+    }
+}
+
+fn members_kind(error: &MemberError) -> Kind {
+    let refusal = match error {
+        MemberError::NoLeader => return no_leader(),
+        MemberError::Unknown { .. } => {
+            return kind(
+                ProblemCode::TimedOut,
+                "retry the request, which continues the change from its last completed step",
+            );
+        }
+        MemberError::Refused(refusal) => refusal,
+    };
+    match refusal {
+        MemberRefusal::NotMember { .. } => kind(ProblemCode::UnknownMember, hint::LIST_MEMBERS),
+        MemberRefusal::HasLeft { .. } => kind(
+            ProblemCode::MemberLeft,
+            "start the node with --join and an empty data directory, so that it gets a new id",
+        ),
+        MemberRefusal::OtherIncarnation { .. } => {
+            kind(ProblemCode::OtherIncarnation, hint::LIST_MEMBERS)
+        }
+        MemberRefusal::LosesQuorum { voters, .. } if voters.is_empty() => kind(
+            ProblemCode::QuorumAtRisk,
+            "add another voter first, as in docs/operate/members.md#from-one-node-to-three; to \
+             shut the cluster down, stop the node instead",
+        ),
+        MemberRefusal::LosesQuorum { .. } | MemberRefusal::VoterUnavailable { .. } => {
+            kind(ProblemCode::QuorumAtRisk, hint::START_VOTERS)
+        }
+        MemberRefusal::NotCaughtUp { .. } => {
+            kind(ProblemCode::NotCaughtUp, hint::WAIT_FOR_CATCH_UP)
+        }
+        MemberRefusal::LeaderTransferFailed { .. } => {
+            kind(ProblemCode::NoSuccessor, hint::WAIT_FOR_VOTER)
+        }
+        MemberRefusal::Busy => kind(
+            ProblemCode::ChangeInProgress,
+            "retry when the current membership change has finished",
+        ),
+    }
+}
+
+fn level_kind(error: &LevelError) -> Kind {
+    match error {
+        // Checking level support changes nothing, so a check without a response counts as not
+        // applied.
+        LevelError::NoLeader | LevelError::Unknown { .. } => no_leader(),
+        LevelError::Refused(refusal) if refusal.lacking.values().all(Option::is_none) => {
+            kind(ProblemCode::UpgradeUnfinished, hint::START_NODES)
+        }
+        LevelError::Refused(_) => kind(ProblemCode::UpgradeUnfinished, hint::FINISH_UPGRADE),
     }
 }
 
