@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use futures::future::join;
+use highwater_common::sync::IgnorePoison as _;
 use tokio::time::{Instant, timeout_at};
 
 use super::error::unexpected_outcome;
@@ -66,7 +67,24 @@ pub(crate) struct Admitted {
 impl ServiceHandle {
     /// Succeeds if a request sent now would reach a leader with a quorum and this node's disk is
     /// healthy.
+    ///
+    /// Logs the result if it differs from the previous one. Readiness is evaluated on demand, so a
+    /// change appears in the log at the next probe, login or health check.
     pub(crate) fn readiness(&self) -> Result<(), NotReady> {
+        let readiness = self.evaluate_readiness();
+        // The lock keeps the lines of concurrent checks in the order of the recorded changes.
+        let mut logged = self.logged_readiness.lock().ignore_poison();
+        if *logged != Some(readiness) {
+            *logged = Some(readiness);
+            match readiness {
+                Ok(()) => tracing::debug!("node is ready"),
+                Err(reason) => tracing::debug!(?reason, "node is not ready"),
+            }
+        }
+        readiness
+    }
+
+    fn evaluate_readiness(&self) -> Result<(), NotReady> {
         let service = self.service().map_err(|error| match error {
             ServiceError::HistoryConflict(_) => NotReady::HistoryConflict,
             _ => NotReady::Starting,
@@ -266,7 +284,9 @@ impl Service {
         context.caller.check(Permission::Backup)?;
         self.read_latest(context).await?;
         let (table, last) = self.consensus.tables().table_at();
-        let (cluster, taken_ms, rate_tracker) = (self.cluster, now_ms(), self.rate_tracker.clone());
+        let cluster = self.cluster;
+        let taken_ms = now_ms();
+        let rate_tracker = self.rate_tracker.clone();
         Ok(move |file| {
             let backup = Backup {
                 cluster,

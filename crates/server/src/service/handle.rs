@@ -1,7 +1,7 @@
 //! The handle through which a front end reaches the service. It exists before the service does, so
 //! that a starting node can authenticate requests and reject them with `Starting`.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use highwater_common::secrets::TokenSecret;
 use highwater_common::wire::ProblemCode;
@@ -28,6 +28,8 @@ pub(crate) struct ServiceHandle {
     pub(super) store: StoreState,
     /// With `--auto-join`, the reason why the node's membership is incomplete.
     pub(super) promotion: Option<watch::Receiver<Result<(), NotReady>>>,
+    /// The readiness that was last logged. `None` until the first check.
+    pub(super) logged_readiness: Arc<Mutex<Option<Result<(), NotReady>>>>,
     pub(super) metrics: Metrics,
     pub(super) authenticator: Arc<Authenticator>,
 }
@@ -41,12 +43,14 @@ impl ServiceHandle {
         admin_token: Option<&TokenSecret>,
     ) -> Self {
         let authenticator = Arc::new(Authenticator::new(admin_token));
+        let (_, absence) = watch::channel(ServiceError::Starting);
         Self {
             node,
             service,
-            absence: watch::channel(ServiceError::Starting).1,
+            absence,
             store: StoreState::NeverCreated,
             promotion: None,
+            logged_readiness: Arc::default(),
             metrics,
             authenticator,
         }
@@ -102,6 +106,9 @@ impl ServiceHandle {
         let service = self.running()?;
         service.check_history()?;
         let recovered = *service.recovered.borrow();
-        recovered.then_some(service).ok_or(ServiceError::Starting)
+        if !recovered {
+            return Err(ServiceError::Starting);
+        }
+        Ok(service)
     }
 }
