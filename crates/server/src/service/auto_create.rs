@@ -25,7 +25,15 @@ impl Service {
     /// Returns the settings with which a lease creates this name, if it does.
     pub(crate) fn settings_for(&self, name: &SequenceName, protocol: Protocol) -> Option<Settings> {
         let rule = self.auto_create.rule(name)?;
-        (rule.is_prefix_rule || protocol.allows_auto_create()).then_some(rule.settings)
+        // A prefix rule applies to every protocol.
+        if rule.is_prefix_rule {
+            return Some(rule.settings);
+        }
+        // `--auto-create` covers all other names, but does not apply to SQL.
+        if protocol.allows_auto_create() {
+            return Some(rule.settings);
+        }
+        None
     }
 
     /// Returns whether a lease could create this name, and these settings grant only ids that the
@@ -39,15 +47,14 @@ impl Service {
         let tables = self.consensus.tables();
         let is_retired =
             tables.with_table(|table| table.get(name).is_some_and(|found| found.retired));
-        let rule = self.settings_for(name, protocol).filter(|_| !is_retired);
-        rule.is_some_and(|rule| {
-            // A 32-bit column may lower the maximum. A lower one would let a token exhaust the name.
-            let maxima = rule.max_value().min(i32::MAX.unsigned_abs().into())..=rule.max_value();
-            let fixed = |of: Settings| (of.increment(), of.cache(), of.max_lease());
-            fixed(settings) == fixed(rule)
-                && maxima.contains(&settings.max_value())
-                && rule.next_above(settings.start().checked_sub(1)) == Some(settings.start())
-        })
+        // A lease never re-creates a retired sequence.
+        if is_retired {
+            return false;
+        }
+        let Some(rule) = self.settings_for(name, protocol) else {
+            return false;
+        };
+        is_within_rule(settings, rule)
     }
 
     /// Creates a sequence that [follows its rule](Self::follows_rule), which needs only the scope of
@@ -60,10 +67,14 @@ impl Service {
     ) -> Result<Created, ServiceError> {
         let caller = context.caller;
         let is_admin = caller.check(Permission::Admin).is_ok();
-        let Some(token) = caller.token().filter(|_| !is_admin) else {
-            return self
-                .create(context, sequence, settings, None, DryRun::No)
-                .await;
+        let token = match caller.token() {
+            Some(token) if !is_admin => token,
+            // An admin, or any client of a node without tokens, has no limits to charge.
+            _ => {
+                return self
+                    .create(context, sequence, settings, None, DryRun::No)
+                    .await;
+            }
         };
         caller.check_sequence(Permission::Lease, &sequence)?;
         // The values that a higher start skips count against the token's limits like a lease.
@@ -71,6 +82,7 @@ impl Service {
             .settings_for(&sequence, context.protocol)
             .unwrap_or(settings);
         let skipped = settings.start().saturating_sub(rule.start()) / rule.increment();
+        // The conversion fails only if nothing is skipped.
         if let Ok(count) = RangeCount::try_from(skipped.min(u32::MAX.into())) {
             let sequence = sequence.clone();
             caller.charge_ids(iter::once(&GrantPart { sequence, count }))?;
@@ -99,6 +111,7 @@ impl Service {
             .iter()
             .map(|part| self.settings_for(&part.sequence, protocol));
         let first = all.next().flatten();
+        // If all names get the same settings, it does not matter which of them are missing.
         if all.all(|settings| settings == first) {
             return Ok(first);
         }
@@ -112,24 +125,51 @@ impl Service {
         choose(&table)
     }
 
+    /// Returns the settings of the names that `table` lacks, or `None` if it lacks none.
     fn settings_of_unused(
         &self,
         table: &Table,
         parts: &GrantParts,
         protocol: Protocol,
     ) -> Result<Option<Settings>, ServiceError> {
-        let mut chosen = None;
+        let mut chosen: Option<Settings> = None;
         for (position, part) in (0..).zip(parts.iter()) {
+            // An existing sequence keeps its settings, and a purged name is never created.
             if !table.is_unused(&part.sequence) {
                 continue;
             }
-            let error = match self.settings_for(&part.sequence, protocol) {
-                None => ServiceError::Refused(Refusal::UnknownSequence),
-                Some(settings) if *chosen.get_or_insert(settings) == settings => continue,
-                Some(_) => ServiceError::MixedAutoCreate,
+            // The command would create this name too, although no rule covers it.
+            let Some(settings) = self.settings_for(&part.sequence, protocol) else {
+                return Err(ServiceError::Refused(Refusal::UnknownSequence).at(Some(position)));
             };
-            return Err(error.at(Some(position)));
+            // The command would create this name with the settings of another rule.
+            if chosen.is_some_and(|chosen| chosen != settings) {
+                return Err(ServiceError::MixedAutoCreate.at(Some(position)));
+            }
+            chosen = Some(settings);
         }
         Ok(chosen)
     }
+}
+
+/// Returns whether `settings` differ from those of `rule` only as the `lease` scope allows.
+fn is_within_rule(settings: Settings, rule: Settings) -> bool {
+    // The start may be higher, but must be one of the rule's values.
+    let start = settings.start();
+    if rule.next_above(start.checked_sub(1)) != Some(start) {
+        return false;
+    }
+    // A higher maximum would allow ids that the rule does not.
+    if rule.max_value() < settings.max_value() {
+        return false;
+    }
+    // A 32-bit column may lower the maximum. A lower one would let a token exhaust the name.
+    let lowest_max_value = rule.max_value().min(i32::MAX.unsigned_abs().into());
+    if settings.max_value() < lowest_max_value {
+        return false;
+    }
+    // Other settings need the `admin` scope.
+    settings.increment() == rule.increment()
+        && settings.cache() == rule.cache()
+        && settings.max_lease() == rule.max_lease()
 }

@@ -144,7 +144,8 @@ mod tests {
 
     #[tokio::test]
     async fn large_requests_share_one_slice_per_step_of_a_small_request() {
-        let (slices, mut large) = (Arc::new(AtomicUsize::new(0)), JoinSet::new());
+        let slices = Arc::new(AtomicUsize::new(0));
+        let mut large = JoinSet::new();
         for _ in 0..200 {
             let slices = Arc::clone(&slices);
             large.spawn(async move {
@@ -171,7 +172,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn wait_in_a_full_bulk_queue_ends_at_the_deadline() {
-        let (queue, deadline) = (Queues::default().leases, Instant::now());
+        let queue = Queues::default().leases;
+        let deadline = Instant::now();
         let all = acquire(&queue, BULK_LEASES_MAX, deadline).await.unwrap();
 
         assert!(acquire(&queue, 1, deadline).await.is_none());

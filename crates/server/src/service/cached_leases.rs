@@ -40,9 +40,27 @@ struct Claim {
     /// reject the claim.
     may_fail: bool,
     tries_left: usize,
-    /// Whether the claim is granted above the mark instead of from a window.
-    skips_window: bool,
-    taken: Option<WindowRange>,
+    state: ClaimState,
+}
+
+/// The source of a claim's values.
+#[derive(Debug, Clone, Copy)]
+enum ClaimState {
+    /// The claim needs values from a window.
+    Open,
+    /// The leader has taken these values from a window.
+    Taken(WindowRange),
+    /// The command grants the claim above the mark instead of from a window.
+    AboveMark,
+}
+
+/// What a request needs, according to one version of the table.
+#[derive(Debug)]
+enum Plan {
+    /// Values for these claims, and then a command.
+    Take(Vec<Claim>),
+    /// Only this rejection or replay, which changes nothing.
+    Unchanged(Box<Committed>),
 }
 
 impl Service {
@@ -54,27 +72,9 @@ impl Service {
         create: Option<Settings>,
         context: RequestContext<'_>,
     ) -> Result<Committed, ServiceError> {
-        let command = |parts| Command::GrantFromWindows { key, parts, create };
-        let tables = self.consensus.tables();
-        let mut claims = match tables.with_table(|table| self.single_claim(table, key, parts)) {
-            Some(claims) => claims,
-            None => {
-                let dry_run = |table: &Table| {
-                    let best_case =
-                        command(table.best_case(parts)).with_token(context.caller.token());
-                    self.claims_or_outcome(table, &best_case, parts)
-                };
-                let local = dry_run(&tables.table());
-                // Only a table that has all committed entries may reject or replay the request.
-                let confirmed = match local {
-                    Ok(claims) => Ok(claims),
-                    Err(_) => dry_run(&self.table_for_write(context.deadline).await?.0),
-                };
-                match confirmed {
-                    Ok(claims) => claims,
-                    Err(unchanged) => return Ok(*unchanged),
-                }
-            }
+        let mut claims = match self.plan_claims(key, parts, create, context).await? {
+            Plan::Take(claims) => claims,
+            Plan::Unchanged(committed) => return Ok(*committed),
         };
         let committed = loop {
             if let Err(error) = self.charge_failed_claims(context.caller, &mut claims) {
@@ -83,9 +83,12 @@ impl Service {
             if let Err(error) = self.take_claims(&mut claims, context.deadline).await {
                 break self.replay_or(error, key, parts, context).await;
             }
-            let committed = self
-                .submit(command(with_taken(parts, &claims)), context)
-                .await;
+            let command = Command::GrantFromWindows {
+                key,
+                parts: with_taken(parts, &claims),
+                create,
+            };
+            let committed = self.submit(command, context).await;
             let Some(closed) = closed_sequence(&committed, parts) else {
                 break committed;
             };
@@ -102,6 +105,36 @@ impl Service {
         committed
     }
 
+    /// Decides whether the request needs values, before any are taken.
+    async fn plan_claims(
+        &self,
+        key: Option<RequestKey>,
+        parts: &GrantParts,
+        create: Option<Settings>,
+        context: RequestContext<'_>,
+    ) -> Result<Plan, ServiceError> {
+        let tables = self.consensus.tables();
+        if let Some(claims) = tables.with_table(|table| self.single_claim(table, key, parts)) {
+            return Ok(Plan::Take(claims));
+        }
+        let dry_run = |table: &Table| {
+            let best_case = Command::GrantFromWindows {
+                key,
+                parts: table.best_case(parts),
+                create,
+            };
+            let best_case = best_case.with_token(context.caller.token());
+            self.plan_by_dry_run(table, &best_case, parts)
+        };
+        // A stale table may admit the request, because the state machine checks it again.
+        if let Plan::Take(claims) = dry_run(&tables.table()) {
+            return Ok(Plan::Take(claims));
+        }
+        // Only a table that has all committed entries may reject or replay the request.
+        let (table, _) = self.table_for_write(context.deadline).await?;
+        Ok(dry_run(&table))
+    }
+
     /// Returns the claim for the common case: a single lease that clearly fits. This avoids a dry
     /// run, which copies part of the table.
     fn single_claim(
@@ -110,35 +143,50 @@ impl Service {
         key: Option<RequestKey>,
         parts: &GrantParts,
     ) -> Option<Vec<Claim>> {
-        let is_new = |key| !table.keys().contains(key) && self.key_shares.has_room(table, 1);
-        let fits = |part: &GrantPart| table.reservable(part) == Reservable::Yes;
-        let is_plain = parts.iter().len() == 1 && parts.iter().all(fits) && key.is_none_or(is_new);
-        is_plain.then(|| claims(table, parts))
+        // Several leases could each fit, and yet fail together.
+        if parts.iter().len() != 1 {
+            return None;
+        }
+        // A lease for which no window can be reserved may be rejected.
+        if parts
+            .iter()
+            .any(|part| table.reservable(part) != Reservable::Yes)
+        {
+            return None;
+        }
+        if let Some(key) = key {
+            // A known key is replayed or rejected.
+            if table.keys().contains(key) {
+                return None;
+            }
+            // A new key is rejected if the table has no room for it.
+            if !self.key_shares.has_room(table, 1) {
+                return None;
+            }
+        }
+        Some(claims(table, parts))
     }
 
     /// Returns the request's claims. If a dry run of its best case changes nothing, returns that
     /// rejection or replay instead.
-    fn claims_or_outcome(
-        &self,
-        table: &Table,
-        best_case: &Command,
-        parts: &GrantParts,
-    ) -> Result<Vec<Claim>, Box<Committed>> {
+    fn plan_by_dry_run(&self, table: &Table, best_case: &Command, parts: &GrantParts) -> Plan {
         let room = match uncounted_names(table, best_case) {
             0 => Ok(()),
             names => table.check_unreserved(names),
         };
         let outcome = room.map_or_else(Outcome::Refused, |()| self.dry_run(table, best_case));
+        if !outcome.is_unchanged() {
+            return Plan::Take(claims(table, parts));
+        }
         // Only entries advance state time, so an idle table can look full after its keys have
         // become evictable.
-        let is_outdated = matches!(outcome, Outcome::Refused(Refusal::TooManyKeys { .. }))
-            && self.key_shares.has_room(table, parts.iter().len());
-        if outcome.is_unchanged() && !is_outdated {
-            // A replay names its own entry, and a rejection has none.
-            let entry = EntryId { term: 0, index: 0 };
-            return Err(Box::new(Committed { outcome, entry }));
+        let looks_full = matches!(outcome, Outcome::Refused(Refusal::TooManyKeys { .. }));
+        if looks_full && self.key_shares.has_room(table, parts.iter().len()) {
+            return Plan::Take(claims(table, parts));
         }
-        Ok(claims(table, parts))
+        // A replay names its own entry, and a rejection has none.
+        let entry = EntryId { term: 0, index: 0 };
+        Plan::Unchanged(Box::new(Committed { outcome, entry }))
     }
 
     /// Returns the stored reply for the key if there is one, and `error` otherwise.
@@ -153,10 +201,14 @@ impl Service {
         parts: &GrantParts,
         context: RequestContext<'_>,
     ) -> Result<Committed, ServiceError> {
-        // Of the errors from `take_claims`, only the leader's rejections carry a position.
-        let (Some(_), ServiceError::At { .. }) = (key, &error) else {
+        // A request without a key has no stored reply.
+        if key.is_none() {
             return Err(error);
-        };
+        }
+        // Of the errors from `take_claims`, only the leader's rejections carry a position.
+        if !matches!(error, ServiceError::At { .. }) {
+            return Err(error);
+        }
         let Some(range) = Range::starting_at(0, RangeCount::ONE, NonZeroU64::MIN) else {
             return Err(error);
         };
@@ -183,8 +235,7 @@ impl Service {
         claims: &mut [Claim],
         deadline: Instant,
     ) -> Result<(), ServiceError> {
-        let is_open = |claim: &&mut Claim| claim.taken.is_none() && !claim.skips_window;
-        let open = claims.iter_mut().filter(is_open);
+        let open = claims.iter_mut().filter(|claim| claim.is_open());
         let (mut first, mut rest): (Vec<_>, Vec<_>) = open.partition(|claim| claim.may_fail);
         for claim in &mut first {
             self.take_together(slice::from_mut(claim), deadline).await?;
@@ -220,7 +271,7 @@ impl Service {
         claims: &mut [Claim],
     ) -> Result<(), ServiceError> {
         for claim in claims {
-            if claim.taken.is_some() || claim.skips_window || 0 < claim.tries_left {
+            if !claim.is_open() || 0 < claim.tries_left {
                 continue;
             }
             let name = &claim.total.sequence;
@@ -233,8 +284,9 @@ impl Service {
                 .with_table(|table| (table.get(name), table.reservable(&claim.total)));
             // Near `max_value`, only the window may still have enough values.
             let fits_above_mark = !matches!(reservable, Reservable::No(_));
-            if fits_above_mark && pay(sequence.map_or(0, |sequence| sequence.settings.cache())) {
-                claim.skips_window = true;
+            let window = sequence.map_or(0, |sequence| sequence.settings.cache());
+            if fits_above_mark && pay(window) {
+                claim.state = ClaimState::AboveMark;
             } else if pay(claim.total.count.get().into()) {
                 claim.tries_left = 1;
             } else {
@@ -244,22 +296,41 @@ impl Service {
         Ok(())
     }
 
+    /// Counts the values that these claims have taken as lost, and reopens those claims.
     fn discard<'a>(&self, claims: impl Iterator<Item = &'a mut Claim>) {
-        let taken = claims.filter_map(|claim| claim.taken.take());
-        let values = taken.map(|taken| taken.range.count()).sum();
+        let mut values = 0;
+        for claim in claims {
+            if let ClaimState::Taken(taken) = claim.state {
+                values += taken.range.count();
+                claim.state = ClaimState::Open;
+            }
+        }
         self.metrics.windows.lost(Loss::Refused, values);
     }
 }
 
 impl Claim {
+    fn is_open(&self) -> bool {
+        matches!(self.state, ClaimState::Open)
+    }
+
+    fn taken(&self) -> Option<WindowRange> {
+        match self.state {
+            ClaimState::Taken(taken) => Some(taken),
+            ClaimState::Open | ClaimState::AboveMark => None,
+        }
+    }
+
     fn record(&mut self, reply: CachedReply) -> Result<(), ServiceError> {
         match reply {
             CachedReply::Granted(grant, entry) => {
-                let (index, range) = (entry.index, grant.range);
-                self.taken = Some(WindowRange { index, range });
+                self.state = ClaimState::Taken(WindowRange {
+                    index: entry.index,
+                    range: grant.range,
+                });
                 self.tries_left -= 1;
             }
-            CachedReply::NotCached => self.skips_window = true,
+            CachedReply::NotCached => self.state = ClaimState::AboveMark,
             CachedReply::Refused(refusal) => {
                 let position = self.leases.first().map(|(position, _)| *position);
                 return Err(ServiceError::Refused(refusal).at(position));
@@ -272,20 +343,25 @@ impl Claim {
         Ok(())
     }
 
-    /// Adds a lease, unless the sum would exceed `max_lease`.
-    fn extend(&mut self, position: u32, count: RangeCount, max_lease: RangeCount) -> Option<()> {
+    /// Adds a lease. Returns false, and adds nothing, if the sum would exceed `max_lease`.
+    fn try_extend(&mut self, position: u32, count: RangeCount, max_lease: RangeCount) -> bool {
         let total = u64::from(self.total.count.get()) + u64::from(count.get());
-        let total = RangeCount::try_from(total).ok();
-        self.total.count = total.filter(|total| *total <= max_lease)?;
+        let Ok(total) = RangeCount::try_from(total) else {
+            return false;
+        };
+        if max_lease < total {
+            return false;
+        }
+        self.total.count = total;
         self.leases.push((position, count));
-        Some(())
+        true
     }
 
     /// Splits the taken range among the claim's leases, and yields each with its position.
     fn split(&self) -> impl Iterator<Item = (u32, WindowRange)> {
-        let mut first = self.taken.map(|taken| taken.range.first());
+        let mut first = self.taken().map(|taken| taken.range.first());
         self.leases.iter().map_while(move |(position, count)| {
-            let WindowRange { index, range } = self.taken?;
+            let WindowRange { index, range } = self.taken()?;
             let range = Range::starting_at(first?, *count, range.increment())?;
             first = range.last().checked_add(range.increment().get());
             Some((*position, WindowRange { index, range }))
@@ -293,30 +369,33 @@ impl Claim {
     }
 }
 
+/// Combines the leases of each cached sequence into as few claims as its `max_lease` allows.
 fn claims(table: &Table, parts: &GrantParts) -> Vec<Claim> {
     let mut claims: Vec<Claim> = Vec::new();
     for (position, part) in (0..).zip(parts.iter()) {
-        let sequence = table.get(&part.sequence);
-        let Some(sequence) = sequence.filter(|_| table.is_cached(&part.sequence)) else {
+        // The command itself grants from a missing or uncached sequence.
+        let Some(sequence) = table.get(&part.sequence) else {
             continue;
         };
+        if !table.is_cached(&part.sequence) {
+            continue;
+        }
         let last = claims
             .iter_mut()
             .rfind(|claim| claim.total.sequence == part.sequence);
         let max_lease = sequence.settings.max_lease();
-        if last
-            .and_then(|claim| claim.extend(position, part.count, max_lease))
-            .is_none()
+        if let Some(last) = last
+            && last.try_extend(position, part.count, max_lease)
         {
-            claims.push(Claim {
-                total: part.clone(),
-                leases: vec![(position, part.count)],
-                may_fail: false,
-                tries_left: WINDOW_TRIES,
-                skips_window: false,
-                taken: None,
-            });
+            continue;
         }
+        claims.push(Claim {
+            total: part.clone(),
+            leases: vec![(position, part.count)],
+            may_fail: false,
+            tries_left: WINDOW_TRIES,
+            state: ClaimState::Open,
+        });
     }
     for claim in &mut claims {
         claim.may_fail = table.reservable(&claim.total) != Reservable::Yes;

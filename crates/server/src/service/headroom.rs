@@ -132,7 +132,8 @@ pub(crate) struct Overview {
 impl Overview {
     fn of(table: &Table, rates: Option<&Rates>, now_ms: u64) -> Self {
         let [mut fullest, mut busiest, mut furthest_ahead] = <[Top; 3]>::default();
-        let (mut count, mut ids_per_second) = (0, 0.0);
+        let mut count = 0;
+        let mut ids_per_second = 0.0;
         let mut in_order = rates.map(Rates::in_order);
         for (name, sequence) in table.iter().filter(|(_, sequence)| !sequence.retired) {
             let rise = in_order.as_mut().map(|rate| rate(name, &sequence));
@@ -172,7 +173,7 @@ struct Top(BinaryHeap<Reverse<(u64, SequenceName)>>);
 impl Top {
     fn add(&mut self, score: u64, name: &SequenceName) {
         let least = self.0.peek().map(|Reverse((least, _))| *least);
-        if self.0.len() < REPORTED_MAX || least < Some(score) {
+        if self.0.len() < REPORTED_MAX || least.is_none_or(|least| least < score) {
             self.0.push(Reverse((score, name.clone())));
         }
         if REPORTED_MAX < self.0.len() {
@@ -222,8 +223,10 @@ impl HeadroomMonitor {
         if let Some(last) = last.clone().filter(|last| requested < last.until) {
             return last.overview;
         }
-        let (table, rates) = (self.consensus.tables().table(), self.rates());
-        let (started, now_ms) = (Instant::now(), self.consensus.clock.estimate());
+        let table = self.consensus.tables().table();
+        let rates = self.rates();
+        let started = Instant::now();
+        let now_ms = self.consensus.clock.estimate();
         let overview = host::blocking(move || Overview::of(&table, rates.as_ref(), now_ms)).await;
         // The scan fails only during shutdown.
         let overview = Arc::new(overview.unwrap_or_default());
@@ -301,7 +304,7 @@ fn largest_new_lead<'a>(
         let sequence = table.get(name).filter(|sequence| !sequence.retired)?;
         Some(sequence.time?.lead_ms(sequence.high, now_ms))
     };
-    warned.retain(|name| Some(TimeLayout::AHEAD_MS) <= lead(name));
+    warned.retain(|name| lead(name).is_some_and(|lead_ms| TimeLayout::AHEAD_MS <= lead_ms));
     let added = overview.reported.keys().filter_map(|name| {
         let lead_ms = lead(name).filter(|lead_ms| CLOCK_WARNING_MS <= *lead_ms)?;
         warned.insert(name.clone()).then_some((lead_ms, name))
@@ -318,7 +321,7 @@ fn warn_of_exhaustion(
 ) -> BTreeMap<SequenceName, u8> {
     let due = overview.reported.iter().filter_map(|(name, headroom)| {
         let at = headroom.warning()?;
-        if warned.get(name) < Some(&at) {
+        if warned.get(name).is_none_or(|warned_at| *warned_at < at) {
             tracing::warn!(
                 sequence = %name,
                 used_percent = at,
@@ -416,7 +419,8 @@ mod tests {
             };
             table.restore(name.parse().unwrap(), sequence);
         }
-        let (overview, mut warned) = (Overview::of(&table, None, 0), BTreeSet::new());
+        let overview = Overview::of(&table, None, 0);
+        let mut warned = BTreeSet::new();
 
         for (event, now_ms, expected) in [
             ("idle period", 900_000, None),

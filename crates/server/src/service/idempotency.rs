@@ -140,7 +140,8 @@ mod tests {
     #[test]
     fn numbers_change_the_request_hash_but_not_the_key_id() {
         let of = |leases: &[(&str, u32)]| key("k").of_leases(&parts(leases));
-        let (there, back) = (of(&[("p", 1), ("q", 2)]), of(&[("p", 2), ("q", 1)]));
+        let there = of(&[("p", 1), ("q", 2)]);
+        let back = of(&[("p", 2), ("q", 1)]);
         assert_eq!(there.id, back.id);
         assert_ne!(there.request, back.request);
         assert_eq!(there, of(&[("p", 1), ("q", 2)]));

@@ -47,8 +47,10 @@ struct State {
     in_flight: usize,
     /// Ranges of requests that ended with an unknown outcome. The log may still store their keys.
     unknown: PerSecond,
-    /// The highest state time in milliseconds, and when this node first read it.
-    state_time: (u64, Instant),
+    /// The highest state time that this node has read.
+    state_time_ms: u64,
+    /// When this node first read `state_time_ms`.
+    state_time_read_at: Instant,
 }
 
 /// The ranges that one token has stored under keys through this node.
@@ -102,7 +104,8 @@ impl KeyShares {
         let state = State {
             in_flight: 0,
             unknown: PerSecond::default(),
-            state_time: (0, started),
+            state_time_ms: 0,
+            state_time_read_at: started,
         };
         let state = Mutex::new(state);
         Self { started, state }
@@ -122,10 +125,8 @@ impl KeyShares {
     ) -> Option<Charge<'a>> {
         let members = table.nodes().iter().filter(|(_, node)| node.member);
         let members = members.count().max(1);
-        let (mut state, mut used) = (
-            self.state.lock().ignore_poison(),
-            usage.0.lock().ignore_poison(),
-        );
+        let mut state = self.state.lock().ignore_poison();
+        let mut used = usage.0.lock().ignore_poison();
         let second = self.second();
         let own = used.total(second, RECENT_SECONDS) + ranges;
         let pending = state.in_flight + state.unknown.total(second, UNKNOWN_SECONDS) + ranges;
@@ -156,10 +157,12 @@ impl State {
     /// added.
     fn stored(&mut self, table: &Table) -> usize {
         let now_ms = table.header().state_time_ms;
-        if self.state_time.0 < now_ms {
-            self.state_time = (now_ms, Instant::now());
+        if self.state_time_ms < now_ms {
+            self.state_time_ms = now_ms;
+            self.state_time_read_at = Instant::now();
         }
-        let idle_ms = u64::try_from(self.state_time.1.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let idle = self.state_time_read_at.elapsed();
+        let idle_ms = u64::try_from(idle.as_millis()).unwrap_or(u64::MAX);
         table.keys().recent_grants(now_ms.saturating_add(idle_ms))
     }
 }
@@ -279,8 +282,10 @@ mod tests {
             entry: ENTRY,
             reply: KeyedReply::Granted(grants.clone()),
         });
-        let (outcome, entry) = (Outcome::GrantedAll { grants }, ENTRY);
-        Ok(Committed { outcome, entry })
+        Ok(Committed {
+            outcome: Outcome::GrantedAll { grants },
+            entry: ENTRY,
+        })
     }
 
     #[tokio::test(start_paused = true)]
@@ -314,7 +319,8 @@ mod tests {
     async fn share_recovers_although_no_entry_advances_state_time() {
         let mut cluster = Cluster::new(1);
         cluster.flood(1);
-        let (node, usage) = (&cluster.nodes[0], KeyUsage::default());
+        let node = &cluster.nodes[0];
+        let usage = KeyUsage::default();
         assert!(node.admit(&cluster.table, &usage, SHARED_MAX).is_none());
 
         tokio::time::advance(Duration::from_secs(RECENT_SECONDS + 1)).await;
@@ -325,7 +331,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn rejected_request_is_refunded_and_abandoned_request_is_not() {
         let Cluster { table, nodes } = Cluster::new(1);
-        let (first, second) = (KeyUsage::default(), KeyUsage::default());
+        let first = KeyUsage::default();
+        let second = KeyUsage::default();
         let rejected = Err(ServiceError::Refused(Refusal::UnknownSequence));
 
         nodes[0]

@@ -202,15 +202,19 @@ impl Service {
             .caller
             .check_sequence(Permission::Lease, &part.sequence)?;
         let tables = self.consensus.tables();
-        let expected = match tables.with_table(|table| table.get(&part.sequence)) {
-            Some(found) => (!found.retired).then_some((found.settings, found.high)),
-            None => self
-                .settings_for(&part.sequence, context.protocol)
-                .map(|settings| (settings, None)),
+        let (settings, high) = match tables.with_table(|table| table.get(&part.sequence)) {
+            Some(found) if found.retired => return Ok(None),
+            Some(found) => (found.settings, found.high),
+            None => match self.settings_for(&part.sequence, context.protocol) {
+                // The lease would create the sequence, which then has no mark.
+                Some(settings) => (settings, None),
+                None => return Ok(None),
+            },
         };
-        Ok(expected.and_then(|(settings, high)| {
-            Range::starting_at(settings.next_above(high)?, part.count, settings.increment())
-        }))
+        let Some(first) = settings.next_above(high) else {
+            return Ok(None);
+        };
+        Ok(Range::starting_at(first, part.count, settings.increment()))
     }
 
     /// Marks an exhaustion error if a plain alter cannot raise the sequence's `max_value`.
@@ -249,7 +253,8 @@ impl Service {
         part: &GrantPart,
         context: RequestContext<'_>,
     ) -> Result<Committed, ServiceError> {
-        let (token, deadline) = (context.caller.token(), context.deadline);
+        let token = context.caller.token();
+        let deadline = context.deadline;
         match self.cached.lease(part.clone(), token, deadline).await? {
             Some(committed) => Ok(committed),
             None => Box::pin(self.grant(part, context)).await,

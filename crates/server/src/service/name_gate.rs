@@ -99,11 +99,15 @@ impl Service {
         let _in_flight = self.names.admit(names, deadline).await?;
         let room = tables.with_table(|table| table.check_unreserved(names));
         // This node's table may lag, so the log decides whether the names exist.
-        if let (Err(_), Command::GrantAllWithToken { create, .. }) = (&room, &mut command) {
+        if room.is_err()
+            && let Command::GrantAllWithToken { create, .. } = &mut command
+        {
             *create = None;
         }
         let mut committed = self.batcher.submit(command, deadline).await?;
-        if let (Err(reserved), Outcome::RefusedAt { refusal, .. }) = (room, &mut committed.outcome)
+        // The name is unknown because this node withheld the settings, so report that cause.
+        if let Err(reserved) = room
+            && let Outcome::RefusedAt { refusal, .. } = &mut committed.outcome
             && *refusal == Refusal::UnknownSequence
         {
             *refusal = reserved;

@@ -105,58 +105,33 @@ fn is_complete(outcome: Outcome) -> Result<bool, ServiceError> {
     }
 }
 
-/// Checks the request, and returns its command and the response to a complete purge.
+/// The sequences in the range of a purge, including the retired ones.
+#[derive(Debug, Default)]
+struct Contents<'a> {
+    sequences: u64,
+    first: Option<&'a SequenceName>,
+    last: Option<&'a SequenceName>,
+    last_active: Option<&'a SequenceName>,
+}
+
+/// Checks the request, and returns its command and the response to a complete purge. The checks are
+/// in the order of "Purges" in docs/reference/http-api.md.
 fn preview(
     table: &Table,
     request: &PurgeBody,
     now: OffsetDateTime,
 ) -> Result<(Command, PurgedBody), ServiceError> {
     let names = range(request)?;
-    let PurgeBody { prefix, before } = request;
-    let date_part = prefix.as_str().len()..before.as_str().len();
-    let (mut sequences, mut first, mut last, mut last_active) = (0, None, None, None);
-    for (name, sequence) in table.in_range(&names) {
-        if !sequence.retired && !has_format(name, before) {
-            let (name, before) = (name.clone(), before.clone());
-            return Err(UnsafePurge::OtherFormat { name, before }.into());
-        }
-        sequences += 1;
-        (first, last) = (first.or(Some(name)), Some(name));
-        if !sequence.retired {
-            last_active = Some(name);
-        }
-    }
-    let mut later = table
-        .page(Some(prefix), last)
-        .skip_while(|(name, _)| *name < before);
-    let compare =
-        |name: &SequenceName, day| compare_date(name.as_str().get(date_part.clone())?, day);
-    let today = now.date();
-    // A restored backup may predate the days that must be purged again, so the clock decides. Both
-    // comparisons allow a day for time zones.
-    let is_redo = !table.restore_steps().pending().is_empty()
-        && compare(before, today.previous_day()).is_some_and(Ordering::is_le);
-    if !is_redo && !later.any(|(name, sequence)| !sequence.retired && has_format(name, before)) {
-        let before = before.clone();
-        return Err(UnsafePurge::NoLaterName { before }.into());
-    }
-    if compare(before, today.next_day()).is_some_and(Ordering::is_gt) {
-        let before = before.clone();
-        return Err(UnsafePurge::Future { before }.into());
-    }
-    // Active names have one format, so the last one has the latest date.
-    let earliest_today = now.checked_sub(LAST_ZONE_LAG).map(OffsetDateTime::date);
-    if let Some(name) = last_active
-        && compare(name, earliest_today).is_some_and(Ordering::is_ge)
-    {
-        return Err(UnsafePurge::Current { name: name.clone() }.into());
-    }
+    let contents = check_formats(table, &names)?;
+    check_later_name_remains(table, request, contents.last, now)?;
+    check_not_future(request, now)?;
+    check_day_has_ended(request, contents.last_active, now)?;
     let body = PurgedBody {
         from: names.from.clone(),
-        before: before.clone(),
-        sequences,
-        first: first.cloned(),
-        last: last.cloned(),
+        before: request.before.clone(),
+        sequences: contents.sequences,
+        first: contents.first.cloned(),
+        last: contents.last.cloned(),
         complete: true,
     };
     let command = Command::Purge {
@@ -167,20 +142,106 @@ fn preview(
     Ok((command, body))
 }
 
+/// Scans the range. Fails if an active sequence in it has another date format, because such names
+/// do not sort by their dates.
+fn check_formats<'a>(table: &'a Table, names: &'a NameRange) -> Result<Contents<'a>, UnsafePurge> {
+    let mut contents = Contents::default();
+    for (name, sequence) in table.in_range(names) {
+        contents.sequences += 1;
+        contents.first.get_or_insert(name);
+        contents.last = Some(name);
+        // A retired sequence is no longer needed, whatever its name.
+        if sequence.retired {
+            continue;
+        }
+        if !has_format(name, &names.before) {
+            return Err(UnsafePurge::OtherFormat {
+                name: name.clone(),
+                before: names.before.clone(),
+            });
+        }
+        contents.last_active = Some(name);
+    }
+    Ok(contents)
+}
+
+/// Fails if no active sequence with the prefix and the format would remain, because only such a
+/// sequence shows that the range is in the past. `last` is the last name in the range.
+fn check_later_name_remains(
+    table: &Table,
+    request: &PurgeBody,
+    last: Option<&SequenceName>,
+    now: OffsetDateTime,
+) -> Result<(), UnsafePurge> {
+    let PurgeBody { prefix, before } = request;
+    // A restored backup may predate the days that must be purged again, so the clock decides.
+    // Today is not exempt, which allows a day for time zones.
+    let is_restore_pending = !table.restore_steps().pending().is_empty();
+    let yesterday = now.date().previous_day();
+    if is_restore_pending && compare_name(request, before, yesterday).is_some_and(Ordering::is_le) {
+        return Ok(());
+    }
+    let mut later = table
+        .page(Some(prefix), last)
+        .skip_while(|(name, _)| *name < before);
+    if later.any(|(name, sequence)| !sequence.retired && has_format(name, before)) {
+        return Ok(());
+    }
+    let before = before.clone();
+    Err(UnsafePurge::NoLaterName { before })
+}
+
+/// Fails if `before` is later than tomorrow in UTC, which allows a day for time zones.
+fn check_not_future(request: &PurgeBody, now: OffsetDateTime) -> Result<(), UnsafePurge> {
+    let tomorrow = now.date().next_day();
+    if compare_name(request, &request.before, tomorrow).is_some_and(Ordering::is_gt) {
+        let before = request.before.clone();
+        return Err(UnsafePurge::Future { before });
+    }
+    Ok(())
+}
+
+/// Fails if the day of an active sequence in the range has not ended in all time zones. Active
+/// names have one format, so the last one has the latest date.
+fn check_day_has_ended(
+    request: &PurgeBody,
+    last_active: Option<&SequenceName>,
+    now: OffsetDateTime,
+) -> Result<(), UnsafePurge> {
+    let Some(name) = last_active else {
+        return Ok(());
+    };
+    let earliest_today = now.checked_sub(LAST_ZONE_LAG).map(OffsetDateTime::date);
+    if compare_name(request, name, earliest_today).is_some_and(Ordering::is_ge) {
+        return Err(UnsafePurge::Current { name: name.clone() });
+    }
+    Ok(())
+}
+
 /// Returns the names below `before` in which a digit follows the prefix.
 fn range(PurgeBody { prefix, before }: &PurgeBody) -> Result<NameRange, UnsafePurge> {
-    let date = before.as_str().strip_prefix(prefix.as_str());
-    let splits_number = prefix
-        .as_str()
-        .ends_with(|last: char| last.is_ascii_digit());
-    let before = before.clone();
-    match format!("{prefix}0").parse() {
-        Ok(from) if date.is_some_and(is_date) && !splits_number => Ok(NameRange { from, before }),
-        _ => Err(UnsafePurge::NotDated {
-            prefix: prefix.clone(),
-            before,
-        }),
+    let not_dated = || UnsafePurge::NotDated {
+        prefix: prefix.clone(),
+        before: before.clone(),
+    };
+    let Some(date) = before.as_str().strip_prefix(prefix.as_str()) else {
+        return Err(not_dated());
+    };
+    if !is_date(date) {
+        return Err(not_dated());
     }
+    // A prefix that ends in a digit would split a number, so the rest is not the whole date.
+    if prefix
+        .as_str()
+        .ends_with(|last: char| last.is_ascii_digit())
+    {
+        return Err(not_dated());
+    }
+    let Ok(from) = format!("{prefix}0").parse() else {
+        return Err(not_dated());
+    };
+    let before = before.clone();
+    Ok(NameRange { from, before })
 }
 
 /// Returns whether the text consists of groups of digits, none longer than the first. That excludes
@@ -193,18 +254,29 @@ fn is_date(text: &str) -> bool {
     })
 }
 
+/// Compares the date in `name` with a day, as [`compare_date`] does. The date is in the same place
+/// as in the request's `before`.
+fn compare_name(request: &PurgeBody, name: &SequenceName, day: Option<Date>) -> Option<Ordering> {
+    let date_part = request.prefix.as_str().len()..request.before.as_str().len();
+    compare_date(name.as_str().get(date_part)?, day)
+}
+
 /// Compares `text` with a day. A year or month equals each of its days, and an hour equals its day.
 /// Returns `None` unless the text starts with a year of this century.
 fn compare_date(text: &str, day: Option<Date>) -> Option<Ordering> {
     let first_group = text.split(['-', '.', '_']).next().unwrap_or_default();
+    if !text.starts_with("20") || first_group.len() < 4 {
+        return None;
+    }
     // An odd length suggests a count of days since 1970.
-    let has_year =
-        text.starts_with("20") && 4 <= first_group.len() && first_group.len().is_multiple_of(2);
+    if !first_group.len().is_multiple_of(2) {
+        return None;
+    }
     let (year, month, day) = day?.to_calendar_date();
     let day = format!("{year}{:02}{day:02}", u8::from(month));
     let digits = text.bytes().filter(u8::is_ascii_digit).take(day.len());
     let day = day.bytes().take(digits.clone().count());
-    has_year.then(|| digits.cmp(day))
+    Some(digits.cmp(day))
 }
 
 /// Returns whether `name` differs from `example` only in its digits, and in a suffix that does not
@@ -240,7 +312,8 @@ mod tests {
             };
             table.restore(name(date), sequence);
         }
-        let (prefix, before) = (name(""), name(before));
+        let prefix = name("");
+        let before = name(before);
         let day = Date::from_calendar_date(2027, time::Month::January, 2).unwrap();
         let now = day.with_hms(hour, 0, 0).unwrap().assume_utc();
         preview(&table, &PurgeBody { prefix, before }, now).map(|(_, body)| body.sequences)

@@ -175,13 +175,17 @@ impl Quota {
             let open = open.checked_add(1)?;
             max.is_none_or(|max| open <= max.get()).then_some(open)
         };
-        let (set, get) = (Ordering::Relaxed, Ordering::Relaxed);
-        match (self.connections.fetch_update(set, get, increment), max) {
-            (Err(_full), Some(limit)) => Err(QuotaError::Connections { limit }),
-            (Ok(_) | Err(_), _) => Ok(TokenConnectionPermit {
-                quota: Arc::clone(self),
-            }),
+        let counted =
+            self.connections
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment);
+        if counted.is_err()
+            && let Some(limit) = max
+        {
+            return Err(QuotaError::Connections { limit });
         }
+        Ok(TokenConnectionPermit {
+            quota: Arc::clone(self),
+        })
     }
 }
 
@@ -278,7 +282,8 @@ impl RateLimiter {
         burst: Duration,
         now: Duration,
     ) -> Result<(), Duration> {
-        let (now, burst) = (nanos(now), nanos(burst));
+        let now = nanos(now);
+        let burst = nanos(burst);
         let cost = u128::from(amount) * 1_000_000_000 / u128::from(per_second.get());
         let cost = u64::try_from(cost).unwrap_or(u64::MAX);
         let latest = now.saturating_add(burst);

@@ -122,10 +122,8 @@ impl Service {
             .await?
             .len()
             .min(query.limit);
-        let (monitor, clock) = (
-            self.headroom_monitor.clone(),
-            Arc::clone(&self.consensus.clock),
-        );
+        let monitor = self.headroom_monitor.clone();
+        let clock = Arc::clone(&self.consensus.clock);
         if !query.near_end {
             let turn = timeout_at(context.deadline, bulk::turn(items)).await;
             turn.map_err(|_elapsed| ReadError::Overloaded)?;

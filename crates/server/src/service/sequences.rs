@@ -55,7 +55,8 @@ pub(crate) struct Alter {
 impl Alter {
     /// Returns the command that leaves the sequence's ids in their JSON form, or that makes them strings.
     fn command(&self, id_form: Option<IdForm>) -> Command {
-        let (sequence, changes) = (self.sequence.clone(), self.changes.clone());
+        let sequence = self.sequence.clone();
+        let changes = self.changes.clone();
         let widens = id_form == Some(IdForm::Text);
         match self.time {
             Some(layout) => Command::MakeTimeBased {
@@ -179,34 +180,33 @@ impl Service {
             },
             _ => Command::Advance { sequence, to },
         };
-        let outcome = self.execute(context, command, dry_run).await?;
-        let execution = match outcome {
-            Outcome::Replayed { .. } => Execution::Replayed,
-            _ => Execution::Fresh,
-        };
-        let (Outcome::Advanced {
-            previous,
-            high,
-            id_form,
+        match self.execute(context, command, dry_run).await? {
+            Outcome::Advanced {
+                previous,
+                high,
+                id_form,
+            } => Ok(Advanced {
+                previous,
+                high,
+                id_form,
+                execution: Execution::Fresh,
+            }),
+            Outcome::Replayed {
+                reply:
+                    KeyedReply::Advanced {
+                        previous,
+                        high,
+                        id_form,
+                    },
+                ..
+            } => Ok(Advanced {
+                previous,
+                high,
+                id_form,
+                execution: Execution::Replayed,
+            }),
+            _ => Err(unexpected_outcome()),
         }
-        | Outcome::Replayed {
-            reply:
-                KeyedReply::Advanced {
-                    previous,
-                    high,
-                    id_form,
-                },
-            ..
-        }) = outcome
-        else {
-            return Err(unexpected_outcome());
-        };
-        Ok(Advanced {
-            previous,
-            high,
-            id_form,
-            execution,
-        })
     }
 
     /// Advances a cached sequence to a value below its mark, which skips its windows if they hold an
@@ -222,19 +222,28 @@ impl Service {
         permission: Permission,
     ) -> Result<(), ServiceError> {
         let caller = context.caller;
-        let found = self.consensus.tables().with_table(|table| {
-            let found = table.get(sequence)?;
-            Some((found.high?, found.settings.cache()))
-        });
+        let found = self
+            .consensus
+            .tables()
+            .with_table(|table| table.get(sequence));
         // The name may have resolved to another sequence since the caller read its mark.
-        let Some((_, cache)) = found.filter(|(high, _)| to <= *high) else {
+        let Some(found) = found else {
             return Err(ServiceError::Refused(Refusal::WindowClosed));
         };
+        // An advance above the mark would raise it, which the `lease` scope does not allow.
+        if found.high.is_none_or(|mark| mark < to) {
+            return Err(ServiceError::Refused(Refusal::WindowClosed));
+        }
         if permission == Permission::Admin || caller.check(Permission::Admin).is_ok() {
             self.authorize_change(context).await?;
         } else {
             caller.check_sequence(Permission::Lease, sequence)?;
-            if !(caller.charge_discarded(cache) && self.quotas.charge_discarded(sequence, cache)) {
+            // Both the token's quota and this node's quotas must cover the skipped window.
+            let window = found.settings.cache();
+            if !caller.charge_discarded(window) {
+                return Err(ServiceError::Refused(Refusal::WindowClosed));
+            }
+            if !self.quotas.charge_discarded(sequence, window) {
                 return Err(ServiceError::Refused(Refusal::WindowClosed));
             }
         }
@@ -264,14 +273,18 @@ impl Service {
         let together = parts.iter().filter(|part| !table.imports_by_advance(part));
         let mut outcomes = match together.cloned().collect::<Vec<_>>().try_into() {
             Ok(together) => self.import_together(context, together, dry_run).await?,
+            // No part is left for the common commit.
             Err(_) => Vec::new(),
         };
         for (position, part) in parts.iter().enumerate() {
             if !table.imports_by_advance(part) {
                 continue;
             }
-            let (sequence, to) = (part.sequence.clone(), part.at_least);
-            let advanced = self.execute(context, Command::Advance { sequence, to }, dry_run);
+            let advance = Command::Advance {
+                sequence: part.sequence.clone(),
+                to: part.at_least,
+            };
+            let advanced = self.execute(context, advance, dry_run);
             let is_partly_applied = dry_run == DryRun::No && !outcomes.is_empty();
             let outcome = match advanced.await {
                 Ok(Outcome::Advanced {
@@ -324,12 +337,11 @@ impl Service {
         self.authorize_change(context).await?;
         let command = self.prepare_redo(command, context).await?;
         // An invalid layout must not raise the feature level, which would rule out a downgrade.
-        if command.sets_layout()
-            && self.consensus.tables().level() < command.required_level()
-            && let Outcome::Refused(refusal) =
-                self.dry_run(&self.table_for_write(context.deadline).await?.0, &command)
-        {
-            return Err(ServiceError::Refused(refusal));
+        if command.sets_layout() && self.consensus.tables().level() < command.required_level() {
+            let (table, _) = self.table_for_write(context.deadline).await?;
+            if let Outcome::Refused(refusal) = self.dry_run(&table, &command) {
+                return Err(ServiceError::Refused(refusal));
+            }
         }
         let outcome = match dry_run {
             DryRun::No => self.change(command, context).await?,

@@ -75,6 +75,17 @@ impl Authenticator {
         }
     }
 
+    /// Returns the credential with this hash: the admin file token, or an unexpired token of the
+    /// cluster. `tables` is `None` until the store is open.
+    fn find(&self, hash: TokenHash, tables: Option<&TableReader>) -> Option<Arc<CachedCredential>> {
+        if let Some(admin) = &self.admin
+            && admin.matches_hash(hash)
+        {
+            return Some(Arc::clone(admin));
+        }
+        self.token_cache(tables?).find(hash)
+    }
+
     /// Returns the token cache, rebuilding it first if the table's tokens have changed.
     pub(super) fn token_cache(&self, tables: &TableReader) -> Arc<TokenCache> {
         // Nothing panics while the lock is held.
@@ -123,8 +134,10 @@ impl Caller {
     /// Returns the token's recent idempotency key usage, or `None` if its share is not limited.
     pub(super) fn key_usage(&self) -> Option<&KeyUsage> {
         let credential = self.credential.as_ref()?;
-        let is_limited = !credential.scopes().administer();
-        is_limited.then(|| credential.quota().key_usage())
+        if credential.scopes().administer() {
+            return None;
+        }
+        Some(credential.quota().key_usage())
     }
 
     /// Charges values that a request discards to the token's quota. Returns false if they exceed
@@ -160,12 +173,18 @@ impl Caller {
         let is_allowed = match permission {
             Permission::ReadSequence => scopes.read() || scopes.lease(sequence),
             Permission::Lease | Permission::Leases => scopes.lease(sequence),
-            _ => return Ok(()),
+            Permission::Nothing
+            | Permission::Page
+            | Permission::Token
+            | Permission::Read
+            | Permission::Backup
+            | Permission::Admin => return Ok(()),
         };
-        decide(
-            credential,
-            (!is_allowed).then(|| format!("lease:{sequence}")),
-        )
+        if !is_allowed {
+            return Err(denied(credential, format!("lease:{sequence}")));
+        }
+        credential.record_use();
+        Ok(())
     }
 
     /// Checks `permission`. Permissions that depend on a sequence pass: see `check_sequence`.
@@ -173,39 +192,51 @@ impl Caller {
         let Some(credential) = &self.credential else {
             return Ok(());
         };
-        let scopes = credential.scopes();
-        let (is_allowed, missing) = match permission {
-            Permission::ReadSequence | Permission::Lease | Permission::Leases => return Ok(()),
-            Permission::Nothing | Permission::Page | Permission::Token => (true, ""),
-            Permission::Read => (scopes.read(), "read"),
-            Permission::Backup => (scopes.back_up(), "backup"),
-            Permission::Admin => (scopes.administer(), "admin"),
-        };
-        decide(credential, (!is_allowed).then(|| missing.to_owned()))
+        check_permission(credential, permission)
     }
 
     /// Fails if the caller's token is revoked in `tables`.
     fn check_not_revoked(&self, tables: Option<&TableReader>) -> Result<(), ServiceError> {
-        let is_known = |id| tables.is_some_and(|tables| tables.accepts_token(id));
-        if self.token().is_none_or(is_known) {
-            Ok(())
-        } else {
-            Err(ServiceError::Unauthenticated)
+        // A caller without a token, or with the admin file token, has nothing in the table.
+        let Some(id) = self.token() else {
+            return Ok(());
+        };
+        // Only a table can show that the token is still valid.
+        let Some(tables) = tables else {
+            return Err(ServiceError::Unauthenticated);
+        };
+        if !tables.accepts_token(id) {
+            return Err(ServiceError::Unauthenticated);
         }
+        Ok(())
     }
 }
 
-/// Denies the request if a scope is missing, and otherwise records a use of the token.
-fn decide(
+/// Denies the request if the token lacks the scope for `permission`, and otherwise records a use of
+/// the token. Permissions that depend on a sequence are left to [`Caller::check_sequence`].
+fn check_permission(
     credential: &CachedCredential,
-    missing_scope: Option<String>,
+    permission: Permission,
 ) -> Result<(), ServiceError> {
-    if let Some(scope) = missing_scope {
-        let token = credential.name().to_owned();
-        return Err(ServiceError::Denied { token, scope });
+    let scopes = credential.scopes();
+    match permission {
+        Permission::ReadSequence | Permission::Lease | Permission::Leases => return Ok(()),
+        Permission::Nothing | Permission::Page | Permission::Token => {}
+        Permission::Read if scopes.read() => {}
+        Permission::Read => return Err(denied(credential, "read".to_owned())),
+        Permission::Backup if scopes.back_up() => {}
+        Permission::Backup => return Err(denied(credential, "backup".to_owned())),
+        Permission::Admin if scopes.administer() => {}
+        Permission::Admin => return Err(denied(credential, "admin".to_owned())),
     }
     credential.record_use();
     Ok(())
+}
+
+/// Returns the error for a token that lacks `scope`.
+fn denied(credential: &CachedCredential, scope: String) -> ServiceError {
+    let token = credential.name().to_owned();
+    ServiceError::Denied { token, scope }
 }
 
 impl ServiceHandle {
@@ -228,38 +259,29 @@ impl ServiceHandle {
         slot: Option<&ConnectionSlot>,
     ) -> Result<Caller, ServiceError> {
         let authenticator = &self.authenticator;
-        if authenticator.admin.is_none() && !self.has_had_tokens()? {
+        let requires_token = authenticator.admin.is_some() || self.has_had_tokens()?;
+        if !requires_token {
             return Ok(Caller::unrestricted());
         }
         let tables = self.tables();
         let hash = token.ok_or(ServiceError::Unauthenticated)?;
-        let admin = authenticator
-            .admin
-            .iter()
-            .find(|admin| admin.matches_hash(hash));
-        let known = || tables.and_then(|tables| authenticator.token_cache(tables).find(hash));
-        let Some(credential) = admin.cloned().or_else(known) else {
+        let Some(credential) = authenticator.find(hash, tables) else {
             // The token may be newer than this node's table. If the node lags, return a retryable
             // error so that the client tries another node.
-            let has_caught_up = self.recovered()?.consensus.membership.has_caught_up();
-            return Err(if has_caught_up {
-                ServiceError::Unauthenticated
-            } else {
-                ServiceError::Starting
-            });
+            if !self.recovered()?.consensus.membership.has_caught_up() {
+                return Err(ServiceError::Starting);
+            }
+            return Err(ServiceError::Unauthenticated);
         };
-        let caller = Caller {
+        check_permission(&credential, permission)?;
+        if let Some(slot) = slot {
+            slot.charge(credential.quota())?;
+        }
+        credential.quota().charge_request()?;
+        Ok(Caller {
             credential: Some(credential),
             confirmed_until: None,
-        };
-        caller.check(permission)?;
-        if let Some(credential) = &caller.credential {
-            if let Some(slot) = slot {
-                slot.charge(credential.quota())?;
-            }
-            credential.quota().charge_request()?;
-        }
-        Ok(caller)
+        })
     }
 
     /// Returns whether the cluster has ever had a token. Fails while the table lacks stored data
@@ -271,11 +293,14 @@ impl ServiceHandle {
             Some(tables) => tables.started_with_pending_token && self.service().is_err(),
             None => self.store == StoreState::Created,
         };
-        let has_had_tokens = tables.is_some_and(|tables| 0 < tables.token_changes());
-        if is_incomplete && !has_had_tokens {
+        if tables.is_some_and(|tables| 0 < tables.token_changes()) {
+            return Ok(true);
+        }
+        // Serving now could admit a client without a token to a cluster that requires one.
+        if is_incomplete {
             return Err(ServiceError::Starting);
         }
-        Ok(has_had_tokens)
+        Ok(false)
     }
 
     /// Fails if the caller's token is revoked in this node's table.
@@ -318,6 +343,7 @@ impl Service {
             caller, deadline, ..
         }: RequestContext<'_>,
     ) -> Result<(), ServiceError> {
+        // `confirm_admin` has already performed these checks for this request.
         if caller
             .confirmed_until
             .is_some_and(|until| Instant::now() < until)
@@ -325,6 +351,7 @@ impl Service {
             return Ok(());
         }
         caller.check(Permission::Admin)?;
+        // Only a token in the table can be revoked, so other callers need no read.
         if caller.token().is_some() {
             self.consensus.reads.linearize(deadline).await?;
         }
@@ -333,6 +360,7 @@ impl Service {
 
     /// Fails if a read has brought this node the revocation of the caller's token.
     pub(super) fn recheck_token(&self, caller: &Caller) -> Result<(), ServiceError> {
+        // `confirm_admin` has already rechecked the token for this request.
         if caller.confirmed_until.is_some() {
             return Ok(());
         }

@@ -162,14 +162,20 @@ impl TokenCache {
         let mut candidates =
             candidates.take_while(|(hash_prefix, _)| *hash_prefix == wanted_prefix);
         let (_, found) = candidates.find(|(_, cached)| cached.matches_hash(hash))?;
-        (!found.has_expired()).then(|| Arc::clone(found))
+        if found.has_expired() {
+            return None;
+        }
+        Some(Arc::clone(found))
     }
 
     /// Returns each used credential's last use at this node, in milliseconds since the Unix epoch.
     pub(crate) fn uses(&self) -> impl Iterator<Item = (TokenId, u64)> {
         self.cached.iter().filter_map(|(_, cached)| {
             let used_ms = cached.used_ms.load(Ordering::Relaxed);
-            Some((cached.id?, used_ms)).filter(|_| 0 < used_ms)
+            if used_ms == 0 {
+                return None;
+            }
+            Some((cached.id?, used_ms))
         })
     }
 }
