@@ -87,7 +87,10 @@ impl BrowserPolicy {
             // origins.
             (None, None) => is_read,
         };
-        is_same_origin.then_some(()).ok_or(CrossSite::Origin)
+        if !is_same_origin {
+            return Err(CrossSite::Origin);
+        }
+        Ok(())
     }
 
     /// Checks only the host name, for content that other sites may link to.

@@ -35,7 +35,8 @@ impl From<ApiError> for Box<Problem> {
 pub async fn serve(mut listener: impl Listener, router: Router, closing: CancellationToken) {
     let tasks = Tasks::default();
     while let Some((stream, _)) = closing.run_until_cancelled(listener.accept()).await {
-        let (router, closing) = (router.clone(), closing.clone());
+        let router = router.clone();
+        let closing = closing.clone();
         tasks.spawn(async move {
             let respond = |request: Request<WatchedBody<Incoming>>| {
                 router.clone().call(request).map(|Ok(response)| response)

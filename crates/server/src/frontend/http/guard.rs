@@ -41,9 +41,10 @@ impl fmt::Display for CallerName {
 /// Returns the bearer token if the request has exactly one `Authorization` header (RFC 6750 §2.1).
 fn bearer(headers: &HeaderMap) -> Option<&str> {
     let mut given = headers.get_all(AUTHORIZATION).iter();
-    let (first, None) = (given.next()?, given.next()) else {
+    let first = given.next()?;
+    if given.next().is_some() {
         return None;
-    };
+    }
     let (scheme, token) = first.to_str().ok()?.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }

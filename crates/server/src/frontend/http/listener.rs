@@ -161,7 +161,8 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let response = Arc::new(Notify::new());
         let arrived = Arc::new(Semaphore::new(0));
-        let (arrives, waits) = (Arc::clone(&arrived), Arc::clone(&response));
+        let arrives = Arc::clone(&arrived);
+        let waits = Arc::clone(&response);
         let slow = async move || {
             arrives.add_permits(1);
             waits.notified().await;

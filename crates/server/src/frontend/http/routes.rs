@@ -64,7 +64,7 @@ where
 impl Route {
     /// Returns true if the route has this method and path.
     pub(super) fn is(&self, method: MethodFilter, path: &str) -> bool {
-        (self.method, self.path) == (method, path)
+        self.method == method && self.path == path
     }
 }
 

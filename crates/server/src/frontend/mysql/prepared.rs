@@ -115,10 +115,14 @@ impl PreparedStatements {
 pub(super) fn parse(text: &str) -> Result<(Statement, usize), Error> {
     let tokens = Tokens::new(text, Dialect::Mysql)?;
     let mut statements = tokens.statements();
-    let (Some(mut cursor), None) = (statements.next(), statements.next()) else {
+    let not_one_statement = || {
         let detail = "the text does not have exactly one statement";
-        return Err(Error::syntax(detail, "prepare each statement separately"));
+        Error::syntax(detail, "prepare each statement separately")
     };
+    let mut cursor = statements.next().ok_or_else(not_one_statement)?;
+    if statements.next().is_some() {
+        return Err(not_one_statement());
+    }
     let statement = Statement::parse(cursor)?;
     let all = std::iter::from_fn(|| cursor.token());
     let count = all
@@ -171,7 +175,8 @@ fn parameter(reader: &mut Reader<'_>, [code, flags]: [u8; 2]) -> Option<Value> {
         }
         _ => return None,
     };
-    let (number, modulus) = (i128::from(reader.unsigned(width)?), 1 << (8 * width));
+    let number = i128::from(reader.unsigned(width)?);
+    let modulus = 1 << (8 * width);
     let is_negative = flags & 0x80 == 0 && modulus <= 2 * number;
     Some(Value::Integer(if is_negative {
         number - modulus

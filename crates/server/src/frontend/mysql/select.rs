@@ -81,10 +81,10 @@ pub(super) fn set_value(start: Option<Cursor<'_>>, cursor: &mut Cursor<'_>) -> O
     let value = Operand::parse(cursor)?;
     let usage = if cursor.eat_any(&[")", ", 1 )", ", true )"]) {
         Usage::Used
+    } else if cursor.eat_any(&[", 0 )", ", false )"]) {
+        Usage::Next
     } else {
-        cursor
-            .eat_any(&[", 0 )", ", false )"])
-            .then_some(Usage::Next)?
+        return None;
     };
     let column = match start {
         Some(start) => Some(column(start, cursor, ColumnType::Signed)?),

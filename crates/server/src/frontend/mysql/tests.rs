@@ -177,7 +177,8 @@ proptest! {
     #[test]
     fn packets_survive_any_split(payloads in vec(vec(any::<u8>(), 0..300), 1..5), step in 1..40_usize) {
         let stream: Vec<u8> = payloads.iter().flat_map(|payload| packet::framed(0, payload)).collect();
-        let (mut input, mut received) = (Vec::<u8>::new(), Vec::new());
+        let mut input = Vec::<u8>::new();
+        let mut received = Vec::new();
         for chunk in stream.chunks(step) {
             input.extend(chunk);
             while let Some((size, _)) = packet::header(&input).filter(|(size, _)| *size <= input.len()) {

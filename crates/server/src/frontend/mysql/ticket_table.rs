@@ -34,7 +34,8 @@ impl Insert {
         };
         cursor.eat("into");
         let table = cursor.object_name()?;
-        let (mut columns, mut rows) = (Vec::new(), Vec::new());
+        let mut columns = Vec::new();
+        let mut rows = Vec::new();
         if cursor.eat("set") {
             rows.push(list(cursor, |cursor| {
                 columns.push(cursor.identifier()?);

@@ -68,7 +68,8 @@ pub(crate) async fn serve_connection<F: Future<Output = Response>>(
     respond: impl Fn(Request<WatchedBody<Incoming>>) -> F,
     closing: &CancellationToken,
 ) -> io::Result<()> {
-    let (tasks, activity) = (Tasks::default(), Activity::default());
+    let tasks = Tasks::default();
+    let activity = Activity::default();
     let has_new_request = AtomicBool::new(false);
     let mut service = service_fn(|mut request: Request<Incoming>| {
         has_new_request.store(true, Ordering::Relaxed);
@@ -87,7 +88,8 @@ pub(crate) async fn serve_connection<F: Future<Output = Response>>(
     let mut stream = ResumableStream::new(stream, &activity);
     let mut head_timer = pin!(sleep(limits.map_or(Duration::MAX, |limits| limits.first)));
     let mut closed = pin!(closing.cancelled().fuse());
-    let (mut has_served, mut is_closing) = (false, false);
+    let mut has_served = false;
+    let mut is_closing = false;
     let result = loop {
         let has_partial_head = !stream.unread.is_empty();
         let mut served = Box::new(builder.serve_connection(TokioIo::new(stream), service));
@@ -126,7 +128,8 @@ pub(crate) async fn serve_connection<F: Future<Output = Response>>(
         {
             let served = served;
             let parts = served.into_parts();
-            (stream, service) = (parts.io.into_inner(), parts.service);
+            stream = parts.io.into_inner();
+            service = parts.service;
             stream.unread = parts.read_buf.to_vec();
         }
         // The stream, the timer and `closing` were just polled, so each of them wakes this task.
@@ -155,12 +158,13 @@ fn watch_body<B: Body>(
     request: Request<B>,
     tasks: &Tasks,
 ) -> (Request<WatchedBody<B>>, UnreadBody<B>) {
-    let (mut sender, mut unread) = (None, UnreadBody(None));
+    let mut sender = None;
+    let mut unread = UnreadBody(None);
     if !request.body().is_end_stream() {
-        let channel = oneshot::channel();
-        sender = Some(channel.0);
+        let (rest_sender, rest) = oneshot::channel();
+        sender = Some(rest_sender);
         unread.0 = Some(Watch {
-            rest: channel.1,
+            rest,
             awaits_continue: request.headers().contains_key(EXPECT),
             deadline: Instant::now() + BODY_TIMEOUT,
             tasks: tasks.clone(),

@@ -114,7 +114,8 @@ impl Backend {
     }
 
     async fn define(&mut self, definition: &Definition) -> Result<&'static str, Error> {
-        let (tag, name) = (definition.tag(), &definition.name);
+        let tag = definition.tag();
+        let name = &definition.name;
         self.check_writable(tag)?;
         if definition.execute(&self.session).await? == Defined::Skipped {
             let (state, reason) = match tag {

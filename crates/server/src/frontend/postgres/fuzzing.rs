@@ -120,7 +120,8 @@ mod tests {
 
         #[test]
         fn split_input_gives_the_same_messages(messages in messages(), size in 1..20_usize) {
-            let (mut input, mut found) = (Vec::new(), Vec::new());
+            let mut input = Vec::new();
+            let mut found = Vec::new();
             for chunk in messages.concat().chunks(size) {
                 input.extend(chunk);
                 let whole = frames(&input, Framing::Tagged);

@@ -131,10 +131,11 @@ impl Backend {
         let text = String::from_utf8_lossy(text);
         let tokens = Tokens::new(&text, Dialect::Postgres)?;
         let mut statements = tokens.statements();
-        let (first, None) = (statements.next(), statements.next()) else {
+        let first = statements.next();
+        if statements.next().is_some() {
             let detail = "cannot insert multiple commands into a prepared statement";
             return Err(Error::new("42601", detail, "prepare each one separately"));
-        };
+        }
         let mut prepared = Prepared::new(first, types)?;
         prepared.size += name.len();
         self.check_transaction(&prepared.statement)?;
@@ -230,9 +231,10 @@ impl Backend {
                 return Err(Error::new("55000", detail, "bind the statement again").into());
             }
         }
-        let (Progress::Started(rows), Statement::Select(select)) =
-            (&mut portal.progress, statement)
-        else {
+        let Progress::Started(rows) = &mut portal.progress else {
+            return Ok(());
+        };
+        let Statement::Select(select) = statement else {
             return Ok(());
         };
         let mut sent = 0;
@@ -261,7 +263,8 @@ impl Backend {
 
 impl Portal {
     pub(super) fn new(prepared: Arc<Prepared>, bind: &Bind<'_>) -> Result<Self, Error> {
-        let (given, needed) = (bind.parameters.len(), prepared.types.len());
+        let given = bind.parameters.len();
+        let needed = prepared.types.len();
         if given != needed {
             let detail = format!("the statement needs {needed} parameters, but {given} were sent");
             return Err(Error::new("08P01", detail, "bind one value to each"));

@@ -257,6 +257,7 @@ impl Backend {
                 let name = resolve(name, parameters)?.sequence()?;
                 let value = resolve(value, parameters)?.integer()?;
                 let is_used = resolve(is_used, parameters)?.boolean()?;
+                // As in PostgreSQL, a call with a NULL argument returns NULL and changes nothing.
                 let (Some(name), Some(value), Some(is_used)) = (name, value, is_used) else {
                     self.session.check()?;
                     return Ok(null);

@@ -60,7 +60,8 @@ pub(super) fn check(name: &str, value: &str) -> Result<(), Error> {
         "role" | "session_authorization" => "connect with another token instead",
         _ => return Ok(()),
     };
-    let (name, value) = (quoted(name), quoted(value));
+    let name = quoted(name);
+    let value = quoted(value);
     let detail = format!("setting {name} to {value} is not supported");
     Err(Error::new("0A000", detail, hint))
 }

@@ -29,7 +29,8 @@ pub(super) async fn accept(
             Ok(Next::Opening) => {}
             Ok(Next::Tls) => {
                 let rejection = || {
-                    let (error, mut output) = (tls_required(), Vec::new());
+                    let error = tls_required();
+                    let mut output = Vec::new();
                     session.report(&error.failure);
                     reply::error(&mut output, Severity::Fatal, &error);
                     output
@@ -109,6 +110,7 @@ async fn log_in(connection: &mut Connection, session: &mut ClientSession) -> Res
 }
 
 fn tls_required() -> Error {
-    let (detail, hint) = ("this node requires TLS", "connect with sslmode=verify-full");
+    let detail = "this node requires TLS";
+    let hint = "connect with sslmode=verify-full";
     Failure::new(ProblemCode::TlsRequired, detail, hint).into()
 }

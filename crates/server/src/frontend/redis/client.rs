@@ -61,7 +61,7 @@ impl Client {
 
     async fn execute_now(&mut self, command: Command) -> Result<Reply, Error> {
         let session = &self.session;
-        if let (Command::Ping(_), None) = (&command, &self.sentinel) {
+        if matches!(command, Command::Ping(_)) && self.sentinel.is_none() {
             session.wait_until_healthy().await?;
         }
         let reply = match (command, &mut self.sentinel) {
@@ -155,7 +155,8 @@ impl Client {
     }
 
     fn info(&self) -> Reply {
-        let (mode, version) = (self.mode(), env!("CARGO_PKG_VERSION"));
+        let mode = self.mode();
+        let version = env!("CARGO_PKG_VERSION");
         Reply::text(format!(
             "# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:{mode}\r\n\
              highwater_version:{version}\r\n\r\n# Persistence\r\nloading:0\r\n\r\n\

@@ -155,7 +155,8 @@ pub(super) fn data_command(keyword: &[u8], arguments: &[&[u8]]) -> Result<Option
 }
 
 fn increment(name: &[u8], count: &[u8]) -> Result<Command, Error> {
-    let (count, name) = (number(count)?, sequence_name(name)?);
+    let count = number(count)?;
+    let name = sequence_name(name)?;
     Ok(match count {
         0 => Command::Counter(CounterCommand::AddZero(name)),
         _ => Command::Lease(Lease::new(name, count, Reported::AsOneNumber)?),
@@ -163,7 +164,8 @@ fn increment(name: &[u8], count: &[u8]) -> Result<Command, Error> {
 }
 
 fn set(key: &[u8], value: &[u8], mut options: &[&[u8]]) -> Result<Option<Command>, Error> {
-    let (mut is_conditional, mut expiry) = (false, None);
+    let mut is_conditional = false;
+    let mut expiry = None;
     loop {
         options = match options {
             [] => break,
@@ -180,7 +182,8 @@ fn set(key: &[u8], value: &[u8], mut options: &[&[u8]]) -> Result<Option<Command
             _ => return Ok(None),
         };
     }
-    let (name, value) = (sequence_name(key)?, natural(value)?);
+    let name = sequence_name(key)?;
+    let value = natural(value)?;
     let command = Command::Counter(if is_conditional {
         CounterCommand::SetIfAbsent(name, value, [Reply::OK, Reply::Null])
     } else {

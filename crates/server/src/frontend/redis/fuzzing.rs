@@ -46,7 +46,10 @@ fn assert_incomplete(whole: &[u8], length: usize) {
 }
 
 fn assert_round_trip(request: &Request<'_>) {
-    let (Some(name), Some(arguments)) = (request.name(), request.arguments()) else {
+    let Some(name) = request.name() else {
+        return;
+    };
+    let Some(arguments) = request.arguments() else {
         return;
     };
     let encoded = encode(&[&[name], arguments].concat());

@@ -106,7 +106,8 @@ impl Exchange {
             match next {
                 Ok(Ok(Command::Quit)) => return self.write(Ok(Reply::OK)),
                 Ok(Ok(Command::Http)) => {
-                    let (detail, hint) = ("this port does not serve HTTP", "use a Redis client");
+                    let detail = "this port does not serve HTTP";
+                    let hint = "use a Redis client";
                     let failure = Failure::new(ProblemCode::CrossSite, detail, hint);
                     self.client.session.report(&failure);
                     return Ok(());
@@ -121,7 +122,8 @@ impl Exchange {
                     let result = Box::pin(self.client.execute(parsed)).await;
                     // After an error reply, django-redis would continue with `GET` and `SET` at
                     // another node, which does not know that the script failed.
-                    if let (true, Err(Error { failure, .. })) = (is_script, &result)
+                    if is_script
+                        && let Err(Error { failure, .. }) = &result
                         && failure.outcome == ProblemOutcome::Unknown
                     {
                         self.client.session.report(failure);
@@ -152,7 +154,8 @@ impl Exchange {
     fn next_command(&mut self) -> Result<Result<Command, Error>, NoRequest> {
         loop {
             let request = Request::parse(self.connection.input())?;
-            let (parsed, bytes) = (Command::parse(&request), request.bytes);
+            let parsed = Command::parse(&request);
+            let bytes = request.bytes;
             self.connection.skip(bytes);
             if let Some(parsed) = parsed {
                 return Ok(parsed);

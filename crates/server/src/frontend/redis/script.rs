@@ -55,7 +55,8 @@ impl ScriptCommand {
         let owned = |words: &[&[u8]]| words.iter().map(|word| word.to_vec()).collect();
         let call = |count: &[u8], rest: &[&[u8]]| {
             let (keys, arguments) = rest.split_at_checked(integer(count)?.try_into().ok()?)?;
-            let (keys, arguments) = (owned(keys), owned(arguments));
+            let keys = owned(keys);
+            let arguments = owned(arguments);
             Some(Call { keys, arguments })
         };
         Some(match (keyword, arguments) {

@@ -71,7 +71,8 @@ impl Shape {
                 expiry,
                 value,
             ] => {
-                let (value, expiry) = (operand(value)?, operand(expiry)?);
+                let value = operand(value)?;
+                let expiry = operand(expiry)?;
                 Self::Add { value, expiry }
             }
             ["return", call @ ..] => {

@@ -82,7 +82,8 @@ impl Sentinel {
             SentinelCommand::Master(name) => describe(name),
             SentinelCommand::MasterAddress(name) => {
                 let address = vec![Reply::text(host(&master)), Reply::text(master.port())];
-                (self.service, self.reported) = (Some(name), Some(master));
+                self.service = Some(name);
+                self.reported = Some(master);
                 Reply::Array(address)
             }
             SentinelCommand::Replicas => Reply::Array(Vec::new()),

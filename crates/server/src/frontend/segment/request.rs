@@ -143,7 +143,9 @@ fn tinyid_query(query: &[u8], form: &[u8]) -> Result<Query, Failure> {
         let hint = "send bizType, token and optionally batchSize, once each";
         Failure::new(ProblemCode::InvalidQuery, detail, hint)
     };
-    let (mut sequence, mut token, mut batch_size) = (None, None, None);
+    let mut sequence = None;
+    let mut token = None;
+    let mut batch_size = None;
     for (key, value) in form_urlencoded::parse(query).chain(form_urlencoded::parse(form)) {
         let parameter = match &*key {
             "bizType" => &mut sequence,

@@ -43,7 +43,8 @@ pub(super) struct Segment {
 
 impl From<Range> for Segment {
     fn from(range: Range) -> Self {
-        let (current_id, max_id) = (i128::from(range.first()) - 1, i128::from(range.last()));
+        let current_id = i128::from(range.first()) - 1;
+        let max_id = i128::from(range.last());
         Self {
             current_id,
             loading_id: current_id + (max_id - current_id) / 5,
@@ -92,7 +93,8 @@ fn id_list(
     range: Range,
     after: &'static str,
 ) -> Response {
-    let (count, increment) = (range.count(), range.increment());
+    let count = range.count();
+    let increment = range.increment();
     // An id has one digit, and another for each power of ten that it reaches.
     let powers = iter::successors(Some(10_u64), |power| power.checked_mul(10));
     let reaching = |power| Some((range.last().checked_sub(power)? / increment + 1).min(count));
@@ -162,7 +164,8 @@ pub(super) fn rejection(failure: &Failure) -> Response {
 
 /// Returns the bytes of a rejection for a connection that the HTTP server never gets.
 pub(super) fn closing_rejection(failure: &Failure) -> Vec<u8> {
-    let (head, body) = (rejection(failure), failure.line() + "\n");
+    let head = rejection(failure);
+    let body = failure.line() + "\n";
     let mut lines = vec![format!("HTTP/1.1 {}", head.status())];
     let headers = head.headers().iter();
     lines.extend(

@@ -13,7 +13,8 @@ use crate::telemetry::audit::{Event, RequestRecord};
 impl ClientSession {
     /// Returns the settings of the auto-create rule that covers this name, if any.
     pub(crate) fn rule(&self, name: &SequenceName) -> Option<Settings> {
-        let (service, protocol) = (self.listener.handle.service().ok()?, self.listener.protocol);
+        let service = self.listener.handle.service().ok()?;
+        let protocol = self.listener.protocol;
         let name = service.resolve_locally(&name.clone().into(), protocol);
         service.settings_for(&name, protocol)
     }
@@ -25,7 +26,8 @@ impl ClientSession {
         settings: Settings,
     ) -> Result<bool, Failure> {
         let request = self.request()?;
-        let (service, context) = (&request.service, request.context());
+        let service = &request.service;
+        let context = request.context();
         let name = request.resolve_to_create(name).await?;
         let result = if service.follows_rule(&name, settings, context.protocol) {
             Box::pin(service.create_by_rule(context, name.clone(), settings)).await
@@ -49,7 +51,8 @@ impl ClientSession {
         changes: Changes,
     ) -> Result<Sequence, Failure> {
         let (request, name) = self.change_request(name).await?;
-        let (service, context) = (&request.service, request.context());
+        let service = &request.service;
+        let context = request.context();
         let changed = [("max_value", changes.max_value), ("cache", changes.cache)].into_iter();
         let changed = changed.filter_map(|(key, value)| Some(format!(" {key}={}", value?)));
         let what = format!("alter {name}{}", changed.collect::<String>());
@@ -64,7 +67,8 @@ impl ClientSession {
 
     pub(crate) async fn retire(&self, name: &SequenceName) -> Result<Sequence, Failure> {
         let (request, name) = self.change_request(name).await?;
-        let (service, context) = (&request.service, request.context());
+        let service = &request.service;
+        let context = request.context();
         let result = Box::pin(service.retire(context, name.clone(), DryRun::No)).await;
         request.audited(&format!("retire {name}"), result)
     }
@@ -83,15 +87,24 @@ impl ClientSession {
     ) -> Result<Option<u64>, Failure> {
         // Only the leader knows which ids below the mark of a cached sequence are still free.
         let may_be_cached = 0 < found.settings.cache() && found.settings.start() <= to;
-        let mark = if found.retired || found.high <= Some(to) {
-            self.advance(name, to).await?.previous
-        } else if may_be_cached {
+        let is_below_mark = found.high.is_some_and(|mark| to < mark);
+        // An advance raises the mark. For a retired sequence it fails, wherever the mark is.
+        if found.retired || !is_below_mark {
+            let advanced = self.advance(name, to).await?;
+            // A mark above `to` does not show that `to` was granted: a window may have held it.
+            if may_be_cached {
+                return Ok(None);
+            }
+            // A concurrent lease may have passed `to` since the caller's read.
+            return Ok(advanced.previous.filter(|&mark| to < mark));
+        }
+        // A window may still hold ids up to `to`, which must be skipped.
+        if may_be_cached {
             self.skip_cached(name, to, skip_permission).await?;
             return Ok(None);
-        } else {
-            found.high
-        };
-        Ok(mark.filter(|&mark| to < mark && !may_be_cached))
+        }
+        // Every later id is already above `to`.
+        Ok(found.high)
     }
 
     async fn skip_cached(
@@ -113,7 +126,8 @@ impl ClientSession {
     /// Raises the high-water mark to at least `to`.
     async fn advance(&self, name: &SequenceName, to: u64) -> Result<Advanced, Failure> {
         let (request, name) = self.change_request(name).await?;
-        let (service, context) = (&request.service, request.context());
+        let service = &request.service;
+        let context = request.context();
         let advance = Advance {
             sequence: name.clone(),
             to,
@@ -149,17 +163,21 @@ impl ClientSession {
 /// Returns `settings` with the first of its values above `used` as the start, so that one commit
 /// both creates and seeds a sequence.
 pub(crate) fn starting_above(settings: Settings, used: u64) -> Result<Settings, Failure> {
-    let (increment, max_value) = (settings.increment().get(), settings.max_value());
-    let start = settings.next_above(Some(used));
-    let moved = start
-        .and_then(|start| Settings::new(start, increment, max_value, settings.max_lease()).ok());
-    let moved = moved.ok_or_else(|| {
+    let increment = settings.increment().get();
+    let max_value = settings.max_value();
+    let exhausted = || {
         let detail =
             format!("the sequence would have no id above {used}: its maximum is {max_value}");
         let hint =
             "use highwater sequence import with a larger max_value, if every column can hold it";
         Failure::new(ProblemCode::AboveMaxValue, detail, hint)
-    })?;
+    };
+    let Some(start) = settings.next_above(Some(used)) else {
+        return Err(exhausted());
+    };
+    let Ok(moved) = Settings::new(start, increment, max_value, settings.max_lease()) else {
+        return Err(exhausted());
+    };
     Ok(moved.with_cache(settings.cache()))
 }
 

@@ -108,10 +108,13 @@ impl Connection {
             return Ok(self);
         };
         self.flush().await?;
-        // Bytes that were read in plain text must not pass as encrypted ones.
-        let (Stream::Plain(stream), true) = (self.stream, self.input.is_empty()) else {
+        let Stream::Plain(stream) = self.stream else {
             return Err(io::ErrorKind::InvalidData.into());
         };
+        // Bytes that were read in plain text must not pass as encrypted ones.
+        if !self.input.is_empty() {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
         let handshake = tls.accept(stream, plaintext_rejection);
         let stream = self.closing.run_until_cancelled(handshake).await;
         self.stream = stream.ok_or(io::ErrorKind::ConnectionAborted)??;

@@ -57,7 +57,9 @@ impl Failure {
             ProblemOutcome::Unknown => "outcome unknown",
             _ => "not applied",
         };
-        let (detail, hint, code) = (&self.detail, self.hint, self.code.name());
+        let detail = &self.detail;
+        let hint = self.hint;
+        let code = self.code.name();
         format!("{detail}; {hint} ({code}, {outcome})").replace(char::is_control, " ")
     }
 }

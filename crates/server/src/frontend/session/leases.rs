@@ -64,22 +64,27 @@ impl Lease {
 
     /// Fails if the client would misread `range` and so use ids that it was not granted.
     fn check(&self, range: Range) -> Result<Range, Failure> {
-        let (name, increment) = (self.sequence.own(), range.increment().get());
-        if self.reported == Reported::AsOneNumber && 1 < range.count() && increment != 1 {
+        let name = self.sequence.own();
+        let increment = range.increment().get();
+        // A client that receives one number assumes that its other ids are adjacent to it.
+        let is_adjacent = range.count() <= 1 || increment == 1;
+        if self.reported == Reported::AsOneNumber && !is_adjacent {
             return Err(Failure::new(
                 ProblemCode::InvalidCount,
                 format!("sequence {name} has increment {increment}, so its ids are not adjacent"),
                 "lease one id per command",
             ));
         }
+        // TinyId's client reads the increment as a 32-bit integer.
+        if self.reported == Reported::AsSegment && i32::try_from(increment).is_err() {
+            return Err(Failure::new(
+                ProblemCode::InvalidCount,
+                format!("the increment of sequence {name} is too large for a segment"),
+                "use nextId",
+            ));
+        }
+        // An id that overflows a signed 64-bit integer would become negative in the client.
         let margin = match self.reported {
-            Reported::AsSegment if i32::try_from(increment).is_err() => {
-                return Err(Failure::new(
-                    ProblemCode::InvalidCount,
-                    format!("the increment of sequence {name} is too large for a segment"),
-                    "use nextId",
-                ));
-            }
             Reported::AsSegment => increment.saturating_mul(SEGMENT_MARGIN).min(HIGHEST_ID / 2),
             Reported::InFull | Reported::AsOneNumber => 0,
         };
@@ -94,8 +99,10 @@ impl Lease {
     }
 
     fn part(&self, choice: &Choice) -> GrantPart {
-        let (sequence, count) = (choice.name.clone(), self.count);
-        GrantPart { sequence, count }
+        GrantPart {
+            sequence: choice.name.clone(),
+            count: self.count,
+        }
     }
 
     /// Checks the range that was granted. The values of a rejected range stay unused, as a gap.
@@ -111,6 +118,16 @@ struct Group<'a> {
     members: Vec<(&'a Lease, &'a mut Option<Result<Range, Failure>>)>,
 }
 
+/// The result of leasing the ids of a [`Group`] as one range.
+enum MergedLease {
+    /// Each lease gets its part of this range.
+    Granted(Range),
+    /// Each lease fails, because a smaller one would not have succeeded either.
+    Failed(Failure),
+    /// Each lease is submitted individually. The group has only one, or their sum is too large.
+    Separate,
+}
+
 impl ClientSession {
     /// Leases one range.
     pub(crate) async fn lease(&self, lease: &Lease) -> Result<Range, Failure> {
@@ -120,10 +137,14 @@ impl ClientSession {
     /// Leases one range of an existing time-based sequence. It never creates a sequence, because a
     /// counter's ids would be far below those that the client expects.
     pub(crate) async fn lease_time_based(&self, lease: &Lease) -> Result<Range, Failure> {
-        let (request, name) = (self.request()?, lease.sequence.own());
+        let request = self.request()?;
+        let name = lease.sequence.own();
         // This node's table may lack a recent creation, so only a linearizable read may reject.
-        if (request.require_time_based(name, Consistency::Local).await).is_err() {
-            (request.require_time_based(name, Consistency::Linearizable)).await?;
+        let local = request.require_time_based(name, Consistency::Local);
+        if local.await.is_err() {
+            request
+                .require_time_based(name, Consistency::Linearizable)
+                .await?;
         }
         request.lease(lease).await
     }
@@ -239,8 +260,10 @@ impl Request<'_> {
                 .resolve_locally(&lease.sequence, context.protocol),
             count: lease.count,
         };
-        let expected = self.service.expected_range(context, &part)?;
-        expected.map_or(Ok(()), |range| lease.check(range).map(drop))
+        if let Some(expected) = self.service.expected_range(context, &part)? {
+            lease.check(expected)?;
+        }
+        Ok(())
     }
 
     async fn choose(&self, lease: &Lease) -> Result<Choice, Failure> {
@@ -267,9 +290,14 @@ impl Request<'_> {
         choice: &Choice,
         range: Range,
     ) -> Result<Range, Failure> {
-        let (service, context) = (&self.service, self.context());
-        let result = service.confirm(context, &lease.sequence, choice, range);
-        (result.await.map(|()| range)).map_err(|error| Failure::from(error).after_lease())
+        let confirmed = self
+            .service
+            .confirm(self.context(), &lease.sequence, choice, range);
+        match confirmed.await {
+            Ok(()) => Ok(range),
+            // The range is already granted, so its values stay unused, as a gap.
+            Err(error) => Err(Failure::from(error).after_lease()),
+        }
     }
 }
 
@@ -309,18 +337,21 @@ impl Group<'_> {
             }
             result.is_none()
         });
-        let whole = match ChargedLease::merge(&charged) {
-            Some(merged) => Some(request.grant(first, &choice, merged).await),
-            None => None,
+        let merged = match ChargedLease::merge(&charged) {
+            Some(sum) => match request.grant(first, &choice, sum).await {
+                Ok(whole) => MergedLease::Granted(whole),
+                Err(failure) if depends_on_count(&failure) => MergedLease::Separate,
+                Err(failure) => MergedLease::Failed(failure),
+            },
+            None => MergedLease::Separate,
         };
-        let whole = whole.filter(|whole| !whole.as_ref().is_err_and(depends_on_count));
         let mut offset = 0;
         for ((lease, result), charged) in members.into_iter().zip(charged) {
             let count = lease.count;
-            let range = match &whole {
-                Some(Ok(whole)) => part_of(*whole, offset, count),
-                Some(Err(failure)) => Err(failure.clone()),
-                None => request.grant(lease, &choice, charged).await,
+            let range = match &merged {
+                MergedLease::Granted(whole) => part_of(*whole, offset, count),
+                MergedLease::Failed(failure) => Err(failure.clone()),
+                MergedLease::Separate => request.grant(lease, &choice, charged).await,
             };
             offset += u64::from(count.get());
             *result = Some(range.and_then(|range| lease.check_granted(range)));
@@ -336,12 +367,17 @@ fn depends_on_count(failure: &Failure) -> bool {
 
 /// Returns `count` values of `whole`, after the first `offset`.
 fn part_of(whole: Range, offset: u64, count: RangeCount) -> Result<Range, Failure> {
-    let skipped = offset.checked_mul(whole.increment().get());
-    let first = skipped.and_then(|skipped| whole.first().checked_add(skipped));
-    let part = first.and_then(|first| Range::starting_at(first, count, whole.increment()));
-    part.filter(|part| part.last() <= whole.last())
-        .ok_or_else(|| {
-            let detail = "the granted range is too short";
-            Failure::new(ProblemCode::Internal, detail, "report this bug").after_lease()
-        })
+    let too_short = || {
+        let detail = "the granted range is too short";
+        Failure::new(ProblemCode::Internal, detail, "report this bug").after_lease()
+    };
+    let increment = whole.increment();
+    let skipped = offset.checked_mul(increment.get()).ok_or_else(too_short)?;
+    let first = whole.first().checked_add(skipped).ok_or_else(too_short)?;
+    let part = Range::starting_at(first, count, increment).ok_or_else(too_short)?;
+    // The values above `whole` may belong to another client (uniqueness, I1).
+    if whole.last() < part.last() {
+        return Err(too_short());
+    }
+    Ok(part)
 }

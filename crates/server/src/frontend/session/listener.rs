@@ -62,7 +62,8 @@ impl Listener {
             let connection = Connection::new(stream, shared.tls.clone(), closing);
             Ok(Box::pin(serve(connection, session)))
         };
-        let (shutdown, error_log) = (&shared.shutdown, &shared.error_log);
+        let shutdown = &shared.shutdown;
+        let error_log = &shared.error_log;
         shutdown.accept(socket, error_log, &open).await;
     }
 }

@@ -141,7 +141,8 @@ impl ClientSession {
     /// purged.
     pub(crate) async fn get(&self, name: &SequenceName) -> Result<Option<Sequence>, Failure> {
         let request = self.request()?;
-        let (service, context) = (&request.service, request.context());
+        let service = &request.service;
+        let context = request.context();
         let name = request.resolve(name).await?;
         match Box::pin(service.get(context, name, Consistency::Linearizable)).await {
             Ok(status) => Ok(Some(status.sequence)),
@@ -185,7 +186,9 @@ impl ClientSession {
         let Listener { protocol, .. } = *self.listener;
         self.listener.handle.record_refusal(failure.code, protocol);
         if self.listener.error_log.admit(failure.code) {
-            let (code, protocol, from) = (failure.code.name(), protocol.name(), self.peer);
+            let code = failure.code.name();
+            let protocol = protocol.name();
+            let from = self.peer;
             if crate::frontend::net::error_log::is_warning(failure.code) {
                 let error = &failure.detail;
                 tracing::warn!(code, protocol, %from, error, "request failed");

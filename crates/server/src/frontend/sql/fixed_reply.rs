@@ -49,7 +49,9 @@ fn matches(pattern: &[&Token<'_>], mut tokens: &[&Token<'_>]) -> bool {
         part.len() == tokens.len() && part.iter().zip(tokens).all(|(a, b)| is_same(a, b))
     };
     let mut parts = pattern.split(|token| **token == Token::Word("…"));
-    let (first, Some(last)) = (parts.next().unwrap_or_default(), parts.next_back()) else {
+    let first = parts.next().unwrap_or_default();
+    // A pattern without a wildcard has only one part.
+    let Some(last) = parts.next_back() else {
         return equal(pattern, tokens);
     };
     if !tokens
@@ -65,7 +67,8 @@ fn matches(pattern: &[&Token<'_>], mut tokens: &[&Token<'_>]) -> bool {
         else {
             return false;
         };
-        tokens = tokens.split_at(at + part.len()).1;
+        let (_, rest) = tokens.split_at(at + part.len());
+        tokens = rest;
     }
     let tail = tokens
         .len()
@@ -97,7 +100,8 @@ mod tests {
             ("SELECT a … a", "SELECT a", false),
             ("SELECT a … FROM t", "SELECT a, NEXTVAL('s') FROM t", false),
         ] {
-            let (columns, rows): (&[(_, ())], _) = (&[], &[]);
+            let columns: &[(_, ())] = &[];
+            let rows = &[];
             let replies = [FixedReply {
                 pattern,
                 columns,

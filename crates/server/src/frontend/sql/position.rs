@@ -13,7 +13,7 @@ use crate::frontend::session::{ClientSession, Failure, Permission, starting_abov
 pub(crate) struct Position {
     /// No value at or below this one may be granted.
     mark: u64,
-    is_used: bool,
+    usage: Usage,
 }
 
 /// Whether the statement's value counts as used, or may be the next id.
@@ -26,10 +26,14 @@ pub(crate) enum Usage {
 impl Position {
     /// Returns `None` if the value is out of range.
     pub(crate) fn new(value: i128, usage: Usage) -> Option<Self> {
-        let is_used = usage == Usage::Used;
-        let mark = i64::try_from(value.checked_sub((!is_used).into())?).ok()?;
-        let mark = mark.try_into().ok()?;
-        Some(Self { mark, is_used })
+        let mark = match usage {
+            Usage::Used => value,
+            Usage::Next => value.checked_sub(1)?,
+        };
+        // SQL clients read ids as signed 64-bit integers, and no mark is negative.
+        let mark = i64::try_from(mark).ok()?;
+        let mark = u64::try_from(mark).ok()?;
+        Some(Self { mark, usage })
     }
 
     /// Moves the sequence as [`ClientSession::set_position`] does, or creates it if a rule covers it.
@@ -40,11 +44,14 @@ impl Position {
         name: &SequenceName,
     ) -> Result<Option<u64>, Failure> {
         let mut found = session.get(name).await?;
-        if let (None, Some(rule)) = (&found, session.rule(name)) {
+        if found.is_none()
+            && let Some(rule) = session.rule(name)
+        {
             let settings = starting_above(rule, self.mark_in(rule))?;
             if session.create(name, settings).await? {
                 return Ok(None);
             }
+            // Another client has created the sequence since the read.
             found = session.get(name).await?;
         }
         // The increment is unknown without the sequence, so this must not advance one that is new.
@@ -56,21 +63,30 @@ impl Position {
             .await
     }
 
+    /// Returns the mark that a sequence with these settings needs for this position.
     fn mark_in(self, settings: Settings) -> u64 {
-        if !self.is_used {
-            return self.mark;
+        match self.usage {
+            // The block of the next value must not overlap the block of the used one.
+            Usage::Used => mark_after(settings, self.mark, settings.increment().get()),
+            // The client has chosen the next value, so it must leave room for a block itself.
+            Usage::Next => self.mark,
         }
-        mark_after(settings, self.mark, settings.increment().get())
     }
 }
 
 /// Returns the mark after which the next value is at least `step` above `used`.
 pub(super) fn mark_after(settings: Settings, used: u64, step: u64) -> u64 {
     let lowest = used.saturating_add(step);
-    match settings.next_above(Some(used)) {
-        Some(next) if next < lowest => (lowest - 1).min(settings.max_value()),
-        _ => used,
+    // An exhausted sequence has no next value to move.
+    let Some(next) = settings.next_above(Some(used)) else {
+        return used;
+    };
+    // The next value already leaves enough room.
+    if lowest <= next {
+        return used;
     }
+    // A mark cannot exceed `max_value`, at which the sequence is exhausted.
+    (lowest - 1).min(settings.max_value())
 }
 
 #[cfg(test)]

@@ -59,7 +59,8 @@ fn request_errors() -> Vec<ApiError> {
 #[rustfmt::skip]
 fn service_errors() -> Vec<ServiceError> {
     let denied = || ServiceError::Denied { token: "worker-7".to_owned(), scope: "admin".to_owned() };
-    let (limit, wait) = (NonZeroU32::MIN, Duration::from_millis(2_500));
+    let limit = NonZeroU32::MIN;
+    let wait = Duration::from_millis(2_500);
     vec![
         ServiceError::Unauthenticated,
         ServiceError::ExhaustedAtLimit(Refusal::Exhausted { requested: RangeCount::ONE, left: 0 }),
@@ -93,9 +94,11 @@ fn cluster_errors() -> Vec<ServiceError> {
     let transfer = |refusal| LeaderTransferError::Refused(refusal).into();
     let member = |refusal| MemberError::Refused(refusal).into();
     let node = 4.into();
-    let [first, second] = [1, 2].map(|number| FeatureLevel::from_number(number).unwrap());
+    let first = FeatureLevel::from_number(1).unwrap();
+    let second = FeatureLevel::from_number(2).unwrap();
     let lacking = [(2.into(), Some(first)), (3.into(), None)].into();
-    let (voters, silent) = (vec![1.into(), 3.into()], vec![3.into()]);
+    let voters = vec![1.into(), 3.into()];
+    let silent = vec![3.into()];
     vec![
         LeaderTransferError::NoLeader.into(),
         LeaderTransferError::Unknown { reason: reason() }.into(),
@@ -183,7 +186,8 @@ async fn every_error_response_matches_the_golden_file() {
 
 #[tokio::test]
 async fn facts_are_sent_as_fields_and_in_the_text() {
-    let (limit, wait) = (NonZeroU32::MIN, Duration::from_secs(1));
+    let limit = NonZeroU32::MIN;
+    let wait = Duration::from_secs(1);
     let too_large = || {
         ServiceError::from(QuotaError::Lease {
             requested: 7,

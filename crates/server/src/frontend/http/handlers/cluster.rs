@@ -122,10 +122,12 @@ pub(super) fn describe(status: ClusterStatus) -> ClusterBody {
 }
 
 fn describe_member(id: NodeId, leader: Option<NodeId>, view: MemberView) -> MemberBody {
-    let role = match (leader == Some(id), view.votes) {
-        (true, _) => MemberRole::Leader,
-        (false, true) => MemberRole::Follower,
-        (false, false) => MemberRole::Learner,
+    let role = if leader == Some(id) {
+        MemberRole::Leader
+    } else if view.votes {
+        MemberRole::Follower
+    } else {
+        MemberRole::Learner
     };
     let log = view.status.as_ref().map(|status| status.log);
     let load = view.status.as_ref().map(|status| status.load);

@@ -18,7 +18,8 @@ pub(crate) async fn import(
     write.reject_idempotency_key()?;
     let parts = parts(std::mem::take(&mut write.body))?;
     let names: Vec<String> = parts.iter().map(|part| part.sequence.to_string()).collect();
-    let (service, dry_run) = (&write.service, write.options.dry_run);
+    let service = &write.service;
+    let dry_run = write.options.dry_run;
     let outcomes = service.import(write.context(), parts, dry_run).await?;
     let parts = names.into_iter().zip(outcomes);
     let body = ImportsBody {
@@ -63,10 +64,12 @@ fn describe(sequence: String, part: ImportOutcome) -> ImportedBody {
             id_form,
         } => {
             let number = |value: u64| Number::new(value, id_form);
-            let result = match (fresh, previous == high) {
-                (true, _) => ImportResult::Created,
-                (false, false) => ImportResult::Advanced,
-                (false, true) => ImportResult::Unchanged,
+            let result = if fresh {
+                ImportResult::Created
+            } else if previous == high {
+                ImportResult::Unchanged
+            } else {
+                ImportResult::Advanced
             };
             ImportedBody {
                 sequence,

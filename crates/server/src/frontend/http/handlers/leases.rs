@@ -35,7 +35,8 @@ pub(crate) async fn lease(
     mut write: WriteRequest<LeaseOptions, Object<LeaseBody>>,
 ) -> Result<Response, ApiError> {
     let count = count(write.options.count.take(), write.body.0.count)?;
-    let (service, key) = (&write.service, write.key.as_ref());
+    let service = &write.service;
+    let key = write.key.as_ref();
     let part = GrantPart { sequence, count };
     let leased = service.lease(write.context(), part, key).await?;
     let text = || grant_text(&leased.granted);
@@ -60,7 +61,8 @@ pub(crate) async fn lease_all(
     mut write: WriteRequest<LeaseAllOptions, List<Object<LeasePartBody>>>,
 ) -> Result<Response, ApiError> {
     let parts = parts(std::mem::take(&mut write.body))?;
-    let (service, key) = (&write.service, write.key.as_ref());
+    let service = &write.service;
+    let key = write.key.as_ref();
     let leased = service.lease_many(write.context(), parts, key).await?;
     let text = || leased.granted.iter().map(grant_text).collect();
     let grant = |granted| grant_body(granted, service, leased.entry);

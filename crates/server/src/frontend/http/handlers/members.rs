@@ -60,7 +60,8 @@ pub(crate) async fn admit(
         });
     }
     let node = node_info(&write.body.0, write.context().peer)?;
-    let (service, level_max) = (&write.service, level_max(&write.body.0));
+    let service = &write.service;
+    let level_max = level_max(&write.body.0);
     let admitted = service.admit(write.context(), node, level_max).await?;
     let member = |(id, node): (u64, NodeInfo)| AdmittedMemberBody {
         id,

@@ -21,7 +21,8 @@ const LISTED_FLOORS_MAX: usize = 100;
 /// Describes the steps without naming any sequence, because every token may read the cluster
 /// status.
 pub(super) fn describe(steps: &RestoreSteps) -> Option<RestoreBody> {
-    let (mut distance, mut advance_percent) = (0_u64, 0_u64);
+    let mut distance = 0_u64;
+    let mut advance_percent = 0_u64;
     for step in steps.pending() {
         match step.skip {
             Skip::Distance(more) => distance = distance.saturating_add(more),

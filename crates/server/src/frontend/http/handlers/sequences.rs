@@ -80,7 +80,8 @@ pub(crate) async fn purge(
         let reason = "expected an object with prefix and before".to_owned();
         return Err(ApiError::InvalidBody { reason });
     };
-    let (request, dry_run) = (request.clone(), write.options.dry_run);
+    let request = request.clone();
+    let dry_run = write.options.dry_run;
     let purged = write
         .service
         .purge(write.context(), request, dry_run)
@@ -95,7 +96,8 @@ pub(crate) async fn create(
     write.reject_idempotency_key()?;
     let Extended { body, column, time } = &write.body.0;
     let settings = settings(body, *column, *time)?;
-    let (service, dry_run) = (&write.service, write.options.dry_run);
+    let service = &write.service;
+    let dry_run = write.options.dry_run;
     let created = service.create(write.context(), name.clone(), settings, *time, dry_run);
     let created = created.await?;
     let status = if created.fresh {
@@ -117,7 +119,8 @@ pub(crate) async fn alter(
         changes: changes(body, *column, *time)?,
         time: *time,
     };
-    let (service, dry_run) = (&write.service, write.options.dry_run);
+    let service = &write.service;
+    let dry_run = write.options.dry_run;
     let altered = if write.options.allow_string_ids {
         service.widen(write.context(), &alter, dry_run).await?
     } else {
@@ -135,7 +138,8 @@ pub(crate) async fn retire(
     write: WriteRequest<ChangeOptions, NoBody>,
 ) -> Result<Response, ApiError> {
     write.reject_idempotency_key()?;
-    let (service, dry_run) = (&write.service, write.options.dry_run);
+    let service = &write.service;
+    let dry_run = write.options.dry_run;
     let retired = service
         .retire(write.context(), name.clone(), dry_run)
         .await?;
@@ -156,7 +160,8 @@ pub(crate) async fn advance(
         to: bounded(body.to, "to", ANY_VALUE)?,
         key: write.key.as_ref(),
     };
-    let (service, dry_run) = (&write.service, write.options.dry_run);
+    let service = &write.service;
+    let dry_run = write.options.dry_run;
     let advanced = service.advance(write.context(), advance, dry_run).await?;
     let number = |value: u64| Number::new(value, advanced.id_form);
     let body = AdvancedBody {

@@ -73,7 +73,8 @@ pub(crate) async fn put(
             reason: "missing field `hash`".to_owned(),
         });
     };
-    let (service, context) = (&write.service, write.context());
+    let service = &write.service;
+    let context = write.context();
     let change = change(&name, body, service.tokens(context).await?.get(&name))?;
     let changed = service.change_tokens(context, change).await?;
     Ok(Json(TokenBody {
@@ -113,7 +114,8 @@ pub(crate) async fn set_limit(
             reason: "missing field `limit`".to_owned(),
         });
     };
-    let (service, context) = (&write.service, write.context());
+    let service = &write.service;
+    let context = write.context();
     let share = service
         .set_sequence_limit(context, name.clone(), body.limit)
         .await?;

@@ -20,7 +20,8 @@ pub(super) fn syntax_error(error: &serde_json::Error, body: &[u8]) -> String {
     if matches!(body, [0xEF, 0xBB, 0xBF, ..] | [0xFF, 0xFE, ..]) {
         return "it starts with a byte order mark: send UTF-8 without one".to_owned();
     }
-    let (line, column) = (error.line(), error.column());
+    let line = error.line();
+    let column = error.column();
     let offending_line = body
         .split(|byte| *byte == b'\n')
         .nth(line.saturating_sub(1));

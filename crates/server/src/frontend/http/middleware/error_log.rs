@@ -48,7 +48,8 @@ impl ErrorLog {
         let from = from.map(|client| client.to_string());
         let status = problem.status;
         if is_warning(code) {
-            let (code, error) = (code.name(), &problem.detail);
+            let code = code.name();
+            let error = &problem.detail;
             warn!(
                 request_id,
                 code, status, method, path, from, error, "request failed"

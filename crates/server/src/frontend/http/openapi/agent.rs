@@ -97,10 +97,8 @@ fn frame() -> Document {
     );
     frame.servers = json!([{"url": "http://127.0.0.1:7300"}]);
     frame.security = json!([]);
-    let (parameters, headers) = (
-        &frame.components["parameters"],
-        &frame.components["headers"],
-    );
+    let parameters = &frame.components["parameters"];
+    let headers = &frame.components["headers"];
     let mut timeout = parameters["timeout"].clone();
     timeout["description"] = json!(
         "How long the agent may wait for the cluster, from `10ms` to `60s`. Default: the agent's \

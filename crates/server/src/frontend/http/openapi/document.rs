@@ -64,7 +64,8 @@ fn method(operation: &Operation) -> &'static str {
         (DELETE, "delete"),
     ];
     let named = names.iter().find(|(method, _)| *method == operation.method);
-    named.expect("unsupported HTTP method").1
+    let (_, name) = named.expect("unsupported HTTP method");
+    name
 }
 
 pub(super) fn reference(kind: &str, name: &str) -> Value {

@@ -67,8 +67,8 @@ fn path_parameter(path: &str) -> Option<(&'static str, &'static [ProblemCode])> 
         ),
     ];
     let mut parameters = parameters.into_iter();
-    let found = parameters.find(|(begins, ..)| path.starts_with(begins))?;
-    Some((found.1, found.2))
+    let (_, name, errors) = parameters.find(|(begins, ..)| path.starts_with(begins))?;
+    Some((name, errors))
 }
 
 /// Returns the errors that follow from the operation's permission, path and method.

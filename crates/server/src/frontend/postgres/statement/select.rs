@@ -208,7 +208,8 @@ impl Parser<'_, '_> {
             "currval" => (INT8, Expression::Currval(self.argument(REGCLASS)?)),
             "lastval" => (INT8, Expression::Lastval),
             "setval" => {
-                let (sequence, value) = (self.argument(REGCLASS)?, self.next_argument(INT8)?);
+                let sequence = self.argument(REGCLASS)?;
+                let value = self.next_argument(INT8)?;
                 let is_used = if self.cursor.eat(",") {
                     self.argument(BOOL)?
                 } else {
