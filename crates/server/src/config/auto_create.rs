@@ -113,7 +113,8 @@ fn parse(text: &str) -> Result<AutoCreateRule, String> {
         Some(value) => u64::from_str(value).or(Err(format!("{key} must be a whole number"))),
     };
     let [start, increment, max_value, cache, max_lease] = Settings::default().numbers();
-    let (start, increment) = (number("start", start)?, number("increment", increment)?);
+    let start = number("start", start)?;
+    let increment = number("increment", increment)?;
     let max_value = number("max_value", max_value)?;
     let cache = u32::try_from(number("cache", cache)?).or(Err("cache must be 0 to 2^32 - 1"))?;
     let max_lease = RangeCount::try_from(number("max_lease", max_lease)?)

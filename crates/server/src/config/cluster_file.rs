@@ -70,7 +70,8 @@ fn sections(document: &Document) -> Result<(String, Vec<(NodeId, MemberConfig)>)
     let table = document.parse()?;
     let entries = document.entries(&table);
     let has_sections = entries.iter().any(Entry::is_section);
-    let (mut name, mut nodes) = (None, Vec::new());
+    let mut name = None;
+    let mut nodes = Vec::new();
     for entry in &entries {
         let key = entry.key;
         let problem = match (key, entry.value) {
@@ -128,7 +129,8 @@ fn node(
         text.parse::<Address>()
             .map_err(|error| invalid(url_advice(&text).unwrap_or_else(|| error.to_string())))
     };
-    let (api, peer) = (address(api)?, address(peer)?);
+    let api = address(api)?;
+    let peer = address(peer)?;
     let mut protocols = BTreeMap::new();
     for protocol in Protocol::OPTIONAL {
         if let Some(field) = optional.remove(protocol.name()) {

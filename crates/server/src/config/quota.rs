@@ -109,7 +109,8 @@ mod tests {
 
         assert!(rule.names.leases(&"photos.1".parse().unwrap()));
         assert!(!rule.names.leases(&"albums".parse().unwrap()));
-        let (ids, lease) = (rule.limits.ids_per_second, rule.limits.lease_max);
+        let ids = rule.limits.ids_per_second;
+        let lease = rule.limits.lease_max;
         assert_eq!((ids, lease), (NonZeroU64::new(100), NonZeroU32::new(7)));
         for invalid in [
             "",

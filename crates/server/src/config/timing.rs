@@ -138,7 +138,8 @@ mod tests {
     #[test]
     fn only_latency_above_the_election_timeout_extends_it() {
         let election_max = |round_trip, fsync| {
-            let [round_trip, fsync] = [round_trip, fsync].map(Duration::from_millis);
+            let round_trip = Duration::from_millis(round_trip);
+            let fsync = Duration::from_millis(fsync);
             let timing = Timing::default().with_latency(Latency { round_trip, fsync });
             timing.election_max().as_millis()
         };

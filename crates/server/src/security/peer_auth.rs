@@ -105,7 +105,8 @@ impl PeerAuth {
         let acceptor = TlsAcceptor::from(Arc::clone(&tls.server));
         let mut stream = acceptor.accept(join(reads, writes)).await?;
         if let Some(secrets) = &tls.secrets {
-            let channel_binding = channel_binding(stream.get_ref().1)?;
+            let (_, connection) = stream.get_ref();
+            let channel_binding = channel_binding(connection)?;
             let mut proof = [0; PROOF_BYTES];
             stream.read_exact(&mut proof).await?;
             if !secrets.verify(Side::Dialer, &channel_binding, &proof) {
@@ -151,7 +152,8 @@ impl PeerAuth {
             error => error,
         })?;
         if let Some(secrets) = &tls.secrets {
-            let channel_binding = channel_binding(stream.get_ref().1)?;
+            let (_, connection) = stream.get_ref();
+            let channel_binding = channel_binding(connection)?;
             let own = secrets.proof(Side::Dialer, &channel_binding);
             stream.write_all(&own).await.map_err(unheard)?;
             stream.flush().await.map_err(unheard)?;
@@ -272,13 +274,16 @@ mod tests {
     async fn only_peers_with_matching_credentials_authenticate() {
         let guard = tempfile::tempdir().unwrap();
         let directory = guard.path();
-        let (ours, theirs) = (TestCa::new("ours"), TestCa::new("theirs"));
-        let (one, two) = (ours.file(directory, "1"), theirs.file(directory, "2"));
+        let ours = TestCa::new("ours");
+        let theirs = TestCa::new("theirs");
+        let one = ours.file(directory, "1");
+        let two = theirs.file(directory, "2");
         let both = directory.join("both");
         let pem = [&one, &two].map(|path| std::fs::read_to_string(path).unwrap());
         std::fs::write(&both, pem.concat()).unwrap();
         let node = certificates(ours.node(directory, "node"), &one);
-        let [secret_one, secret_two] = ["a", "b"].map(|text| secret(directory, text));
+        let secret_one = secret(directory, "a");
+        let secret_two = secret(directory, "b");
         let rotating = secret(directory, "a\nb");
 
         let unknown = Some("its certificate is signed by an unknown CA");
@@ -348,7 +353,8 @@ mod tests {
         let guard = tempfile::tempdir().unwrap();
         let node = secret(guard.path(), "a");
         let own = PeerTls::with_secrets(Secrets::parse(&[b'x'; 32]).unwrap());
-        let ((caller, near), (far, listener)) = (sockets(), sockets());
+        let (caller, near) = sockets();
+        let (far, listener) = sockets();
         let man_in_the_middle = async {
             let near = join(near.reads, near.writes);
             let far = join(far.reads, far.writes);

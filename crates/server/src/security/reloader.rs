@@ -203,8 +203,10 @@ mod tests {
     #[test]
     fn expiry_of_the_issuing_ca_is_exported_while_the_node_has_its_certificate() {
         let directory = tempfile::tempdir().unwrap();
-        let (path, authority) = (directory.path(), TestCa::new("one"));
-        let (own, ca_file) = (authority.node(path, "node"), authority.file(path, "ca.crt"));
+        let path = directory.path();
+        let authority = TestCa::new("one");
+        let own = authority.node(path, "node");
+        let ca_file = authority.file(path, "ca.crt");
         let files = SecurityConfig {
             api: Some(own.clone()),
             api_ca_file: Some(path.join("api-ca.crt")),

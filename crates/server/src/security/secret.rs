@@ -135,7 +135,8 @@ mod tests {
             (&[ONE, TWO], &[TWO, ONE], true),
             (&[ONE], &[TWO], false),
         ] {
-            let (local, remote) = (secrets(local), secrets(remote));
+            let local = secrets(local);
+            let remote = secrets(remote);
             for side in [Side::Dialer, Side::Listener] {
                 let proof = local.proof(side, b"session");
                 assert_eq!(remote.verify(side, b"session", &proof), expected);

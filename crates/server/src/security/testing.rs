@@ -82,7 +82,8 @@ pub(crate) fn secret_peer_auth(letter: &str) -> PeerAuth {
 
 /// Returns peer authentication with a certificate from a new CA.
 pub(crate) fn certificate_peer_auth() -> PeerAuth {
-    let (directory, authority) = (tempfile::tempdir().unwrap(), TestCa::new("ours"));
+    let directory = tempfile::tempdir().unwrap();
+    let authority = TestCa::new("ours");
     load_peer_auth(PeerAuthConfig::Certificates {
         own: authority.node(directory.path(), "node"),
         ca_file: authority.file(directory.path(), "ca.crt"),
@@ -179,7 +180,8 @@ mod tests {
     fn ca_file_is_reloaded_when_it_changes() {
         let guard = tempfile::tempdir().unwrap();
         let directory = guard.path();
-        let (one, two) = (TestCa::new("one"), TestCa::new("two"));
+        let one = TestCa::new("one");
+        let two = TestCa::new("two");
         let file = one.file(directory, "ca.crt");
         let known = CaFileVerifier::open(&file).unwrap();
         assert!(trusts(&known, &one, directory));

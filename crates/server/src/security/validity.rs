@@ -16,7 +16,8 @@ pub(super) fn expiry(certificate: &[u8]) -> Option<i64> {
 /// Returns the earliest expiry time of the CAs that the PEM `chain` names as issuers. It searches the
 /// chain and `trusted`, which may also contain unrelated CAs.
 pub(super) fn ca_expiry(chain: &[u8], trusted: &[u8]) -> Option<i64> {
-    let (chain, trusted) = (trust::certificates(chain), trust::certificates(trusted));
+    let chain = trust::certificates(chain);
+    let trusted = trust::certificates(trusted);
     let issuers = chain.iter().filter_map(|der| Some(parse(der)?.issuer));
     let issuers: Vec<&[u8]> = issuers.collect();
     let known = chain
@@ -45,7 +46,8 @@ fn parse(certificate: &[u8]) -> Option<Fields<'_>> {
     if first == VERSION {
         let _serial = fields.next()?;
     }
-    let (_signature, (_, issuer)) = (fields.next()?, fields.next()?);
+    let _signature = fields.next()?;
+    let (_, issuer) = fields.next()?;
     let (_, validity) = fields.next()?;
     let mut validity = Der(validity);
     let _not_before = validity.next()?;
@@ -97,8 +99,11 @@ fn seconds(tag: u8, text: &[u8]) -> Option<i64> {
         GENERALIZED_TIME => two_digits()? * 100 + two_digits()?,
         _ => return None,
     };
-    let (month, day) = (two_digits()?, two_digits()?);
-    let (hour, minute, second) = (two_digits()?, two_digits()?, two_digits()?);
+    let month = two_digits()?;
+    let day = two_digits()?;
+    let hour = two_digits()?;
+    let minute = two_digits()?;
+    let second = two_digits()?;
     Some(((days(year, month, day) * 24 + hour) * 60 + minute) * 60 + second)
 }
 

@@ -85,9 +85,14 @@ impl FromStr for Span {
             })
             .ok_or(())
         };
-        let (version, trace, span, flags) = (digits(2)?, digits(32)?, digits(16)?, digits(2)?);
+        let version = digits(2)?;
+        let trace = digits(32)?;
+        let span = digits(16)?;
+        let flags = digits(2)?;
         let number = |part| u128::from_str_radix(part, 16).map_err(drop);
-        let (trace, span, flags) = (number(trace)?, number(span)?, number(flags)?);
+        let trace = number(trace)?;
+        let span = number(span)?;
+        let flags = number(flags)?;
         // A later version may append more fields.
         let is_known = version != "ff" && (version != "00" || parts.next().is_none());
         let is_sampled = flags & 1 == 1;

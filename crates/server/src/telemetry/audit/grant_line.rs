@@ -35,7 +35,8 @@ impl GrantLine {
     }
 
     fn expected_checksum(&self) -> Option<u32> {
-        let (cluster, name) = (self.cluster.as_ref()?, self.sequence.as_ref()?);
+        let cluster = self.cluster.as_ref()?;
+        let name = self.sequence.as_ref()?;
         Some(checksum(cluster, name, self.last?, self.term?, self.index?))
     }
 }

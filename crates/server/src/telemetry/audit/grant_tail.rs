@@ -55,7 +55,8 @@ pub(super) fn recent_grants(path: &Path, cluster: ClusterId) -> Vec<LoggedGrant>
         let lines = lines.filter_map(|line| serde_json::from_slice(line).ok());
         let (corrupt, intact): (Vec<_>, Vec<_>) = lines.partition(GrantLine::is_corrupt);
         if !corrupt.is_empty() {
-            let (path, count) = (file.display(), corrupt.len());
+            let path = file.display();
+            let count = corrupt.len();
             tracing::warn!(%path, count, "ignoring corrupt lines of the grant log");
         }
         let own = intact.into_iter().filter(|line| line.cluster == cluster);
@@ -83,7 +84,8 @@ mod tests {
     #[test]
     fn only_complete_lines_of_this_cluster_in_the_tail_are_read() {
         let directory = tempfile::tempdir().unwrap();
-        let (path, own) = (directory.path().join("grants"), ClusterId::generate());
+        let path = directory.path().join("grants");
+        let own = ClusterId::generate();
         let line = |cluster: ClusterId, name: &str, last: u64| {
             format!(
                 r#"{{"cluster":"{cluster}","sequence":"{name}","term":1,"index":2,"last":{last}}}"#

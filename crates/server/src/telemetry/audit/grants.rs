@@ -153,7 +153,8 @@ impl LogRecord for GrantRecord {
         }
 
         let asked = &self.requester;
-        let (cluster, term) = (&self.cluster.to_string(), self.term);
+        let cluster = &self.cluster.to_string();
+        let term = self.term;
         let lines = self.grants.iter();
         lines
             .map(|given| {
@@ -233,7 +234,8 @@ mod tests {
     #[test]
     fn no_flipped_bit_is_read_back_as_another_grant() {
         let directory = tempfile::tempdir().unwrap();
-        let (path, record) = (directory.path().join("grants"), record(1));
+        let path = directory.path().join("grants");
+        let record = record(1);
         let read = |bytes: &[u8]| {
             std::fs::write(&path, bytes).unwrap();
             grant_tail::recent_grants(&path, record.cluster)

@@ -134,7 +134,9 @@ impl<T: LogRecord> Writer<T> {
     /// Writes records until the queue is dropped.
     pub(super) fn run(mut self) {
         while let Ok(first) = self.entries.recv() {
-            let (mut text, mut count, mut waiters) = (Ok(String::new()), 0, Vec::new());
+            let mut text = Ok(String::new());
+            let mut count = 0;
+            let mut waiters = Vec::new();
             let mut next = Some(first);
             while let Some(entry) = next {
                 match entry {
@@ -167,8 +169,8 @@ impl<T: LogRecord> Writer<T> {
     }
 
     fn write(&mut self, text: io::Result<String>, count: u64) {
-        let [lines, refusals] = [&self.missing.lines, &self.missing.refusals]
-            .map(|count| count.swap(0, Ordering::Relaxed));
+        let lines = self.missing.lines.swap(0, Ordering::Relaxed);
+        let refusals = self.missing.refusals.swap(0, Ordering::Relaxed);
         let text = match lines + refusals {
             0 => text,
             _ => text.and_then(|text| Ok(T::gap_line(SystemTime::now(), lines, refusals)? + &text)),

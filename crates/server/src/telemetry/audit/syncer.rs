@@ -49,7 +49,8 @@ mod tests {
 
     #[test]
     fn requests_during_an_fsync_share_one_more_even_after_a_drop() {
-        let ((start, started), (finish, finished)) = (channel(), channel::<()>());
+        let (start, started) = channel();
+        let (finish, finished) = channel::<()>();
         let sync = move || {
             start.send(()).unwrap();
             finished.recv().ok();

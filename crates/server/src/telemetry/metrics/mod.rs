@@ -212,7 +212,8 @@ mod tests {
         let docs = include_str!("../../../../../docs/reference/metrics.md");
 
         for loss in Loss::ALL {
-            let (name, metric) = (loss.name(), "highwater_window_values_lost_total");
+            let name = loss.name();
+            let metric = "highwater_window_values_lost_total";
             assert!(
                 text.contains(&format!("{metric}{{reason=\"{name}\"}} 0\n")),
                 "{text}"

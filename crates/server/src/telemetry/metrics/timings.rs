@@ -84,7 +84,8 @@ impl Counts {
     /// Returns `None` if there are no samples.
     pub(super) fn quantile(&self, per_mille: u64) -> Option<u64> {
         let wanted = (self.sum() * per_mille).div_ceil(1_000);
-        let (mut below, mut start) = (0, 0);
+        let mut below = 0;
+        let mut start = 0;
         // The last bucket has no upper bound, so report its lower bound.
         for (count, end) in self
             .0
