@@ -13,7 +13,8 @@ use tokio::time::sleep;
 use crate::support::recorded_load::RecordedLoad;
 use crate::support::settings::program;
 use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
-use crate::test_cluster::{TestCluster, wait_until};
+use crate::support::wait::wait_until;
+use crate::test_cluster::TestCluster;
 
 const YEAR_SECONDS: i32 = 365 * 24 * 60 * 60;
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
@@ -42,7 +43,8 @@ impl SkewedCluster {
             variables
         });
         let fixture = TestCluster::start(cluster, directory).await;
-        let (client, settings) = (fixture.client(), CreateBody::default());
+        let client = fixture.client();
+        let settings = CreateBody::default();
         let name: SequenceName = "time".parse().unwrap();
         let changes = client.changes(Run::Real).with_time(TimeLayout::JS);
         changes.create_sequence(&name, &settings).await.unwrap();

@@ -9,7 +9,8 @@ use highwater::chaos::{
 };
 
 use crate::support::recorded_load::RecordedLoad;
-use crate::test_cluster::{TestCluster, wait_until};
+use crate::support::wait::wait_until;
+use crate::test_cluster::TestCluster;
 
 const ROUND_TRIP: Duration = Duration::from_millis(200);
 const SLOW_FSYNC: DiskFault<'_> = DiskFault {

@@ -10,7 +10,8 @@ use crate::lease_load::{self, LeaseLoad};
 use crate::support::recorded_load::RecordedLoad;
 use crate::support::settings::setting;
 use crate::support::timeouts::WAIT_TIMEOUT;
-use crate::test_cluster::{TestCluster, wait_until};
+use crate::support::wait::wait_until;
+use crate::test_cluster::TestCluster;
 
 /// Requests a leadership transfer at the node with this URL.
 async fn transfer(url: &str, body: &Value) -> (RawAnswer, Value) {
@@ -29,15 +30,14 @@ async fn transfer_under_load_moves_leadership_to_the_target() {
     let mut fixture = TestCluster::new().await;
     fixture.create_cached().await;
     let urls = fixture.cluster.urls();
-    let (load, of_cached) = (
-        LeaseLoad::start(&urls, 4),
-        LeaseLoad::start_cached(&urls, 4),
-    );
+    let load = LeaseLoad::start(&urls, 4);
+    let of_cached = LeaseLoad::start_cached(&urls, 4);
 
     for round in 0..setting("FAILOVER_TRANSFERS").unwrap_or(12) {
         load.wait_until_granted(20).await;
         of_cached.wait_until_granted(20).await;
-        let (asked, to) = (&urls[round % 2], round % 3 + 1);
+        let asked = &urls[round % 2];
+        let to = round % 3 + 1;
         let (answer, body) = transfer(asked, &json!({ "to": to })).await;
         assert_eq!((answer.status, body), (200, json!({ "leader": to })));
         assert_eq!(fixture.leader().await, u64::try_from(to).unwrap());
@@ -141,7 +141,8 @@ async fn leadership_moves_to_the_running_node_with_the_highest_priority() {
     let mut fixture = TestCluster::with_elections().await;
     let load = RecordedLoad::at_each(&fixture, 1);
     let lowest = fixture.leader().await;
-    let (middle, highest) = (lowest % 3 + 1, (lowest + 1) % 3 + 1);
+    let middle = lowest % 3 + 1;
+    let highest = (lowest + 1) % 3 + 1;
 
     for (node, priority) in [(middle, "1"), (highest, "2")] {
         fixture.cluster.kill(&[node]).await.unwrap();

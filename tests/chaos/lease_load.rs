@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::raw_client::{LeaseRequest, Outcome, RawClient};
-use crate::test_cluster::wait_until;
+use crate::support::wait::wait_until;
 
 /// The result of one lease.
 #[derive(Debug, Clone, Copy)]
@@ -38,7 +38,8 @@ pub(crate) fn check_order(mut grants: Vec<TimedGrant>) {
         .min()
         .unwrap_or_else(Instant::now);
     let ns = |time: Instant| u64::try_from((time - origin).as_nanos()).unwrap();
-    let (mut granted, mut responses) = (RangeSet::default(), ResponseLog::new(u64::MAX));
+    let mut granted = RangeSet::default();
+    let mut responses = ResponseLog::new(u64::MAX);
     // In this order, every response that precedes a request is recorded before its grant.
     grants.sort_unstable_by_key(|grant| grant.received_at);
     for grant in &grants {
@@ -75,7 +76,8 @@ impl LeaseLoad {
             leasing: JoinSet::new(),
         };
         for url in urls.iter().flat_map(|url| vec![url; each]) {
-            let (stop, granted) = (load.stop.clone(), Arc::clone(&load.granted));
+            let stop = load.stop.clone();
+            let granted = Arc::clone(&load.granted);
             load.leasing
                 .spawn(lease_until(stop, sequence, url.clone(), granted));
         }

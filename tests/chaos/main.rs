@@ -60,4 +60,5 @@ mod support {
     pub(crate) mod stable_leader;
     pub(crate) mod terminal;
     pub(crate) mod timeouts;
+    pub(crate) mod wait;
 }

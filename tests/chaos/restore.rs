@@ -12,7 +12,8 @@ use tokio::time::timeout;
 use crate::support::recorded_load::RecordedLoad;
 use crate::support::settings::program;
 use crate::support::timeouts::WAIT_TIMEOUT;
-use crate::test_cluster::{TestCluster, p, wait_until};
+use crate::support::wait::wait_until;
+use crate::test_cluster::{TestCluster, p};
 
 /// Returns a command that runs the binary with these arguments.
 fn highwater<S: AsRef<OsStr>>(arguments: &[S]) -> Command {
@@ -49,7 +50,8 @@ async fn restored_cluster_grants_no_duplicates() {
     watched.wait_until_granted(200).await;
     let file = fixture.directory.path().join("p.backup");
     let data_dir = fixture.directory.path().join("restored");
-    let (file, target) = (file.to_str().unwrap(), data_dir.to_str().unwrap());
+    let file = file.to_str().unwrap();
+    let target = data_dir.to_str().unwrap();
 
     // Take the backup under load, from a node that is killed shortly afterwards.
     run(&["backup", file, "--url", &fixture.url(2)]).await;

@@ -17,6 +17,7 @@ use crate::support::recorded_load::RecordedLoad;
 use crate::support::settings::{program, setting};
 use crate::support::stable_leader::with_stable_leader;
 use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
+use crate::support::wait::wait_until;
 
 /// A local cluster with the sequence `p`.
 pub(crate) struct TestCluster {
@@ -151,7 +152,8 @@ impl TestCluster {
     /// Transfers leadership to `node`. Retries, because a transfer fails if the node lags or the
     /// machine is busy.
     pub(crate) async fn wait_for_transfer_to(&self, node: u64) {
-        let (client, deadline) = (self.client(), Instant::now() + WAIT_TIMEOUT);
+        let client = self.client();
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             match client.transfer_leader(Some(node)).await {
                 Ok(transfer) if transfer.leader == node => return,
@@ -339,13 +341,4 @@ pub(crate) async fn wait_until_not_ready(url: &str) {
         connection.ask("GET", "/readyz", "").await.unwrap().status == 503
     })
     .await;
-}
-
-/// Polls until `holds` returns `true`. Panics with `what` on timeout.
-pub(crate) async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while !holds().await {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        sleep(POLL_INTERVAL).await;
-    }
 }

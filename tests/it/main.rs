@@ -63,4 +63,5 @@ mod support {
     pub(crate) mod terminal;
     pub(crate) mod terminal_output;
     pub(crate) mod timeouts;
+    pub(crate) mod wait;
 }

@@ -7,7 +7,6 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Output};
-use std::time::Instant;
 
 use highwater::RangeCount;
 use highwater::chaos::ClaimedPort;
@@ -20,7 +19,8 @@ use tokio::time::timeout;
 
 pub(crate) use super::process::{Node, highwater_command, serve_args, wrapped_command};
 use super::process::{http_client, url_if_ready};
-use super::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
+use super::timeouts::WAIT_TIMEOUT;
+pub(crate) use super::wait::{wait_for, wait_until};
 
 /// Appends `more` to `arguments`.
 pub(crate) fn with_args(mut arguments: Vec<OsString>, more: &[&str]) -> Vec<OsString> {
@@ -176,30 +176,6 @@ impl Node {
     }
 }
 
-/// Polls until `poll` returns a value. On timeout, panics with the last error, which describes the
-/// state that `poll` found.
-pub(crate) async fn wait_for<T>(mut poll: impl AsyncFnMut() -> Result<T, String>) -> T {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        match poll().await {
-            Ok(value) => return value,
-            Err(state) => assert!(Instant::now() < deadline, "timed out: {state}"),
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Polls until `holds` returns `true`. Panics with `what` on timeout.
-pub(crate) async fn wait_until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let poll = async || {
-        holds()
-            .await
-            .then_some(())
-            .ok_or_else(|| format!("waiting until {what}"))
-    };
-    wait_for(poll).await;
-}
-
 /// Waits until the node with this data directory is ready, and returns its URL.
 pub(crate) async fn wait_until_ready(data_dir: &Path) -> String {
     let http = http_client();
@@ -249,7 +225,8 @@ pub(crate) async fn populated_data_dir(directory: &Path, name: &str) -> PathBuf 
 /// Returns the arguments for `serve` with `ports[0]` as its API port and `ports[1]` as its peer
 /// port. A member that restarts on other ports has moved, and its peers reject it for 5 s.
 pub(crate) fn serve_args_on_ports(ports: &[ClaimedPort], data_dir: &Path) -> Vec<OsString> {
-    let [api, peer] = [0, 1].map(|at| ports[at].address().to_string());
+    let api = ports[0].address().to_string();
+    let peer = ports[1].address().to_string();
     let mut arguments = os_args(&["serve", "--listen", &api, "--peer-listen", &peer]);
     arguments.extend(["--data-dir".into(), data_dir.into()]);
     arguments
@@ -266,7 +243,8 @@ pub(crate) fn cluster_file(path: &Path, ids: &[u64]) -> Vec<ClaimedPort> {
     let ports = ClaimedPort::claim(2 * ids.len()).unwrap();
     let mut text = "[cluster]\nname = \"local\"\n".to_owned();
     for (id, ports) in ids.iter().zip(ports.chunks(2)) {
-        let (api, peer) = (ports[0].address(), ports[1].address());
+        let api = ports[0].address();
+        let peer = ports[1].address();
         text.push_str(&format!(
             "[[node]]\nid = {id}\napi = \"{api}\"\npeer = \"{peer}\"\n"
         ));

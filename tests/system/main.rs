@@ -48,4 +48,5 @@ mod support {
     pub(crate) mod socket;
     pub(crate) mod stable_leader;
     pub(crate) mod timeouts;
+    pub(crate) mod wait;
 }

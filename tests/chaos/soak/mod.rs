@@ -23,7 +23,8 @@ use tokio::time::{sleep, timeout};
 use self::load::Load;
 use self::samples::{NodeSample, Sample, levels_off, series, snapshots, table};
 use crate::support::settings::{program, setting};
-use crate::test_cluster::{wait_for_convergence, wait_until};
+use crate::support::wait::wait_until;
+use crate::test_cluster::wait_for_convergence;
 
 /// A timeout longer than any single step takes on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -209,7 +210,8 @@ struct Outcome<'a> {
 impl Outcome<'_> {
     fn text(&self) -> String {
         let last = self.samples.last().unwrap();
-        let (load, grants) = (self.load, self.load.grants());
+        let load = self.load;
+        let grants = self.load.grants();
         #[expect(
             clippy::cast_precision_loss,
             reason = "an approximate rate for display"

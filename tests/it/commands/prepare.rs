@@ -57,7 +57,8 @@ fn archives_match_the_samples_and_omit_the_ca_key() {
     assert_eq!(output.exit, 0, "{}", output.err);
     let mode = fs::metadata(&dir).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o700);
-    let [first, second] = ["10.0.0.1", "10.0.0.2"].map(|host| extract(&dir, host));
+    let first = extract(&dir, "10.0.0.1");
+    let second = extract(&dir, "10.0.0.2");
     assert_eq!(
         listing(&first),
         "admin.token 600, ca.crt 644, cluster.secret 600, cluster.toml 644, node.toml 644, \
@@ -67,7 +68,8 @@ fn archives_match_the_samples_and_omit_the_ca_key() {
     assert!(!read(&dir, "10.0.0.1.tar").contains(&read(&dir, "ca.key")));
     let samples = Path::new(env!("CARGO_MANIFEST_DIR")).join("cluster/deploy/package");
     for name in ["node.toml", "cluster.toml"] {
-        let (generated, sample) = (read(&first, name), read(&samples, name));
+        let generated = read(&first, name);
+        let sample = read(&samples, name);
         assert_eq!(settings(&generated), settings(&sample));
     }
     assert!(settings(&read(&second, "node.toml")).contains(&"node = 2"));
@@ -215,6 +217,18 @@ async fn update_fails_if_the_archives_cannot_be_listed() {
     assert_unchanged(&dir, &before);
 }
 
+/// Asserts that an update for these hosts fails with `message` and leaves `dir` unchanged.
+#[track_caller]
+fn assert_update_rejected(dir: &Path, hosts: &str, message: &str) {
+    let before = read_tree(dir);
+
+    let output = prepare(dir, &format!("{hosts} --update"));
+
+    assert_eq!(output.exit, 2, "{}", output.err);
+    assert!(output.err.contains(message), "{}", output.err);
+    assert_unchanged(dir, &before);
+}
+
 #[test]
 fn rejected_update_changes_nothing() {
     let guard = tempfile::tempdir().unwrap();
@@ -233,20 +247,16 @@ fn rejected_update_changes_nothing() {
         if let Some(text) = node_file {
             fs::write(dir.join("node.toml"), text).unwrap();
         }
-        let before = read_tree(&dir);
 
-        let output = prepare(&dir, &format!("{hosts} --update"));
-
-        assert_eq!(output.exit, 2, "{}", output.err);
-        assert!(output.err.contains(message), "{}", output.err);
-        assert_unchanged(&dir, &before);
+        assert_update_rejected(&dir, hosts, message);
     }
 }
 
 #[test]
 fn update_rejects_an_empty_secret_and_the_files_of_another_cluster() {
     let guard = tempfile::tempdir().unwrap();
-    let (dir, other) = (guard.path().join("production"), guard.path().join("other"));
+    let dir = guard.path().join("production");
+    let other = guard.path().join("other");
     assert_eq!(prepare(&dir, "a b c").exit, 0);
     assert_eq!(prepare(&other, "x y z").exit, 0);
     fs::write(dir.join("node.toml"), "node = 1").unwrap();
@@ -255,12 +265,7 @@ fn update_rejects_an_empty_secret_and_the_files_of_another_cluster() {
         ("cluster.toml", read(&other, "cluster.toml"), "not list"),
     ] {
         fs::write(dir.join(name), text).unwrap();
-        let before = read_tree(&dir);
 
-        let output = prepare(&dir, "c --update");
-
-        assert_eq!(output.exit, 2, "{}", output.err);
-        assert!(output.err.contains(message), "{}", output.err);
-        assert_unchanged(&dir, &before);
+        assert_update_rejected(&dir, "c", message);
     }
 }

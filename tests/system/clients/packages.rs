@@ -2,25 +2,19 @@
 
 use super::python::assert_passes;
 
-/// Defines one test for each `unittest` name, so that they run in parallel.
+/// Defines one test for each `unittest` name, so that they run in parallel. An attribute at the
+/// start of the list applies to all of its tests.
 macro_rules! python_tests {
-    ($($name:ident: $tests:literal,)*) => {$(
+    ($(#[$attribute:meta])?) => {};
+    ($(#[$attribute:meta])? $name:ident: $tests:literal, $($rest:tt)*) => {
         #[tokio::test]
+        $(#[$attribute])?
         async fn $name() {
             assert_passes($tests).await;
         }
-    )*};
-}
 
-/// Works like `python_tests`, for the tests that run before a release.
-macro_rules! release_tests {
-    ($($name:ident: $tests:literal,)*) => {$(
-        #[tokio::test]
-        #[ignore = "tests an application or a package: run scripts/test-release"]
-        async fn $name() {
-            assert_passes($tests).await;
-        }
-    )*};
+        python_tests! { $(#[$attribute])? $($rest)* }
+    };
 }
 
 python_tests! {
@@ -34,7 +28,9 @@ python_tests! {
     java_client_tests_pass: "test_java_client.Package",
 }
 
-release_tests! {
+// These tests run before a release.
+python_tests! {
+    #[ignore = "tests an application or a package: run scripts/test-release"]
     python_package_installs_from_wheel_and_git: "test_install.Python",
     node_package_installs_from_tarball: "test_install.Npm",
     node_package_installs_from_folder: "test_install.NpmFolder",
