@@ -192,7 +192,8 @@ fn drain_leaves_no_earlier_value_and_shares_none_with_a_caller() {
         let taker = thread::spawn(move || other.take(2));
         // As in the library, one lock excludes a concurrent put.
         let next = source.next.lock().unwrap();
-        let (drained, mark) = (source.buffer.drain(), *next);
+        let drained = source.buffer.drain();
+        let mark = *next;
         drop(next);
         let later = source.buffer.take(1).map(|taken| taken.piece.first);
         source.refill();

@@ -107,7 +107,9 @@ async fn leader_connected_to_one_follower_does_not_block_election() {
     let leader = fixture.leader().await;
     let others = fixture.cluster.ids();
     let others: Vec<u64> = others.into_iter().filter(|id| *id != leader).collect();
-    let (bridge, a, b) = (others[0], others[1], others[2]);
+    let bridge = others[0];
+    let a = others[1];
+    let b = others[2];
     let cut = |network: &Network| network.split(&[&[leader, bridge], &[bridge, a, b]]);
 
     cut(fixture.network());

@@ -129,7 +129,8 @@ async fn leader_shutdown_transfers_leadership_without_errors() {
         let leader = fixture.leader().await;
         let crowds = LeaseLoads::start(&fixture.cluster.urls_without(leader), CONNECTIONS_PER_NODE);
         crowds.wait_until_granted(250).await;
-        let (output, before) = (Instant::now(), fixture.log_of(leader).len());
+        let signaled = Instant::now();
+        let before = fixture.log_of(leader).len();
         let ended = fixture
             .cluster
             .terminate(&[leader], WAIT_TIMEOUT)
@@ -143,7 +144,7 @@ async fn leader_shutdown_transfers_leadership_without_errors() {
             text.contains("transferred leadership before shutdown"),
             "{text}"
         );
-        seen.pauses(&taken, output);
+        seen.pauses(&taken, signaled);
         seen.add_grants(taken);
         fixture.restart().await;
     }
@@ -164,7 +165,8 @@ impl Workers {
         let stop = CancellationToken::new();
         let mut leasing = JoinSet::new();
         for _ in 0..count {
-            let (client, stop) = (fixture.client(), stop.clone());
+            let client = fixture.client();
+            let stop = stop.clone();
             leasing.spawn(async move {
                 let name = "p".parse().unwrap();
                 let mut values = Vec::new();
@@ -346,7 +348,8 @@ impl Latencies {
 #[tokio::test(flavor = "multi_thread")]
 async fn paused_follower_does_not_disrupt_other_nodes() {
     let mut fixture = TestCluster::with_elections().await;
-    let (mut quiet, mut broken) = (Latencies::default(), Latencies::default());
+    let mut quiet = Latencies::default();
+    let mut broken = Latencies::default();
     let mut values = Vec::new();
     let grants = setting("FAILOVER_WINDOW_GRANTS").unwrap_or(500);
     for _ in 0..setting("FAILOVER_STOPPED_FOLLOWERS").unwrap_or(1) {
@@ -367,7 +370,8 @@ async fn paused_follower_does_not_disrupt_other_nodes() {
     fixture.check(values).await;
     let limits = setting::<String>("FAILOVER_STOPPED_LIMITS");
     for (of, at) in [50, 99].into_iter().zip(0..) {
-        let (quiet, broken) = (quiet.percentile(of), broken.percentile(of));
+        let quiet = quiet.percentile(of);
+        let broken = broken.percentile(of);
         let ratio = broken / quiet;
         let text = format!(
             "follower stopped: p{of} {:.2} ms, {ratio:.2} of the {:.2} ms when all run",

@@ -88,7 +88,9 @@ async fn handles_return_unique_increasing_ids_across_leader_kills() {
     stop.cancel();
     let has_grown = GROWN_AFTER < started.elapsed();
 
-    let (mut all, mut growing, mut grown) = (Vec::new(), 0, 0);
+    let mut all = Vec::new();
+    let mut growing = 0;
+    let mut grown = 0;
     while let Some(got) = workers.join_next().await {
         let got = got.unwrap().expect("no worker gets an error");
         let rises = got.ids.is_sorted_by(|one, next| one < next);

@@ -164,7 +164,8 @@ async fn misbehaving_clients_cause_no_errors_and_bounded_memory_growth() {
     let fixture = TestCluster::new().await;
     let hostile: usize = setting("HOSTILE_CLIENTS").unwrap_or(120);
     let grants = setting("HOSTILE_GRANTS").unwrap_or(500);
-    let (mut ratios, mut growth) = (Vec::new(), 0);
+    let mut ratios = Vec::new();
+    let mut growth = 0;
     // Warm up, so that caches and buffers reach their steady size.
     let (mut all, _) = measure_load(&fixture, grants).await;
     let before = memory(&fixture);

@@ -49,9 +49,12 @@ impl Rate {
 /// Waits for `SNAPSHOTS` snapshots. Returns the grant rates while the leader writes a snapshot and
 /// while it does not.
 async fn wait_for_snapshots(load: &LeaseLoad, files: &SnapshotFiles) -> (Rate, Rate) {
-    let (mut saving, mut idle) = (Rate::default(), Rate::default());
-    let (mut saves, mut saved_before) = (0, false);
-    let (mut granted, mut at) = (load.granted(), Instant::now());
+    let mut saving = Rate::default();
+    let mut idle = Rate::default();
+    let mut saves = 0;
+    let mut saved_before = false;
+    let mut granted = load.granted();
+    let mut at = Instant::now();
     let deadline = at + WAIT_TIMEOUT * 10;
     while saves < SNAPSHOTS {
         sleep(SAMPLE_INTERVAL).await;
@@ -60,13 +63,16 @@ async fn wait_for_snapshots(load: &LeaseLoad, files: &SnapshotFiles) -> (Rate, R
             "only {saves} snapshots were saved"
         );
         let saves_now = files.has_unfinished();
-        let (now, granted_now) = (Instant::now(), load.granted());
+        let now = Instant::now();
+        let granted_now = load.granted();
         let rate = if saved_before { &mut saving } else { &mut idle };
         rate.add(granted_now - granted, now - at);
         if saved_before && !saves_now {
             saves += 1;
         }
-        (granted, at, saved_before) = (granted_now, now, saves_now);
+        granted = granted_now;
+        at = now;
+        saved_before = saves_now;
     }
     (saving, idle)
 }
@@ -75,7 +81,8 @@ async fn wait_for_snapshots(load: &LeaseLoad, files: &SnapshotFiles) -> (Rate, R
 pub(crate) fn print_memory(fixture: &TestCluster) {
     for node in fixture.cluster.ids() {
         let used = ProcessUse::of(fixture.cluster.pid(node).unwrap()).unwrap();
-        let (now, peak) = (used.memory >> 20, used.memory_peak >> 20);
+        let now = used.memory >> 20;
+        let peak = used.memory_peak >> 20;
         eprintln!("node {node}: {now} MiB, at most {peak} MiB");
     }
 }
@@ -94,7 +101,8 @@ async fn large_table_is_snapshotted_under_load_and_survives_restart() {
 
     let load = LeaseLoad::start(&[fixture.url(leader)], WORKERS);
     let (saving, idle) = wait_for_snapshots(&load, &SnapshotFiles::of(&fixture, leader)).await;
-    let (with, without) = (saving.per_second(), idle.per_second());
+    let with = saving.per_second();
+    let without = idle.per_second();
     eprintln!(
         "grants/s: {with} while saving a snapshot (for {:?}), {without} otherwise",
         saving.time

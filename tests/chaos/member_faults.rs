@@ -48,7 +48,8 @@ async fn dead_learner_is_not_promoted_even_if_caught_up() {
 #[ignore = "slow: run scripts/test-faults"]
 async fn member_reconnects_after_it_and_the_leader_change_address() {
     let mut fixture = TestCluster::with_elections().await;
-    let (leader, node) = (fixture.add_voter().await, fixture.add_voter().await);
+    let leader = fixture.add_voter().await;
+    let node = fixture.add_voter().await;
     fixture.all_ready().await;
     fixture.cluster.freeze(node, WAIT_TIMEOUT).await.unwrap();
     fixture.cluster.relocate(leader).await.unwrap();
@@ -74,7 +75,8 @@ async fn members_reconnect_after_swapping_addresses() {
     let watched = RecordedLoad::at_each(&fixture, 1);
     watched.wait_until_granted(20).await;
     let third = fixture.leader().await;
-    let (one, other) = (third % 3 + 1, (third + 1) % 3 + 1);
+    let one = third % 3 + 1;
+    let other = (third + 1) % 3 + 1;
     for node in [one, other] {
         fixture.cluster.freeze(node, WAIT_TIMEOUT).await.unwrap();
     }

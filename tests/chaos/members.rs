@@ -199,7 +199,8 @@ async fn change_that_risks_quorum_is_rejected_with_counts() {
     let mut fixture = TestCluster::new().await;
     let leader = fixture.leader().await;
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
-    let (silent, other) = (others[0], others[1]);
+    let silent = others[0];
+    let other = others[1];
     fixture.cluster.freeze(silent, WAIT_TIMEOUT).await.unwrap();
     let client = Client::builder()
         .nodes(fixture.cluster.urls_without(silent))

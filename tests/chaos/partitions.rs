@@ -171,7 +171,8 @@ async fn leader_that_cannot_receive_is_replaced() {
 async fn one_way_partition_of_follower_does_not_disrupt_majority() {
     let mut partitions = Partitions::start(ClusterSize::Three).await;
     let (leader, others) = partitions.leader_and_others().await;
-    let (broken, served) = (others[0], [leader, others[1]]);
+    let broken = others[0];
+    let served = [leader, others[1]];
     let deaf = |network: &Network| network.set_to(broken, FlowFault::Hold);
     partitions.run_partition(deaf, &served, &[broken]).await;
 
@@ -187,7 +188,9 @@ async fn bridge_node_of_two_majorities_stays_available() {
     let mut partitions = Partitions::start(ClusterSize::Five).await;
     let (leader, others) = partitions.leader_and_others().await;
     // First the leader is on one side of the bridge node, then it is the bridge node.
-    let (bridge, near, far) = (others[0], others[1], &others[2..]);
+    let bridge = others[0];
+    let near = others[1];
+    let far = &others[2..];
     let leader_aside = |network: &Network| {
         network.split(&[&[leader, near, bridge], &[bridge, far[0], far[1]]]);
     };

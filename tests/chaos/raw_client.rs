@@ -74,7 +74,8 @@ impl RawClient {
     }
 
     fn check_order(&mut self, grant: &GrantBody) -> Result<(), String> {
-        let (name, first) = (&grant.sequence, grant.first.get().unwrap());
+        let name = &grant.sequence;
+        let first = grant.first.get().unwrap();
         let before = self.highest.insert(name.clone(), grant.last.get().unwrap());
         let order = OrderFloor::new(before).check(first);
         order.map_err(|floor| format!("I2: {name} fell from {floor} to {first}"))

@@ -75,7 +75,8 @@ fn guarantees_hold_under_all_fault_kinds() {
     let seconds: u64 = setting("CHAOS_SECONDS").unwrap_or(SECONDS);
     for seed in seeds() {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/chaos");
-        let (seed, duration) = (seed.to_string(), format!("{seconds}s"));
+        let seed = seed.to_string();
+        let duration = format!("{seconds}s");
         let mut script = Command::new(script);
         script.args(["--seed", &seed, "--duration", &duration]);
 

@@ -98,7 +98,7 @@ async fn lagging_follower_catches_up_by_snapshot_over_slow_link() {
     .await;
     let missed = left.match_index.unwrap() + setting("SNAPSHOT_MISSED_ENTRIES").unwrap_or(500);
     wait_until_member(&fixture, leader, |member| {
-        Some(missed) < member.snapshot_index
+        member.snapshot_index.is_some_and(|index| missed < index)
     })
     .await;
 
@@ -106,7 +106,8 @@ async fn lagging_follower_catches_up_by_snapshot_over_slow_link() {
     fixture.cluster.start_all().unwrap();
     let begun = Instant::now();
     let normal = |member: &MemberBody| {
-        Some(missed) < member.snapshot_index && member.lag.is_some_and(|lag| lag < 64)
+        member.snapshot_index.is_some_and(|index| missed < index)
+            && member.lag.is_some_and(|lag| lag < 64)
     };
     wait_until_member(&fixture, behind, normal).await;
     eprintln!("caught up after {:?}", begun.elapsed());

@@ -15,7 +15,8 @@ import node_package
 from nodes import DIES_WITH_TEST, PATIENCE
 
 ROOT = Path(__file__).resolve().parents[2]
-DRIVERS, PYTHON_PACKAGE = ROOT / "tests/conformance/drivers", ROOT / "clients/python/highwater"
+DRIVERS = ROOT / "tests/conformance/drivers"
+PYTHON_PACKAGE = ROOT / "clients/python/highwater"
 # A short-lived JVM gains nothing from the optimizing compiler.
 QUICK_JVM = "-XX:TieredStopAtLevel=1"
 

@@ -125,7 +125,9 @@ class Proxy:
     """Forwards the requests at one port to the node at `target`."""
 
     def __init__(self, case, network, target):
-        self.network, self.target, self.port = network, target, claim_port(case)
+        self.network = network
+        self.target = target
+        self.port = claim_port(case)
         self.connections = []
         self.start()
         case.addCleanup(self.stop)
@@ -169,7 +171,8 @@ class Handler(BaseHTTPRequestHandler):
             self.number = network.accepted
 
     def forward(self):
-        proxy, network = self.server, self.server.network
+        proxy = self.server
+        network = self.server.network
         assert "Transfer-Encoding" not in self.headers, "the proxy needs a Content-Length"
         request = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         route = self.path.partition("?")[0].rpartition("/")[2]

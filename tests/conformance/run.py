@@ -85,7 +85,8 @@ def passes(scenario, cluster, command):
     """Runs the scenario and prints its result."""
     started = time.monotonic()
     with Case() as case:
-        run, place = Run(case, scenario, cluster, command), "the start"
+        run = Run(case, scenario, cluster, command)
+        place = "the start"
         try:
             for number, step in enumerate(scenario.steps, 1):
                 place = f"step {number}, {step}"

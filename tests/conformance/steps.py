@@ -38,18 +38,26 @@ class Run:
     """A scenario's own sequence, token, proxies and driver, on a cluster that it shares."""
 
     def __init__(self, case, scenario, cluster, command):
-        self.case, self.scenario, self.command = case, scenario, command
-        self.name, self.directory = scenario.name, case.directory()
-        self.cluster, self.restored, self.urls = cluster, None, cluster.urls
-        self.token_file, self.log = self.directory / "token", self.directory / "driver.log"
+        self.case = case
+        self.scenario = scenario
+        self.command = command
+        self.name = scenario.name
+        self.directory = case.directory()
+        self.cluster = cluster
+        self.restored = None
+        self.urls = cluster.urls
+        self.token_file = self.directory / "token"
+        self.log = self.directory / "driver.log"
         self.increment = int(scenario.sequence.get("increment", 1))
         self.cli("sequence", "create", self.name, *flags(scenario.sequence))
         self.create_token()
         case.addCleanup(self.restart_killed_nodes)
         case.addCleanup(cluster.disks.repair)
-        addresses, host = [member.api for member in cluster.members], resolver.ALIVE if scenario.dns else "127.0.0.1"
+        addresses = [member.api for member in cluster.members]
+        host = resolver.ALIVE if scenario.dns else "127.0.0.1"
         self.network = Network(case, addresses, lambda: cluster.leader().kill(), host)
-        self.ledger, self.calls = Ledger(self.network.delivered), []
+        self.ledger = Ledger(self.network.delivered)
+        self.calls = []
 
     def create_token(self):
         token = {"scope": f"lease:{self.name}", **self.scenario.token}
@@ -68,10 +76,13 @@ class Run:
         return [self.driver, self.start_driver(), self.start_driver()]
 
     def start_driver(self):
-        scenario, command, urls = self.scenario, self.command, self.network.urls
+        scenario = self.scenario
+        command = self.command
+        urls = self.network.urls
         pinned = json.loads(self.cluster.cli("status", "--json"))["cluster"] if scenario.pinned else None
         if scenario.pinned == "variable":
-            command, pinned = ["env", f"HIGHWATER_CLUSTER_ID={pinned}", *command], None
+            command = ["env", f"HIGHWATER_CLUSTER_ID={pinned}", *command]
+            pinned = None
         if scenario.dns:
             (proxy,) = self.network.proxies
             command = [*resolver.Resolver(self.case, scenario.dns, proxy.port).wrapper, *command]
@@ -98,7 +109,8 @@ class Run:
         call is repeated. A success never is.
         """
         expected = error if isinstance(error, list) else [error]
-        fault, give_up = self.network.fault, time.monotonic() + PATIENCE
+        fault = self.network.fault
+        give_up = time.monotonic() + PATIENCE
         may_time_out = self.scenario.deadline != "long" and (error or not fault)
         while True:
             reply = call()
@@ -266,7 +278,8 @@ class Run:
     def do_route(self, to):
         (node,) = {"original": self.cluster.members, "restored": [self.restored]}[to]
         (proxy,) = self.network.proxies
-        proxy.target, self.urls = node.api, [node.url]
+        proxy.target = node.api
+        self.urls = [node.url]
 
     def restart_killed_nodes(self):
         for member in self.cluster.members:

@@ -214,7 +214,8 @@ fn process(cluster: &LocalCluster, id: u64) -> Pid {
 /// Waits briefly for the node's next disk operation. It may already have happened.
 async fn wait_for_an_append(trace: &Path) {
     let length = || fs::metadata(trace).unwrap().len();
-    let (before, deadline) = (length(), Instant::now() + APPEND_TIMEOUT);
+    let before = length();
+    let deadline = Instant::now() + APPEND_TIMEOUT;
     while length() == before && Instant::now() < deadline {
         tokio::time::sleep(POLL_INTERVAL).await;
     }

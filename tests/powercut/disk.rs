@@ -284,7 +284,8 @@ impl<'t> Disk<'t> {
                 pending.any(|(_, change)| parent(change.name()) == directory)
             }
         };
-        let (journal, trace_names) = (self.file_system == FileSystem::Journal, &sync.of);
+        let journal = self.file_system == FileSystem::Journal;
+        let trace_names = &sync.of;
         let durable = &mut self.durable;
         self.pending_names.retain(|(moment, change)| {
             let in_directory = matches!(trace_names, OpenTarget::Directory(directory) if parent(change.name()) == directory);

@@ -222,7 +222,8 @@ impl<'a> Survival<'a> {
                 kept.write(*offset, &live.read(*offset..torn));
             }
             SurvivingPart::Blocks(size) => {
-                let (probability, random) = (self.probability, &mut *self.random);
+                let probability = self.probability;
+                let random = &mut *self.random;
                 copy_blocks(kept, live, *offset..end, size, || {
                     random.random_bool(probability)
                 });

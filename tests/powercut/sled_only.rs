@@ -195,7 +195,8 @@ impl StoreContents {
 }
 
 fn open_in_child(root: &Path, broken: BrokenRule) -> Result<StoreContents, Verdict> {
-    let (out, err) = (root.with_extension("out"), root.with_extension("err"));
+    let out = root.with_extension("out");
+    let err = root.with_extension("err");
     let mut child = process(broken)
         .env(CHECK, root)
         .stdout(Stdio::null())
@@ -416,7 +417,8 @@ impl Worker {
 
     /// Appends a group and returns its size.
     fn append(&mut self) -> usize {
-        let (mut log, mut marks) = (sled::Batch::default(), sled::Batch::default());
+        let mut log = sled::Batch::default();
+        let mut marks = sled::Batch::default();
         let mut bytes = 0;
         while bytes == 0 || bytes + size(self.broken, self.there.end) <= GROUP_BYTES {
             let index = self.there.end;

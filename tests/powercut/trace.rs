@@ -146,7 +146,8 @@ impl Header {
 
     /// Decodes the event. The kind numbers must match those in the recorder.
     fn event(&self, trace: &[u8], payload: Range<usize>, root: &str) -> Event {
-        let (inode, number) = (self.file, self.number);
+        let inode = self.file;
+        let number = self.number;
         let text = str::from_utf8(&trace[payload.clone()]);
         let name = || name_below(text.unwrap(), root);
         let sync_begin = |kind| Event::SyncBegin {

@@ -73,7 +73,8 @@ impl Workers {
     /// machine can take longer for all of them.
     pub(crate) async fn wait_until_grown(&self, entries: u64) {
         let before = self.log.grown();
-        let (mut grown, mut since) = (before, Instant::now());
+        let mut grown = before;
+        let mut since = Instant::now();
         while grown < before + entries {
             assert!(
                 since.elapsed() < WAIT_TIMEOUT,
@@ -81,7 +82,8 @@ impl Workers {
             );
             tokio::time::sleep(POLL_INTERVAL).await;
             if grown < self.log.grown() {
-                (grown, since) = (self.log.grown(), Instant::now());
+                grown = self.log.grown();
+                since = Instant::now();
             }
         }
     }

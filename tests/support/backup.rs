@@ -29,7 +29,8 @@ pub(crate) fn run_restore(file: &Path, data_dir: &Path, choices: &[&str]) -> Cli
 
 /// Backs up a stopped node's data directory to `file`.
 pub(crate) fn back_up_directory(data_dir: &Path, file: &Path) {
-    let (file, from) = (file.to_str().unwrap(), data_dir.to_str().unwrap());
+    let file = file.to_str().unwrap();
+    let from = data_dir.to_str().unwrap();
     let output = highwater(&["backup", file, "--from-dir", from]);
     assert_eq!(output.exit, 0, "{}", output.err);
 }

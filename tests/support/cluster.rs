@@ -188,7 +188,7 @@ pub(crate) async fn send(method: &str, url: &str, body: &str, headers: &[&str]) 
 pub(crate) async fn wait_for_readyz(url: &str, status: u16, text: &str) {
     wait_for(async || {
         let output = send("GET", &format!("{url}/readyz"), "", &[]).await;
-        let is_expected = (output.status, output.text.as_str()) == (status, text);
+        let is_expected = output.status == status && output.text == text;
         is_expected
             .then_some(())
             .ok_or(format!("{url} returned {}", output.text))

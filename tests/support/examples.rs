@@ -35,8 +35,13 @@ pub(crate) fn examples(page: &str) -> Vec<Example> {
             }
             (Some(_), "```") => block = None,
             (Some(kind), line) => {
-                let command = line.strip_prefix("$ ").filter(|_| kind == "console");
-                match (command.or((kind == "sh").then_some(line)), found.last_mut()) {
+                // Every line of an `sh` block is a command. A `console` block also has output.
+                let command = if kind == "sh" {
+                    Some(line)
+                } else {
+                    line.strip_prefix("$ ")
+                };
+                match (command, found.last_mut()) {
                     (Some(more), Some(last)) if last.command.ends_with("&&") => {
                         last.command.push('\n');
                         last.command.push_str(more);

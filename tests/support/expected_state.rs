@@ -46,13 +46,14 @@ impl ExpectedState {
             }
             let lease = http.post(format!("{url}/leases")).json(&json!({}));
             let grant = read(lease).await?;
-            let (first, index) = (grant["first"].as_u64(), grant["index"].as_u64());
+            let first = grant["first"].as_u64();
+            let index = grant["index"].as_u64();
             if first != Some(high + 1) {
                 return Err(format!(
                     "{sequence} granted {first:?}, but its mark is {high}"
                 ));
             }
-            if index <= Some(self.index) {
+            if index.is_none_or(|index| index <= self.index) {
                 let before = self.index;
                 return Err(format!(
                     "the log index did not increase: {index:?} now, {before} at the last grant"

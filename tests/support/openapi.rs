@@ -22,7 +22,8 @@ pub(crate) fn resolve_ref<'d>(document: &'d Value, value: &'d Value) -> &'d Valu
 
 /// Returns whether `path` matches a path template, in which `{name}` matches any segment.
 fn matches_template(template: &str, path: &str) -> bool {
-    let (mut template, mut path) = (template.split('/'), path.split('/'));
+    let mut template = template.split('/');
+    let mut path = path.split('/');
     loop {
         match (template.next(), path.next()) {
             (None, None) => return true,

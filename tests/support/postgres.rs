@@ -167,7 +167,8 @@ pub(crate) fn bind(portal: &str, statement: &str, format: u8, values: &[&[u8]]) 
         let length = u32::try_from(bytes.len()).unwrap();
         [length.to_be_bytes().as_slice(), bytes].concat()
     };
-    let (names, formats) = (format!("{portal}\0{statement}\0"), vec![0, 1, 0, format]);
+    let names = format!("{portal}\0{statement}\0");
+    let formats = vec![0, 1, 0, format];
     let values = list(values.iter().map(value));
     let parts = [names.into(), formats.clone(), values, formats];
     message(b'B', parts.concat())

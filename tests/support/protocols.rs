@@ -197,10 +197,8 @@ pub(crate) async fn run(command: &mut Command) -> String {
     )
     .await;
     let output = output.expect("the program must exit").unwrap();
-    let (stdout, stderr) = (
-        String::from_utf8_lossy(&output.stdout),
-        String::from_utf8_lossy(&output.stderr),
-    );
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(
         output.status.success(),
         "{command:?}: {}\n{stdout}\n{stderr}",

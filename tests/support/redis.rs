@@ -26,7 +26,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
 
     /// Reads one reply. Returns an empty string if the connection is closed.
     pub(crate) async fn reply(&mut self) -> String {
-        let (mut parts, mut missing) = (Vec::new(), 1);
+        let mut parts = Vec::new();
+        let mut missing = 1;
         while 0 < missing {
             let mut line = String::new();
             let read = timeout(WAIT_TIMEOUT, self.0.read_line(&mut line)).await;

@@ -110,7 +110,8 @@ impl RejectionCase {
         };
         assert_eq!(answer.status, self.status, "{row}: {}", answer.text);
         let mut asked = self.request.head.split(' ');
-        let (method, path) = (asked.next().unwrap(), asked.next().unwrap());
+        let method = asked.next().unwrap();
+        let path = asked.next().unwrap();
         assert_described(method, path, answer);
         let kind = &answer.headers["content-type"];
         assert_eq!(kind, "application/problem+json", "{row}");

@@ -13,7 +13,9 @@ pub(super) const CACHED: &str = "cached";
 pub(super) fn start_workers(run: &RecordedRun, client: &Client) {
     for sequence in [PLAIN, CACHED] {
         for (keyed, attempts) in [(false, 1), (true, 2)] {
-            let (client, stop, lines) = (client.clone(), run.stop_token(), run.lines.clone());
+            let client = client.clone();
+            let stop = run.stop_token();
+            let lines = run.lines.clone();
             run.spawn(async move {
                 let sequence = sequence.parse().unwrap();
                 while !stop.is_cancelled() {
@@ -34,7 +36,8 @@ pub(super) async fn lease(
     sequence: &SequenceName,
     key: Option<&IdempotencyKey>,
 ) -> Line {
-    let (count, sent_ns) = (RangeCount::constant(3), monotonic_ns());
+    let count = RangeCount::constant(3);
+    let sent_ns = monotonic_ns();
     let grant = match key {
         Some(key) => client.lease_keyed(sequence, count, key).await,
         None => client.lease(sequence, count).await,

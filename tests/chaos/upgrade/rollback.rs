@@ -48,10 +48,8 @@ fn configure(fixture: &mut TestCluster, program: Program, options: &[&str]) {
 /// Starts a cluster that requires tokens, and returns it with an admin's client.
 async fn start(version: Program, options: &[&str]) -> (TestCluster, Client) {
     let directory = tempfile::tempdir().unwrap();
-    let (token, file) = (
-        TokenSecret::generate(),
-        directory.path().join("admin.token"),
-    );
+    let token = TokenSecret::generate();
+    let file = directory.path().join("admin.token");
     fs::write(&file, token.reveal()).unwrap();
     fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
     let cluster = LocalCluster::create(directory.path(), ClusterSize::Three, program()).unwrap();
@@ -105,8 +103,8 @@ async fn send_level_4_commands(admin: &Client, name: &str) {
     admin.sequence_limit(&token, Some(5)).await.unwrap();
     let [purged, kept]: [SequenceName; 2] =
         [20_191_231, 20_200_101].map(|day| format!("{name}:{day}").parse().unwrap());
-    let (settings, wide) = (json!({"cache": 100}), json!({"max_value": u64::MAX}));
-    let (settings, wide) = (body(settings), body(wide));
+    let settings = body(json!({"cache": 100}));
+    let wide = body(json!({"max_value": u64::MAX}));
     for sequence in [&purged, &kept] {
         admin.create_sequence(sequence, &settings).await.unwrap();
         lease(admin, sequence, None).await;
@@ -171,7 +169,10 @@ async fn wait_until_log_is_purged(admin: &Client, stopped: u64) {
         let applied = members.iter().filter_map(|member| member.applied_index);
         first_missing = first_missing.or(applied.max());
         let snapshots = members.iter().map(|member| member.snapshot_index);
-        if let (Some(missing), Some(snapshot)) = (first_missing, snapshots.min().flatten())
+        // `None` sorts first, so this is `None` until every member has a snapshot.
+        let oldest_snapshot = snapshots.min().flatten();
+        if let Some(missing) = first_missing
+            && let Some(snapshot) = oldest_snapshot
             && missing + SNAPSHOT_ENTRIES / 2 < snapshot
         {
             return;

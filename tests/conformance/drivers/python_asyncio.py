@@ -14,7 +14,8 @@ class Driver:
         options = {"deadline": deadline_ms / 1000, "token_file": token_file, "cluster_id": cluster_id}
         self.client = highwater.aio.Client(urls, **options)
         max_age = None if max_age_ms is None else max_age_ms / 1000
-        self.name, self.handle = sequence, self.client.sequence(sequence, max_age=max_age)
+        self.name = sequence
+        self.handle = self.client.sequence(sequence, max_age=max_age)
 
     async def take(self, calls, batch):
         ids = []

@@ -8,7 +8,8 @@ class Driver:
     def open(self, urls, sequence, deadline_ms, token_file, cluster_id, max_age_ms=None):
         self.client = highwater.Client(urls, deadline=deadline_ms / 1000, token_file=token_file, cluster_id=cluster_id)
         max_age = None if max_age_ms is None else max_age_ms / 1000
-        self.name, self.handle = sequence, self.client.sequence(sequence, max_age=max_age)
+        self.name = sequence
+        self.handle = self.client.sequence(sequence, max_age=max_age)
 
     def take(self, calls, batch):
         ids = []

@@ -241,7 +241,8 @@ async fn lease_responses_equal_those_of_a_node() {
         one_node(directories[0].path()),
         one_node(directories[1].path())
     );
-    let [node, other] = [&direct, &behind_agent].map(|cluster| cluster.urls().remove(0));
+    let node = direct.urls().remove(0);
+    let other = behind_agent.urls().remove(0);
     for url in [&node, &other] {
         for (method, name, body) in [
             ("PUT", "wide", r#"{"column":"int8"}"#),

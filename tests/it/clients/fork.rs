@@ -38,7 +38,8 @@ fn runtime() -> Runtime {
 
 impl Parent {
     fn start() -> Self {
-        let (runtime, directory) = (runtime(), tempfile::tempdir().unwrap());
+        let runtime = runtime();
+        let directory = tempfile::tempdir().unwrap();
         let (node, client) = runtime.block_on(async {
             let data_dir = directory.path().join("data");
             let node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
@@ -46,7 +47,8 @@ impl Parent {
             // Two entries, so that each child also runs the cluster check.
             let client = Client::builder().nodes([&url, &url]);
             let client = client.deadline(DEADLINE_MAX).build().unwrap();
-            let (name, settings) = ("photos".parse().unwrap(), CreateBody::default());
+            let name = "photos".parse().unwrap();
+            let settings = CreateBody::default();
             client.create_sequence(&name, &settings).await.unwrap();
             (node, client)
         });
@@ -135,7 +137,8 @@ fn children_use_their_own_connections_and_idempotency_keys() {
     let parent = Parent::start();
     let name = "photos".parse().unwrap();
     let lease = async || {
-        let (client, one) = (&parent.client, RangeCount::ONE);
+        let client = &parent.client;
+        let one = RangeCount::ONE;
         let key = IdempotencyKey::random();
         let keyed = client.lease_keyed(&name, one, &key).await.unwrap();
         let plain = client.lease(&name, one).await.unwrap();
@@ -159,7 +162,8 @@ fn child_does_not_block_on_locks_that_other_threads_held() {
     let parent = Parent::start();
     let photos = parent.client.sequence_sized("photos", 10..=10).unwrap();
     photos.blocking().next_id().unwrap();
-    let (running, done) = (AtomicBool::new(false), AtomicBool::new(false));
+    let running = AtomicBool::new(false);
+    let done = AtomicBool::new(false);
 
     let children = thread::scope(|scope| {
         scope.spawn(|| {
@@ -198,7 +202,9 @@ fn child_that_closes_or_drops_a_handle_leaves_the_parents_ids_alone() {
     }
     let parent = Parent::start();
     let open = || parent.client.sequence("photos").unwrap();
-    let (photos, closed, mut dropped) = (open(), open(), Some(open()));
+    let photos = open();
+    let closed = open();
+    let mut dropped = Some(open());
     assert_eq!(photos.blocking().next_id().unwrap(), 1);
     closed.blocking().close();
 

@@ -33,7 +33,8 @@ fn builder(url: &str) -> ClientBuilder {
 impl Server {
     /// Starts the node and creates `photos` with these settings.
     async fn start(directory: &Path, settings: Value) -> Self {
-        let (data_dir, token) = (directory.join("data"), directory.join("admin.token"));
+        let data_dir = directory.join("data");
+        let token = directory.join("admin.token");
         let arguments = ["--admin-token-file", token.to_str().unwrap()];
         let node = Node::start(
             &directory.join("log"),
@@ -41,7 +42,8 @@ impl Server {
         );
         let url = wait_until_ready(&data_dir).await;
         let admin = builder(&url).token_file(token).build().unwrap();
-        let (name, settings) = ("photos".parse().unwrap(), body(settings));
+        let name = "photos".parse().unwrap();
+        let settings = body(settings);
         admin.create_sequence(&name, &settings).await.unwrap();
         Self {
             _node: node,
@@ -103,7 +105,8 @@ async fn handle_follows_a_raised_max_lease_and_max_value() {
 async fn handle_follows_import_retirement_and_recreation() {
     let directory = tempdir().unwrap();
     let server = Server::start(directory.path(), json!({})).await;
-    let (client, photos) = (&server.admin, server.admin.sequence("photos").unwrap());
+    let client = &server.admin;
+    let photos = server.admin.sequence("photos").unwrap();
     photos.next_id().await.unwrap();
 
     let import: ImportBody = body(json!({"sequence": "photos", "at_least": 5_000}));
@@ -142,7 +145,8 @@ async fn handle_drops_its_ids_when_a_refill_finds_the_sequence_retired() {
 async fn dry_runs_rejected_changes_and_new_settings_keep_the_buffer() {
     let directory = tempdir().unwrap();
     let server = Server::start(directory.path(), json!({"max_value": 1_000})).await;
-    let (client, photos) = (&server.admin, server.admin.sequence("photos").unwrap());
+    let client = &server.admin;
+    let photos = server.admin.sequence("photos").unwrap();
     let name = photos.name();
     photos.next_id().await.unwrap();
 

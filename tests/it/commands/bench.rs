@@ -73,7 +73,8 @@ async fn closed_and_open_loop_runs_report_verified_results() {
         let rising = ["p50", "p90", "p99", "p99_9", "max"].map(|name| latency[name].as_u64());
         assert!(rising.is_sorted() && rising[0] > Some(0), "{run}");
     }
-    let (closed, open) = (parse_results(&closed), parse_results(&open));
+    let closed = parse_results(&closed);
+    let open = parse_results(&open);
     assert_eq!(closed["ids"], 3 * closed["grants"].as_u64().unwrap());
     assert_eq!(
         (&closed["clients"], &closed["rate"]),
@@ -380,7 +381,8 @@ fn open_loop_avoids_coordinated_omission() {
         open.err,
         closed.err
     );
-    let (open, closed) = (parse_results(&open), parse_results(&closed));
+    let open = parse_results(&open);
+    let closed = parse_results(&closed);
     let micros = |run: &Value, name: &str| run["latency_us"][name].as_u64().unwrap();
     for run in [&open, &closed] {
         assert!(STALL.as_micros() <= micros(run, "max").into(), "{run}");

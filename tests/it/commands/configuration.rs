@@ -69,7 +69,8 @@ async fn auto_create_follows_config_precedence() {
         ["auto_create = true", "auto_create = false"],
     ) {
         let guard = tempfile::tempdir().unwrap();
-        let (data_dir, stderr) = (guard.path().join("data"), guard.path().join("log"));
+        let data_dir = guard.path().join("data");
+        let stderr = guard.path().join("log");
         let mut command = sources.command(guard.path(), serve_args(&data_dir));
         let node = Node::spawn(&mut command, &stderr);
         let url = wait_until_ready(&data_dir).await;
@@ -593,7 +594,8 @@ async fn log_level_and_log_filter_select_the_lines() {
         (None, "highwater_server=loud", true, true),
     ] {
         let guard = tempfile::tempdir().unwrap();
-        let (data_dir, log) = (guard.path().join("data"), guard.path().join("log"));
+        let data_dir = guard.path().join("data");
+        let log = guard.path().join("log");
         let mut command = highwater_command(serve_args(&data_dir));
         let node = Node::spawn(command.args(level).env("HIGHWATER_LOG", filter), &log);
         wait_until_ready(&data_dir).await;

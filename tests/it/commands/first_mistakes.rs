@@ -77,7 +77,8 @@ async fn unknown_sequence_suggests_similar_active_name() {
 async fn unknown_sequence_keeps_its_hint_if_listing_is_denied() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name| directory.path().join(name).display().to_string();
-    let (admin, worker) = (path("admin"), path("worker"));
+    let admin = path("admin");
+    let worker = path("worker");
     fs::write(&admin, TokenSecret::generate().reveal()).unwrap();
     fs::set_permissions(&admin, fs::Permissions::from_mode(0o600)).unwrap();
     let (_node, url) = serve(directory.path(), &["--admin-token-file", &admin]).await;
@@ -121,7 +122,8 @@ async fn wait_needs_no_condition() {
 
 #[test]
 fn retry_is_reported_once_and_only_on_a_terminal() {
-    let ((_first, one), (_second, other)) = (closed_port(), closed_port());
+    let (_first, one) = closed_port();
+    let (_second, other) = closed_port();
     let status = "status --timeout 2s";
 
     // With several addresses, the cluster check retries instead of the request.

@@ -25,7 +25,8 @@ fn folder(name: &str) -> PathBuf {
 /// line.
 fn assert_golden(name: &str, text: &str) {
     let lines = text.lines().map(|line| format!("{}\n", line.trim_end()));
-    let (path, text) = (folder(name), lines.collect::<String>());
+    let path = folder(name);
+    let text = lines.collect::<String>();
     if std::env::var_os("HIGHWATER_TEST_GOLDEN").is_some_and(|value| value == "write") {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, &text).unwrap();

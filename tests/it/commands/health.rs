@@ -58,7 +58,8 @@ async fn voter_with_hung_disk_does_not_count_toward_fault_tolerance() {
     let mut cluster = three_nodes_with(directory.path(), faults.program(&[]), &[]).await;
     let sequence = cluster::create_sequence(&cluster, "p").await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
-    let (hung, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let hung = leader % 3 + 1;
+    let other = (leader + 1) % 3 + 1;
     let url = cluster.url(leader).unwrap();
     wait_for_check(&url, 0, "healthy").await;
 
@@ -126,7 +127,8 @@ async fn leader_without_quorum_is_marked_and_errors_name_the_runbook() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
-    let (first, second) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let first = leader % 3 + 1;
+    let second = (leader + 1) % 3 + 1;
     let url = cluster.url(leader).unwrap();
 
     cluster.kill(&[first]).await.unwrap();
@@ -145,7 +147,8 @@ async fn leader_without_quorum_is_marked_and_errors_name_the_runbook() {
         assert_eq!(exit, expected, "{command}: {text}");
         assert!(parts.iter().all(|it| text.contains(it)), "{text}");
     }
-    let json: Value = serde_json::from_str(&run(&url, "status --json").1).unwrap();
+    let (_, output) = run(&url, "status --json");
+    let json: Value = serde_json::from_str(&output).unwrap();
     assert_eq!(json["leader"], leader);
 }
 
@@ -155,7 +158,8 @@ async fn follower_reports_only_frozen_nodes_as_unreachable() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
-    let (frozen, follower) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let frozen = leader % 3 + 1;
+    let follower = (leader + 1) % 3 + 1;
     let url = cluster.url(follower).unwrap();
     wait_for_check(&url, 0, "healthy").await;
 

@@ -37,7 +37,8 @@ impl Scratch {
             Some(log.split_once(field)?.1.split_once(' ')?.0.to_owned())
         };
         wait_until("the node listens", async || address(" peer=").is_some()).await;
-        let (api, peer) = (address(" api=").unwrap(), address(" peer=").unwrap());
+        let api = address(" api=").unwrap();
+        let peer = address(" peer=").unwrap();
         (node, api, peer)
     }
 
@@ -123,8 +124,8 @@ async fn unreachable_address_names_the_network_failure() {
     let _queued = TcpStream::connect(full.local_addr().unwrap())
         .await
         .unwrap();
-    let [closed, full] =
-        [closed.local_addr(), full.local_addr()].map(|address| list(&address.unwrap().to_string()));
+    let closed = list(&closed.local_addr().unwrap().to_string());
+    let full = list(&full.local_addr().unwrap().to_string());
     // The label is too long for DNS, so the lookup fails without a query.
     let unknown = list(&format!("{}.invalid:1", "x".repeat(64)));
 
@@ -161,7 +162,8 @@ async fn wrong_port_or_scheme_is_identified() {
     };
 
     scratch.succeeds(&format!("wait --ready --url {api}")).await;
-    let (peer, https) = (list(&peer), list(&format!("https://{api}")));
+    let peer = list(&peer);
+    let https = list(&format!("https://{api}"));
     let commands = join_all([
         scratch.fails(&peer, 8, "dropped the connection", "not its peer port"),
         scratch.fails(&https, 8, "does not use TLS", "use http:// in --url"),
@@ -188,7 +190,8 @@ async fn tls_failures_are_described_in_words() {
     let ca = scratch.certificate("ca", ca_params("ours"), None);
     let other_ca = scratch.certificate("other-ca", ca_params("theirs"), None);
     let namesake = scratch.certificate("namesake", ca_params("ours"), None);
-    let (mut expired, mut early) = (params("127.0.0.1"), params("127.0.0.1"));
+    let mut expired = params("127.0.0.1");
+    let mut early = params("127.0.0.1");
     expired.not_after = date_time_ymd(2020, 1, 1);
     early.not_before = date_time_ymd(3000, 1, 1);
     scratch.certificate("unknown", params("127.0.0.1"), Some(&other_ca));

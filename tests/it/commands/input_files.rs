@@ -16,7 +16,8 @@ const LINES: [&str; 2] = [
 fn transcript(directory: &Path, command: &str) -> String {
     // No command reaches a node. Nothing listens on port 1.
     let script = format!("{command} 2>&1; echo \"exit $?\"");
-    run(directory, "http://127.0.0.1:1", &script).0
+    let (stdout, _) = run(directory, "http://127.0.0.1:1", &script);
+    stdout
 }
 
 /// Saves `content` as the file `h` and runs `command`.

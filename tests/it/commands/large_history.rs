@@ -41,8 +41,10 @@ fn write_history(path: &Path, grants: u64) -> std::io::Result<()> {
             .wrapping_add(1_442_695_040_888_963_407);
         let dice = random >> 40;
         now += 10_000;
-        let (sent, received) = (now - dice % 2_000_000, now + dice % 1_000_000);
-        let (worker, node) = (dice % WORKERS, dice % 3 + 1);
+        let sent = now - dice % 2_000_000;
+        let received = now + dice % 1_000_000;
+        let worker = dice % WORKERS;
+        let node = dice % 3 + 1;
         let count = dice % 20 + 1;
         let (first, last) = (high + 1, high + count);
         high = last;

@@ -51,7 +51,8 @@ async fn spreadsheet_is_imported_and_checked_against_a_psql_table() {
         ("delete tags", "retire tags"),
         ("rm tags", "retire tags"),
     ] {
-        let [alias, command] = [alias, command].map(|words| run(&format!("sequence {words}"), ""));
+        let alias = run(&format!("sequence {alias}"), "");
+        let command = run(&format!("sequence {command}"), "");
         assert_eq!((alias.exit, alias.out), (0, command.out));
     }
     assert!(node.terminate().await.success());
@@ -186,7 +187,8 @@ async fn oversized_lists_are_rejected_under_a_memory_cap() {
         path.display().to_string()
     };
     let header = "sequence,at_least\n";
-    let (lines, entries) = ("limit of 4000000 lines", "at most 1000000 entries");
+    let lines = "limit of 4000000 lines";
+    let entries = "at most 1000000 entries";
     let lists = [
         ("/dev/zero".to_owned(), "limit of 256 MiB"),
         (write("short", header, "a,1\n", 20_000_000, ""), lines),

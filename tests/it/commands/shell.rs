@@ -187,7 +187,8 @@ pub(crate) async fn run_on_terminal(commands: &[&str], environment: &[(&str, &st
         .env_remove("NO_COLOR")
         .env("TERM", "xterm")
         .envs(environment.iter().copied());
-    capture_terminal_output(shell).await.0
+    let (output, _) = capture_terminal_output(shell).await;
+    output
 }
 
 #[tokio::test]

@@ -43,7 +43,8 @@ async fn missing_directory_is_created_with_parents() {
 #[tokio::test]
 async fn non_directory_path_is_rejected() {
     let guard = tempfile::tempdir().unwrap();
-    let (file, link) = (guard.path().join("file"), guard.path().join("link"));
+    let file = guard.path().join("file");
+    let link = guard.path().join("link");
     fs::write(&file, "mine").unwrap();
     // The error stays on one line even if the path contains a newline.
     let two_lines = guard.path().join("two\nlines");
@@ -454,7 +455,8 @@ fn reset_to_bootstrap_record(data_dir: &Path) {
     let identity = fs::read(data_dir.join("identity")).unwrap();
     fs::remove_dir_all(data_dir).unwrap();
     fs::create_dir(data_dir).unwrap();
-    let (mark, body) = (&identity[..8], &identity[12..]);
+    let mark = &identity[..8];
+    let body = &identity[12..];
     let mut body = body.to_vec();
     assert_eq!(
         body.pop(),
@@ -916,7 +918,8 @@ async fn ready_json_has_node_id_pid_and_addresses() {
     let guard = tempfile::tempdir().unwrap();
     let file = guard.path().join("cluster.toml");
     let _ports = cluster_file(&file, &[7]);
-    let (alone, of_seven) = (guard.path().join("alone"), guard.path().join("seven"));
+    let alone = guard.path().join("alone");
+    let of_seven = guard.path().join("seven");
 
     for (data_dir, arguments, id) in [
         (&alone, serve_args(&alone), 1),

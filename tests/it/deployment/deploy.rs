@@ -272,13 +272,15 @@ async fn allowed_calls() -> BTreeSet<String> {
 async fn syscall_filter_allows_every_traced_call() {
     let guard = tempfile::tempdir().unwrap();
     let machine = Machine::set_up(guard.path(), 1).await;
-    let (calls, log) = (guard.path().join("calls"), guard.path().join("stderr"));
+    let calls = guard.path().join("calls");
+    let log = guard.path().join("stderr");
     let strace = ["strace", "-f", "-c", "-o", &calls.display().to_string()].map(Into::into);
 
     let mut command = machine.exec_start(&strace);
     command.stderr(fs::File::create(&log).unwrap());
     let mut child = command.spawn().unwrap();
-    let (client, photos) = (machine.client(), "photos".parse().unwrap());
+    let client = machine.client();
+    let photos = "photos".parse().unwrap();
     let settings = CreateBody::default();
     wait_until("the node accepts requests", async || {
         client.create_sequence(&photos, &settings).await.is_ok()

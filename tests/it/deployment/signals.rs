@@ -67,8 +67,10 @@ async fn fatal_error_ends_the_drain_delay() {
 #[tokio::test]
 async fn sighup_reopens_rotated_logs() {
     let guard = tempfile::tempdir().unwrap();
-    let [audit, grants] = ["audit", "grants"].map(|name| guard.path().join(name));
-    let [audit_flag, grant_flag] = [&audit, &grants].map(|path| path.to_str().unwrap());
+    let audit = guard.path().join("audit");
+    let grants = guard.path().join("grants");
+    let audit_flag = audit.to_str().unwrap();
+    let grant_flag = grants.to_str().unwrap();
     let flags = ["--audit-log", audit_flag, "--grant-log", grant_flag];
     let (node, url) = start(guard.path(), &flags).await;
     let urls = [url];

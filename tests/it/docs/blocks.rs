@@ -165,7 +165,8 @@ fn commands_that_run(heading: &str, failing: &str) -> String {
     let script = scripts(section).concat();
     let script = script.replace("~/production/cli", "stub");
     let directory = tempfile::tempdir().unwrap();
-    run(directory.path(), "", &format!("{stubs}\n{script}")).0
+    let (stdout, _) = run(directory.path(), "", &format!("{stubs}\n{script}"));
+    stdout
 }
 
 #[test]

@@ -70,7 +70,8 @@ async fn documented_move_keeps_the_settings_of_a_sequence() {
 
     let mut leases = Vec::new();
     for (command, _) in console_examples(&steps) {
-        leases.extend(range(&run(directory.path(), "", &command).0));
+        let (stdout, _) = run(directory.path(), "", &command);
+        leases.extend(range(&stdout));
     }
 
     // The old cluster had reserved the 100 ids from 2 to 4,952.
@@ -117,7 +118,7 @@ async fn moving_sequence_under_load_keeps_uniqueness_and_order() {
         }
         wait_until("the mark is above 20", async || {
             let shown = send("GET", &sequence, "", &[]).await;
-            shown.json()["high"].as_u64() > Some(20)
+            shown.json()["high"].as_u64().is_some_and(|high| 20 < high)
         })
         .await;
 

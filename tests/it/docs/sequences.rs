@@ -46,7 +46,8 @@ async fn every_layout_has_its_documented_values() {
         };
         let name = name.split('`').nth(1).unwrap();
         let bits: u32 = max_value[2..4].parse().unwrap();
-        let (max_value, year) = (2_u64.pow(bits) - 1, &ends[..4]);
+        let max_value = 2_u64.pow(bits) - 1;
+        let year = &ends[..4];
 
         assert_prints(
             directory.path(),

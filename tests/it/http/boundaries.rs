@@ -130,7 +130,8 @@ async fn two_clients_get_no_gaps_or_duplicates() {
     let none = send("POST", &leases, "", &[]).await;
     let mut together = JoinSet::new();
     for client in clients {
-        let (counts, sequence) = (counts.clone().take(40), sequence.clone());
+        let counts = counts.clone().take(40);
+        let sequence = sequence.clone();
         together.spawn(async move { lease_values(&client, &sequence, counts).await });
     }
     let values: Vec<u64> = together.join_all().await.into_iter().flatten().collect();

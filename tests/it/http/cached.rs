@@ -102,7 +102,8 @@ async fn concurrent_leases_spanning_many_windows_do_not_overlap() {
 
     let mut leases = tokio::task::JoinSet::new();
     for _ in 0..600 {
-        let (client, sequence) = (std::sync::Arc::clone(&client), sequence.clone());
+        let client = std::sync::Arc::clone(&client);
+        let sequence = sequence.clone();
         leases.spawn(async move { client.lease(&sequence, RangeCount::constant(3)).await });
     }
     let mut firsts: Vec<u64> = leases

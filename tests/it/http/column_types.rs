@@ -184,7 +184,9 @@ async fn max_value_must_fit_the_column() {
         fixture.request("PUT", "request", &body).await
     };
 
-    let (flag, file, request) = (create("32768"), import(32768), put(32768).await);
+    let flag = create("32768");
+    let file = import(32768);
+    let request = put(32768).await;
     create("100");
     import(100);
     put(100).await;

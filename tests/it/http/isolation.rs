@@ -263,7 +263,8 @@ async fn quota_pays_for_the_windows_that_a_request_discards() {
 #[tokio::test]
 async fn retry_is_not_rejected_while_its_first_attempt_holds_the_last_values() {
     let cluster = SecuredCluster::start(ClusterSize::Three).await;
-    let (nodes, leader) = (&cluster.nodes, &cluster.leader);
+    let nodes = &cluster.nodes;
+    let leader = &cluster.leader;
     leader.create("p", r#"{"cache":100,"max_value":100}"#).await;
     leader.next("").await;
     let mut followers = nodes.ids();

@@ -93,7 +93,7 @@ async fn healthz_matches_readyz_and_needs_no_token() {
 
     wait_until("/healthz returns 200", async || {
         let response = send("GET", &healthz, "", &[]).await;
-        (response.status, response.text.as_str()) == (200, "ok\n")
+        response.status == 200 && response.text == "ok\n"
     })
     .await;
 

@@ -657,7 +657,7 @@ async fn node_without_quorum_serves_only_local_reads() {
         .iter()
         .zip(cluster.ids())
         .find(|(other, _)| **other == url);
-    let own = own.unwrap().1;
+    let (_, own) = own.unwrap();
     let others: Vec<u64> = cluster.ids().into_iter().filter(|id| *id != own).collect();
 
     cluster.kill(&others).await.unwrap();

@@ -126,7 +126,8 @@ async fn queue_overflow_is_rejected_unapplied_in_bounded_memory() {
     cluster.start_all().unwrap();
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     while waiting.join_next().await.is_some() {}
-    let (mut granted, mut unknown) = (Vec::new(), 0);
+    let mut granted = Vec::new();
+    let mut unknown = 0;
     while let Ok(answer) = answers.try_recv() {
         match answer.status {
             201 => granted.push(field(&answer, "first").as_u64().unwrap()),

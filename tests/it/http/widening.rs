@@ -105,7 +105,8 @@ async fn rust_handle_keeps_its_range_and_continues_past_the_old_maximum() {
     let start = NUMBER_SAFE_MAX - 149;
     let settings = json!({"start": start}).to_string();
     request(&cluster.urls()[0], "PUT", "sequences/p", &settings).await;
-    let (worker, admin) = (client(&cluster), client(&cluster));
+    let worker = client(&cluster);
+    let admin = client(&cluster);
     let handle = worker.sequence("p").unwrap();
     assert_eq!(handle.next_id().await.unwrap(), start);
     assert_eq!(handle.id_form(), IdForm::Number);

@@ -200,10 +200,8 @@ async fn requests_are_counted_on_receiving_node() {
 #[tokio::test]
 async fn grant_log_records_client_and_range() {
     let directory = tempfile::tempdir().unwrap();
-    let (data_dir, file) = (
-        directory.path().join("data"),
-        directory.path().join("grants"),
-    );
+    let data_dir = directory.path().join("data");
+    let file = directory.path().join("grants");
     let mut command = serve_args(&data_dir);
     command.extend(["--grant-log".into(), file.clone().into()]);
     let node = Node::start(&directory.path().join("log"), command);

@@ -19,7 +19,8 @@ pub(super) const ID_PREFIX: &str = "70000000";
 /// the admin listener and the agent.
 async fn start() -> (Server, Agent, [SocketAddr; 3]) {
     let server = Server::start(&["--admin-listen=127.0.0.1:0"]).await;
-    let [api, admin] = ["api", "admin"].map(|listener| server.address(listener));
+    let api = server.address("api");
+    let admin = server.address("admin");
     let create = format!("sequence create p --start {ID_PREFIX}01 --url http://{admin}");
     server.cli(&create).await;
     let agent = Agent::start(&[format!("http://{api}")], &["--listen", "127.0.0.1:0"]).await;
@@ -72,7 +73,8 @@ async fn half_closed_connection_gets_its_id_at_every_listener() {
 
         let mut response = Vec::new();
         stream.read_to_end(&mut response).unwrap();
-        let [request, response] = [&request, &response].map(|bytes| String::from_utf8_lossy(bytes));
+        let request = String::from_utf8_lossy(&request);
+        let response = String::from_utf8_lossy(&response);
         assert!(response.contains(ID_PREFIX), "{request:?}: {response:?}");
     }
 }
@@ -106,7 +108,8 @@ async fn early_response_announces_the_close_if_the_body_is_not_discarded() {
         cases.extend(unbounded.map(|headers| (address, headers, String::new(), 404)));
     }
     // Leaf and TinyId read a body up to their limit before they respond.
-    let (tinyid, start) = (server.address("tinyid"), "x".repeat(17 * 1024));
+    let tinyid = server.address("tinyid");
+    let start = "x".repeat(17 * 1024);
     cases.push((tinyid, "Content-Length: 1000000", start, 413));
 
     let mut sockets = Vec::new();

@@ -58,7 +58,8 @@ async fn client_that_does_not_read_blocks_no_large_response_and_loses_nothing() 
     server.cli(&format!("sequence create p {options}")).await;
     server.cli("sequence create q").await;
     let batch = |name| format!("/tinyid/id/nextIdSimple?batchSize=100000&bizType={name}");
-    let [mut slow, mut other] = [(); 2].map(|()| Socket::plain(server.address("tinyid")));
+    let mut slow = Socket::plain(server.address("tinyid"));
+    let mut other = Socket::plain(server.address("tinyid"));
 
     slow.send(&get(&batch("p")).repeat(4));
     for _ in 0..4 {
@@ -123,7 +124,8 @@ async fn pooled_connection_takes_at_most_8_kib_at_every_listener() {
             let mut stream = TcpStream::connect(address).unwrap();
             stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
             stream.write_all(&request).unwrap();
-            let (mut response, mut buffer) = (String::new(), [0; 4096]);
+            let mut response = String::new();
+            let mut buffer = [0; 4096];
             while !response.contains(ID_PREFIX) {
                 let length = stream.read(&mut buffer).unwrap();
                 assert_ne!(length, 0, "{response}");

@@ -133,7 +133,8 @@ async fn segment_that_would_overflow_in_the_client_uses_no_ids() {
 #[tokio::test]
 async fn tinyid_reads_parameters_from_a_posted_form_only() {
     let (_server, mut tinyid) = connect("tinyid", &[]).await;
-    let (post, get) = (format!("POST {NEXT_ID}"), format!("GET {NEXT_ID}"));
+    let post = format!("POST {NEXT_ID}");
+    let get = format!("GET {NEXT_ID}");
     let mut send = |line: &str, content_type, body| tinyid.request(line, &[content_type], body);
 
     let whole = "bizType=ph%6Ftos&batchSize=2";
@@ -231,7 +232,8 @@ async fn other_methods_and_other_sites_lease_nothing() {
 async fn oversized_or_malformed_segment_request_leases_nothing() {
     let (server, mut tinyid) = connect("tinyid", &[]).await;
     let fresh = || Socket::plain(server.address("tinyid"));
-    let (post, full) = (format!("POST {NEXT_ID}"), "x".repeat(16 * 1024));
+    let post = format!("POST {NEXT_ID}");
+    let full = "x".repeat(16 * 1024);
 
     let body = fresh().request(&post, &[FORM], &format!("{full}x"));
     let head = fresh().request(&post, &[&format!("Padding: {full}")], "");
@@ -317,7 +319,8 @@ async fn leaf_leases_under_its_token_until_that_is_revoked() {
 async fn plain_http_on_a_node_with_tls_still_checks_tokens_and_host_names() {
     let server = Server::start_secure(&["--segment-plain-http"]).await;
     server.cli("sequence create photos").await;
-    let [mut leaf, mut tinyid] = ["leaf", "tinyid"].map(|name| Socket::plain(server.address(name)));
+    let mut leaf = Socket::plain(server.address("leaf"));
+    let mut tinyid = Socket::plain(server.address("tinyid"));
     let rebound = ["Host: rebound.example", "Sec-Fetch-Site: same-origin"];
 
     assert_eq!(

@@ -282,7 +282,8 @@ async fn grant_log_and_audit_log_name_the_protocol_and_the_token() {
     server.cli("sequence create photos").await;
     let app = server.create_token("app", "--scope lease:photos").await;
     let ops = server.create_token("ops", "--scope admin").await;
-    let [mut redis, mut tinyid] = ["redis", "tinyid"].map(|name| Socket::tls(&server, name));
+    let mut redis = Socket::tls(&server, "redis");
+    let mut tinyid = Socket::tls(&server, "tinyid");
 
     assert!(redis.command("AUTH wrong").starts_with('-'));
     assert_eq!(redis.command(&format!("AUTH {app}")), "+OK");
@@ -326,7 +327,8 @@ async fn token_has_one_quota_for_all_protocols() {
     };
     let ids = token("ids", "--ids-per-second 1").await;
     let requests = token("requests", "--requests-per-second 1").await;
-    let [mut redis, mut tinyid] = ["redis", "tinyid"].map(|name| Socket::tls(&server, name));
+    let mut redis = Socket::tls(&server, "redis");
+    let mut tinyid = Socket::tls(&server, "tinyid");
     let mut next_ids = |token: &str, count: u32| {
         let query = format!("bizType=photos&token={token}&batchSize={count}");
         tinyid.get(&format!("/tinyid/id/nextIdSimple?{query}"))
@@ -352,8 +354,10 @@ async fn token_has_one_connection_limit_for_all_protocols() {
     server.cli("sequence create photos").await;
     let options = "--scope lease:photos --connections 1";
     let token = server.create_token("app", options).await;
-    let [mut redis, mut other_redis, mut tinyid, mut api] =
-        ["redis", "redis", "tinyid", "api"].map(|name| Socket::tls(&server, name));
+    let mut redis = Socket::tls(&server, "redis");
+    let mut other_redis = Socket::tls(&server, "redis");
+    let mut tinyid = Socket::tls(&server, "tinyid");
+    let mut api = Socket::tls(&server, "api");
     let next_id = format!("/tinyid/id/nextIdSimple?bizType=photos&token={token}");
     let bearer = format!("Authorization: Bearer {token}");
 
@@ -444,7 +448,9 @@ async fn shutdown_closes_idle_connections_first_and_finishes_commands_in_flight(
     create_sequence(&cluster, "photos").await;
     let [leader, follower, other] = roles(&mut cluster).await;
     let data_dir = cluster.data_dir(follower).unwrap();
-    let [mut silent, mut idle, mut busy] = [(); 3].map(|()| Client::each_protocol(data_dir));
+    let mut silent = Client::each_protocol(data_dir);
+    let mut idle = Client::each_protocol(data_dir);
+    let mut busy = Client::each_protocol(data_dir);
     for client in &mut idle {
         client.lease("photos").unwrap();
     }
@@ -479,7 +485,8 @@ async fn leader_kill_causes_no_error_at_a_follower() {
     create_sequence(&cluster, "photos").await;
     let [leader, follower, _] = roles(&mut cluster).await;
     let data_dir = cluster.data_dir(follower).unwrap();
-    let [mut before, mut after] = [(); 2].map(|()| Client::each_protocol(data_dir));
+    let mut before = Client::each_protocol(data_dir);
+    let mut after = Client::each_protocol(data_dir);
     cluster.freeze(leader, WAIT_TIMEOUT).await.unwrap();
     for client in &mut before {
         client.send("photos");
@@ -509,7 +516,8 @@ async fn lease_without_a_quorum_states_its_outcome() {
     }
     let [leader, followers @ ..] = roles(&mut cluster).await;
     let data_dir = cluster.data_dir(leader).unwrap().to_owned();
-    let [mut early, mut late] = [(); 2].map(|()| Client::each_protocol(&data_dir));
+    let mut early = Client::each_protocol(&data_dir);
+    let mut late = Client::each_protocol(&data_dir);
 
     cluster.kill(&followers).await.unwrap();
     // The leader appends these to its log, unless it has already noticed the loss of its quorum.

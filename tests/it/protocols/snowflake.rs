@@ -52,7 +52,9 @@ async fn snowflake_route_continues_above_a_stopped_generator_and_follows_the_clo
         time_of(highest) + 1 < time_of(take(&mut leaf, "photos"))
     })
     .await;
-    let (before, id, after) = (unix_ms(), take(&mut leaf, "albums"), unix_ms());
+    let before = unix_ms();
+    let id = take(&mut leaf, "albums");
+    let after = unix_ms();
     // The cluster's time is an estimate.
     assert!((before - 1_000..=after + 1_000).contains(&time_of(id)));
 }

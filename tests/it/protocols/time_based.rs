@@ -231,11 +231,9 @@ async fn keyed_lease_of_a_cached_and_a_time_based_sequence_is_replayed() {
     server.cli("sequence create cached --cache 100").await;
     server.cli("sequence create timed --time js").await;
     let body = json!([{"sequence": "cached", "count": 2}, {"sequence": "timed", "count": 3}]);
-    let (url, body, before) = (
-        format!("{}/v1/leases", url(&server)),
-        body.to_string(),
-        now_ms(),
-    );
+    let url = format!("{}/v1/leases", url(&server));
+    let body = body.to_string();
+    let before = now_ms();
 
     let first = send("POST", &url, &body, &["Idempotency-Key: k"]).await;
     let second = send("POST", &url, &body, &["Idempotency-Key: k"]).await;
@@ -269,7 +267,8 @@ async fn redis_leaf_and_tinyid_return_ids_with_the_current_time() {
 async fn buffer_serves_ordered_ids_and_replicas_agree() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
-    let (client, name) = (patient_client(&cluster), "s".parse().unwrap());
+    let client = patient_client(&cluster);
+    let name = "s".parse().unwrap();
     let changes = client.changes(Run::Real).with_time(JS);
     changes
         .create_sequence(&name, &CreateBody::default())

@@ -73,7 +73,8 @@ impl Pods {
         fs::create_dir_all(self.data(pod).join("lost+found")).unwrap();
         let join = (0..self.listed).map(|pod| self.url(pod));
         let join = join.collect::<Vec<_>>().join(",");
-        let (api, peer) = (self.ports[2 * pod].address().to_string(), self.peer(pod));
+        let api = self.ports[2 * pod].address().to_string();
+        let peer = self.peer(pod);
         let mut arguments = os_args(&["serve", "--auto-join", "--join", &join, "--listen", &api]);
         arguments.extend(os_args(&["--peer-listen", &peer, "--data-dir"]));
         arguments.push(self.data(pod).into());
@@ -290,10 +291,8 @@ async fn node_that_lost_its_data_replaces_its_predecessors() {
         "feature_level_max": 5,
     });
     let client = highwater::client::Client::builder().nodes([pods.url(1)]);
-    let (client, learner) = (
-        client.build().unwrap(),
-        serde_json::from_value(learner).unwrap(),
-    );
+    let client = client.build().unwrap();
+    let learner = serde_json::from_value(learner).unwrap();
     assert_eq!(client.members().admit(&learner).await.unwrap().id, 4);
     assert_eq!(pods.init(0).exit, 0);
 
@@ -437,7 +436,8 @@ async fn removed_node_learns_of_it_through_join_if_it_never_received_the_log() {
 #[ignore = "slow: run scripts/test-faults"]
 async fn replaced_node_does_not_rejoin_while_its_successor_has_its_address() {
     let mut pods = Pods::cluster(3).await;
-    let (data, first) = (pods.data(2), pods.data(2).with_extension("first"));
+    let data = pods.data(2);
+    let first = pods.data(2).with_extension("first");
     pods.take(2).kill().await;
     fs::rename(&data, &first).unwrap();
     pods.start(2);

@@ -395,7 +395,8 @@ async fn guards_work_as_flag_variable_and_config_key() {
 async fn cluster_id_rejects_another_clusters_directory_and_join_address() {
     let site = Site::new(2);
     let first = site.start(1, &[]).await;
-    let (url, id) = (site.url(1), site.cluster_id(1).await);
+    let url = site.url(1);
+    let id = site.cluster_id(1).await;
     let mismatch = format!("cluster {id}, but --cluster-id is {OTHER_ID}");
 
     let wrong_join = site.serve(2, &["--join", &url, "--cluster-id", OTHER_ID]);

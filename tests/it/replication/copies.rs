@@ -45,7 +45,8 @@ impl Site {
     /// Starts a cluster, copies its directories to a second site, and grants more ids. Returns both
     /// sites, stopped, and the last id.
     async fn with_older_copy() -> (Self, Self, u64) {
-        let (mut site, copy) = (Self::new(), Self::new());
+        let mut site = Self::new();
+        let copy = Self::new();
         site.start(&ALL).await;
         site.lease(1, 100).await;
         site.stop(&ALL).await;
@@ -131,7 +132,8 @@ impl Site {
     }
 
     async fn lease(&self, id: u64, count: u64) -> Grant {
-        let (client, photos) = (self.client(id), "photos".parse().unwrap());
+        let client = self.client(id);
+        let photos = "photos".parse().unwrap();
         let settings = Default::default();
         client.create_sequence(&photos, &settings).await.unwrap();
         let count = RangeCount::try_from(count).unwrap();
@@ -218,7 +220,8 @@ async fn assert_halts_after_a_second_history(leases: u64) {
     let (mut site, copy, last) = Site::with_older_copy().await;
     site.copy_from(&copy, &[1, 2]);
     site.start(&[1, 2]).await;
-    let (client, photos) = (site.client(1), "photos".parse().unwrap());
+    let client = site.client(1);
+    let photos = "photos".parse().unwrap();
     for _ in 0..leases {
         client.lease(&photos, RangeCount::ONE).await.unwrap();
     }
@@ -294,7 +297,8 @@ async fn rolled_back_majority_catches_up_from_a_running_intact_node() {
 #[tokio::test]
 #[ignore = "slow: run scripts/test-faults"]
 async fn copy_from_when_node_1_was_the_only_voter_exits_without_a_grant() {
-    let (site, copy) = (Site::new(), Site::new());
+    let site = Site::new();
+    let copy = Site::new();
     let start = |id: u64, more: &[&str]| {
         let [api, peer] = site.addresses(id);
         let mut arguments = os_args(&["serve", "--listen", &api, "--peer-listen", &peer]);

@@ -74,7 +74,10 @@ impl Fixture {
     async fn stall(&self, follower: u64) {
         self.inject(&format!("/node-{follower}/"), DiskAction::Hang);
         assert_eq!(self.lease("30s").await.status, 201);
-        let is_reported = async || self.run("status --check").1.contains("stalled disk");
+        let is_reported = async || {
+            let (_, text) = self.run("status --check");
+            text.contains("stalled disk")
+        };
         wait_until("the disk is reported as stalled", is_reported).await;
     }
 }

@@ -38,7 +38,8 @@ async fn members_page_examples_print_documented_output() {
 #[tokio::test]
 async fn joiner_waits_for_unreachable_cluster() {
     let directory = tempfile::tempdir().unwrap();
-    let (first, second) = (directory.path().join("1"), directory.path().join("2"));
+    let first = directory.path().join("1");
+    let second = directory.path().join("2");
     let ports = ClaimedPort::claim(4).unwrap();
     let url = format!("http://{}", ports[0].address());
     let join = |url: &str| {

@@ -47,7 +47,8 @@ async fn concurrent_leases_are_all_granted_without_duplicates() {
 
     let mut leases = tokio::task::JoinSet::new();
     for _ in 0..1_000 {
-        let (client, sequence) = (std::sync::Arc::clone(&client), sequence.clone());
+        let client = std::sync::Arc::clone(&client);
+        let sequence = sequence.clone();
         leases.spawn(async move { client.lease(&sequence, RangeCount::ONE).await });
     }
     let mut values: Vec<u64> = leases

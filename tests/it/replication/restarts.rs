@@ -110,7 +110,8 @@ async fn rolling_restarts_apply_nothing_twice_and_keep_idle_marks() {
     let rounds = rounds("HIGHWATER_TEST_RESTARTS", 2);
     let counts: Vec<u32> = (1..=1_000).collect();
 
-    let (mut sum, mut lost) = (0, 0);
+    let mut sum = 0;
+    let mut lost = 0;
     let share = counts.len().div_ceil(usize::try_from(rounds).unwrap());
     for (round, counts) in counts.chunks(share).enumerate() {
         for node in cluster.ids() {

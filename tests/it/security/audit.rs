@@ -30,7 +30,8 @@ fn events(lines: &[Value]) -> Vec<&str> {
 #[tokio::test]
 async fn lifecycle_events_are_logged_to_owner_only_file() {
     let guard = tempfile::tempdir().unwrap();
-    let (data_dir, log) = (guard.path().join("data"), guard.path().join("audit"));
+    let data_dir = guard.path().join("data");
+    let log = guard.path().join("audit");
     let arguments = with_args(
         serve_args(&data_dir),
         &["--audit-log", log.to_str().unwrap()],
@@ -57,7 +58,8 @@ async fn lifecycle_events_are_logged_to_owner_only_file() {
 #[tokio::test]
 async fn admin_requests_are_logged_but_leases_are_not() {
     let guard = tempfile::tempdir().unwrap();
-    let (data_dir, log) = (guard.path().join("data"), guard.path().join("audit"));
+    let data_dir = guard.path().join("data");
+    let log = guard.path().join("audit");
     let arguments = with_args(
         serve_args(&data_dir),
         &["--audit-log", log.to_str().unwrap()],

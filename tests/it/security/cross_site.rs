@@ -94,18 +94,20 @@ async fn allowed_origins_come_from_the_flag_the_environment_or_the_file() {
     ];
     for first in 0..origins.len() {
         let directory = tempfile::tempdir().unwrap();
-        let (data_dir, file) = (
-            directory.path().join("data"),
-            directory.path().join("node.toml"),
-        );
+        let data_dir = directory.path().join("data");
+        let file = directory.path().join("node.toml");
         std::fs::write(&file, format!("allowed_origin = [{:?}]", origins[2])).unwrap();
         let mut command = highwater_command(with_args(
             serve_args(&data_dir),
             &["--auto-create", "--config"],
         ));
         command.arg(file);
-        command.args((first == 0).then(|| format!("--allowed-origin={}", origins[0])));
-        command.envs((first <= 1).then_some(("HIGHWATER_ALLOWED_ORIGIN", origins[1])));
+        if first == 0 {
+            command.arg(format!("--allowed-origin={}", origins[0]));
+        }
+        if first <= 1 {
+            command.env("HIGHWATER_ALLOWED_ORIGIN", origins[1]);
+        }
         let stderr = directory.path().join("log");
         let _node = Node::spawn(&mut command, &stderr);
         let url = format!("{}{LEASES}", wait_until_ready(&data_dir).await);

@@ -48,7 +48,8 @@ impl Server {
         if let Some(node) = self.node.take() {
             assert!(node.terminate().await.success());
         }
-        let (data, admin) = (self.directory.path().join("data"), self.path("admin"));
+        let data = self.directory.path().join("data");
+        let admin = self.path("admin");
         let arguments = with_args(
             serve_args(&data),
             &["--auto-create", "--admin-token-file", &admin],

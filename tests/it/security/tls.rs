@@ -57,7 +57,8 @@ impl Certificates {
 
     /// Returns the flags that enable TLS on the API.
     fn api_flags(&self) -> Vec<String> {
-        let (certificate, key) = (self.path("node.crt"), self.path("node.key"));
+        let certificate = self.path("node.crt");
+        let key = self.path("node.key");
         vec!["--tls-cert".into(), certificate, "--tls-key".into(), key]
     }
 
@@ -109,7 +110,8 @@ impl SecuredCluster {
             certificates,
             directory,
         };
-        let (client, settings) = (fixture.client(), CreateBody::default());
+        let client = fixture.client();
+        let settings = CreateBody::default();
         client.create_sequence(&p(), &settings).await.unwrap();
         fixture
     }
@@ -221,11 +223,14 @@ struct Load {
 
 impl Load {
     fn start(fixture: &SecuredCluster) -> Self {
-        let (leases, stop) = (Arc::<AtomicU64>::default(), CancellationToken::new());
+        let leases = Arc::<AtomicU64>::default();
+        let stop = CancellationToken::new();
         let mut workers = JoinSet::new();
         for _ in 0..2 {
-            let (leases, stop) = (Arc::clone(&leases), stop.clone());
-            let (urls, file) = (fixture.cluster.urls(), fixture.certificates.path("ca.crt"));
+            let leases = Arc::clone(&leases);
+            let stop = stop.clone();
+            let urls = fixture.cluster.urls();
+            let file = fixture.certificates.path("ca.crt");
             workers.spawn(async move {
                 let kept = client(urls.clone(), &file);
                 while !stop.is_cancelled() {
@@ -387,7 +392,8 @@ async fn security_page_tls_examples_print_documented_output() {
     let (page, _) = page.split_once("\n## Audit log\n").unwrap();
     let mut cluster = "[cluster]\nname = \"local\"\n".to_owned();
     for id in 1..=3 {
-        let (api, peer) = (at(id - 1), at(id + 2));
+        let api = at(id - 1);
+        let peer = at(id + 2);
         let node = format!("[[node]]\nid = {id}\napi = \"{api}\"\npeer = \"{peer}\"\n");
         cluster.push_str(&node);
     }
@@ -419,10 +425,8 @@ async fn security_page_tls_examples_print_documented_output() {
 #[ignore = "needs curl: run scripts/test-system"]
 async fn clients_lease_over_tls_and_cli_rejects_untrusted_ca() {
     let fixture = SecuredCluster::new(Certificates::peer_flags).await;
-    let (urls, file) = (
-        fixture.cluster.urls().join(","),
-        fixture.certificates.path("ca.crt"),
-    );
+    let urls = fixture.cluster.urls().join(",");
+    let file = fixture.certificates.path("ca.crt");
     let lease = |more: &[&str]| highwater(&[&["lease", "p", "2"], more].concat());
 
     assert_eq!(lease(&["--url", &urls, "--ca-cert", &file]).out, "1 2\n");
@@ -510,7 +514,8 @@ async fn no_node_can_stop_while_peer_certificates_are_expired() {
     let mut ca = rcgen::CertificateParams::default();
     ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     ca.not_after = rcgen::date_time_ymd(2020, 1, 1);
-    let [ca_key, key] = [(); 2].map(|()| rcgen::KeyPair::generate().unwrap());
+    let ca_key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate().unwrap();
     fs::write(peers.path("ca.crt"), ca.self_signed(&ca_key).unwrap().pem()).unwrap();
     write_secret(peers.path("node.key").as_ref(), &[]);
     fs::write(peers.path("node.key"), key.serialize_pem()).unwrap();
@@ -526,10 +531,8 @@ async fn no_node_can_stop_while_peer_certificates_are_expired() {
     };
     issue_until(3000);
     let mut fixture = SecuredCluster::new(|_| peers.peer_flags()).await;
-    let (url, api_ca) = (
-        fixture.cluster.url(1).unwrap(),
-        fixture.certificates.path("ca.crt"),
-    );
+    let url = fixture.cluster.url(1).unwrap();
+    let api_ca = fixture.certificates.path("ca.crt");
     let wait_for_status = async |flag: &str, exit: i32, text: &str| {
         wait_until(text, async || {
             let ran = highwater(&[

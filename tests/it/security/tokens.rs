@@ -493,7 +493,8 @@ async fn acknowledged_revocation_applies_on_every_node() {
 #[tokio::test]
 async fn revocation_waits_for_lagging_node() {
     let directory = tempfile::tempdir().unwrap();
-    let (path, size) = (directory.path(), ClusterSize::Three);
+    let path = directory.path();
+    let size = ClusterSize::Three;
     let cluster = LocalCluster::create_with_network(path, size, program()).await;
     let mut guarded = AuthCluster::start_from(directory, cluster.unwrap()).await;
     let (late, leader) = guarded.follower_and_leader().await;
@@ -505,7 +506,8 @@ async fn revocation_waits_for_lagging_node() {
     // unconfirmed. The test then retries.
     wait_until("a revocation waits for the lagging node", async || {
         round += 1;
-        let (name, secret) = (format!("w{round}"), TokenSecret::generate());
+        let name = format!("w{round}");
+        let secret = TokenSecret::generate();
         let body = json!({"hash": hash(&secret), "scopes": ["read"]}).to_string();
         let path = format!("/v1/tokens/{name}");
         assert_eq!(
@@ -554,7 +556,8 @@ async fn revocation_waits_for_lagging_node() {
 #[tokio::test]
 async fn partitioned_node_grants_nothing_to_revoked_token() {
     let directory = tempfile::tempdir().unwrap();
-    let (path, size) = (directory.path(), ClusterSize::Three);
+    let path = directory.path();
+    let size = ClusterSize::Three;
     let cluster = LocalCluster::create_with_network(path, size, program()).await;
     let mut guarded = AuthCluster::start_from(directory, cluster.unwrap()).await;
     let token = guarded.create_token("w", &["admin"], None).await;
@@ -755,7 +758,8 @@ async fn rotation_under_load_causes_no_client_errors() {
     let file = guarded.directory.path().join("worker.token");
     let admin = guarded.directory.path().join("admin.token");
     let urls = guarded.cluster.urls().join(",");
-    let (file_text, admin) = (file.to_str().unwrap(), admin.to_str().unwrap());
+    let file_text = file.to_str().unwrap();
+    let admin = admin.to_str().unwrap();
     let token = async |words: &[&str]| {
         let mut arguments = vec!["token"];
         arguments.extend(words);
@@ -777,7 +781,8 @@ async fn rotation_under_load_causes_no_client_errors() {
         let client = builder.token_file(&file).build().unwrap();
         let stopped = stopped.clone();
         workers.spawn(async move {
-            let (name, mut leases) = ("p".parse().unwrap(), 0);
+            let name = "p".parse().unwrap();
+            let mut leases = 0;
             while !*stopped.borrow() {
                 client.lease(&name, RangeCount::ONE).await.unwrap();
                 leases += 1;
@@ -896,7 +901,9 @@ async fn security_page_token_examples_print_documented_output() {
 async fn audit_log_has_token_name_but_not_secret() {
     let guard = tempfile::tempdir().unwrap();
     let path = |name: &str| guard.path().join(name).to_str().unwrap().to_owned();
-    let (admin, audit, data_dir) = (path("admin.token"), path("audit"), path("data"));
+    let admin = path("admin.token");
+    let audit = path("audit");
+    let data_dir = path("data");
     let more = ["--admin-token-file", &admin, "--audit-log", &audit];
     let arguments = with_args(serve_args(data_dir.as_ref()), &more);
     let node = Node::start(&guard.path().join("log"), arguments);
@@ -975,7 +982,9 @@ async fn restored_cluster_keeps_tokens() {
             .unwrap()
             .to_owned()
     };
-    let (backup, admin, data_dir) = (path("backup"), path("admin.token"), path("restored"));
+    let backup = path("backup");
+    let admin = path("admin.token");
+    let data_dir = path("restored");
     let urls = guarded.cluster.urls().join(",");
     let saved = highwater(&["backup", &backup, "--url", &urls, "--token-file", &admin]);
     assert_eq!(saved.exit, 0, "{}", saved.err);

@@ -102,7 +102,8 @@ async fn backup_fails_without_quorum() {
     lease_photos(&cluster.urls()).await;
     cluster.kill(&[1, 2]).await.unwrap();
     let file = directory.path().join("photos.backup");
-    let (path, url) = (file.to_str().unwrap(), &cluster.urls()[2]);
+    let path = file.to_str().unwrap();
+    let url = &cluster.urls()[2];
 
     let output = highwater(&["backup", path, "--url", url, "--timeout", "2s"]);
 
@@ -223,10 +224,8 @@ async fn metric_reports_time_of_last_complete_backup() {
     let guard = tempfile::tempdir().unwrap();
     let (_node, url) = start_node_with_lease(guard.path()).await;
     let metric = async || {
-        let (url, accept) = (
-            format!("{url}/metrics"),
-            ["accept: application/openmetrics-text"],
-        );
+        let url = format!("{url}/metrics");
+        let accept = ["accept: application/openmetrics-text"];
         let text = send("GET", &url, "", &accept).await.text;
         let name = "highwater_last_backup_timestamp_seconds ";
         let value = text.lines().find_map(|line| line.strip_prefix(name));

@@ -132,7 +132,8 @@ fn normalize_error(line: &str, data_dir: &Path) -> String {
 #[ignore = "slow: run scripts/test-faults"]
 async fn corrupt_directory_starts_without_loss_or_is_rejected() {
     let mut random = seeded_rng();
-    let [terminated, killed] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let terminated = tempfile::tempdir().unwrap();
+    let killed = tempfile::tempdir().unwrap();
     let stopped = [
         (
             "SIGTERM",

@@ -77,7 +77,8 @@ async fn node_exits_when_its_directory_or_an_essential_file_is_deleted_or_replac
 #[tokio::test]
 async fn node_exits_when_its_current_snapshot_is_deleted() {
     let root = tempfile::tempdir().unwrap();
-    let (old, restored) = (root.path().join("old"), root.path().join("restored"));
+    let old = root.path().join("old");
+    let restored = root.path().join("restored");
     let _old = start_ready_node(&old).await;
     let url = wait_until_ready(&old).await;
     lease_photos(std::slice::from_ref(&url)).await;

@@ -29,9 +29,8 @@ fn syncs(trace: &str) -> Vec<SyncInterval> {
     let mut found = Vec::new();
     for line in trace.lines() {
         let mut words = line.split_whitespace();
-        let (Some(pid), Some(at)) = (words.next(), words.next()) else {
-            continue;
-        };
+        let Some(pid) = words.next() else { continue };
+        let Some(at) = words.next() else { continue };
         let Ok(at) = at.parse::<f64>() else { continue };
         let took = line
             .rsplit_once('<')

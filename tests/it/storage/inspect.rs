@@ -77,10 +77,8 @@ async fn reports_every_part_of_intact_directory() {
     let cluster = reported["identity"]["cluster"].as_str().unwrap();
     let incarnation = reported["identity"]["incarnation"].as_str().unwrap();
     let member = &reported["identity"]["members"][0];
-    let (api, peer) = (
-        member["api"].as_str().unwrap(),
-        member["peer"].as_str().unwrap(),
-    );
+    let api = member["api"].as_str().unwrap();
+    let peer = member["peer"].as_str().unwrap();
     let committed = reported["log"]["committed"]["index"].as_u64().unwrap();
     assert_eq!(
         text,
@@ -242,7 +240,8 @@ async fn empty_and_unbootstrapped_directories_would_start() {
     assert_eq!(fs::read_dir(guard.path()).unwrap().count(), 0);
 
     // Kill a member while it waits for the others to bootstrap.
-    let (data_dir, log) = (guard.path().join("data"), guard.path().join("log"));
+    let data_dir = guard.path().join("data");
+    let log = guard.path().join("log");
     let file = guard.path().join("cluster.toml");
     let _ports = cluster_file(&file, &[1, 2, 3]);
     let node = Node::start(&log, member_args(&file, 1, &data_dir));

@@ -370,7 +370,8 @@ async fn killed_restore_leaves_complete_or_rejected_directory() {
 fn write_cluster_file(path: &Path, ports: &[&[ClaimedPort]]) {
     let mut text = "[cluster]\nname = \"local\"\n".to_owned();
     for (id, ports) in (1..).zip(ports) {
-        let (api, peer) = (ports[0].address(), ports[1].address());
+        let api = ports[0].address();
+        let peer = ports[1].address();
         text.push_str(&format!(
             "[[node]]\nid = {id}\napi = \"{api}\"\npeer = \"{peer}\"\n"
         ));
@@ -387,10 +388,8 @@ async fn restore_three_backups(directory: &Path) -> Vec<PathBuf> {
     let mut run_restore = Vec::new();
     for number in 1..=3 {
         lease_photos(std::slice::from_ref(&url)).await;
-        let (file, target) = (
-            at(format!("{number}.backup")),
-            at(format!("restored-{number}")),
-        );
+        let file = at(format!("{number}.backup"));
+        let target = at(format!("restored-{number}"));
         take_backup(&url, &file);
         assert_restores(&file, &target, &["--advance-by", "10"]);
         run_restore.push(target);
@@ -564,7 +563,8 @@ async fn printed_command_serves_at_the_given_addresses() {
     take_backup(&wait_until_ready(&at("old")).await, &at("backup"));
     old.kill().await;
     let ports = ClaimedPort::claim(2).unwrap();
-    let [api, peer] = [0, 1].map(|index| ports[index].address().to_string());
+    let api = ports[0].address().to_string();
+    let peer = ports[1].address().to_string();
     let choices = ["--no-advance", "--listen", &api, "--peer-listen", &peer];
     let data_dir = at("the operator's data");
 

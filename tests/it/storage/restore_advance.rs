@@ -367,7 +367,8 @@ async fn pending_advance_survives_a_restart_a_join_and_further_restores() {
     drill.back_up();
     drill.restore(&["--advance-by", "20"]).await;
     drill.stop().await;
-    let (backup, data) = (drill.path("backup"), drill.path("data"));
+    let backup = drill.path("backup");
+    let data = drill.path("data");
     let saved = highwater(&[
         "backup",
         backup.to_str().unwrap(),
@@ -499,9 +500,11 @@ async fn drill_with_low_estimates() -> Drill {
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_without_a_terminal_names_low_estimates_and_succeeds() {
     let mut drill = drill_with_low_estimates().await;
-    let (backup, data) = (drill.path("backup"), drill.path("json"));
+    let backup = drill.path("backup");
+    let data = drill.path("json");
     let options = ["--advance-suggested", "--json"];
-    let (file, target) = (backup.to_str().unwrap(), data.to_str().unwrap());
+    let file = backup.to_str().unwrap();
+    let target = data.to_str().unwrap();
 
     let preview = highwater(&[&["restore", file, "--data-dir", target], &options[..]].concat());
     let report = run_restore(&backup, &data, &options);
@@ -532,7 +535,8 @@ async fn low_estimates_need_confirmation_on_a_terminal() {
         (&format!("{floors} --all-sequences-known"), None, 0),
     ];
     for (number, (options, reply, exit)) in cases.into_iter().enumerate() {
-        let (backup, data) = (drill.path("backup"), drill.path(&format!("case{number}")));
+        let backup = drill.path("backup");
+        let data = drill.path(&format!("case{number}"));
         let command = format!(
             "{program} restore {} --data-dir {} --advance-suggested --old-cluster-is-stopped {options}",
             backup.display(),

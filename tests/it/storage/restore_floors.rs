@@ -54,14 +54,16 @@ pub(super) fn shell(directory: &Path, script: &str, exit: i32) -> (String, Strin
         .current_dir(directory)
         .output()
         .unwrap();
-    let [out, err] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+    let out = String::from_utf8(output.stdout).unwrap();
+    let err = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(exit), "{script}: {out}{err}");
     assert!(exit == 0 || !directory.join("restored").exists());
     (out, err)
 }
 
 pub(super) fn report(directory: &Path, script: &str) -> Value {
-    serde_json::from_str(&shell(directory, &format!("{script} --json"), 0).0).unwrap()
+    let (stdout, _) = shell(directory, &format!("{script} --json"), 0);
+    serde_json::from_str(&stdout).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]

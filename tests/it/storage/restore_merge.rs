@@ -12,7 +12,8 @@ use crate::support::node::{Node, serve_args, wait_until_ready, with_args};
 /// Runs a script against a node on the directory `data`, and then backs that up to `backup`. Returns
 /// the script's output.
 async fn serve(directory: &Path, data: &str, backup: &str, script: &str) -> String {
-    let [data, admin] = [data, "admin"].map(|name| directory.join(name));
+    let data = directory.join(data);
+    let admin = directory.join("admin");
     let token = ["--admin-token-file", admin.to_str().unwrap()];
     let node = Node::start(&directory.join("log"), with_args(serve_args(&data), &token));
     let url = wait_until_ready(&data).await;

@@ -210,7 +210,8 @@ async fn exit_on_io_error_does_not_wait_for_blocked_request() {
     let faults = FaultInjector::new(directory.path());
     let mut cluster = three_nodes_with(directory.path(), faults.program(&[]), &[]).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
-    let (failing, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let failing = leader % 3 + 1;
+    let other = (leader + 1) % 3 + 1;
     let url = cluster.urls().remove(usize::try_from(failing - 1).unwrap());
     let mut waiting = Connection::open(&url).await.unwrap();
     waiting.ask("GET", "/livez", "").await.unwrap();

@@ -75,7 +75,8 @@ impl Disaster {
         let nodes = (1..).zip(urls);
         let pairs = nodes.flat_map(|node| SEQUENCES.map(|sequence| (node, sequence)));
         let marks = pairs.map(async |((node, url), sequence)| {
-            let (name, sequence) = (format!("w{node}"), sequence.parse().unwrap());
+            let name = format!("w{node}");
+            let sequence = sequence.parse().unwrap();
             let worker = self.history.worker(name, node, &[url], &sequence).unwrap();
             for _ in 0..2 {
                 wait_until("a grant", async || worker.lease(count).await.is_ok()).await;
@@ -147,7 +148,8 @@ async fn rollback_of_all_disks_repeats_only_counter_ids() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_without_advance_repeats_only_counter_ids() {
     let mut disaster = Disaster::prepare().await;
-    let (file, data_dir) = (disaster.path("backup"), disaster.path("restored"));
+    let file = disaster.path("backup");
+    let data_dir = disaster.path("restored");
     take_backup(&disaster.cluster.urls().join(","), &file);
 
     disaster.strike().await;
@@ -174,7 +176,8 @@ async fn total_loss_repeats_only_counter_ids() {
 
 /// Backs up a counter, a time-based sequence, and one that is a day ahead of the clock.
 async fn backup_with_sequence_ahead(directory: &Path) -> PathBuf {
-    let (data_dir, file) = (directory.join("data"), directory.join("backup"));
+    let data_dir = directory.join("data");
+    let file = directory.join("backup");
     let _node = Node::start(&directory.join("node.log"), serve_args(&data_dir));
     let urls = [wait_until_ready(&data_dir).await];
     create_sequences(&urls);
@@ -203,12 +206,14 @@ async fn restore_advances_and_warns_about_a_time_based_sequence_only_if_it_is_ah
     let unraised = restore("unraised", &["--no-advance"]);
     let too_far = restore("too-far", &["--advance-by", "1000000000000", "--json"]);
 
-    let [preview, suggested, too_far] = [preview, suggested, too_far]
-        .map(|output| serde_json::from_str::<Value>(&output.out).unwrap());
+    let preview = serde_json::from_str::<Value>(&preview.out).unwrap();
+    let suggested = serde_json::from_str::<Value>(&suggested.out).unwrap();
+    let too_far = serde_json::from_str::<Value>(&too_far.out).unwrap();
     let advances = column(&preview, "suggested_advance");
     assert_eq!(advances.map(|advance| 0 < advance), [true, true, false]);
     assert_eq!(advances[0], HOUR_OF_IDS);
-    let (high, next) = (column(&suggested, "high"), column(&suggested, "next"));
+    let high = column(&suggested, "high");
+    let next = column(&suggested, "next");
     assert_eq!(next[0], high[0] + advances[0] + 1);
     assert!(started_ms <= TimeLayout::JS.unix_ms(next[2]), "{suggested}");
     assert_eq!(suggested["ahead"], json!(["ahead"]));

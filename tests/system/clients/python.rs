@@ -70,7 +70,8 @@ async fn python_threads_survive_leader_kills_without_duplicates_or_gaps() {
     let mut workers = python(directory.path(), &cluster.urls().join(","), &[script]);
     workers.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut workers = workers.spawn().unwrap();
-    let (mut stdin, stdout) = (workers.stdin.take().unwrap(), workers.stdout.take());
+    let mut stdin = workers.stdin.take().unwrap();
+    let stdout = workers.stdout.take();
     let mut lines = BufReader::new(stdout.unwrap()).lines();
     let line = timeout(WAIT_TIMEOUT, lines.next_line())
         .await

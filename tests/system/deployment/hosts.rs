@@ -88,7 +88,9 @@ impl Host {
 
         let hierarchy = run(&mut script("findmnt -nf -t cgroup2 -o TARGET"));
         let own = run(&mut script("sed -n 's/^0:://p' /proc/self/cgroup"));
-        let (hierarchy, own, pid) = (hierarchy.trim(), own.trim(), std::process::id());
+        let hierarchy = hierarchy.trim();
+        let own = own.trim();
+        let pid = std::process::id();
         let cgroup = PathBuf::from(format!("{hierarchy}{own}/highwater-test-{pid}-{number}"));
         fs::create_dir(&cgroup).unwrap();
 

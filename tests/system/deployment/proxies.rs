@@ -94,7 +94,8 @@ impl Proxy {
             port,
             _process: command.kill_on_drop(true).spawn().unwrap(),
         };
-        let (http, ready) = (http_client(), format!("{}/readyz", proxy.url()));
+        let http = http_client();
+        let ready = format!("{}/readyz", proxy.url());
         wait_until("the proxy reaches a node", async || {
             let response = http.get(&ready).send().await;
             response.is_ok_and(|response| response.status() == 200)
@@ -305,11 +306,13 @@ async fn rolling_restart_behind_haproxy_loses_no_request() {
     let mut cluster = start_cluster(directory.path(), ClusterSize::Three, &settings).await;
     let haproxy = Proxy::haproxy(directory.path(), &cluster.urls()).await;
     let leases = format!("{}/v1/sequences/photos/leases", haproxy.url());
-    let (http, last_node) = (http_client(), Cell::new(0));
+    let http = http_client();
+    let last_node = Cell::new(0);
     let lease_without_retries = async || {
         loop {
             let response = http.post(&leases).send().await.unwrap();
-            let (status, headers) = (response.status(), response.headers().clone());
+            let status = response.status();
+            let headers = response.headers().clone();
             let body = response.text().await.unwrap();
             assert_eq!(status, 201, "{body}");
             last_node.set(headers["highwater-node"].to_str().unwrap().parse().unwrap());
@@ -352,8 +355,10 @@ async fn send_logged_requests(url: &str, from: &str, forwarded_for: &str) {
 async fn logs_show_the_rightmost_untrusted_address() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
-    let [data_dir, audit, grants, log] =
-        ["data", "audit", "grants", "log"].map(|name| directory.join(name));
+    let data_dir = directory.join("data");
+    let audit = directory.join("audit");
+    let grants = directory.join("grants");
+    let log = directory.join("log");
     let settings = [
         "--trusted-proxy=127.0.0.1,10.0.0.0/8",
         "--log-format=json",

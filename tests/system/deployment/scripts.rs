@@ -22,10 +22,8 @@ fn script(directory: &Path, arguments: &[&str]) -> String {
         .envs([STABLE_LEADER])
         .output()
         .unwrap();
-    let (out, err) = (
-        String::from_utf8_lossy(&output.stdout),
-        String::from_utf8_lossy(&output.stderr),
-    );
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{arguments:?}: {out}{err}");
     out.into_owned()
 }

@@ -27,8 +27,9 @@ fn programs(page: &str) -> Vec<(&str, &str)> {
             .strip_prefix('`')
             .and_then(|name| name.strip_suffix("`:"));
         let block = parts.next();
-        if let (Some(name), Some((_language, program))) =
-            (name, block.and_then(|block| block.split_once('\n')))
+        if let Some(name) = name
+            && let Some(block) = block
+            && let Some((_language, program)) = block.split_once('\n')
         {
             found.push((name, program));
         }
@@ -66,7 +67,8 @@ impl Reader {
     async fn with_agents() -> Self {
         let mut reader = Self::new().await;
         create_sequence(&reader.cluster, "photos").await;
-        let (path, urls) = (reader.directory.path(), reader.cluster.urls().join(","));
+        let path = reader.directory.path();
+        let urls = reader.cluster.urls().join(",");
         let (on_port, address) = start_agent(path, &urls, ["--listen", "127.0.0.1:0"]).await;
         let (on_socket, _) = start_agent(path, &urls, ["--socket", "agent.sock"]).await;
         reader.agents = vec![on_port, on_socket];
@@ -90,7 +92,8 @@ impl Reader {
 
     /// Writes the page's programs, runs its commands and returns their number.
     fn follow(&self, page: &str) -> usize {
-        let (path, urls) = (self.directory.path(), self.cluster.urls().join(","));
+        let path = self.directory.path();
+        let urls = self.cluster.urls().join(",");
         for (name, program) in programs(page) {
             std::fs::write(path.join(name), self.readdress(program)).unwrap();
         }

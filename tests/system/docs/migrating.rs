@@ -106,7 +106,8 @@ impl Recipe {
 
     /// Returns what a terminal would show, as an error if the exit code is not 0.
     async fn shell(&self, command: &str) -> Result<String, String> {
-        let (binary, clients) = (env!("CARGO_BIN_EXE_highwater"), &self.clients);
+        let binary = env!("CARGO_BIN_EXE_highwater");
+        let clients = &self.clients;
         let script = format!("exec 2>&1\nhighwater() {{ {binary} \"$@\"; }}\n{clients}\n{command}");
         let mut shell = Command::new("sh");
         shell.env_clear().env("PATH", env::var_os("PATH").unwrap());
@@ -303,7 +304,8 @@ async fn ticket_mark_covers_out_of_order_commit() {
     let recipe = Recipe::start(TICKETS, &clients).await;
     // The slow client gets its id and then waits for the row. It commits last, although its id is
     // lower.
-    let (mut fast, mut slow) = (even.session("tickets"), even.session("tickets"));
+    let mut fast = even.session("tickets");
+    let mut slow = even.session("tickets");
     fast.id(&format!("BEGIN; {TAKE_TICKET}")).await;
     let (lower, higher) = tokio::join!(slow.id(TAKE_TICKET), async {
         even.wait_until_blocked().await;
@@ -470,7 +472,8 @@ async fn assert_continues(server: &Database, clients: &str, exports: &[(&str, &[
     let mut granted = Vec::new();
     for (export, counters) in exports {
         let (recipe, result) = import_export(clients, export).await;
-        let (messages, summary) = (result.unwrap(), format!("\n{} created,", counters.len()));
+        let messages = result.unwrap();
+        let summary = format!("\n{} created,", counters.len());
         assert!(messages.contains(&summary), "{export}: {messages}");
         assert_eq!(messages.matches("was stopped").count(), 1, "{messages}");
         for (sequence, query) in *counters {
@@ -784,7 +787,8 @@ async fn postgres_stop_waits_for_open_transaction_and_discards_cached_values() {
     let server = postgres(directory.path(), "postgres").await;
     let recipe = shop(&server, SEQUENCES, "CREATE SEQUENCE busy CACHE 10").await;
     recipe.rehearse().await.unwrap();
-    let (mut idle, mut open) = (server.session("shop"), server.session("shop"));
+    let mut idle = server.session("shop");
+    let mut open = server.session("shop");
     idle.id("SELECT nextval('busy')").await;
     open.id("BEGIN; SELECT nextval('busy')").await;
 

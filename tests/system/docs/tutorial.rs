@@ -40,7 +40,8 @@ fn commands(page: &str) -> Vec<Example> {
 
 fn follow(page: &str) {
     let directory = tempfile::tempdir().unwrap();
-    let (home, log) = (directory.path().join("home"), directory.path().join("log"));
+    let home = directory.path().join("home");
+    let log = directory.path().join("log");
     fs::create_dir(&home).unwrap();
     for name in ["clients", "cluster", "scripts"] {
         symlink(

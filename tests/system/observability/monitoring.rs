@@ -65,7 +65,8 @@ async fn wait_until_healthy(prometheus: &Prometheus, job: &str) {
     let serving = format!(r#"job:highwater:serving{{job="{job}"}}"#);
     let critical = format!(r#"ALERTS{{job="{job}", severity="critical"}}"#);
     // With their lowered thresholds, these alerts always fire.
-    let [differs, halted] = ["StateDiffers", "Halted"].map(|alert| firing(job, alert));
+    let differs = firing(job, "StateDiffers");
+    let halted = firing(job, "Halted");
     let critical = format!("({critical} unless {differs} unless {halted})");
     let down = format!(r#"up{{job="{job}"}} == 0"#);
     let healthy = format!("{serving} unless on () ({critical} or {down})");
@@ -94,7 +95,8 @@ fn dashboard_queries(job: &str) -> Vec<(String, String)> {
     let mut queries = Vec::new();
     for panel in dashboard["panels"].as_array().unwrap() {
         for target in panel["targets"].as_array().into_iter().flatten() {
-            let [title, query] = [&panel["title"], &target["expr"]].map(|v| v.as_str().unwrap());
+            let title = panel["title"].as_str().unwrap();
+            let query = target["expr"].as_str().unwrap();
             queries.push((title.to_owned(), query.to_owned()));
         }
     }
@@ -171,10 +173,8 @@ async fn every_dashboard_query_returns_a_number() {
     for (job, cluster, spare_voters) in [("three", &three, 1), ("one", &one, 0)] {
         // Rates need a scrape from before the traffic.
         wait_until_healthy(&prometheus, job).await;
-        let (client, sequence) = (
-            cluster::client(cluster),
-            cluster::create_sequence(cluster, "p").await,
-        );
+        let client = cluster::client(cluster);
+        let sequence = cluster::create_sequence(cluster, "p").await;
         for _ in 0..110 {
             client.lease(&sequence, RangeCount::ONE).await.unwrap();
         }
@@ -298,7 +298,8 @@ async fn fail_disk(prometheus: &Prometheus, mut cluster: LocalCluster, faults: &
 /// configuration from the alerts page.
 fn secured_node(directory: &Path) -> (LocalCluster, Value) {
     let path = |name: &str| directory.join(name).to_str().unwrap().to_owned();
-    let (dir, token) = (path(""), path("admin.token"));
+    let dir = path("");
+    let token = path("admin.token");
     for command in [
         &["cert", "ca", "--dir", &dir][..],
         &["cert", "node", "127.0.0.1", "--days", "2", "--dir", &dir],
@@ -307,7 +308,8 @@ fn secured_node(directory: &Path) -> (LocalCluster, Value) {
         assert_eq!(highwater(command).exit, 0);
     }
     let mut cluster = create(directory, ClusterSize::One);
-    let (cert, key) = (path("127.0.0.1.crt"), path("127.0.0.1.key"));
+    let cert = path("127.0.0.1.crt");
+    let key = path("127.0.0.1.key");
     let tls = ["--tls-cert", &cert, "--tls-key", &key];
     cluster.serve_with(&[&tls[..], &["--admin-token-file", &token]].concat());
     let mut job = job("secured", &cluster);
@@ -320,7 +322,8 @@ fn secured_node(directory: &Path) -> (LocalCluster, Value) {
 /// Restores a backup with an advance that does not cover the ids granted after it.
 async fn restore_too_low(prometheus: &Prometheus, cluster: &mut LocalCluster, directory: &Path) {
     start(cluster).await;
-    let (url, backup) = (cluster.urls().remove(0), directory.join("backup"));
+    let url = cluster.urls().remove(0);
+    let backup = directory.join("backup");
     request("PUT", &url, "sequences/p", json!({})).await;
     request("POST", &url, "sequences/p/leases", json!({"count": 1})).await;
     take_backup(&url, &backup);

@@ -98,7 +98,8 @@ impl Application {
     async fn lease(&mut self, lines: &[&str]) -> Vec<u64> {
         let mut ids = Vec::new();
         for line in lines {
-            let (input, line) = (self.process.stdin.as_mut().unwrap(), format!("{line}\n"));
+            let input = self.process.stdin.as_mut().unwrap();
+            let line = format!("{line}\n");
             input.write_all(line.as_bytes()).await.unwrap();
             let id = timeout(WAIT_TIMEOUT, self.output.next_line()).await;
             let id = id.expect(self.library).unwrap().expect(self.library);

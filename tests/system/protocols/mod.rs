@@ -14,10 +14,8 @@ use tokio::process::Command;
 /// scripts/test-system installs. The file's extension selects the language.
 fn client_program(file: &str) -> Command {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let (path, tools) = (
-        root.join("tests/system/protocols/clients").join(file),
-        root.join("target/tools"),
-    );
+    let path = root.join("tests/system/protocols/clients").join(file);
+    let tools = root.join("target/tools");
     let mut command = match path.extension().unwrap().to_str().unwrap() {
         "py" => Command::new(tools.join("python/bin/python")),
         "cjs" => Command::new("node"),

@@ -44,7 +44,8 @@ class Member:
         self.wrapper = wrapper
         self.api, self.peer = (f"127.0.0.1:{claim_port(case)}" for _ in range(2))
         self.url = f"http://{self.api}"
-        self.data, self.log = directory / f"data-{number}", directory / f"{number}.log"
+        self.data = directory / f"data-{number}"
+        self.log = directory / f"{number}.log"
         self.process = None
         case.addCleanup(self.kill)
 
@@ -74,7 +75,8 @@ class Cluster:
     def __init__(self, case, size=3, arguments=(), wrapper=()):
         directory = tempfile.TemporaryDirectory()
         case.addCleanup(directory.cleanup)
-        self.directory, self.arguments = Path(directory.name), arguments
+        self.directory = Path(directory.name)
+        self.arguments = arguments
         self.members = [Member(case, number, self.directory, wrapper) for number in range(1, size + 1)]
         self.urls = [member.url for member in self.members]
         entries = [f'[[node]]\nid = {m.number}\napi = "{m.api}"\npeer = "{m.peer}"\n' for m in self.members]

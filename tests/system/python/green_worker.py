@@ -7,7 +7,9 @@ import signal
 import sys
 import time
 
-LIBRARY, SCENARIO, NODE_PID = sys.argv[1], sys.argv[2], int(sys.argv[3])
+LIBRARY = sys.argv[1]
+SCENARIO = sys.argv[2]
+NODE_PID = int(sys.argv[3])
 
 
 def patch(**options):
@@ -66,7 +68,8 @@ def patched_during_a_refill():
 
 
 def threads_not_patched():
-    spawn, photos = patch(thread=False), connect()
+    spawn = patch(thread=False)
+    photos = connect()
     jobs = [spawn(lambda: photos.next_ids(300) + list(photos.lease().ids)) for _ in range(4)]
     assert len({value for job in jobs for value in job()}) == 4 * 301
 
@@ -91,8 +94,10 @@ def native_threads_run_no_greenlets():
 def native_threads_call_no_log_handlers():
     """A handler may use a green socket, so the caller logs the messages of a native refill thread."""
     patch(thread=False)
-    logging, threading = importlib.import_module("logging"), importlib.import_module("threading")
-    threads, handler = set(), logging.Handler()
+    logging = importlib.import_module("logging")
+    threading = importlib.import_module("threading")
+    threads = set()
+    handler = logging.Handler()
     handler.emit = lambda _record: threads.add(threading.get_native_id())
     logging.basicConfig(level=logging.DEBUG, handlers=[handler])
     photos = connect()
@@ -104,12 +109,14 @@ def native_threads_call_no_log_handlers():
 def native_threads_verify_certificates():
     """The node's certificate is valid only for 127.0.0.1."""
     patch(thread=False)
-    highwater, url = importlib.import_module("highwater"), os.environ["HIGHWATER_URL"]
+    highwater = importlib.import_module("highwater")
+    url = os.environ["HIGHWATER_URL"]
     photos = highwater.Client([url.replace("127.0.0.1", "localhost")], deadline=20).sequence("photos")
     if url.startswith("http:"):
         photos.next_id()
         return
-    client, runtime = photos._client, highwater._runtime
+    client = photos._client
+    runtime = highwater._runtime
     request = highwater._protocol.Request("GET", "/v1/cluster")
     attempt = runtime.Attempt(client._router.nodes[0], request, None, runtime.now() + 20)
     task = client._scheduler.create_task(lambda: client._router.send(attempt))
@@ -155,7 +162,8 @@ def select_not_patched():
 
 def forked_during_requests():
     """Green threads survive a fork, so the child inherits a refill and a lease that wait for their responses."""
-    spawn, photos = patch(), connect()
+    spawn = patch()
+    photos = connect()
     highwater = importlib.import_module("highwater")
 
     def lease():
@@ -185,7 +193,8 @@ def forked_during_requests():
 
 def forked_while_a_refill_starts():
     """A call that starts a refill yields after it has taken its id."""
-    spawn, photos = patch(), connect()
+    spawn = patch()
+    photos = connect()
     for take in (photos.next_id, photos.try_next_id):
         photos.discard()
         photos.next_ids(79)
@@ -197,14 +206,17 @@ def forked_while_a_refill_starts():
             finally:
                 os._exit(0)
         os.close(writer)
-        in_child, in_parent = json.loads(os.read(reader, 4096)), job()
+        in_child = json.loads(os.read(reader, 4096))
+        in_parent = job()
         assert in_child != in_parent, in_child
 
 
 def forked_while_connecting():
     """A connection that is still being opened at the fork belongs to the parent."""
     patch()
-    highwater, photos, parent = importlib.import_module("highwater"), connect(), os.getpid()
+    highwater = importlib.import_module("highwater")
+    photos = connect()
+    parent = os.getpid()
     photos.lease()
     photos._client._transport._idle.pop().close()
 

@@ -32,7 +32,8 @@ class Node:
     """A cluster of one node that requires tokens."""
 
     def __init__(self, case, *arguments, data=None, ca_file=None):
-        self.case, self.ca_file = case, ca_file
+        self.case = case
+        self.ca_file = ca_file
         self.directory = case.directory()
         self.admin_token = self.directory / "admin.token"
         data = data or self.directory / "data"

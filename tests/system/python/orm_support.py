@@ -17,7 +17,8 @@ def class_scope(cls):
 @asynccontextmanager
 async def proxy_on_event_loop(url):
     """Yields the URL of a proxy for `url`. It runs on this event loop, so a client that blocks the loop times out."""
-    node, connections = urlsplit(url), []
+    node = urlsplit(url)
+    connections = []
 
     async def copy(reader, writer):
         with suppress(ConnectionError):

@@ -25,7 +25,8 @@ from postgres import Postgres
 APPS = Path(__file__).resolve().parent / "apps"
 NODE_MODULES = APPS.parents[3] / "target/tools/node/node_modules"
 KILLS = int(os.environ.get("HIGHWATER_TEST_PYTHON_KILLS", "2"))
-WORKERS, THREADS = 2, 6
+WORKERS = 2
+THREADS = 6
 # A request takes 3 ids, so almost every request needs a refill, even during a short election.
 RANGE_MAX = 4
 # A JavaScript number would round every other id from here on.
@@ -37,7 +38,8 @@ class Load:
 
     def __init__(self, address):
         self.address = address
-        self.responses, self.failures = [], []
+        self.responses = []
+        self.failures = []
         self.stop = threading.Event()
         self.threads = [threading.Thread(target=self.send, args=(number,)) for number in range(THREADS)]
 
@@ -85,7 +87,8 @@ class Applications(Case):
         environment = {**os.environ, "PYTHONPATH": os.pathsep.join(paths), **variables}
         log = self.directory() / "log"
         with socket.create_server(("127.0.0.1", 0)) as listener, log.open("w") as output:
-            address, fd = listener.getsockname(), listener.fileno()
+            address = listener.getsockname()
+            fd = listener.fileno()
             command = [*DIES_WITH_TEST, *(str(word).replace("{fd}", str(fd)) for word in command)]
             options = {"cwd": directory, "env": environment, "pass_fds": [fd], "start_new_session": True}
             server = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, **options)
@@ -99,7 +102,8 @@ class Applications(Case):
         return address, log
 
     def assert_survives_leader_kills(self, command, startup_rows, directory=APPS):
-        cluster, postgres = Cluster(self), Postgres(self)
+        cluster = Cluster(self)
+        postgres = Postgres(self)
         cluster.cli("sequence", "create", "photos", "--start", FIRST, "--column", "bigint")
         # Without a unique index, a repeated id reaches the assertions instead of failing a request.
         postgres.run("CREATE TABLE photo (id bigint NOT NULL, request text NOT NULL)")

@@ -34,7 +34,8 @@ class Clusters(Case):
 
     @mock.patch.object(highwater, "CHECK_WAIT_MAX", PATIENCE)
     def test_client_starts_if_one_node_hangs_and_another_rejects_its_token(self):
-        hung, wiped = Node(self), Node(self)
+        hung = Node(self)
+        wiped = Node(self)
         hung.process.send_signal(signal.SIGSTOP)
         client = self.client([wiped.url, hung.url, self.node.url], token_file=self.token)
 

@@ -128,8 +128,10 @@ class Models(test.TestCase, Case):
 
     def test_new_object_never_overwrites_a_row_with_its_id(self):
         Album.objects.bulk_create(Album(id=self.first + offset, title="old") for offset in range(4))
-        copy, retried = Album.objects.first(), Album(title="new")
-        copy.id, copy.title = None, "new"
+        copy = Album.objects.first()
+        retried = Album(title="new")
+        copy.id = None
+        copy.title = "new"
         saves = {
             "save": retried.save,
             "retry of that save": retried.save,
@@ -197,7 +199,8 @@ class Models(test.TestCase, Case):
         self.assertEqual(form({"title": "new", "id": 5}).save().id, self.first)
 
     def test_admin_adds_and_changes_an_object_with_inlines(self):
-        browser, first = test.Client(), self.upcoming("photos")
+        browser = test.Client()
+        first = self.upcoming("photos")
         browser.force_login(User.objects.create(username="ada", is_staff=True, is_superuser=True))
         data = {"title": "trip", "photo_set-TOTAL_FORMS": 3, "photo_set-INITIAL_FORMS": 0, "photo_set-0-title": "cat"}
         change = f"/admin/gallery/album/{self.first}/change/"

@@ -109,7 +109,8 @@ class Rows:
                 self.assertEqual([getattr(one, field) for one in objects], list(stored))
 
     def test_upsert_accepts_a_key_that_is_not_hashable(self):
-        rows, source = Invoice.objects.using(self.alias), {"orders": [1, 2]}
+        rows = Invoice.objects.using(self.alias)
+        source = {"orders": [1, 2]}
         stored = rows.create(source=source)
 
         (invoice,) = rows.bulk_create([Invoice(slug="new", source=source)], **{**UPSERT, "unique_fields": ["source"]})
@@ -130,7 +131,9 @@ class Rows:
     def test_conflict_check_accepts_an_id_that_a_composite_key_repeats(self):
         rows = Event.objects.using(self.alias)
         event = rows.create(slug="first")
-        stored, event.month, event.slug = event.id, 2, "second"
+        stored = event.id
+        event.month = 2
+        event.slug = "second"
 
         rows.bulk_create([event], ignore_conflicts=True)
 
@@ -144,7 +147,8 @@ class Rows:
             self.assertEqual(rows.bulk_create([Page(id=7, slug="old")], **options)[0].id, 7)
 
     def test_plain_insert_after_a_failed_upsert_is_one_query(self):
-        rows, connection = Page.objects.using(self.alias), connections[self.alias]
+        rows = Page.objects.using(self.alias)
+        connection = connections[self.alias]
         rows.create(id=7, slug="old")
         with self.assertRaises(IntegrityError), transaction.atomic(self.alias):
             rows.bulk_create([Page(slug="new"), Page(id=7, slug="other")], **UPSERT)

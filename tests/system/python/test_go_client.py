@@ -16,7 +16,8 @@ SOURCE = ROOT / "clients/go"
 APP = Path(__file__).resolve().parent / "apps/go_app.go"
 ENVIRONMENT = {**os.environ, "GOCACHE": str(TOOLS / "go-cache"), "GOFLAGS": "-buildvcs=false", "GOPROXY": "off"}
 KILLS = int(os.environ.get("HIGHWATER_TEST_PYTHON_KILLS", "2"))
-WORKERS, GOROUTINES = 3, 4
+WORKERS = 3
+GOROUTINES = 4
 # A float64 would round every other id from here on.
 FIRST = 2**53 + 1
 
@@ -37,7 +38,8 @@ def build(directory, source):
 
 def publish(directory: Path) -> dict[str, str]:
     """Commits the client to a new repository. Returns an environment in which the guide's URL leads to it."""
-    repository, config = directory / "team/highwater.git", directory / "gitconfig"
+    repository = directory / "team/highwater.git"
+    config = directory / "gitconfig"
     shutil.copytree(SOURCE, repository / "clients/go")
     config.write_text(
         f'[url "{directory.as_uri()}/"]\ninsteadOf = https://git.example.com/\n'
@@ -81,7 +83,8 @@ class Worker:
 
     def __init__(self, case, binary, urls):
         directory = case.directory()
-        self.output, self.log = directory / "output", directory / "log"
+        self.output = directory / "output"
+        self.log = directory / "log"
         environment = {**os.environ, "HIGHWATER_URL": ",".join(urls)}
         with self.output.open("w") as output, self.log.open("w") as log:
             pipes = {"stdin": subprocess.PIPE, "stdout": output, "stderr": log}

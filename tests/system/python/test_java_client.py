@@ -19,7 +19,9 @@ SOURCE = ROOT / "clients/java"
 # A short-lived JVM gains nothing from the optimizing compiler or a parallel collector.
 QUICK_JVM = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
 JAVA = [*DIES_WITH_TEST, "java", *QUICK_JVM]
-KILLS, WORKERS, THREADS = 2, 2, 4
+KILLS = 2
+WORKERS = 2
+THREADS = 4
 
 
 def readme_block(language):
@@ -58,7 +60,8 @@ class Worker:
 
     def __init__(self, case, classpath, urls):
         directory = case.directory()
-        self.output, self.log = directory / "ids", directory / "log"
+        self.output = directory / "ids"
+        self.log = directory / "log"
         command = [*JAVA, "-classpath", classpath, "PhotoApp", str(THREADS), f"{PATIENCE:.0f}"]
         environment = {**os.environ, "HIGHWATER_URL": ",".join(urls)}
         with self.output.open("w") as output, self.log.open("w") as log:
@@ -94,7 +97,8 @@ class Application(MavenCase):
         return f"{project / 'target/classes'}:{jar}"
 
     def test_threads_take_ids_while_leaders_are_killed(self):
-        classpath, cluster = self.build(), Cluster(self)
+        classpath = self.build()
+        cluster = Cluster(self)
         cluster.cli("sequence", "create", "photos", "--start", 2**53 + 1, "--column", "bigint")
         workers = [Worker(self, classpath, cluster.urls) for _ in range(WORKERS)]
 
@@ -128,7 +132,8 @@ def forward_to(case, path):
     def accept():
         with suppress(OSError):
             while True:
-                client, server = listener.accept()[0], socket.socket(socket.AF_UNIX)
+                client = listener.accept()[0]
+                server = socket.socket(socket.AF_UNIX)
                 server.connect(path)
                 for ends in ((client, server), (server, client)):
                     case.addCleanup(ends[0].close)
@@ -140,7 +145,9 @@ def forward_to(case, path):
 
 class Frameworks(Case):
     def test_examples_store_the_ids_of_one_sequence(self):
-        cluster, postgres, classes = Cluster(self, size=1), Postgres(self), self.directory()
+        cluster = Cluster(self, size=1)
+        postgres = Postgres(self)
+        classes = self.directory()
         (url,) = cluster.urls
         cluster.cli("sequence", "create", "photos")
         postgres.run("CREATE TABLE photo (id bigint PRIMARY KEY, title text NOT NULL)")

@@ -62,7 +62,8 @@ class Neighbors(Case):
         self.assertEqual(json.loads(self.run_script(sys.executable, SENTRY)), [1, []])
 
     def test_http_doubles_replay_no_grant(self):
-        ids, cassette = [], str(self.directory() / "cassette.yaml")
+        ids = []
+        cassette = str(self.directory() / "cassette.yaml")
         for _ in range(2):
             with vcr.use_cassette(cassette, match_on=["method", "path"]), responses.RequestsMock():
                 ids.append(self.first_id())

@@ -31,7 +31,8 @@ class Example(Case):
         program = self.app / f"{name}.js"
         patient = f"new Client(undefined, {{ deadlineMs: {PATIENCE * 1000:.0f} }})"
         program.write_text(program.read_text().replace("new Client()", patient))
-        cluster, postgres = Cluster(self, size=1), Postgres(self)
+        cluster = Cluster(self, size=1)
+        postgres = Postgres(self)
         cluster.cli("sequence", "create", "photos", "--start", START, "--max-value", 2**63 - 1, "--increment", 2)
         postgres.run((EXAMPLES / "schema.sql").read_text())
         database = f"postgresql://postgres@localhost:5432/postgres?host={postgres.host}"

@@ -85,7 +85,8 @@ class Generated(Case):
 
 
 class NodeApi(Generated):
-    document, package = NODE_DOCUMENT, "node_client"
+    document = NODE_DOCUMENT
+    package = "node_client"
 
     def test_operations_of_one_node(self):
         node = Node(self)
@@ -153,7 +154,8 @@ class NodeApi(Generated):
             self.assertEqual(self.call(operation), "ok\n")
 
     def test_operations_of_a_cluster(self):
-        models, cluster = self.models, Cluster(self)
+        models = self.models
+        cluster = Cluster(self)
         self.api = self.connect(cluster.urls[0])
 
         self.assertEqual(self.call("transfer_leader", body=models.TransferBody(to=1), timeout=TIMEOUT).leader, 1)
@@ -177,7 +179,8 @@ class NodeApi(Generated):
 
 
 class AgentApi(Generated):
-    document, package = AGENT_DOCUMENT, "agent_client"
+    document = AGENT_DOCUMENT
+    package = "agent_client"
 
     def test_operations(self):
         node = Node(self)

@@ -40,7 +40,8 @@ class PreforkServers(RuntimeCase):
         _, environment = self.start_node(tls)
         log = self.directory() / "log"
         with socket.create_server(("127.0.0.1", 0)) as listener, log.open("w") as output:
-            address, fd = listener.getsockname(), listener.fileno()
+            address = listener.getsockname()
+            fd = listener.fileno()
             options = {"cwd": HERE, "env": environment, "pass_fds": [fd], "start_new_session": True}
             command = [*DIES_WITH_TEST, *command, f"fd://{fd}"]
             server = subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=output, **options)

@@ -71,7 +71,8 @@ class Defaults(Case):
     @classmethod
     def setUpClass(cls):
         scope = class_scope(cls)
-        cls.cluster, cls.postgres = Cluster(scope, size=1), Postgres(scope)
+        cls.cluster = Cluster(scope, size=1)
+        cls.postgres = Postgres(scope)
         cls.server = f"//postgres@/postgres?host={cls.postgres.host}&port=5432"
         cls.urls = ("sqlite://", f"postgresql+psycopg:{cls.server}")
 
@@ -119,9 +120,11 @@ class Defaults(Case):
             session.execute(*statement)
 
     def assert_each_insert_takes_one_id_per_row(self, session, photo, comment):
-        table, rows = photo.__table__, [{"title": "bulk"}] * 40
+        table = photo.__table__
+        rows = [{"title": "bulk"}] * 40
         parent = photo()
-        child, added = comment(photo=parent), [photo() for _ in range(40)]
+        child = comment(photo=parent)
+        added = [photo() for _ in range(40)]
         session.add(child)
         session.flush()
         session.add_all(added)
@@ -220,9 +223,11 @@ class Defaults(Case):
 
     def test_update_of_several_rows_is_rejected(self):
         def check(session, change):
-            table, kind = change.__table__, sa.bindparam("wanted")
+            table = change.__table__
+            kind = sa.bindparam("wanted")
             session.execute(table.insert(), [{"kind": "one"}, {"kind": "two"}, {"kind": "two"}])
-            update, alias = table.update().values(title="new"), table.alias()
+            update = table.update().values(title="new")
+            alias = table.alias()
 
             self.assert_rejected(session, update)
             self.assert_rejected(session, update.where(table.c.key.in_([1, 2])).returning(table.c.key))
@@ -241,9 +246,11 @@ class Defaults(Case):
 
     def test_update_of_one_row_takes_an_id(self):
         def check(session, change):
-            table, alias = change.__table__, change.__table__.alias()
+            table = change.__table__
+            alias = change.__table__.alias()
             session.execute(table.insert(), [{"kind": "one"}, {"kind": "two"}, {"kind": "two"}])
-            update, first = table.update().values(title="new"), sa.select(sa.func.min(alias.c.key)).scalar_subquery()
+            update = table.update().values(title="new")
+            first = sa.select(sa.func.min(alias.c.key)).scalar_subquery()
             statements = [
                 (update.where(table.c.kind == "one"),),
                 (update.where(sa.text("kind = :wanted")), {"wanted": "one"}),
@@ -262,8 +269,10 @@ class Defaults(Case):
 
     def test_update_needs_no_query_if_a_unique_key_protects_it(self):
         for options in ({}, {"unique": True}):
-            change, executed = define_change(self.fake_sequence(), **options), []
-            session, rows = self.session("sqlite://", change), [change(kind="one"), change(kind="two")]
+            change = define_change(self.fake_sequence(), **options)
+            executed = []
+            session = self.session("sqlite://", change)
+            rows = [change(kind="one"), change(kind="two")]
             session.add_all(rows)
             session.flush()
             record = lambda _connection, _cursor, sql, *_, into=executed: into.append(sql.split()[0])  # noqa: E731
@@ -332,7 +341,8 @@ class Defaults(Case):
 
     def test_update_counts_the_rows_of_the_translated_schema(self):
         def check(session, change):
-            table, tenant = change.__table__, {"schema_translate_map": {None: "tenant"}}
+            table = change.__table__
+            tenant = {"schema_translate_map": {None: "tenant"}}
             session.execute(table.insert(), [{"kind": "one"}, {"kind": "two"}])
             session.execute(sa.schema.CreateSchema("tenant"))
             session.execute(sa.schema.CreateTable(table), execution_options=tenant)

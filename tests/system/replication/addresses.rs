@@ -31,7 +31,8 @@ fn run(words: &str) {
 
 /// Starts node `id`, listening on `host` at ports 7100 + `id` and 7200 + `id`.
 fn start(root: &Path, id: u16, host: &str, more: &[&str]) -> Node {
-    let (api, peer) = (format!("{host}:710{id}"), format!("{host}:720{id}"));
+    let api = format!("{host}:710{id}");
+    let peer = format!("{host}:720{id}");
     let mut arguments = os_args(&["serve", "--insecure", "--listen", &api]);
     arguments.extend(os_args(&["--peer-listen", &peer, "--data-dir"]));
     arguments.push(root.join(id.to_string()).into());
@@ -252,7 +253,8 @@ async fn leader_drops_an_address_that_an_exited_process_announced() {
 
     // Node 2 is still down, so a commit needs node 3.
     let client = Client::builder().nodes([FIRST]).deadline(DEADLINE_MAX);
-    let (client, name) = (client.build().unwrap(), "photos".parse().unwrap());
+    let client = client.build().unwrap();
+    let name = "photos".parse().unwrap();
     let created = client.create_sequence(&name, &Default::default()).await;
     assert!(created.is_ok(), "{created:?}");
 }
@@ -324,7 +326,8 @@ async fn join_request_with_a_wildcard_records_a_usable_address() {
     let _node = Node::start(&guard.path().join("log"), serve_args(&data_dir));
     let url = wait_until_ready(&data_dir).await;
     let ports = ClaimedPort::claim(2).unwrap();
-    let [api, peer] = [0, 1].map(|at| ports[at].address().port());
+    let api = ports[0].address().port();
+    let peer = ports[1].address().port();
     let admit = async |peer: &str, headers: &[&str]| {
         let api = format!("0.0.0.0:{api}");
         let body = json!({"incarnation": "7".repeat(32), "api": api, "peer": peer, "feature_level_max": 5});
@@ -344,7 +347,8 @@ async fn join_request_with_a_wildcard_records_a_usable_address() {
     assert_eq!(proxied.status, 400, "{}", proxied.text);
     assert_eq!(admit(&wildcard, &[]).await.field("id"), "2");
 
-    let [api, peer] = [api, peer].map(|port| format!("127.0.0.1:{port}"));
+    let api = format!("127.0.0.1:{api}");
+    let peer = format!("127.0.0.1:{peer}");
     wait_for_member(&url, 2, &api, &peer).await;
 }
 
@@ -364,7 +368,8 @@ async fn node_waits_for_its_name_and_address_until_stopped() {
             root.display()
         ));
     }
-    let [node, stopped] = [1, 2].map(|id| start(root, id, "node.test", &[]));
+    let node = start(root, 1, "node.test", &[]);
+    let stopped = start(root, 2, "node.test", &[]);
 
     stopped
         .wait_until_logged("cannot resolve node.test:7202", 1)

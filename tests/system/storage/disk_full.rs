@@ -281,7 +281,8 @@ async fn leader_keeps_leading_after_failed_transfer() {
 
     // One follower cannot persist a vote, which no node knows yet. The other follower's disk is
     // full, like the leader's.
-    let (hung, full) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let hung = leader % 3 + 1;
+    let full = (leader + 1) % 3 + 1;
     faults.inject(DiskFault {
         call: "fdatasync",
         path: &format!("/node-{hung}/"),

@@ -68,7 +68,8 @@ async fn counter_scripts_return_what_lua_would() {
 #[tokio::test]
 async fn set_fails_on_every_connection_after_a_script_on_its_key_has_failed() {
     let server = Server::start(&[]).await;
-    let (mut first, mut second) = (connect(&server).await, connect(&server).await);
+    let mut first = connect(&server).await;
+    let mut second = connect(&server).await;
     first
         .expect(&[("SET a 5", "+OK"), ("SET b 5", "+OK")])
         .await;
@@ -122,7 +123,7 @@ async fn every_way_to_start_a_counter_needs_the_lease_scope_and_gets_the_setting
     ])
     .await;
 
-    for (day, start) in (1..).zip([
+    for (day, (start, reply)) in (1..).zip([
         ("INCRBY KEY 2", ":2"),
         ("SETNX KEY 2", ":1"),
         ("SET KEY 2", "+OK"),
@@ -133,7 +134,7 @@ async fn every_way_to_start_a_counter_needs_the_lease_scope_and_gets_the_setting
     ]) {
         let key = format!("day:{day}");
         wire.expect(&[
-            (&start.0.replace("KEY", &key), start.1),
+            (&start.replace("KEY", &key), reply),
             (&format!("SETNX {key} 0"), ":0"),
             (&format!("SET {key} 5"), "-NOPERM"),
             (&format!("INCRBY {key} 7"), ":9"),

@@ -121,7 +121,8 @@ async fn subscribers_learn_of_the_new_leader() {
     let old = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let sentinel = listener(&cluster, old % 3 + 1, "sentinel");
     // Jedis subscribes on the connection of its query. go-redis and ioredis open another one.
-    let (mut jedis, mut go_redis) = (Wire::connect(sentinel).await, Wire::connect(sentinel).await);
+    let mut jedis = Wire::connect(sentinel).await;
+    let mut go_redis = Wire::connect(sentinel).await;
     wait_until("the sentinel names the leader", async || {
         strings(&jedis.call(ADDRESS_QUERY).await) == master(&cluster, old)
     })

@@ -6,7 +6,8 @@ use crate::support::examples::{Example, examples, read_section, run};
 /// Returns a stopped cluster whose disks are all rolled back from mark 1100 to mark 100. Only node 1
 /// has a grant log.
 async fn rolled_back_with_grant_log(ids: &[u64]) -> Site {
-    let (mut site, copy) = (Site::new(), Site::new());
+    let mut site = Site::new();
+    let copy = Site::new();
     site.ports = cluster_file(&site.path("cluster.toml"), ids);
     site.logging = vec![1];
     site.start(ids).await;
@@ -224,7 +225,8 @@ async fn runbook_clears_a_halt_that_one_line_from_a_copy_caused() {
 
     site.stop(&ALL).await;
     let log = site.spawn(2).wait_until_failed().await;
-    let (error, heading) = (log.lines().last().unwrap(), "Clear a mistaken halt");
+    let error = log.lines().last().unwrap();
+    let heading = "Clear a mistaken halt";
     assert!(
         error.contains("grant log of node 1")
             && error.ends_with("troubleshoot.md#history-conflict"),

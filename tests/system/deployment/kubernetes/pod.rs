@@ -156,8 +156,9 @@ impl Pod {
             let secret = &volume["secret"];
             let mode = secret["defaultMode"].as_u64().unwrap_or(0o644) | 0o440;
             for item in list(&secret["items"]) {
-                let [name, key, file] =
-                    [&secret["secretName"], &item["key"], &item["path"]].map(text);
+                let name = text(&secret["secretName"]);
+                let key = text(&item["key"]);
+                let file = text(&item["path"]);
                 lines.push(format!(
                     "install -D -g {group} -m {mode:o} ../../secrets/{name}/{key} {path}/..data/{file}
                     ln -s ..data/{file} {path}"
@@ -211,8 +212,9 @@ impl Pod {
             self.container()["securityContext"]["readOnlyRootFilesystem"],
             true
         );
-        let [user, group, volumes] =
-            ["runAsUser", "runAsGroup", "fsGroup"].map(|key| &self.spec["securityContext"][key]);
+        let user = &self.spec["securityContext"]["runAsUser"];
+        let group = &self.spec["securityContext"]["runAsGroup"];
+        let volumes = &self.spec["securityContext"]["fsGroup"];
         write!(
             script,
             "mount -o remount,bind,ro .
@@ -268,7 +270,8 @@ impl Pod {
         };
         let port = list(&self.container()["ports"]).find(|port| port["name"] == request["port"]);
         let port = &port.unwrap()["containerPort"];
-        let [scheme, path] = [&request["scheme"], &request["path"]].map(text);
+        let scheme = text(&request["scheme"]);
+        let path = text(&request["path"]);
         let mut curl = Command::new("curl");
         // A kubelet does not verify certificates.
         curl.args(["--fail", "--insecure", "--noproxy", "*"]);

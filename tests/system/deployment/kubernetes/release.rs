@@ -164,7 +164,8 @@ impl Release {
     pub(super) async fn scale(&mut self, replicas: u64) {
         let value = format!("replicas={replicas}");
         let manifests = Manifests::render(&[VALUES, "tls.existingSecret=ids-tls", &value]);
-        let [old, new] = [&self.manifests, &manifests].map(|it| it.template("StatefulSet"));
+        let old = self.manifests.template("StatefulSet");
+        let new = manifests.template("StatefulSet");
         assert_eq!(old, new, "scaling must not restart any pod");
         let surplus: Vec<_> = (replicas..self.replicas()).collect();
         self.manifests = manifests;

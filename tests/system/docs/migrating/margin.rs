@@ -15,14 +15,16 @@ use crate::support::node::wait_until;
 
 /// Starts the recipe for a source. Every command gets the definitions that precede the import.
 async fn recipe(source: &str, clients: &str) -> Recipe {
-    let (sections, heading) = (sections(), format!("{source} with a margin"));
+    let sections = sections();
+    let heading = format!("{source} with a margin");
     let text = [MARGIN, MARGIN_REFERENCE]
         .into_iter()
         .flat_map(|name| sections[name].split("\n### "))
         .find(|text| text.starts_with(&heading));
     let mut recipe = Recipe::from_text(text.unwrap().to_owned(), clients).await;
     while !recipe.commands[0].0.contains("sequence import") {
-        recipe.clients = format!("{}\n{}", recipe.clients, recipe.commands.remove(0).0);
+        let (command, _) = recipe.commands.remove(0);
+        recipe.clients = format!("{}\n{command}", recipe.clients);
     }
     recipe
 }
@@ -33,7 +35,8 @@ impl Recipe {
     }
 
     async fn check_margin(&self) -> Result<String, String> {
-        self.shell(&self.commands.last().unwrap().0).await
+        let (command, _) = self.commands.last().unwrap();
+        self.shell(command).await
     }
 
     async fn id(&self, command: &str) -> u64 {
@@ -133,7 +136,8 @@ impl Rollout<'_> {
     }
 
     async fn move_and_roll_back(&self, writers: &[Writer]) {
-        let (recipe, sequence) = (self.recipe, self.sequence);
+        let recipe = self.recipe;
+        let sequence = self.sequence;
         writers[0].move_to(Side::Old).await;
         recipe.shell(&recipe.commands[0].0).await.unwrap();
         let limit = (recipe.show(sequence, "start").await - 1).to_string();
@@ -166,7 +170,8 @@ async fn redis_writers_move_and_check_fails_above_the_limit() {
     let directory = tempfile::tempdir().unwrap();
     let server = Redis::start(directory.path()).await;
     server.run("SET id:photos 5000").await;
-    let (source, clients) = ("Redis", redis_cli(&server));
+    let source = "Redis";
+    let clients = redis_cli(&server);
 
     let idle = recipe(source, &clients).await;
     idle.assert_documented_output().await;
@@ -258,7 +263,8 @@ async fn postgres_writers_move_and_cap_keeps_blocks_within_the_limit() {
 async fn ticket_writers_move_and_cap_holds() {
     let directory = tempfile::tempdir().unwrap();
     let server = maria_db(directory.path(), "tickets").await;
-    let (source, clients) = ("Ticket tables", mysql(&[&server.socket]));
+    let source = "Ticket tables";
+    let clients = mysql(&[&server.socket]);
     let start = async |engine: &str| {
         let schema = format!(
             "CREATE TABLE Tickets64 (id bigint AUTO_INCREMENT PRIMARY KEY, stub char(1) UNIQUE)
@@ -298,7 +304,8 @@ async fn ticket_writers_move_and_cap_holds() {
 async fn leaf_writers_move_and_cap_holds() {
     let directory = tempfile::tempdir().unwrap();
     let server = maria_db(directory.path(), "leaf").await;
-    let (source, clients) = ("Leaf", mysql(&[&server.socket]));
+    let source = "Leaf";
+    let clients = mysql(&[&server.socket]);
     let schema =
         "CREATE TABLE leaf_alloc (biz_tag varchar(128) PRIMARY KEY, max_id bigint, step int);
         INSERT INTO leaf_alloc VALUES ('order', 5000, 10)";

@@ -90,7 +90,8 @@ async fn pgjdbc_leases_ids_through_hikaricp() {
 #[tokio::test]
 async fn psql_and_pgbench_in_every_mode_lease_ids() {
     for target in Target::both().await {
-        let (url, script) = (target.url(), target.server.path("nextval.sql"));
+        let url = target.url();
+        let script = target.server.path("nextval.sql");
         let series = "SELECT nextval('photos') FROM generate_series(1, :n);";
         fs::write(&script, format!("SELECT nextval('photos');\n{series}\n")).unwrap();
 

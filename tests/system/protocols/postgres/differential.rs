@@ -127,7 +127,8 @@ fn extended() -> Vec<Vec<u8>> {
     let describe = |target: &str| message(b'D', format!("{target}\0"));
     let close = |target: &str| message(b'C', format!("{target}\0"));
     let unnamed = |sql| [parse("", sql, &[]), bind("", "", 0, &[]), execute("", 0)].concat();
-    let (all, three) = (execute("", 0), 3_i32.to_be_bytes());
+    let all = execute("", 0);
+    let three = 3_i32.to_be_bytes();
     vec![
         synced(&[parse("n", "SELECT nextval($1)", &[]), describe("Sn")]),
         synced(&[parse("n", "SELECT 1", &[])]),
@@ -189,7 +190,8 @@ async fn replies_equal_those_of_postgres_except_for_the_documented_differences()
     let mut mismatches = Vec::new();
 
     for request in EQUAL.lines().map(query).chain(extended()) {
-        let (expected, found) = (real.ask(&request).await, ours.ask(&request).await);
+        let expected = real.ask(&request).await;
+        let found = ours.ask(&request).await;
         if expected != found {
             let request = request.escape_ascii();
             mismatches.push(format!("{request}\n  real: {expected}\n  ours: {found}"));
@@ -198,7 +200,8 @@ async fn replies_equal_those_of_postgres_except_for_the_documented_differences()
     for line in DIFFERENT.lines() {
         let parts: Vec<&str> = line.split(" | ").collect();
         let request = query(parts[0]);
-        let (expected, found) = (real.ask(&request).await, ours.ask(&request).await);
+        let expected = real.ask(&request).await;
+        let found = ours.ask(&request).await;
         if !expected.contains(parts[1]) || !found.contains(parts[2]) {
             mismatches.push(format!("{line}\n  real: {expected}\n  ours: {found}"));
         }

@@ -66,7 +66,8 @@ async fn column_defaults_of_two_shards_share_a_sequence_across_a_cut_connection(
         one.run("postgres", &format!("{schema}{sql}")).await;
         two.run("postgres", &format!("{schema}{sql}")).await;
         let insert = "SET ROLE app; INSERT INTO photos (title) VALUES ('a') RETURNING id";
-        let (mut first, mut second) = (one.session("postgres"), two.session("postgres"));
+        let mut first = one.session("postgres");
+        let mut second = two.session("postgres");
         assert_eq!(first.id(insert).await, 1);
         assert_eq!(second.id(insert).await, 2);
         assert_eq!(first.id(&format!("BEGIN; {insert}")).await, 3);

@@ -188,11 +188,13 @@ impl Fixture {
     /// Restores a backup without an advance, and checks the node that starts from it.
     pub(super) async fn assert_restores(&self, backup: &str, expected: &Value) {
         let ports = ClaimedPort::claim(2).unwrap();
-        let [api, peer] = [0, 1].map(|index| ports[index].address().to_string());
+        let api = ports[0].address().to_string();
+        let peer = ports[1].address().to_string();
         let data_dir = self.argument(&format!("{backup}.restored"));
         let node = ["--data-dir", &data_dir, "--listen", &api];
         let node = [&node[..], &["--peer-listen", &peer]].concat();
-        let (file, token) = (self.argument(backup), self.argument("admin.token"));
+        let file = self.argument(backup);
+        let token = self.argument("admin.token");
         let restore = ["restore", &file, "--no-advance", "--old-cluster-is-stopped"];
         let restored = highwater(&[&restore[..], &node].concat());
         assert_eq!(restored.exit, 0, "{backup}: {}", restored.err);

@@ -134,7 +134,8 @@ async fn data_directories_can_be_backed_up_offline() {
         // One for each snapshot version.
         for node in ["node-1", "node-2"] {
             let backup = format!("{node}.backup");
-            let (file, data_dir) = (fixture.argument(&backup), fixture.argument(node));
+            let file = fixture.argument(&backup);
+            let data_dir = fixture.argument(node);
             let written = highwater(&["backup", &file, "--from-dir", &data_dir]);
 
             assert_eq!(written.exit, 0, "{}", written.err);
@@ -182,7 +183,8 @@ async fn reset_nodes_continue_a_restore_in_place() {
         fixture.assert_leases_continue(&urls[2], expected).await;
 
         // The old data can be backed up, but no node starts from it.
-        let (file, old) = (fixture.argument("old.backup"), "node-3/reset/1");
+        let file = fixture.argument("old.backup");
+        let old = "node-3/reset/1";
         let written = highwater(&["backup", &file, "--from-dir", &fixture.argument(old)]);
         assert_eq!(written.exit, 0, "{}", written.err);
         fixture
@@ -231,10 +233,8 @@ async fn counter_rows_return_their_next_ids_under_each_name() {
                 assert_eq!(highwater(&advance).exit, 0, "{error}");
             }
             let output = update().await;
-            let (id, error) = (
-                String::from_utf8_lossy(&output.stdout),
-                String::from_utf8_lossy(&output.stderr),
-            );
+            let id = String::from_utf8_lossy(&output.stdout);
+            let error = String::from_utf8_lossy(&output.stderr);
             match row["id"].as_u64() {
                 Some(expected) => assert_eq!(id.trim(), expected.to_string(), "{query}: {error}"),
                 None => assert!(error.contains("ERROR 1146"), "{query}: {id}{error}"),
