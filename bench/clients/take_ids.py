@@ -34,7 +34,8 @@ class Phase:
         self.ids_per_second = 0.0
 
     def __iter__(self) -> Iterator[range]:
-        begun, ids = perf_counter(), 0
+        begun = perf_counter()
+        ids = 0
         while ids < self.ids_max and perf_counter() - begun < self.seconds:
             yield range(IDS_PER_CLOCK_READ)
             ids += IDS_PER_CLOCK_READ

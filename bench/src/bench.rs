@@ -111,7 +111,8 @@ impl<'p> Bench<'p> {
 
     /// Measures one load, checks its grants and records its sample.
     pub(crate) async fn load(&mut self, spec: LoadSpec<'_>, round: u32) -> Result<(), BenchError> {
-        let (warm, measured) = (self.plan.warm(), self.plan.measured());
+        let warm = self.plan.warm();
+        let measured = self.plan.measured();
         let mut load = ActiveLoad::start(spec, &self.directory).await?;
         load.workers.run_for(warm).await;
         let begin_ns = load.workers.now_ns();
@@ -135,7 +136,8 @@ impl<'p> Bench<'p> {
         longer: u32,
         round: u32,
     ) -> Result<(), BenchError> {
-        let (warm, measured) = (self.plan.warm(), self.plan.measured());
+        let warm = self.plan.warm();
+        let measured = self.plan.measured();
         let mut first = ActiveLoad::start(one, &self.directory).await?;
         let mut second = ActiveLoad::start(other, &self.directory).await?;
         second.workers.run_for(warm).await;

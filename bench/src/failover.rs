@@ -175,7 +175,8 @@ async fn measure(
 
 /// Adds workers until a request that is sent from now on succeeds, for up to [`WAIT_TIMEOUT`].
 async fn wait_for_grant(workers: &mut Workers) {
-    let (begun_ns, deadline) = (workers.now_ns(), Instant::now() + WAIT_TIMEOUT);
+    let begun_ns = workers.now_ns();
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         sleep(ARRIVAL_INTERVAL).await;
         if begun_ns < workers.latest_sent_ns() || deadline <= Instant::now() {

@@ -58,8 +58,10 @@ async fn measure(
 
     let workers = heavy.start_workers(background.workers()).await?;
     let begun = Instant::now();
-    let (offer, api) = (light(), cluster.api(leader));
-    let (warm, time) = (bench.plan.warm(), bench.plan.measured() * LOAD_FACTOR);
+    let offer = light();
+    let api = cluster.api(leader);
+    let warm = bench.plan.warm();
+    let time = bench.plan.measured() * LOAD_FACTOR;
     // On the workers' thread, the light client would wait while they parse large responses.
     let thread =
         tokio::task::spawn_blocking(move || runtime()?.block_on(run_light(offer, api, warm, time)));
@@ -101,7 +103,8 @@ async fn run_light(
     tokio::time::sleep(warm).await;
     let worker = offer.start_workers(1).await?;
     worker.run_for(time).await;
-    let (seen, mut scrapes) = (worker.drain().await, Latencies::default());
+    let seen = worker.drain().await;
+    let mut scrapes = Latencies::default();
     for _ in 0..SCRAPES {
         let begun = Instant::now();
         let response = peers::request_once(api, None, "GET", "/metrics", "").await;

@@ -112,18 +112,16 @@ pub(crate) enum ConnectionState {
 
 impl Fault {
     pub(crate) fn kept(message: impl Into<String>) -> Self {
-        let (message, connection) = (message.into(), ConnectionState::Kept);
         Self {
-            message,
-            connection,
+            message: message.into(),
+            connection: ConnectionState::Kept,
         }
     }
 
     pub(crate) fn lost(message: impl Into<String>) -> Self {
-        let (message, connection) = (message.into(), ConnectionState::Lost);
         Self {
-            message,
-            connection,
+            message: message.into(),
+            connection: ConnectionState::Lost,
         }
     }
 }

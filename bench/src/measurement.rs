@@ -51,7 +51,8 @@ impl Window {
     /// Returns the latency of a request, excluding the time the servers were paused. Returns `None`
     /// if the response arrived outside the slices.
     fn latency(&self, grant: &Received) -> Option<Duration> {
-        let (sent, received) = (grant.sent_ns, grant.received_ns);
+        let sent = grant.sent_ns;
+        let received = grant.received_ns;
         self.turns.iter().find(|turn| turn.contains(&received))?;
         let pauses = self.turns.iter().zip(self.turns.iter().skip(1));
         let paused =

@@ -65,7 +65,8 @@ impl Pool {
 }
 
 async fn lease(connection: &mut dyn Connection, begun: Instant) -> Result<Vec<Received>, Fault> {
-    let (mut granted, sent_ns) = (Vec::new(), nanoseconds_since(begun));
+    let mut granted = Vec::new();
+    let sent_ns = nanoseconds_since(begun);
     connection.send_request(&mut granted).await?;
     let received_ns = nanoseconds_since(begun);
     let received = granted

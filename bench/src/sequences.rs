@@ -40,7 +40,8 @@ pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     // Time slices make a ratio precise, so a few rounds are enough.
     let rounds = plan.rounds.div_ceil(3);
     for round in 1..=rounds {
-        let (base, table) = (one.start(bench).await?, many.start(bench).await?);
+        let base = one.start(bench).await?;
+        let table = many.start(bench).await?;
         bench
             .loads_in_turns([base.load_spec(), table.load_spec()], LONGER, round)
             .await?;
@@ -49,7 +50,8 @@ pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     }
 
     many.cluster.options = SNAPSHOT_OPTIONS;
-    let (base, table) = (one.start(bench).await?, many.start(bench).await?);
+    let base = one.start(bench).await?;
+    let table = many.start(bench).await?;
     let before = many.cluster.snapshots();
     let loads = [base.load_spec(), table.load_spec()];
     bench
@@ -94,7 +96,8 @@ impl Table {
 
     /// Starts the cluster and records its startup time.
     async fn start(&self, bench: &mut Bench<'_>) -> Result<RunningTable<'_>, BenchError> {
-        let (cluster, existing) = (&self.cluster, self.existing);
+        let cluster = &self.cluster;
+        let existing = self.existing;
         let begun = Instant::now();
         let servers = start_cluster(cluster).await?;
         let seconds = rounded(begun.elapsed().as_secs_f64());

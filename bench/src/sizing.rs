@@ -134,7 +134,8 @@ async fn measure_connections(bench: &mut Bench<'_>, listener: Listener) -> Resul
     let mut pool = cluster.pool(leader, listener);
     pool.grow(bench, WARM_CONNECTIONS).await?;
     sleep(IDLE_TIME / 2).await;
-    let (before, count) = (read_kib(), bench.plan.connections);
+    let before = read_kib();
+    let count = bench.plan.connections;
     pool.grow(bench, count).await?;
     sleep(IDLE_TIME).await;
     let kib = rounded((read_kib() - before) / f64::from(count));
@@ -239,7 +240,9 @@ fn footprint(stage: Stage, servers: &[Server], sequences: u32) -> Footprint {
 /// Returns the slope of the least-squares line. At least two points must differ in x.
 fn slope(points: &[(f64, f64)]) -> f64 {
     let sum = |term: fn(f64, f64) -> f64| points.iter().map(|&(x, y)| term(x, y)).sum::<f64>();
-    let (count, xs, ys) = (sum(|_, _| 1.0), sum(|x, _| x), sum(|_, y| y));
+    let count = sum(|_, _| 1.0);
+    let xs = sum(|x, _| x);
+    let ys = sum(|_, y| y);
     (count * sum(|x, y| x * y) - xs * ys) / (count * sum(|x, _| x * x) - xs * xs)
 }
 

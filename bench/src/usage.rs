@@ -125,8 +125,9 @@ impl Meter {
                 .to_str()
                 .and_then(|name| name.parse().ok());
             let stat = pid.and_then(stat);
-            if let (Some(pid), Some(parent)) =
-                (pid, stat.and_then(|stat: String| field(&stat, PARENT)))
+            let parent = stat.and_then(|stat: String| field(&stat, PARENT));
+            if let Some(pid) = pid
+                && let Some(parent) = parent
             {
                 parents.insert(pid, parent);
             }

@@ -74,7 +74,8 @@ pub(super) async fn ordered(
             .map_err(lost)?
             .first()),
     });
-    let (local, mut tasks) = (LocalSet::new(), JoinSet::new());
+    let local = LocalSet::new();
+    let mut tasks = JoinSet::new();
     for _ in 0..callers {
         let next_id = Rc::clone(&next_id);
         tasks.spawn_local_on(async move { take(&*next_id, timing).await }, &local);

@@ -62,7 +62,8 @@ impl Peer for Etcd {
         let initial: Vec<String> = initial.collect();
         let mut command = process::command("etcd", User::Own);
         if let Some((client, peer)) = self.members.get(node) {
-            let (client, peer) = (format!("http://{client}"), format!("http://{peer}"));
+            let client = format!("http://{client}");
+            let peer = format!("http://{peer}");
             command.args(["--name", &name(node)]);
             command
                 .arg("--data-dir")

@@ -30,7 +30,14 @@ impl Highwater {
         match listener {
             Listener::Http => http(node.api, RequestKind::One(name)),
             Listener::Redis => redis::offer(SUBJECT, node.redis, name, 1),
-            Listener::Mysql => Offer::new(SUBJECT, name, MysqlSource(node.mysql, name)),
+            Listener::Mysql => Offer::new(
+                SUBJECT,
+                name,
+                MysqlSource {
+                    address: node.mysql,
+                    sequence: name,
+                },
+            ),
             Listener::Postgres => {
                 Offer::new(SUBJECT, name, PostgresSource::nextval(node.postgres, name))
             }
@@ -41,7 +48,9 @@ impl Highwater {
 
     /// Returns the operation of a background load at a node.
     pub(crate) fn background_offer(&self, node: usize, background: Background) -> Offer {
-        let (node, name, ids) = (self.node(node), SEQUENCE, background.ids());
+        let node = self.node(node);
+        let name = SEQUENCE;
+        let ids = background.ids();
         let http = |address, kind| Offer::new(SUBJECT, name, HttpSource::new(vec![address], kind));
         match background {
             Background::Ordinary => http(node.api, RequestKind::One(name)),
@@ -51,13 +60,23 @@ impl Highwater {
                 let source = redis::RedisSource::spread(node.redis, (0..ids).map(spread_name));
                 Offer::new(SUBJECT, "spread", source)
             }
-            Background::Series => Offer::new(SUBJECT, name, SeriesSource(node.postgres, ids)),
+            Background::Series => Offer::new(
+                SUBJECT,
+                name,
+                SeriesSource {
+                    address: node.postgres,
+                    rows: ids,
+                },
+            ),
         }
     }
 }
 
 /// A MySQL listener, and the sequence to lease from.
-struct MysqlSource(SocketAddr, &'static str);
+struct MysqlSource {
+    address: SocketAddr,
+    sequence: &'static str,
+}
 
 struct MysqlSession {
     connection: mysql_async::Conn,
@@ -67,8 +86,8 @@ struct MysqlSession {
 impl Source for MysqlSource {
     fn connect(&self, _worker: usize, _attempt: usize) -> LoadFuture<'_, Box<dyn Connection>> {
         Box::pin(async {
-            let connection = mariadb::connect(self.0, None).await?;
-            let query = format!("SELECT NEXTVAL({})", self.1);
+            let connection = mariadb::connect(self.address, None).await?;
+            let query = format!("SELECT NEXTVAL({})", self.sequence);
             Ok(Box::new(MysqlSession { connection, query }) as Box<dyn Connection>)
         })
     }
@@ -86,7 +105,10 @@ impl Connection for MysqlSession {
 }
 
 /// A PostgreSQL listener, and the number of rows to select from `generate_series`.
-struct SeriesSource(SocketAddr, u32);
+struct SeriesSource {
+    address: SocketAddr,
+    rows: u32,
+}
 
 /// A minimal PostgreSQL client. It does not allocate for each row, unlike `tokio_postgres`, so the
 /// workers can keep up with the node.
@@ -98,11 +120,11 @@ struct SeriesSession {
 impl Source for SeriesSource {
     fn connect(&self, _worker: usize, _attempt: usize) -> LoadFuture<'_, Box<dyn Connection>> {
         Box::pin(async {
-            let stream = TcpStream::connect(self.0).await?;
+            let stream = TcpStream::connect(self.address).await?;
             let stream = BufReader::with_capacity(READ_BUFFER_BYTES, stream);
             let mut session = SeriesSession {
                 stream,
-                rows: self.1,
+                rows: self.rows,
             };
             let startup = "\0\x03\0\0user\0bench\0\0";
             session.exchange(b"", startup, &mut Vec::new()).await?;

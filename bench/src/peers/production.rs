@@ -47,7 +47,8 @@ pub(super) fn create_token(
     directory: &Path,
     api: SocketAddr,
 ) -> Result<Credentials, BenchError> {
-    let (ca, token) = (directory.join(CA), directory.join("worker.token"));
+    let ca = directory.join(CA);
+    let token = directory.join("worker.token");
     let mut create = Command::new(program);
     create.args(["token", "create", "worker", &format!("--url=https://{api}")]);
     create.args([SEQUENCE, CACHED_SEQUENCE].map(|name| format!("--scope=lease:{name}")));

@@ -55,7 +55,8 @@ impl Redis {
     pub(crate) async fn create_keys(&self, name: Naming, keys: u32) -> Result<(), Fault> {
         for numbers in Vec::from_iter(0..keys).chunks(CREATE_BATCH) {
             let source = RedisSource::spread(self.address, numbers.iter().copied().map(name));
-            let (mut connection, mut granted) = (source.connect(0, 0).await?, Vec::new());
+            let mut connection = source.connect(0, 0).await?;
+            let mut granted = Vec::new();
             connection.send_request(&mut granted).await?;
             if granted.iter().any(|grant| grant.first != 1) {
                 return Err(Fault::lost("a new key did not start at 1"));
@@ -133,10 +134,14 @@ pub(super) fn offer(
     commands: u32,
 ) -> Offer {
     let mut source = RedisSource::new(address, key, commands);
-    let (increments, lines) = (increment(key).repeat(source.grants), source.grants);
     let counter = match subject {
         Subject::RedisWaitPipelined => {
-            source.steps = vec![(increments + WAIT + WAITAOF, lines + 1 + WAITAOF_LINES)];
+            // The waits share the round trip of the increments.
+            if let Some((pipeline, reply_lines)) = source.steps.last_mut() {
+                pipeline.push_str(WAIT);
+                pipeline.push_str(WAITAOF);
+                *reply_lines += 1 + WAITAOF_LINES;
+            }
             "replicated"
         }
         Subject::RedisWaitSeparate => {

@@ -26,7 +26,9 @@ impl Spread {
 
     /// Formats as `median (min..max)`, using `write` for each number.
     pub(crate) fn written(self, write: impl Fn(f64) -> String) -> String {
-        let [median, min, max] = [self.median, self.min, self.max].map(write);
+        let median = write(self.median);
+        let min = write(self.min);
+        let max = write(self.max);
         if min == max {
             median
         } else {
@@ -68,7 +70,7 @@ impl Results {
         source: IdSource,
     ) -> impl Iterator<Item = (u32, f64)> {
         self.samples.iter().filter_map(move |sample| match sample {
-            Sample::IdRate(rate) if (rate.caller, rate.source) == (caller, source) => {
+            Sample::IdRate(rate) if rate.caller == caller && rate.source == source => {
                 Some((rate.round, rate.ids_per_second))
             }
             _ => None,

@@ -39,7 +39,8 @@ pub(crate) fn headlines(run: &Run) -> String {
 
 fn throughput(run: &Run) -> Option<String> {
     let results = run.parts.get(&Part::Load)?;
-    let [own, etcd] = [Subject::Highwater, Subject::EtcdPut].map(|s| Work::plain(s, WORKERS));
+    let own = Work::plain(Subject::Highwater, WORKERS);
+    let etcd = Work::plain(Subject::EtcdPut, WORKERS);
     let leases = number(results.spread(own, rate)?.median);
     let ratio = number(results.ratio(own, etcd, rate)?.median);
     Some(format!("{leases} leases per second, {ratio} × etcd"))
@@ -47,7 +48,8 @@ fn throughput(run: &Run) -> Option<String> {
 
 fn production(run: &Run) -> Option<String> {
     let results = run.parts.get(&Part::Configurations)?;
-    let [own, plain] = [Subject::Production, Subject::Highwater].map(|s| Work::plain(s, WORKERS));
+    let own = Work::plain(Subject::Production, WORKERS);
+    let plain = Work::plain(Subject::Highwater, WORKERS);
     let ratio = number(results.ratio(own, plain, rate)?.median);
     Some(format!("{ratio} × that throughput"))
 }
@@ -60,7 +62,8 @@ fn latency(run: &Run) -> Option<String> {
 
 fn redis(run: &Run) -> Option<String> {
     let results = run.parts.get(&Part::Protocols)?;
-    let [own, redis] = [Subject::RedisListener, Subject::Redis].map(|s| Work::plain(s, WORKERS));
+    let own = Work::plain(Subject::RedisListener, WORKERS);
+    let redis = Work::plain(Subject::Redis, WORKERS);
     let ids = number(results.spread(own, rate)?.median);
     let ratio = number(results.ratio(own, redis, rate)?.median);
     let replicated = number(ratios::to_replicated_redis(results, own)?.median);
@@ -72,8 +75,8 @@ fn redis(run: &Run) -> Option<String> {
 fn buffer(run: &Run) -> Option<String> {
     let results = run.parts.get(&Part::Clients)?;
     let rate = |caller| clients::rate(results, caller, IdSource::Buffer);
-    let [python, rust] =
-        [rate(Caller::Python)?, rate(Caller::Rust)?].map(|rate| number(rate.median / 1e6));
+    let python = number(rate(Caller::Python)?.median / 1e6);
+    let rust = number(rate(Caller::Rust)?.median / 1e6);
     Some(format!(
         "{python} million per second in Python, {rust} million in Rust"
     ))
@@ -85,14 +88,16 @@ fn failover(run: &Run, failure: Failure) -> Option<String> {
         let outage = outage(results, failure, subject)?;
         Some(number(outage.median))
     };
-    let (own, etcd) = (median(Subject::Highwater)?, median(Subject::EtcdPut)?);
+    let own = median(Subject::Highwater)?;
+    let etcd = median(Subject::EtcdPut)?;
     Some(format!("{own} ms (etcd: {etcd} ms)"))
 }
 
 fn memory(run: &Run) -> Option<String> {
     let mut all = run.parts.get(&Part::Memory)?.memories();
     let own = all.find(|node| node.subject == Subject::Highwater)?;
-    let (idle, loaded) = (number(own.idle_mib), number(own.loaded_mib));
+    let idle = number(own.idle_mib);
+    let loaded = number(own.loaded_mib);
     let grants = count(own.grants);
     Some(format!(
         "{idle} MiB idle, {loaded} MiB after {grants} grants"

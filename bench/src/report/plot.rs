@@ -37,7 +37,10 @@ pub(crate) fn plot(run: &Run) -> String {
     let points = || lines.iter().flat_map(|line| &line.points);
     let columns: Vec<f64> = sorted(points().map(|(workers, _)| *workers));
     let rates: Vec<f64> = sorted(points().map(|(_, rate)| *rate));
-    let ([first, .., last], [least, .., greatest]) = (&columns[..], &rates[..]) else {
+    let [first, .., last] = &columns[..] else {
+        return String::new();
+    };
+    let [least, .., greatest] = &rates[..] else {
         return String::new();
     };
     let axes = Axes {

@@ -19,7 +19,8 @@ pub(super) fn comparison(results: &Results) -> String {
         (Handler, "baseline"),
     ] {
         for workers in [1, WORKERS] {
-            let (own, other) = (Work::plain(Highwater, workers), Work::plain(other, workers));
+            let own = Work::plain(Highwater, workers);
+            let other = Work::plain(other, workers);
             let name = format!("Throughput vs. {name}, c={workers}");
             ratios.push((name, results.ratio(own, other, rate)));
         }

@@ -87,7 +87,8 @@ fn environment(run: &Run) -> String {
     });
     let versions = distinct(|about| about.versions.iter().cloned().collect());
     let loads = distinct(|about| {
-        let (measured, warm) = (about.measured_ms, about.warm_ms);
+        let measured = about.measured_ms;
+        let warm = about.warm_ms;
         vec![format!("{measured} ms after a {warm} ms warm-up")]
     });
     let environment = table(&[
