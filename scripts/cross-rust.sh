@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# Installs the Rust toolchains of scripts/cross-check and scripts/test-arm.
+# Functions for other architectures, which scripts/cross-check, scripts/package and scripts/test-arm
+# share.
 
 # install_cross_rust DIRECTORY VERSION TARGET…: installs the targets' standard libraries from
 # conda-forge. They work only with the compiler of the same release, so it installs that too.
@@ -16,4 +17,10 @@ install_cross_rust() {
         { echo "micromamba is missing: install it from https://mamba.readthedocs.io" >&2 && return 1; }
     # --no-deps leaves out conda's C compiler. Build scripts link with the machine's own.
     micromamba create --yes --quiet --no-deps --prefix "$1" --channel conda-forge "${packages[@]}"
+}
+
+# cross_build TARGET: builds target/TARGET/dist/highwater, and links it with Debian's cross compiler.
+cross_build() {
+    local cpu=${1%%-*}
+    cargo build --locked --profile dist --target "$1" --config "target.$1.linker='$cpu-linux-gnu-gcc'" --target-dir target
 }

@@ -316,6 +316,12 @@ require_linters() {
     done
 }
 
+# unpack_revision REVISION DIRECTORY: writes the source of a revision from the git history.
+unpack_revision() {
+    mkdir -p "$2"
+    git archive "$1" | tar --extract --directory "$2"
+}
+
 # check_features FEATURES: runs clippy on the root package with only these features.
 check_features() {
     cargo clippy --locked -p highwater --no-default-features --features "$1" -- -D warnings
@@ -378,4 +384,10 @@ run_tests() {
         print_times "$report"
     fi
     return "$code"
+}
+
+# run_waiting_tests FILTERSET: runs tests that mostly wait for timers or other programs, so it runs
+# one more at a time than the machine has cores.
+run_waiting_tests() {
+    run_tests "$1" "${ALL_TESTS[@]}" --test-threads "$(($(nproc) + 1))"
 }
