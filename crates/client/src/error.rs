@@ -87,7 +87,9 @@ impl ClientError {
                 "the outcome is unknown: the request may have been applied".to_owned()
             }
             Self::Fenced { grant, .. } => {
-                let (first, last, epoch) = (grant.first(), grant.last(), grant.epoch());
+                let first = grant.first();
+                let last = grant.last();
+                let epoch = grant.epoch();
                 let sequence = &grant.body().sequence;
                 format!("do not use ids {first} to {last} of {sequence}, granted in epoch {epoch}")
             }

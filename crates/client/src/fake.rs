@@ -189,7 +189,7 @@ impl State {
         let Extended { body, time, .. } = body(request)?;
         let settings = settings(&body, time)?;
         let status = match self.sequences.get(&name) {
-            Some(entry) if (entry.settings, entry.time) == (settings, time) => 200,
+            Some(entry) if entry.settings == settings && entry.time == time => 200,
             Some(_) => {
                 let detail = format!("sequence {name} already exists with different settings");
                 return Err((409, "sequence_exists", detail));
@@ -285,7 +285,8 @@ impl State {
     fn advance(&mut self, name: &SequenceName, request: &Request) -> Result<Response, Rejection> {
         let to = body::<AdvanceBody>(request)?.to.get();
         let entry = self.entry(name)?;
-        let (previous, form) = (entry.high, entry.settings.id_form());
+        let previous = entry.high;
+        let form = entry.settings.id_form();
         entry.high = previous.max(to);
         let to_number = |mark: u64| Number::new(mark, form);
         let advanced = AdvancedBody {
@@ -328,10 +329,8 @@ fn describe(name: &SequenceName, entry: &FakeSequence) -> SequenceStatusBody {
         high,
     } = entry;
     let to_number = |value: u64| Number::new(value, settings.id_form());
-    let (all, left) = (
-        settings.remaining_above(None),
-        settings.remaining_above(entry.position()),
-    );
+    let all = settings.remaining_above(None);
+    let left = settings.remaining_above(entry.position());
     let used = u32::try_from((all - left) * 1_000_000 / all.max(1)).unwrap_or(u32::MAX);
     let body = SequenceBody {
         sequence: name.clone(),

@@ -70,14 +70,21 @@ pub(crate) struct Fence {
 
 #[derive(Debug, Clone, Default)]
 struct FenceState {
-    /// The highest epoch seen, and the id of the cluster that reported it.
-    current_cluster: Option<(u64, String)>,
+    /// `None` until the first grant or report.
+    current_cluster: Option<CurrentCluster>,
     /// Whether a majority of the nodes has ever reported one cluster.
     confirmed: bool,
     /// The most recently leased sequences.
     recent: BTreeMap<SequenceName, SequenceState>,
     /// The previous contents of `recent`.
     older: BTreeMap<SequenceName, SequenceState>,
+}
+
+/// The cluster with the highest epoch that the client has seen.
+#[derive(Debug, Clone)]
+struct CurrentCluster {
+    epoch: u64,
+    id: String,
 }
 
 /// What earlier grants have shown about a sequence.
@@ -128,25 +135,26 @@ impl Fence {
     pub(crate) fn has_grants_from(&self, cluster: &str) -> bool {
         let seen = self.seen.lock().ignore_poison();
         let current = seen.current_cluster.as_ref();
-        !seen.recent.is_empty() && current.is_some_and(|(_, current)| current == cluster)
+        seen.has_grants() && current.is_some_and(|current| current.id == cluster)
     }
 
     /// Returns whether this cluster differs from the client's current one and has no higher epoch.
     pub(crate) fn is_foreign(&self, epoch: u64, cluster: &str) -> bool {
         let seen = self.seen.lock().ignore_poison();
         let current = seen.current_cluster.as_ref();
-        current.is_some_and(|(highest, current)| epoch <= *highest && current != cluster)
+        current.is_some_and(|current| current.id != cluster && epoch <= current.epoch)
     }
 
     /// Records the cluster that the nodes reported. Unless its epoch is higher, it does not replace
     /// a cluster that has granted ids, and a minority's report does not replace a majority's.
     pub(crate) fn expect_cluster(&self, epoch: u64, cluster: &str, by: ReportedBy) {
-        let has_majority = by == ReportedBy::Majority;
         let mut seen = self.seen.lock().ignore_poison();
-        if seen.recent.is_empty() && (has_majority || !seen.confirmed) {
+        if seen.is_cluster_replaceable(by) {
             seen.current_cluster = None;
         }
-        seen.confirmed |= has_majority;
+        if by == ReportedBy::Majority {
+            seen.confirmed = true;
+        }
         seen.remember_cluster(epoch, cluster);
     }
 
@@ -175,49 +183,106 @@ impl Fence {
         previous_highest: Option<u64>,
     ) -> Result<Grant, ClientError> {
         let mut seen = self.seen.lock().ignore_poison();
-        let pinned = self.pinned().filter(|pinned| *pinned != grant.cluster());
-        let other = pinned.map(|pinned| FenceReason::OtherCluster {
-            seen: pinned.to_owned(),
-        });
-        if let Some(reason) = other.or_else(|| seen.violation(&grant, previous_highest)) {
+        if let Err(reason) = self.check(&seen, &grant, previous_highest) {
             let grant = Box::new(grant);
             return Err(ClientError::Fenced { grant, reason });
         }
         seen.remember(&grant);
         Ok(grant)
     }
+
+    /// Checks a grant against the rules under "Fencing" in `docs/reference/clients.md`.
+    ///
+    /// The cluster is checked before the ids. A grant from the wrong cluster does not make later
+    /// grants unsafe, so it must not halt a handle as [`FenceReason::NotAbove`] does.
+    fn check(
+        &self,
+        seen: &FenceState,
+        grant: &Grant,
+        previous_highest: Option<u64>,
+    ) -> Result<(), FenceReason> {
+        // A pinned client rejects every other cluster, even one with a higher epoch.
+        if let Some(pinned) = self.pinned()
+            && pinned != grant.cluster()
+        {
+            let seen = pinned.to_owned();
+            return Err(FenceReason::OtherCluster { seen });
+        }
+        seen.check_cluster(grant)?;
+        seen.check_ids(grant, previous_highest)
+    }
 }
 
 impl FenceState {
+    fn has_grants(&self) -> bool {
+        !self.recent.is_empty()
+    }
+
+    /// Returns whether a report replaces the current cluster even if its epoch is not higher.
+    fn is_cluster_replaceable(&self, by: ReportedBy) -> bool {
+        // Another cluster could repeat the ids that this client has accepted.
+        if self.has_grants() {
+            return false;
+        }
+        match by {
+            ReportedBy::Majority => true,
+            // A minority may be a node that lost its disk and bootstrapped a new cluster.
+            ReportedBy::Minority => !self.confirmed,
+        }
+    }
+
     fn sequence_state(&self, sequence: &SequenceName) -> SequenceState {
         let known = self.recent.get(sequence);
         let known = known.or_else(|| self.older.get(sequence));
         known.copied().unwrap_or_default()
     }
 
-    fn violation(&self, grant: &Grant, previous_highest: Option<u64>) -> Option<FenceReason> {
-        match &self.current_cluster {
-            // Epochs never decrease, so even a delayed response from an older epoch is rejected.
-            Some((epoch, _)) if grant.epoch() < *epoch => {
-                return Some(FenceReason::OldEpoch { seen: *epoch });
-            }
-            Some((epoch, cluster)) if grant.epoch() == *epoch && grant.cluster() != cluster => {
-                let seen = cluster.clone();
-                return Some(FenceReason::OtherCluster { seen });
-            }
-            _ => {}
+    /// Rejects a grant from an older epoch, or from another cluster in the same epoch.
+    fn check_cluster(&self, grant: &Grant) -> Result<(), FenceReason> {
+        let Some(current) = &self.current_cluster else {
+            return Ok(());
+        };
+        // Epochs never decrease, so even a delayed response from an older epoch is rejected.
+        if grant.epoch() < current.epoch {
+            let seen = current.epoch;
+            return Err(FenceReason::OldEpoch { seen });
         }
-        let known = self.sequence_state(&grant.body().sequence);
-        previous_highest
-            .max(known.highest_before(grant.epoch()))
-            .filter(|highest| grant.first() <= *highest)
-            .map(|highest| FenceReason::NotAbove { highest })
+        // A restored cluster has a new id and a higher epoch, and replaces the current one.
+        if current.epoch < grant.epoch() {
+            return Ok(());
+        }
+        // Another cluster in the same epoch is not a successor, so both can grant the same ids.
+        if grant.cluster() != current.id {
+            let seen = current.id.clone();
+            return Err(FenceReason::OtherCluster { seen });
+        }
+        Ok(())
     }
 
-    fn remember_cluster(&mut self, epoch: u64, cluster: &str) {
-        if self.current_cluster.as_ref().map(|(epoch, _)| *epoch) < Some(epoch) {
-            self.current_cluster = Some((epoch, cluster.to_owned()));
+    /// Rejects a grant that is not above the client's earlier grants. These are the grants that it
+    /// had received when it sent the request, and all grants of earlier epochs.
+    fn check_ids(&self, grant: &Grant, previous_highest: Option<u64>) -> Result<(), FenceReason> {
+        let known = self.sequence_state(&grant.body().sequence);
+        let highest_of_earlier_epochs = known.highest_before(grant.epoch());
+        // `None` is below every id, so the result is `None` only if there is no earlier grant.
+        let Some(highest) = previous_highest.max(highest_of_earlier_epochs) else {
+            return Ok(());
+        };
+        if grant.first() <= highest {
+            return Err(FenceReason::NotAbove { highest });
         }
+        Ok(())
+    }
+
+    /// Makes this cluster the current one if it is the first, or has a higher epoch.
+    fn remember_cluster(&mut self, epoch: u64, cluster: &str) {
+        if let Some(current) = &self.current_cluster
+            && epoch <= current.epoch
+        {
+            return;
+        }
+        let id = cluster.to_owned();
+        self.current_cluster = Some(CurrentCluster { epoch, id });
     }
 
     fn remember(&mut self, grant: &Grant) {
@@ -237,6 +302,7 @@ impl FenceState {
         };
         known.highest_before_epoch = known.highest_before(grant.epoch());
         known.epoch = grant.epoch();
+        // Responses may arrive in any order, so keep the higher id. `None` is below every id.
         known.highest = known.highest.max(Some(grant.last()));
         known.cached = *cached;
     }

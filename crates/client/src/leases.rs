@@ -52,7 +52,8 @@ impl Client {
         sequence: &SequenceName,
         count: RangeCount,
     ) -> Result<Grant, ClientError> {
-        Ok(self.send_lease(sequence, count, Purpose::Range).await?.0)
+        let (grant, _is_replay) = self.send_lease(sequence, count, Purpose::Range).await?;
+        Ok(grant)
     }
 
     /// Leases the next `count` ids with the caller's idempotency key. A retry with the same key
@@ -70,7 +71,8 @@ impl Client {
         key: &IdempotencyKey,
     ) -> Result<Grant, ClientError> {
         let leased = self.send_lease(sequence, count, Purpose::Keyed(key));
-        Ok(leased.await?.0)
+        let (grant, _is_replay) = leased.await?;
+        Ok(grant)
     }
 
     /// Leases on behalf of a caller of the agent, whose `timeout` replaces the client's deadline.
@@ -107,7 +109,8 @@ impl Client {
             facts,
             last_error,
         };
-        Ok(self.send_lease(sequence, count, purpose).await?.0)
+        let (grant, _is_replay) = self.send_lease(sequence, count, purpose).await?;
+        Ok(grant)
     }
 
     /// Returns the grant, and whether it is a replay of the caller's idempotency key.
@@ -160,7 +163,7 @@ impl Client {
         let node = response.node_id();
         // A replay of the caller's key returns the original range, which may be below later grants.
         let is_replay = has_callers_key && response.is_replay();
-        let previous_highest = previous_highest.filter(|_| !is_replay);
+        let previous_highest = if is_replay { None } else { previous_highest };
         let grant =
             response.parse_body(|body| Grant::from_response(body, node, sequence, count))?;
         Ok((self.accept(grant, previous_highest)?, is_replay))

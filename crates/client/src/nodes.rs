@@ -347,6 +347,7 @@ impl<'a> Rotation<'a> {
     /// immediately.
     pub(crate) fn next(&self) -> Candidate<'a> {
         let first = |one: Candidate<'a>, other: &Candidate<'a>| {
+            // The rank decides only between nodes that can be tried at the same time.
             if (other.not_before, other.rank) < (one.not_before, one.rank) {
                 *other
             } else {

@@ -113,7 +113,8 @@ impl Resolver {
         let mut hosts = self.0.lock().ignore_poison();
         hosts.entry(name.to_owned()).or_default().lookup = Some(lookup);
         move |addresses, lifetime| {
-            let (addresses, expires) = (addresses.to_vec(), Instant::now() + lifetime);
+            let addresses = addresses.to_vec();
+            let expires = Instant::now() + lifetime;
             sender.send_replace(Some(LookupResult { addresses, expires }));
         }
     }

@@ -54,14 +54,20 @@ impl Shared {
 #[derive(Debug)]
 pub(crate) struct State {
     pub(crate) shared: Arc<Shared>,
-    /// The pools and their [generation](Shared::pool_generation).
-    pools: Mutex<Option<(u64, Connections)>>,
+    pools: Mutex<Option<Pools>>,
     /// The deadline that sets the pools' connect timeout. A clone of the client may have another.
     deadline: Duration,
     /// Not shared, so that the background thread never waits for a task of the caller's runtime.
     pub(crate) check_lock: CheckLock,
     /// Started with the first handle.
     background: Mutex<Option<Arc<Background>>>,
+}
+
+/// Connection pools, and the [generation](Shared::pool_generation) in which they were created.
+#[derive(Debug)]
+struct Pools {
+    generation: u64,
+    connections: Connections,
 }
 
 impl State {
@@ -75,14 +81,18 @@ impl State {
     pub(crate) fn connections(&self) -> Result<Connections, BuildError> {
         let mut pools = self.pools.lock().ignore_poison();
         let current = self.shared.pool_generation.load(Ordering::Relaxed);
-        let (_, connections) = match &*pools {
-            Some(pools) if pools.0 == current => pools,
-            _ => pools.insert((
-                current,
-                Connections::new(self.deadline, &self.shared.security, &self.shared.resolver)?,
-            )),
-        };
-        Ok(connections.clone())
+        if let Some(pools) = &*pools
+            && pools.generation == current
+        {
+            return Ok(pools.connections.clone());
+        }
+        let connections =
+            Connections::new(self.deadline, &self.shared.security, &self.shared.resolver)?;
+        let created = pools.insert(Pools {
+            generation: current,
+            connections,
+        });
+        Ok(created.connections.clone())
     }
 
     fn without_pools(shared: Arc<Shared>, deadline: Duration) -> Self {

@@ -93,7 +93,8 @@ impl Client {
     ) -> Result<Vec<(NodeUrl, Report)>, ClientError> {
         let mut probes = JoinSet::new();
         let start = |probes: &mut JoinSet<_>, index: usize, node: &NodeUrl, failures: u32| {
-            let (client, node) = (self.clone(), node.clone());
+            let client = self.clone();
+            let node = node.clone();
             probes.spawn(async move {
                 let report = client.probe(&node, failures, latest).await;
                 (index, failures, report)
@@ -104,7 +105,8 @@ impl Client {
             start(&mut probes, index, &node, 0);
             reports.push((node, Report::Pending));
         }
-        let (mut attempts, mut last) = (0, None);
+        let mut attempts = 0;
+        let mut last = None;
         let mut first_response: Option<Instant> = None;
         loop {
             let wait_end = first_response.map(|first| first + self.straggler_wait(&reports));
@@ -120,7 +122,8 @@ impl Client {
             if let Some((node, report)) = reports.get_mut(index) {
                 if let Report::Busy(reason) | Report::Down(reason) = &new {
                     start(&mut probes, index, node, failures + 1);
-                    let (node, reason) = (node.clone(), reason.clone());
+                    let node = node.clone();
+                    let reason = reason.clone();
                     // A probe that ends at the deadline explains less than an earlier failure.
                     if last.is_none() || Instant::now() < latest {
                         last = Some(Setback { node, reason });

@@ -193,7 +193,11 @@ impl Buffer {
     /// Returns the range if the handle is closed or the next slot is already filled.
     pub(super) fn put(&self, range: Piece, low_at: u32) -> Result<(), Piece> {
         let cursor = self.cursor();
-        if cursor.is_closed() || self.holds(cursor.next()) {
+        if cursor.is_closed() {
+            return Err(range);
+        }
+        // Callers may start to read a filled slot at any moment, so it must not be overwritten.
+        if self.holds(cursor.next()) {
             return Err(range);
         }
         let slot = self.slot(cursor.next());

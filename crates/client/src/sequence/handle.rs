@@ -95,7 +95,12 @@ impl Handle {
 
     pub(super) async fn close(&self) -> Vec<Range> {
         let running = (self.refill.lock()).ignore_poison().take();
-        let (Some(running), Some(final_cursor)) = (running, self.supply.close()) else {
+        let final_cursor = self.supply.close();
+        // Only the first call returns the unused ids.
+        let Some(running) = running else {
+            return Vec::new();
+        };
+        let Some(final_cursor) = final_cursor else {
             return Vec::new();
         };
         drop(running.closing);

@@ -53,8 +53,15 @@ pub(super) struct Refill {
     highest: Option<u64>,
     /// How many changes to the sequence the last lease accounted for.
     changes: u64,
-    /// The last error and the number of consecutive failures.
-    failures: Option<(ClientError, u32)>,
+    /// `None` unless the last lease failed with a transient error.
+    failures: Option<Failures>,
+}
+
+/// A run of consecutive leases that failed with transient errors.
+#[derive(Debug)]
+struct Failures {
+    last: ClientError,
+    count: u32,
 }
 
 /// The next step after a failed lease.
@@ -116,7 +123,7 @@ impl Refill {
         if mem::replace(&mut self.changes, version.changes) != version.changes {
             self.sizer.forget_limit();
         }
-        let failure = self.failures.as_ref().map(|(error, _)| error.clone());
+        let failure = self.failures.as_ref().map(|failures| failures.last.clone());
         let count = match &failure {
             // Keep the previous size: the usage rate during an outage does not reflect demand.
             Some(_) => self.sizer.current(),
@@ -160,7 +167,8 @@ impl Refill {
 
     /// Leases `count` ids, or fewer if a limit, a quota or the end of the sequence requires it.
     async fn lease(&mut self, mut count: RangeCount) -> Result<Grant, ClientError> {
-        let (client, sequence) = (self.supply.client().clone(), self.supply.sequence().clone());
+        let client = self.supply.client().clone();
+        let sequence = self.supply.sequence().clone();
         let mut tries_left = SMALLER_LEASES_MAX;
         loop {
             let mut facts = ProblemFacts::default();
@@ -224,13 +232,17 @@ impl Refill {
     /// Then waits until the next attempt is due.
     async fn back_off(&mut self, error: ClientError) -> NextStep {
         telemetry::record_failure(self.supply.sequence(), &error);
-        let failed_before = self.failures.take().map_or(0, |(_, times)| times);
+        let failed_before = self.failures.take().map_or(0, |failures| failures.count);
+        // The rejected grant has raised the cluster's mark, so a retry could pass the fence with
+        // ids that other workers hold.
         if let ClientError::Fenced { reason, .. } = &error
             && matches!(reason, FenceReason::NotAbove { .. })
         {
             self.supply.halt(error);
             return NextStep::Idle;
         }
+        // A grant from an older epoch or another cluster does not make later grants unsafe. Like a
+        // rejection, it reaches only the callers that lack ids.
         let is_permanent = matches!(
             error,
             ClientError::Refused { .. } | ClientError::Fenced { .. }
@@ -243,7 +255,10 @@ impl Refill {
                 let is_due = waiter.until <= Instant::now();
                 is_due.then(|| Err(with_cause(error.clone(), &self.supply, waiter)))
             });
-            self.failures = Some((error, failed_before + 1));
+            self.failures = Some(Failures {
+                last: error,
+                count: failed_before + 1,
+            });
         }
         let delay = if is_permanent {
             BACKOFF_MAX
@@ -344,7 +359,10 @@ mod tests {
         supply.add_waiter_for_test(Instant::now() + BACKOFF_MAX * 10, sender);
         let error = elapsed(&supply, None);
         let mut refill = Refill::new(Arc::new(supply), Sizer::new(1..=10, None));
-        refill.failures = Some((error.clone(), 10));
+        refill.failures = Some(Failures {
+            last: error.clone(),
+            count: 10,
+        });
         let started = tokio::time::Instant::now();
 
         assert_eq!(refill.back_off(error).await, NextStep::Retry);

@@ -71,7 +71,8 @@ mod tests {
     #[test]
     fn dropped_handles_leave_the_registry() {
         let client = FakeCluster::new().client_builder().build().unwrap();
-        let [first, second] = [(); 2].map(|()| client.sequence("photos").unwrap());
+        let first = client.sequence("photos").unwrap();
+        let second = client.sequence("photos").unwrap();
         let registry = &client.shared().handles;
 
         drop(first);

@@ -116,7 +116,8 @@ async fn refill_gets_the_limit_from_a_quota_field() {
     for field in ["lease_max", "ids_per_second"] {
         let stub = Stub::start([rejected_with(429, "quota", field, 2.into()), granted()]).await;
         let client = client_for(&[&stub]);
-        let (name, count) = ("photos".parse().unwrap(), RangeCount::constant(3));
+        let name = "photos".parse().unwrap();
+        let count = RangeCount::constant(3);
         let mut facts = ProblemFacts::default();
 
         let leased = client
@@ -377,7 +378,8 @@ async fn rejection_after_lost_response_is_unknown() {
     assert_eq!(error.problem().unwrap().code, "unknown_sequence");
 
     // This also holds for a key that the caller chose.
-    let (name, key) = ("photos".parse().unwrap(), "order 17".parse().unwrap());
+    let name = "photos".parse().unwrap();
+    let key = "order 17".parse().unwrap();
     let client = client_for(&[&stub, &other]);
     let keyed = client.lease_keyed(&name, RangeCount::constant(3), &key);
     let error = keyed.await.unwrap_err();
@@ -394,7 +396,8 @@ async fn rejection_after_lost_response_is_unknown() {
 async fn rejection_after_lost_response_is_unknown_for_a_change_but_not_for_a_read() {
     let stub = Stub::start([Reply::Close]).await;
     let other = Stub::start([rejected(410, "retired")]).await;
-    let (name, nodes) = ("photos".parse().unwrap(), [&stub, &other]);
+    let name = "photos".parse().unwrap();
+    let nodes = [&stub, &other];
 
     let change = client_for(&nodes).advance(&name, 500).await.unwrap_err();
     let read = client_for(&nodes).show_sequence(&name).await.unwrap_err();

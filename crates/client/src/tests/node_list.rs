@@ -33,7 +33,8 @@ fn assert_mismatch(error: &ClientError) {
 #[tokio::test]
 async fn two_clusters_are_rejected_before_any_request_until_they_agree() {
     for epoch in [1, 7] {
-        let (wiped, old) = (node("new", 1, 1).await, node("c", epoch, 101).await);
+        let wiped = node("new", 1, 1).await;
+        let old = node("c", epoch, 101).await;
         let client = builder(&[&wiped, &old]).build().unwrap();
 
         let leased = lease(&client).await.unwrap_err();
@@ -49,7 +50,8 @@ async fn two_clusters_are_rejected_before_any_request_until_they_agree() {
 
 #[tokio::test]
 async fn check_waits_for_a_busy_node() {
-    let (wiped, busy) = (node("new", 1, 1).await, node("c", 1, 101).await);
+    let wiped = node("new", 1, 1).await;
+    let busy = node("c", 1, 101).await;
     busy.reply_to_probes([rejected(503, "overloaded"), member_of("c", 1)]);
 
     let leased = lease(&builder(&[&wiped, &busy]).build().unwrap()).await;
@@ -59,7 +61,8 @@ async fn check_waits_for_a_busy_node() {
 
 #[tokio::test]
 async fn check_passes_without_nodes_that_hang_or_are_down() {
-    let (hangs, good) = (Stub::start([Reply::Hang]).await, node("c", 1, 1).await);
+    let hangs = Stub::start([Reply::Hang]).await;
+    let good = node("c", 1, 1).await;
     hangs.reply_to_probes([Reply::Hang]);
     let minority = builder(&[&hangs, &good]).nodes([unused_address()]);
     let majority = builder(&[&hangs, &good, &good]);
@@ -73,7 +76,8 @@ async fn check_passes_without_nodes_that_hang_or_are_down() {
 
 #[tokio::test]
 async fn node_that_missed_the_check_cannot_grant_for_another_cluster() {
-    let (good, late) = (node("c", 1, 101).await, node("new", 1, 1).await);
+    let good = node("c", 1, 101).await;
+    let late = node("new", 1, 1).await;
     late.reply_to_probes([Reply::Close]);
     let client = builder(&[&late, &good]).spread(Spread::RoundRobin);
     let client = client.build().unwrap();
@@ -87,7 +91,8 @@ async fn node_that_missed_the_check_cannot_grant_for_another_cluster() {
 
 #[tokio::test]
 async fn check_that_finds_two_clusters_discards_the_buffered_ids() {
-    let (wiped, late) = (node("new", 1, 1).await, node("c", 1, 101).await);
+    let wiped = node("new", 1, 1).await;
+    let late = node("c", 1, 101).await;
     late.reply_to_probes([Reply::Close]);
     let client = builder(&[&wiped, &late]).build().unwrap();
     let photos = client.sequence_sized("photos", 3..=3).unwrap();
@@ -105,7 +110,8 @@ async fn check_that_finds_two_clusters_discards_the_buffered_ids() {
 
 #[tokio::test]
 async fn wiped_node_cannot_replace_the_cluster_that_a_majority_reported() {
-    let (wiped, good) = (node("new", 1, 1).await, node("c", 1, 101).await);
+    let wiped = node("new", 1, 1).await;
+    let good = node("c", 1, 101).await;
     wiped.reply_to_probes([Reply::Close]);
     let client = builder(&[&wiped, &good, &good]).spread(Spread::RoundRobin);
     let client = client.build().unwrap();
@@ -124,7 +130,8 @@ async fn wiped_node_cannot_replace_the_cluster_that_a_majority_reported() {
 
 #[tokio::test]
 async fn learned_address_of_another_cluster_does_not_block_the_client() {
-    let (good, reused) = (node("c", 1, 101).await, node("other", 1, 1).await);
+    let good = node("c", 1, 101).await;
+    let reused = node("other", 1, 1).await;
     let client = builder(&[&good, &good]).spread(Spread::RoundRobin);
     let client = client.build().unwrap();
     let learned = reused.address.to_string().parse().unwrap();
@@ -163,7 +170,8 @@ async fn proxies_that_forward_only_leases_are_usable() {
 
 #[tokio::test]
 async fn client_that_moved_to_a_restored_cluster_skips_the_old_one() {
-    let (restored, old) = (node("restored", 7, 101).await, node("c", 1, 1).await);
+    let restored = node("restored", 7, 101).await;
+    let old = node("c", 1, 1).await;
     restored.reply_to_probes([Reply::Close]);
     let client = builder(&[&old, &restored]).spread(Spread::RoundRobin);
     let client = client.build().unwrap();
@@ -181,7 +189,8 @@ async fn client_that_moved_to_a_restored_cluster_skips_the_old_one() {
 
 #[tokio::test]
 async fn pinned_client_uses_only_nodes_of_its_cluster() {
-    let (other, own) = (node("other", 7, 1).await, node("c", 1, 101).await);
+    let other = node("other", 7, 1).await;
+    let own = node("c", 1, 101).await;
     let pinned = |stubs: &[&Stub]| {
         let client = builder(stubs).spread(Spread::RoundRobin);
         client.cluster_id("C").build().unwrap()

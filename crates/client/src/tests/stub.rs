@@ -97,7 +97,8 @@ impl Stub {
             let mut connections = JoinSet::new();
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
-                let (replies, seen) = (Arc::clone(&replies), Arc::clone(&seen));
+                let replies = Arc::clone(&replies);
+                let seen = Arc::clone(&seen);
                 connections.spawn(serve(stream, replies, seen, Arc::clone(&probed)));
             }
         });

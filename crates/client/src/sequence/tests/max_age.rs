@@ -53,7 +53,9 @@ async fn calls_with_zero_max_age_share_the_next_lease_in_order() {
     cluster.set_fault(FakeFault::AnswersLost);
     let first = begin(photos.next_ids(2));
     wait_until("1 and 2 are granted", || cluster.leases() == 1).await;
-    let [second, cancelled, third] = [1, 7, 2].map(|count| begin(photos.next_ids(count)));
+    let second = begin(photos.next_ids(1));
+    let cancelled = begin(photos.next_ids(7));
+    let third = begin(photos.next_ids(2));
 
     // No later call may get the ids of the first one, whose lease is already in flight.
     drop((first, cancelled));

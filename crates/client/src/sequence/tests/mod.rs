@@ -490,7 +490,8 @@ async fn discarded_ids_do_not_grow_the_ranges() {
 #[tokio::test]
 async fn advance_drops_the_buffers_of_all_handles_to_that_sequence() {
     let (_cluster, client) = cluster(CreateBody::default(), TEST_TIMEOUT).await;
-    let (name, settings) = ("albums".parse().unwrap(), CreateBody::default());
+    let name = "albums".parse().unwrap();
+    let settings = CreateBody::default();
     client.create_sequence(&name, &settings).await.unwrap();
     let handles = ["photos", "photos", "albums"].map(|name| client.sequence(name).unwrap());
     for handle in &handles {
@@ -520,7 +521,8 @@ async fn advance_with_an_unknown_outcome_drops_the_buffer() {
 #[tokio::test]
 async fn create_drops_the_buffer_only_if_it_may_have_created_the_sequence() {
     let (cluster, client) = cluster(CreateBody::default(), TEST_TIMEOUT).await;
-    let (photos, settings) = (client.sequence("photos").unwrap(), CreateBody::default());
+    let photos = client.sequence("photos").unwrap();
+    let settings = CreateBody::default();
     take_ids(&photos, 1).await;
     let create = || client.create_sequence(photos.name(), &settings);
     create().await.unwrap();

@@ -2,8 +2,9 @@
 //!
 //! Callers take ids without a lock. A caller that finds the buffer empty registers as a waiter, and
 //! the refill task wakes it when ids arrive or sends it an error.
-
-mod max_age;
+//!
+//! The callers of a handle with `max_age` lock the aged buffer instead, and the refill task sends
+//! the waiters their ids. The lock order is `ledger`, `aged`, and then `waiters` or `halt`.
 
 use std::mem;
 use std::num::NonZeroU64;
@@ -54,10 +55,19 @@ struct Ledger {
 #[derive(Debug)]
 struct Halt {
     error: ClientError,
-    is_reported: bool,
-    /// Whether a call has found the buffer empty. `try_next_id` cannot return the error, so a
-    /// discard after such a call counts as a report.
-    is_noticed: bool,
+    state: HaltState,
+}
+
+/// How much the application has learned of a halt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum HaltState {
+    /// No call has been affected yet. A discard does not clear the error.
+    Unnoticed,
+    /// A call has found the buffer empty. `try_next_id` cannot return the error, so a discard after
+    /// such a call counts as a report.
+    Noticed,
+    /// A caller has received the error. The next call that finds the buffer empty resumes refills.
+    Reported,
 }
 
 /// Counts the events that make the result of an earlier lease request stale.
@@ -214,7 +224,7 @@ impl Supply {
             return Err(NextError::Closed);
         }
         if let Some(halt) = self.halt.lock().ignore_poison().as_mut() {
-            halt.is_reported = true;
+            halt.state = HaltState::Reported;
             return Err(halt.error.clone().into());
         }
         reply.await.unwrap_or(Err(NextError::Closed))
@@ -233,8 +243,7 @@ impl Supply {
     pub(super) fn halt(&self, error: ClientError) {
         *self.halt.lock().ignore_poison() = Some(Halt {
             error,
-            is_reported: false,
-            is_noticed: false,
+            state: HaltState::Unnoticed,
         });
         self.wake_waiters(|_| Some(Ok(None)));
     }
@@ -243,20 +252,29 @@ impl Supply {
         self.halt.lock().ignore_poison().is_some()
     }
 
+    /// Records that a call has found the buffer empty, which ends a halt that was reported.
     #[cold]
     fn resume_if_reported(&self) {
-        let mut halt = self.halt.lock().ignore_poison();
-        if halt.take_if(|halt| halt.is_reported).is_some() {
-            self.wake.notify_one();
-        } else if let Some(halt) = halt.as_mut() {
-            halt.is_noticed = true;
+        let mut current = self.halt.lock().ignore_poison();
+        let Some(halt) = current.as_mut() else {
+            return;
+        };
+        match halt.state {
+            // The application must learn of the error before the handle refills again.
+            HaltState::Unnoticed | HaltState::Noticed => halt.state = HaltState::Noticed,
+            HaltState::Reported => {
+                *current = None;
+                self.wake.notify_one();
+            }
         }
     }
 
     /// Empties the buffer and invalidates the range of a lease in flight. Returns the dropped ids.
     pub(super) fn discard(&self) -> Vec<Range> {
-        if let Some(halt) = self.halt.lock().ignore_poison().as_mut() {
-            halt.is_reported |= halt.is_noticed;
+        if let Some(halt) = self.halt.lock().ignore_poison().as_mut()
+            && halt.state == HaltState::Noticed
+        {
+            halt.state = HaltState::Reported;
         }
         let mut ledger = self.ledger.lock().ignore_poison();
         ledger.version.discards += 1;
@@ -336,6 +354,7 @@ impl Supply {
         requested: Version,
     ) -> Result<(), Piece> {
         let mut ledger = self.ledger.lock().ignore_poison();
+        // A discard also drops the refill that was in flight.
         if ledger.version.discards != requested.discards {
             drop(ledger);
             self.count_unused([range]);
@@ -406,6 +425,91 @@ impl Supply {
     #[cfg(test)]
     pub(super) fn claim_refill_for_test(&self) -> bool {
         self.buffer.claim_refill()
+    }
+}
+
+// The callers of a handle with `max_age`.
+impl Supply {
+    /// Takes up to `max_count` consecutive ids from the aged buffer without waiting.
+    #[inline(never)]
+    fn take_unexpired(&self, max_count: u32) -> Option<Piece> {
+        let now = Instant::now();
+        let mut aged = self.aged()?;
+        aged.expire(now);
+        let piece = aged.take(max_count);
+        let is_new_request = if piece.is_some() {
+            aged.prefetch(now)
+        } else {
+            self.resume_if_reported();
+            aged.request_refill()
+        };
+        if is_new_request {
+            self.wake.notify_one();
+        }
+        piece
+    }
+
+    /// Takes `count` ids from the aged buffer, and waits behind earlier calls if it has too few.
+    pub(super) async fn take_in_order(&self, count: u32) -> Result<Vec<Piece>, NextError> {
+        let mut is_first_try = true;
+        loop {
+            let reply = {
+                let mut aged = self.aged().ok_or(NextError::Closed)?;
+                // Reading the clock under the lock keeps the waiters sorted by this time.
+                let began = Instant::now();
+                let mut demand = Demand::new(began, count);
+                aged.serve(&mut demand);
+                if demand.missing == 0 {
+                    if aged.prefetch(began) {
+                        self.wake.notify_one();
+                    }
+                    return Ok(demand.pieces);
+                }
+                if mem::take(&mut is_first_try) {
+                    self.resume_if_reported();
+                }
+                self.add_waiter(began + self.client.deadline(), Some(demand))
+            };
+            telemetry::record_wait(&self.sequence);
+            if let Some(pieces) = self.receive(reply).await? {
+                return Ok(pieces);
+            }
+        }
+    }
+
+    /// Records that a lease is about to be sent, which qualifies it for the current waiters.
+    /// Returns how many ids their demands lack.
+    pub(super) fn start_lease(&self) -> u32 {
+        let mut waiters = self.waiters.lock().ignore_poison();
+        waiters.retain(|waiter| !waiter.reply.is_closed());
+        let mut awaited = 0_u32;
+        for demand in waiters.iter_mut().flat_map(|waiter| &mut waiter.demand) {
+            demand.precedes_lease = true;
+            awaited = awaited.saturating_add(demand.missing);
+        }
+        awaited
+    }
+
+    /// Distributes a new range in order of arrival, and wakes the waiters that have all their ids.
+    fn serve_waiters(&self, mut aged: MutexGuard<'_, AgedBuffer>) {
+        let now = Instant::now();
+        let mut waiters = self.waiters.lock().ignore_poison();
+        waiters.retain(|waiter| !waiter.reply.is_closed());
+        let is_complete = |waiter: &mut Waiter| {
+            waiter.demand.as_mut().is_none_or(|demand| {
+                if aged.serve(demand) {
+                    // As without `max_age`, the deadline applies to each range of a call.
+                    waiter.until = now + self.client.deadline();
+                    aged.prefetch(now);
+                }
+                demand.missing == 0
+            })
+        };
+        let complete: Vec<Waiter> = waiters.extract_if(.., is_complete).collect();
+        drop((waiters, aged));
+        for Waiter { demand, reply, .. } in complete {
+            drop(reply.send(Ok(demand.map(|demand| demand.pieces))));
+        }
     }
 }
 
