@@ -75,7 +75,8 @@ class Tasks(AioCase):
         self.assertEqual(self.server.counts()[:2], [100, 2900])
 
     def test_client_starts_no_thread(self):
-        start, callers = threading.Thread.start, []
+        start = threading.Thread.start
+        callers = []
 
         def record(thread):
             callers.append(threading.current_thread())
@@ -255,7 +256,9 @@ class Transport(AioCase):
     def test_lost_response_is_retried_on_the_next_node_with_the_same_key(self):
         for fault in (lose, tear(1), respond_with(lambda _: b"SSH-2.0\r\n")):
             with self.subTest(fault=fault):
-                one, other, grants = self.node(), self.node(), self.marks.grants
+                one = self.node()
+                other = self.node()
+                grants = self.marks.grants
                 one.faults.append(fault)
 
                 asyncio.run(self.aio_client(self.unused_address(), one.address, other.address).lease("photos"))

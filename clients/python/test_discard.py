@@ -23,7 +23,8 @@ class Discard(Case):
 
     def hold_next_grant(self):
         """The node grants the next lease, sets the first event, and delays its response until the second one is set."""
-        granted, release = threading.Event(), threading.Event()
+        granted = threading.Event()
+        release = threading.Event()
         self.addCleanup(release.set)
 
         def hold(handler, asked):

@@ -21,7 +21,8 @@ class Fence(Case):
 
     def hold_next_lease(self):
         """Returns an event that is set when the lease arrives, and one that lets the node grant it."""
-        arrived, release = threading.Event(), threading.Event()
+        arrived = threading.Event()
+        release = threading.Event()
         self.addCleanup(release.set)
         self.server.faults.append(lambda *request: (arrived.set(), after(release)(*request)))
         return arrived, release
@@ -93,7 +94,9 @@ class Fence(Case):
             self.assertTrue(arrived.wait(PATIENCE))
             self.assertEqual(self.owner.lease("photos", 10).first, 11)
 
-            self.marks.epoch, self.marks.cluster, self.marks.high = 3, "restored", 10
+            self.marks.epoch = 3
+            self.marks.cluster = "restored"
+            self.marks.high = 10
             release.set()
 
             self.assertRaises(highwater.Fenced, concurrent.result)

@@ -86,7 +86,8 @@ class ForkWithoutHooks(Case):
         self.assertEqual((leased, buffered), (101, 102))
 
     def test_child_does_not_wait_for_the_parents_refill(self):
-        arrived, release = threading.Event(), threading.Event()
+        arrived = threading.Event()
+        release = threading.Event()
         self.addCleanup(release.set)
 
         def hold(handler, asked):

@@ -46,7 +46,8 @@ class Clock:
     def monotonic(self, _clock=None):
         return 1000 + self.elapsed
 
-    clock_gettime, CLOCK_MONOTONIC = monotonic, None
+    clock_gettime = monotonic
+    CLOCK_MONOTONIC = None
 
     def sleep(self, seconds):
         self.elapsed += max(seconds, 1e-6)
@@ -64,8 +65,11 @@ class ScriptedTransport:
     """Gives each attempt the next latency and result of the script. The last one repeats."""
 
     def __init__(self, scheduler, script):
-        self.scheduler, self.script = scheduler, list(script)
-        self.attempts, self.open, self.high = [], set(), 0
+        self.scheduler = scheduler
+        self.script = list(script)
+        self.attempts = []
+        self.open = set()
+        self.high = 0
 
     def next_step(self, _attempt):
         return self.script.pop(0) if len(self.script) > 1 else self.script[0]
@@ -84,7 +88,8 @@ class ScriptedTransport:
         return self.grant(attempt.request.body["count"]) if result is GRANT else result
 
     def grant(self, count):
-        first, self.high = self.high + 1, self.high + count
+        first = self.high + 1
+        self.high = self.high + count
         ids = {"sequence": "photos", "first": first, "last": self.high, "count": count, "increment": 1}
         return Response({**ids, **STATUS.body, "term": 1, "index": 1}, Message())
 
@@ -110,7 +115,8 @@ class SimulatedCase(unittest.TestCase):
     def connect(self, *script, nodes="a", is_checked=True, **options):
         self.clock.elapsed = 0.0
         client = self.module.Client(list(nodes), **options)
-        client._discovery.is_checked, client._discovery.refresh_after = is_checked, math.inf
+        client._discovery.is_checked = is_checked
+        client._discovery.refresh_after = math.inf
         self.transport = client._transport = ScriptedTransport(client._scheduler, script)
         if self.module is highwater.aio:
             self.addCleanup(lambda: self.finish(client._scheduler.stop_tasks()))
@@ -316,7 +322,9 @@ class NodeTimeout(unittest.TestCase):
 class Connections(Case):
     def setUp(self):
         super().setUp()
-        self.server, self.held, self.closed = self.node(), [], queue.SimpleQueue()
+        self.server = self.node()
+        self.held = []
+        self.closed = queue.SimpleQueue()
 
     def hold(self, handler, _asked):
         """Sends no response, and waits until the client closes the connection."""
@@ -327,7 +335,8 @@ class Connections(Case):
 
     def connect(self, module):
         client = module.Client(self.server.address, deadline=PATIENCE)
-        client._discovery.is_checked, client._discovery.refresh_after = True, math.inf
+        client._discovery.is_checked = True
+        client._discovery.refresh_after = math.inf
         return client
 
     def assert_connections_close(self, count):
@@ -344,7 +353,8 @@ class Connections(Case):
 
     def test_keyboard_interrupt_closes_all_connections(self):
         self.server.faults.extend([self.hold] * 100)
-        client, block = self.connect(highwater), Pause.block
+        client = self.connect(highwater)
+        block = Pause.block
 
         def interrupt(pause):
             if {"false", "true"} <= set(self.held):

@@ -15,7 +15,9 @@ from test_highwater import PATIENCE
 
 MODULES = ("_buffer", "_base_sequence", "_blocking", "_max_age", "_sizing", "_supply")
 TRACED = {os.path.join(os.path.dirname(highwater.__file__), f"{name}.py") for name in MODULES}
-START, INCREMENT, RANGE = 1000, 3, 10
+START = 1000
+INCREMENT = 3
+RANGE = 10
 
 
 class InlineTask(Task):

@@ -21,7 +21,9 @@ async def settle():
 class Expiry(unittest.IsolatedAsyncioTestCase):
     async def asyncSetUp(self):
         asyncio.get_running_loop().set_debug(False)
-        self.time, self.latency, self.counts = 1000.0, 0, []
+        self.time = 1000.0
+        self.latency = 0
+        self.counts = []
         clock = mock.Mock(clock_gettime=lambda _: self.time, monotonic=lambda: self.time)
         for module in (highwater._runtime, highwater._sizing):
             patch = mock.patch.object(module, "time", clock)
@@ -47,7 +49,8 @@ class Expiry(unittest.IsolatedAsyncioTestCase):
         return task
 
     async def test_range_expires_max_age_after_its_lease_was_sent(self):
-        photos, self.latency = self.client.sequence("photos", max_age=1), 0.5
+        photos = self.client.sequence("photos", max_age=1)
+        self.latency = 0.5
         self.assertEqual([await photos.next_id(), photos.try_next_id()], [1, 2])
         self.time += 0.5
         await settle()
@@ -56,7 +59,8 @@ class Expiry(unittest.IsolatedAsyncioTestCase):
         self.assertEqual([photos.try_next_id(), await photos.next_id()], [None, 101])
 
     async def test_range_expires_while_its_successor_is_in_flight(self):
-        photos, self.responses = self.client.sequence("photos", max_age=1), asyncio.Semaphore(1)
+        photos = self.client.sequence("photos", max_age=1)
+        self.responses = asyncio.Semaphore(1)
         await photos.next_id()
         self.time += 0.875
         self.assertEqual([photos.try_next_id(), photos.try_next_id()], [2, 3])
@@ -118,7 +122,8 @@ class Expiry(unittest.IsolatedAsyncioTestCase):
         self.assertEqual((ids, self.counts[:8]), (list(range(102, 202)), [100, 1, 2, 4, 8, 16, 32, 64]))
 
     async def test_slow_cluster_gets_one_lease_per_call(self):
-        photos, self.latency = self.client.sequence("photos", max_age=1), 2
+        photos = self.client.sequence("photos", max_age=1)
+        self.latency = 2
         self.assertEqual([await photos.next_id(), await photos.next_id()], [1, 101])
         await settle()
         self.assertEqual(len(self.counts), 2)
@@ -137,7 +142,8 @@ class Expiry(unittest.IsolatedAsyncioTestCase):
         self.assertEqual((ids, self.counts), ([1, [2, 3, 4], 5], [1, 4]))
 
     async def test_zero_does_not_use_the_lease_of_an_earlier_cancelled_call(self):
-        photos, self.responses = self.client.sequence("photos", max_age=0), asyncio.Semaphore(0)
+        photos = self.client.sequence("photos", max_age=0)
+        self.responses = asyncio.Semaphore(0)
         (await self.start(photos.next_id())).cancel()
         (await self.start(photos.next_ids(50))).cancel()
         later = await self.start(photos.next_id())
@@ -148,7 +154,8 @@ class Expiry(unittest.IsolatedAsyncioTestCase):
 
     async def test_later_calls_do_not_starve_a_call_that_needs_several_leases(self):
         photos = self.client.sequence("photos", max_age=1, range_max=2)
-        self.responses, self.latency = asyncio.Semaphore(2), 2
+        self.responses = asyncio.Semaphore(2)
+        self.latency = 2
         large = await self.start(photos.next_ids(5))
         small = await self.start(photos.next_id())
         self.assertIsNone(photos.try_next_id())
@@ -191,11 +198,13 @@ class Blocking(unittest.TestCase):
         self.client.create_sequence("photos")
 
     def test_zero_orders_the_calls_of_all_handles_and_leaves_no_gap(self):
-        handles, returned = [highwater.Sequence(self.client, "photos") for _ in range(2)], [0]
+        handles = [highwater.Sequence(self.client, "photos") for _ in range(2)]
+        returned = [0]
 
         def take():
             for photos in handles * 10:
-                highest, value = max(returned), photos.next_id()
+                highest = max(returned)
+                value = photos.next_id()
                 returned.append(value)
                 self.assertGreater(value, highest)
 

@@ -28,7 +28,9 @@ class Attempts(Case):
 class Names(Case):
     def setUp(self):
         super().setUp()
-        self.server, self.lookups, self.dns_responds = self.node(), [], threading.Event()
+        self.server = self.node()
+        self.lookups = []
+        self.dns_responds = threading.Event()
         self.addresses = [self.server.server.server_address]
         real = socket.getaddrinfo
 
@@ -89,7 +91,8 @@ class Names(Case):
     @mock.patch.object(highwater, "FIRST_SHARE", PATIENCE)
     def test_new_connection_follows_an_address_change(self):
         self.dns_responds.set()
-        client, moved = self.client("a.invalid"), self.node()
+        client = self.client("a.invalid")
+        moved = self.node()
         client.lease("photos")
         self.addresses = [moved.server.server_address]
         client.close()
@@ -104,7 +107,8 @@ class Names(Case):
 
 class ClusterId(Case):
     def test_variable_pins_a_real_client_that_has_no_option(self):
-        self.marks.cluster, address = "a" * 32, self.node().address
+        self.marks.cluster = "a" * 32
+        address = self.node().address
         with mock.patch.dict(os.environ, HIGHWATER_CLUSTER_ID="b" * 32):
             with self.assertRaisesRegex(highwater.Fenced, "by HIGHWATER_CLUSTER_ID.*#fenced-refills"):
                 self.client(address).lease("photos")
@@ -117,9 +121,11 @@ class ClusterId(Case):
 
     def test_grant_of_a_replaced_cluster_suggests_a_restart(self):
         for epoch in (1, 2):
-            self.marks.cluster, self.marks.epoch = "old", epoch
+            self.marks.cluster = "old"
+            self.marks.epoch = epoch
             client = self.client(self.node().address)
             client.lease("photos")
-            self.marks.cluster, self.marks.epoch = "new", 1
+            self.marks.cluster = "new"
+            self.marks.epoch = 1
 
             self.assertRaisesRegex(highwater.Fenced, "#fenced-refills", client.lease, "photos")

@@ -38,7 +38,8 @@ class NodeCheck(Case):
 
     def buffer_ids_of_a_wiped_node(self):
         """Returns a client, its handle with buffered ids, and the healthy node that its first check did not reach."""
-        wiped, healthy = self.wiped_node(), self.node()
+        wiped = self.wiped_node()
+        healthy = self.node()
         healthy.other_faults[STATUS].extend([disconnect] * 100)
         client = self.client(wiped.address, healthy.address)
         photos = client.sequence("photos")
@@ -48,7 +49,9 @@ class NodeCheck(Case):
 
     @mock.patch.object(highwater, "FIRST_SHARE", PATIENCE)
     def test_first_response_does_not_decide(self):
-        wiped, healthy, responded = self.wiped_node(), self.node(), threading.Event()
+        wiped = self.wiped_node()
+        healthy = self.node()
+        responded = threading.Event()
         wiped.other_faults[STATUS].append(lambda *request: (Handler.status(*request), responded.set()))
         healthy.other_faults[STATUS].append(lambda *request: (responded.wait(PATIENCE), Handler.status(*request)))
 
@@ -59,13 +62,16 @@ class NodeCheck(Case):
 
     @mock.patch.multiple(highwater, FIRST_SHARE=PATIENCE, CHECK_WAIT_MAX=PATIENCE)
     def test_check_waits_for_a_starting_node(self):
-        wiped, healthy = self.wiped_node(), self.node()
+        wiped = self.wiped_node()
+        healthy = self.node()
         healthy.other_faults[STATUS].extend([say(problem(503, "starting"))] * 2)
 
         self.assertRaises(highwater.Fenced, self.client(wiped.address, healthy.address).lease, "photos")
 
     def test_client_starts_with_nodes_that_hang_are_down_or_never_start(self):
-        hung, starting, healthy = self.node(), self.node(), self.node()
+        hung = self.node()
+        starting = self.node()
+        healthy = self.node()
         hung.other_faults[STATUS].extend([hang] * 100)
         starting.other_faults[STATUS].extend([say(problem(503, "starting", headers={"Retry-After": "30"}))] * 100)
         client = self.client(hung.address, self.unused_address(), starting.address, healthy.address)
@@ -79,7 +85,8 @@ class NodeCheck(Case):
         self.assertRaises(highwater.Unavailable, client.lease, "photos")
 
     def test_node_that_missed_the_check_cannot_grant(self):
-        wiped, healthy = self.wiped_node(), self.node()
+        wiped = self.wiped_node()
+        healthy = self.node()
         wiped.other_faults[STATUS].extend([disconnect] * 100)
         healthy.faults.append(say(problem(503, "no_leader", headers={"Retry-After": "60"})))
 
@@ -107,7 +114,8 @@ class NodeCheck(Case):
 
     @mock.patch.object(highwater, "FIRST_SHARE", PATIENCE)
     def test_client_recovers_once_the_nodes_agree(self):
-        wiped, healthy = self.wiped_node(), self.node()
+        wiped = self.wiped_node()
+        healthy = self.node()
         client = self.client(wiped.address, healthy.address)
         self.assertRaises(highwater.Fenced, client.lease, "photos")
 
@@ -117,7 +125,8 @@ class NodeCheck(Case):
 
     @mock.patch.multiple(highwater, FIRST_SHARE=PATIENCE, CHECK_WAIT_MAX=0.0)
     def test_mismatch_lasts_until_the_other_node_agrees_or_stops(self):
-        wiped, healthy = self.wiped_node(), self.node()
+        wiped = self.wiped_node()
+        healthy = self.node()
         client = self.client(wiped.address, healthy.address)
         self.assertRaises(highwater.Fenced, client.lease, "photos")
 
@@ -143,7 +152,8 @@ class NodeCheck(Case):
         node = self.node()
         client = self.client(node.address)
         client.lease("photos")
-        node.marks, node.members = Marks(cluster="new"), [self.unused_address()]
+        node.marks = Marks(cluster="new")
+        node.members = [self.unused_address()]
 
         run_blocking(client._discovery.refresh())
 
@@ -155,14 +165,16 @@ class NodeCheck(Case):
         self.addCleanup(client.close)
         client.lease("photos")
 
-        self.marks.cluster, self.marks.epoch = "b" * 32, 2
+        self.marks.cluster = "b" * 32
+        self.marks.epoch = 2
 
         self.assertRaisesRegex(highwater.Fenced, "pinned", client.lease, "photos")
 
     @mock.patch.object(highwater, "FIRST_SHARE", PATIENCE)
     def test_pinned_client_skips_a_node_of_another_cluster_until_it_is_repaired(self):
         self.marks.cluster = "a" * 32
-        wiped, healthy = self.wiped_node(), self.node()
+        wiped = self.wiped_node()
+        healthy = self.node()
         client = highwater.Client([wiped.address, healthy.address], deadline=PATIENCE, cluster_id="a" * 32)
         self.addCleanup(client.close)
 
@@ -189,7 +201,8 @@ class NodeCheck(Case):
 
     @mock.patch.multiple(highwater, FIRST_SHARE=PATIENCE, CHECK_INTERVAL=0.0)
     def test_waiting_restore_is_skipped_until_an_outage_repeats_the_check(self):
-        waiting, healthy = self.waiting_node(), self.node()
+        waiting = self.waiting_node()
+        healthy = self.node()
         client = self.client(waiting.address, healthy.address)
 
         self.assertEqual(client.lease("photos").cluster, "c")

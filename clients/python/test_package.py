@@ -111,7 +111,8 @@ class FastPath(ServerCase):
 
     def test_mixed_calls_follow_the_increment_without_gaps(self):
         self.marks.increment = 3
-        photos, taken = self.connect().sequence("photos"), []
+        photos = self.connect().sequence("photos")
+        taken = []
 
         for count in range(1, 60):
             taken += [photos.next_id() for _ in range(count)] + photos.next_ids(count)
@@ -160,7 +161,8 @@ class Logging(ServerCase):
         self.assertNotIn("s3cret", text)
 
     def test_no_lock_is_held_while_a_handler_runs(self):
-        client, blocked = self.connect(), []
+        client = self.connect()
+        blocked = []
         photos = client.sequence("photos")
 
         def take_each_lock(record):
@@ -185,7 +187,8 @@ class Logging(ServerCase):
 
     def handle_with(self, emit, level):
         """Installs a handler that calls `emit`, and returns it."""
-        logger, handler = logging.getLogger("highwater"), logging.Handler()
+        logger = logging.getLogger("highwater")
+        handler = logging.Handler()
         handler.emit = emit
         self.addCleanup(logger.setLevel, logger.level)
         self.addCleanup(logger.removeHandler, handler)
@@ -200,9 +203,11 @@ class Logging(ServerCase):
     def test_refill_does_not_wait_for_a_handler_that_takes_an_id(self):
         for is_uwsgi_master in (False, True):
             with self.subTest(is_uwsgi_master=is_uwsgi_master):
-                self.marks.max_lease, self.marks.high = 60, 0
+                self.marks.max_lease = 60
+                self.marks.high = 0
                 self.server.faults.append(say(problem(503, "no_leader")))
-                photos, messages = self.connect().sequence("photos"), []
+                photos = self.connect().sequence("photos")
+                messages = []
                 handler = self.handle_with(messages.append, logging.DEBUG)
                 uwsgi = mock.Mock(worker_id=lambda: 0, mule_id=lambda: 0) if is_uwsgi_master else None
 
@@ -217,7 +222,8 @@ class Logging(ServerCase):
         for faults, expected in (([], ["DEBUG"]), ([say(problem(403, "denied"))] * 50, ["DEBUG", "WARNING"])):
             with self.subTest(fails=bool(faults)):
                 self.server.faults.extend(faults)
-                photos, levels = self.connect(range_max=1).sequence("photos"), []
+                photos = self.connect(range_max=1).sequence("photos")
+                levels = []
 
                 def take_id(record, photos=photos, levels=levels):
                     levels.append(record.levelname)
@@ -234,7 +240,8 @@ class Logging(ServerCase):
 
     @mock.patch.object(highwater._supply, "_WARNING_INTERVAL", 3600)
     def test_repeated_failures_log_one_warning_per_interval(self):
-        photos, warnings = self.connect().sequence("photos"), []
+        photos = self.connect().sequence("photos")
+        warnings = []
         self.handle_with(warnings.append, logging.WARNING)
         self.server.faults.extend([say(problem(403, "denied"))] * 4)
 
@@ -287,7 +294,8 @@ class Copies(ServerCase):
         for duplicate in (copy.copy, copy.deepcopy):
             with self.subTest(duplicate.__name__):
                 photos = self.connect().sequence("photos")
-                first, twin = photos.next_id(), duplicate(photos)
+                first = photos.next_id()
+                twin = duplicate(photos)
 
                 self.assertEqual(in_child(twin.next_id), first + 100)
                 self.assertEqual((twin.next_id(), photos.next_id()), (first + 1, first + 2))

@@ -59,7 +59,8 @@ class Applications(ServerCase):
 
     @mock.patch.object(highwater, "FIRST_SHARE", PATIENCE)
     def test_hung_node_is_not_awaited_once_a_majority_agrees(self):
-        hung, gave_up = self.node(), threading.Event()
+        hung = self.node()
+        gave_up = threading.Event()
         hung.other_faults[STATUS].append(hang)
         client = self.client(hung.address, self.server.address, self.node().address)
         self.addCleanup(hung.ended.set)
@@ -69,8 +70,10 @@ class Applications(ServerCase):
     def test_closing_a_copy_leaves_the_original_and_its_ids(self):
         for duplicate in (copy.copy, copy.deepcopy):
             client = self.connect()
-            photos, twin = client.sequence("photos"), duplicate(client)
-            first, twin.deadline = photos.next_id(), 7
+            photos = client.sequence("photos")
+            twin = duplicate(client)
+            first = photos.next_id()
+            twin.deadline = 7
 
             self.assertEqual(twin.sequence("photos").next_id(), first + 1)
             self.assertEqual(twin.close(), {"photos": []})
@@ -100,7 +103,8 @@ class Applications(ServerCase):
 
 class Snapshots(ServerCase):
     def hold_next_lease(self, respond):
-        arrived, release = threading.Event(), threading.Event()
+        arrived = threading.Event()
+        release = threading.Event()
         self.addCleanup(release.set)
         self.server.faults.append(lambda *request: (arrived.set(), release.wait(PATIENCE), respond(release, *request)))
         return arrived, release

@@ -216,7 +216,8 @@ class BaseClient(Generic[Handle]):
         return grant
 
     async def _send_lease(self, sequence: str, request: Request, until: float, failures: list[Failure]) -> Grant:
-        pid, floor = os.getpid(), self._fence.highest(sequence)
+        pid = os.getpid()
+        floor = self._fence.highest(sequence)
         response = await self._call(self._with_key(sequence, request), until, failures)
         if pid != os.getpid():
             # A green thread survives a fork, and both copies receive the same grant.

@@ -7,7 +7,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterator
 from itertools import chain, islice
-from typing import Any, TypeVar, cast
+from typing import Any, NamedTuple, TypeVar, cast
 
 from ._runtime import Instant
 
@@ -39,6 +39,14 @@ def _release_if_owned(lock: Any) -> None:
         lock.release()
 
 
+class _Range(NamedTuple):
+    """The ids of one grant."""
+
+    start: int  # the position of the first id
+    ids: range
+    expires: Instant
+
+
 class Buffer:
     """Leased ranges in the order of their grants. Every method except `take_fast` requires `lock`.
 
@@ -53,7 +61,7 @@ class Buffer:
     def __init__(self) -> None:
         self.position = 0
         self.lock: Any = threading.RLock()  # `threading.Condition` also relies on its `_is_owned`
-        self._ranges: deque[tuple[int, range, Instant]] = deque()  # the first id's position, the ids and their expiry
+        self._ranges: deque[_Range] = deque()
         self._cursor = _CLOSED_CURSOR  # (stop, base, step): the id at a position below stop is base + position * step
 
     @property
@@ -67,12 +75,15 @@ class Buffer:
     @property
     def has_spare_range(self) -> bool:
         """Whether another range follows the one in use."""
-        return bool(self._ranges) and self._ranges[-1][0] > self.position
+        return bool(self._ranges) and self._ranges[-1].start > self.position
 
     @property
     def next_expiry(self) -> float:
         """The time at which the oldest range expires, or 0 if there is none."""
-        return self._ranges[0][2][0] if self._ranges else 0.0
+        if not self._ranges:
+            return 0.0
+        seconds, _serial = self._ranges[0].expires
+        return seconds
 
     def take_fast(self) -> int | None:
         """Returns the next id if the cursor allows it. This is `locked`, written out for speed."""
@@ -103,7 +114,7 @@ class Buffer:
 
     def add(self, ids: range, expires: Instant) -> None:
         self.close_cursor()
-        self._ranges.append((self.position + self.left, ids, expires))
+        self._ranges.append(_Range(self.position + self.left, ids, expires))
 
     def take(self, count: int) -> list[int]:
         """Returns `count` ids, or none if there are fewer."""
@@ -116,7 +127,7 @@ class Buffer:
     def drop_expired(self, moment: Instant) -> int:
         """Drops the ranges that expired before `moment`, and returns the number of their unused ids."""
         before = self.position
-        while self._ranges and self._ranges[0][2] < moment:
+        while self._ranges and self._ranges[0].expires < moment:
             start, ids, _ = self._ranges[0]
             self._advance(max(start + len(ids) - self.position, 0))
         return self.position - before
@@ -132,5 +143,5 @@ class Buffer:
 
     def _advance(self, count: int) -> None:
         self.position += count
-        while self._ranges and self._ranges[0][0] + len(self._ranges[0][1]) <= self.position:
+        while self._ranges and self._ranges[0].start + len(self._ranges[0].ids) <= self.position:
             self._ranges.popleft()

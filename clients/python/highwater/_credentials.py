@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import ssl
 from contextlib import suppress
+from typing import NamedTuple
 
 
 class Token:
@@ -39,22 +40,27 @@ def _validate(token: str) -> str:
     return token
 
 
+class _LoadedContext(NamedTuple):
+    version: tuple[int, int]  # the CA file's modification time and inode
+    context: ssl.SSLContext
+
+
 class TrustStore:
     """The CA certificates that verify nodes. The file is reloaded when it changes."""
 
     def __init__(self, file: str | None) -> None:
         self._file = file or os.environ.get("HIGHWATER_CA_CERT")
-        self._loaded: tuple[tuple[int, int], ssl.SSLContext] | None = None
+        self._loaded: _LoadedContext | None = None
 
     def context(self) -> ssl.SSLContext:
         loaded = self._loaded
         try:
             status = os.stat(self._file) if self._file else None
             version = (status.st_mtime_ns, status.st_ino) if status else (0, 0)
-            if loaded is None or loaded[0] != version:
-                self._loaded = loaded = (version, ssl.create_default_context(cafile=self._file))
+            if loaded is None or loaded.version != version:
+                self._loaded = loaded = _LoadedContext(version, ssl.create_default_context(cafile=self._file))
         except OSError:
             # The file may be missing or incomplete while it is replaced. The next connection tries again.
             if loaded is None:
                 raise
-        return loaded[1]
+        return loaded.context

@@ -89,13 +89,16 @@ class _Sequence:
     retired: bool = False
 
     def describe(self) -> dict[str, Any]:
-        settings, position = self.settings, self.high
+        settings = self.settings
+        position = self.high
         fields = {name: value for name, value in dataclasses.asdict(settings).items() if value is not None}
         if layout := settings.time:
-            high, elapsed = self.high or 0, layout.elapsed_ms()
+            high = self.high or 0
+            elapsed = layout.elapsed_ms()
             position = max(high, elapsed << layout.shift)
             fields["ahead_ms"] = max(0, (high >> layout.shift) - elapsed)
-        total, used = settings.count_up_to(settings.max_value), settings.count_up_to(position)
+        total = settings.count_up_to(settings.max_value)
+        used = settings.count_up_to(position)
         return {
             "sequence": self.name,
             **fields,
@@ -156,7 +159,9 @@ class FakeNode:
         if settings.max_value < (sequence.high or 0):
             detail = f"max_value {settings.max_value} is below the high-water mark {sequence.high}"
             raise _Rejection(409, "below_granted", detail)
-        sequence.settings, sequence.retired = settings, False  # a recreated sequence keeps its high-water mark
+        # A recreated sequence keeps its high-water mark.
+        sequence.settings = settings
+        sequence.retired = False
         return Reply(201, sequence.describe())
 
     def _advance(self, name: str, to: int) -> Reply:
@@ -177,14 +182,16 @@ class FakeNode:
                 raise _Rejection(422, "key_reused", "the idempotency key was already used for a different request")
             return Reply(201, grant, is_replay=True)
         sequence = self._find_active(name)
-        settings, state = sequence.settings, sequence.describe()
+        settings = sequence.settings
+        state = sequence.describe()
         if count > settings.max_lease:
             raise _Rejection(400, "invalid_count", f"count {count} exceeds the max_lease of {settings.max_lease}")
         if count > state["remaining"]:
             detail = f"sequence {name} is exhausted: {count} requested, {state['remaining']} remaining"
             raise _Rejection(409, "exhausted", detail)
         self.leases += 1
-        sequence.high, sequence.index = state["next"] + (count - 1) * settings.increment, self.leases
+        sequence.high = state["next"] + (count - 1) * settings.increment
+        sequence.index = self.leases
         ids = {"first": state["next"], "last": sequence.high, "count": count, "increment": settings.increment}
         origin = {**self._cluster, "term": 1, "index": self.leases}
         grant = {"sequence": name, **ids, **origin, "cached": settings.cache > 0}

@@ -39,7 +39,9 @@ class ForkDetector:
     def reset(self) -> None:
         self.lock = threading.Lock()
         self._reset()
-        self._pid, self.marker[0] = os.getpid(), 1  # last, because other threads skip the reset once they see both
+        # These come last, because other threads skip the reset once they see both.
+        self._pid = os.getpid()
+        self.marker[0] = 1
 
 
 class _PidMarker:

@@ -31,7 +31,9 @@ class HttpTransport:
     """Pools connections. Each change to the pool is atomic, so it needs no lock."""
 
     def __init__(self, scheduler: Scheduler, trust: TrustStore, resolver: Resolver) -> None:
-        self._scheduler, self._trust, self._resolver = scheduler, trust, resolver
+        self._scheduler = scheduler
+        self._trust = trust
+        self._resolver = resolver
         self._failed: deque[Address] = deque(maxlen=_constants.NODES_MAX)  # the latest failure comes last
         self._idle: list[Connection] = []
         self._in_use: set[Connection] = set()
@@ -39,7 +41,8 @@ class HttpTransport:
     async def send(self, attempt: Attempt) -> Result:
         node = attempt.node
         pid = os.getpid()
-        pool, owner = self._idle, self._scheduler.socket_owner()
+        pool = self._idle
+        owner = self._scheduler.socket_owner()
         connection = None if owner is None else _take_idle(pool, node, owner)
         is_reusable = False
         try:
@@ -148,12 +151,17 @@ class Connection:
     """A non-blocking socket to one node. TLS works on memory buffers, so it is the same for every kind of socket."""
 
     def __init__(self, scheduler: Scheduler, sock: socket.socket, node: str, address: Address, owner: object) -> None:
-        self.node, self.address, self.owner = node, address, owner
+        self.node = node
+        self.address = address
+        self.owner = owner
         self.expires = 0.0  # while it is idle
-        self._scheduler, self._sock, self._endpoint = scheduler, sock, Endpoint.of(node)
+        self._scheduler = scheduler
+        self._sock = sock
+        self._endpoint = Endpoint.of(node)
         self._tls: ssl.SSLObject | None = None
         self._until = 0.0  # the deadline of the handshake or the request
-        self._unread, self._received = b"", 0  # of the current response
+        self._unread = b""  # of the current response
+        self._received = 0  # of the current response
         weakref.finalize(self, sock.close)  # closing a client is optional
 
     def close(self) -> None:
@@ -172,13 +180,17 @@ class Connection:
     async def prepare(self, context: ssl.SSLContext | None, timeout: float) -> None:
         self._sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if context is not None:
-            self._incoming, self._outgoing, self._until = ssl.MemoryBIO(), ssl.MemoryBIO(), now() + timeout
+            self._incoming = ssl.MemoryBIO()
+            self._outgoing = ssl.MemoryBIO()
+            self._until = now() + timeout
             self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=self._endpoint.host)
             await self._run_tls(self._tls.do_handshake)
 
     async def exchange(self, attempt: Attempt) -> tuple[Result, bool]:
         """Returns the result, and whether the connection can be reused."""
-        self._until, self._received, tls = attempt.until, 0, self._tls
+        self._until = attempt.until
+        self._received = 0
+        tls = self._tls
         if tls is None:
             await self._scheduler.send(self._sock, _encode(self._endpoint, attempt), attempt.until)
         else:
@@ -187,7 +199,8 @@ class Connection:
             status_line = _STATUS_LINE.match(await self._read_line())
             if status_line is None:
                 raise ValueError("the response is not HTTP/1.1")
-            status, headers = int(status_line[2]), await self._read_headers()
+            status = int(status_line[2])
+            headers = await self._read_headers()
             if status >= 200:  # skips informational responses
                 break
         keeps_alive = status_line[1] == b"1" and "close" not in headers.get("Connection", "").lower()
@@ -205,7 +218,8 @@ class Connection:
             with suppress(EOFError):
                 while True:
                     await self._fill()
-            content, keeps_alive = self._unread, False
+            content = self._unread
+            keeps_alive = False
         self.expires = now() + _constants.IDLE_SECONDS_MAX
         return parse_response(self.node, status, headers, content), keeps_alive and not self._unread
 
@@ -228,7 +242,8 @@ class Connection:
         return data
 
     async def _fill(self) -> None:
-        data, tls = b"", self._tls
+        data = b""
+        tls = self._tls
         if tls is None:
             data = await self._scheduler.receive(self._sock, self._until)
         else:
@@ -259,7 +274,8 @@ class Connection:
 
 
 def _encode(endpoint: Endpoint, attempt: Attempt) -> bytes:
-    request, content = attempt.request, attempt.request.content()
+    request = attempt.request
+    content = attempt.request.content()
     host = f"[{endpoint.host}]" if ":" in endpoint.host else endpoint.host.encode("idna").decode()
     headers = {
         "Host": host if endpoint.port == 80 else f"{host}:{endpoint.port}",

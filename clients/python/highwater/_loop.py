@@ -69,7 +69,8 @@ class LoopTask(Task[T]):
     async def _wait(self, timeout: float) -> None:
         if self.done():
             return
-        loop, woken = asyncio.get_running_loop(), asyncio.Event()
+        loop = asyncio.get_running_loop()
+        woken = asyncio.Event()
         timer = loop.call_later(timeout, woken.set)
         self.add_done_callback(lambda _: self.call_in(loop, woken.set))
         try:

@@ -60,7 +60,9 @@ class ExpiringSupply(Supply):
 
     def _take(self, call: Call, waits: bool) -> list[int]:
         if call.queue is not self._waiting:  # the call is new, or a discard or fork has revoked its ids
-            call.began, call.assigned, call.queue = instant(), [], self._waiting
+            call.began = instant()
+            call.assigned = []
+            call.queue = self._waiting
         if not call.assigned:
             self._waiting[call] = None
             self._assign()

@@ -21,7 +21,8 @@ class Resolver:
     """Runs one lookup at a time per node and event loop. Each change is atomic, so it needs no lock."""
 
     def __init__(self, scheduler: Scheduler, nodes: Callable[[], list[str]]) -> None:
-        self._scheduler, self._nodes = scheduler, nodes
+        self._scheduler = scheduler
+        self._nodes = nodes
         self._results: dict[str, tuple[float, list[Address]]] = {}  # each with its expiry
         self.after_fork()
 
@@ -58,7 +59,8 @@ class Resolver:
 
     def _start(self, node: str) -> Task[list[Address]] | None:
         """Returns the node's lookup in flight, or None if the caller cannot start a thread."""
-        lookups, owner = self._lookups, self._scheduler.socket_owner()
+        lookups = self._lookups
+        owner = self._scheduler.socket_owner()
         lookup = lookups.get((node, owner))
         if lookup is not None or owner is None:
             return lookup

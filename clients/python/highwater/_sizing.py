@@ -32,7 +32,8 @@ class Bounds(NamedTuple):
 
     def with_defaults(self, defaults: Bounds) -> Bounds:
         """Fills in the missing bounds. A default that conflicts with a given bound takes that bound's value."""
-        smallest, largest = self.range_min or defaults.range_min, self.range_max or defaults.range_max
+        smallest = self.range_min or defaults.range_min
+        largest = self.range_max or defaults.range_max
         if smallest and largest and smallest > largest:
             smallest = largest = self.range_min or largest
         return Bounds(smallest, largest)
@@ -57,7 +58,8 @@ class Sizer:
     """Aims for ranges that last `RANGE_SECONDS`. With a `max_age`, they hold only ids that can be used in time."""
 
     def __init__(self, bounds: Bounds, max_age: float) -> None:
-        self._bounds, self._usable_age = bounds, max_age * USABLE_AGE_PART
+        self._bounds = bounds
+        self._usable_age = max_age * USABLE_AGE_PART
         self._size = _constants.RANGE_FIRST
         self._previous: Plan | None = None
         self._limit = (0, 0.0)  # the largest lease that the cluster allows, and when that knowledge expires
@@ -97,7 +99,8 @@ class Sizer:
         return max(int(min(wanted, rate * self._usable_age, self._size * 2)), 1)
 
     def record(self, plan: Plan, granted: int) -> None:
-        self._size, self._previous = min(plan.size, granted), plan
+        self._size = min(plan.size, granted)
+        self._previous = plan
         lead_time = min(_constants.AHEAD_SECONDS, self._usable_age / 5)
         self.threshold = int(max(granted * _constants.AHEAD_PART, (plan.rate or 0.0) * lead_time))
 

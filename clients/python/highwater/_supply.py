@@ -43,7 +43,8 @@ class Call:
     assigned: list[int]
 
     def __init__(self, count: int, until: float) -> None:
-        self.count, self.until = count, until
+        self.count = count
+        self.until = until
 
     def leave(self) -> None:
         """Removes the call from its queue. It takes no lock, because the garbage collector may end a coroutine."""
@@ -61,7 +62,9 @@ class Supply:
     _buffer_type = Buffer
 
     def __init__(self, name: str, bounds: Bounds, max_age: float) -> None:
-        self.name, self.bounds, self.max_age = name, bounds, max_age
+        self.name = name
+        self.bounds = bounds
+        self.max_age = max_age
         #: The open handles of a client and its copies.
         self.handles: weakref.WeakSet[BaseSequence] = weakref.WeakSet()
         self._warn_after = 0.0
@@ -96,7 +99,8 @@ class Supply:
     async def take(self, handle: BaseSequence, count: int) -> list[int]:
         flush_deferred()
         began = now()
-        call, error = Call(count, began + handle._client.deadline), None
+        call = Call(count, began + handle._client.deadline)
+        error: BaseException | None = None
         try:
             while error is None:
                 waits = now() < call.until  # the last step takes ids that arrived as the deadline expired
@@ -131,13 +135,15 @@ class Supply:
     @locked
     def _reset(self) -> tuple[list[range], Task[None] | None]:
         """Returns the dropped ids and the dropped refill."""
-        unused, refill = self.buffer.clear(), self._refill
+        unused = self.buffer.clear()
+        refill = self._refill
         self._reset_refills()  # the size starts small again, or frequent discards would double it each time
         return unused, refill
 
     @locked
     def forget_failure(self) -> None:
-        self._failure, self._refill_after = None, 0.0
+        self._failure = None
+        self._refill_after = 0.0
         self._cause.resolve()
 
     def _note_raised(self, error: BaseException) -> BaseException:
@@ -166,7 +172,8 @@ class Supply:
             raise Closed(f"sequence {self.name} is closed: call Client.sequence() for a new handle")
         taken = self._take(call, waits)
         if taken or not waits:
-            created, failure = self._refill_ahead(handle._client, call), self._unreported or self._failure
+            created = self._refill_ahead(handle._client, call)
+            failure = self._unreported or self._failure
             return _Step(taken, created, failure=None if taken or isinstance(failure, MAY_PASS) else failure)
         if self._unreported:
             return _Step([], failure=self._unreported)
@@ -209,8 +216,10 @@ class Supply:
 
     def _create_refill(self, client: BaseClient[Any], needed: int) -> Task[None]:
         """Requires the lock. The caller passes the result to `_start` after it has released the lock."""
-        sizer, began = self._sizer, now()
-        plan, expires = self._plan(needed), instant(self.max_age)
+        sizer = self._sizer
+        began = now()
+        plan = self._plan(needed)
+        expires = instant(self.max_age)
         # The refill gives up before its waiters do, so that they receive its error.
         until = began + client.deadline - min(client.deadline / 10, 0.1)
         link = Refill(lambda: refill.is_over, self._cause.record)
@@ -226,7 +235,10 @@ class Supply:
                 log(logging.DEBUG, "leased %d ids of %s: %d to %d", len(ids), self.name, ids[0], ids[-1])
 
         refill: Task[None] = client._scheduler.create_task(run)
-        self._refill, self._refill_expires = refill, began + client.deadline
+        # `drain` reads both fields without the lock, so nothing is computed between the assignments.
+        refill_expires = began + client.deadline
+        self._refill = refill
+        self._refill_expires = refill_expires
         self._demand = self._backlog = 0
         if self._failure_raised:
             self._failure = None  # its cause may be gone, and this refill finds out
@@ -279,7 +291,9 @@ class Supply:
         if self._refill is not refill:
             return None
         self._refill_after = now() + jitter(_constants.REFILL_PAUSE)
-        self._failure, self._failure_raised, self._refill = error, False, None
+        self._failure = error
+        self._failure_raised = False
+        self._refill = None
         self.buffer.close_cursor()
         if isinstance(error, HighwaterError) and error.problem:
             self._cause.record(error.problem)  # it may come from the node list check, which reports to no refill

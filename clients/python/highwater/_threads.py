@@ -28,7 +28,8 @@ class ThreadTask(Task[T]):
         self._thread: threading.Thread | None = None
 
     def start(self, name: str) -> None:
-        timer, is_in_handler = threading.Lock(), in_handler.get()
+        timer = threading.Lock()
+        is_in_handler = in_handler.get()
 
         def main() -> None:
             if not is_green(type(timer)):

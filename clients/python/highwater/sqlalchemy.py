@@ -80,7 +80,8 @@ def _shared_id_error(name: str) -> InvalidRequestError:
 
 def _would_share_id(context: Any, name: str) -> bool:
     """Whether the current parameters would write several rows. SQLAlchemy calls a default only once for all of them."""
-    compiled, column = context.compiled, getattr(context, "current_column", None)
+    compiled = context.compiled
+    column = getattr(context, "current_column", None)
     if compiled is None or column is None:
         return False
     column = getattr(column, "original", column)  # later rows of a multi-row VALUES have a placeholder column
@@ -172,8 +173,10 @@ def _inserted_rows(insert: Any, connection: sa.Connection) -> list[Any]:
 
 def _updated_rows(update: Any, column: Any, dialect: str) -> list[Any]:
     """Selects the rows that match, unless a unique key already keeps 2 of them from getting the same id."""
-    table, where = column.table, update.whereclause
-    fixed, terms = {column}, [where]
+    table = column.table
+    where = update.whereclause
+    fixed = {column}
+    terms = [where]
     for term in terms:
         if getattr(term, "operator", None) is operators.and_:
             terms.extend(term.clauses)

@@ -80,10 +80,12 @@ class FakeCluster:
 
 class _FakeTransport:
     def __init__(self, cluster: FakeCluster, scheduler: Scheduler) -> None:
-        self._cluster, self._scheduler = cluster, scheduler
+        self._cluster = cluster
+        self._scheduler = scheduler
 
     async def send(self, attempt: Attempt) -> Result:
-        request, fault = attempt.request, self._cluster._fault
+        request = attempt.request
+        fault = self._cluster._fault
         if fault is FakeFault.UNREACHABLE:
             return Failure("the fake cluster is unreachable", unknown=False, hint=_FAULT_HINT)
         if request.path == "/v1/cluster":
