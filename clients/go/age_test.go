@@ -81,7 +81,8 @@ func TestConcurrentCallersWithMaxAgeRepeatNoID(t *testing.T) {
 }
 
 func TestRangeIsSizedForMaxAge(t *testing.T) {
-	s, now := newSizer(bounds{10, 1000, time.Second}), time.Now()
+	s := newSizer(bounds{10, 1000, time.Second})
+	now := time.Now()
 	s.next(now, 0, 0)
 	equal(t, s.next(now.Add(time.Second), 100, 0), 80)
 	equal(t, s.lowWater(10), 16)

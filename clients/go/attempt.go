@@ -176,7 +176,8 @@ func classify(node string, received response) *failure {
 			failed.kind = rejected
 		}
 	}
-	failed.problem, failed.message = &body, fmt.Sprintf("%s returned %s: %s", node, body.Code, body.Detail)
+	failed.problem = &body
+	failed.message = fmt.Sprintf("%s returned %s: %s", node, body.Code, body.Detail)
 	if failed.hint = body.Hint; failed.hint == "" {
 		failed.hint = fmt.Sprintf("run `highwater errors %s` for the fix", body.Code)
 	}

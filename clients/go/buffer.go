@@ -95,7 +95,9 @@ func (b *buffer) take(count uint64) []span {
 		head := &b.spans[0]
 		part := lesser(count, head.count)
 		taken = append(taken, span{head.first, head.increment, part})
-		head.first, head.count, count = head.at(part), head.count-part, count-part
+		head.first = head.at(part)
+		head.count -= part
+		count -= part
 		if head.count == 0 {
 			b.spans = b.spans[1:]
 		}
@@ -107,8 +109,12 @@ func (b *buffer) take(count uint64) []span {
 // began while it waited.
 func (b *buffer) dropExpired(maxAge time.Duration, began time.Time, refillsBefore uint64) {
 	for b.size > 0 && began.Sub(b.spans[0].sent) >= maxAge && b.spans[0].number <= refillsBefore {
-		b.spans, b.size = b.spans[1:], b.size-b.spans[0].count
+		b.size -= b.spans[0].count
+		b.spans = b.spans[1:]
 	}
 }
 
-func (b *buffer) clear() { b.spans, b.size = nil, 0 }
+func (b *buffer) clear() {
+	b.spans = nil
+	b.size = 0
+}

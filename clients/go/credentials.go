@@ -55,7 +55,8 @@ func readToken(secret, path string) (string, *Error) {
 			const hint = "run chmod 600 on it, make this process's user its owner, and rotate the token"
 			return "", newError(ErrInvalid, "%s is accessible to other users; %s", path, hint)
 		}
-		secret, source = string(content), path
+		secret = string(content)
+		source = path
 	}
 	if secret = strings.TrimSpace(secret); !secretPattern.MatchString(secret) {
 		// The error omits the value, which may be a secret.

@@ -87,7 +87,8 @@ func (d *dialer) pendingLookup() (host string, found bool) {
 		select {
 		case <-entry.(*lookup).done:
 		default:
-			host, found = key.(string), true
+			host = key.(string)
+			found = true
 		}
 		return !found
 	})
@@ -98,7 +99,8 @@ func (d *dialer) pendingLookup() (host string, found bool) {
 // address when one fails or is slow, so that all start in the first half of the time. The caller
 // must cancel the context afterwards, which closes the other connections.
 func race(ctx context.Context, addresses []net.IPAddr, connect func(net.IPAddr) (net.Conn, error)) (net.Conn, error) {
-	connections, failures := make(chan net.Conn), make(chan error, len(addresses))
+	connections := make(chan net.Conn)
+	failures := make(chan error, len(addresses))
 	window := timeLeft(ctx) / 2
 	var errs []error
 	for index := 0; ; index++ {

@@ -136,7 +136,8 @@ func (f *FakeCluster) send(ctx context.Context, _ string, r request, _ string) (
 
 func (f *FakeCluster) serve(r request) response {
 	if f.sequences == nil {
-		f.sequences, f.keys = map[string]*fakeSequence{}, map[string]fakeReplay{}
+		f.sequences = map[string]*fakeSequence{}
+		f.keys = map[string]fakeReplay{}
 	}
 	name := strings.Split(r.path, "/")[3]
 	sequence := f.sequences[name]

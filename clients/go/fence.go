@@ -141,7 +141,9 @@ func (f *fence) accept(grant Grant, highestWhenSent mark) *Error {
 		return err
 	}
 	f.current = origin
-	past.cluster, past.cached, past.highest = grant.Cluster, grant.cached, past.highest.raisedTo(mark{grant.Last, true})
+	past.cluster = grant.Cluster
+	past.cached = grant.cached
+	past.highest = past.highest.raisedTo(mark{grant.Last, true})
 	f.byAge.MoveToBack(entry)
 	if f.byAge.Len() > fencedSequencesMax {
 		delete(f.sequences, f.byAge.Remove(f.byAge.Front()).(*history).sequence)

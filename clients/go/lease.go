@@ -62,7 +62,8 @@ func (c *Client) lease(ctx context.Context, name string, count uint64, rules cal
 			return Grant{}, err
 		}
 	}
-	rules.method, rules.path = http.MethodPost, sequencePath(name)+"/leases"
+	rules.method = http.MethodPost
+	rules.path = sequencePath(name) + "/leases"
 	rules.body = fmt.Appendf(nil, `{"count":%d}`, count)
 	received, err := c.caller.call(ctx, rules)
 	if err != nil {

@@ -85,7 +85,8 @@ func TestErrorWrapsItsNetworkCause(t *testing.T) {
 
 func TestTimeoutNamesALookupThatHangs(t *testing.T) {
 	client := open(t, New, Config{URLs: []string{"ids.test:1"}})
-	started, ended := make(chan struct{}), make(chan struct{})
+	started := make(chan struct{})
+	ended := make(chan struct{})
 	defer close(ended)
 	var once sync.Once
 	client.caller.sender.transport.(*httpTransport).dialer.lookupHost = func(context.Context, string) ([]net.IPAddr, error) {
@@ -103,7 +104,8 @@ func TestTimeoutNamesALookupThatHangs(t *testing.T) {
 
 func TestTLSConfigSuppliesRootsAndAClientCertificate(t *testing.T) {
 	proxy := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { writeGrant(w, 1, 1) }))
-	proxy.EnableHTTP2, proxy.TLS = true, &tls.Config{ClientAuth: tls.RequireAnyClientCert}
+	proxy.EnableHTTP2 = true
+	proxy.TLS = &tls.Config{ClientAuth: tls.RequireAnyClientCert}
 	proxy.StartTLS()
 	defer proxy.Close()
 	own := &tls.Config{RootCAs: x509.NewCertPool(), Certificates: proxy.TLS.Certificates, NextProtos: []string{"h2"}}

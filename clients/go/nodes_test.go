@@ -51,7 +51,8 @@ func clusterWithPhotos(t *testing.T) (string, string, func()) {
 }
 
 func TestTLSAndTokens(t *testing.T) {
-	certs, other := t.TempDir(), t.TempDir()
+	certs := t.TempDir()
+	other := t.TempDir()
 	file := func(name string) string { return filepath.Join(certs, name) }
 	cli(t, "cert", "ca", "--dir", certs)
 	cli(t, "cert", "ca", "--dir", other)

@@ -175,10 +175,12 @@ func TestCloseFailsWaitingAndLaterCalls(t *testing.T) {
 }
 
 func TestRangeSizeFollowsTheRateAndALimitExpires(t *testing.T) {
-	s, now := newSizer(defaultBounds), time.Now()
+	s := newSizer(defaultBounds)
+	now := time.Now()
 	var used uint64
 	after := func(seconds time.Duration, ids uint64) uint64 {
-		now, used = now.Add(seconds*time.Second), used+ids
+		now = now.Add(seconds * time.Second)
+		used += ids
 		return s.next(now, used, 0)
 	}
 	equal(t, []uint64{after(0, 0), after(1, 100), after(1, 30), after(10, 1)}, []uint64{100, 200, 300, 150})

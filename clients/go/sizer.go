@@ -35,15 +35,18 @@ func (b bounds) with(options SequenceOptions) (bounds, *Error) {
 			return b, newError(ErrInvalid, "MaxAge %v is negative; use 0 or more, or nil for no limit", b.maxAge)
 		}
 	}
-	low, high := options.RangeMin, options.RangeMax
+	low := options.RangeMin
+	high := options.RangeMax
 	if low < 0 || high < 0 || uint64(greater(low, high)) > leaseCountMax || high != 0 && low > high {
 		return b, newError(ErrInvalid, "%d to %d are not valid range sizes; use 1 to 2^32 - 1, the minimum first", low, high)
 	}
 	if low != 0 {
-		b.min, b.max = uint64(low), greater(b.max, uint64(low))
+		b.min = uint64(low)
+		b.max = greater(b.max, uint64(low))
 	}
 	if high != 0 {
-		b.min, b.max = lesser(b.min, uint64(high)), uint64(high)
+		b.min = lesser(b.min, uint64(high))
+		b.max = uint64(high)
 	}
 	return b, nil
 }
@@ -76,7 +79,8 @@ func (s *sizer) next(now time.Time, used, missing uint64) uint64 {
 		// The size at most doubles, so that a burst is not mistaken for a sustained rate.
 		s.size = uint64(lesser(s.targetSize(), float64(s.size*2)))
 	}
-	s.since, s.usedBefore = now, used
+	s.since = now
+	s.usedBefore = used
 	s.size = s.fit(now, s.size)
 	return s.fit(now, greater(s.size, missing))
 }
@@ -114,7 +118,9 @@ func (s *sizer) skipMeasurement() { s.since = time.Time{} }
 
 // setLimit records that the cluster allows at most count ids in one lease.
 func (s *sizer) setLimit(now time.Time, count uint64) {
-	s.limit, s.limitExpires, s.size = count, now.Add(limitAgeMax), lesser(s.size, count)
+	s.limit = count
+	s.limitExpires = now.Add(limitAgeMax)
+	s.size = lesser(s.size, count)
 }
 
 // lowWater returns the number of buffered ids at which to refill after a range of count ids.

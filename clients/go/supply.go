@@ -192,7 +192,8 @@ func (s *Sequence) finishRefill(from origin, grant Grant, limit uint64, err *Err
 	case s.unreported != nil:
 		s.sizer.skipMeasurement()
 	case err != nil:
-		s.failure, s.refillAfter = err, time.Now().Add(withJitter(refillPause))
+		s.failure = err
+		s.refillAfter = time.Now().Add(withJitter(refillPause))
 		s.sizer.skipMeasurement()
 		// The error may come from the check of the nodes, whose responses the refill does not see.
 		s.lastProblem.record(err)

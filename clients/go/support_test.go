@@ -129,7 +129,8 @@ func (p pendingLease) reject(code string) {
 
 // heldPhotos returns a client whose leases the test serves, and a handle with ranges of 10 ids.
 func heldPhotos(t *testing.T, config Config) (*Client, *Sequence, <-chan pendingLease) {
-	leases, ended := make(chan pendingLease, 100), make(chan struct{})
+	leases := make(chan pendingLease, 100)
+	ended := make(chan struct{})
 	config.URLs = []string{scriptedNode(t, func(w http.ResponseWriter, r *http.Request) {
 		lease := pendingLease{r.Header.Get("Idempotency-Key"), r.RemoteAddr, make(chan func(http.ResponseWriter), 1)}
 		leases <- lease

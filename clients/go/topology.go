@@ -164,7 +164,8 @@ func (t *topology) run(running *check) {
 		}
 		t.isFenced = true
 	}
-	running.err, t.running = err, nil
+	running.err = err
+	t.running = nil
 }
 
 // apply chooses the cluster and excludes the nodes of other clusters. It requires the lock.
@@ -197,7 +198,8 @@ func (t *topology) apply(reports []report) *Error {
 	}
 	t.nodes.exclude(excluded)
 	isComplete := len(members)+len(filter(reports, inState(nodeAnonymous))) == len(reports)
-	t.status, t.isFenced = checkProvisional, false
+	t.status = checkProvisional
+	t.isFenced = false
 	if len(excluded) == 0 && (isComplete || 2*len(members) > len(reports)) {
 		t.status = checkConfirmed
 	}

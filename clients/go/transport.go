@@ -74,7 +74,8 @@ func newHTTPTransport(config Config) (transport, *Error) {
 		t.tls = config.TLSConfig.Clone()
 	}
 	// A configuration that is shared with net/http may offer HTTP/2.
-	t.tls.NextProtos, t.tls.MinVersion = nil, greater(t.tls.MinVersion, tls.VersionTLS12)
+	t.tls.NextProtos = nil
+	t.tls.MinVersion = greater(t.tls.MinVersion, tls.VersionTLS12)
 	t.pool.Store(t.newPool())
 	return t, err
 }
@@ -112,11 +113,15 @@ func (t *httpTransport) send(ctx context.Context, node string, r request, secret
 	if err == nil {
 		return received, nil
 	}
-	kind, format, hint := notApplied, "cannot connect to %s (%v)", hintFor(err)
+	kind := notApplied
+	format := "cannot connect to %s (%v)"
+	hint := hintFor(err)
 	if connected.Load() {
-		kind, format = maybeApplied, "%s sent no complete response (%v)"
+		kind = maybeApplied
+		format = "%s sent no complete response (%v)"
 	} else if hint == timeoutHint && !resolved.Load() && hostIP(node) == nil {
-		format, hint = "the DNS lookup for %s timed out (%v)", lookupHint
+		format = "the DNS lookup for %s timed out (%v)"
+		hint = lookupHint
 	}
 	return response{}, &failure{kind: kind, message: fmt.Sprintf(format, node, err), hint: hint, cause: err}
 }
@@ -130,7 +135,8 @@ func (t *httpTransport) exchange(ctx context.Context, node string, r request, se
 	if r.body != nil {
 		// Without GetBody, net/http cannot silently resend a request that has an idempotency key.
 		// A rejection of the second copy would hide that the first may have been applied.
-		outgoing.Body, outgoing.ContentLength = io.NopCloser(bytes.NewReader(r.body)), int64(len(r.body))
+		outgoing.Body = io.NopCloser(bytes.NewReader(r.body))
+		outgoing.ContentLength = int64(len(r.body))
 		outgoing.Header.Set("Content-Type", "application/json")
 	}
 	if r.key != "" {

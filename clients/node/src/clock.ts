@@ -56,7 +56,8 @@ function endStall(): void {
 
 /** Returns a function that cancels the timer. */
 function setBackgroundTimeout(run: () => void, delayMs: number): () => void {
-  const [set, clear] = [setTimeout, clearTimeout];
+  const set = setTimeout;
+  const clear = clearTimeout;
   let isPending = true;
   const finish = (action: () => void): void => {
     if (!isPending) return;

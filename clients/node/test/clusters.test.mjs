@@ -13,7 +13,8 @@ test("a cluster and its restored copy", async (t) => {
   const admin = connect(t, old.url);
   await admin.createSequence("photos");
   const { cluster } = await admin.lease("photos");
-  const [backup, data] = ["backup", "data"].map((name) => join(directory(), name));
+  const backup = join(directory(), "backup");
+  const data = join(directory(), "data");
   await old.cli("backup", backup);
   await cli("restore", backup, "--data-dir", data, "--advance-by", "1000000", "--old-cluster-is-stopped");
   const restored = await startNode(t, { data });
@@ -33,7 +34,8 @@ test("a cluster and its restored copy", async (t) => {
   });
 
   await t.test("are used in that order by a running client", async (subtest) => {
-    const [first, second] = [await startProxy(subtest, old.url), await startProxy(subtest, old.url)];
+    const first = await startProxy(subtest, old.url);
+    const second = await startProxy(subtest, old.url);
     const client = connect(subtest, [first.url, second.url]);
     assert.equal((await client.lease("photos")).epoch, 1n);
 
@@ -48,7 +50,8 @@ test("a cluster and its restored copy", async (t) => {
   });
 
   await t.test("stop a client that first reached only one of them", async (subtest) => {
-    const [first, second] = [await startProxy(subtest, old.url), await startProxy(subtest, restored.url)];
+    const first = await startProxy(subtest, old.url);
+    const second = await startProxy(subtest, restored.url);
     second.intercept = disconnect;
     const client = connect(subtest, [first.url, second.url]);
     await client.sequence("photos").nextId();
@@ -69,8 +72,10 @@ test("a cluster and its restored copy", async (t) => {
 test("a client fails over to a discovered member, unless its URL has a path prefix", async (t) => {
   const node = await startNode(t);
   await connect(t, node.url).createSequence("photos");
-  const [plain, prefixed] = [await startProxy(t, node.url, ""), await startProxy(t, node.url)];
-  const [direct, proxied] = [connect(t, plain.url), connect(t, prefixed.url)];
+  const plain = await startProxy(t, node.url, "");
+  const prefixed = await startProxy(t, node.url);
+  const direct = connect(t, plain.url);
+  const proxied = connect(t, prefixed.url);
   await Promise.all([direct.show("photos"), proxied.show("photos")]);
 
   // The long Retry-After ends a call immediately unless the client knows another node.

@@ -103,7 +103,8 @@ test("a fenced lease is fenced again when its key replays it", async (t) => {
   const replayed = { "idempotency-replayed": "true" };
   // The second identity stands for a node that was started from an old copy of its data directory.
   for (const origin of [RESTORED, CLUSTER]) {
-    const [duplicate, advanced] = [{ ...GRANT, ...origin }, { ...GRANT, ...origin, first: 9, last: 9 }];
+    const duplicate = { ...GRANT, ...origin };
+    const advanced = { ...GRANT, ...origin, first: 9, last: 9 };
     const replay = [201, duplicate, replayed];
     const responses = [[201, GRANT], [201, duplicate], replay, [201, advanced], replay, [201, advanced, replayed]];
     let identity = CLUSTER;

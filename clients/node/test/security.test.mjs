@@ -8,8 +8,11 @@ import { test } from "node:test";
 import { cli, connect, directory, runScript, startNode, waitUntil } from "./support.mjs";
 
 test("a node with TLS and tokens", async (t) => {
-  const [certs, otherCerts] = [directory(), directory()];
-  const [caFile, adminFile, tokenFile] = ["ca.crt", "admin.token", "web.token"].map((name) => join(certs, name));
+  const certs = directory();
+  const otherCerts = directory();
+  const caFile = join(certs, "ca.crt");
+  const adminFile = join(certs, "admin.token");
+  const tokenFile = join(certs, "web.token");
   await cli("cert", "ca", "--dir", certs);
   await cli("cert", "ca", "--dir", otherCerts);
   await cli("cert", "node", "127.0.0.1", "--dir", certs, "--name", "node");
