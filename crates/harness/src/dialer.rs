@@ -69,10 +69,12 @@ fn query_inode(from: SocketAddrV4, to: SocketAddrV4) -> Option<u32> {
 
 /// Finds the inode in the list of all sockets, for a kernel that was built without `sock_diag`.
 fn search_inode(from: SocketAddrV4, to: SocketAddrV4) -> Option<u32> {
-    let [from, to] = [from, to].map(|address| {
+    let encode = |address: SocketAddrV4| {
         let ip = u32::from_ne_bytes(address.ip().octets());
         format!("{ip:08X}:{:04X}", address.port())
-    });
+    };
+    let from = encode(from);
+    let to = encode(to);
     let table = fs::read_to_string("/proc/net/tcp").ok()?;
     let (_, columns) = table.split_once(&format!(" {from} {to} "))?;
     columns.split_whitespace().nth(6)?.parse().ok()

@@ -106,9 +106,11 @@ impl Network {
     pub(crate) async fn add(&mut self, port: PeerPort) -> Result<(), HarnessError> {
         let listener = listen(port.advertised).await?;
         self.flows.add(port.node);
-        let (flows, callers) = (self.flows.clone(), self.callers.clone());
+        let flows = self.flows.clone();
+        let callers = self.callers.clone();
         let link_of = move |from| {
-            let (flows, callers) = (flows.clone(), callers.clone());
+            let flows = flows.clone();
+            let callers = callers.clone();
             async move {
                 let caller = callers.identify((from, port.advertised)).await?;
                 flows.link(caller, port.node)

@@ -225,7 +225,8 @@ impl NodeProcess {
                 vec!["--cluster".into(), file.into(), "--node".into(), node]
             }
             NodeOrigin::Join(urls) => {
-                let (api, peer) = (self.api.address(), self.peer.address());
+                let api = self.api.address();
+                let peer = self.peer.address();
                 let addresses = ["--listen".into(), api.to_string().into()].into_iter();
                 let peer = ["--peer-listen".into(), peer.to_string().into()];
                 let join = ["--join".into(), urls.join(",").into()];

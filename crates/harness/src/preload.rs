@@ -19,7 +19,8 @@ const SOURCE: &str = include_str!("faults.c");
 /// # Errors
 /// Returns [`HarnessError`] if there is no C compiler or compilation fails.
 pub fn compile_faults(directory: &Path) -> Result<PathBuf, HarnessError> {
-    let (source, library) = (directory.join("faults.c"), directory.join("faults.so"));
+    let source = directory.join("faults.c");
+    let library = directory.join("faults.so");
     fs::write(&source, SOURCE).map_err(HarnessError::file(&source, "write"))?;
     let output = Command::new("cc")
         .args([

@@ -152,7 +152,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let request_count = Arc::new(AtomicU64::new(0));
-        let (mut task, counted) = (JoinSet::new(), Arc::clone(&request_count));
+        let mut task = JoinSet::new();
+        let counted = Arc::clone(&request_count);
         task.spawn(async move {
             let mut links = JoinSet::new();
             loop {

@@ -105,7 +105,8 @@ impl RecordedRun {
         let client = client.deadline(READY_TIMEOUT).build()?;
         let mut names = Vec::new();
         for &(name, kind) in sequences {
-            let (mut changes, mut settings) = (client.changes(Run::Real), CreateBody::default());
+            let mut changes = client.changes(Run::Real);
+            let mut settings = CreateBody::default();
             match kind {
                 SequenceKind::Counter(start) => settings.start = Some(start.into()),
                 SequenceKind::Cached(cache) => settings.cache = Some(cache.into()),

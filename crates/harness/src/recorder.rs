@@ -127,12 +127,11 @@ mod tests {
     }
 
     fn granted(value: u64) -> Line {
-        let (first, last) = (value, value);
         line(
             value,
             LeaseOutcome::Granted {
-                first,
-                last,
+                first: value,
+                last: value,
                 increment: 1,
             },
         )
@@ -158,7 +157,10 @@ mod tests {
         recorder.run().await.unwrap();
 
         let file = BufReader::new(File::open(&path).unwrap());
-        let read: Vec<Line> = read_history(file).map(|read| read.unwrap().1).collect();
+        let read: Vec<Line> = read_history(file)
+            .map(Result::unwrap)
+            .map(|(_, line)| line)
+            .collect();
         assert_eq!(read, sent);
         assert_eq!((progress.grants(), progress.unknown()), (2, 1));
     }

@@ -56,19 +56,21 @@ pub(crate) async fn run_and_check(
         let default = directory.join("history.ndjson");
         let mut run = RecordedRun::start(paths.history.as_ref().unwrap_or(&default), observe)?;
         let outcome = execute(directory, &mut run).await;
-        (has_findings, result.failure) = (outcome.has_findings, outcome.failure);
+        has_findings = outcome.has_findings;
+        result.failure = outcome.failure;
         run.finish(outcome.gap_rule).await
     };
     match checked.await {
         Ok(report) => result.report = Some(report),
         Err(error) => _ = result.failure.get_or_insert(error),
     }
-    // A violation takes precedence over a harness failure.
-    result.summary = match (result.report.as_ref().map(Report::verdict), &result.failure) {
-        (Some(Verdict::Violated), _) => RunVerdict::Violated,
+    let verdict = result.report.as_ref().map(Report::verdict);
+    result.summary = match verdict {
+        // A violation takes precedence over a harness failure.
+        Some(Verdict::Violated) => RunVerdict::Violated,
         _ if has_findings => RunVerdict::Violated,
-        (Some(Verdict::Holds), None) => RunVerdict::Holds,
-        (Some(Verdict::Holds), Some(_)) | (None, _) => RunVerdict::HarnessFailure,
+        Some(Verdict::Holds) if result.failure.is_none() => RunVerdict::Holds,
+        Some(Verdict::Holds) | None => RunVerdict::HarnessFailure,
     };
     // Dropping the directory deletes it. Keep it after a failed run, for debugging.
     if let Some(directory) = temporary.filter(|_| result.summary != RunVerdict::Holds) {

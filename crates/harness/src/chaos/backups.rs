@@ -55,9 +55,13 @@ impl RunContext<'_> {
                 let contents = contents(&program, &file).await?;
                 for (sequence, high) in before {
                     let held = contents.high(&sequence);
+                    // `None` means that nothing was granted, and is below every mark.
                     if held < high {
-                        let [held, high] = [held, high]
-                            .map(|mark| mark.map_or("none".to_owned(), |mark| mark.to_string()));
+                        let describe = |mark: Option<u64>| {
+                            mark.map_or("none".to_owned(), |mark| mark.to_string())
+                        };
+                        let held = describe(held);
+                        let high = describe(high);
                         let text = format!(
                             "stale backup of {sequence}: its high-water mark is {held}, but {high} was read before the backup started"
                         );

@@ -127,7 +127,8 @@ mod tests {
     fn flip_bits_is_deterministic_and_hits_one_page_of_a_state_file() {
         let mut files = std::collections::BTreeSet::new();
         for seed in 0..20 {
-            let [one, other] = [directory(), directory()];
+            let one = directory();
+            let other = directory();
 
             let (path, _) = flip_bits(one.path(), seed).unwrap();
             flip_bits(other.path(), seed).unwrap();
@@ -162,12 +163,14 @@ mod tests {
 
     #[test]
     fn copy_preserves_contents_and_rejects_existing_target() {
-        let (from, to) = (directory(), tempfile::tempdir().unwrap());
+        let from = directory();
+        let to = tempfile::tempdir().unwrap();
         let to = to.path().join("copy");
 
         copy(from.path(), &to).unwrap();
 
-        let [original, copied] = [from.path(), &to].map(|path| fs::read(path.join(DATABASE)));
+        let original = fs::read(from.path().join(DATABASE));
+        let copied = fs::read(to.join(DATABASE));
         assert_eq!(original.unwrap(), copied.unwrap());
         assert!(copy(from.path(), &to).is_err());
     }

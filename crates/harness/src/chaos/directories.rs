@@ -100,10 +100,8 @@ impl RunContext<'_> {
         };
         let node = held.node;
         let directory = self.kill_and_get_directory(node).await?;
-        let (older, newer) = (
-            directory.with_extension("old"),
-            directory.with_extension("new"),
-        );
+        let older = directory.with_extension("old");
+        let newer = directory.with_extension("new");
         let failed = || HarnessError::file(&directory, "copy");
         corruption::copy(&directory, &older).map_err(failed())?;
         if !self.advance_log(node).await? {
@@ -193,7 +191,7 @@ impl RunContext<'_> {
     async fn wait_for_match_index(&self, node: u64, index: u64) -> Result<bool, HarnessError> {
         let holds = |members: &[MemberBody]| {
             let mut own = members.iter().filter(|member| member.id == node);
-            own.any(|member| Some(index) <= member.match_index)
+            own.any(|member| member.match_index.is_some_and(|matched| index <= matched))
         };
         Ok(self.wait_for_members(holds).await?.is_some())
     }
@@ -210,14 +208,14 @@ impl RunContext<'_> {
             let others = members.iter().filter(|member| member.id != node);
             let voters = others.filter(|member| member.role != MemberRole::Learner);
             let held: Option<Vec<u64>> = voters.map(|member| member.match_index).collect();
-            let (Some(most), Some(fewest)) = (
-                held.iter().flatten().max().copied(),
-                held.iter().flatten().min().copied(),
-            ) else {
+            let Some(held) = held else {
+                return false;
+            };
+            let Some(&most) = held.iter().max() else {
                 return false;
             };
             let wanted = *wanted.get_or_insert(most.max(least));
-            wanted <= fewest
+            held.iter().all(|index| wanted <= *index)
         };
         Ok(self.wait_for_members(hold).await?.and(wanted))
     }

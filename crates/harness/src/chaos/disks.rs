@@ -271,7 +271,8 @@ const DAY: u64 = 24 * 60 * 60;
 fn seconds_of_day(line: &str) -> Option<u64> {
     let (_date, rest) = line.split_once('T')?;
     let mut parts = rest.get(..8)?.split(':').map(str::parse::<u64>);
-    let (hours, minutes) = (parts.next()?.ok()?, parts.next()?.ok()?);
+    let hours = parts.next()?.ok()?;
+    let minutes = parts.next()?.ok()?;
     Some((hours * 60 + minutes) * 60 + parts.next()?.ok()?)
 }
 

@@ -78,12 +78,16 @@ impl RunContext<'_> {
         let Some(sequence) = self.workload.sequences().first() else {
             return Ok(None);
         };
-        let (mut granted, mut last_grant) = (0, Instant::now());
+        let mut granted = 0;
+        let mut last_grant = Instant::now();
         for (node, url) in nodes.urls.iter().cycle() {
             let name = format!("latency-{node}");
             let worker = nodes.recorded.worker(name, *node, &[url], sequence)?;
             match worker.lease(RangeCount::ONE).await {
-                Ok(_) => (granted, last_grant) = (granted + 1, Instant::now()),
+                Ok(_) => {
+                    granted += 1;
+                    last_grant = Instant::now();
+                }
                 Err(error) if timeout < last_grant.elapsed() => return Ok(Some(error.to_string())),
                 Err(_) => {}
             }

@@ -183,7 +183,8 @@ impl RunContext<'_> {
                 "the new node could not join".to_owned(),
             ));
         };
-        let (old, new) = (held.node, joined.node);
+        let old = held.node;
+        let new = joined.node;
         self.log(format_args!("replacing running node {old} with node {new}"));
         let description = format!("replacing node {old} with node {new}");
         let replaced = async |client: &Client| client.members().replace(old, new).await;

@@ -143,7 +143,8 @@ async fn prepare<'a>(
     cluster.serve_protocols(&plan.protocols)?;
     cluster.start_all()?;
     cluster.all_ready(READY_TIMEOUT).await?;
-    let (urls, step) = (cluster.urls(), "cannot create the test sequences");
+    let urls = cluster.urls();
+    let step = "cannot create the test sequences";
     let sequences = recorded.create_sequences(&urls, &SEQUENCES, step).await?;
     let workload = Workload::new(sequences, recorded);
     for node in cluster.ids() {
@@ -193,7 +194,8 @@ impl RunContext<'_> {
         let mut ticks = interval(PROGRESS_INTERVAL);
         loop {
             ticks.tick().await;
-            let (grants, unknown) = (progress.grants(), progress.unknown());
+            let grants = progress.grants();
+            let unknown = progress.unknown();
             self.log(format_args!(
                 "{grants} grants, {unknown} with unknown outcome"
             ));

@@ -66,7 +66,8 @@ impl RunContext<'_> {
             if worker.wait_for_grants(within).await {
                 return;
             }
-            let (node, protocol) = (worker.node, worker.protocol.name());
+            let node = worker.node;
+            let protocol = worker.protocol.name();
             let error = worker.stats.borrow().last_error.clone();
             let error = error.as_deref().unwrap_or("no reply");
             let text = format!("node {node} granted no {protocol} lease for {within:?}: {error}");

@@ -57,7 +57,9 @@ impl RunContext<'_> {
         let grant = nodes
             .final_leases(sequences, deadline, &mut findings)
             .await?;
-        if let (ChaosInjection::Duplicate, Some((grant, sequence))) = (self.plan.injection, grant) {
+        if self.plan.injection == ChaosInjection::Duplicate
+            && let Some((grant, sequence)) = grant
+        {
             self.log("injecting a duplicate: recording the last grant twice");
             nodes.recorded.record_duplicate(&grant, &sequence).await;
         }

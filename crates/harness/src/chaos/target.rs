@@ -94,13 +94,16 @@ async fn execute(
     }
     recorded.stop_workers().await?;
     let started = Instant::now();
-    let (deadline, findings) = (started + RECOVERY_TIMEOUT, &mut observations.findings);
+    let deadline = started + RECOVERY_TIMEOUT;
+    let findings = &mut observations.findings;
     let sequences = [sequence];
     log("workers stopped; waiting for every node to recover".to_owned());
     nodes.final_leases(&sequences, deadline, findings).await?;
     wait_for_convergence(&client, deadline, findings).await;
     nodes.final_reads(&sequences, deadline, findings).await?;
-    if let (None, [own]) = (&plan.sequence, &sequences) {
+    // The run retires only its own sequence, and never one that the user named.
+    if plan.sequence.is_none() {
+        let [own] = &sequences;
         let step = "cannot retire the test sequence";
         let retired = client.retire_sequence(own).await;
         retired.map_err(HarnessError::call(step))?;
@@ -133,7 +136,8 @@ async fn create_private_sequence(client: &Client) -> Result<SequenceName, Harnes
 async fn report_progress(progress: &Progress, log: &dyn Fn(String)) {
     loop {
         sleep(PROGRESS_INTERVAL).await;
-        let (grants, unknown) = (progress.grants(), progress.unknown());
+        let grants = progress.grants();
+        let unknown = progress.unknown();
         log(format!("{grants} grants, {unknown} with unknown outcome"));
     }
 }

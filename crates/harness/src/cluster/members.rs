@@ -63,12 +63,15 @@ impl LocalCluster {
     /// Starts a process on a copy of a node's directory, with new ports. It can reach the members,
     /// but is not part of this cluster.
     pub(crate) fn start_copy(&self, id: u64, data_dir: &Path) -> Result<NodeProcess, HarnessError> {
-        let (number, origin) = (id + COPY_NUMBERS, NodeOrigin::Join(self.urls()));
+        let number = id + COPY_NUMBERS;
+        let origin = NodeOrigin::Join(self.urls());
         let (api, peer) = ClaimedPort::claim_two()?;
         let mut copy = NodeProcess::new(&self.directory, number, origin, api, peer);
         data_dir.clone_into(&mut copy.data_dir);
         copy.start(&self.program, &self.serve_args, &[])?;
-        if let (Some(network), Some(pid)) = (&self.network, copy.pid()) {
+        if let Some(network) = &self.network
+            && let Some(pid) = copy.pid()
+        {
             network.add_caller(number, pid);
         }
         Ok(copy)
@@ -103,10 +106,9 @@ impl LocalCluster {
         }
         self.kill(&[id]).await?;
         let proxy = ClaimedPort::claim(1)?.pop();
-        if let (Some(node), Some(network)) = (
-            self.nodes.iter_mut().find(|node| node.id == id),
-            &mut self.network,
-        ) {
+        if let Some(node) = self.nodes.iter_mut().find(|node| node.id == id)
+            && let Some(network) = &mut self.network
+        {
             node.peer_proxy = proxy;
             node.origin = NodeOrigin::ClusterFile(self.file.clone());
             network.add(node.peer_port()).await?;
@@ -137,7 +139,9 @@ impl LocalCluster {
         self.kill(&[one, other]).await?;
         let swapped = |node: &&mut NodeProcess| [one, other].contains(&node.id);
         let mut swapped = self.nodes.iter_mut().filter(swapped);
-        if let (Some(one), Some(other)) = (swapped.next(), swapped.next()) {
+        if let Some(one) = swapped.next()
+            && let Some(other) = swapped.next()
+        {
             mem::swap(&mut one.api, &mut other.api);
             mem::swap(&mut one.peer, &mut other.peer);
         }

@@ -4,7 +4,6 @@
 //! No node outlives its [`LocalCluster`]. Dropping the cluster kills every node process.
 
 mod members;
-mod protocols;
 mod size;
 mod status_client;
 
@@ -246,7 +245,9 @@ impl LocalCluster {
         for node in self.nodes.iter_mut().filter(|node| ids.contains(&node.id)) {
             let environment = (self.environment)(node.name());
             node.start(&self.program, &self.serve_args, &environment)?;
-            if let (Some(network), Some(pid)) = (&self.network, node.pid()) {
+            if let Some(network) = &self.network
+                && let Some(pid) = node.pid()
+            {
                 network.register_process(node.id, pid);
             }
         }
@@ -265,11 +266,28 @@ impl LocalCluster {
             let Some(unready) = self.status_client().first_unready().await else {
                 return Ok(());
             };
-            if let (true, Some(unready)) = (wait.is_expired(), self.node(unready)) {
+            if wait.is_expired()
+                && let Some(unready) = self.node(unready)
+            {
                 return Err(unready.not_ready(within));
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Makes every node serve these protocols from its next start, including nodes that join later.
+    pub(crate) fn serve_protocols(&mut self, protocols: &[Protocol]) -> Result<(), HarnessError> {
+        self.protocols = protocols.to_vec();
+        let mut nodes = self.nodes.iter_mut();
+        nodes.try_for_each(|node| node.claim_protocol_ports(protocols))
+    }
+
+    /// Returns the address of each of the node's protocols. The ports stay claimed until the
+    /// cluster is dropped, even if the node is down or removed.
+    pub(crate) fn protocol_addresses(&self, id: u64) -> Vec<(Protocol, SocketAddr)> {
+        let ports = self.node(id).into_iter().flat_map(|node| &node.protocols);
+        let addresses = ports.map(|(protocol, port)| (*protocol, port.address()));
+        addresses.collect()
     }
 
     /// Sends a signal to a node, if it is running.
@@ -412,7 +430,9 @@ impl std::fmt::Debug for LocalCluster {
 fn write_cluster_file(file: &Path, nodes: &[NodeProcess]) -> Result<(), HarnessError> {
     let mut text = "[cluster]\nname = \"local\"\n".to_owned();
     for node in nodes {
-        let (id, api, peer) = (node.id, node.api.address(), node.peer_advertised());
+        let id = node.id;
+        let api = node.api.address();
+        let peer = node.peer_advertised();
         let entry = format!("\n[[node]]\nid = {id}\napi = \"{api}\"\npeer = \"{peer}\"\n");
         text.push_str(&entry);
     }

@@ -67,7 +67,8 @@ pub async fn run_demo(
         commands: console.commands,
         finish: console.finish,
     };
-    let (abort, interrupted) = (console.abort, console.interrupted);
+    let abort = console.abort;
+    let interrupted = console.interrupted;
     let aborted = async move {
         tokio::select! {
             () = interrupted => {}

@@ -382,7 +382,8 @@ mod tests {
 
     #[tokio::test]
     async fn node_stopped_by_user_stays_down_until_restarted() {
-        let (directory, reporter) = (tempfile::tempdir().unwrap(), reporter());
+        let directory = tempfile::tempdir().unwrap();
+        let reporter = reporter();
         let mut nodes = ready(directory.path(), &reporter);
 
         nodes.perform(NodeAction::Kill, Some(1)).await.unwrap();
@@ -421,7 +422,8 @@ mod tests {
 
     #[tokio::test]
     async fn killed_node_restarts_unless_user_keeps_it_down() {
-        let (directory, reporter) = (tempfile::tempdir().unwrap(), reporter());
+        let directory = tempfile::tempdir().unwrap();
+        let reporter = reporter();
         let mut nodes = ready(directory.path(), &reporter);
 
         assert_eq!(nodes.kill_leader(2).await.unwrap(), [2]);
@@ -440,7 +442,8 @@ mod tests {
 
     #[tokio::test]
     async fn unexpected_exit_fails_the_run() {
-        let (directory, reporter) = (tempfile::tempdir().unwrap(), reporter());
+        let directory = tempfile::tempdir().unwrap();
+        let reporter = reporter();
         let mut nodes = ready(directory.path(), &reporter);
         nodes.cluster.signal(3, Signal::KILL).unwrap();
         let deadline = Instant::now() + Duration::from_secs(20);
@@ -460,7 +463,8 @@ mod tests {
 
     #[tokio::test]
     async fn kills_are_suspended_when_paused_or_unsafe() {
-        let (directory, reporter) = (tempfile::tempdir().unwrap(), reporter());
+        let directory = tempfile::tempdir().unwrap();
+        let reporter = reporter();
         let mut nodes = ready(directory.path(), &reporter);
         let mut nemesis = Nemesis::start(Duration::from_secs(60));
 
@@ -478,7 +482,8 @@ mod tests {
 
     #[tokio::test]
     async fn user_input_extends_the_run() {
-        let (directory, reporter) = (tempfile::tempdir().unwrap(), reporter());
+        let directory = tempfile::tempdir().unwrap();
+        let reporter = reporter();
         let mut nodes = ready(directory.path(), &reporter);
         let mut nemesis = Nemesis::start(Duration::from_secs(1));
         assert_eq!(

@@ -98,12 +98,13 @@ mod tests {
 
     /// Builds a lease line. `times` holds the send and receive times.
     fn line(worker: &str, key: Option<&str>, times: (u64, u64), outcome: LeaseOutcome) -> Line {
+        let (sent_ns, received_ns) = times;
         Line {
             worker: worker.to_owned(),
             node: Some(1),
             sequence: "s".parse().unwrap(),
-            sent_ns: times.0,
-            received_ns: times.1,
+            sent_ns,
+            received_ns,
             operation: Operation::Lease {
                 count: RangeCount::ONE,
                 key: key.map(str::to_owned),

@@ -75,11 +75,13 @@ impl Run<'_> {
         nodes: &mut Nodes<'_>,
         controls: Controls,
     ) -> Result<(), HarnessError> {
-        let (count, directory) = (self.plan.size.nodes(), nodes.cluster.directory().display());
+        let count = self.plan.size.nodes();
+        let directory = nodes.cluster.directory().display();
         self.reporter
             .log(format_args!("starting {count} nodes in {directory}"));
         nodes.start_all().await?;
-        let (urls, step) = (nodes.cluster.urls(), "cannot create the demo sequences");
+        let urls = nodes.cluster.urls();
+        let step = "cannot create the demo sequences";
         let created = self.recorded.create_sequences(&urls, &SEQUENCES, step);
         let sequences = created.await?;
         for (name, sequence) in workers() {
@@ -159,7 +161,9 @@ impl Run<'_> {
                 last = Some((grant, sequence));
             }
         }
-        if let (DemoInjection::Duplicate, Some((grant, sequence))) = (self.plan.injection, last) {
+        if self.plan.injection == DemoInjection::Duplicate
+            && let Some((grant, sequence)) = last
+        {
             self.reporter
                 .log("injecting a duplicate: recording the last grant twice");
             self.recorded.record_duplicate(&grant, sequence).await;

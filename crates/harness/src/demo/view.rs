@@ -227,7 +227,8 @@ pub struct Remote {
 pub fn remote() -> (Console, Remote) {
     let (views, view_receiver) = watch::channel(DemoView::default());
     let (command_sender, commands) = mpsc::channel(COMMANDS_MAX);
-    let (finish, abort) = (CancellationToken::new(), CancellationToken::new());
+    let finish = CancellationToken::new();
+    let abort = CancellationToken::new();
     let console = Console {
         views,
         commands,
