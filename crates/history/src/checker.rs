@@ -102,7 +102,8 @@ impl Checker {
         for found in found {
             let witnesses = found.entries.iter().filter_map(|entry| lines.get(entry));
             let witnesses = witnesses.cloned().collect();
-            let (text, count) = (&found.text, found.count);
+            let text = &found.text;
+            let count = found.count;
             report.violations.push(Violation {
                 text: format!("{text} ({count} in total)"),
                 witnesses: minimize_witness(self.gap_rule, &found, witnesses),
@@ -207,7 +208,7 @@ fn reproduces(gap_rule: GapRule, found: &RawViolation, lines: &[Witness]) -> boo
             return false;
         }
     }
-    let is_same = |other: &RawViolation| (other.kind, &other.text) == (found.kind, &found.text);
+    let is_same = |other: &RawViolation| other.kind == found.kind && other.text == found.text;
     let evaluated = evaluator.evaluate();
     evaluated.is_ok_and(|(_, others)| others.iter().any(is_same))
 }

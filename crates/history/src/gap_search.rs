@@ -153,7 +153,9 @@ fn search(demands: &[GapDemand], pool: &mut Pool, budget: &mut u64) -> Explanati
             };
             pool.add(&next.candidates);
             steps.push(Step::Next);
-            (position, missing, limit) = (position + 1, next.values, u64::MAX);
+            position += 1;
+            missing = next.values;
+            limit = u64::MAX;
         } else if let Some(count) = pool.largest_up_to(missing.min(limit)) {
             pool.take(count);
             steps.push(Step::Assign(count));
@@ -176,7 +178,8 @@ fn search(demands: &[GapDemand], pool: &mut Pool, budget: &mut u64) -> Explanati
                         if let Some(demand) = demands.get(position) {
                             pool.remove(&demand.candidates);
                         }
-                        (position, missing) = (position - 1, 0);
+                        position -= 1;
+                        missing = 0;
                     }
                 }
             }

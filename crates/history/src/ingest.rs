@@ -236,7 +236,9 @@ impl SequenceSummary {
             high: mark.high,
             ..base
         };
-        if let (None, Some(start)) = (mark.high, mark.start) {
+        if mark.high.is_none()
+            && let Some(start) = mark.start
+        {
             self.lattice.add_start(&read, start);
         }
         read

@@ -37,7 +37,7 @@ impl KeyGroup {
         let known = self
             .grants
             .iter_mut()
-            .find(|known| (known.low, known.high) == (line.low, line.high));
+            .find(|known| known.low == line.low && known.high == line.high);
         let Some(same) = known else {
             self.grants.push(line);
             return Occurrence::First;

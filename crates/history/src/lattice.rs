@@ -72,7 +72,8 @@ impl Lattice {
         let lowest = from.map_or(Some(0), |from| from.checked_add(1))?;
         let lowest = lowest.max(start.unwrap_or(0));
         // Both remainders are below the increment, so neither branch overflows.
-        let (wanted, actual) = (origin % *increment, lowest % *increment);
+        let wanted = origin % *increment;
+        let actual = lowest % *increment;
         let up = if actual <= wanted {
             wanted - actual
         } else {

@@ -26,11 +26,11 @@ impl RangeSet {
         increment: u64,
     ) -> Result<(), RangeInclusive<u64>> {
         let (first, last) = grant.into_inner();
-        let (below, above) = (
-            first.saturating_sub(increment),
-            last.saturating_add(increment),
-        );
-        let (mut merged, mut overlap) = ((first, last), None);
+        let below = first.saturating_sub(increment);
+        let above = last.saturating_add(increment);
+        let mut merged_first = first;
+        let mut merged_last = last;
+        let mut overlap = None;
         while let Some((&low, &high)) = self.ranges.range(..=above).next_back()
             && below <= high
         {
@@ -38,9 +38,10 @@ impl RangeSet {
                 overlap.get_or_insert(low..=high);
             }
             self.ranges.remove(&low);
-            merged = (merged.0.min(low), merged.1.max(high));
+            merged_first = merged_first.min(low);
+            merged_last = merged_last.max(high);
         }
-        self.ranges.insert(merged.0, merged.1);
+        self.ranges.insert(merged_first, merged_last);
         overlap.map_or(Ok(()), Err)
     }
 

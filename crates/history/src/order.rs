@@ -69,6 +69,7 @@ pub(crate) fn sweep_by_time(
         if sequence.lattice_conflict(&later).is_some() {
             continue;
         }
+        // Keep only the earlier operations that `later` falls below. `None` is below every value.
         let highest_write = frontier
             .highest_write
             .as_ref()

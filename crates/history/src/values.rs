@@ -104,7 +104,7 @@ impl Sweep<'_> {
         if let Some(below) = below {
             let name = &self.sequence.name;
             self.findings.overlaps.add(&[&below, &op], || {
-                if (below.kind, op.kind) == (OpKind::Grant, OpKind::Grant) {
+                if below.kind == OpKind::Grant && op.kind == OpKind::Grant {
                     format!("I1: two grants of {name} overlap")
                 } else {
                     format!("I1: a grant of {name} contains ids that an advance skipped")
@@ -212,6 +212,7 @@ impl Sweep<'_> {
         let mut candidates = self.open.iter().peekable();
         let demand = |gap: &Gap| {
             let mut counts = Vec::new();
+            // A floor of `None` is below every gap: nothing had completed before that request.
             while let Some(next) = candidates.next_if(|next| next.floor < Some(gap.missing.first)) {
                 if let OpenKind::Lease(count) = next.kind {
                     counts.push(count);

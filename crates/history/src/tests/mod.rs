@@ -562,7 +562,8 @@ fn time_based_sequence_may_skip_ids_but_not_repeat_or_reorder_them() {
             Line::parse(&first_read).unwrap(),
             grant((5, 6), second, second),
         ]);
-        let (repeats, reorderings) = (report.overlaps, report.order_violations);
+        let repeats = report.overlaps;
+        let reorderings = report.order_violations;
         (report.gaps_unexplained, repeats, reorderings)
     };
 

@@ -138,7 +138,8 @@ impl Counter {
                     return None;
                 }
                 if let Some(given) = given {
-                    after.mark = Some(Some(given.1));
+                    let (_, last) = given;
+                    after.mark = Some(Some(last));
                     if let Some(key) = key {
                         after.keys.insert(key.clone(), (count, given));
                     }
@@ -464,14 +465,14 @@ proptest! {
         let pairs = Pairs { lines: &lines };
 
         let overlapping = |one: &Line, other: &Line| match (range(one), range(other)) {
-            (Some(one), Some(other)) => one.0 <= other.1 && other.0 <= one.1,
+            (Some((first, last)), Some((other_first, other_last))) => first <= other_last && other_first <= last,
             _ => false,
         };
         let below_a_grant = |earlier: &Line, later: &Line| match (range(earlier), range(later)) {
-            (Some(earlier_range), Some(later_range)) => before(earlier, later) && later_range.0 <= earlier_range.1,
+            (Some((_, earlier_last)), Some((later_first, _))) => before(earlier, later) && later_first <= earlier_last,
             _ => false,
         };
-        let stale = |earlier: &Line, later: &Line| match (range(earlier).map(|range| range.1).or(mark(earlier)), mark(later)) {
+        let stale = |earlier: &Line, later: &Line| match (range(earlier).map(|(_, last)| last).or(mark(earlier)), mark(later)) {
             (Some(shown), Some(later_mark)) => before(earlier, later) && later_mark < shown,
             _ => false,
         };
