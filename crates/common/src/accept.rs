@@ -63,7 +63,10 @@ impl<'a> MediaRange<'a> {
 fn weight(headers: &HeaderMap, media_type: &str) -> f32 {
     ranges(headers)
         .filter_map(|range| Some((range.specificity(media_type)?, range.weight)))
-        .max_by(|one, other| one.0.cmp(&other.0).then(one.1.total_cmp(&other.1)))
+        .max_by(|(specificity, weight), (other_specificity, other_weight)| {
+            let by_weight = weight.total_cmp(other_weight);
+            specificity.cmp(other_specificity).then(by_weight)
+        })
         .map_or(0.0, |(_, weight)| weight)
 }
 
@@ -77,7 +80,8 @@ fn ranges(headers: &HeaderMap) -> impl Iterator<Item = MediaRange<'_>> {
 
 /// Splits `text` at each `separator` outside a quoted string, and trims the parts.
 fn split_outside_quotes(text: &str, separator: char) -> impl Iterator<Item = &str> {
-    let (mut is_quoted, mut is_escaped) = (false, false);
+    let mut is_quoted = false;
+    let mut is_escaped = false;
     let parts = text.split(move |character: char| {
         is_quoted ^= character == '"' && !is_escaped;
         is_escaped = is_quoted && !is_escaped && character == '\\';

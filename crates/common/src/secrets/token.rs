@@ -110,7 +110,8 @@ mod tests {
         // The largest number needs all its digits.
         assert_ne!(&encode_base62([u8::MAX; 32], RANDOM_DIGITS)[..1], "0");
 
-        let (one, other) = (TokenSecret::generate(), TokenSecret::generate());
+        let one = TokenSecret::generate();
+        let other = TokenSecret::generate();
 
         assert_ne!(one, other);
         assert_eq!(one.reveal().len(), 53);

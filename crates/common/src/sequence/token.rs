@@ -441,7 +441,9 @@ mod tests {
     #[test]
     fn permissions_are_union_of_scopes() {
         let name = |text: &str| text.parse::<SequenceName>().unwrap();
-        let (photos, photos_2, albums) = (name("photos"), name("photos2"), name("albums"));
+        let photos = name("photos");
+        let photos_2 = name("photos2");
+        let albums = name("albums");
         // Each row has the scopes, then whether they allow admin, read, and a lease from each of
         // the three sequences.
         for (given, allowed) in [

@@ -50,7 +50,8 @@ impl ProblemFacts {
             return self;
         }
         let number_after = |prefix| {
-            let mut words = problem.detail.split_once(prefix)?.1.split(' ');
+            let (_, rest) = problem.detail.split_once(prefix)?;
+            let mut words = rest.split(' ');
             Some((words.next()?.parse().ok()?, words.next()))
         };
         if problem.code == ProblemCode::Starting.name() {
