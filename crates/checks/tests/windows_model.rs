@@ -215,16 +215,22 @@ enum Second {
 /// Returns the high-water mark after applying `log`, and the index of the latest reservation unless
 /// an advance follows it.
 fn applied(log: &[Entry]) -> (u8, Option<usize>) {
-    let mut state = (0, None);
+    let mut mark: u8 = 0;
+    let mut reservation = None;
     for (at, entry) in log.iter().enumerate() {
-        state = match entry.command {
-            Command::Reserve => (state.0 + WINDOW, Some(at)),
-            Command::Advance(0) => state,
-            Command::Advance(to) => (state.0.max(to), None),
-            Command::Taken(..) => state,
-        };
+        match entry.command {
+            Command::Reserve => {
+                mark += WINDOW;
+                reservation = Some(at);
+            }
+            Command::Advance(0) | Command::Taken(..) => {}
+            Command::Advance(to) => {
+                mark = mark.max(to);
+                reservation = None;
+            }
+        }
     }
-    state
+    (mark, reservation)
 }
 
 impl State {
@@ -513,7 +519,8 @@ impl Cluster {
     /// Responds to an advance below the mark after a linearizable read at the leader.
     fn advance_without_entry(&self, state: &mut State, node: usize) -> Option<()> {
         let is_current = state.leads(node)? == state.leaderships;
-        let (node, to) = (&state.nodes[node], self.advance.to());
+        let node = &state.nodes[node];
+        let to = self.advance.to();
         let (mark, recorded) = applied(&state.committed);
         let is_above = match node.window.filter(|window| window.free <= window.end) {
             Some(window) => to < window.free,
@@ -538,19 +545,18 @@ impl Cluster {
         let lowest = state.nodes[node]
             .window
             .filter(|window| window.free <= window.end);
-        let stays = match (state.outcome(at, by), state.committed.get(at)) {
-            (
-                Some(true),
-                Some(Entry {
-                    command: Command::Advance(to),
-                    ..
-                }),
-            ) => *to == 0 || lowest.is_some_and(|window| *to < window.free),
-            _ => self.is(DisabledRule::OpenAfterUnknown),
+        let stays = if state.outcome(at, by) == Some(true)
+            && let Some(entry) = state.committed.get(at)
+            && let Command::Advance(to) = entry.command
+        {
+            to == 0 || lowest.is_some_and(|window| to < window.free)
+        } else {
+            self.is(DisabledRule::OpenAfterUnknown)
         };
         if !stays && !self.is(DisabledRule::OpenAfterAdvance) {
             let node = &mut state.nodes[node];
-            (node.window, node.reserving) = (None, None);
+            node.window = None;
+            node.reserving = None;
         }
         Some(())
     }
@@ -574,8 +580,8 @@ impl Cluster {
             && state.outcome(at, by) != Some(false)
         {
             state.keyed = CommandState::Done;
-            if let (Some(true), Command::Taken(_, entry)) =
-                (state.outcome(at, by), state.committed[at].command)
+            if state.outcome(at, by) == Some(true)
+                && let Command::Taken(_, entry) = state.committed[at].command
             {
                 let (_, latest) = applied(&state.committed[..at]);
                 if latest == Some(entry) || self.is(DisabledRule::AnyReservation) {
