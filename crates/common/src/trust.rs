@@ -74,9 +74,18 @@ pub fn read_bounded(mut file: File) -> io::Result<Vec<u8>> {
 /// Parses the certificates in PEM data. Returns an empty list if any of them is corrupt.
 pub fn certificates(pem: &[u8]) -> Vec<CertificateDer<'static>> {
     // A UTF-8 byte order mark would hide the first PEM block.
-    let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem);
+    let pem = without_bom(pem);
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     found.unwrap_or_default()
+}
+
+/// The UTF-8 byte order mark, which some editors write at the start of a file.
+pub const BOM: &[u8] = "\u{feff}".as_bytes();
+
+/// Returns the content of a file without its byte order mark.
+#[must_use]
+pub fn without_bom(bytes: &[u8]) -> &[u8] {
+    bytes.strip_prefix(BOM).unwrap_or(bytes)
 }
 
 /// Builds a root store from PEM data. Returns `None` if there is no certificate, or if any

@@ -49,7 +49,7 @@ async fn closed_and_open_loop_runs_report_verified_results() {
 
     assert_eq!((missing.exit, missing.out.as_str()), (3, ""));
     assert!(
-        missing.err.contains("highwater sequence create load"),
+        missing.err.contains("highwater errors unknown_sequence"),
         "{}",
         missing.err
     );

@@ -167,8 +167,8 @@ fn update_adds_a_host_and_keeps_the_credentials_and_settings() {
 
     for hosts in ["d", "D. fd00:0::2"] {
         let output = prepare(&dir, &format!("{hosts} --update"));
-        assert!(output.out.contains(" reset "), "{}", output.err);
-        assert!(!output.out.contains(" init "), "{}", output.out);
+        assert!(output.out.contains("deploy.md#runbooks"), "{}", output.err);
+        assert!(!output.out.contains("#install-the-hosts"), "{}", output.out);
     }
 
     assert!(read(&dir, "cli").contains("https://c:7101,https://d:7101"));
@@ -193,7 +193,7 @@ fn update_rewrites_an_archive_under_another_spelling_of_its_host() {
     let output = prepare(&dir, "B d --update");
 
     assert_eq!(output.exit, 0, "{}", output.err);
-    assert!(output.out.contains("host h in b d:"), "{}", output.out);
+    assert!(output.out.contains("install b, d as in"), "{}", output.out);
     assert!(read(&extract(&dir, "C"), "cluster.toml").contains("d:7101"));
 }
 

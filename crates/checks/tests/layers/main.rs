@@ -64,8 +64,8 @@ leadership    | consensus::leadership                       | below peer handle 
 feature_level | consensus::feature_level                    | below peer handle forward read
 membership    | consensus::membership                       | below peer handle forward bootstrap read monitor leadership
 clock         | consensus::clock                            | below peer handle
-proposer      | consensus::proposer                         | below peer handle cached leadership clock
-inbound       | consensus::inbound                          | below peer handle election read history cached monitor leadership feature_level membership
+proposer      | consensus::proposer                         | below peer handle cached leadership clock consensus::Consensus
+inbound       | consensus::inbound                          | below peer handle election read history cached monitor leadership feature_level membership consensus::Consensus
 above         | consensus batcher service frontend node offline fuzzing | below peer handle forward retention bootstrap election read history cached monitor leadership feature_level membership clock proposer inbound
 ";
 

@@ -446,7 +446,8 @@ mod tests {
         let timing = Timing::default();
         let retention = Retention::default();
         let metrics = Metrics::default();
-        let built = Consensus::build(parts, peers, timing, retention, metrics);
+        let gate = crate::consensus::Gate::Open;
+        let built = Consensus::build(parts, peers, timing, retention, metrics, gate);
         (built.await.unwrap(), directory)
     }
 

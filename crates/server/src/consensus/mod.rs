@@ -78,7 +78,7 @@ pub(crate) use handle::{Leader, left_ms};
 pub(crate) use inbound::Inbound;
 pub(crate) use leadership::transfer::LeaderTransferError;
 pub(crate) use membership::MemberError;
-pub(crate) use membership::restore_gate::{RestoreQuorum, RestoreWait};
+pub(crate) use membership::restore_gate::{Gate, RestoreQuorum, RestoreWait};
 pub(crate) use monitor::divergence::DivergenceError;
 pub(crate) use monitor::progress::Progress;
 pub(crate) use peer::comparison::HistoryConflict;
@@ -151,6 +151,7 @@ impl Consensus {
         timing: Timing,
         retention: Retention,
         metrics: Metrics,
+        gate: Gate,
     ) -> Result<Self, ConsensusError> {
         let mut machine = store.machine;
         let log_size = store.log_size;
@@ -188,6 +189,7 @@ impl Consensus {
             Arc::clone(&reads),
             Arc::clone(&transfer),
             Arc::clone(&monitor),
+            gate,
         );
         Ok(Self {
             clock: Arc::new(ClusterClock::new(shared())),

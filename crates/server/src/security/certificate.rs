@@ -9,7 +9,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, Error};
 
 use super::SecurityError;
-use super::files::{read, read_secret, without_bom};
+use super::files::{read, read_secret};
 use super::validity::expiry;
 use crate::config::CertificateFiles;
 
@@ -38,7 +38,8 @@ impl CertificateFiles {
         let chain = trust::certificates(chain);
         let expiries = chain.iter().map(|certificate| expiry(certificate));
         let expires = expiries.min().flatten().ok_or_else(no_certificate)?;
-        let key = PrivateKeyDer::from_pem_slice(without_bom(key)).map_err(|_none| no_key())?;
+        let key = PrivateKeyDer::from_pem_slice(highwater_common::trust::without_bom(key))
+            .map_err(|_none| no_key())?;
         let certified = CertifiedKey::from_der(chain, key, &trust::provider());
         let certified = certified.map_err(|error| match error {
             Error::InconsistentKeys(_) => SecurityError::KeyMismatch {

@@ -8,13 +8,6 @@ use highwater_common::{platform, trust};
 
 use super::SecurityError;
 
-/// The UTF-8 byte order mark, which some editors write at the start of a file.
-pub(super) const BOM: &[u8] = "\u{feff}".as_bytes();
-
-pub(super) fn without_bom(bytes: &[u8]) -> &[u8] {
-    bytes.strip_prefix(BOM).unwrap_or(bytes)
-}
-
 /// Reads a certificate file.
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, SecurityError> {
     let read = File::open(path).and_then(trust::read_bounded);

@@ -9,8 +9,6 @@ use std::fmt;
 
 use blake3::{Hash, OUT_LEN};
 
-use super::files::{BOM, without_bom};
-
 /// The minimum length of a secret. An attacker who has seen a proof could brute-force a shorter
 /// one.
 pub(super) const SECRET_BYTES_MIN: usize = 32;

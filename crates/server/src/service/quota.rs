@@ -65,6 +65,12 @@ pub(crate) enum QuotaError {
         /// The maximum number of values.
         limit: u64,
     },
+    /// The request could skip a window of cached ids, which exceeds the rate of leased values.
+    #[error("rate limit exceeded: the request could skip a window of {window} cached ids")]
+    Window {
+        /// The number of values in a window.
+        window: u64,
+    },
     /// The token has exhausted its share of the idempotency keys.
     #[error("the token has exhausted its share of the stored idempotency keys")]
     Keys,
@@ -83,6 +89,7 @@ impl QuotaError {
             Self::Requests { wait, .. } | Self::Ids { wait, .. } => Some(*wait),
             // A connection may close, or a key may age, at any moment.
             Self::Connections { .. } | Self::Keys => Some(Duration::ZERO),
+            Self::Window { .. } => Some(IDS_BURST),
             Self::Lease { .. } => None,
         }
     }

@@ -7,6 +7,7 @@ use serde::Deserialize;
 
 use super::error::unexpected_outcome;
 use super::idempotency::KeyText;
+use super::quota::QuotaError;
 use super::{Execution, Permission, RequestContext, Service, ServiceError};
 use crate::batcher::SubmitError;
 use crate::table::{
@@ -241,10 +242,10 @@ impl Service {
             // Both the token's quota and this node's quotas must cover the skipped window.
             let window = found.settings.cache();
             if !caller.charge_discarded(window) {
-                return Err(ServiceError::Refused(Refusal::WindowClosed));
+                return Err(QuotaError::Window { window }.into());
             }
             if !self.quotas.charge_discarded(sequence, window) {
-                return Err(ServiceError::Refused(Refusal::WindowClosed));
+                return Err(QuotaError::Window { window }.into());
             }
         }
         let sequence = sequence.clone();

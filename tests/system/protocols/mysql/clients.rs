@@ -113,7 +113,7 @@ async fn lease_scope_skips_cached_ids_but_cannot_raise_the_mark() {
     let mut read_only = Console::open(&arguments(&server, Some(&reader)));
 
     assert_eq!(read_only.run("DO SETVAL(s, 500)").await, "error 1142");
-    assert!(limited.run("DO SETVAL(s, 500)").await.starts_with("error"));
+    assert_eq!(limited.run("DO SETVAL(s, 500)").await, "error 1226");
     assert_eq!(console.run("DO SETVAL(s, 1001)").await, "error 1142");
     assert_eq!(console.run("DO SETVAL(s, 1)").await, "0 rows, id 0");
     assert_eq!(server.cli("next s").await, "2");

@@ -30,7 +30,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use self::plan::{Action, ClusterState, FormerVoters};
-use self::restore_gate::RestoreGate;
+use self::restore_gate::{Gate, RestoreGate};
 use super::forward::{LeaderError, call_leader};
 use super::handle::RaftHandle;
 use super::leadership::LeaderTransfer;
@@ -82,6 +82,7 @@ impl MembershipManager {
         reads: Arc<Reads>,
         transfer: Arc<LeaderTransfer>,
         monitor: Arc<Monitor>,
+        gate: Gate,
     ) -> Self {
         Self {
             handle,
@@ -90,7 +91,7 @@ impl MembershipManager {
             monitor,
             lock: Semaphore::new(1),
             warnings: Mutex::default(),
-            restore_gate: RestoreGate::default(),
+            restore_gate: RestoreGate::new(gate),
         }
     }
 

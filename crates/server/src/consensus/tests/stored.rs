@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use super::*;
 use crate::codec;
 use crate::consensus::peer::messages::ForwardReply;
-use crate::consensus::{Consensus, Inbound, Leader, Proposer, Retention};
+use crate::consensus::{Consensus, Gate, Inbound, Leader, Proposer, Retention};
 use crate::store::{
     self, DataDir, DiskSpace, IoHook, IoTimer, LogSize, LogSpan, Store, StoreClosed,
 };
@@ -188,7 +188,8 @@ impl NodeSlot {
             log_size: store.log_size,
             disk,
         };
-        let built = Consensus::build(parts, peers, timing, retention, Metrics::default());
+        let metrics = Metrics::default();
+        let built = Consensus::build(parts, peers, timing, retention, metrics, Gate::Open);
         let consensus = built.await.unwrap();
         let (proposals, queue) = Proposer::queue();
         tasks.spawn(Proposer::new(consensus.clone(), queue).run());
