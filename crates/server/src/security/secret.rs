@@ -8,6 +8,7 @@
 use std::fmt;
 
 use blake3::{Hash, OUT_LEN};
+use highwater_common::trust::{BOM, without_bom};
 
 /// The minimum length of a secret. An attacker who has seen a proof could brute-force a shorter
 /// one.
