@@ -38,8 +38,8 @@ impl CertificateFiles {
         let chain = trust::certificates(chain);
         let expiries = chain.iter().map(|certificate| expiry(certificate));
         let expires = expiries.min().flatten().ok_or_else(no_certificate)?;
-        let key = PrivateKeyDer::from_pem_slice(highwater_common::trust::without_bom(key))
-            .map_err(|_none| no_key())?;
+        let key =
+            PrivateKeyDer::from_pem_slice(trust::without_bom(key)).map_err(|_none| no_key())?;
         let certified = CertifiedKey::from_der(chain, key, &trust::provider());
         let certified = certified.map_err(|error| match error {
             Error::InconsistentKeys(_) => SecurityError::KeyMismatch {
