@@ -72,6 +72,9 @@ impl ServiceHandle {
     /// change appears in the log at the next probe, login or health check.
     pub(crate) fn readiness(&self) -> Result<(), NotReady> {
         let readiness = self.evaluate_readiness();
+        if !tracing::enabled!(tracing::Level::DEBUG) {
+            return readiness;
+        }
         // The lock keeps the lines of concurrent checks in the order of the recorded changes.
         let mut logged = self.logged_readiness.lock().ignore_poison();
         if *logged != Some(readiness) {

@@ -66,7 +66,11 @@ pub(crate) enum QuotaError {
         limit: u64,
     },
     /// The request could skip a window of cached ids, which exceeds the rate of leased values.
-    #[error("rate limit exceeded: the request could skip a window of {window} cached ids")]
+    /// Waiting does not help if the window is larger than the burst, so the message names a fix.
+    #[error(
+        "rate limit exceeded: the request could skip a window of {window} cached ids: \
+         use a token with the admin scope"
+    )]
     Window {
         /// The number of values in a window.
         window: u64,
