@@ -88,7 +88,7 @@ async fn advice_for_a_retired_sequence_keeps_its_settings_and_its_blocks_apart()
         let create = suggested_commands(&advice).find(|it| it.starts_with("sequence create"));
         let mut create = with_settings(create.unwrap(), &shown).replace("NAME", name);
         let layout = shown.lines().find_map(|line| line.strip_prefix("time "));
-        if let Some(layout) = layout.filter(|_| advice.contains("`--time`")) {
+        if let Some(layout) = layout.filter(|_| advice.contains("`--time LAYOUT`")) {
             create = format!("{create} --time {layout}");
         }
         succeed(&url, &create);
