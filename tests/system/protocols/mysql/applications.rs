@@ -36,6 +36,19 @@ async fn replayed_statements_of_each_client_succeed_and_take_the_next_id() {
 }
 
 #[tokio::test]
+async fn client_with_safe_updates_connects_and_takes_an_id() {
+    let server = Server::start(&[]).await;
+    server.cli("sequence create ids --start 7").await;
+    let port = server.address("mysql").port().to_string();
+
+    let mut client = Command::new("mariadb");
+    client.args(["--no-defaults", "--safe-updates", "-h", "127.0.0.1"]);
+    client.args(["-P", &port, "-BNe", "SELECT NEXTVAL(ids)"]);
+
+    assert_eq!(run(&mut client).await.trim(), "7");
+}
+
+#[tokio::test]
 async fn connection_that_has_taken_no_id_has_no_last_insert_id() {
     let server = Server::start(&[]).await;
 

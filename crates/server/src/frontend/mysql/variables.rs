@@ -48,11 +48,12 @@ pub(super) fn value(name: &str) -> Option<Value> {
 /// Returns whether a setting cannot affect ids, so that `SET` may accept it without effect.
 fn is_harmless(name: &str) -> bool {
     const PREFIXES: [&str; 4] = ["character_set_", "collation_", "lc_", "session_track_"];
-    const NAMES: [&str; 18] = [
+    const NAMES: [&str; 19] = [
         "default_storage_engine",
         "foreign_key_checks",
         "group_concat_max_len",
         "max_execution_time",
+        "max_join_size",
         "max_statement_time",
         "note_verbosity",
         "sql_auto_is_null",
