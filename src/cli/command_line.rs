@@ -96,6 +96,10 @@ impl CommandLine {
         self.has_option("--json")
     }
 
+    fn requests_help(&self) -> bool {
+        self.has_option("-h") || self.has_option("--help")
+    }
+
     fn has_option(&self, option: &str) -> bool {
         let mut options = self.rest.iter().take_while(|word| *word != "--");
         options.any(|word| word == option)
@@ -105,7 +109,7 @@ impl CommandLine {
     fn with_help(&self, root: Command) -> Command {
         match self.name() {
             "" => help::group_subcommands(root),
-            name @ ("serve" | "config") if self.has_option("-h") && !self.has_option("--help") => {
+            name @ ("serve" | "config") if self.requests_help() => {
                 root.mut_subcommand(name, help::shorten)
             }
             _ => root,
@@ -114,9 +118,8 @@ impl CommandLine {
 
     /// Merges the settings from all sources and parses the result.
     pub(super) fn parse(mut self, root: Command) -> Result<Invocation, ParseError> {
-        let requests_help = self.has_option("-h") || self.has_option("--help");
         let mut settings = Settings::default();
-        if !requests_help && !matches!(self.name(), "" | "version") {
+        if !self.requests_help() && !matches!(self.name(), "" | "version") {
             settings = self.settings(&root).map_err(ParseError::Setting)?;
             if self.name() == "status" {
                 self.path.insert(0, "cluster".to_owned());

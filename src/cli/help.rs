@@ -1,5 +1,5 @@
-//! Arranges the help in tiers: the root help groups the subcommands, and `-h` of a node shows only
-//! its common settings.
+//! Arranges the help in tiers: the root help groups the subcommands, and `--help` of a node
+//! describes only its common settings. `highwater help serve` describes all of them.
 //!
 //! Only the parser gets these changes. Completions and man pages use the complete definition.
 
@@ -26,7 +26,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
     ),
 ];
 
-/// The settings that `-h` shows: enough to start a node, form a cluster and join one.
+/// The settings that `--help` describes: enough to start a node, form a cluster and join one.
 const COMMON_SETTINGS: [&str; 8] = [
     "config",
     "data-dir",
@@ -54,14 +54,8 @@ pub(super) fn group_subcommands(root: Command) -> Command {
         Some(Command::new(format!("{name:width$}")).about(about.clone()))
     };
     let groups = GROUPS.map(|(heading, names)| {
-        let mut group = Command::new("group")
-            .max_term_width(COLUMNS_MAX)
-            .disable_help_flag(true)
-            .disable_help_subcommand(true)
-            .help_template("{all-args}")
-            .subcommand_help_heading(heading)
-            .subcommands(names.iter().filter_map(entry));
-        group.render_help().ansi().to_string()
+        let entries = names.iter().filter_map(entry);
+        render_list(heading.to_owned(), entries)
     });
     let groups = groups.join("\n");
     let style = *root.get_styles().get_header();
@@ -71,21 +65,48 @@ pub(super) fn group_subcommands(root: Command) -> Command {
     ))
 }
 
-/// Makes the help of `command`, which takes a node's settings, show only the common ones.
-///
-/// clap's `hide_short_help` is not used, because it switches `--help` to a much longer layout.
+/// Renders the names and descriptions of `entries` in two columns below a heading.
+fn render_list(heading: String, entries: impl Iterator<Item = Command>) -> String {
+    let mut list = Command::new("list")
+        .max_term_width(COLUMNS_MAX)
+        .disable_help_flag(true)
+        .disable_help_subcommand(true)
+        .help_template("{all-args}")
+        .subcommand_help_heading(heading)
+        .subcommands(entries);
+    list.render_help().ansi().to_string()
+}
+
+/// Makes the help of `command`, which takes a node's settings, describe the common ones and only
+/// name the others.
 pub(super) fn shorten(command: Command) -> Command {
-    let note = format!(
-        "These are the common options. highwater {} --help shows all of them,\n\
-         including security, protocols, tuning and logging.",
-        command.get_name()
-    );
+    let others = list_uncommon(&command);
     let examples = command.get_after_help().cloned().unwrap_or_default();
     let hide_uncommon = |arg: Arg| {
-        let is_common = COMMON_SETTINGS.contains(&arg.get_long().unwrap_or_default());
-        arg.hide(!is_common)
+        let is_hidden = !is_common(&arg);
+        arg.hide(is_hidden)
     };
     command
         .mut_args(hide_uncommon)
-        .after_help(format!("{examples}\n\n{note}"))
+        .after_help(format!("{others}\n{examples}"))
+}
+
+fn is_common(arg: &Arg) -> bool {
+    COMMON_SETTINGS.contains(&arg.get_long().unwrap_or_default())
+}
+
+/// Lists the flags of the uncommon settings by heading, so that a search of the help finds each.
+fn list_uncommon(command: &Command) -> String {
+    let visible = command.get_arguments().filter(|arg| !arg.is_hide_set());
+    let uncommon: Vec<_> = visible.filter(|arg| !is_common(arg)).collect();
+    let groups = uncommon.chunk_by(|a, b| a.get_help_heading() == b.get_help_heading());
+    let entries = groups.filter_map(|group| {
+        let heading = group.first()?.get_help_heading()?;
+        let names = group.iter().filter_map(|arg| arg.get_long());
+        let flags: Vec<_> = names.map(|name| format!("--{name}")).collect();
+        Some(Command::new(heading.trim().to_owned()).about(flags.join(" ")))
+    });
+    let name = command.get_name();
+    let heading = format!("More options (run highwater help {name} for their descriptions)");
+    render_list(heading, entries)
 }

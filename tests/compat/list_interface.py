@@ -161,7 +161,7 @@ def fields(subject: str, value: Any) -> Facts:
 
 def command_line(highwater: Highwater, command: str = "") -> Facts:
     """Lists subcommands, arguments, flags, defaults, choices and environment variables from the help."""
-    text = highwater.run(f"{command} --help").stdout
+    text = highwater.run(f"help {command}").stdout
     subject = f"cli highwater {command}".strip() + ":"
     sections = dict(re.findall(r"^(\w+):\s((?:.|\n(?!\w))*)", text, re.MULTILINE))
     required = re.sub(r"\[.*?\]", "", sections["Usage"])

@@ -32,22 +32,25 @@ fn root_help_lists_every_subcommand_in_exactly_one_group() {
 }
 
 #[test]
-fn short_help_of_a_node_shows_common_flags_and_points_to_the_rest() {
+fn help_of_a_node_describes_the_common_flags_and_names_the_rest() {
     let common =
         "--config --data-dir --listen --peer-listen --cluster --node --join --require-init";
     for name in ["serve", "config"] {
-        let short = highwater(&[name, "-h"]);
-        let long = highwater(&[name, "--help"]).out;
+        let short = highwater(&[name, "--help"]);
+        let complete = highwater(&["help", name]).out;
 
         assert_eq!(
             (short.exit, flags(&short.out).join(" ")),
             (0, common.into())
         );
-        let pointer = format!("highwater {name} --help shows all");
+        assert_eq!(highwater(&[name, "-h"]).out, short.out);
+        let pointer = format!("run highwater help {name} for");
         assert!(short.out.contains(&pointer), "{}", short.out);
-        assert!(flags(&long).contains(&"--heartbeat-ms"), "{long}");
-        assert_eq!(highwater(&["help", name]).out, long);
-        assert_eq!(highwater(&[name, "-h", "--help"]).out, long);
+        assert!(flags(&complete).contains(&"--heartbeat-ms"), "{complete}");
+        let words: Vec<_> = short.out.split([' ', '[', '\n']).collect();
+        for flag in flags(&complete) {
+            assert!(words.contains(&flag), "{flag} is missing: {}", short.out);
+        }
     }
 }
 

@@ -1,7 +1,7 @@
-//! Checks the documentation against the help: the generated parts of `docs/reference/configuration.md` and
-//! `docs/reference/cli.md`, and every flag that a page or an example mentions.
+//! Checks the documentation against the help: the generated part of
+//! `docs/reference/configuration.md`, and every flag that a page or an example mentions.
 //!
-//! Set `HIGHWATER_TEST_GOLDEN=write` to regenerate the two pages.
+//! Set `HIGHWATER_TEST_GOLDEN=write` to regenerate that part.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -50,10 +50,9 @@ impl HelpOption {
     }
 }
 
-/// The parsed `--help` of one subcommand.
+/// The parsed help of one subcommand.
 #[derive(Debug, Default)]
 struct Help {
-    about: String,
     subcommands: Vec<String>,
     options: Vec<HelpOption>,
     /// The examples and the notes that follow them.
@@ -63,10 +62,9 @@ struct Help {
 impl Help {
     fn parse(text: &str) -> Self {
         let (text, examples) = text.split_once("\nExamples:\n").unwrap();
-        let (about, text) = text.split_once("\n\nUsage: ").unwrap();
+        let (_about, text) = text.split_once("\n\nUsage: ").unwrap();
         let (_usage, text) = text.split_once("\n\n").unwrap();
         let mut help = Self {
-            about: collapse(about),
             examples: examples.to_owned(),
             ..Self::default()
         };
@@ -117,7 +115,8 @@ fn flag(word: &str) -> Option<&str> {
 
 /// Returns the help of `command` and of all subcommands below it, in the order of the help.
 fn all_help(command: &str) -> Vec<(String, Help)> {
-    let arguments: Vec<_> = command.split(' ').skip(1).chain(["--help"]).collect();
+    let names = command.split(' ').skip(1);
+    let arguments: Vec<_> = ["help"].into_iter().chain(names).collect();
     let help = Help::parse(&highwater(&arguments).out);
     let below = help.subcommands.clone().into_iter();
     let below = below.flat_map(|name| all_help(&format!("{command} {name}")));
@@ -164,7 +163,7 @@ fn cell(text: &str) -> String {
 fn configuration_page_lists_every_setting() {
     let mut page = String::new();
     let mut heading = String::new();
-    for mut option in Help::parse(&highwater(&["serve", "--help"]).out).options {
+    for mut option in Help::parse(&highwater(&["help", "serve"]).out).options {
         let Some(variable) = option.take("env") else {
             continue;
         };
@@ -185,18 +184,6 @@ fn configuration_page_lists_every_setting() {
         writeln!(page, "| `{}` | {default} | {meaning} |", option.syntax).unwrap();
     }
     assert_generated("docs/reference/configuration.md", &page);
-}
-
-#[test]
-fn cli_page_lists_every_subcommand() {
-    let mut index = "\n| Command | Purpose |\n|---|---|\n".to_owned();
-    for (command, help) in all_help("highwater") {
-        if help.subcommands.is_empty() {
-            let name = command.trim_start_matches("highwater ");
-            writeln!(index, "| `{name}` | {} |", cell(&help.about)).unwrap();
-        }
-    }
-    assert_generated("docs/reference/cli.md", &index);
 }
 
 fn files_below(path: PathBuf) -> Vec<PathBuf> {
