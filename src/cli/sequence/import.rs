@@ -22,7 +22,7 @@ use super::super::output::{Format, Output, format_duration};
 use super::DRY_RUN_NOTE;
 use super::blocks::{self, Values};
 use super::existing::{self, Existing, is_covered, value};
-use super::margin::{self, Margin};
+use super::margin::{self, Margin, NamedSize, Sizes};
 use super::targets::{resolve, without_settings};
 use crate::marks::{Mark, Origin};
 
@@ -65,6 +65,15 @@ pub(super) struct Args {
     /// Start each sequence more than N above its mark, so that the old counter can keep running
     #[arg(long, value_name = "N")]
     margin: Option<NonZeroU64>,
+    /// Give this sequence its own margin, for example if its column is too narrow for --margin; can
+    /// be repeated
+    #[arg(
+        long,
+        value_name = "NAME=N",
+        value_delimiter = ',',
+        requires = "margin"
+    )]
+    margin_for: Vec<NamedSize>,
     /// Show the result and the names that would be created, without changing anything
     #[arg(long)]
     dry_run: bool,
@@ -78,6 +87,10 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
         None => Dumps::Accepted,
     };
     let marks = read(&args.files, &args.skip, dumps, output)?;
+    let sizes = match args.margin {
+        Some(default) => Some(Sizes::new(default, &args.margin_for, &marks)?),
+        None => None,
+    };
     if args.margin.is_some() {
         output.note(MARGIN_WARNING);
     } else if marks.iter().any(|mark| mark.origin != Origin::List) {
@@ -89,7 +102,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
         marks,
         results,
         margins,
-    } = block_on(apply(&client, marks, args.margin, run, output))??;
+    } = block_on(apply(&client, marks, sizes.as_ref(), run, output))??;
     if run == Run::Dry {
         output.note(DRY_RUN_NOTE);
         list_new_names(&results, output);
@@ -122,7 +135,7 @@ struct Outcome {
 async fn apply(
     client: &Client,
     marks: Vec<Mark>,
-    margin_size: Option<NonZeroU64>,
+    margin_sizes: Option<&Sizes>,
     run: Run,
     output: &Output,
 ) -> Result<Outcome, CliError> {
@@ -138,13 +151,10 @@ async fn apply(
     merge_new_names(&mut marks, &existing);
 
     // All margins are checked first, so that an invalid one changes nothing.
-    let mut margins = Vec::new();
-    if let Some(size) = margin_size {
-        for mark in &mut marks {
-            let found = existing.get(&mark.sequence);
-            margins.push(margin::reserve(size.get(), mark, found)?);
-        }
-    }
+    let margins = match margin_sizes {
+        Some(sizes) => margin::reserve(sizes, &mut marks, &existing)?,
+        None => Vec::new(),
+    };
 
     let results = import(client.changes(run), run, &marks, output).await?;
 

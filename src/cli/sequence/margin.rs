@@ -6,18 +6,79 @@
 //!
 //! The rules are those of "Margins" in docs/reference/import.md.
 
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
+use std::str::FromStr;
+
 use highwater_common::sequence::{NUMBER_SAFE_MAX, SequenceName, Settings};
 use highwater_common::wire::{ImportBody, Number, SequenceStatusBody};
 use serde::Serialize;
 
-use super::existing::value;
+use super::existing::{Existing, value};
+use super::targets::unqualified;
 use crate::cli::diagnostic::Diagnostic;
 use crate::cli::error::CliError;
 use crate::cli::output::{Table, or_dash};
 use crate::marks::Mark;
 
 const EXISTS_HINT: &str = "a margin must precede the sequence's first id, and cannot grow; see docs/reference/import.md#margins";
-const TOO_LARGE_HINT: &str = "use a smaller margin for this sequence, or widen its column";
+
+/// The number of sequences for which a hint gives a margin. The next attempt names the others.
+const HINTED_MARGINS: usize = 20;
+
+/// The value of `--margin-for`: the size of one sequence's margin.
+#[derive(Debug, Clone)]
+pub(super) struct NamedSize {
+    sequence: SequenceName,
+    size: NonZeroU64,
+}
+
+impl FromStr for NamedSize {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        const EXPECTED: &str = "use a sequence's name and a margin of 1 or more, as in tags=5000";
+        let (sequence, size) = text.split_once('=').ok_or(EXPECTED)?;
+        Ok(Self {
+            sequence: sequence.parse().or(Err(EXPECTED))?,
+            size: size.parse().or(Err(EXPECTED))?,
+        })
+    }
+}
+
+/// The sizes of the margins of one import.
+#[derive(Debug)]
+pub(super) struct Sizes {
+    default: NonZeroU64,
+    /// The exceptions by unqualified name, because `x` and `public.x` are one counter.
+    named: BTreeMap<SequenceName, NonZeroU64>,
+}
+
+impl Sizes {
+    /// Combines `--margin` and `--margin-for`. The last size for a name takes precedence.
+    pub(super) fn new(
+        default: NonZeroU64,
+        exceptions: &[NamedSize],
+        marks: &[Mark],
+    ) -> Result<Self, CliError> {
+        let mut named = BTreeMap::new();
+        for NamedSize { sequence, size } in exceptions {
+            let name = unqualified(sequence);
+            // After a typo, the intended sequence would permanently get the wrong margin.
+            if !marks.iter().any(|mark| unqualified(&mark.sequence) == name) {
+                let text = format!("--margin-for names {sequence}, which is not in the import");
+                return Err(CliError::usage(&text));
+            }
+            named.insert(name, *size);
+        }
+        Ok(Self { default, named })
+    }
+
+    fn of(&self, mark: &Mark) -> u64 {
+        let named = self.named.get(&unqualified(&mark.sequence));
+        named.unwrap_or(&self.default).get()
+    }
+}
 
 /// An old counter's position in its margin.
 #[derive(Debug, Serialize)]
@@ -46,28 +107,51 @@ impl Margin {
 
 /// The reason why a sequence cannot leave a margin.
 #[derive(Debug, Clone, Copy)]
-enum Rejection {
+enum Reason {
     /// The sequence exists, and its ids begin inside the margin or below it.
     Exists { start: Number },
-    /// The margin would take more than half of the ids that remain.
-    TooLarge { max_value: u64 },
+    /// The margin would take more than half of the ids that remain. One of `size_max` would fit.
+    TooLarge { max_value: u64, size_max: u64 },
+    /// Too few ids remain for any margin.
+    NoRoom { max_value: u64 },
 }
 
-impl Rejection {
-    /// Builds the error for an entry whose margin would end at `end`.
-    fn error(self, mark: &Mark, end: u64) -> CliError {
+/// An entry that cannot have its margin.
+#[derive(Debug)]
+struct Rejection<'a> {
+    mark: &'a Mark,
+    /// The last id of the requested margin.
+    end: u64,
+    reason: Reason,
+}
+
+impl Rejection<'_> {
+    /// Builds the error for this entry. `all` has every rejected entry of the import.
+    fn error(&self, all: &[Self]) -> CliError {
+        let name = &self.mark.sequence;
         let what = Diagnostic::new(format!(
-            "{}: {} cannot leave the ids up to {end} unused; nothing was imported",
-            mark.location, mark.sequence
+            "{}: {name} cannot leave the ids up to {} unused; nothing was imported",
+            self.mark.location, self.end
         ));
-        let diagnostic = match self {
-            Self::Exists { start } => {
+        let diagnostic = match self.reason {
+            Reason::Exists { start } => {
                 let why = format!("it exists, and may have granted ids from {start}");
                 what.because(why).hint(EXISTS_HINT)
             }
-            Self::TooLarge { max_value } => {
+            Reason::TooLarge { max_value, .. } => {
                 let why = format!("that is over half of the ids left up to max_value {max_value}");
-                what.because(why).hint(TOO_LARGE_HINT)
+                what.because(why).hint(format!(
+                    "if a smaller margin covers the rollout, add --margin-for {} (the most that \
+                     fits) or less; see docs/reference/import.md#margins",
+                    largest_sizes(all)
+                ))
+            }
+            Reason::NoRoom { max_value } => {
+                let why = format!("too few ids are left up to max_value {max_value} for a margin");
+                what.because(why).hint(format!(
+                    "add --skip {name} to import the others, and keep its writers on the old \
+                     counter; see docs/reference/import.md#margins"
+                ))
             }
         };
         CliError::Input {
@@ -77,24 +161,55 @@ impl Rejection {
     }
 }
 
-/// Changes an entry so that its sequence starts more than `size` above the mark, in step with the
-/// old counter. `found` is the sequence, if it exists.
+/// Returns the value of `--margin-for` that reduces the oversized margins to the most that fits.
+fn largest_sizes(rejections: &[Rejection<'_>]) -> String {
+    let mut sizes = BTreeMap::new();
+    for rejection in rejections {
+        if let Reason::TooLarge { size_max, .. } = rejection.reason {
+            // Several files can list a name, each with its own `max_value`.
+            let size = sizes.entry(&rejection.mark.sequence).or_insert(size_max);
+            *size = size_max.min(*size);
+        }
+    }
+    let hinted = sizes.iter().take(HINTED_MARGINS);
+    let hinted: Vec<_> = hinted.map(|(name, n)| format!("{name}={n}")).collect();
+    hinted.join(",")
+}
+
+/// Changes each entry so that its sequence starts above its margin, in step with the old counter.
+///
+/// A margin that does not fit is an error, and is never reduced automatically. The old counter may
+/// have no cap, and would then pass a limit that the operator has not chosen.
 pub(super) fn reserve(
-    size: u64,
-    mark: &mut Mark,
-    found: Option<&SequenceStatusBody>,
-) -> Result<Margin, CliError> {
-    let end = mark.at_least().saturating_add(size);
-    let start = match found {
-        Some(found) => start_of_existing(&mark.body, found, end),
-        None => start_of_new(&mark.body, size, end),
-    };
-    let start = start.map_err(|rejection| rejection.error(mark, end))?;
+    sizes: &Sizes,
+    marks: &mut [Mark],
+    existing: &Existing,
+) -> Result<Vec<Margin>, CliError> {
+    let mut margins = Vec::new();
+    let mut rejections = Vec::new();
+    for mark in marks {
+        let end = mark.at_least().saturating_add(sizes.of(mark));
+        let start = match existing.get(&mark.sequence) {
+            Some(found) => start_of_existing(&mark.body, found, end),
+            None => start_of_new(mark, sizes.of(mark)),
+        };
+        match start {
+            Ok(start) => margins.push(start_at(start, mark)),
+            Err(reason) => rejections.push(Rejection { mark, end, reason }),
+        }
+    }
+    match rejections.first() {
+        Some(first) => Err(first.error(&rejections)),
+        None => Ok(margins),
+    }
+}
+
+/// Records the limit in an entry, by giving its sequence a `start` just above it.
+fn start_at(start: Number, mark: &mut Mark) -> Margin {
     let margin = Margin::below(start, mark);
-    // The import records the limit by creating the sequence with a `start` just above it.
     mark.body.start = Some(start);
     mark.body.at_least = margin.limit;
-    Ok(margin)
+    margin
 }
 
 /// Returns the `start` to import for a sequence that exists, as when an import is repeated. The
@@ -103,10 +218,10 @@ fn start_of_existing(
     body: &ImportBody,
     found: &SequenceStatusBody,
     end: u64,
-) -> Result<Number, Rejection> {
+) -> Result<Number, Reason> {
     // A margin cannot grow later, because Highwater grants the ids above it.
     if value(found.start) <= end {
-        return Err(Rejection::Exists { start: found.start });
+        return Err(Reason::Exists { start: found.start });
     }
     let Some(listed) = body.start else {
         return Ok(found.start);
@@ -119,28 +234,40 @@ fn start_of_existing(
     Ok(found.start)
 }
 
-/// Returns the `start` of a new sequence: its first value above `end`, where a margin of `size`
-/// ends.
-fn start_of_new(body: &ImportBody, size: u64, end: u64) -> Result<Number, Rejection> {
-    let start = body.start.map_or(1, value);
-    let increment = body.increment.map_or(1, value);
-    let max_value = body.max_value.map_or(NUMBER_SAFE_MAX, value);
-    let too_large = Rejection::TooLarge { max_value };
+/// Returns the `start` of a new sequence: its first value above a margin of `size`.
+fn start_of_new(mark: &Mark, size: u64) -> Result<Number, Reason> {
+    let start = mark.body.start.map_or(1, value);
+    let increment = mark.body.increment.map_or(1, value);
+    let max_value = mark.body.max_value.map_or(NUMBER_SAFE_MAX, value);
+    let no_room = Reason::NoRoom { max_value };
     let settings = Settings::new(start, increment, max_value, Settings::MAX_LEASE_DEFAULT);
     let Ok(settings) = settings else {
-        return Err(too_large);
+        return Err(no_room);
     };
-    // The sequence has no value left above the margin.
-    let Some(first) = settings.next_above(Some(end)) else {
-        return Err(too_large);
-    };
+    let size_max = largest_size(&settings, mark.at_least());
+    if size_max == 0 {
+        return Err(no_room);
+    }
+    if size_max < size {
+        return Err(Reason::TooLarge {
+            max_value,
+            size_max,
+        });
+    }
+    let first = settings.next_above(Some(mark.at_least() + size));
+    first.map(Number::from).ok_or(no_room)
+}
+
+/// Returns the size of the largest margin above the mark `at_least`, or 0 if none fits.
+fn largest_size(settings: &Settings, at_least: u64) -> u64 {
+    let max_value = settings.max_value();
     // A margin may take at most half of the ids that remain. Highwater takes over the same
     // writers, so it needs at least as many ids.
-    let above_margin = max_value - end;
-    if above_margin < size {
-        return Err(too_large);
-    }
-    Ok(first.into())
+    let half = max_value.saturating_sub(at_least) / 2;
+    // The sequence must have a value above the margin.
+    let last = max_value - (max_value - settings.start()) % settings.increment();
+    let below_last = last.saturating_sub(at_least).saturating_sub(1);
+    half.min(below_last)
 }
 
 /// Returns a table of the margins, if there are any, followed by `summary`.

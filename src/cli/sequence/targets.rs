@@ -248,7 +248,7 @@ fn state_in_dry_run(imported: &ImportedBody) -> Option<State> {
 }
 
 /// Returns `x` for `public.x`, and any other name unchanged.
-fn unqualified(sequence: &SequenceName) -> SequenceName {
+pub(super) fn unqualified(sequence: &SequenceName) -> SequenceName {
     if !sequence.as_str().starts_with(PREFIX) {
         return sequence.clone();
     }

@@ -141,6 +141,57 @@ async fn margin_takes_at_most_half_of_the_remaining_ids() {
     assert_eq!(node.next("p"), 16_768);
 }
 
+/// Returns the flag that an error's hint suggests adding, with its value.
+fn suggested_flag(errors: &str) -> String {
+    let (_, advice) = errors.split_once("add --").expect(errors);
+    let words: Vec<_> = advice.split_whitespace().take(2).collect();
+    format!("--{}", words.join(" "))
+}
+
+#[tokio::test]
+async fn hints_for_narrow_columns_lead_to_the_largest_margins_that_fit() {
+    let node = Fixture::start().await;
+    let marks = "sequence,at_least,increment,column\nwide,5,,int\npublic.p,767,,smallserial\n\
+        sparse,1,20000,smallint\nlast,10001,20000,smallint\nfull,32766,,smallint";
+    let mut command = "sequence import - --margin 1000000".to_owned();
+
+    for expected in [
+        "--margin-for last=9999,public.p=16000,sparse=16383",
+        "--skip full",
+    ] {
+        let flag = suggested_flag(&node.run(&command, marks, 2).err);
+        assert_eq!(flag, expected);
+        node.run("sequence show wide", "", 3);
+        command = format!("{command} {flag}");
+    }
+    for larger in ["last=10000", "p=16001", "sparse=16384"] {
+        node.run(&format!("{command} --margin-for {larger}"), marks, 2);
+    }
+    for _ in 0..2 {
+        node.run(&command, marks, 0);
+    }
+
+    let first_ids = ["wide", "public.p", "sparse", "last"].map(|name| node.next(name));
+    assert_eq!(first_ids, [1_000_006, 16_768, 20_001, 20_001]);
+    node.run("next last", "", 5);
+}
+
+#[tokio::test]
+async fn invalid_margin_for_one_sequence_imports_nothing() {
+    let node = Fixture::start().await;
+
+    for flags in [
+        "--margin-for p=10",
+        "--margin 100 --margin-for typo=10",
+        "--margin 100 --margin-for p=0",
+        "--margin 100 --margin-for p",
+    ] {
+        node.run(&format!("sequence import - {flags}"), &list(50), 2);
+    }
+
+    node.run("sequence show p", "", 3);
+}
+
 #[tokio::test]
 async fn partial_import_creates_no_sequence_below_a_listed_mark() {
     let node = Fixture::start().await;

@@ -13,7 +13,7 @@ use crate::support::databases::{Database, Redis};
 use crate::support::examples::read_section;
 use crate::support::node::wait_until;
 
-/// Starts the recipe for a source. Every command gets the definitions that precede the import.
+/// Starts the recipe for a source. Every command gets the definitions that precede the export.
 async fn recipe(source: &str, clients: &str) -> Recipe {
     let sections = sections();
     let heading = format!("{source} with a margin");
@@ -22,7 +22,7 @@ async fn recipe(source: &str, clients: &str) -> Recipe {
         .flat_map(|name| sections[name].split("\n### "))
         .find(|text| text.starts_with(&heading));
     let mut recipe = Recipe::from_text(text.unwrap().to_owned(), clients).await;
-    while !recipe.commands[0].0.contains("sequence import") {
+    while !recipe.commands[0].0.contains("> marks.") {
         let (command, _) = recipe.commands.remove(0);
         recipe.clients = format!("{}\n{command}", recipe.clients);
     }
@@ -37,6 +37,22 @@ impl Recipe {
     async fn check_margin(&self) -> Result<String, String> {
         let (command, _) = self.commands.last().unwrap();
         self.shell(command).await
+    }
+
+    /// Pastes the block again after the old counter has moved. The first export must survive, and
+    /// the import and the check must still succeed.
+    async fn assert_second_run_keeps_the_export(&self) {
+        let export = self.shell("cat marks.*").await.unwrap();
+
+        for (command, _) in &self.commands {
+            let result = self.shell(command).await;
+            assert_eq!(self.shell("cat marks.*").await.unwrap(), export);
+            if command.contains("sequence import") {
+                result.unwrap();
+            }
+        }
+
+        self.check_margin().await.unwrap();
     }
 
     async fn id(&self, command: &str) -> u64 {
@@ -139,11 +155,10 @@ impl Rollout<'_> {
         let recipe = self.recipe;
         let sequence = self.sequence;
         writers[0].move_to(Side::Old).await;
-        recipe.shell(&recipe.commands[0].0).await.unwrap();
-        let limit = (recipe.show(sequence, "start").await - 1).to_string();
-        for (command, _) in &recipe.commands[1..] {
+        for (command, _) in &recipe.commands {
             recipe.shell(command).await.unwrap();
         }
+        let limit = (recipe.show(sequence, "start").await - 1).to_string();
 
         for side in [Side::New, Side::Old] {
             for writer in writers {
@@ -176,7 +191,9 @@ async fn redis_writers_move_and_check_fails_above_the_limit() {
     let idle = recipe(source, &clients).await;
     idle.assert_documented_output().await;
     idle.next("id:photos").await;
-    server.run("INCRBY id:photos 1000001").await;
+    server.run("INCR id:photos").await;
+    idle.assert_second_run_keeps_the_export().await;
+    server.run("INCRBY id:photos 1000000").await;
     let error = idle.check_margin().await.unwrap_err();
     assert!(error.contains("above the limit"), "{error}");
 
@@ -211,6 +228,9 @@ async fn postgres_writers_move_and_cap_keeps_blocks_within_the_limit() {
 
     let idle = planned_shop(&server).await;
     idle.assert_documented_output().await;
+    let insert = "INSERT INTO orders SELECT FROM generate_series(1, 10)";
+    server.run("shop", insert).await;
+    idle.assert_second_run_keeps_the_export().await;
     let repeat = "highwater sequence check --margin now.csv --json > margins.json &&
         psql -Xq shop -f cap.sql";
     idle.shell(repeat).await.unwrap();
@@ -260,6 +280,54 @@ async fn postgres_writers_move_and_cap_keeps_blocks_within_the_limit() {
 }
 
 #[tokio::test]
+async fn smallserial_gets_the_hinted_margin_and_neither_repeats_nor_overflows() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = postgres(directory.path(), "postgres").await;
+    let schema = "CREATE TABLE orders (id serial PRIMARY KEY);
+        CREATE TABLE tags (id smallserial PRIMARY KEY);
+        INSERT INTO tags SELECT FROM generate_series(1, 767);
+        CREATE SEQUENCE used_up AS smallint START 32766";
+    server.recreate("shop", schema).await;
+    let plan = include_str!("../../../../examples/migrate/plan.sql");
+    server.run("shop", plan).await;
+    let recipe = recipe("PostgreSQL", &psql(&server)).await;
+    let [(export, _), (import, _), rest @ ..] = &recipe.commands[..] else {
+        panic!("{:?}", recipe.commands);
+    };
+
+    recipe.shell(export).await.unwrap();
+    let mut import = import.clone();
+    for flag in ["--margin-for", "--skip"] {
+        let error = recipe.shell(&import).await.unwrap_err();
+        recipe.assert_nothing_imported().await;
+        let (_, advice) = error.split_once(&format!("add {flag} ")).expect(&error);
+        let (value, _) = advice.split_once(' ').unwrap();
+        import = format!("{import} {flag} {value}");
+    }
+    recipe.shell(&import).await.unwrap();
+    let unplan = "DELETE FROM highwater.plan WHERE sequence = 'used_up'";
+    server.run("shop", unplan).await;
+    for (command, _) in rest {
+        recipe.shell(command).await.unwrap();
+    }
+
+    // Both counters hand out all their ids. The primary key would reject a repeat or an overflow.
+    let old = "INSERT INTO tags SELECT FROM generate_series(1, 16000)";
+    server.run("shop", old).await;
+    let new = "highwater next tags_id_seq 16000 | psql -Xq shop -c 'COPY tags FROM STDIN'";
+    recipe.shell(new).await.unwrap();
+    let count = server.run("shop", "SELECT count(*) FROM tags").await;
+    assert_eq!(count, "32767");
+    let error = server.session("shop").finish(old).await.unwrap_err();
+    assert!(error.contains(SEQUENCE_STOPPED), "{error}");
+    let error = recipe.shell("highwater next tags_id_seq").await;
+    assert!(error.unwrap_err().contains("exhausted"));
+    recipe.check_margin().await.unwrap();
+    assert!(1_000_000 < recipe.next("orders_id_seq").await);
+    server.stop_postgres().await;
+}
+
+#[tokio::test]
 async fn ticket_writers_move_and_cap_holds() {
     let directory = tempfile::tempdir().unwrap();
     let server = maria_db(directory.path(), "tickets").await;
@@ -278,6 +346,7 @@ async fn ticket_writers_move_and_cap_holds() {
     for engine in ["InnoDB", "MyISAM"] {
         let idle = start(engine).await;
         idle.assert_documented_output().await;
+        idle.assert_second_run_keeps_the_export().await;
         server
             .run("tickets", "ALTER TABLE Tickets64 AUTO_INCREMENT = 1005000")
             .await;
@@ -316,6 +385,8 @@ async fn leaf_writers_move_and_cap_holds() {
     server.recreate("leaf", schema).await;
     let idle = recipe(source, &clients).await;
     idle.assert_documented_output().await;
+    idle.shell(old).await.unwrap();
+    idle.assert_second_run_keeps_the_export().await;
     server
         .run("leaf", "UPDATE leaf_alloc SET max_id = 1005000")
         .await;
@@ -351,7 +422,7 @@ async fn snowflake_margin_ends_at_its_deadline_and_the_counter_converts() {
     let first = recipe.next("events").await;
     assert_eq!((first >> 22) + 1_288_834_974_657, DEADLINE * 1_000);
     set_clock(DEADLINE - 1);
-    recipe.check_margin().await.unwrap();
+    recipe.assert_second_run_keeps_the_export().await;
     set_clock(DEADLINE + 1);
     recipe.check_margin().await.unwrap_err();
     recipe
