@@ -2,4 +2,5 @@
 
 mod clients;
 mod migrating;
+mod time_ranges;
 mod tutorial;
