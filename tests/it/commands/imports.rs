@@ -180,13 +180,14 @@ async fn hints_for_narrow_columns_lead_to_the_largest_margins_that_fit() {
 async fn invalid_margin_for_one_sequence_imports_nothing() {
     let node = Fixture::start().await;
 
-    for flags in [
-        "--margin-for p=10",
-        "--margin 100 --margin-for typo=10",
-        "--margin 100 --margin-for p=0",
-        "--margin 100 --margin-for p",
+    for (flags, message) in [
+        ("--margin-for p=10", "--margin <N>"),
+        ("--margin 100 --margin-for typo=10", "not in the import"),
+        ("--margin 100 --margin-for p=0", "a margin of 1 or more"),
+        ("--margin 100 --margin-for p", "a margin of 1 or more"),
     ] {
-        node.run(&format!("sequence import - {flags}"), &list(50), 2);
+        let output = node.run(&format!("sequence import - {flags}"), &list(50), 2);
+        assert!(output.err.contains(message), "{}", output.err);
     }
 
     node.run("sequence show p", "", 3);
