@@ -10,7 +10,7 @@ use encoding_rs_io::DecodeReaderBytesBuilder;
 use super::error::CliError;
 
 /// The number of bytes that are read to detect the format of an input.
-const HEAD_BYTES: u64 = 16 * 1024;
+pub(super) const HEAD_BYTES: u64 = 16 * 1024;
 
 /// Returns the name of an input for messages. The path `-` is standard input.
 pub(super) fn display_name(path: &Path) -> String {

@@ -1,22 +1,46 @@
 //! Unpacks a tar archive in memory. An archive carries several files and their names through one
 //! pipe, such as that of `ssh` or `kubectl exec`.
 
+use std::cell::Cell;
 use std::io::{self, Read};
 use std::path::PathBuf;
 
-/// The size of a header, and of each of the two zero blocks that end an archive.
-pub(super) const BLOCK_BYTES: u64 = 512;
+use super::floor_files::{GrantLog, is_grant_log, read_head};
+
+/// The content of a file in an archive.
+pub(super) enum Content {
+    Bytes(Vec<u8>),
+    /// A grant log is summarized as it is read, because the logs of a cluster may not fit in memory.
+    GrantLog(GrantLog),
+}
+
+/// A reader that ends when `bytes_left` reaches 0. Unlike that of [`io::Take`], its limit can rise
+/// while an archive borrows it.
+struct Limited<'a, R> {
+    input: R,
+    bytes_left: &'a Cell<u64>,
+}
+
+impl<R: Read> Read for Limited<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut input = self.input.by_ref().take(self.bytes_left.get());
+        let count = input.read(buffer)?;
+        self.bytes_left.set(input.limit());
+        Ok(count)
+    }
+}
 
 /// Returns whether a file that starts with `head` is a tar archive.
 pub(super) fn is_archive(head: &[u8]) -> bool {
     head.get(257..262) == Some(b"ustar")
 }
 
-/// Returns the name and content of each file. Fails if the archive is truncated or too large.
-pub(super) fn unpack(input: impl Read, bytes_max: u64) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
-    let mut input = input.take(bytes_max);
-    let files = read_files(&mut input);
-    if input.limit() == 0 {
+/// Returns the name and content of each file. Fails if the archive is truncated, or if it has
+/// more than `bytes_max` without its grant logs.
+pub(super) fn unpack(input: impl Read, bytes_max: u64) -> io::Result<Vec<(PathBuf, Content)>> {
+    let bytes_left = &Cell::new(bytes_max);
+    let files = read_files(Limited { input, bytes_left });
+    if bytes_left.get() == 0 {
         let limit = bytes_max >> 20;
         return Err(io::Error::other(format!(
             "the archive exceeds the limit of {limit} MiB"
@@ -25,7 +49,8 @@ pub(super) fn unpack(input: impl Read, bytes_max: u64) -> io::Result<Vec<(PathBu
     files
 }
 
-fn read_files(mut input: impl Read) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
+fn read_files(mut input: Limited<'_, impl Read>) -> io::Result<Vec<(PathBuf, Content)>> {
+    let bytes_left = input.bytes_left;
     let mut files = Vec::new();
     for entry in tar::Archive::new(&mut input).entries()? {
         let mut entry = entry?;
@@ -42,9 +67,15 @@ fn read_files(mut input: impl Read) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
                 path.display()
             )));
         }
-        let mut bytes = Vec::new();
-        entry.read_to_end(&mut bytes)?;
-        files.push((path, bytes));
+        let mut bytes = read_head(&mut entry)?;
+        let content = if is_grant_log(&bytes) {
+            bytes_left.set(bytes_left.get().saturating_add(entry.size()));
+            Content::GrantLog(GrantLog::read(bytes.as_slice().chain(entry))?)
+        } else {
+            entry.read_to_end(&mut bytes)?;
+            Content::Bytes(bytes)
+        };
+        files.push((path, content));
     }
     // Without this check, an archive that is cut between two files would look complete.
     let mut rest = Vec::new();
@@ -54,4 +85,38 @@ fn read_files(mut input: impl Read) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
         ));
     }
     Ok(files)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMIT: u64 = 1 << 20;
+
+    /// Returns an archive with a file for each line, which is repeated until it exceeds the limit.
+    fn oversized(lines: &[&str]) -> Vec<u8> {
+        let mut archive = tar::Builder::new(Vec::new());
+        for line in lines {
+            let text = line.repeat(40_000);
+            let mut header = tar::Header::new_gnu();
+            header.set_size(text.len() as u64);
+            archive
+                .append_data(&mut header, "file", text.as_bytes())
+                .unwrap();
+        }
+        archive.into_inner().unwrap()
+    }
+
+    #[test]
+    fn only_grant_logs_are_exempt_from_the_size_limit() {
+        let grant = "{\"at\":\"t\",\"sequence\":\"p\",\"last\":9}\n";
+        let floor = "a-sequence-with-a-long-name,5000\n";
+
+        let logs = unpack(oversized(&[grant, grant]).as_slice(), LIMIT);
+        let with_list = unpack(oversized(&[grant, floor]).as_slice(), LIMIT);
+
+        assert_eq!(logs.unwrap().len(), 2);
+        let error = with_list.err().unwrap().to_string();
+        assert_eq!(error, "the archive exceeds the limit of 1 MiB");
+    }
 }

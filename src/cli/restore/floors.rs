@@ -43,6 +43,17 @@ pub(super) struct Floors<'a> {
     backups: &'a Backups,
     exact: BTreeMap<SequenceName, Highest>,
     evidence: BTreeMap<SequenceName, Highest>,
+    pub(super) grant_logs: Vec<GrantLogRow>,
+    /// The names of the empty files that may have been meant as sources.
+    pub(super) empty_files: Vec<String>,
+}
+
+/// A grant log in the preview or the report. It lets the operator notice an incomplete copy.
+#[derive(Debug, Clone, Serialize)]
+pub(super) struct GrantLogRow {
+    pub(super) source: String,
+    pub(super) grants: u64,
+    pub(super) last_grant: Option<String>,
 }
 
 /// A floor in the preview or the report.
@@ -62,6 +73,8 @@ impl<'a> Floors<'a> {
             backups,
             exact: BTreeMap::new(),
             evidence: BTreeMap::new(),
+            grant_logs: Vec::new(),
+            empty_files: Vec::new(),
         }
     }
 
@@ -208,6 +221,23 @@ fn other_spelling(table: &Table, name: &SequenceName) -> Option<SequenceName> {
 /// Iterates over the sequences that have a high-water mark.
 pub(super) fn marks(table: &Table) -> impl Iterator<Item = (SequenceName, u64)> {
     (table.iter()).filter_map(|(name, sequence)| Some((name.clone(), sequence.high?)))
+}
+
+/// Returns a blank line and a table of the grant logs and the empty files, each of which may be a
+/// grant log too. Returns nothing if there is no grant log.
+pub(super) fn grant_logs_text(logs: &[GrantLogRow], empty_files: &[String]) -> String {
+    if logs.is_empty() {
+        return String::new();
+    }
+    let mut table = output::Table::new().row(["FILE", "GRANTS", "LAST GRANT"]);
+    for log in logs {
+        let last_grant = output::or_dash(log.last_grant.as_ref());
+        table = table.row([log.source.clone(), log.grants.to_string(), last_grant]);
+    }
+    for name in empty_files {
+        table = table.row([name.as_str(), "0", "empty file"]);
+    }
+    format!("\n{table}")
 }
 
 /// Returns a blank line and a table of the floors, or nothing if there are none.

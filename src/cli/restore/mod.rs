@@ -14,6 +14,7 @@ mod source;
 mod warnings;
 
 use std::io;
+use std::mem;
 use std::path::{Path, PathBuf};
 
 use highwater_server::config::{API_LISTEN_DEFAULT, ConfigError, PEER_LISTEN_DEFAULT};
@@ -25,12 +26,13 @@ use serde::Serialize;
 
 use self::advice::Advice;
 use self::floor_option::Floor;
-use self::floors::{FloorRow, Floors, Kind};
+use self::floors::{FloorRow, Floors, GrantLogRow, Kind};
 use self::report::{HEADING, Report, Row, more};
 use self::source::{Backups, Files, PartSummary};
 use self::warnings::Warnings;
 use super::diagnostic::Diagnostic;
 use super::error::{CliError, Exit};
+use super::input::display_name;
 use super::output::Output;
 use super::sequence::confirmation;
 use super::serve::address;
@@ -41,8 +43,8 @@ Examples:
       --advance-suggested --dry-run
   highwater restore *.backup --data-dir ./restored \\
       --advance-suggested --old-cluster-is-stopped
-  tar cf - *.backup grants.log | ssh HOST highwater restore - \\
-      --data-dir ./restored --advance-suggested --floors grants.log --dry-run
+  tar cf - *.backup *.grants | ssh HOST highwater restore - \\
+      --data-dir ./restored --advance-suggested --floors *.grants --dry-run
   highwater serve --data-dir ./restored --require-init
 
 A FILE holds one backup, concatenated backups or a tar archive. --floors can
@@ -66,8 +68,8 @@ terminal, the command then asks for confirmation.
 --floors detects the kind of each source, and the highest value applies. A list
 with lines such as photos,5120000 is exact. Grant logs, Prometheus results in
 JSON, backups, data directories and SQL dumps are only lower bounds, so the
-advance is added to them, by default the suggested one. For formats and limits,
-see docs/reference/file-formats.md.
+advance is added to them, by default the suggested one. One --floors can name
+several grant logs. For formats and limits, see docs/reference/file-formats.md.
 
 Exit codes:
   0  The backup was restored, or --dry-run printed the preview
@@ -144,13 +146,15 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
             "two inputs cannot both come from standard input; name a file for the backup or --floors",
         ));
     }
-    let files = Files::read(&args.files, &args.floor_files)?;
-    let backups = &Backups::merge(files.parts, files.empty)?;
-    let floors = args.read_floors(backups, files.floors, output)?;
+    let mut files = Files::read(&args.files, &args.floor_files)?;
+    let backups = &Backups::merge(mem::take(&mut files.parts), files.empty.clone())?;
+    let floors = args.read_floors(backups, files, output)?;
     let raise = &args.policy(backups, &floors);
     let sources = Sources {
         backups: backups.summaries.clone(),
         floors: floors.rows(raise),
+        grant_logs: floors.grant_logs.clone(),
+        empty_files: floors.empty_files.clone(),
     };
 
     // No advance is safe for every cluster, so there is no default.
@@ -222,7 +226,7 @@ fn preview(
         }
         None => "NEXT does not include an advance or a floor yet.",
     };
-    let floors = floors::text(&sources.floors);
+    let floors = sources.floors_text();
     let text = format!("{}{}\n{floors}\n{next}", backups.text(), advice.text());
     let warnings = (raised.zip(raise)).map(|(table, raise)| Warnings::new(backups, &table, raise));
     let preview = Preview {
@@ -261,20 +265,24 @@ impl Args {
     fn read_floors<'a>(
         &self,
         backups: &'a Backups,
-        unpacked: Vec<(PathBuf, Vec<u8>)>,
+        files: Files,
         output: &Output,
     ) -> Result<Floors<'a>, CliError> {
         let mut floors = Floors::new(backups);
         let options = (self.floors.iter()).map(|floor| (floor.name.clone(), floor.value));
         floors.add(Kind::Exact, "--floor", options);
         for path in &self.floor_files {
-            if unpacked.iter().all(|(name, _)| name != path) {
+            if !files.has_floors(path) {
                 floor_files::read(path, None, &mut floors, output)?;
             }
         }
-        for (path, bytes) in unpacked {
+        for (path, bytes) in files.floors {
             floor_files::read(&path, Some(bytes), &mut floors, output)?;
         }
+        for (path, log) in files.grant_logs {
+            log.add_to(&mut floors, &display_name(&path), output);
+        }
+        check_empty_files(&mut floors, files.empty, output)?;
         Ok(floors)
     }
 
@@ -325,6 +333,34 @@ impl Args {
     }
 }
 
+/// Accepts empty sources of floors only among grant logs, and warns about each. A node that has
+/// served no lease has an empty log, but a failed copy or export leaves an empty file too.
+/// `others` are the empty files among the backups, where a shell puts all logs but the first.
+fn check_empty_files(
+    floors: &mut Floors<'_>,
+    others: Vec<String>,
+    output: &Output,
+) -> Result<(), CliError> {
+    if floors.grant_logs.is_empty() {
+        let Some(name) = floors.empty_files.first() else {
+            return Ok(());
+        };
+        return Err(CliError::Input {
+            code: "usage",
+            diagnostic: Diagnostic::new(format!("{name}: the file has no floors"))
+                .because("it is empty, and no other file is a grant log")
+                .hint("check that the export or copy succeeded; omit --floors if no node logged a grant"),
+        });
+    }
+    floors.empty_files.extend(others);
+    for name in &floors.empty_files {
+        output.note(format_args!(
+            "{name}: warning: the file is empty; if its copy failed, the floors may be too low"
+        ));
+    }
+    Ok(())
+}
+
 fn write_error(path: &Path) -> impl Fn(io::Error) -> CliError {
     let path = path.to_path_buf();
     move |source| CliError::Write {
@@ -348,6 +384,15 @@ struct Sources {
     /// The backups, most recent first.
     backups: Vec<PartSummary>,
     floors: Vec<FloorRow>,
+    grant_logs: Vec<GrantLogRow>,
+    /// The empty files, if there is a grant log.
+    empty_files: Vec<String>,
+}
+
+impl Sources {
+    fn floors_text(&self) -> String {
+        floors::grant_logs_text(&self.grant_logs, &self.empty_files) + &floors::text(&self.floors)
+    }
 }
 
 /// The output of a dry run, or of a restore that lacks a decision.

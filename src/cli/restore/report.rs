@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::source::Backups;
 use super::warnings::Warnings;
-use super::{Args, SHOWN_MAX, Sources, floors};
+use super::{Args, SHOWN_MAX, Sources};
 use crate::cli::output::{Table, or_dash, quote};
 
 /// The result of a restore.
@@ -115,7 +115,7 @@ impl Report {
             let next = format!("{serve} --cluster-id {cluster}");
             ("restore-on-other-machines", next)
         };
-        let mut more = more(self.sequences.len()) + &floors::text(&self.sources.floors);
+        let mut more = more(self.sequences.len()) + &self.sources.floors_text();
         if self.pending {
             more.push_str("\nnew sequences are advanced too, until the restore is finished");
         }

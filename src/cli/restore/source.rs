@@ -11,14 +11,15 @@ use highwater_server::table::MergeConflicts;
 use serde::Serialize;
 
 use super::advice::format_age;
-use super::archive;
+use super::archive::{self, Content};
+use super::floor_files::{GrantLog, is_grant_log, read_head};
 use crate::cli::diagnostic::Diagnostic;
 use crate::cli::error::CliError;
 use crate::cli::input::display_name;
 use crate::cli::output::{Table, or_dash};
 
-/// Maximum size of one backup or archive. A backup of 1,000,000 sequences with the longest names is
-/// less than half as large.
+/// Maximum size of one backup, or of an archive without its grant logs. A backup of 1,000,000
+/// sequences with the longest names is less than half as large.
 const BACKUP_BYTES_MAX: u64 = 1 << 30;
 
 /// One backup of an input.
@@ -32,10 +33,12 @@ pub(super) struct Part {
 #[derive(Default)]
 pub(super) struct Files {
     pub(super) parts: Vec<Part>,
-    /// The names of the empty files, which `reset --backup` writes for a lost disk.
+    /// The names of the empty files. `reset --backup` writes one for a lost disk, and a node that
+    /// has served no lease has an empty grant log.
     pub(super) empty: Vec<String>,
     /// The files in archives that `--floors` names.
     pub(super) floors: Vec<(PathBuf, Vec<u8>)>,
+    pub(super) grant_logs: Vec<(PathBuf, GrantLog)>,
 }
 
 /// The backups of one restore.
@@ -64,35 +67,87 @@ pub(super) struct PartSummary {
 
 impl Files {
     /// Reads and verifies the backups at `paths`. The path `-` is standard input.
+    ///
+    /// A shell expands `--floors *.grants` to one value of the option and further paths. With
+    /// `floor_files`, a path can therefore also be a grant log, on the disk or in an archive.
     pub(super) fn read(paths: &[PathBuf], floor_files: &[PathBuf]) -> Result<Self, CliError> {
         let mut files = Self::default();
+        let mut unopened = Vec::new();
         for path in paths {
-            let name = display_name(path);
-            let mut input = open(path)?;
-            let failed = |source| BackupError::unreadable(Path::new(&name), source);
-            let mut head = Vec::new();
-            let mut start = input.by_ref().take(archive::BLOCK_BYTES);
-            start.read_to_end(&mut head).map_err(failed)?;
-            let input = head.as_slice().chain(input);
-            if Backup::has_signature(&head) || !archive::is_archive(&head) {
-                files.add(name, &head, input)?;
-                continue;
-            }
-            for (path, bytes) in archive::unpack(input, BACKUP_BYTES_MAX).map_err(failed)? {
-                if floor_files.contains(&path) {
-                    files.floors.push((path, bytes));
-                } else if !bytes.is_empty() && !Backup::has_signature(&bytes) {
-                    let name = path.display();
-                    return Err(CliError::usage(&format!(
-                        "{name} is not a backup, or its header is corrupt; if it holds floors, add \
-                         --floors {name}"
-                    )));
-                } else {
-                    files.add(path.display().to_string(), &bytes, bytes.as_slice())?;
-                }
+            match open(path) {
+                Ok(input) => files.read_input(path, input, floor_files)?,
+                Err(error) if floor_files.is_empty() => return Err(error),
+                Err(error) => unopened.push((path, error)),
             }
         }
+        for (path, error) in unopened {
+            if !files.has_grant_log(path) && !files.empty.contains(&display_name(path)) {
+                return Err(error);
+            }
+        }
+        if paths.iter().all(|path| files.has_grant_log(path)) {
+            return Err(CliError::usage(
+                "all the files are grant logs; name a backup too",
+            ));
+        }
         Ok(files)
+    }
+
+    /// Returns whether the file at `path` has been read as a source of floors.
+    pub(super) fn has_floors(&self, path: &Path) -> bool {
+        self.has_grant_log(path) || self.floors.iter().any(|(name, _)| name == path)
+    }
+
+    fn has_grant_log(&self, path: &Path) -> bool {
+        self.grant_logs.iter().any(|(name, _)| name == path)
+    }
+
+    fn read_input(
+        &mut self,
+        path: &Path,
+        mut input: impl Read,
+        floor_files: &[PathBuf],
+    ) -> Result<(), CliError> {
+        let name = display_name(path);
+        let failed = |source| BackupError::unreadable(Path::new(&name), source);
+        let head = read_head(&mut input).map_err(failed)?;
+        let input = head.as_slice().chain(input);
+        if !Backup::has_signature(&head) && archive::is_archive(&head) {
+            for (path, content) in archive::unpack(input, BACKUP_BYTES_MAX).map_err(failed)? {
+                self.add_unpacked(path, content, floor_files)?;
+            }
+            return Ok(());
+        }
+        if !floor_files.is_empty() && is_grant_log(&head) {
+            let log = GrantLog::read(input).map_err(failed)?;
+            self.grant_logs.push((path.to_path_buf(), log));
+            return Ok(());
+        }
+        self.add(name, &head, input)
+    }
+
+    /// Adds a file from an archive.
+    fn add_unpacked(
+        &mut self,
+        path: PathBuf,
+        content: Content,
+        floor_files: &[PathBuf],
+    ) -> Result<(), CliError> {
+        let name = path.display().to_string();
+        match content {
+            Content::GrantLog(log) if !floor_files.is_empty() => self.grant_logs.push((path, log)),
+            Content::Bytes(bytes) if floor_files.contains(&path) => self.floors.push((path, bytes)),
+            Content::Bytes(bytes) if bytes.is_empty() || Backup::has_signature(&bytes) => {
+                self.add(name, &bytes, bytes.as_slice())?;
+            }
+            Content::GrantLog(_) | Content::Bytes(_) => {
+                return Err(CliError::usage(&format!(
+                    "{name} is not a backup, or its header is corrupt; if it holds floors, add \
+                     --floors {name}"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Adds the backups in `input`, which starts with `head`.

@@ -249,6 +249,75 @@ async fn every_kind_of_evidence_gets_the_same_margin_and_keeps_the_warning() {
     }
 }
 
+/// Splits the grant log among 4 hosts, of which 1 and 4 have served no lease. Only host 3 has logged
+/// the highest id of `p`.
+const SPLIT_LOG: &str =
+    ">1.grants; head -n 1 grants >2.grants; tail -n +2 grants >3.grants; >4.grants";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_floors_option_reads_every_grant_log_and_names_the_empty_ones() {
+    let guard = lost_cluster().await;
+    let directory = guard.path();
+    shell(directory, SPLIT_LOG, 0);
+    shell(directory, "mkdir host; tar cf archive old *.grants", 0);
+    let expanded = "--floors 1.grants 2.grants 3.grants 4.grants";
+
+    for script in [
+        "restore old --floors *.grants".to_owned(),
+        "restore --floors *.grants old".to_owned(),
+        "restore archive --floors 2.grants".to_owned(),
+        format!("cd host; rm -rf restored; restore - {expanded} <../archive"),
+        format!("cd host; rm -rf restored; restore {expanded} - <../archive"),
+    ] {
+        let report = report(directory, &script);
+        let (text, warnings) = shell(directory, &format!("{script} --dry-run"), 0);
+
+        assert_eq!(report["sequences"][0]["next"], 551, "{script}");
+        assert_eq!(report["empty_files"], json!(["1.grants", "4.grants"]));
+        let log = &report["grant_logs"][1];
+        assert_eq!(log["source"], "3.grants", "{script}");
+        let last_grant = log["last_grant"].as_str().unwrap();
+        for row in [
+            format!("\n3.grants  2       {last_grant}\n"),
+            "\n1.grants  0       empty file\n".to_owned(),
+        ] {
+            assert!(text.contains(&row), "{script}: {text}");
+        }
+        for name in ["1.grants", "4.grants"] {
+            let warning = format!("{name}: warning: the file is empty");
+            assert!(warnings.contains(&warning), "{script}: {warnings}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_copy_or_export_of_floors_restores_nothing() {
+    let guard = lost_cluster().await;
+    shell(guard.path(), SPLIT_LOG, 0);
+
+    for (command, exit, text) in [
+        ("restore old --floors 1.grants", 2, "has no floors"),
+        ("restore old --floors [14].grants", 2, "has no floors"),
+        ("restore old --floors grants gone", 2, "cannot open gone"),
+        ("restore --floors [23].grants", 2, "name a backup"),
+        ("restore old grants", 1, "grants: "),
+        (
+            "tail -c +2 new >cut; restore old --floors grants cut",
+            1,
+            "cut: ",
+        ),
+        (
+            "tar cf - old grants | head -c 1700 | restore - --floors grants",
+            1,
+            "standard input",
+        ),
+    ] {
+        let script = format!("{command} --advance-suggested");
+        let (_, error) = shell(guard.path(), &script, exit);
+        assert!(error.contains(text), "{command}: {error}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn name_that_is_only_in_the_evidence_gets_the_margin_when_it_is_created() {
     let guard = lost_cluster().await;

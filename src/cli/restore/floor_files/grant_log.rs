@@ -6,18 +6,23 @@ use std::io::{self, BufRead as _, BufReader, Read};
 use highwater_common::sequence::SequenceName;
 use highwater_server::offline::GrantLine;
 
-use crate::cli::error::CliError;
-use crate::cli::input::Input;
 use crate::cli::output::Output;
+use crate::cli::restore::floors::{Floors, GrantLogRow, Kind};
 
 /// The start of every record. It cannot occur in a JSON string, where quotes are escaped.
 const RECORD_START: &str = "{\"at\":";
 /// Maximum number of bytes that are read as one line.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
+/// The form of a record's time up to the second, with 0 for each digit.
+const TIME_FORM: &str = "0000-00-00T00:00:00";
 
+/// The summary of a grant log.
 #[derive(Default)]
-struct Summary {
+pub(in crate::cli::restore) struct GrantLog {
     highest: BTreeMap<SequenceName, u64>,
+    grants: u64,
+    /// The latest time of a grant, in UTC.
+    last_grant: Option<String>,
     /// The number of requests that the nodes did not log.
     missing: u64,
     torn_lines: u64,
@@ -34,38 +39,43 @@ pub(super) fn is_log(head: &str) -> bool {
     })
 }
 
-/// Returns the highest id of each sequence, and warns about the gaps in the log.
-pub(super) fn read(input: Input, output: &Output) -> Result<BTreeMap<SequenceName, u64>, CliError> {
-    let name = input.name.clone();
-    let summary = match Summary::read(input.stream()) {
-        Ok(summary) => summary,
-        Err(source) => return Err(CliError::Read { name, source }),
-    };
-    for (count, what) in [
-        (summary.torn_lines, "torn or invalid lines"),
-        (summary.corrupt_lines, "corrupt lines that were skipped"),
-        (summary.missing, "requests that were not logged"),
-    ] {
-        if 0 < count {
+impl GrantLog {
+    /// Adds the highest id of each sequence to `floors`, and warns about the gaps in the log.
+    pub(in crate::cli::restore) fn add_to(
+        self,
+        floors: &mut Floors<'_>,
+        name: &str,
+        output: &Output,
+    ) {
+        for (count, what) in [
+            (self.torn_lines, "torn or invalid lines"),
+            (self.corrupt_lines, "corrupt lines that were skipped"),
+            (self.missing, "requests that were not logged"),
+        ] {
+            if 0 < count {
+                output.note(format_args!(
+                    "{name}: warning: {what}: {count}; their ids may be above the floors"
+                ));
+            }
+        }
+        if 0 < self.unverified {
             output.note(format_args!(
-                "{name}: warning: {what}: {count}; their ids may be above the floors"
+                "{name}: warning: lines without a checksum: {}; check that the floors are plausible",
+                self.unverified
             ));
         }
+        if self.highest.is_empty() {
+            output.note(format_args!("{name}: warning: the log has no grants"));
+        }
+        floors.add(Kind::GrantLog, name, self.highest);
+        floors.grant_logs.push(GrantLogRow {
+            source: name.to_owned(),
+            grants: self.grants,
+            last_grant: self.last_grant,
+        });
     }
-    if 0 < summary.unverified {
-        output.note(format_args!(
-            "{name}: warning: lines without a checksum: {}; check that the floors are plausible",
-            summary.unverified
-        ));
-    }
-    if summary.highest.is_empty() {
-        output.note(format_args!("{name}: warning: the log has no grants"));
-    }
-    Ok(summary.highest)
-}
 
-impl Summary {
-    fn read(input: impl Read) -> io::Result<Self> {
+    pub(in crate::cli::restore) fn read(input: impl Read) -> io::Result<Self> {
         let mut input = BufReader::new(input);
         let mut line = Vec::new();
         let mut summary = Self::default();
@@ -85,6 +95,9 @@ impl Summary {
             // A corrupt field name leaves valid JSON.
             let is_grant = record.sequence.is_some() && record.last.is_some();
             self.torn_lines += u64::from(!is_grant && record.missing.is_none());
+            if is_grant && let Some(time) = time(line) {
+                self.last_grant = self.last_grant.take().max(Some(format!("{time}Z")));
+            }
             self.add(record);
         } else if !line.is_empty() {
             self.torn_lines += 1;
@@ -101,11 +114,20 @@ impl Summary {
         if record.is_corrupt() {
             self.corrupt_lines += 1;
         } else if let Some((name, last)) = record.sequence.zip(record.last) {
+            self.grants += 1;
             self.unverified += u64::from(!has_checksum);
             let highest = self.highest.entry(name).or_default();
             *highest = last.max(*highest);
         }
     }
+}
+
+/// Returns the time at the start of a line, up to the second.
+fn time(line: &str) -> Option<&str> {
+    let value = line.strip_prefix(RECORD_START)?.strip_prefix('"')?;
+    let time = value.get(..TIME_FORM.len())?;
+    let form = time.replace(|letter: char| letter.is_ascii_digit(), "0");
+    (form == TIME_FORM).then_some(time)
 }
 
 fn parse(text: &str) -> Option<GrantLine> {
@@ -127,14 +149,14 @@ mod tests {
     #[test]
     fn flipped_bit_never_changes_a_floor_and_never_drops_one_silently() {
         let line = br#"{"at":"t","sequence":"p","last":500,"index":7,"cluster":"c","term":2,"checksum":2900786948}"#;
-        let intact = Summary::read(&line[..]).unwrap().highest;
+        let intact = GrantLog::read(&line[..]).unwrap().highest;
         assert_eq!(intact.len(), 1);
 
         for bit in 0..line.len() * 8 {
             let mut line = *line;
             line[bit / 8] ^= 1 << (bit % 8);
 
-            let summary = Summary::read(&line[..]).unwrap();
+            let summary = GrantLog::read(&line[..]).unwrap();
 
             let warns = 0 < summary.torn_lines + summary.corrupt_lines;
             let is_skipped = summary.highest.is_empty() && warns;
@@ -152,7 +174,7 @@ mod tests {
 
         for length in 1..=torn.len() {
             let torn = &torn[..length];
-            let summary = Summary::read(format!("{torn}{rest}").as_bytes()).unwrap();
+            let summary = GrantLog::read(format!("{torn}{rest}").as_bytes()).unwrap();
 
             let highest = |name: &str| {
                 summary

@@ -3,15 +3,16 @@
 mod grant_log;
 mod prometheus;
 
-use std::io::Cursor;
+use std::io::{self, Cursor, Read};
 use std::path::Path;
 
 use highwater_server::offline::{Backup, salvage};
 
+pub(super) use self::grant_log::GrantLog;
 use super::floors::{Floors, Kind, marks};
 use super::source::{Part, read_parts};
 use crate::cli::error::CliError;
-use crate::cli::input::{Input, display_name};
+use crate::cli::input::{HEAD_BYTES, Input, display_name, sniff};
 use crate::cli::mark_files::read_floors;
 use crate::cli::output::Output;
 use crate::marks::dump;
@@ -44,14 +45,22 @@ pub(super) fn read(
 
 fn read_file(input: Input, floors: &mut Floors<'_>, output: &Output) -> Result<(), CliError> {
     let name = input.name.clone();
-    let kind = detect(&input.head());
+    let head = input.head();
+    if head.is_empty() {
+        floors.empty_files.push(name);
+        return Ok(());
+    }
+    let kind = detect(&head);
     match kind {
         Kind::Backup => {
             for part in read_parts(input.stream(), &name)? {
                 add_backup(kind, &part, floors, output);
             }
         }
-        Kind::GrantLog => floors.add(kind, &name, grant_log::read(input, output)?),
+        Kind::GrantLog => match GrantLog::read(input.stream()) {
+            Ok(log) => log.add_to(floors, &name, output),
+            Err(source) => return Err(CliError::Read { name, source }),
+        },
         Kind::Prometheus => floors.add(kind, &name, prometheus::read(input, output)?),
         _ => floors.add(
             kind,
@@ -60,6 +69,18 @@ fn read_file(input: Input, floors: &mut Floors<'_>, output: &Output) -> Result<(
         ),
     }
     Ok(())
+}
+
+/// Reads enough of an input to detect its kind.
+pub(super) fn read_head(input: impl Read) -> io::Result<Vec<u8>> {
+    let mut head = Vec::new();
+    input.take(HEAD_BYTES).read_to_end(&mut head)?;
+    Ok(head)
+}
+
+/// Returns whether a file that starts with `head` is a grant log in the encoding that nodes write.
+pub(super) fn is_grant_log(head: &[u8]) -> bool {
+    sniff(head).is_none() && detect(&String::from_utf8_lossy(head)) == Kind::GrantLog
 }
 
 /// Returns the kind of a file that starts with `head`.
