@@ -152,6 +152,7 @@ install_system_tools() {
 
 # Installs what the tests of scripts/test-release need in addition.
 install_release_tools() {
+    step "rclone" install_rclone
     step "release packages" install_release_packages
     step "kubernetes" install_kubernetes
     step "containers" install_container_tools
@@ -275,6 +276,11 @@ install_container_tools() (
         mv base-image.partial.tar base-image.tar
     fi
 )
+
+# Installs rclone, which is also the S3 server of the backup test. Debian's version lacks that server.
+install_rclone() {
+    install_conda "$TOOLS/rclone/bin/rclone" rclone 'rclone>=1.73'
+}
 
 # The virtual environment with the Python linters, build tools, and the frameworks and servers that
 # tests run the Python client in.

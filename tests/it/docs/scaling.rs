@@ -41,7 +41,7 @@ async fn scaling_out_page_examples_print_documented_output() {
 
     let printing = console_examples(read_section(PAGE, "Scale out"));
 
-    assert_eq!(printing.len(), 13, "unexpected number of commands");
+    assert_eq!(printing.len(), 8, "unexpected number of commands");
     let mut highest = 0;
     for (command, output) in printing {
         assert_prints(directory.path(), "", &here(&command), &here(&output));

@@ -422,5 +422,5 @@ async fn upgrading_page_examples_print_documented_output() {
 
     run_page(&page, path, &urls.join(","), &mut nodes).await;
 
-    assert_eq!(nodes.len(), 7, "number of nodes started");
+    assert_eq!(nodes.len(), 4, "number of nodes started");
 }

@@ -32,7 +32,7 @@ async fn members_page_examples_print_documented_output() {
 
     run_page(&page, directory.path(), &urls, &mut nodes).await;
 
-    assert_eq!(nodes.len(), 6, "number of nodes started");
+    assert_eq!(nodes.len(), 5, "number of nodes started");
 }
 
 #[tokio::test]

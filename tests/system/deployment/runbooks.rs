@@ -1,5 +1,7 @@
 //! Runs the manual's recovery procedures and routine operations on the manual's deployment.
 
+mod recipes;
+
 use std::path::Path;
 
 use highwater::client::Client;

@@ -325,7 +325,7 @@ async fn disk_full_page_examples_print_documented_output() {
 
     let examples = console_examples(read_section("docs/operate/troubleshoot.md", "Disk full"));
 
-    assert_eq!(examples.len(), 7, "number of commands on the page");
+    assert_eq!(examples.len(), 4, "number of commands on the page");
     for (command, output) in examples {
         let command = command.replace("http://127.0.0.1:7101", &url);
         assert_prints(path, &url, &command, &output);
