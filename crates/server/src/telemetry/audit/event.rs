@@ -101,9 +101,13 @@ impl Event {
     }
 }
 
-/// Encodes `event` as one newline-terminated line of JSON that starts with its timestamp.
-pub(super) fn json_line(at: SystemTime, event: &impl Serialize) -> io::Result<String> {
-    let mut text = serde_json::to_string(&Timestamped { at, event })?;
-    text.push('\n');
-    Ok(text)
+/// Appends `event` to `text` as one newline-terminated line of JSON that starts with its timestamp.
+pub(super) fn write_line(
+    text: &mut Vec<u8>,
+    at: SystemTime,
+    event: &impl Serialize,
+) -> io::Result<()> {
+    serde_json::to_writer(&mut *text, &Timestamped { at, event })?;
+    text.push(b'\n');
+    Ok(())
 }

@@ -57,7 +57,7 @@ impl RotatingFile {
     }
 
     /// Appends complete lines without an fsync, rotating the file first if they do not fit.
-    pub(super) fn append(&mut self, text: &str) -> io::Result<()> {
+    pub(super) fn append(&mut self, text: &[u8]) -> io::Result<()> {
         if self.may_have_partial_line {
             self.bytes = terminate_last_line(&mut self.file)?;
             self.may_have_partial_line = false;
@@ -71,7 +71,7 @@ impl RotatingFile {
             self.rotate()?;
         }
         self.may_have_partial_line = true;
-        self.file.write_all(text.as_bytes())?;
+        self.file.write_all(text)?;
         self.may_have_partial_line = false;
         self.bytes += length;
         Ok(())
@@ -147,7 +147,7 @@ mod tests {
         let mut file = RotatingFile::open_with_limit(&path, 8).unwrap();
 
         for number in 10..10 + 2 * (OLD_FILES_MAX + 4) {
-            file.append(&format!("{number}\n")).unwrap();
+            file.append(format!("{number}\n").as_bytes()).unwrap();
         }
 
         let names = fs::read_dir(directory.path()).unwrap();
@@ -164,11 +164,11 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("audit");
         let mut file = RotatingFile::open(&path).unwrap();
-        file.append("whole\n").unwrap();
+        file.append(b"whole\n").unwrap();
         file.file.write_all(b"cut o").unwrap();
 
         let mut file = RotatingFile::open(&path).unwrap();
-        file.append("next\n").unwrap();
+        file.append(b"next\n").unwrap();
 
         assert_eq!(fs::read_to_string(&path).unwrap(), "whole\ncut o\nnext\n");
         let mode = fs::metadata(&path).unwrap().permissions().mode();

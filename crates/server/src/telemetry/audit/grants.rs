@@ -6,17 +6,19 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
 use highwater_common::sequence::SequenceName;
 use serde::Serialize;
 
-use super::event::json_line;
+use super::event::write_line;
 use super::file::RotatingFile;
 use super::grant_line::checksum;
 use super::grant_tail::{self, LoggedGrant};
 use super::queue::{LogRecord, Queue};
 use crate::host;
+use crate::tasks::Tasks;
 use crate::types::ClusterId;
 
 /// Maximum records queued for the writer: a few seconds of traffic on a busy node. Further ones are
@@ -35,6 +37,37 @@ pub(crate) struct GrantLog(Option<Arc<OpenLog>>);
 struct OpenLog {
     path: PathBuf,
     queue: Queue<GrantRecord>,
+    /// Whether a task is about to wake the writer.
+    is_wakeup_scheduled: AtomicBool,
+    tasks: Tasks,
+}
+
+impl OpenLog {
+    fn new(path: &Path, queue: Queue<GrantRecord>) -> Arc<Self> {
+        Arc::new(Self {
+            path: path.to_owned(),
+            queue,
+            is_wakeup_scheduled: AtomicBool::new(false),
+            tasks: Tasks::default(),
+        })
+    }
+
+    /// Wakes the writer after the runtime has run the tasks that are ready now.
+    ///
+    /// A commit makes all the requests of its batch ready at once, so they share one wakeup and one
+    /// write. No timer is involved, because a kill loses whatever is still queued.
+    fn schedule_wakeup(self: &Arc<Self>) {
+        if self.is_wakeup_scheduled.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let log = Arc::clone(self);
+        self.tasks.spawn(async move {
+            tokio::task::yield_now().await;
+            // A swap, unlike a store, makes the records visible whose producers saw the flag set.
+            log.is_wakeup_scheduled.swap(false, Ordering::AcqRel);
+            log.queue.wake_writer();
+        });
+    }
 }
 
 /// The grants of one request.
@@ -88,8 +121,7 @@ impl GrantLog {
         let file = RotatingFile::open_with_limit(path, FILE_BYTES_MAX)?;
         let (queue, writer) = Queue::new(RECORDS_MAX, file);
         writer.start()?;
-        let path = path.to_owned();
-        Ok(Self(Some(Arc::new(OpenLog { path, queue }))))
+        Ok(Self(Some(OpenLog::new(path, queue))))
     }
 
     /// Returns the grants of `cluster` at the end of the log.
@@ -111,6 +143,7 @@ impl GrantLog {
     pub(crate) fn record(&self, record: GrantRecord) {
         if let Some(log) = &self.0 {
             log.queue.push(record);
+            log.schedule_wakeup();
         }
     }
 
@@ -124,6 +157,7 @@ impl GrantLog {
     /// Waits until all queued records are written, but gives up if the disk hangs.
     pub(crate) async fn flush(&self) {
         if let Some(log) = &self.0 {
+            log.tasks.finish().await;
             log.queue.flush().await;
         }
     }
@@ -139,8 +173,8 @@ struct Missing {
 impl LogRecord for GrantRecord {
     const NAME: &'static str = "grant-log";
 
-    /// Encodes one line per range.
-    fn lines(&self, at: SystemTime) -> io::Result<String> {
+    /// Writes one line per range.
+    fn write_lines(&self, text: &mut Vec<u8>, at: SystemTime) -> io::Result<()> {
         #[derive(Serialize)]
         struct Line<'a> {
             #[serde(flatten)]
@@ -155,25 +189,26 @@ impl LogRecord for GrantRecord {
         let asked = &self.requester;
         let cluster = &self.cluster.to_string();
         let term = self.term;
-        let lines = self.grants.iter();
-        lines
-            .map(|given| {
-                json_line(
-                    at,
-                    &Line {
-                        given,
-                        asked,
-                        cluster,
-                        term,
-                        checksum: checksum(cluster, &given.sequence, given.last, term, given.index),
-                    },
-                )
-            })
-            .collect()
+        for given in &self.grants {
+            let line = Line {
+                given,
+                asked,
+                cluster,
+                term,
+                checksum: checksum(cluster, &given.sequence, given.last, term, given.index),
+            };
+            write_line(text, at, &line)?;
+        }
+        Ok(())
     }
 
-    fn gap_line(at: SystemTime, missing: u64, _refusals: u64) -> io::Result<String> {
-        json_line(at, &Missing { missing })
+    fn write_gap(
+        text: &mut Vec<u8>,
+        at: SystemTime,
+        missing: u64,
+        _refusals: u64,
+    ) -> io::Result<()> {
+        write_line(text, at, &Missing { missing })
     }
 
     fn after_append(file: &mut RotatingFile) -> io::Result<()> {
@@ -240,7 +275,8 @@ mod tests {
             std::fs::write(&path, bytes).unwrap();
             grant_tail::recent_grants(&path, record.cluster)
         };
-        let intact = record.lines(SystemTime::now()).unwrap().into_bytes();
+        let mut intact = Vec::new();
+        record.write_lines(&mut intact, SystemTime::now()).unwrap();
         let written = read(&intact);
         assert_eq!(written.len(), 2);
 
@@ -259,20 +295,46 @@ mod tests {
         }
     }
 
-    #[test]
-    fn full_queue_drops_and_counts_records_without_blocking() {
+    #[tokio::test]
+    async fn requests_that_are_ready_together_share_one_wakeup() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("grants");
         let file = RotatingFile::open_with_limit(&path, u64::MAX).unwrap();
         let (queue, writer) = Queue::new(RECORDS_MAX, file);
-        let log = GrantLog(Some(Arc::new(OpenLog {
-            path: path.clone(),
-            queue,
-        })));
+        let writer = Arc::new(std::sync::Mutex::new(writer));
+        let open_log = OpenLog::new(&path, queue);
+        let log = GrantLog(Some(Arc::clone(&open_log)));
+
+        for _batch in 0..2 {
+            let mut requests = tokio::task::JoinSet::new();
+            for first in 0..10 {
+                let log = log.clone();
+                let writer = Arc::clone(&writer);
+                requests.spawn(async move {
+                    log.record(record(first));
+                    writer.lock().unwrap().take_wakeup()
+                });
+            }
+            let early_wakeups = requests.join_all().await;
+            open_log.tasks.finish().await;
+
+            assert_eq!(early_wakeups, [false; 10]);
+            assert!(writer.lock().unwrap().take_wakeup());
+        }
+    }
+
+    #[tokio::test]
+    async fn full_queue_drops_and_counts_records_without_blocking() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("grants");
+        let file = RotatingFile::open_with_limit(&path, u64::MAX).unwrap();
+        let (queue, writer) = Queue::new(RECORDS_MAX, file);
+        let log = GrantLog(Some(OpenLog::new(&path, queue)));
         for first in 0..RECORDS_MAX as u64 + 3 {
             log.record(record(first));
         }
 
+        log.flush().await;
         drop(log);
         writer.run();
 

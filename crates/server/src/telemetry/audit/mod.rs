@@ -23,7 +23,7 @@ use highwater_common::sync::IgnorePoison as _;
 
 pub use self::event::Event;
 pub(crate) use self::event::RequestRecord;
-use self::event::json_line;
+use self::event::write_line;
 use self::file::RotatingFile;
 pub use self::grant_line::GrantLine;
 pub(crate) use self::grant_tail::LoggedGrant;
@@ -97,6 +97,7 @@ impl Audit {
             log.queue.omit_refusal();
         } else {
             log.queue.push(event);
+            log.queue.wake_writer();
         }
     }
 
@@ -135,7 +136,9 @@ impl AuditFile {
 
     /// Appends the event and fsyncs the file.
     pub fn append(&mut self, event: &Event) -> io::Result<()> {
-        self.0.append(&json_line(SystemTime::now(), event)?)?;
+        let mut line = Vec::new();
+        write_line(&mut line, SystemTime::now(), event)?;
+        self.0.append(&line)?;
         self.0.sync()
     }
 }
@@ -143,12 +146,12 @@ impl AuditFile {
 impl LogRecord for Event {
     const NAME: &'static str = "audit-log";
 
-    fn lines(&self, at: SystemTime) -> io::Result<String> {
-        json_line(at, self)
+    fn write_lines(&self, text: &mut Vec<u8>, at: SystemTime) -> io::Result<()> {
+        write_line(text, at, self)
     }
 
-    fn gap_line(at: SystemTime, lines: u64, refusals: u64) -> io::Result<String> {
-        json_line(at, &Self::Missing { lines, refusals })
+    fn write_gap(text: &mut Vec<u8>, at: SystemTime, lines: u64, refusals: u64) -> io::Result<()> {
+        write_line(text, at, &Self::Missing { lines, refusals })
     }
 
     fn after_append(file: &mut RotatingFile) -> io::Result<()> {
