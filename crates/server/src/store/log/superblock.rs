@@ -190,6 +190,11 @@ impl Superblock {
         Ok(())
     }
 
+    /// Returns the node that the file belongs to.
+    pub(super) fn node(&self) -> NodeId {
+        self.owner.node
+    }
+
     /// Returns whether the journal has room for a group with these changes.
     pub(super) fn has_room(&self, changes: &WriteBatch) -> bool {
         self.position.has_room(changes)

@@ -259,7 +259,7 @@ pub(super) async fn wait_until(what: &str, condition: impl Fn() -> bool) {
     }
 }
 
-/// Waits until the writer is idle and has removed all purged records.
+/// Waits until the writer is idle: it has finished any checkpoint and removed all purged records.
 pub(super) async fn wait_for_writer(store: &mut Store) {
     let shared = store.log.shared();
     let purged = store.log.get_log_state().await.unwrap().last_purged_log_id;

@@ -120,32 +120,74 @@ async fn oversized_append_is_split_into_groups() {
 
 #[tokio::test]
 async fn checkpoint_writes_database_before_slot() {
-    for (bytes, expected) in [(100, 256), (20_000, 13)] {
-        let disk = Disk::default();
-        let (_guard, mut store) = new_store_with(disk.io_hook());
-        disk.steps();
-        let mut groups = 0;
-
-        let checkpoint_steps = loop {
-            append(&mut store, [large(1, groups, bytes)]).await;
-            groups += 1;
-            let steps = disk.steps();
-            if steps != [IoStep::Group { operations: 1 }] {
-                break steps;
-            }
-        };
-
-        assert_eq!(groups, expected + 1, "with {bytes} bytes each");
-        assert!(matches!(
-            checkpoint_steps[..],
-            [
-                IoStep::Database { .. },
-                IoStep::Superblock,
-                IoStep::Group { .. }
-            ]
-        ));
-        assert_eq!(syncs(&checkpoint_steps)[0].0 as u64, expected);
+    let disk = Disk::default();
+    let (_guard, mut store) = new_store_with(disk.io_hook());
+    // These records nearly reach the limit of one database fsync.
+    for index in 0..13 {
+        append(&mut store, [large(1, index, 20_000)]).await;
     }
+    disk.steps();
+
+    append(&mut store, [large(1, 13, 20_000)]).await;
+
+    assert!(matches!(
+        disk.steps()[..],
+        [
+            IoStep::Database { operations: 13, .. },
+            IoStep::Superblock,
+            IoStep::Group { .. }
+        ]
+    ));
+}
+
+#[tokio::test]
+async fn full_journal_forces_checkpoint() {
+    let disk = Disk::default();
+    let (_guard, mut store) = new_store_with(disk.io_hook());
+    disk.steps();
+    for term in 1..=256 {
+        store.log.save_vote(&vote(term)).await.unwrap();
+    }
+    assert_eq!(disk.steps(), [IoStep::Group { operations: 1 }; 256]);
+
+    store.log.save_vote(&vote(257)).await.unwrap();
+
+    assert!(matches!(
+        disk.steps()[..],
+        [
+            IoStep::Database { .. },
+            IoStep::Superblock,
+            IoStep::Group { .. }
+        ]
+    ));
+}
+
+#[tokio::test]
+async fn append_does_not_wait_for_its_scheduled_checkpoint() {
+    // Node 1 has its first checkpoint after entry 155.
+    let disk = Disk::default();
+    let (_guard, mut store) = new_store_with(disk.io_hook());
+    append_grants(&mut store, 1, 0..155).await;
+    disk.steps();
+    disk.hold_after(1);
+
+    append(&mut store, [grant(1, 155)]).await;
+    wait_until("the checkpoint reaches its fsync", || disk.is_blocked()).await;
+    disk.release();
+    append(&mut store, [grant(1, 156)]).await;
+
+    assert!(matches!(
+        disk.steps()[..],
+        [
+            IoStep::Group { .. },
+            IoStep::Database {
+                operations: 156,
+                ..
+            },
+            IoStep::Superblock,
+            IoStep::Group { .. }
+        ]
+    ));
 }
 
 #[tokio::test]
@@ -153,6 +195,7 @@ async fn truncation_writes_slots_before_removing_records() {
     let disk = Disk::default();
     let (_guard, mut store) = new_store_with(disk.io_hook());
     append_grants(&mut store, 1, 0..1000).await;
+    wait_for_writer(&mut store).await;
     disk.steps();
 
     store.log.truncate_after(Some(log_id(1, 99))).await.unwrap();
@@ -222,6 +265,7 @@ async fn appends_interleave_with_purge_removals() {
     let disk = Disk::default();
     let (_guard, mut store) = new_store_with(disk.io_hook());
     append_grants(&mut store, 1, 0..3000).await;
+    wait_for_writer(&mut store).await;
     disk.steps();
 
     // Allow the purge marker's group, database and slot writes. Block the first batch of removals.

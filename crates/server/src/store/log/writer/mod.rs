@@ -6,9 +6,10 @@
 //! openraft's callback, after which the entry counts toward the quorum. Changes too large for one
 //! fsync are split into several groups, each made durable separately.
 //!
-//! A checkpoint runs when the next group would overflow the journal or the limit of one database
-//! fsync. It commits all journaled groups to the database together, fsyncs it, and then writes a
-//! superblock slot. A purge, a truncation, a new snapshot and shutdown also force a checkpoint.
+//! A checkpoint commits all journaled groups to the database together, fsyncs it, and then writes a
+//! superblock slot. It runs at the entries of this node's `schedule`, and whenever the next group
+//! would overflow the journal or the limit of one database fsync. A purge, a truncation, a new
+//! snapshot and shutdown also force a checkpoint.
 //! Records are removed from the database in batches that each fit one fsync.
 //!
 //! Invariants:
@@ -18,6 +19,7 @@
 //! - After the first error, nothing is written or retried. All pending and future commands fail,
 //!   openraft stops, and the process exits.
 
+mod schedule;
 #[cfg(test)]
 mod simulated;
 
@@ -229,12 +231,14 @@ impl Writer {
         self.close()
     }
 
-    /// Makes the queued commands durable, then removes one batch of purged records.
+    /// Makes the queued commands durable. Then runs a scheduled checkpoint, for which their waiters
+    /// do not wait, and removes one batch of purged records.
     fn write_group(
         &mut self,
         first: WriterCommand,
         queue: &mut mpsc::Receiver<WriterCommand>,
     ) -> io::Result<()> {
+        let first_index = next_index(self.hard_state.last);
         self.add(first)?;
         for _ in 1..QUEUE_COMMANDS_MAX {
             let Ok(command) = queue.try_recv() else {
@@ -247,6 +251,10 @@ impl Writer {
             self.pending.waiters.is_empty(),
             "a written group left a waiter without a result"
         );
+        let appended = first_index..next_index(self.hard_state.last);
+        if schedule::has_checkpoint(self.superblock.node(), appended) {
+            self.checkpoint_journal()?;
+        }
         self.remove_purged_batch()
     }
 
