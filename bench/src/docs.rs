@@ -1,11 +1,7 @@
 //! Writes the output of a run: the data file, and the tables and plot generated from it.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
-use serde_json::{Value, from_value};
-
-use crate::bench::log_progress;
 use crate::error::BenchError;
 use crate::report::data::Run;
 use crate::report::{headlines, plot, scale, tables};
@@ -50,21 +46,10 @@ pub(crate) fn regenerate(docs: &Path) -> Result<(), BenchError> {
     write(&docs.join("benchmarks.svg"), &plot(&run))
 }
 
-/// Reads the data file, without the parts that contain measurements which no longer exist.
+/// Reads the data file. Fails if any part is invalid, because a run would otherwise overwrite the
+/// file without that part.
 fn read_data(path: &Path) -> Result<Run, BenchError> {
-    #[derive(serde::Deserialize)]
-    struct Stored {
-        parts: BTreeMap<String, Value>,
-    }
-    let stored: Stored = serde_json::from_str(&read(path)?).map_err(BenchError::data(path))?;
-    let mut run = Run::default();
-    for (name, results) in stored.parts {
-        match (from_value(name.as_str().into()), from_value(results)) {
-            (Ok(part), Ok(results)) => run.parts.extend([(part, results)]),
-            _ => log_progress(&format!("discarding the outdated results of `{name}`")),
-        }
-    }
-    Ok(run)
+    serde_json::from_str(&read(path)?).map_err(BenchError::data(path))
 }
 
 fn read(path: &Path) -> Result<String, BenchError> {
@@ -89,6 +74,19 @@ mod tests {
 
     fn read_page(path: &str) -> String {
         read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)).unwrap()
+    }
+
+    #[test]
+    fn data_file_with_an_invalid_part_is_rejected_and_kept() {
+        let docs = tempfile::tempdir().unwrap();
+        let path = docs.path().join("benchmarks.json");
+        let damaged = read_page("docs/benchmarks.json").replacen("\"workers\"", "\"workerz\"", 1);
+        write(&path, &damaged).unwrap();
+
+        let result = update(docs.path(), &Run::default());
+
+        assert!(matches!(result, Err(BenchError::Data { .. })), "{result:?}");
+        assert!(read(&path).unwrap() == damaged, "the file was overwritten");
     }
 
     #[test]

@@ -38,6 +38,11 @@ impl Credentials {
     }
 }
 
+/// Returns the header line that presents the token, or nothing without credentials.
+pub(crate) fn authorization(credentials: Option<&Credentials>) -> &str {
+    credentials.map_or("", |credentials| &credentials.header)
+}
+
 #[expect(deprecated, reason = "the client library also uses ring")]
 fn tls_config(ca: &Path) -> Result<ClientConfig, Box<dyn std::error::Error + Send + Sync>> {
     let mut roots = RootCertStore::empty();
@@ -54,18 +59,11 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 /// A connection to a server.
 pub(crate) struct HttpConnection {
     stream: Box<dyn Stream>,
-    /// The header line that is added to each request. It is empty without credentials.
-    authorization: String,
     buffer: Vec<u8>,
 }
 
-/// Encodes a request.
-pub(crate) fn request(method: &str, path: &str, body: &str) -> Vec<u8> {
-    request_with_headers(method, path, "", body)
-}
-
 /// Encodes a request with extra header lines, each of which ends with CRLF.
-pub(crate) fn request_with_headers(method: &str, path: &str, headers: &str, body: &str) -> Vec<u8> {
+pub(crate) fn request(method: &str, path: &str, headers: &str, body: &str) -> Vec<u8> {
     let length = body.len();
     format!(
         "{method} {path} HTTP/1.1\r\nhost: highwater\r\n{headers}content-type: application/json\r\ncontent-length: {length}\r\n\r\n{body}"
@@ -81,26 +79,21 @@ impl HttpConnection {
     ) -> Result<Self, Fault> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        let (stream, authorization): (Box<dyn Stream>, _) = match credentials {
-            Some(Credentials { tls, header }) => {
-                let stream = tls.connect(address.ip().into(), stream).await?;
-                (Box::new(stream), header.clone())
+        let stream: Box<dyn Stream> = match credentials {
+            Some(Credentials { tls, .. }) => {
+                Box::new(tls.connect(address.ip().into(), stream).await?)
             }
-            None => (Box::new(stream), String::new()),
+            None => Box::new(stream),
         };
         Ok(Self {
             stream,
-            authorization,
             buffer: Vec::with_capacity(4096),
         })
     }
 
     /// Sends a request and returns the status and body of the response.
     pub(crate) async fn exchange(&mut self, request: &[u8]) -> Result<(u16, &[u8]), Fault> {
-        let line_end = request.iter().position(|byte| *byte == b'\n');
-        let (line, rest) = request.split_at(line_end.map_or(0, |end| end + 1));
-        let request = [line, self.authorization.as_bytes(), rest].concat();
-        self.stream.write_all(&request).await?;
+        self.stream.write_all(request).await?;
         self.stream.flush().await?;
         self.buffer.clear();
         let (status, body) = loop {

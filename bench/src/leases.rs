@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use rand::Rng as _;
 use serde::Deserialize;
 
-use crate::http::{Credentials, HttpConnection, request, request_with_headers};
+use crate::http::{Credentials, HttpConnection, authorization, request};
 use crate::load::{Connection, Fault, Grant, LoadFuture, Source, push_id};
 
 /// An HTTP endpoint set. Workers are assigned to the addresses round-robin, starting with the
@@ -45,19 +45,19 @@ pub(crate) fn spread_name(number: u32) -> String {
 }
 
 impl RequestKind {
-    /// Returns the index of the target sequence and the encoded request.
-    fn request(self) -> (u32, Vec<u8>) {
+    /// Returns the index of the target sequence and the encoded request, which has these extra
+    /// header lines.
+    fn request(self, headers: &str) -> (u32, Vec<u8>) {
         const ONE: &str = r#"{"count":1}"#;
-        let lease = |name: &str| request("POST", &format!("/v1/sequences/{name}/leases"), ONE);
+        let post = |path: &str, body: &str| request("POST", path, headers, body);
+        let get = |path: &str| request("GET", path, headers, "");
+        let lease = |name: &str| post(&format!("/v1/sequences/{name}/leases"), ONE);
         match self {
             Self::One(name) => (0, lease(name)),
             Self::Several(name, leases) => {
                 let one = format!(r#"{{"sequence":"{name}","count":1}}"#);
                 let all: Vec<&str> = (0..leases).map(|_| one.as_str()).collect();
-                (
-                    0,
-                    request("POST", "/v1/leases", &format!("[{}]", all.join(","))),
-                )
+                (0, post("/v1/leases", &format!("[{}]", all.join(","))))
             }
             Self::Spread(name, sequences) => {
                 let sequence = rand::rng().random_range(0..sequences);
@@ -66,15 +66,16 @@ impl RequestKind {
             Self::Keyed(name, sequences) => {
                 let sequence = rand::rng().random_range(0..sequences);
                 let path = format!("/v1/sequences/{}/leases", name(sequence));
-                let key = format!("idempotency-key: {:032x}\r\n", rand::random::<u128>());
-                (sequence, request_with_headers("POST", &path, &key, ONE))
+                let key = rand::random::<u128>();
+                let headers = format!("{headers}idempotency-key: {key:032x}\r\n");
+                (sequence, request("POST", &path, &headers, ONE))
             }
-            Self::Leaf(name) => (0, request("GET", &format!("/api/segment/get/{name}"), "")),
+            Self::Leaf(name) => (0, get(&format!("/api/segment/get/{name}"))),
             Self::TinyId(name, ids) => {
                 let path = format!("/tinyid/id/nextId?bizType={name}&batchSize={ids}");
-                (0, request("GET", &path, ""))
+                (0, get(&path))
             }
-            Self::Count => (0, request("POST", "/", ONE)),
+            Self::Count => (0, post("/", ONE)),
         }
     }
 }
@@ -97,10 +98,12 @@ impl Source for HttpSource {
                 .checked_rem(self.addresses.len());
             let address = turn.and_then(|turn| self.addresses.get(turn));
             let address = address.ok_or_else(|| Fault::lost("no node is available"))?;
+            let headers = authorization(self.credentials.as_ref());
             let lessee = LeaseConnection {
                 http: HttpConnection::open(*address, self.credentials.as_ref()).await?,
                 form: self.form,
-                request: self.form.request(),
+                headers: headers.to_owned(),
+                request: self.form.request(headers),
             };
             Ok(Box::new(lessee) as Box<dyn Connection>)
         })
@@ -110,6 +113,8 @@ impl Source for HttpSource {
 struct LeaseConnection {
     http: HttpConnection,
     form: RequestKind,
+    /// The extra header lines of every request.
+    headers: String,
     request: (u32, Vec<u8>),
 }
 
@@ -134,7 +139,7 @@ impl Connection for LeaseConnection {
     fn send_request<'a>(&'a mut self, granted: &'a mut Vec<Grant>) -> LoadFuture<'a, ()> {
         Box::pin(async {
             if let RequestKind::Spread(..) | RequestKind::Keyed(..) = self.form {
-                self.request = self.form.request();
+                self.request = self.form.request(&self.headers);
             }
             let (sequence, request) = &self.request;
             let (status, body) = self.http.exchange(request).await?;

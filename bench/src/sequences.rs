@@ -195,7 +195,7 @@ async fn import_part(
         let body: Vec<_> = numbers.iter().map(sequence).collect();
         let body = json!(body).to_string();
         let (status, response) = http
-            .exchange(&request("POST", "/v1/sequences", &body))
+            .exchange(&request("POST", "/v1/sequences", "", &body))
             .await?;
         if status != 200 {
             return Err(Fault::lost(String::from_utf8_lossy(response).into_owned()));

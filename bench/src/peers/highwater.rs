@@ -13,7 +13,7 @@ use super::postgres::PostgresSource;
 use super::{Offer, Peer, PeerFuture, production, redis};
 use crate::delay;
 use crate::error::BenchError;
-use crate::http::{Credentials, HttpConnection, request};
+use crate::http::{Credentials, HttpConnection, authorization, request};
 use crate::leases::{HttpSource, RequestKind};
 use crate::load::{Fault, Source, Staggered};
 use crate::process::{self, Server, User};
@@ -313,7 +313,8 @@ pub(crate) async fn request_once(
 ) -> Result<(u16, String), Fault> {
     let response = tokio::time::timeout(REQUEST_TIMEOUT, async {
         let mut http = HttpConnection::open(api, credentials).await?;
-        let (status, body) = http.exchange(&request(method, path, body)).await?;
+        let request = request(method, path, authorization(credentials), body);
+        let (status, body) = http.exchange(&request).await?;
         Ok((status, String::from_utf8_lossy(body).into_owned()))
     });
     response

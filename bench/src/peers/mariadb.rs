@@ -1,5 +1,5 @@
-//! MariaDB with default InnoDB settings, which fsync every commit. The workloads are Flickr's
-//! ticket table and Leaf's segment row.
+//! MariaDB with default settings. The workloads are Flickr's ticket table and Leaf's segment row.
+//! InnoDB fsyncs every commit. The ticket table is also measured on MyISAM, which never fsyncs.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -15,17 +15,20 @@ use crate::report::data::Subject;
 
 /// Above the highest worker count.
 const CONNECTIONS: &str = "--max-connections=1100";
-/// With more workers, deadlocks prevent almost all grants.
+/// With more workers, deadlocks on InnoDB prevent almost all grants.
 const REPLACE_WORKERS_MAX: usize = 64;
 const DATABASE: &str = "bench";
-const SCHEMA: [&str; 4] = [
+const SCHEMA: [&str; 5] = [
     "CREATE DATABASE IF NOT EXISTS bench",
     "CREATE TABLE IF NOT EXISTS bench.tickets (id bigint unsigned NOT NULL AUTO_INCREMENT PRIMARY KEY, \
      stub char(1) NOT NULL, UNIQUE KEY (stub)) ENGINE=InnoDB",
+    "CREATE TABLE IF NOT EXISTS bench.myisam_tickets (id bigint unsigned NOT NULL AUTO_INCREMENT PRIMARY KEY, \
+     stub char(1) NOT NULL, UNIQUE KEY (stub)) ENGINE=MyISAM",
     "CREATE TABLE IF NOT EXISTS bench.leaf (tag varchar(128) PRIMARY KEY, high bigint unsigned NOT NULL) ENGINE=InnoDB",
     "INSERT IGNORE INTO bench.leaf VALUES ('order', 0)",
 ];
 const REPLACE: &str = "REPLACE INTO tickets (stub) VALUES ('a')";
+const REPLACE_MYISAM: &str = "REPLACE INTO myisam_tickets (stub) VALUES ('a')";
 const LAST: &str = "SELECT LAST_INSERT_ID()";
 /// Ids per grant.
 const SEGMENT: u64 = 1000;
@@ -136,6 +139,11 @@ impl Peer for Mariadb {
     fn offers(&self, leader: usize) -> Vec<Offer> {
         vec![
             self.main_offer(leader),
+            Offer::new(
+                Subject::MariadbReplaceMyisam,
+                "mariadb myisam tickets",
+                self.source(RequestKind::Replace(REPLACE_MYISAM)),
+            ),
             // Run this last, because the server is still resolving deadlocks after the workers
             // disconnect.
             Offer {
@@ -143,7 +151,7 @@ impl Peer for Mariadb {
                 ..Offer::new(
                     Subject::MariadbReplace,
                     "mariadb tickets",
-                    self.source(RequestKind::Replace),
+                    self.source(RequestKind::Replace(REPLACE)),
                 )
             },
         ]
@@ -152,7 +160,8 @@ impl Peer for Mariadb {
 
 #[derive(Clone, Copy)]
 enum RequestKind {
-    Replace,
+    /// This `REPLACE` statement, followed by a query for its id.
+    Replace(&'static str),
     Segment,
 }
 
@@ -166,7 +175,7 @@ impl Source for MariadbSource {
         Box::pin(async {
             let mut connection = connect(self.address, Some(DATABASE)).await?;
             let (write, read) = match self.form {
-                RequestKind::Replace => (REPLACE, LAST),
+                RequestKind::Replace(statement) => (statement, LAST),
                 RequestKind::Segment => (RAISE, READ),
             };
             let session = Session {
@@ -208,7 +217,7 @@ impl Connection for Session {
     fn send_request<'a>(&'a mut self, granted: &'a mut Vec<Grant>) -> LoadFuture<'a, ()> {
         Box::pin(async {
             let grant = match self.form {
-                RequestKind::Replace => Grant::one(self.write_and_read().await.map_err(fault)?),
+                RequestKind::Replace(_) => Grant::one(self.write_and_read().await.map_err(fault)?),
                 RequestKind::Segment => {
                     let last = self.segment().await.map_err(fault)?;
                     Grant {

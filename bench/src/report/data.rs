@@ -130,13 +130,15 @@ pub(crate) enum Subject {
     RedisWaitSeparate,
     PostgresNextval,
     PostgresUpdate,
+    /// Flickr's ticket table, on InnoDB and on MyISAM.
     MariadbReplace,
+    MariadbReplaceMyisam,
     MariadbSegment,
     Handler,
 }
 
 impl Subject {
-    /// The subjects of the `load` part, in table order.
+    /// The subjects of the `load` part, in table order. See `Results::published_subjects`.
     pub(crate) const ALL: [Self; 12] = [
         Self::Highwater,
         Self::HighwaterCached,
@@ -175,6 +177,7 @@ impl Subject {
             Self::PostgresNextval => "PostgreSQL, nextval",
             Self::PostgresUpdate => "PostgreSQL, UPDATE … RETURNING",
             Self::MariadbReplace => "MariaDB, REPLACE + LAST_INSERT_ID (Flickr)",
+            Self::MariadbReplaceMyisam => "MariaDB, REPLACE on MyISAM (Flickr)",
             Self::MariadbSegment => "MariaDB, UPDATE of 1,000 ids (Leaf)",
             Self::Handler => "Baseline: in-memory axum handler",
         }
@@ -188,6 +191,7 @@ impl Subject {
             | Self::PostgresUpdate
             | Self::MariadbReplace
             | Self::MariadbSegment => "1 disk",
+            Self::MariadbReplaceMyisam => "1 disk, no fsync",
             Self::Handler => "memory",
             _ => "2 of 3 disks",
         }

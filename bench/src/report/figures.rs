@@ -1,7 +1,8 @@
 //! Aggregates samples into medians with their minimum and maximum, and formats numbers.
 
 use super::data::{
-    Caller, Failover, IdSource, Limit, LimitKind, Load, Memory, Results, Sample, Work,
+    Caller, Failover, IdSource, Limit, LimitKind, Load, Memory, Results, Sample, Subject, WORKERS,
+    Work,
 };
 
 /// The median, minimum and maximum of a set of values.
@@ -44,6 +45,20 @@ pub(crate) fn quantile(sorted: &[f64], percent: usize) -> Option<f64> {
 }
 
 impl Results {
+    /// Returns the subjects of the `load` part in table order. Flickr's ticket table appears once,
+    /// with the storage engine that served `WORKERS` workers faster.
+    pub(crate) fn published_subjects(&self) -> [Subject; Subject::ALL.len()] {
+        let median_rate = |subject| {
+            let spread = self.spread(Work::plain(subject, WORKERS), rate);
+            spread.map_or(0.0, |spread| spread.median)
+        };
+        let myisam = Subject::MariadbReplaceMyisam;
+        Subject::ALL.map(|subject| match subject {
+            Subject::MariadbReplace if median_rate(subject) < median_rate(myisam) => myisam,
+            _ => subject,
+        })
+    }
+
     /// Returns the samples of `work` in round order.
     pub(crate) fn loads(&self, work: Work) -> impl Iterator<Item = &Load> {
         self.all_loads().filter(move |load| load.work == work)

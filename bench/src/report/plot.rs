@@ -93,7 +93,7 @@ impl Axes {
 
 fn lines(run: &Results) -> Vec<Line> {
     let mut lines = Vec::new();
-    for (subject, colour) in Subject::ALL.into_iter().zip(COLOURS) {
+    for (subject, colour) in run.published_subjects().into_iter().zip(COLOURS) {
         let mut workers: Vec<usize> = run
             .all_loads()
             .filter(|load| load.work == Work::plain(subject, load.work.workers))

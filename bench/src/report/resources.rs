@@ -1,6 +1,6 @@
 //! Generates the tables of resource use and of the machine's limits.
 
-use super::data::{Limit, LimitKind, Load, Results, Subject, WORKERS, Work};
+use super::data::{Limit, LimitKind, Load, Results, WORKERS, Work};
 use super::figures::{Spread, count, number};
 use super::markdown::{captioned, cell, row, table};
 
@@ -37,7 +37,7 @@ pub(super) fn costs(results: &Results) -> String {
         "Disk flushes",
         "Bytes written",
     ])];
-    for subject in Subject::ALL {
+    for subject in results.published_subjects() {
         let loads = || results.loads(Work::plain(subject, WORKERS));
         let cell = |figure: fn(&Load) -> Option<f64>| cell(Spread::of(loads().filter_map(figure)));
         if loads().next().is_some() {

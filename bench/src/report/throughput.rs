@@ -13,7 +13,7 @@ fn by_concurrency(results: &Results, cell: impl Fn(Work) -> Option<String>) -> V
     let mut head = row(["System", "Stored on"]);
     head.extend(concurrencies.iter().map(|workers| format!("c={workers}")));
     let mut rows = vec![head];
-    for subject in Subject::ALL {
+    for subject in results.published_subjects() {
         let cells: Vec<_> = concurrencies
             .iter()
             .map(|workers| cell(Work::plain(subject, *workers)))
