@@ -21,7 +21,7 @@ use crate::cli::error::CliError;
 use crate::cli::output::{Table, or_dash};
 use crate::marks::Mark;
 
-const EXISTS_HINT: &str = "a margin must precede the sequence's first id, and cannot grow; see docs/reference/import.md#margins";
+const EXISTS_HINT: &str = "a margin cannot grow: repeat an import with its original file and margins; for a sequence that has never granted an id, see docs/reference/import.md#margins";
 
 /// The number of sequences for which a hint gives a margin. The next attempt names the others.
 const HINTED_MARGINS: usize = 20;
