@@ -17,7 +17,7 @@ replicas: 3
 authSecret: ""
 
 # If neither existingSecret nor issuerRef is set, Helm generates a CA and a certificate that are
-# valid for 10 years.
+# valid for 10 years. It keeps the CA's key in the Secret NAME-tls-ca, which no pod mounts.
 tls:
   # An existing Secret with the keys tls.crt, tls.key and ca.crt.
   existingSecret: ""
@@ -35,6 +35,10 @@ storage:
 
 # The cluster's DNS domain. It is part of each node's address, so do not change it later.
 clusterDomain: cluster.local
+
+# Makes the nodes listen on IPv6 as well as IPv4, and gives the Service an address of each family that
+# the Kubernetes cluster has. Required if IPv6 is that cluster's only or primary family.
+ipv6: false
 
 # The time for which a stopping node keeps serving, so that the Service can remove it first.
 drainDelaySeconds: 5

@@ -6,6 +6,11 @@
 {{- fail "removing a majority of the pods would lose the quorum; scale to 5 replicas first" }}
 {{- end }}
 {{- $host := printf "$(POD_NAME).%s" (include "highwater.podDomain" .) }}
+{{- /* [::] also accepts IPv4, but a node cannot listen on it if the kernel has IPv6 disabled. */}}
+{{- $wildcard := "0.0.0.0" }}
+{{- if .Values.ipv6 }}
+{{- $wildcard = "[::]" }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -59,8 +64,8 @@ spec:
             - --auto-join
             - --join={{ include "highwater.urls" . }}
             - --data-dir=/data
-            - --listen=0.0.0.0:7101
-            - --peer-listen=0.0.0.0:7201
+            - --listen={{ $wildcard }}:7101
+            - --peer-listen={{ $wildcard }}:7201
             - --advertise={{ $host }}:7101
             - --peer-advertise={{ $host }}:7201
             - --tls-cert=/etc/highwater/tls/tls.crt

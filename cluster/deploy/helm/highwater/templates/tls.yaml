@@ -27,28 +27,39 @@ spec:
   ipAddresses: {{ toJson . }}
   {{- end }}
 {{- else if not .Values.tls.existingSecret }}
-apiVersion: v1
-kind: Secret
-metadata:
-  name: {{ $secret }}
-  labels:
-    {{- include "highwater.labels" . | nindent 4 }}
-  annotations:
-    helm.sh/resource-policy: keep
-type: kubernetes.io/tls
-{{- /* An upgrade or a reinstall keeps the certificate, because clients trust its CA. */}}
 {{- $existing := lookup "v1" "Secret" .Release.Namespace $secret }}
 {{- if dig "metadata" "annotations" "cert-manager.io/certificate-name" "" $existing }}
 {{- fail (printf "nothing would renew the certificate from cert-manager; set tls.issuerRef, or delete the Secret %s" $secret) }}
 {{- end }}
-{{- with $existing.data }}
-data: {{ toJson . }}
-{{- else }}
-{{- $ca := genCA (printf "%s CA" .Release.Name) 3650 }}
+{{- /*
+An upgrade or a reinstall keeps the certificate. A new certificate comes from the same CA, because
+clients trust it. Charts up to 0.4.0 discarded the CA's key, so their certificates have no CA Secret.
+*/}}
+{{- $caSecret := printf "%s-ca" $secret }}
+{{- $caData := (lookup "v1" "Secret" .Release.Namespace $caSecret).data }}
+{{- $data := $existing.data }}
+{{- if not $data }}
+{{- if not $caData }}
+{{- $new := genCA (printf "%s CA" .Release.Name) 3650 }}
+{{- $caData = dict "tls.crt" (b64enc $new.Cert) "tls.key" (b64enc $new.Key) }}
+{{- end }}
+{{- $ca := buildCustomCert (get $caData "tls.crt") (get $caData "tls.key") }}
 {{- $certificate := genSignedCert .Release.Name $addresses $names 3650 $ca }}
-data:
-  ca.crt: {{ b64enc $ca.Cert }}
-  tls.crt: {{ b64enc $certificate.Cert }}
-  tls.key: {{ b64enc $certificate.Key }}
+{{- $data = dict "ca.crt" (b64enc $ca.Cert) "tls.crt" (b64enc $certificate.Cert) "tls.key" (b64enc $certificate.Key) }}
+{{- end }}
+{{- range $name, $files := dict $secret $data $caSecret $caData }}
+{{- if $files }}
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ $name }}
+  labels:
+    {{- include "highwater.labels" $ | nindent 4 }}
+  annotations:
+    helm.sh/resource-policy: keep
+type: kubernetes.io/tls
+data: {{ toJson $files }}
+{{- end }}
 {{- end }}
 {{- end }}
