@@ -10,7 +10,7 @@ exec </dev/null # No step may wait for input.
 # Tools that the machine lacks are installed in the checkout.
 TOOLS=$PWD/target/tools
 PATH=$PATH:$TOOLS/bin:$TOOLS/cargo-nextest/bin:$TOOLS/cargo-deny/bin:$TOOLS/cargo-fuzz/bin
-PATH=$PATH:$TOOLS/kubernetes/bin:$TOOLS/compose/bin:$TOOLS/docker/usr/bin:$TOOLS/docker/usr/sbin
+PATH=$PATH:$TOOLS/kubernetes/bin:$TOOLS/coredns/bin:$TOOLS/compose/bin:$TOOLS/docker/usr/bin:$TOOLS/docker/usr/sbin
 
 # The revision of each release, oldest first.
 RELEASES=(f39c521 2b3fa1f 8e6bb1a 6b61aee)
@@ -245,12 +245,31 @@ install_conda() {
     micromamba create --yes --quiet --prefix "$TOOLS/$2" --channel conda-forge "${@:3}"
 }
 
-# Installs helm and a Kubernetes control plane, for which Debian has no packages.
+# build_base_image NAME PACKAGE,…: writes the files of the Debian packages to $TOOLS/NAME.tar if that
+# is missing.
+build_base_image() {
+    local release
+    if [[ ! -f $TOOLS/$1.tar ]]; then
+        # The test binary needs the glibc of this machine's release.
+        release=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
+        mkdir -p "$TOOLS"
+        mmdebstrap --variant=extract --include="$2" "$release" "$TOOLS/$1.partial.tar"
+        mv "$TOOLS/$1.partial.tar" "$TOOLS/$1.tar"
+    fi
+}
+
+# Installs helm, the programs of a Kubernetes cluster and a base image for its pods. The cluster also
+# uses the containerd of install_container_tools.
 install_kubernetes() {
     local program
-    for program in helm etcd kubectl kube-apiserver kube-controller-manager; do
-        install_conda "$program" kubernetes kubernetes-helm etcd kubernetes-client kubernetes-server
+    for program in helm etcd kubectl kubelet kube-{apiserver,controller-manager,proxy,scheduler}; do
+        # A later kubelet may no longer support cgroup v1 or Debian's containerd.
+        install_conda "$program" kubernetes kubernetes-helm etcd kubernetes-{client,node,server}=1.34
     done
+    install_conda coredns coredns coredns
+    [[ -x /usr/lib/cni/ptp ]] || install_debian containernetworking-plugins
+    # Backups and restores run xargs and tar, and the test's worker needs Python.
+    build_base_image kubernetes-image dash,coreutils,libgcc-s1,findutils,tar,python3
 }
 
 # Installs Docker, Docker Compose and a small base image, so that the container test pulls nothing.
@@ -268,12 +287,7 @@ install_container_tools() (
             rm "$package"
         done
     fi
-    if [[ ! -f base-image.tar ]]; then
-        # The test binary needs the glibc of this machine's release.
-        release=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
-        mmdebstrap --variant=extract --include=dash,coreutils,libgcc-s1 "$release" base-image.partial.tar
-        mv base-image.partial.tar base-image.tar
-    fi
+    build_base_image base-image dash,coreutils,libgcc-s1
 )
 
 # The virtual environment with the Python linters, build tools, and the frameworks and servers that

@@ -4,8 +4,7 @@ use std::process::{Command, Output};
 
 use serde_json::{Value, json};
 
-pub(super) const CHART: &str =
-    concat!(env!("CARGO_MANIFEST_DIR"), "/cluster/deploy/helm/highwater");
+const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster/deploy/helm/highwater");
 const BACKUP: &str = "backup.enabled=true,backup.claimName=backups";
 
 /// Runs a helm command on the chart. Each of `values` is an argument for `--set`.
@@ -22,10 +21,10 @@ fn helm(command: &[&str], values: &[&str]) -> Output {
 }
 
 /// The objects of the release `ids` in the namespace `prod`.
-pub(super) struct Manifests(Vec<Value>);
+struct Manifests(Vec<Value>);
 
 impl Manifests {
-    pub(super) fn render(values: &[&str]) -> Self {
+    fn render(values: &[&str]) -> Self {
         let output = helm(&["template", "ids"], values);
         assert!(output.status.success(), "{output:?}");
         let text = String::from_utf8(output.stdout).unwrap();
@@ -37,17 +36,17 @@ impl Manifests {
         )
     }
 
-    pub(super) fn all(&self, kind: &'static str) -> impl Iterator<Item = &Value> {
+    fn all(&self, kind: &'static str) -> impl Iterator<Item = &Value> {
         self.0.iter().filter(move |object| object["kind"] == kind)
     }
 
     /// Returns the first object of a kind.
-    pub(super) fn get(&self, kind: &'static str) -> &Value {
+    fn get(&self, kind: &'static str) -> &Value {
         self.all(kind).next().expect(kind)
     }
 
     /// Returns the pod template of the first workload of a kind.
-    pub(super) fn template(&self, kind: &'static str) -> &Value {
+    fn template(&self, kind: &'static str) -> &Value {
         let spec = &self.get(kind)["spec"];
         let nested = spec.pointer("/jobTemplate/spec/template");
         nested.unwrap_or(&spec["template"])
@@ -90,6 +89,9 @@ fn each_option_passes_lint_and_reaches_its_manifest() {
         ("podLabels.a=b", at("Job", "/spec/template/metadata/labels/a"), json!("b")),
         ("storage.size=5Gi", claim("resources/requests/storage"), json!("5Gi")),
         ("storage.className=a", claim("storageClassName"), json!("a")),
+        ("ipv6=false", pod("containers/0/args/3"), json!("--listen=0.0.0.0:7101")),
+        ("ipv6=true", pod("containers/0/args/4"), json!("--peer-listen=[::]:7201")),
+        ("clusterDomain=a.test", pod("containers/0/args/5"), json!("--advertise=$(POD_NAME).ids-nodes.prod.svc.a.test:7101")),
         ("drainDelaySeconds=60", pod("terminationGracePeriodSeconds"), json!(90)),
         ("extraArgs={--auto-create}", pod("containers/0/args/12"), json!("--auto-create")),
         ("extraArgs={--flag,,--next}", pod("containers/0/args/13"), json!("")),

@@ -1,247 +1,265 @@
-//! Takes a release through the procedures of docs/operate/kubernetes.md, while workers lease ids.
+//! Runs the procedures of docs/operate/kubernetes.md on a real cluster, while a worker checks
+//! every id.
 
-use std::fs::{self, File};
-use std::path::Path;
-use std::process::Output;
+use std::time::Duration;
 
-use rand::seq::SliceRandom as _;
-use tokio::process::Command;
+use super::cluster::{Cluster, Families};
+use super::release::{CHART, NODES, Release, blocks, install_command, upgrade_command};
 
-use super::pod::shell;
-use super::release::Release;
-use crate::deployment::runbooks::finish_with_gaps;
-use crate::support::manual::read_page;
-use crate::support::namespaces::enter;
-use crate::support::node::{run_to_exit, wait_until};
-use crate::support::recorded_load::RecordedLoad;
+/// The revision of release 0.4.0.
+const RELEASE_0_4_0: &str = "6b61aee";
 
-const PAGE: &str = "docs/operate/kubernetes.md";
+/// Stands in for the Prometheus Operator's definition, so that Helm can create a `ServiceMonitor`.
+const DEFINE_SERVICE_MONITOR: &str = "kubectl create --filename - <<END
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: servicemonitors.monitoring.coreos.com}
+spec:
+  group: monitoring.coreos.com
+  scope: Namespaced
+  names: {plural: servicemonitors, kind: ServiceMonitor}
+  versions:
+    - name: v1
+      served: true
+      storage: true
+      schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
+END";
 
-/// Builds a `highwater` command that runs in a pod. Single spaces separate the arguments.
-fn exec(release: &Release, ordinal: u64, arguments: &str) -> Command {
-    release.pods[&ordinal].exec(["highwater"].into_iter().chain(arguments.split(' ')))
-}
+const CREATE_BACKUP_CLAIM: &str = "kubectl create --filename - <<END
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: backups}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+END";
 
-async fn succeed(command: Command) -> Vec<u8> {
-    let Output {
-        status,
-        stdout,
-        stderr,
-    } = run_to_exit(command).await;
-    assert!(status.success(), "{}", String::from_utf8_lossy(&stderr));
-    stdout
-}
+/// Deletes pods before they have drained. If `kubectl delete` waits for several pods, it can mistake
+/// a replacement for a deleted pod, and never return.
+const KILL_PODS: &str = "kubectl delete pod --grace-period 1 --wait=false";
 
-#[tokio::test]
+const JOBS_ARE_COMPLETE: &str = "kubectl wait --for condition=Complete job --all";
+
+#[test]
 #[ignore = "needs Kubernetes: run scripts/test-release"]
-async fn no_id_repeats_from_first_start_to_restore() {
-    // Private mounts and a private network.
-    if !enter("-mn") {
-        return;
-    }
-    let guard = tempfile::tempdir().unwrap();
-    let mut release = Release::install(guard.path());
-    let first = start(&mut release).await;
-    let mut load = RecordedLoad::new(guard.path(), &"photos".parse().unwrap());
-    load.run.client = release.client();
-    for name in ["w1", "w2"] {
-        load.add(name.to_owned(), 1, &release.urls());
-    }
-    load.wait_until_granted(20).await;
+fn no_id_repeats_from_install_to_restore() {
+    let cluster = Cluster::start(Families::DualStack, Duration::ZERO);
+    let mut release = Release::install(cluster, &install_command(""));
 
-    eprintln!("restart with new addresses");
-    release.recreate_pods("replicas=3").await;
-    assert_eq!(wait_for_grants(&mut release, &load).await, first);
-
-    scale(&mut release, &load, &first).await;
-    replace_volumes(&mut release, &load).await;
-    back_up(&mut release).await;
-    lose_and_restore(&mut release, &load, &[0, 1]).await;
-    // The volume now has a backup of each cluster. Restoring the older one would repeat ids.
-    release.wait_until_job_succeeds("CronJob").await;
-    load.wait_until_granted(20).await;
-    lose_and_restore(&mut release, &load, &[0, 1, 2]).await;
-
-    finish_with_gaps(load).await;
+    delete_pods(&mut release);
+    upgrade_to_both_families(&mut release);
+    scale(&mut release);
+    replace_volume(&mut release);
+    renew_certificate(&mut release);
+    monitor(&release);
+    back_up(&release);
+    lose_and_restore(&mut release, &[0, 1]);
+    // The backup volume now has a file of each cluster. Restoring the older one would repeat ids.
+    lose_and_restore(&mut release, &[0, 1, 2]);
+    release.cluster.log("done");
 }
 
-/// Waits until the cluster is healthy and grants ids. Returns the pods' node ids.
-async fn wait_for_grants(release: &mut Release, load: &RecordedLoad) -> Vec<u64> {
-    let ids = release.wait_until_healthy().await;
-    load.wait_until_granted(20).await;
-    ids
+// The pods look up each other's names before those exist, and the cache keeps that response.
+#[test]
+#[ignore = "needs Kubernetes: run scripts/test-release"]
+fn chart_installs_with_only_ipv6_and_a_dns_cache() {
+    let cluster = Cluster::start(Families::Ipv6, Duration::from_secs(30));
+
+    let release = Release::install(cluster, &install_command("--set ipv6=true"));
+
+    release.assert_service_addresses(1);
 }
 
-/// Starts the pods in a random order and initializes the cluster. Returns the pods' node ids.
-async fn start(release: &mut Release) -> Vec<u64> {
-    let mut order = [0, 1, 2];
-    order.shuffle(&mut rand::rng());
-    eprintln!("first start in the order {order:?}");
-    for ordinal in order {
-        release.create_pod(ordinal).await;
-    }
-    assert_waiting(release, &order).await;
+#[test]
+#[ignore = "needs Kubernetes: run scripts/test-release"]
+fn release_of_chart_0_4_0_survives_upgrade_and_reinstall() {
+    let cluster = Cluster::start(Families::Ipv4, Duration::ZERO);
+    cluster.sh(&format!(
+        r#"mkdir old; git -C "$CHECKOUT" archive {RELEASE_0_4_0} {CHART} | tar xf - -C old"#
+    ));
+    let install = install_command(concat!("--set image.tag=", env!("CARGO_PKG_VERSION")));
+    let mut release = Release::install(cluster, &install.replace(CHART, &format!("old/{CHART}")));
+    let node_ids = release.wait_until_healthy(3);
+    let pods = release.pod_uids();
+    let ca = release.tls_file("ca.crt");
 
-    succeed(exec(release, 0, "init --data-dir /data")).await;
+    release.cluster.log("upgrade the chart");
+    release.cluster.sh(&upgrade_command(""));
+    release.wait_until_serving(3);
+    assert_eq!(release.pod_uids(), pods);
+    assert_eq!(release.tls_file("ca.crt"), ca);
 
-    let ids = release.wait_until_healthy().await;
-    let create = "sequence create photos --url https://ids.prod.svc.cluster.test:7101";
-    succeed(exec(release, 1, create)).await;
-    ids
+    release.cluster.log("reinstall");
+    release.cluster.sh(&format!(
+        "helm uninstall ids; kubectl wait --for delete pod {NODES} --timeout 5m"
+    ));
+    release.cluster.sh(&install);
+    assert_eq!(release.wait_until_healthy(3), node_ids);
+    release.wait_for_worker();
+    assert_eq!(release.tls_file("ca.crt"), ca);
+
+    assert_unsafe_upgrades_fail(&release.cluster);
 }
 
-async fn scale(release: &mut Release, load: &RecordedLoad, first: &[u64]) {
+/// Checks the guards that read the cluster, which `helm template` cannot run.
+fn assert_unsafe_upgrades_fail(cluster: &Cluster) {
+    cluster.sh(&upgrade_command("--no-hooks --set replicas=7"));
+    cluster.assert_fails(
+        &upgrade_command("--set replicas=3"),
+        "would lose the quorum",
+    );
+    cluster.sh("kubectl annotate secret ids-tls cert-manager.io/certificate-name=ids");
+    cluster.assert_fails(&upgrade_command(""), "nothing would renew");
+}
+
+/// Kills all pods, which return with new IP addresses.
+fn delete_pods(release: &mut Release) {
+    release.cluster.log("delete the pods");
+    let node_ids = release.wait_until_healthy(3);
+
+    release.cluster.sh(&format!("{KILL_PODS} {NODES}"));
+
+    assert_eq!(release.wait_until_healthy(3), node_ids);
+    release.wait_for_worker();
+}
+
+fn upgrade_to_both_families(release: &mut Release) {
+    release.cluster.log("rolling update");
+    release.assert_service_addresses(1);
+
+    let upgrade = upgrade_command("--set image.tag=next,ipv6=true");
+    release.cluster.sh(&upgrade);
+
+    release.wait_until_serving(3);
+    release.assert_service_addresses(2);
+}
+
+fn scale(release: &mut Release) {
+    let [scale_up] = blocks("Scale and upgrade");
+    let pods = release.pod_uids();
+    let first = release.wait_until_healthy(3);
     let mut highest = *first.iter().max().unwrap();
     // The second round finds the volumes that the first one left.
-    for round in 1..=2 {
-        eprintln!("scale to 5, round {round}");
-        release.scale(5).await;
-        let ids = wait_for_grants(release, load).await;
-        assert_eq!(ids[..3], *first);
-        assert!(ids[3..].iter().all(|id| highest < *id), "{ids:?}");
-        highest = ids.into_iter().max().unwrap();
+    for _ in 0..2 {
+        release.cluster.log("scale to 5");
+        release.cluster.sh(scale_up);
+        let node_ids = release.wait_until_serving(5);
+        assert_eq!(node_ids[..3], first);
+        assert!(node_ids[3..].iter().all(|id| highest < *id), "{node_ids:?}");
+        highest = node_ids.into_iter().max().unwrap();
 
-        eprintln!("scale to 3, round {round}");
-        release.scale(3).await;
-        assert_eq!(wait_for_grants(release, load).await, first);
+        release.cluster.log("scale to 3");
+        release.cluster.sh(&upgrade_command("--set replicas=3"));
+        assert_eq!(release.wait_until_serving(3), first);
+    }
+    assert_eq!(release.pod_uids(), pods, "scaling must not restart a pod");
+}
+
+fn replace_volume(release: &mut Release) {
+    release.cluster.log("replace a volume");
+    let [replace] = blocks("Replace a lost volume");
+    let before = release.wait_until_healthy(3);
+
+    release.cluster.sh(replace);
+
+    let after = release.wait_until_serving(3);
+    assert!(before.iter().all(|id| *id < after[1]), "{after:?}");
+    assert_eq!(after, [before[0], after[1], before[2]]);
+}
+
+fn renew_certificate(release: &mut Release) {
+    release.cluster.log("renew the certificate");
+    let [renew] = blocks("Choose a certificate");
+    let pods = release.pod_uids();
+    let ca = release.tls_file("ca.crt");
+    let add_names = upgrade_command("--no-hooks --set 'tls.extraNames={ids.test,10.1.2.3}'");
+    release.cluster.sh(&add_names);
+
+    release.cluster.sh(renew);
+
+    // With the same CA, the pods and the clients may receive the new Secret in any order.
+    assert!(release.tls_file("ca.crt") == ca, "the CA has changed");
+    for pod in release.pods() {
+        let address = &pod["status"]["podIP"];
+        for name in ["ids.test", "10.1.2.3"] {
+            release.cluster.wait_until(&format!(
+                "curl --fail --cacert ca.crt --connect-to ::{address}: https://{name}:7101/readyz"
+            ));
+        }
+    }
+    release.wait_until_serving(3);
+    assert_eq!(release.pod_uids(), pods);
+}
+
+fn monitor(release: &Release) {
+    release.cluster.log("monitor");
+    let [enable] = blocks("Monitor");
+    release.cluster.sh(DEFINE_SERVICE_MONITOR);
+    let is_defined = "kubectl get servicemonitors";
+    release.cluster.wait_until(is_defined);
+
+    release.cluster.sh(enable);
+
+    let monitor = release.cluster.get("servicemonitor ids");
+    let endpoint = &monitor["spec"]["endpoints"][0];
+    let secret = &endpoint["authorization"]["credentials"]["name"];
+    let name = &endpoint["tlsConfig"]["serverName"];
+    let address = &release.pods()[0]["status"]["podIP"];
+    let metrics = release.cluster.sh(&format!(
+        r#"token=$(kubectl get secret {secret} --output jsonpath={{.data.token}} | base64 -d)
+        curl --fail --cacert ca.crt --connect-to ::{address}: --oauth2-bearer "$token" https://{name}:7101/metrics"#
+    ));
+    assert!(metrics.contains("highwater_"), "{metrics}");
+}
+
+/// Enables backups, and writes 2 of them. The next one exceeds `backup.keep`.
+fn back_up(release: &Release) {
+    release.cluster.log("back up");
+    let [enable] = blocks("Back up");
+    release.cluster.sh(CREATE_BACKUP_CLAIM);
+    release.cluster.sh(&format!("{enable} --set backup.keep=2"));
+    for number in 1..=2 {
+        let create = format!("kubectl create job backup-{number} --from cronjob/ids-backup");
+        release.cluster.sh(&create);
+        release.cluster.wait_until(JOBS_ARE_COMPLETE);
     }
 }
 
-async fn replace_volumes(release: &mut Release, load: &RecordedLoad) {
-    let mut before = release.wait_until_healthy().await;
-    for (ordinal, at) in [(0, 0), (2, 2)] {
-        eprintln!("lose volume {ordinal}");
-        release.lose_volumes(&[ordinal]).await;
-
-        let after = wait_for_grants(release, load).await;
-        assert!(
-            before.iter().all(|id| *id < after[at]),
-            "{before:?} {after:?}"
-        );
-        before[at] = after[at];
-        assert_eq!(after, before);
-    }
-}
-
-/// Runs the `CronJob` 3 times, and checks that the last 2 files remain.
-async fn back_up(release: &mut Release) {
-    eprintln!("back up");
-    let directory = release.machine.directory.clone();
-    let token = succeed(exec(release, 0, "token create backup --scope backup")).await;
-    fs::write(directory.join("secrets/ids-backup/token"), token).unwrap();
-    let mut listings = Vec::new();
-
-    for _ in 0..3 {
-        release.wait_until_job_succeeds("CronJob").await;
-        let files = fs::read_dir(directory.join("claims/backups/ids")).unwrap();
-        let mut files: Vec<_> = files.map(|file| file.unwrap().path()).collect();
-        files.sort();
-        listings.push(files);
-    }
-
-    assert_eq!(listings.iter().map(Vec::len).collect::<Vec<_>>(), [1, 2, 2]);
-    assert_eq!(listings[2][0], listings[1][1]);
-}
-
-/// Copies the newest file from the backup volume with the page's command. Returns its name.
-async fn copy_newest_backup(release: &mut Release, directory: &Path) -> String {
-    let page = read_page(PAGE);
-    let (_, rest) = page.split_once("kubectl exec deploy/").unwrap();
-    let (name, pipeline) = rest.lines().next().unwrap().split_once(" -- ").unwrap();
-    let (remote, local) = pipeline.rsplit_once(" | ").unwrap();
-    let pod = release.create_deployment_pod(name);
-
-    let output = succeed(pod.exec(["sh", "-c", remote])).await;
-    fs::write(directory.join("../output"), output).unwrap();
-    shell(directory, &format!("{local} <../output"));
-
-    let names = |path: &Path| {
-        let files = fs::read_dir(path).unwrap();
-        files.map(|file| file.unwrap().file_name().into_string().unwrap())
+/// Loses these volumes, and restores from the remaining ones and the newest scheduled backup.
+fn lose_and_restore(release: &mut Release, lost: &[usize]) {
+    let cluster = &release.cluster;
+    cluster.log(&format!("lose the volumes {lost:?}"));
+    let [stop, reset, preview, restore, start, back_up] = blocks("Recover from a lost quorum");
+    let names = |prefix: &str| -> String {
+        let names = lost.iter().map(|ordinal| format!("{prefix}{ordinal}"));
+        names.collect::<Vec<_>>().join(" ")
     };
-    let volume = release.machine.directory.join("claims/backups/ids");
-    let newest = names(&volume).max().unwrap();
-    assert_eq!(names(directory).collect::<Vec<_>>(), [newest.as_str()]);
-    newest
-}
+    cluster.sh(&format!(
+        "kubectl delete pvc {} --wait=false; {KILL_PODS} {}",
+        names("data-ids-"),
+        names("ids-")
+    ));
+    release.wait_until_running(3);
+    release.assert_waits_for_init(lost);
 
-/// Asserts that no pod serves a write, and that the pods with empty volumes are live but not ready.
-async fn assert_waiting(release: &Release, empty: &[u64]) {
-    let create = run_to_exit(exec(release, 0, "sequence create albums --timeout 2s")).await;
-    assert!(matches!(create.status.code(), Some(7 | 8)), "{create:?}");
-    for ordinal in empty {
-        let pod = &release.pods[ordinal];
-        assert!(pod.passes("livenessProbe").await, "{ordinal}");
-        assert!(!pod.passes("readinessProbe").await, "{ordinal}");
-    }
-}
-
-/// Loses volumes, and restores from the remaining ones and the newest backup with the page's commands.
-async fn lose_and_restore(release: &mut Release, load: &RecordedLoad, lost: &[u64]) {
-    eprintln!("lose volumes {lost:?}");
-    release.lose_volumes(lost).await;
-    assert_waiting(release, lost).await;
-    load.stop_workers().await;
-    let reset = "reset --data-dir /data --backup";
-    let restore = "restore - --data-dir /data --advance-suggested --old-cluster-is-stopped";
-    let preview = "restore - --data-dir /data --advance-suggested --dry-run";
-    let pack = "tar cf - *.backup";
-    let page = read_page(PAGE);
-    assert!(
-        [reset, pack, preview, restore]
-            .iter()
-            .all(|command| page.contains(command))
-    );
-
-    release.recreate_pods("maintenance=true").await;
-    let guard = tempfile::tempdir_in(&release.machine.directory).unwrap();
-    let directory = guard.path();
-    let newest = copy_newest_backup(release, directory).await;
-    for ordinal in 0..3 {
-        let backup = succeed(exec(release, ordinal, reset)).await;
-        fs::write(directory.join(format!("ids-{ordinal}.backup")), backup).unwrap();
-    }
-    let mut tar = Command::new("sh");
-    tar.args(["-c", pack]).current_dir(directory);
-    let archive = directory.join("backups.tar");
-    fs::write(&archive, tar.output().await.unwrap().stdout).unwrap();
-    for command in [preview, restore] {
-        let mut command = exec(release, 0, command);
-        command.stdin(File::open(&archive).unwrap());
-        let printed = String::from_utf8(succeed(command).await).unwrap();
+    cluster.log("restore");
+    cluster.sh(stop);
+    cluster.wait_until("kubectl wait --for condition=Available deploy/ids-backup");
+    cluster.sh("kubectl delete pvc data-ids-3 data-ids-4 --ignore-not-found");
+    let directory = cluster.sh("mktemp --directory --tmpdir=.");
+    let in_directory = |block| cluster.sh(&format!("cd {directory}; exec 2>&1; {block}"));
+    let printed = in_directory(reset);
+    assert_eq!(printed.matches("is reset").count(), 3, "{printed}");
+    let files = cluster.sh("kubectl exec deploy/ids-backup -- ls /backups/ids");
+    assert_eq!(files.lines().count(), 2, "{files}");
+    let newest = files.lines().max().unwrap();
+    for block in [preview, restore] {
+        let printed = in_directory(block);
         assert!(printed.contains("ids-2.backup"), "{printed}");
-        assert!(printed.contains(&newest), "{printed}");
+        assert!(printed.contains(newest), "{printed}");
     }
-    if lost.len() == 3 {
-        eprintln!("restore into every pod by mistake");
-        for ordinal in 1..3 {
-            let mut command = exec(release, ordinal, restore);
-            command.stdin(File::open(&archive).unwrap());
-            succeed(command).await;
-        }
-        release.recreate_pods("maintenance=false").await;
-        assert_restored_pods_wait(release).await;
-        release.recreate_pods("maintenance=true").await;
-        for ordinal in 1..3 {
-            succeed(exec(release, ordinal, reset)).await;
-        }
-    }
-    release.recreate_pods("maintenance=false").await;
+    cluster.sh(start);
 
-    load.add(format!("after-{}", lost.len()), 1, &release.urls());
-    wait_for_grants(release, load).await;
-}
-
-/// Waits until each pod has found another restore, and asserts that it is not ready.
-async fn assert_restored_pods_wait(release: &Release) {
-    for (ordinal, pod) in &release.pods {
-        let url = format!("https://ids-{ordinal}.ids-nodes.prod.svc.cluster.test:7101");
-        let check = format!("cluster status --check --url {url}");
-        wait_until("the pod reports another restore", async || {
-            let output = run_to_exit(exec(release, *ordinal, &check)).await;
-            String::from_utf8_lossy(&output.stdout).contains("a backup was also restored")
-        })
-        .await;
-        assert!(!pod.passes("readinessProbe").await, "{ordinal}");
-    }
+    release.wait_until_healthy(3);
+    release.cluster.sh(back_up);
+    release.cluster.wait_until(JOBS_ARE_COMPLETE);
+    release.wait_for_worker();
 }

@@ -1,8 +1,8 @@
-//! Tests of the Helm chart. `control_plane` installs it on a real API server, which has no kubelet.
-//! The others render it with `helm template`, and run its pods in Linux namespaces.
+//! Tests of the Helm chart. `chart` only renders it, and `lifecycle` runs it on a real one-node
+//! Kubernetes cluster.
 
 mod chart;
-mod control_plane;
+mod cluster;
 mod lifecycle;
-mod pod;
+mod machine_state;
 mod release;

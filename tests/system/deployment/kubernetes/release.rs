@@ -1,229 +1,214 @@
-//! Takes the roles of Helm, the `StatefulSet` controller and the cluster's DNS for one release.
+//! Test helper for the release `ids` and its worker. It takes its commands from the manual.
 
-use std::collections::BTreeMap;
-use std::fmt::Write as _;
-use std::fs;
-use std::path::Path;
+use highwater::wire::{ClusterBody, MemberRole};
+use serde_json::Value;
 
-use highwater::client::{Client, ClientBuilder};
-use highwater::wire::MemberRole;
-use rustix::process::Signal;
-use serde_json::json;
+use super::cluster::{Cluster, IMAGE, wait_for};
+use crate::support::manual::read_page;
 
-use super::chart::Manifests;
-use super::pod::{Machine, Pod, list, shell, text};
-use crate::support::node::{run_to_exit, wait_until};
+/// The chart's path, as the page writes it.
+pub(super) const CHART: &str = "cluster/deploy/helm/highwater";
+pub(super) const NODES: &str = "-l app.kubernetes.io/instance=ids,app.kubernetes.io/component=node";
 
-const VALUES: &str = "clusterDomain=cluster.test,drainDelaySeconds=1,\
-    backup.enabled=true,backup.claimName=backups,backup.keep=2";
-const DOMAIN: &str = "prod.svc.cluster.test";
+const SAVE_CA: &str =
+    r"kubectl get secret ids-tls --output 'jsonpath={.data.ca\.crt}' | base64 -d >ca.crt";
+
+/// The number of new ids that show that the worker is served. Some of them come from new clients.
+const PROGRESS_IDS: usize = 20;
+
+/// Returns the shell blocks under a heading of the Kubernetes page, which must have `N` of them.
+pub(super) fn blocks<const N: usize>(heading: &str) -> [&'static str; N] {
+    let page = read_page("docs/operate/kubernetes.md");
+    let (_, rest) = page.split_once(&format!("\n## {heading}\n")).unwrap();
+    let section = rest.split("\n## ").next().unwrap();
+    let blocks = section.split("```bash\n").skip(1);
+    let blocks = blocks.map(|block| block.split_once("```").unwrap().0.trim());
+    blocks.collect::<Vec<_>>().try_into().unwrap()
+}
+
+/// Returns the page's `helm install` for a cluster with one machine, with more options.
+pub(super) fn install_command(options: &str) -> String {
+    let [_, _, install, _, _] = blocks("Install");
+    format!("{install} --set antiAffinity=preferred {options}")
+}
+
+/// Returns a command that upgrades the release with these options.
+pub(super) fn upgrade_command(options: &str) -> String {
+    format!("helm upgrade ids {CHART} --reuse-values {options}")
+}
 
 pub(super) struct Release {
-    pub(super) machine: Machine,
-    manifests: Manifests,
-    /// The `StatefulSet`'s pods, by ordinal.
-    pub(super) pods: BTreeMap<u64, Pod>,
+    pub(super) cluster: Cluster,
+    /// The number of lines in the worker's log that have been checked.
+    checked_lines: usize,
 }
 
 impl Release {
-    /// Renders the chart and creates the Secrets, but no pods.
-    pub(super) fn install(directory: &Path) -> Self {
-        let machine = Machine::new(directory);
-        let manifests = Manifests::render(&[VALUES]);
-        let mut script = format!(
-            "mkdir secrets/ids-auth secrets/ids-tls secrets/ids-backup
-            '{}' token generate --out secrets/ids-auth/admin.token
-            head -c 32 /dev/urandom | base64 > secrets/ids-auth/cluster.secret\n",
-            env!("CARGO_BIN_EXE_highwater")
-        );
-        let secret = manifests.get("Secret");
-        for (key, value) in secret["data"].as_object().unwrap() {
-            let name = text(&secret["metadata"]["name"]);
-            writeln!(script, "echo {value} | base64 -d > secrets/{name}/{key}").unwrap();
-        }
-        shell(directory, &script);
-        Self {
-            machine,
-            manifests,
-            pods: BTreeMap::new(),
-        }
+    /// Follows the page's installation with this `helm install`, and starts the worker. Saves the
+    /// CA certificate as `ca.crt`.
+    pub(super) fn install(cluster: Cluster, install: &str) -> Self {
+        cluster.log("install");
+        let [build, create_secret, _, init, create_sequence] = blocks("Install");
+        assert!(build.ends_with(&format!("podman push {IMAGE}")), "{build}");
+        let mut release = Self {
+            cluster,
+            checked_lines: 0,
+        };
+        release.cluster.sh(create_secret);
+        release.cluster.sh(install);
+        release.cluster.sh(SAVE_CA);
+        release.wait_until_running(3);
+        release.assert_waits_for_init(&[0, 1, 2]);
+        release.cluster.sh(init);
+        release.cluster.sh(create_sequence);
+        release.cluster.sh(r#"
+            cd "$CHECKOUT"
+            kubectl create configmap client --from-file clients/python/highwater
+            cd tests/system/deployment/kubernetes
+            kubectl create configmap worker --from-file worker.py
+            kubectl create --filename worker.yaml"#);
+        let has_started =
+            "kubectl get pod worker --output jsonpath={.status.phase} | grep -v Pending";
+        release.cluster.wait_until(has_started);
+        release.wait_until_serving(3);
+        release
     }
 
-    /// Returns a client builder with the admin token and the CA certificate, but no nodes.
-    pub(super) fn client(&self) -> ClientBuilder {
-        let secrets = self.machine.directory.join("secrets");
-        let client = Client::builder().token_file(secrets.join("ids-auth/admin.token"));
-        client.ca_certificate(secrets.join("ids-tls/ca.crt"))
+    pub(super) fn pods(&self) -> Vec<Value> {
+        let pods = self.cluster.get(&format!("pods {NODES}"));
+        pods["items"].as_array().unwrap().clone()
     }
 
-    /// Returns a pod's DNS name, which the headless Service provides.
-    fn host(&self, ordinal: u64) -> String {
-        let name = &self.manifests.get("StatefulSet")["spec"]["serviceName"];
-        let service = self
-            .manifests
-            .all("Service")
-            .find(|it| it["metadata"]["name"] == *name);
-        let spec = &service.unwrap()["spec"];
-        assert!(spec["clusterIP"] == "None" && spec["publishNotReadyAddresses"] == true);
-        format!("ids-{ordinal}.{}.{DOMAIN}", text(name))
+    /// Returns the unique ids of the nodes' pods, which change when a pod is replaced.
+    pub(super) fn pod_uids(&self) -> Vec<Value> {
+        let pods = self.pods().into_iter();
+        pods.map(|pod| pod["metadata"]["uid"].clone()).collect()
     }
 
-    pub(super) fn urls(&self) -> Vec<String> {
-        let url = |ordinal: &u64| format!("https://{}:7101", self.host(*ordinal));
-        self.pods.keys().map(url).collect()
+    /// Returns a file of the Secret `ids-tls`.
+    pub(super) fn tls_file(&self, name: &str) -> Value {
+        self.cluster.get("secret ids-tls")["data"][name].clone()
     }
 
-    fn replicas(&self) -> u64 {
-        self.manifests.get("StatefulSet")["spec"]["replicas"]
-            .as_u64()
-            .unwrap()
-    }
-
-    /// Publishes the name of each pod, and the client Service's name for all of them.
-    fn write_hosts(&self) {
-        let mut hosts = String::new();
-        for (ordinal, pod) in &self.pods {
-            writeln!(
-                hosts,
-                "{} {} ids.{DOMAIN}",
-                pod.address,
-                self.host(*ordinal)
-            )
-            .unwrap();
-        }
-        fs::write(self.machine.directory.join("hosts"), hosts).unwrap();
-    }
-
-    /// Creates and starts a pod. Its name resolves only after it is live, as DNS lags behind.
-    pub(super) async fn create_pod(&mut self, ordinal: u64) {
-        let name = format!("ids-{ordinal}");
-        let mut template = self.manifests.template("StatefulSet").clone();
-        for claim in list(&self.manifests.get("StatefulSet")["spec"]["volumeClaimTemplates"]) {
-            let volume = text(&claim["metadata"]["name"]);
-            let claim = json!({"claimName": format!("{volume}-{name}")});
-            let volumes = template["spec"]["volumes"].as_array_mut().unwrap();
-            volumes.push(json!({"name": volume, "persistentVolumeClaim": claim}));
-        }
-        let mut pod = self.machine.create_pod(&name, &template);
-        wait_until("the pod is live", async || {
-            pod.keep_running();
-            pod.passes("startupProbe").await && pod.passes("livenessProbe").await
-        })
-        .await;
-        self.pods.insert(ordinal, pod);
-        self.write_hosts();
-    }
-
-    pub(super) async fn create_missing_pods(&mut self) {
-        for ordinal in 0..self.replicas() {
-            if !self.pods.contains_key(&ordinal) {
-                self.create_pod(ordinal).await;
+    /// Waits until there are exactly `count` pods, and all run the latest template.
+    pub(super) fn wait_until_running(&self, count: usize) {
+        wait_for(|| {
+            let set = self.cluster.get("statefulset ids");
+            if set["status"]["observedGeneration"] != set["metadata"]["generation"] {
+                return Err("the controller has not seen the StatefulSet".to_owned());
             }
-        }
-    }
-
-    /// Sends a signal to these pods, and removes them once they have exited.
-    pub(super) async fn delete_pods(&mut self, ordinals: &[u64], signal: Signal) {
-        self.signal_pods(ordinals, signal);
-        self.wait_until_deleted(ordinals).await;
-    }
-
-    fn signal_pods(&self, ordinals: &[u64], signal: Signal) {
-        for ordinal in ordinals {
-            self.pods[ordinal].process.as_ref().unwrap().signal(signal);
-        }
-    }
-
-    async fn wait_until_deleted(&mut self, ordinals: &[u64]) {
-        for ordinal in ordinals {
-            let mut pod = self.pods.remove(ordinal).unwrap();
-            pod.process.as_mut().unwrap().wait_for_exit().await;
-        }
-        self.write_hosts();
-    }
-
-    /// Kills these pods, deletes their volumes, and starts them again.
-    pub(super) async fn lose_volumes(&mut self, ordinals: &[u64]) {
-        self.delete_pods(ordinals, Signal::KILL).await;
-        for ordinal in ordinals {
-            let claim = format!("claims/data-ids-{ordinal}");
-            fs::remove_dir_all(self.machine.directory.join(claim)).unwrap();
-        }
-        self.create_missing_pods().await;
-    }
-
-    /// Renders the chart with another value, and replaces all pods together.
-    pub(super) async fn recreate_pods(&mut self, value: &str) {
-        self.manifests = Manifests::render(&[VALUES, "tls.existingSecret=ids-tls", value]);
-        let all: Vec<_> = self.pods.keys().copied().collect();
-        self.delete_pods(&all, Signal::TERM).await;
-        self.create_missing_pods().await;
-    }
-
-    /// Upgrades to another number of replicas. The hook runs while pods are starting or draining.
-    pub(super) async fn scale(&mut self, replicas: u64) {
-        let value = format!("replicas={replicas}");
-        let manifests = Manifests::render(&[VALUES, "tls.existingSecret=ids-tls", &value]);
-        let old = self.manifests.template("StatefulSet");
-        let new = manifests.template("StatefulSet");
-        assert_eq!(old, new, "scaling must not restart any pod");
-        let surplus: Vec<_> = (replicas..self.replicas()).collect();
-        self.manifests = manifests;
-        self.signal_pods(&surplus, Signal::TERM);
-        self.create_missing_pods().await;
-        self.wait_until_job_succeeds("Job").await;
-        self.wait_until_deleted(&surplus).await;
-    }
-
-    /// Creates the pod of the `Deployment` with this name.
-    pub(super) fn create_deployment_pod(&mut self, name: &str) -> Pod {
-        assert_eq!(self.manifests.get("Deployment")["metadata"]["name"], name);
-        let template = self.manifests.template("Deployment");
-        self.machine.create_pod(name, template)
-    }
-
-    /// Runs the `Job` or the `CronJob`, and retries it up to its `backoffLimit`.
-    pub(super) async fn wait_until_job_succeeds(&mut self, kind: &'static str) {
-        let spec = &self.manifests.get(kind)["spec"];
-        let spec = spec.pointer("/jobTemplate/spec").unwrap_or(spec);
-        for _ in 0..=spec["backoffLimit"].as_u64().unwrap() {
-            let pod = self
-                .machine
-                .create_pod("job", self.manifests.template(kind));
-            let output = run_to_exit(pod.command()).await;
-            if output.status.success() {
-                return;
+            let pods = self.pods();
+            if pods.len() != count {
+                return Err(format!("{} of {count} pods exist", pods.len()));
             }
-            eprintln!("a pod of the {kind} failed: {output:?}");
-        }
-        panic!("the {kind} reached its backoff limit");
-    }
-
-    /// Waits until every pod is a ready voter and there is no other member. Returns the pods' node
-    /// ids, by ordinal.
-    pub(super) async fn wait_until_healthy(&mut self) -> Vec<u64> {
-        let client = self.client().nodes(self.urls()).build().unwrap();
-        let peers: Vec<_> = (0..self.replicas())
-            .map(|it| format!("{}:7201", self.host(it)))
-            .collect();
-        let mut ids = Vec::new();
-        wait_until("the pods are the voters", async || {
-            self.pods.values_mut().for_each(Pod::keep_running);
-            for pod in self.pods.values() {
-                if !pod.passes("readinessProbe").await {
-                    return false;
+            for pod in pods {
+                let metadata = &pod["metadata"];
+                let revision = &metadata["labels"]["controller-revision-hash"];
+                let is_current = *revision == set["status"]["updateRevision"];
+                let is_deleted = !metadata["deletionTimestamp"].is_null();
+                if !is_current || is_deleted || pod["status"]["phase"] != "Running" {
+                    return Err(format!("{} is not running yet", metadata["name"]));
                 }
             }
-            let Ok(mut cluster) = client.cluster().await else {
-                return false;
-            };
-            cluster.members.sort_by(|a, b| a.peer.cmp(&b.peer));
-            let members = || cluster.members.iter();
-            ids = members().map(|member| member.id).collect();
-            members().map(|member| &member.peer).eq(&peers)
-                && members().all(|it| it.role != MemberRole::Learner && it.reachable == Some(true))
-        })
-        .await;
-        ids
+            Ok(())
+        });
     }
+
+    /// Asserts that these pods, whose volumes are empty, are not ready and form no cluster.
+    pub(super) fn assert_waits_for_init(&self, ordinals: &[usize]) {
+        for ordinal in ordinals {
+            // The startup probe has passed, so Kubernetes does not restart the waiting node.
+            self.cluster.wait_until(&format!(
+                "kubectl get pod ids-{ordinal} --output 'jsonpath={{..started}}' | grep true"
+            ));
+        }
+        let create = "kubectl exec ids-0 -- highwater sequence create albums --timeout 2s";
+        let output = self.cluster.output(create);
+        assert!(matches!(output.status.code(), Some(7 | 8)), "{output:?}");
+        let pods = self.pods();
+        for &ordinal in ordinals {
+            assert_eq!(
+                pods[ordinal]["status"]["containerStatuses"][0]["ready"],
+                false
+            );
+        }
+    }
+
+    /// Waits until `count` pods are ready voters and there is no other member. Returns their node
+    /// ids, by ordinal.
+    pub(super) fn wait_until_healthy(&self, count: usize) -> Vec<u64> {
+        self.wait_until_running(count);
+        let ready = format!("kubectl wait --for condition=Ready pod {NODES}");
+        self.cluster.wait_until(&ready);
+        let peer = |ordinal| format!("ids-{ordinal}.ids-nodes.prod.svc.cluster.local:7201");
+        let peers: Vec<_> = (0..count).map(peer).collect();
+        wait_for(|| {
+            let status = "kubectl exec ids-0 -- highwater status --json";
+            let output = self.cluster.output(status);
+            let status: ClusterBody = serde_json::from_slice(&output.stdout)
+                .map_err(|error| format!("{error}: {output:?}"))?;
+            let mut members = status.members;
+            members.sort_by(|a, b| a.peer.cmp(&b.peer));
+            if !members.iter().map(|member| &member.peer).eq(&peers) {
+                return Err(format!("the members are not the pods: {members:?}"));
+            }
+            for member in &members {
+                if member.role == MemberRole::Learner || member.reachable != Some(true) {
+                    return Err(format!("not an available voter: {member:?}"));
+                }
+            }
+            Ok(members.iter().map(|member| member.id).collect())
+        })
+    }
+
+    /// Waits until the cluster is healthy and the worker receives ids. Asserts that none of its
+    /// leases has failed since the last check. Returns the node ids, by ordinal.
+    pub(super) fn wait_until_serving(&mut self, count: usize) -> Vec<u64> {
+        let node_ids = self.wait_until_healthy(count);
+        let lines = self.wait_for_worker();
+        let failures: Vec<_> = lines.iter().filter(|line| !is_id(line)).collect();
+        assert!(failures.is_empty(), "{failures:#?}");
+        node_ids
+    }
+
+    /// Waits until the worker has received more ids. Returns its lines since the last check.
+    pub(super) fn wait_for_worker(&mut self) -> Vec<String> {
+        let before = self.worker_log().len();
+        let mut lines = wait_for(|| {
+            let lines = self.worker_log();
+            let ids = lines.iter().skip(before).filter(|line| is_id(line));
+            if ids.count() < PROGRESS_IDS {
+                return Err(format!("the worker is stalled at {:?}", lines.last()));
+            }
+            Ok(lines)
+        });
+        let new = lines.split_off(self.checked_lines);
+        self.checked_lines += new.len();
+        new
+    }
+
+    /// Returns the worker's log. Asserts that it runs, because it exits if an id repeats.
+    fn worker_log(&self) -> Vec<String> {
+        let phase = self.cluster.get("pod worker")["status"]["phase"].clone();
+        let log = self.cluster.sh("kubectl logs worker");
+        let lines: Vec<_> = log.lines().map(str::to_owned).collect();
+        assert_eq!(phase, "Running", "the worker exited: {:?}", lines.last());
+        lines
+    }
+
+    /// Asserts that each of the Service's `count` addresses leads to a ready node.
+    pub(super) fn assert_service_addresses(&self, count: usize) {
+        let service = self.cluster.get("service ids");
+        let addresses = service["spec"]["clusterIPs"].as_array().unwrap();
+        assert_eq!(addresses.len(), count, "{addresses:?}");
+        for address in addresses {
+            self.cluster.wait_until(&format!(
+                "curl --fail --cacert ca.crt --resolve ids:7101:{address} https://ids:7101/readyz"
+            ));
+        }
+    }
+}
+
+fn is_id(line: &str) -> bool {
+    line.parse::<u64>().is_ok()
 }
