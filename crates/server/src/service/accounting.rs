@@ -10,7 +10,7 @@ use crate::telemetry::audit::{GrantRecord, GrantedRange, Requester};
 
 impl Service {
     /// Records the grants of one request, which the service received at `started`.
-    pub(super) fn record_grants(
+    pub(super) async fn record_grants(
         &self,
         context: RequestContext<'_>,
         Leased {
@@ -35,7 +35,7 @@ impl Service {
         }
         if self.grant_log.is_enabled() {
             let grants = granted.iter().map(|granted| granted_range(granted, entry));
-            self.grant_log.record(GrantRecord {
+            let record = GrantRecord {
                 cluster: self.cluster,
                 term: entry.term,
                 grants: grants.collect(),
@@ -47,7 +47,8 @@ impl Service {
                     protocol: (context.protocol != Protocol::Http)
                         .then_some(context.protocol.name()),
                 },
-            });
+            };
+            self.grant_log.record(record).await;
         }
     }
 }

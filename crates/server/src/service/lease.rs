@@ -140,7 +140,8 @@ impl Service {
             grant,
             cached,
         };
-        self.record_grants(context, leased.with(slice::from_ref(&granted)), started);
+        self.record_grants(context, leased.with(slice::from_ref(&granted)), started)
+            .await;
         Ok(leased.with(granted))
     }
 
@@ -188,7 +189,8 @@ impl Service {
                 grant,
             })
             .collect();
-        self.record_grants(context, leased.with(granted.as_slice()), started);
+        self.record_grants(context, leased.with(granted.as_slice()), started)
+            .await;
         Ok(leased.with(granted))
     }
 

@@ -18,7 +18,6 @@ use super::grant_line::checksum;
 use super::grant_tail::{self, LoggedGrant};
 use super::queue::{LogRecord, Queue};
 use crate::host;
-use crate::tasks::Tasks;
 use crate::types::ClusterId;
 
 /// Maximum records queued for the writer: a few seconds of traffic on a busy node. Further ones are
@@ -37,9 +36,8 @@ pub(crate) struct GrantLog(Option<Arc<OpenLog>>);
 struct OpenLog {
     path: PathBuf,
     queue: Queue<GrantRecord>,
-    /// Whether a task is about to wake the writer.
-    is_wakeup_scheduled: AtomicBool,
-    tasks: Tasks,
+    /// Whether a record has been queued since the writer was last woken.
+    needs_wakeup: AtomicBool,
 }
 
 impl OpenLog {
@@ -47,26 +45,8 @@ impl OpenLog {
         Arc::new(Self {
             path: path.to_owned(),
             queue,
-            is_wakeup_scheduled: AtomicBool::new(false),
-            tasks: Tasks::default(),
+            needs_wakeup: AtomicBool::new(false),
         })
-    }
-
-    /// Wakes the writer after the runtime has run the tasks that are ready now.
-    ///
-    /// A commit makes all the requests of its batch ready at once, so they share one wakeup and one
-    /// write. No timer is involved, because a kill loses whatever is still queued.
-    fn schedule_wakeup(self: &Arc<Self>) {
-        if self.is_wakeup_scheduled.swap(true, Ordering::AcqRel) {
-            return;
-        }
-        let log = Arc::clone(self);
-        self.tasks.spawn(async move {
-            tokio::task::yield_now().await;
-            // A swap, unlike a store, makes the records visible whose producers saw the flag set.
-            log.is_wakeup_scheduled.swap(false, Ordering::AcqRel);
-            log.queue.wake_writer();
-        });
     }
 }
 
@@ -139,11 +119,22 @@ impl GrantLog {
         self.0.is_some()
     }
 
-    /// Queues a record without blocking.
-    pub(crate) fn record(&self, record: GrantRecord) {
-        if let Some(log) = &self.0 {
-            log.queue.push(record);
-            log.schedule_wakeup();
+    /// Queues a record and wakes the writer, without waiting for the disk. The caller responds only
+    /// afterwards, because a kill loses whatever is still queued.
+    ///
+    /// If the future is dropped, no client receives the grant, and the next request's wakeup covers
+    /// its record.
+    pub(crate) async fn record(&self, record: GrantRecord) {
+        let Some(log) = &self.0 else { return };
+        log.queue.push(record);
+        // Swaps, unlike stores, make every queued record visible to the request that wakes the
+        // writer.
+        log.needs_wakeup.swap(true, Ordering::AcqRel);
+        // A commit makes all the requests of its batch ready at once. Let the others queue their
+        // records too, so that the batch shares one wakeup and one write.
+        tokio::task::yield_now().await;
+        if log.needs_wakeup.swap(false, Ordering::AcqRel) {
+            log.queue.wake_writer();
         }
     }
 
@@ -157,7 +148,6 @@ impl GrantLog {
     /// Waits until all queued records are written, but gives up if the disk hangs.
     pub(crate) async fn flush(&self) {
         if let Some(log) = &self.0 {
-            log.tasks.finish().await;
             log.queue.flush().await;
         }
     }
@@ -247,8 +237,8 @@ mod tests {
         let path = directory.path().join("grants");
         let log = GrantLog::open(&path).unwrap();
 
-        log.record(record(1));
-        log.record(record(11));
+        log.record(record(1)).await;
+        log.record(record(11)).await;
         log.flush().await;
 
         let text = std::fs::read_to_string(&path).unwrap();
@@ -296,30 +286,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn requests_that_are_ready_together_share_one_wakeup() {
+    async fn batch_wakes_the_writer_once_before_its_first_response() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("grants");
         let file = RotatingFile::open_with_limit(&path, u64::MAX).unwrap();
         let (queue, writer) = Queue::new(RECORDS_MAX, file);
-        let writer = Arc::new(std::sync::Mutex::new(writer));
-        let open_log = OpenLog::new(&path, queue);
-        let log = GrantLog(Some(Arc::clone(&open_log)));
+        let log = GrantLog(Some(OpenLog::new(&path, queue)));
+        let request = async |first| {
+            log.record(record(first)).await;
+            writer.take_wakeup()
+        };
 
         for _batch in 0..2 {
-            let mut requests = tokio::task::JoinSet::new();
-            for first in 0..10 {
-                let log = log.clone();
-                let writer = Arc::clone(&writer);
-                requests.spawn(async move {
-                    log.record(record(first));
-                    writer.lock().unwrap().take_wakeup()
-                });
-            }
-            let early_wakeups = requests.join_all().await;
-            open_log.tasks.finish().await;
+            let wakeups = futures::future::join_all([1, 11, 21].map(request)).await;
 
-            assert_eq!(early_wakeups, [false; 10]);
-            assert!(writer.lock().unwrap().take_wakeup());
+            assert_eq!(wakeups, [true, false, false]);
         }
     }
 
@@ -331,10 +312,9 @@ mod tests {
         let (queue, writer) = Queue::new(RECORDS_MAX, file);
         let log = GrantLog(Some(OpenLog::new(&path, queue)));
         for first in 0..RECORDS_MAX as u64 + 3 {
-            log.record(record(first));
+            log.record(record(first)).await;
         }
 
-        log.flush().await;
         drop(log);
         writer.run();
 
