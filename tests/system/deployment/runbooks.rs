@@ -67,7 +67,7 @@ async fn restore(site: &Site, load: &RecordedLoad, worker: &str) {
 }
 
 /// Asserts that all guarantees hold in a history that spans restores, which skip ids.
-pub(super) async fn finish_with_gaps(load: RecordedLoad) {
+async fn finish_with_gaps(load: RecordedLoad) {
     load.stop_workers().await;
     let report = load.run.finish(GapRule::Allowed).await.unwrap();
     assert_eq!(report.verdict(), Verdict::Holds, "{report:#?}");
