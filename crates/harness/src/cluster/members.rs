@@ -124,7 +124,10 @@ impl LocalCluster {
     pub async fn relocate(&mut self, id: u64) -> Result<(), HarnessError> {
         self.kill(&[id]).await?;
         if let Some(node) = self.nodes.iter_mut().find(|node| node.id == id) {
-            (node.api, node.peer) = ClaimedPort::claim_two()?;
+            let (api, peer) = ClaimedPort::claim_two()?;
+            let former_api = std::mem::replace(&mut node.api, api);
+            let former_peer = std::mem::replace(&mut node.peer, peer);
+            self.former_ports.extend([former_api, former_peer]);
         }
         self.start(&[id])
     }

@@ -87,6 +87,8 @@ pub struct LocalCluster {
     /// Removed nodes. They keep their ports claimed, so that a client that still calls them cannot
     /// reach a node of another cluster.
     removed: Vec<NodeProcess>,
+    /// The ports that relocated nodes have left. They stay claimed, because peers still dial them.
+    former_ports: Vec<ClaimedPort>,
 }
 
 impl LocalCluster {
@@ -126,6 +128,7 @@ impl LocalCluster {
             authorization: None,
             joining: Vec::new(),
             removed: Vec::new(),
+            former_ports: Vec::new(),
         })
     }
 
