@@ -165,11 +165,11 @@ async fn assert_exits_on_io_error(call: &str, path: &str, step: u32) {
         let what = format!("{call} {path}");
         let error = lease_until_one_fails(&client, &sequence, &faults, &what, &mut last).await;
 
-        assert_eq!(
-            error.outcome(),
-            ProblemOutcome::Unknown,
-            "{call} {path}: {error}"
-        );
+        // A checkpoint runs between leases, so its failure can stop the node before the next one.
+        let is_journal_write = path == "/superblock";
+        let is_unknown = error.outcome() == ProblemOutcome::Unknown;
+        assert!(is_unknown || !is_journal_write, "{call} {path}: {error}");
+        let gap_max = u64::from(is_unknown);
         faults.wait_until_hit().await;
         let NodeExit {
             code,
@@ -190,8 +190,8 @@ async fn assert_exits_on_io_error(call: &str, path: &str, step: u32) {
         cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
         let after = client.lease(&sequence, RangeCount::ONE).await.unwrap();
         assert!(
-            last < after.first() && after.first() <= last + 2,
-            "{call} {path}: {} after {last}: only the failed lease may leave a gap",
+            last < after.first() && after.first() <= last + 1 + gap_max,
+            "{call} {path}: {} after {last}: only a lease with an unknown outcome may leave a gap",
             after.first()
         );
         last = after.last();
