@@ -125,8 +125,8 @@ impl LocalCluster {
         self.kill(&[id]).await?;
         if let Some(node) = self.nodes.iter_mut().find(|node| node.id == id) {
             let (api, peer) = ClaimedPort::claim_two()?;
-            let former_api = std::mem::replace(&mut node.api, api);
-            let former_peer = std::mem::replace(&mut node.peer, peer);
+            let former_api = mem::replace(&mut node.api, api);
+            let former_peer = mem::replace(&mut node.peer, peer);
             self.former_ports.extend([former_api, former_peer]);
         }
         self.start(&[id])
