@@ -9,7 +9,7 @@ use super::release::{CHART, NODES, Release, blocks, install_command, upgrade_com
 /// The revision of release 0.4.0.
 const RELEASE_0_4_0: &str = "6b61aee";
 
-/// Stands in for the Prometheus Operator's definition, so that Helm can create a `ServiceMonitor`.
+/// A stub of the Prometheus Operator's definition, so that Helm can create a `ServiceMonitor`.
 const DEFINE_SERVICE_MONITOR: &str = "kubectl create --filename - <<END
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
