@@ -87,6 +87,7 @@ pub(crate) struct Results {
 
 /// The date, environment and parameters of a part.
 #[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(Default))]
 pub(crate) struct About {
     /// The date in UTC.
     pub(crate) date: String,

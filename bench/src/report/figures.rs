@@ -172,7 +172,48 @@ fn grouped(digits: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
+    use crate::report::data::About;
+
+    fn load_sample(subject: Subject, grants_per_second: f64) -> Sample {
+        Sample::Load(Load {
+            round: 1,
+            work: Work::plain(subject, WORKERS),
+            grants: 0,
+            grants_per_second,
+            p50_us: 0.0,
+            p99_us: 0.0,
+            server_cpu_us: 0.0,
+            client_cpu_us: 0.0,
+            syncs: None,
+            written_bytes: None,
+            memory_mib: 0.0,
+            others_busy: 0.0,
+            faults: BTreeMap::new(),
+        })
+    }
+
+    #[test]
+    fn only_the_faster_engine_of_the_ticket_table_is_published() {
+        let innodb = Subject::MariadbReplace;
+        let myisam = Subject::MariadbReplaceMyisam;
+        for (faster, slower) in [(innodb, myisam), (myisam, innodb)] {
+            let results = Results {
+                about: About::default(),
+                seconds: 0,
+                verified: 0,
+                failures: Vec::new(),
+                samples: vec![load_sample(slower, 16.0), load_sample(faster, 9_000.0)],
+            };
+
+            let published = results.published_subjects();
+
+            assert!(published.contains(&faster), "{published:?}");
+            assert!(!published.contains(&slower), "{published:?}");
+        }
+    }
 
     #[test]
     fn spread_formats_median_min_and_max() {
