@@ -10,3 +10,12 @@ pub(crate) fn read_page(path: &str) -> &'static str {
     assert!(text.is_ok(), "cannot read {path}: {text:?}");
     text.unwrap_or_default().leak()
 }
+
+/// Returns the code blocks of `text` that are in this language.
+pub(crate) fn code_blocks<'a>(text: &'a str, language: &str) -> Vec<&'a str> {
+    let fence = format!("```{language}\n");
+    let parts = text.split(fence.as_str()).skip(1);
+    parts
+        .map(|part| part.split_once("```").unwrap().0)
+        .collect()
+}

@@ -11,7 +11,7 @@ use crate::support::cluster::three_nodes;
 use crate::support::examples::{
     Example, assert_prints, console_examples, examples, matches, read_section,
 };
-use crate::support::manual::read_page;
+use crate::support::manual::{code_blocks, read_page};
 use crate::support::node::{
     Node, lease_photos, os_args, serve_args, wait_for, wait_until, wait_until_ready, with_args,
 };
@@ -116,15 +116,6 @@ async fn assert_prints_while_reaping(
     shell.await.unwrap();
 }
 
-/// Returns a page's code blocks in this language.
-fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
-    let fence = format!("```{language}\n");
-    let parts = page.split(fence.as_str()).skip(1);
-    parts
-        .map(|part| part.split("```").next().unwrap())
-        .collect()
-}
-
 #[test]
 fn documented_rust_example_is_the_tested_one() {
     let page = read_page("docs/guide/rust.md");
@@ -132,8 +123,8 @@ fn documented_rust_example_is_the_tested_one() {
     let example = include_str!("../../../examples/worker.rs");
     let (_about, example) = example.split_once("\n\n").unwrap();
 
-    assert_eq!(blocks(page, "rust")[0], example);
-    assert_eq!(blocks(readme, "rust")[0], example);
+    assert_eq!(code_blocks(page, "rust")[0], example);
+    assert_eq!(code_blocks(readme, "rust")[0], example);
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use std::time::Instant;
 use super::machine::Machine;
 use crate::support::command::{BINARY, ROOT, run};
 use crate::support::examples::{Example, examples, matches};
-use crate::support::manual::read_page;
+use crate::support::manual::{code_blocks, read_page};
 use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
 
 pub(super) const DEPLOYMENT: &str = "docs/operate/deploy.md";
@@ -127,8 +127,7 @@ pub(super) fn section(page: &str, heading: &str) -> Vec<Example> {
 /// Returns the first code block in `language` after a heading.
 pub(super) fn block<'a>(page: &'a str, heading: &str, language: &str) -> &'a str {
     let (_, rest) = page.split_once(heading).unwrap();
-    let (_, rest) = rest.split_once(&format!("```{language}\n")).unwrap();
-    rest.split_once("```").unwrap().0
+    code_blocks(rest, language)[0]
 }
 
 /// The machines of the manual's deployment.

@@ -4,7 +4,8 @@ use highwater::wire::{ClusterBody, MemberRole};
 use serde_json::Value;
 
 use super::cluster::{Cluster, IMAGE, wait_for};
-use crate::support::manual::read_page;
+use crate::support::examples::read_section;
+use crate::support::manual::code_blocks;
 
 /// The chart's path, as the page writes it.
 pub(super) const CHART: &str = "cluster/deploy/helm/highwater";
@@ -18,11 +19,8 @@ const PROGRESS_IDS: usize = 20;
 
 /// Returns the shell blocks under a heading of the Kubernetes page, which must have `N` of them.
 pub(super) fn blocks<const N: usize>(heading: &str) -> [&'static str; N] {
-    let page = read_page("docs/operate/kubernetes.md");
-    let (_, rest) = page.split_once(&format!("\n## {heading}\n")).unwrap();
-    let section = rest.split("\n## ").next().unwrap();
-    let blocks = section.split("```bash\n").skip(1);
-    let blocks = blocks.map(|block| block.split_once("```").unwrap().0.trim());
+    let section = read_section("docs/operate/kubernetes.md", heading);
+    let blocks = code_blocks(section, "bash").into_iter().map(str::trim);
     blocks.collect::<Vec<_>>().try_into().unwrap()
 }
 

@@ -11,7 +11,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 use crate::support::databases::postgres;
-use crate::support::manual::read_page;
+use crate::support::manual::{code_blocks, read_page};
 use crate::support::protocols::Server;
 
 /// Forwards connections to `target`. Aborting the tasks in `links` cuts them.
@@ -29,8 +29,7 @@ async fn relay(socket: TcpListener, target: SocketAddr, links: &Mutex<JoinSet<()
 fn recipe(replacements: [(&str, String); 4]) -> String {
     let page = read_page("docs/reference/postgres.md");
     let (_, section) = page.split_once("\n## Use one sequence").unwrap();
-    let (_, block) = section.split_once("```sql\n").unwrap();
-    let mut sql = block.split_once("```").unwrap().0.to_owned();
+    let mut sql = code_blocks(section, "sql")[0].to_owned();
     for (placeholder, value) in replacements {
         assert!(sql.contains(placeholder), "{placeholder}");
         sql = sql.replace(placeholder, &value);
