@@ -1,5 +1,6 @@
 //! Checks that exactly one script runs each test that `cargo test` skips. An ignored test names
-//! its script in its reason. `scripts/steps.sh` names the script of each target with `test = false`.
+//! its script in its reason. `scripts/select-tests.sh` names the script of each target with
+//! `test = false`.
 
 use std::fs;
 
@@ -89,8 +90,8 @@ fn every_skipped_target_has_one_script() {
         let manifest = fs::read_to_string(member.unwrap().path().join("Cargo.toml"));
         skipped.extend(skipped_targets(&manifest.unwrap()));
     }
-    let steps = read_page("scripts/steps.sh");
-    let lists = steps.lines().filter(|line| line.contains("_TARGETS='"));
+    let script = read_page("scripts/select-tests.sh");
+    let lists = script.lines().filter(|line| line.contains("_TARGETS='"));
     let binaries = lists.flat_map(|line| line.split("binary(=").skip(1));
     let mut listed: Vec<_> = binaries
         .map(|rest| rest.split(')').next().unwrap())
@@ -98,5 +99,8 @@ fn every_skipped_target_has_one_script() {
 
     skipped.sort();
     listed.sort_unstable();
-    assert_eq!(skipped, listed, "list each target once in scripts/steps.sh");
+    assert_eq!(
+        skipped, listed,
+        "list each target once in scripts/select-tests.sh"
+    );
 }

@@ -1,0 +1,305 @@
+# shellcheck shell=bash
+# Finds and installs the packages and tools that the scripts need. Source it after scripts/steps.sh.
+
+# Tools that the machine lacks are installed in the checkout.
+TOOLS=$PWD/target/tools
+PATH=$PATH:$TOOLS/bin:$TOOLS/cargo-nextest/bin:$TOOLS/cargo-deny/bin:$TOOLS/cargo-fuzz/bin
+PATH=$PATH:$TOOLS/kubernetes/bin:$TOOLS/coredns/bin:$TOOLS/compose/bin:$TOOLS/docker/usr/bin:$TOOLS/docker/usr/sbin
+
+# Installs the Debian packages that a build needs.
+install_build_packages() {
+    local wanted=()
+    command -v cc >/dev/null || wanted+=(build-essential)
+    command -v pkg-config >/dev/null || wanted+=(pkg-config)
+    install_debian "${wanted[@]}"
+}
+
+# Installs the Debian packages that `highwater chaos` preloads into nodes.
+install_chaos_packages() {
+    local wanted=()
+    compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || wanted+=(libfaketime)
+    install_debian "${wanted[@]}"
+}
+
+# Installs the Debian packages that scripts/test-system and scripts/check need.
+install_test_packages() {
+    install_chaos_packages
+    local wanted=()
+    command -v strace >/dev/null || wanted+=(strace)
+    command -v openssl >/dev/null || wanted+=(openssl)
+    command -v curl >/dev/null || wanted+=(curl)
+    command -v git >/dev/null || wanted+=(git)
+    { command -v unshare && command -v setpriv; } >/dev/null || wanted+=(util-linux)
+    command -v mount >/dev/null || wanted+=(mount)
+    command -v ip >/dev/null || wanted+=(iproute2)
+    command -v xz >/dev/null || wanted+=(xz-utils)
+    command -v script >/dev/null || wanted+=(bsdutils)
+    command -v systemd-analyze >/dev/null || wanted+=(systemd)
+    command -v shellcheck >/dev/null || wanted+=(shellcheck)
+    python3 -c 'import ensurepip' 2>/dev/null || wanted+=(python3 python3-venv)
+    # uWSGI forks its workers from C. PyPI has no wheel for it.
+    command -v uwsgi_python3 >/dev/null || wanted+=(uwsgi-plugin-python3)
+    command -v node >/dev/null || wanted+=(nodejs)
+    # The runbook tests build and install the Debian package.
+    command -v dpkg-shlibdeps >/dev/null || wanted+=(dpkg-dev)
+    command -v strip >/dev/null || wanted+=(binutils)
+    [[ -x /bin/kill ]] || wanted+=(procps)
+    # They also log in to their hosts.
+    if [[ ! -x /usr/sbin/sshd ]]; then
+        wanted+=(openssh-server)
+        # Each host has its own sshd in a namespace. This file keeps Debian from starting one here.
+        ((EUID != 0)) || install -D -m 644 /dev/null /etc/ssh/sshd_not_to_be_run
+    fi
+    # The migration tests start these databases themselves.
+    [[ -x /usr/sbin/mariadbd ]] || wanted+=(mariadb-server-core)
+    command -v mariadb >/dev/null || wanted+=(mariadb-client-core)
+    command -v mariadb-dump >/dev/null || wanted+=(mariadb-client)
+    compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || wanted+=(postgresql)
+    command -v redis-server >/dev/null || wanted+=(redis-server)
+    # The protocol tests and the documented examples use these clients.
+    command -v npm >/dev/null || wanted+=(npm)
+    compgen -G '/usr/lib/php/*/pdo_mysql.so' >/dev/null || wanted+=(php-cli php-mysql)
+    command -v javac >/dev/null || wanted+=(default-jdk-headless)
+    [[ -e /usr/share/java/mariadb-java-client.jar ]] || wanted+=(libmariadb-java)
+    [[ -e /usr/share/java/postgresql.jar ]] || wanted+=(libpostgresql-jdbc-java)
+    command -v go >/dev/null || wanted+=(golang-go)
+    [[ -d /usr/share/php/Predis ]] || wanted+=(php-predis)
+    [[ -e /usr/share/java/HikariCP.jar ]] || wanted+=(libhikaricp-java libslf4j-java)
+    # scripts/check compiles the programs of the framework tests against these libraries.
+    [[ -e /usr/share/java/spring3-jdbc.jar ]] || wanted+=(libspring-jdbc-java)
+    [[ -e /usr/share/java/hibernate-core.jar ]] || wanted+=(libhibernate3-java)
+    [[ -e /usr/share/java/javassist.jar ]] || wanted+=(libjavassist-java)
+    ruby -r active_record -r pg -r mysql2 -e '' 2>/dev/null || wanted+=(ruby ruby-activerecord ruby-pg ruby-mysql2)
+    compgen -G '/usr/lib/php/*/redis.so' >/dev/null || wanted+=(php-redis)
+    [[ -d /usr/share/gocode/src/github.com/jackc/pgx/v4 ]] || wanted+=(golang-github-jackc-pgx-v4-dev)
+    [[ -d /usr/share/gocode/src/gopkg.in/redis.v5 ]] || wanted+=(golang-gopkg-redis.v5-dev)
+    # The tests of the Java client build it offline, and run it in Spring.
+    command -v mvn >/dev/null || wanted+=(maven)
+    [[ -d /usr/share/maven-repo/org/junit/jupiter ]] || wanted+=(junit5)
+    local plugin
+    for plugin in compiler resources jar install; do
+        [[ -d /usr/share/maven-repo/org/apache/maven/plugins/maven-$plugin-plugin ]] || wanted+=("libmaven-$plugin-plugin-java")
+    done
+    [[ -d /usr/share/maven-repo/org/apache/maven/plugins/maven-surefire-plugin ]] || wanted+=(libsurefire-java)
+    [[ -e /usr/share/java/spring3-context.jar ]] || wanted+=(libspring-context-java)
+    # scripts/check vets the benchmark's Go caller.
+    [[ -d /usr/share/gocode/src/github.com/gomodule/redigo ]] || wanted+=(golang-github-gomodule-redigo-dev)
+    command -v pypy3 >/dev/null || wanted+=(pypy3)
+    install_debian "${wanted[@]}"
+}
+
+# Installs the Debian packages that only the tests of scripts/test-release need.
+install_release_packages() {
+    local wanted=()
+    command -v chromium >/dev/null || wanted+=(chromium)
+    command -v man >/dev/null || wanted+=(man-db)
+    # The container test builds an image with Podman, and runs it with Docker.
+    command -v podman >/dev/null || wanted+=(podman netavark)
+    command -v runc >/dev/null || wanted+=(runc)
+    command -v jq >/dev/null || wanted+=(jq)
+    command -v mmdebstrap >/dev/null || wanted+=(mmdebstrap)
+    [[ -x /usr/sbin/iptables ]] || wanted+=(iptables)
+    [[ -x /usr/sbin/logrotate ]] || wanted+=(logrotate)
+    [[ -x /usr/sbin/nginx ]] || wanted+=(nginx)
+    [[ -x /usr/sbin/haproxy ]] || wanted+=(haproxy)
+    # Runs the alert rules and the dashboard queries.
+    command -v promtool >/dev/null || wanted+=(prometheus)
+    install_debian "${wanted[@]}"
+}
+
+# Installs everything that scripts/test-system and scripts/check need.
+install_system_tools() {
+    step "build packages" install_build_packages
+    step "test packages" install_test_packages
+    step "compilers" require_compilers
+    step "nextest" install_nextest
+    step "python tools" install_python_tools
+    step "node tools" install_node_tools
+    step "cargo-deny" install_deny
+}
+
+# Installs what the tests of scripts/test-release need in addition.
+install_release_tools() {
+    step "rclone" install_rclone
+    step "release packages" install_release_packages
+    step "kubernetes" install_kubernetes
+    step "containers" install_container_tools
+}
+
+# with_gopath COMMAND…: runs a Go command that imports both Debian's libraries and the Go client.
+with_gopath() {
+    mkdir -p "$TOOLS/gopath/src/highwater.invalid"
+    ln -sfn "$PWD/clients/go" "$TOOLS/gopath/src/highwater.invalid/highwater"
+    GO111MODULE=off GOPATH=$TOOLS/gopath:/usr/share/gocode GOCACHE=$TOOLS/go-cache "$@"
+}
+
+# install_bench_packages SYSTEM,…: installs the build tools of the benchmark and the systems that it
+# measures.
+install_bench_packages() {
+    local wanted=()
+    command -v protoc >/dev/null || wanted+=(protobuf-compiler)
+    [[ -d /usr/include/google/protobuf ]] || wanted+=(libprotobuf-dev)
+    command -v setpriv >/dev/null || wanted+=(util-linux)
+    case ,$1, in *,etcd,*) command -v etcd >/dev/null || wanted+=(etcd-server) ;; esac
+    case ,$1, in *,postgres,*) compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || wanted+=(postgresql) ;; esac
+    case ,$1, in *,mariadb,*) [[ -x /usr/sbin/mariadbd ]] || wanted+=(mariadb-server-core) ;; esac
+    local peers=bench/target/peers
+    # Debian 12 has Redis 7.0, which lacks WAITAOF.
+    if [[ ,$1, == *,redis,* && ! -x $peers/bin/redis-server ]]; then
+        if ! command -v micromamba >/dev/null; then
+            echo "Redis 7.2 or newer is missing: link it as $peers/bin/redis-server, or install micromamba" >&2
+            return 1
+        fi
+        micromamba create --yes --quiet --prefix "$PWD/$peers/redis" --channel conda-forge redis-server=8.8
+        mkdir -p "$peers/bin"
+        ln -sf ../redis/bin/redis-server "$peers/bin"
+    fi
+    local tsoracle=present
+    case ,$1, in
+    *,tsoracle,*) command -v tsoracle >/dev/null || tsoracle=missing ;;
+    esac
+    if [[ $tsoracle == missing ]]; then
+        compgen -G '/usr/lib/llvm-*/lib/libclang.so*' >/dev/null || wanted+=(libclang-dev clang)
+    fi
+    install_debian "${wanted[@]}"
+    if [[ $tsoracle == missing ]]; then
+        cargo install tsoracle --version 2.3.3 --locked --no-default-features --features openraft --root "$peers"
+    fi
+}
+
+# install_debian PACKAGE…: installs the packages as root. For another user, it prints the command
+# and fails.
+install_debian() {
+    if (($# == 0)); then
+        return
+    fi
+    if ((EUID != 0)) || ! command -v apt-get >/dev/null; then
+        echo "missing on this machine: $*; install with: sudo apt-get install $*" >&2
+        return 1
+    fi
+    export DEBIAN_FRONTEND=noninteractive
+    apt-get update -q
+    apt-get install -y -q --no-install-recommends ca-certificates "$@"
+}
+
+# install_cargo_tool NAME VERSION: installs cargo-NAME if it is missing. It prefers a prebuilt
+# binary, because a build takes minutes even without optimization.
+install_cargo_tool() {
+    if cargo "$1" --version >/dev/null 2>&1; then
+        return
+    elif command -v micromamba >/dev/null &&
+        micromamba create --yes --quiet --prefix "$TOOLS/cargo-$1" --channel conda-forge "cargo-$1>=$2"; then
+        return
+    fi
+    CARGO_PROFILE_RELEASE_OPT_LEVEL=0 cargo install "cargo-$1" --locked --root "$TOOLS"
+}
+
+install_nextest() {
+    install_cargo_tool nextest 0.9.132
+}
+
+install_deny() {
+    install_cargo_tool deny 0.19
+}
+
+# install_conda PROGRAM DIRECTORY PACKAGE…: installs packages from conda-forge in $TOOLS/DIRECTORY if
+# the program is missing.
+install_conda() {
+    if command -v "$1" >/dev/null; then
+        return
+    elif ! command -v micromamba >/dev/null; then
+        echo "$1 is missing: install it, or install micromamba and run this again" >&2
+        return 1
+    fi
+    micromamba create --yes --quiet --prefix "$TOOLS/$2" --channel conda-forge "${@:3}"
+}
+
+# build_base_image NAME PACKAGE,…: writes the files of the Debian packages to $TOOLS/NAME.tar if that
+# is missing.
+build_base_image() {
+    local release
+    if [[ ! -f $TOOLS/$1.tar ]]; then
+        # The test binary needs the glibc of this machine's release.
+        release=$(sed -n 's/^VERSION_CODENAME=//p' /etc/os-release)
+        mkdir -p "$TOOLS"
+        mmdebstrap --variant=extract --include="$2" "$release" "$TOOLS/$1.partial.tar"
+        mv "$TOOLS/$1.partial.tar" "$TOOLS/$1.tar"
+    fi
+}
+
+# Installs helm, the programs of a Kubernetes cluster and a base image for its pods. The cluster also
+# uses the containerd of install_container_tools.
+install_kubernetes() {
+    local program
+    for program in helm etcd kubectl kubelet kube-{apiserver,controller-manager,proxy,scheduler}; do
+        # A later kubelet may no longer support cgroup v1 or Debian's containerd.
+        install_conda "$program" kubernetes kubernetes-helm etcd kubernetes-{client,node,server}=1.34
+    done
+    install_conda coredns coredns coredns
+    [[ -x /usr/lib/cni/ptp ]] || install_debian containernetworking-plugins
+    # Backups and restores run xargs and tar, and the test's worker needs Python.
+    build_base_image kubernetes-image dash,coreutils,libgcc-s1,findutils,tar,python3
+}
+
+# Installs Docker, Docker Compose and a small base image, so that the container test pulls nothing.
+install_container_tools() (
+    # A later version may no longer support Debian's Docker.
+    install_conda docker-compose compose docker-compose=5.5
+    mkdir -p "$TOOLS/docker"
+    cd "$TOOLS" || exit
+    if ! command -v dockerd >/dev/null; then
+        # Installing these packages would start a daemon, which changes the machine's firewall.
+        ((EUID != 0)) || apt-get update -q
+        apt-get download -q containerd docker.io
+        for package in containerd_*.deb docker.io_*.deb; do
+            dpkg-deb --extract "$package" docker
+            rm "$package"
+        done
+    fi
+    build_base_image base-image dash,coreutils,libgcc-s1
+)
+
+# Installs rclone, which is also the S3 server of the backup test. Debian's version lacks that server.
+install_rclone() {
+    install_conda "$TOOLS/rclone/bin/rclone" rclone 'rclone>=1.73'
+}
+
+# The virtual environment with the Python linters, build tools, and the frameworks and servers that
+# tests run the Python client in.
+PYTHON_TOOLS=$TOOLS/python
+PYTHON_REQUIREMENTS=tests/system/python/requirements.txt
+
+install_python_tools() {
+    if ! cmp --silent "$PYTHON_REQUIREMENTS" "$PYTHON_TOOLS/requirements.txt"; then
+        python3 -m venv --clear "$PYTHON_TOOLS"
+        "$PYTHON_TOOLS/bin/python" -m pip install --quiet --disable-pip-version-check --only-binary :all: \
+            --requirement "$PYTHON_REQUIREMENTS"
+        cp "$PYTHON_REQUIREMENTS" "$PYTHON_TOOLS/requirements.txt"
+    fi
+}
+
+# The JavaScript linter, the TypeScript compiler, and the Node.js packages that tests use.
+NODE_TOOLS=$TOOLS/node
+NODE_PACKAGES=tests/system/protocols/clients/package.json
+
+install_node_tools() {
+    if ! cmp --silent "$NODE_PACKAGES" "$NODE_TOOLS/installed.json"; then
+        install -D -m 644 -t "$NODE_TOOLS" "$NODE_PACKAGES"
+        npm install --prefix "$NODE_TOOLS" --ignore-scripts --no-audit --no-fund --loglevel error
+        cp "$NODE_PACKAGES" "$NODE_TOOLS/installed.json"
+    fi
+}
+
+require_compilers() {
+    command -v cc >/dev/null || { echo "cc is missing: install a C compiler" >&2 && return 1; }
+    command -v cargo >/dev/null ||
+        { echo "cargo is missing: install Rust from https://rustup.rs" >&2 && return 1; }
+}
+
+require_linters() {
+    local component
+    for component in fmt clippy; do
+        cargo "$component" --version >/dev/null 2>&1 ||
+            { echo "cargo $component is missing: rustup component add rustfmt clippy" >&2 && return 1; }
+    done
+}
