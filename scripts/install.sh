@@ -1,7 +1,11 @@
 # shellcheck shell=bash
 # Finds and installs the packages and tools that the scripts need. Source it after scripts/steps.sh.
 
-# Tools that the machine lacks are installed in the checkout.
+# Tests and benchmarks run servers as other users, who must be able to read the tools and the binaries.
+((EUID != 0)) || umask 022
+
+# Tools that the machine lacks are installed in the checkout. The tests expect them there, even with
+# CARGO_TARGET_DIR.
 TOOLS=$PWD/target/tools
 PATH=$PATH:$TOOLS/bin:$TOOLS/cargo-nextest/bin:$TOOLS/cargo-deny/bin:$TOOLS/cargo-fuzz/bin
 PATH=$PATH:$TOOLS/kubernetes/bin:$TOOLS/coredns/bin:$TOOLS/compose/bin:$TOOLS/docker/usr/bin:$TOOLS/docker/usr/sbin
@@ -109,8 +113,13 @@ install_release_packages() {
 
 # Installs everything that scripts/test-system and scripts/check need.
 install_system_tools() {
+    if ((EUID == 0)); then
+        echo "This script runs as root, and installs the missing Debian packages on this machine."
+        echo "They include servers such as PostgreSQL and Redis, which Debian starts."
+    fi
     step "build packages" install_build_packages
     step "test packages" install_test_packages
+    step "benchmark packages" install_bench_packages ""
     step "compilers" require_compilers
     step "nextest" install_nextest
     step "python tools" install_python_tools

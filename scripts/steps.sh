@@ -2,35 +2,59 @@
 # Runs a script as a series of steps, in the root of the checkout.
 #
 # Each step prints a header and its duration. The first failing step stops the script, which prints
-# its name last.
+# its name last. With HIGHWATER_TEST_SKIPS=fail, which CI sets, a skipped step also fails the script.
 
-cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
+# shellcheck source=scripts/environment.sh
+source "$(dirname "${BASH_SOURCE[0]}")/environment.sh"
 exec </dev/null # No step may wait for input.
 
 # The revision of each release, oldest first.
-RELEASES=(f39c521 2b3fa1f 8e6bb1a 6b61aee)
+RELEASES=(f39c521 2b3fa1f 8e6bb1a 6b61aee 272846a)
 # shellcheck disable=SC2034 # Other scripts use it.
 LATEST_RELEASE=${RELEASES[-1]}
 
 STEP="starting"
 PASSED=()
+SKIPPED=()
 trap 'code=$?; if ((code != 0)); then printf "\nFAILED: %s (after %d s)\n" "$STEP" "$SECONDS" >&2; fi' EXIT
 
 # step NAME COMMAND…: runs the command under a header.
 step() {
     STEP=$1
     shift
-    local begun=$SECONDS
+    local begun=$SECONDS skipped=${#SKIPPED[@]}
     printf '\n==> %s: %s\n' "$STEP" "$*"
     "$@"
-    PASSED+=("$(printf '%-28s %4d s' "$STEP" "$((SECONDS - begun))")")
+    if ((${#SKIPPED[@]} == skipped)); then
+        PASSED+=("$(printf '%-28s %4d s' "$STEP" "$((SECONDS - begun))")")
+    fi
 }
 
-# Prints the steps that passed.
+# skip REASON: records that the current step cannot run. A subshell would lose the record.
+skip() {
+    echo "skipped: $1"
+    SKIPPED+=("$(printf '%-28s %s' "$STEP" "$1")")
+}
+
+# Prints the steps that passed and those that were skipped.
 summary() {
     printf '\n'
-    printf '  passed  %s\n' "${PASSED[@]}"
-    printf 'All %d steps passed in %d s.\n' "${#PASSED[@]}" "$SECONDS"
+    ((${#PASSED[@]} == 0)) || printf '  passed   %s\n' "${PASSED[@]}"
+    if ((${#SKIPPED[@]} == 0)); then
+        printf 'All %d steps passed in %d s.\n' "${#PASSED[@]}" "$SECONDS"
+        return
+    fi
+    printf '  SKIPPED  %s\n' "${SKIPPED[@]}"
+    printf '%d passed and %d skipped in %d s.\n' "${#PASSED[@]}" "${#SKIPPED[@]}" "$SECONDS"
+    if [[ ${HIGHWATER_TEST_SKIPS:-} == fail ]]; then
+        STEP="HIGHWATER_TEST_SKIPS=fail allows no skipped step"
+        return 1
+    fi
+}
+
+# has_revision REVISION: fails in a source archive, and in a shallow clone that lacks the revision.
+has_revision() {
+    git cat-file -e "$1^{commit}" 2>/dev/null
 }
 
 # unpack_revision REVISION DIRECTORY: writes the source of a revision from the git history.
