@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use highwater::SequenceName;
 use highwater::wire::GrantBody;
@@ -20,6 +20,13 @@ const BATCHED_PER_SINGLE: u64 = 4;
 /// How long a worker waits if its node has no leader, or if the single leases must catch up.
 const PAUSE: Duration = Duration::from_millis(5);
 
+/// The length of a run.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Length {
+    Grants(u64),
+    Minutes(u64),
+}
+
 /// State shared by all workers.
 #[derive(Debug)]
 pub(super) struct Load {
@@ -32,12 +39,12 @@ pub(super) struct Load {
     unknown: AtomicU64,
     /// The number of requests that were rejected and retried.
     refused: AtomicU64,
-    /// The total number of grants to reach.
-    wanted: u64,
+    length: Length,
+    begun: Instant,
 }
 
 impl Load {
-    pub(super) fn new(urls: Vec<String>, names: Vec<SequenceName>, wanted: u64) -> Self {
+    pub(super) fn new(urls: Vec<String>, names: Vec<SequenceName>, length: Length) -> Self {
         let values = names.iter().map(|name| (name.clone(), Mutex::default()));
         Self {
             urls,
@@ -47,7 +54,8 @@ impl Load {
             batched: AtomicU64::new(0),
             unknown: AtomicU64::new(0),
             refused: AtomicU64::new(0),
-            wanted,
+            length,
+            begun: Instant::now(),
         }
     }
 
@@ -70,7 +78,16 @@ impl Load {
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.wanted <= self.grants()
+        self.has_completed(1, 1)
+    }
+
+    /// Returns whether the run has completed `parts` of `total` equal parts.
+    pub(super) fn has_completed(&self, parts: u64, total: u64) -> bool {
+        let (done, wanted) = match self.length {
+            Length::Grants(grants) => (self.grants(), grants),
+            Length::Minutes(minutes) => (self.begun.elapsed().as_secs(), minutes * 60),
+        };
+        done * total >= wanted * parts
     }
 
     /// Returns each sequence's highest granted value, and the number of lower values that no worker

@@ -2,8 +2,8 @@
 //! their logs. It checks every value. Memory, disk and log size must level off, all nodes must
 //! reach the same state, and a restart must be fast.
 //!
-//! The default run is short. `scripts/long soak` runs 10 million grants against the release
-//! binary.
+//! The default run is short. `scripts/long soak` runs 10 million grants or a given time against
+//! an optimized binary.
 
 mod load;
 mod samples;
@@ -20,7 +20,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use self::load::Load;
+use self::load::{Length, Load};
 use self::samples::{NodeSample, Sample, levels_off, series, snapshots, table};
 use crate::support::settings::{program, setting};
 use crate::support::wait::wait_until;
@@ -39,7 +39,7 @@ const SINGLE_WORKERS: usize = 6;
 const BATCH_WORKERS: usize = 3;
 /// The number of sequences that the workers share.
 const SEQUENCES: usize = 64;
-/// Samples per run, evenly spaced by grant count.
+/// Samples per run, evenly spaced over its length.
 const SAMPLES: u64 = 60;
 /// The minimum number of snapshots needed to check that resource usage levels off.
 const LEVEL_SNAPSHOTS_MIN: usize = 6;
@@ -82,13 +82,12 @@ async fn shown(url: &str) -> ClusterBody {
 }
 
 /// Samples the nodes until the load finishes.
-async fn wait_and_sample(cluster: &mut LocalCluster, load: &Load, wanted: u64) -> Vec<Sample> {
+async fn wait_and_sample(cluster: &mut LocalCluster, load: &Load) -> Vec<Sample> {
     let begun = Instant::now();
     let url = cluster.urls().remove(0);
     let mut samples = Vec::new();
     while !load.is_done() {
-        let next = wanted / SAMPLES * samples.len() as u64;
-        while load.grants() < next && !load.is_done() {
+        while !load.has_completed(samples.len() as u64, SAMPLES) && !load.is_done() {
             cluster.check_alive().unwrap();
             sleep(POLL_INTERVAL).await;
         }
@@ -106,7 +105,7 @@ async fn wait_and_sample(cluster: &mut LocalCluster, load: &Load, wanted: u64) -
 }
 
 /// Runs the load and returns the samples.
-async fn run(cluster: &mut LocalCluster, load: &Arc<Load>, wanted: u64) -> Vec<Sample> {
+async fn run(cluster: &mut LocalCluster, load: &Arc<Load>) -> Vec<Sample> {
     let mut workers = JoinSet::new();
     for number in 0..SINGLE_WORKERS {
         workers.spawn(Arc::clone(load).lease_singles(number));
@@ -119,7 +118,7 @@ async fn run(cluster: &mut LocalCluster, load: &Arc<Load>, wanted: u64) -> Vec<S
             ended.unwrap().unwrap();
         }
     };
-    let (samples, ()) = tokio::join!(wait_and_sample(cluster, load, wanted), failed);
+    let (samples, ()) = tokio::join!(wait_and_sample(cluster, load), failed);
     samples
 }
 
@@ -278,8 +277,9 @@ impl Outcome<'_> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: run scripts/test-faults"]
 async fn memory_disk_and_log_level_off_and_every_value_is_granted_once() {
-    let asked = setting("SOAK_GRANTS");
-    let wanted = asked.unwrap_or(GRANTS);
+    let minutes = setting("SOAK_MINUTES").map(Length::Minutes);
+    let asked = minutes.or(setting("SOAK_GRANTS").map(Length::Grants));
+    let length = asked.unwrap_or(Length::Grants(GRANTS));
     let directory = tempfile::tempdir().unwrap();
     let mut cluster =
         LocalCluster::create(directory.path(), ClusterSize::Three, program()).unwrap();
@@ -300,10 +300,10 @@ async fn memory_disk_and_log_level_off_and_every_value_is_granted_once() {
             201
         );
     }
-    let load = Arc::new(Load::new(cluster.urls(), names, wanted));
+    let load = Arc::new(Load::new(cluster.urls(), names, length));
     let begun = Instant::now();
 
-    let samples = run(&mut cluster, &load, wanted).await;
+    let samples = run(&mut cluster, &load).await;
 
     let seconds = begun.elapsed().as_secs_f64();
     wait_for_convergence(&client, WAIT_TIMEOUT).await;
