@@ -27,7 +27,7 @@ from list_protocols import protocols
 OTHER_SPELLINGS = """
 serve --end-with-stdin; token create --name x; chaos --plant idle; serve --log-level warning; config show
 sequence get; sequence ls; sequence delete; sequence rm; member ls; member rm; token get; token ls
---url http://x --token-file f --ca-cert f lease
+--url http://x --token-file f --ca-cert f lease; agent --max-age 0
 """
 
 CONFIG_LINES = """
@@ -54,6 +54,8 @@ FILES = {
     "floors.csv": "p,5000000\n",
     "counter.csv": "sequence,at_least\ncounter,50\n",
     "overrun.csv": "sequence,at_least\ncounter,151\n",
+    "smallserial.csv": "sequence,at_least,max_value\nsmallserial,50,32767\n",
+    "empty.grants": "",
     "leaf.csv": "biz_tag,max_id\nleaf,50\n",
     "dump.sql": "CREATE SEQUENCE public.dumped;\nSELECT pg_catalog.setval('public.dumped', 5, true);\nCREATE SEQUENCE c CYCLE;\n",
     "prometheus.json": '[{"metric":{"sequence":"p"},"value":[1,"5"]}]',
@@ -101,6 +103,11 @@ sequence check counter.csv --margin; sequence check overrun.csv --margin; next c
 sequence alter counter --max-lease 9; token revoke v; backup later; cluster force-quorum
 restore timed --data-dir merged --advance-suggested --dry-run; restore later timed --data-dir merged --no-advance --dry-run
 restore later timed --data-dir merged --advance-suggested --old-cluster-is-stopped; reset --data-dir merged --yes
+sequence import smallserial.csv --margin 100000; sequence import smallserial.csv --margin 100000 --margin-for smallserial=100
+sequence import smallserial.csv --margin 100 --margin-for missing=1; sequence check smallserial.csv --margin
+restore later --data-dir logged --floors grants empty.grants --advance-suggested --dry-run
+restore later --data-dir logged --floors grants empty.grants --advance-suggested --old-cluster-is-stopped
+init --data-dir node-1; errors Fenced; errors ErrFenced; errors UnknownOutcome
 wait; lease p --timeout 1ms; lease p --ca-cert bad.csv
 errors exhausted; errors nonsense; nonsense; member remove 2; member add --timeout 1s
 serve --heartbeat-ms 5; serve --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --data-dir node-1
@@ -145,6 +152,11 @@ AGENT_REQUESTS: list[tuple[str, str, Any]] = [
     ("GET", "/readyz", None),
     ("GET", "/healthz", None),
     ("POST", "/v1/sequences/p/discard", None),
+]
+LEASE_HEADERS = [
+    {"Idempotency-Key": "hedged", "Highwater-Hedged": "false"},
+    {"Idempotency-Key": "hedged", "Highwater-Hedged": "true"},
+    {"Idempotency-Key": '""'},
 ]
 
 
@@ -271,6 +283,16 @@ def requests(highwater: Highwater, server: str, url: str, cases: list[tuple[str,
             yield from fields(f"{subject} ", response.json())
 
 
+def lease_headers(highwater: Highwater, url: str) -> Facts:
+    path = "/v1/sequences/p/leases?timeout=60s"
+    for headers in LEASE_HEADERS:
+        response = highwater.request("POST", url + path, None, headers)
+        subject = f"node POST {path} with {json.dumps(headers)}:"
+        yield f"{subject} {response.status} {response.json().get('code', 'granted')}"
+        if "Idempotency-Replayed" in response.headers:
+            yield f"{subject} header Idempotency-Replayed"
+
+
 def metrics(text: str) -> Facts:
     for name, kind in re.findall(r"^# TYPE (\S+) (\S+)", text, re.MULTILINE):
         yield f"metric {name}: {kind}"
@@ -343,6 +365,7 @@ def running_node(highwater: Highwater) -> Facts:
 
         wait_until("the rate of p and the round trip to the learner are known", lease_until_measured)
         yield from requests(highwater, "node", url, REQUESTS)
+        yield from lease_headers(highwater, url)
         wait_until("the lead of time-js is known", lambda: "ahead_seconds{" in highwater.request("GET", f"{url}/metrics").text)
         yield from metrics(highwater.request("GET", f"{url}/metrics").text)
         yield from agent(highwater)

@@ -24,6 +24,7 @@ SEQUENCES: dict[str, dict[str, Any]] = {
     "twin": {},
     "public.twin": {"start": 50},
     "north": {},
+    **{f"cached_{name}": {"cache": 100} for name in ("redis", "mysql", "postgres")},
 }
 
 # Only the type of the reply is listed for a command that starts with ~. A tab stands for a space within an argument.
@@ -44,6 +45,7 @@ EVAL local\tn=redis.call('incr',KEYS[1])redis.call('expire',KEYS[1],9)return\tn 
 EVAL local\te=redis.call('exists',KEYS[1])if\te==1\tthen\treturn\tredis.call('incrby',KEYS[1],ARGV[1])else\treturn\tfalse\tend 1 day:8 2
 EVAL return\tredis.call('exists',KEYS[1])<1\tand\tredis.call('setex',KEYS[1],ARGV[2],ARGV[1]) 1 day:9 5 9
 INCR twin; INCR public.twin
+INCR cached_redis; SET cached_redis 50; SET cached_redis 1
 ~HELLO 3; GET missing; INCR r; QUIT
 """
 SENTINEL = """
@@ -73,6 +75,9 @@ UPDATE day SET n = LAST_INSERT_ID(n + 1) WHERE created = ? <- 2026-03-09; SELECT
 UPDATE exact SET n = LAST_INSERT_ID(n + 1) WHERE shop = 'north'; UPDATE inexact SET n = LAST_INSERT_ID(n + 1) WHERE shop = 'north'
 CREATE SEQUENCE `inexact:north`; UPDATE inexact SET n = LAST_INSERT_ID(n + 1) WHERE shop = 'north'
 CREATE SEQUENCE `exact:north` START 70; UPDATE exact SET n = LAST_INSERT_ID(n + 1) WHERE shop = 'north'
+SELECT NEXTVAL(cached_mysql); SELECT SETVAL(cached_mysql, 50); SELECT SETVAL(cached_mysql, 1)
+SET SQL_SAFE_UPDATES=1,SQL_SELECT_LIMIT=1000,MAX_JOIN_SIZE=1000000
+UPDATE day SET n = LAST_INSERT_ID(n + 1) WHERE shop = 42; UPDATE day SET n = LAST_INSERT_ID(n + 1) WHERE created = '20260309'
 """
 POSTGRES = """
 SELECT lastval(); CREATE SEQUENCE ps AS bigint START 5 INCREMENT 2 MINVALUE 1 MAXVALUE 1000 CACHE 1; CREATE SEQUENCE ps
@@ -88,6 +93,7 @@ SELECT last_value, is_called FROM pt; ~SELECT * FROM information_schema.sequence
 SELECT setval('"day:12"', 5); SELECT current_schema(); SELECT current_database(); SELECT current_user; ~SELECT now()
 ALTER TABLE pt OWNER TO app; SET SESSION AUTHORIZATION DEFAULT
 SELECT nextval('pt') LIMIT $1 <- 1; SELECT nextval('twin')
+SELECT nextval('cached_postgres'); SELECT setval('cached_postgres', 50); SELECT setval('cached_postgres', 1)
 """
 LEAF = "/api/segment/get/day:2; /api/segment/get/missing"
 TINYID = "; ".join(
