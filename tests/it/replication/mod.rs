@@ -10,4 +10,5 @@ mod formation;
 mod join;
 mod members;
 mod quorum;
+mod replaced_addresses;
 mod restarts;

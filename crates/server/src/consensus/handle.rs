@@ -17,10 +17,11 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::latency::LatencyTracker;
+use super::peer::latest_members::LatestMembers;
 use super::peer::messages::{Call, NodeStatus, Reply};
 use super::peer::pool::{CallError, Peers};
 use crate::config::Timing;
-use crate::store::{StateMachine, TableReader};
+use crate::store::{FormationRecord, StateMachine, TableReader};
 use crate::tasks::Tasks;
 use crate::telemetry::metrics::Metrics;
 use crate::types::{Leadership, Member, NodeId, StoredMembership, TypeConfig, Vote};
@@ -320,16 +321,25 @@ impl RaftHandle {
         }
     }
 
+    /// Keeps this node from dialing addresses that `record` or its log shows to be replaced. Must be
+    /// called before Raft runs.
+    pub(crate) fn avoid_replaced_addresses(&self, record: FormationRecord) {
+        self.peers.set_latest_members(LatestMembers {
+            record,
+            metrics: self.raft.server_metrics(),
+            tables: self.tables.clone(),
+        });
+    }
+
     /// Keeps a connection open to every other member, so that the first call after an election does
     /// not have to connect.
     pub(super) async fn maintain_peer_connections(self: Arc<Self>) {
         let mut changes = self.changes();
         loop {
-            let members = {
-                let metrics = changes.borrow();
-                let nodes = metrics.membership_config.nodes();
-                nodes.map(|(id, member)| (*id, member.clone())).collect()
-            };
+            // The membership in `changes` may already be outdated.
+            let membership = self.membership();
+            let nodes = membership.nodes();
+            let members = nodes.map(|(id, member)| (*id, member.clone())).collect();
             self.peers.set_members(&members);
             if changes.changed().await.is_err() {
                 return;

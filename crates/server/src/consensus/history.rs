@@ -161,7 +161,8 @@ impl HistoryCheck {
         let mut others = membership.voter_ids().filter(|id| *id != peers.node());
         let has_dialed = others.all(|id| {
             let member = membership.get_node(&id);
-            member.is_none_or(|member| peers.link(id, member).was_dialed())
+            let link = member.and_then(|member| peers.link(id, member));
+            link.is_none_or(|link| link.was_dialed())
         });
         self.has_dialed.store(has_dialed, Ordering::Release);
         has_dialed
@@ -211,9 +212,10 @@ impl HistoryCheck {
     /// Compares histories with the member `node`, after a message in its name has contradicted this
     /// node's history. The sender may have been a copy.
     pub(super) async fn compare_again(&self, node: NodeId) {
-        if let Some(member) = self.handle.membership().get_node(&node) {
-            let peers = self.handle.peers();
-            let member = peers.current_member(node, member);
+        let peers = self.handle.peers();
+        if let Some(member) = self.handle.membership().get_node(&node)
+            && let Some(member) = peers.destination(node, member)
+        {
             let hello = peers.hello(node, &member, Purpose::Calls);
             // A conflict halts this node. After any other result, the leader sends again.
             drop(self.compare(&member.peer, hello).await);
@@ -351,7 +353,8 @@ impl HistoryCheck {
         // A deposed leader of release 0.1.0 can confirm a stale index.
         let is_trusted = match &leader {
             Leader::Remote(id, member) => {
-                self.handle.peers().link(*id, member).compares_histories()
+                let link = self.handle.peers().link(*id, member);
+                link.is_some_and(|link| link.compares_histories())
             }
             Leader::Local(_) | Leader::Unknown => true,
         };

@@ -170,10 +170,13 @@ impl PeerService for Inbound {
             return Ok(());
         }
         // A node that joined after the end of this node's log has no known address.
-        membership.get_node(&peer.node).map_or(Ok(()), |member| {
-            let link = peers.link(peer.node, member);
-            link.admit(peer.node, boot_info.process, at)
-        })
+        let Some(member) = membership.get_node(&peer.node) else {
+            return Ok(());
+        };
+        // Without a link, this node cannot tell the process from a copy. Rejecting it could block
+        // the log: a node that was added just after this one's admission may be the leader.
+        let link = peers.link(peer.node, member);
+        link.map_or(Ok(()), |link| link.admit(peer.node, boot_info.process, at))
     }
 
     async fn compare(&self, from: NodeId, at: SocketAddr, other: CommitPoint) -> Comparison {

@@ -131,6 +131,7 @@ impl Engine {
         };
         let consensus =
             Consensus::build(store.raft, peers, timing, retention, metrics, gate).await?;
+        consensus.avoid_replaced_addresses(self.record.clone());
         let service = self.spawn_tasks(&consensus, store.snapshots, store.last_log_id, inbound);
         Ok((consensus, service))
     }

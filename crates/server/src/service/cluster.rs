@@ -205,6 +205,9 @@ impl Service {
         let level = self.read_latest(context).await?.header().level;
         // A node that does not support the cluster's level could not read the replicated state.
         level_max?.check(level).map_err(ServiceError::from)?;
+        let announced = self.consensus.membership.wait_for_own_addresses();
+        let announced = timeout_at(context.deadline, announced).await;
+        announced.map_err(|_elapsed| ServiceError::Starting)?;
         let id = match self.submit(Command::Admit { node }, context).await?.outcome {
             Outcome::Admitted { id } => id,
             Outcome::Refused(refusal) => return Err(ServiceError::Refused(refusal).into()),

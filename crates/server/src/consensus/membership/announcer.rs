@@ -55,6 +55,7 @@ impl MembershipManager {
     pub(crate) async fn announce(&self, plan: InitialMembers) {
         let node = self.handle.node();
         let Some(own) = plan.member(node, self.handle.peers().incarnation()) else {
+            self.is_announced.send_replace(true);
             return;
         };
         let mut contact = Contact::Awaited(Instant::now() + SELF_CHECK_INTERVAL);
@@ -68,6 +69,9 @@ impl MembershipManager {
             // A node that is not a member yet will be added with the addresses that it joined with.
             if let Some(recorded) = membership.get_node(&node) {
                 let wanted = self.wanted_entry(&own, recorded, &membership).await;
+                if wanted == *recorded {
+                    self.is_announced.send_replace(true);
+                }
                 if wanted != *recorded || contact == Contact::Missing {
                     if self.announce_to_all(&membership, &wanted).await {
                         contact = Contact::Established;
@@ -82,6 +86,18 @@ impl MembershipManager {
             }
             sleep(pause).await;
         }
+    }
+
+    /// Waits until the membership has this node's addresses, if it is the only member. A restored
+    /// or moved node would otherwise report its former addresses to the nodes that join it.
+    ///
+    /// A member of a larger cluster does not wait, because its move depends on the others.
+    pub(crate) async fn wait_for_own_addresses(&self) {
+        if self.handle.membership().nodes().count() > 1 {
+            return;
+        }
+        // `self` holds the sender, so the channel never closes.
+        drop(self.is_announced.subscribe().wait_for(|done| *done).await);
     }
 
     /// Tries the addresses in the cluster file for the members that have left their recorded ones.

@@ -26,7 +26,7 @@ use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::Precondition;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout_at};
 
 use self::plan::{Action, ClusterState, FormerVoters};
@@ -73,6 +73,8 @@ pub(crate) struct MembershipManager {
     lock: Semaphore,
     /// Limits the warnings about addresses, whose causes last.
     warnings: Mutex<LogThrottle>,
+    /// Whether the membership has listed the addresses of this process.
+    is_announced: watch::Sender<bool>,
     pub(crate) restore_gate: RestoreGate,
 }
 
@@ -91,6 +93,7 @@ impl MembershipManager {
             monitor,
             lock: Semaphore::new(1),
             warnings: Mutex::default(),
+            is_announced: watch::Sender::new(false),
             restore_gate: RestoreGate::new(gate),
         }
     }

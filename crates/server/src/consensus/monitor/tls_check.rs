@@ -40,7 +40,7 @@ impl Monitor {
             let previous = &check.failures;
             let others = membership.nodes().filter(|(id, _)| **id != peers.node());
             let attempts = others.map(async |(id, member)| {
-                let member = peers.current_member(*id, member);
+                let member = peers.destination(*id, member)?;
                 let failure = match timeout_at(deadline, self.tls_failure(&member.peer)).await {
                     Ok(failure) => failure,
                     // A timeout says nothing about the certificates, so the last result stands.

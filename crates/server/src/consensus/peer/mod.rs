@@ -3,6 +3,7 @@
 //! - Wire format: `frame`, `handshake`, `probe`, `comparison` and `messages`.
 //! - Outbound: `pool` keeps one `link` per peer, which reconnects its `channel`. `raft_network`
 //!   adapts them to openraft. `occupant` records which process a link found at its address.
+//!   `latest_members` keeps the pool from dialing replaced addresses.
 //! - Inbound: `listener` accepts connections, and `rpc_server` passes calls to the trait in
 //!   `handler`. `foreign_dials` records connections from other clusters.
 //! - Both directions: `append` replicates the log, and `snapshot_transfer` copies snapshots.
@@ -24,6 +25,7 @@ pub(super) mod frame;
 pub(crate) mod fuzzing;
 pub(super) mod handler;
 pub(super) mod handshake;
+pub(super) mod latest_members;
 pub(super) mod link;
 pub(super) mod listener;
 pub(super) mod log_throttle;

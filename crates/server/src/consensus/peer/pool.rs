@@ -4,7 +4,7 @@
 //! peer's RPC server. A failed call is always classified as either not sent or of unknown outcome.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use highwater_common::sync::IgnorePoison as _;
@@ -15,6 +15,7 @@ use super::comparison::Comparer;
 use super::crashes::CrashDetector;
 use super::frame::Limits;
 use super::handshake::{PeerHello, PeerIdentity, Purpose};
+use super::latest_members::LatestMembers;
 use super::link::{Link, PeerChecks};
 use super::messages::{Call, Reply};
 use super::probe::{Probe, probe};
@@ -77,6 +78,8 @@ struct Shared {
     peer_auth: PeerAuth,
     links: Mutex<BTreeMap<NodeId, (Member, Arc<Link>)>>,
     address_book: Mutex<AddressBook>,
+    /// Set once Raft is built.
+    latest_members: OnceLock<LatestMembers>,
     checks: PeerChecks,
 }
 
@@ -91,6 +94,7 @@ impl Peers {
                 peer_auth,
                 links: Mutex::default(),
                 address_book: Mutex::default(),
+                latest_members: OnceLock::new(),
                 checks: PeerChecks::default(),
             }),
         }
@@ -101,14 +105,23 @@ impl Peers {
         self.shared.checks.comparer.get_or_init(|| comparer);
     }
 
-    /// Keeps connections open to exactly these members from now on.
+    /// Makes the pool look up each member before it dials. Only the first call has an effect.
+    pub(crate) fn set_latest_members(&self, latest_members: LatestMembers) {
+        self.shared.latest_members.get_or_init(|| latest_members);
+    }
+
+    /// Keeps connections open to exactly these members from now on, except for removed ones.
     pub(crate) fn set_members(&self, members: &BTreeMap<NodeId, Member>) {
-        self.address_book().set_members(members);
+        let members: BTreeMap<NodeId, Member> = members
+            .iter()
+            .filter_map(|(id, member)| Some((*id, self.latest_entry(*id, member)?)))
+            .collect();
+        self.address_book().set_members(&members);
         let mut links = self.links();
         links.retain(|id, _| members.contains_key(id));
         drop(links);
         self.rollback_guard().retain(|id| members.contains_key(id));
-        for (id, member) in members {
+        for (id, member) in &members {
             if *id != self.shared.local.node {
                 self.link(*id, member);
             }
@@ -128,7 +141,8 @@ impl Peers {
     /// replies at the listed one. If all members have moved, none can announce its addresses.
     pub(crate) async fn try_address(&self, id: NodeId, recorded: &Member, listed: &Member) {
         let is_in_use = self.current_member(id, recorded).peer == listed.peer;
-        if listed.peer == recorded.peer || !(is_in_use || self.link(id, recorded).is_vacant()) {
+        let is_vacant = || self.link(id, recorded).is_some_and(|link| link.is_vacant());
+        if listed.peer == recorded.peer || !(is_in_use || is_vacant()) {
             return;
         }
         let request = Probe {
@@ -155,7 +169,9 @@ impl Peers {
     ) -> Result<Reply, CallError> {
         let not_sent = |reason: String| CallError::NotSent { to, reason };
         let lost = |reason: String| CallError::Lost { to, reason };
-        let link = self.link(to, member);
+        let Some(link) = self.link(to, member) else {
+            return Err(not_sent("it is not a member".to_owned()));
+        };
         let sent = timeout_at(deadline, async {
             let channel = link
                 .channel()
@@ -187,16 +203,16 @@ impl Peers {
     }
 
     /// Returns the link for calls to this peer. Opens a new one if there is none or the peer's
-    /// addresses have changed.
-    pub(crate) fn link(&self, to: NodeId, member: &Member) -> Arc<Link> {
-        let member = &self.current_member(to, member);
+    /// addresses have changed. Returns `None` if the peer was removed.
+    pub(crate) fn link(&self, to: NodeId, member: &Member) -> Option<Arc<Link>> {
+        let member = &self.destination(to, member)?;
         let mut links = self.links();
         match links.get(&to) {
-            Some((known, link)) if known == member => Arc::clone(link),
+            Some((known, link)) if known == member => Some(Arc::clone(link)),
             _ => {
                 let link = Arc::new(self.connect(to, member, Purpose::Calls));
                 links.insert(to, (member.clone(), Arc::clone(&link)));
-                link
+                Some(link)
             }
         }
     }
@@ -222,8 +238,20 @@ impl Peers {
         )
     }
 
-    /// Returns `member` with its latest known addresses, provided that the incarnation is the same.
-    pub(crate) fn current_member(&self, to: NodeId, member: &Member) -> Member {
+    /// Returns `member` with the addresses to dial, or `None` if it was removed.
+    pub(crate) fn destination(&self, to: NodeId, member: &Member) -> Option<Member> {
+        Some(self.current_member(to, &self.latest_entry(to, member)?))
+    }
+
+    fn latest_entry(&self, id: NodeId, member: &Member) -> Option<Member> {
+        match self.shared.latest_members.get() {
+            Some(latest_members) => latest_members.get(id, member),
+            None => Some(member.clone()),
+        }
+    }
+
+    /// Returns `member` as the address book lists it, provided that the incarnation is the same.
+    pub(super) fn current_member(&self, to: NodeId, member: &Member) -> Member {
         let address_book = self.address_book();
         let current_member = address_book.get(to);
         let same = current_member

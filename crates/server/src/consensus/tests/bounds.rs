@@ -100,7 +100,7 @@ async fn appends_beyond_the_byte_limit_are_not_read() {
 async fn slow_peer_applies_backpressure_to_senders() {
     let (socket, address) = free_socket().await;
     let caller = Caller::new();
-    let link = caller.peers.link(id(NODE), &member(NODE, address));
+    let link = caller.peers.link(id(NODE), &member(NODE, address)).unwrap();
     let _peer = silent_peer(&socket, Purpose::Calls).await;
     let open = with_timeout(link.channel()).await.unwrap();
 

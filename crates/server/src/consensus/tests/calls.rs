@@ -388,7 +388,7 @@ async fn ping_is_served_while_a_call_is_pending() {
 async fn abandoned_calls_release_their_in_flight_slots() {
     let node = Node::start().await;
     let caller = Caller::new();
-    let link = caller.peers.link(id(NODE), &node.member());
+    let link = caller.peers.link(id(NODE), &node.member()).unwrap();
     let channel = with_timeout(link.channel()).await.unwrap();
 
     for _ in 0..IN_FLIGHT_MAX + 1 {
@@ -407,7 +407,7 @@ async fn abandoned_calls_release_their_in_flight_slots() {
 async fn calls_in_flight_are_bounded() {
     let node = Node::start().await;
     let caller = Caller::new();
-    let link = caller.peers.link(id(NODE), &node.member());
+    let link = caller.peers.link(id(NODE), &node.member()).unwrap();
     let channel = with_timeout(link.channel()).await.unwrap();
     let mut waiting = Vec::new();
     for _ in 0..IN_FLIGHT_MAX {
@@ -452,12 +452,12 @@ async fn pool_connects_to_members_and_drops_former_members() {
     let members = BTreeMap::from([(id(NODE), node.member()), (id(1), Member::default())]);
 
     caller.peers.set_members(&members);
-    let link = caller.peers.link(id(NODE), &node.member());
+    let link = caller.peers.link(id(NODE), &node.member()).unwrap();
     with_timeout(link.channel()).await.unwrap();
     drop(link);
     caller.peers.set_members(&BTreeMap::new());
 
-    let renewed = caller.peers.link(id(NODE), &node.member());
+    let renewed = caller.peers.link(id(NODE), &node.member()).unwrap();
     // The link is new, so it has not connected yet.
     assert!(renewed.channel().now_or_never().is_none());
 }
