@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use highwater_harness::interrupted;
 use highwater_server::cross_site::WebOrigin;
-use highwater_server::types::ClusterId;
 use serde_json::json;
 
 use super::args::{Connect, DurationError, block_on, parse_duration};
@@ -44,9 +43,6 @@ pub(super) struct Args {
         conflicts_with = "listen"
     )]
     socket: Option<PathBuf>,
-    /// Use only nodes of the cluster with this id, as printed by `highwater cluster status`
-    #[arg(long, value_name = "ID", env = "HIGHWATER_CLUSTER_ID")]
-    cluster_id: Option<ClusterId>,
     /// Serve only ids that were leased at most this long before the request, such as 1s, or 0 for
     /// strict order [default: unlimited]
     #[arg(long, value_name = "TIME", env = "HIGHWATER_AGENT_MAX_AGE", value_parser = parse_max_age)]
@@ -73,11 +69,7 @@ fn parse_max_age(text: &str) -> Result<Duration, DurationError> {
 }
 
 pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
-    let mut client = args.connect.builder();
-    if let Some(id) = args.cluster_id {
-        client = client.cluster_id(id.to_string());
-    }
-    let client = client.build()?;
+    let client = args.connect.client()?;
     let listen = args.socket.map_or(Listen::Tcp(args.listen), Listen::Unix);
     block_on(async {
         let agent = Agent::bind(client, args.max_age, &listen).await?;

@@ -8,12 +8,13 @@ use std::time::Duration;
 use highwater_client::{Client, ClientBuilder, ClientError, Consistency, ListQuery};
 use highwater_common::sequence::{RangeCount, RangeError, SequenceName};
 
-use super::error::CliError;
-use super::output::note_retry;
+use super::error::{CliError, Exit};
+use super::output::{Output, note_retry};
+use super::pin::ClusterPin;
 use super::settings::closest;
 
-/// The time limit of the listing that finds a similar sequence name.
-const SUGGESTION_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time limit of a request that only adds a suggestion or a warning to a result.
+const ADVICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 // The nodes to call. A doc comment here would become the description of the command.
 #[derive(Debug, Clone, clap::Args)]
@@ -29,6 +30,8 @@ pub(super) struct NodeUrls {
     urls: Vec<String>,
     #[command(flatten)]
     trust: ClientSecurityArgs,
+    #[command(flatten)]
+    pub(super) pin: ClusterPin,
 }
 
 // The token and CA certificates for calling nodes.
@@ -85,18 +88,41 @@ pub(super) struct Connect {
 }
 
 impl Connect {
+    /// Returns a client for taking ids or making changes. It uses only the pinned cluster.
     pub(super) fn client(&self) -> Result<Client, CliError> {
+        Ok(self.pin().apply(self.builder()).build()?)
+    }
+
+    /// Runs `read` with a client of any cluster, and warns if that is not the pinned one.
+    pub(super) fn read<T>(
+        &self,
+        output: &Output,
+        read: impl FnOnce(&Client) -> Result<T, CliError>,
+    ) -> Result<T, CliError> {
+        let result = read(&self.unpinned_client()?);
+        // A wrong cluster may explain why an object is missing, but not why a request failed.
+        if let Ok(_) | Err(Exit::NotFound) = result.as_ref().map_err(CliError::exit) {
+            self.nodes.compare_with_pin(self.timeout, output);
+        }
+        result
+    }
+
+    /// Returns a client for reading the cluster's status, which the caller compares with the pin.
+    pub(super) fn unpinned_client(&self) -> Result<Client, CliError> {
         Ok(self.builder().build()?)
     }
 
-    /// Returns the builder of [`Connect::client`], for further settings.
-    pub(super) fn builder(&self) -> ClientBuilder {
-        self.nodes.builder(self.timeout).on_retry(note_retry)
+    /// Works like [`Connect::unpinned_client`], but the client does not report its retries.
+    pub(super) fn quiet_unpinned_client(&self) -> Result<Client, CliError> {
+        self.nodes.unpinned_client(self.timeout)
     }
 
-    /// Returns a client that does not report its retries.
-    pub(super) fn quiet_client(&self) -> Result<Client, CliError> {
-        self.nodes.client(self.timeout)
+    pub(super) fn pin(&self) -> ClusterPin {
+        self.nodes.pin
+    }
+
+    fn builder(&self) -> ClientBuilder {
+        self.nodes.builder(self.timeout).on_retry(note_retry)
     }
 
     /// Returns a function that attaches the sequence name to a client error, and suggests a similar
@@ -119,8 +145,8 @@ impl Connect {
 
     /// Returns the most similar active name on the first page of sequences, if it can be listed.
     fn similar_name(&self, missing: &SequenceName) -> Option<String> {
-        let timeout = SUGGESTION_TIMEOUT.min(self.timeout);
-        let client = self.nodes.client(timeout).ok()?;
+        let timeout = ADVICE_TIMEOUT.min(self.timeout);
+        let client = self.nodes.unpinned_client(timeout).ok()?;
         let query = ListQuery {
             limit: NonZeroU32::new(1_000),
             ..ListQuery::default()
@@ -151,8 +177,25 @@ impl Connect {
 }
 
 impl NodeUrls {
+    /// Returns a client for taking ids or making changes. It uses only the pinned cluster.
     pub(super) fn client(&self, deadline: Duration) -> Result<Client, CliError> {
+        Ok(self.pin.apply(self.builder(deadline)).build()?)
+    }
+
+    /// Returns a client for reading from any cluster.
+    pub(super) fn unpinned_client(&self, deadline: Duration) -> Result<Client, CliError> {
         Ok(self.builder(deadline).build()?)
+    }
+
+    /// Queries the cluster's id if there is a pin, and warns of a mismatch. A failed query is not
+    /// an error, because a pin must not make a read fail.
+    pub(super) fn compare_with_pin(&self, timeout: Duration, output: &Output) {
+        if self.pin.cluster_id.is_some()
+            && let Ok(client) = self.unpinned_client(ADVICE_TIMEOUT.min(timeout))
+            && let Ok(Ok(status)) = block_on(client.cluster())
+        {
+            self.pin.warn_of_mismatch(&status.cluster, output);
+        }
     }
 
     fn builder(&self, deadline: Duration) -> ClientBuilder {

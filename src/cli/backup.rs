@@ -155,15 +155,17 @@ impl Source<'_> {
         failed: impl Fn(io::Error) -> CliError,
         output: &Output,
     ) -> Result<(), CliError> {
-        let client = match self {
-            Self::Cluster(connect) => connect.client()?,
+        let connect = match self {
+            Self::Cluster(connect) => connect,
             Self::Directory(path) => {
                 return salvage(path)?.write(BufWriter::new(target)).map_err(failed);
             }
         };
-        let downloaded = block_on(download(&client, target, failed, output));
-        output.progress("");
-        downloaded?
+        connect.read(output, |client| {
+            let downloaded = block_on(download(client, target, failed, output));
+            output.progress("");
+            downloaded?
+        })
     }
 }
 

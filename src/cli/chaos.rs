@@ -15,6 +15,7 @@ use super::args::{ClientSecurityArgs, parse_duration};
 use super::demo::{parse_size, report_result};
 use super::error::{CliError, Exit};
 use super::output::{Output, Table};
+use super::pin::ClusterPin;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -73,6 +74,8 @@ pub(super) struct Args {
     sequence: Option<SequenceName>,
     #[command(flatten)]
     trust: ClientSecurityArgs,
+    #[command(flatten)]
+    pin: ClusterPin,
     /// Inject a bug into the harness: idle skips every fault, duplicate records a grant twice,
     /// stall blocks the links during the latency check, closed omits the listeners of --protocols
     #[arg(long, hide = true, value_parser = parse_injection)]
@@ -140,12 +143,15 @@ fn target_plan(args: Args) -> TargetPlan {
         args.duration.as_millis(),
         args.trust.arguments()
     );
+    if let Some(id) = args.pin.cluster_id {
+        repeat.push_str(&format!(" --cluster-id {id}"));
+    }
     if let Some(sequence) = &args.sequence {
         repeat.push_str(&format!(" --sequence {sequence}"));
     }
     TargetPlan {
         urls: args.target,
-        client: args.trust.client(),
+        client: args.pin.apply(args.trust.client()),
         sequence: args.sequence,
         duration: args.duration,
         paths: RunPaths {

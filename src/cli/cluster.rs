@@ -117,7 +117,9 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
             can_stop,
             connect,
         } => {
-            let status = block_on(connect.client()?.cluster_status())??;
+            let status = block_on(connect.unpinned_client()?.cluster_status())??;
+            let pin = connect.pin();
+            pin.warn_of_mismatch(&status.cluster.cluster, output);
             let health = Health::of(&status.cluster).with_restore_wait(&status);
             if *check {
                 let health = health.with_restore(status.restore.as_ref());

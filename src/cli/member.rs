@@ -190,12 +190,22 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
         | MemberCommand::Prune { reach, .. }
         | MemberCommand::Replace { reach, .. } => reach,
     };
+    let deadline = ATTEMPT_TIMEOUT.min(reach.timeout);
+    let is_read = matches!(args.verb, MemberCommand::List { .. });
+    let client = if is_read {
+        reach.nodes.unpinned_client(deadline)?
+    } else {
+        reach.nodes.client(deadline)?
+    };
     let member_client = MemberClient {
-        client: reach.nodes.client(ATTEMPT_TIMEOUT.min(reach.timeout))?,
+        client,
         output,
         until: Instant::now() + reach.timeout,
     };
     block_on(member_client.execute(&args.verb))??;
+    if is_read {
+        reach.nodes.compare_with_pin(deadline, output);
+    }
     Ok(Exit::Ok)
 }
 

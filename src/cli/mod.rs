@@ -32,6 +32,7 @@ mod member;
 mod next;
 mod openapi;
 mod output;
+mod pin;
 mod prepare;
 mod reset;
 mod restore;

@@ -204,13 +204,15 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
         }
         TokenCommand::Create(args) => create(args, output)?,
         TokenCommand::List { connect } => {
-            let client = connect.client()?;
-            let tokens = block_on(async { client.tokens().list().await })??;
+            let tokens = connect.read(output, |client| {
+                Ok(block_on(async { client.tokens().list().await })??)
+            })?;
             output.data(table(&tokens), &TokensBody { tokens })?;
         }
         TokenCommand::Show { name, connect } => {
-            let client = connect.client()?;
-            let token = block_on(async { client.tokens().get(&name).await })??;
+            let token = connect.read(output, |client| {
+                Ok(block_on(async { client.tokens().get(&name).await })??)
+            })?;
             output.data(table(std::slice::from_ref(&token)), &token)?;
         }
         TokenCommand::Rotate {
@@ -233,7 +235,11 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
             limit,
             connect,
         } => {
-            let share = block_on(connect.client()?.sequence_limit(&name, limit))??;
+            let send = |client: &Client| Ok(block_on(client.sequence_limit(&name, limit))??);
+            let share = match limit {
+                None => connect.read(output, send)?,
+                Some(_) => send(&connect.client()?)?,
+            };
             let created = share.created;
             let limit = share.limit;
             output.data(

@@ -11,6 +11,7 @@ use super::args::{NodeUrls, block_on, parse_duration};
 use super::error::{CliError, Exit};
 use super::health::runbook;
 use super::output::{Output, or_dash};
+use super::pin::MismatchWarning;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -63,7 +64,8 @@ struct Readiness {
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
-    let client = args.nodes.client(ATTEMPT_TIMEOUT.min(args.timeout))?;
+    let deadline = ATTEMPT_TIMEOUT.min(args.timeout);
+    let client = args.nodes.unpinned_client(deadline)?;
     let readiness = block_on(args.wait(&client, output))?;
     output.progress("");
     let readiness = readiness?;
@@ -76,10 +78,12 @@ impl Args {
     async fn wait(&self, client: &Client, output: &Output) -> Result<Readiness, CliError> {
         let within = self.timeout;
         let until = Instant::now() + within;
+        let mut warning = MismatchWarning::new(self.nodes.pin, output);
         loop {
             let next = Instant::now() + POLL_INTERVAL;
             let timeout_error = match client.cluster_status().await {
                 Ok(status) => {
+                    warning.observe(&status.cluster.cluster);
                     let voters = Voters::of(&status.cluster.members);
                     let readiness = Readiness::new(status.cluster.leader, voters);
                     let Some(missing) = status.restore_wait.or(self.condition.missing(&readiness))

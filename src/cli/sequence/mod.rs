@@ -290,16 +290,15 @@ fn list_names(names: &BTreeSet<&SequenceName>) -> String {
 }
 
 fn show(args: &Show, output: &Output) -> Result<(), CliError> {
-    let client = args.read.connect.client()?;
-    let read = args.read.of(&client).status(&args.sequence);
-    let sequence = block_on(read)?.map_err(args.read.connect.for_sequence(&args.sequence))?;
+    let sequence = args.read.status(&args.sequence, output)?;
     output.data(table(&sequence), &sequence)
 }
 
 fn list(args: &List, output: &Output) -> Result<(), CliError> {
-    let client = args.read.connect.client()?;
-    let reads = args.read.of(&client);
-    let listed = block_on(args.collect(reads))??;
+    let listed = args.read.connect.read(output, |client| {
+        let reads = args.read.of(client);
+        Ok(block_on(args.collect(reads))??)
+    })?;
     let table = if args.near_end {
         exhaustion_table(&listed)
     } else {
@@ -362,6 +361,12 @@ impl Change {
 }
 
 impl Read {
+    fn status(&self, name: &SequenceName, output: &Output) -> Result<SequenceStatusBody, CliError> {
+        self.connect.read(output, |client| {
+            block_on(self.of(client).status(name))?.map_err(self.connect.for_sequence(name))
+        })
+    }
+
     fn of<'a>(&self, client: &'a Client) -> Reads<'a> {
         client.reads(if self.local {
             Consistency::Local

@@ -6,7 +6,6 @@ use serde::Serialize;
 use time::OffsetDateTime;
 
 use super::Read;
-use crate::cli::args::block_on;
 use crate::cli::diagnostic::Diagnostic;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
@@ -40,9 +39,7 @@ struct Report<'a> {
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<(), CliError> {
     let name = &args.sequence;
-    let client = args.read.connect.client()?;
-    let status = block_on(args.read.of(&client).status(name))?;
-    let status = status.map_err(args.read.connect.for_sequence(name))?;
+    let status = args.read.status(name, output)?;
     let Some(layout) = status.time else {
         let text = format!("{name} is a counter, so its ids contain no time");
         let diagnostic =

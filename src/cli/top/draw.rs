@@ -54,7 +54,11 @@ pub(super) fn draw(frame: &mut Frame<'_>, dashboard: &Dashboard, colours: Colour
         frame.render_widget(text.wrap(Wrap { trim: false }), area);
         return;
     };
-    let summary = summary::lines(sample, dashboard, colours);
+    let mut summary = Vec::from(summary::lines(sample, dashboard, colours));
+    if let Some(pinned) = dashboard.pin.mismatch(&sample.cluster.cluster) {
+        let text = format!(" This is not the pinned cluster, {pinned}.");
+        summary.insert(1, Line::styled(text, colours.alarm()));
+    }
     let members = sample.cluster.members.len() + TABLE_HEADER_LINES;
     let sequences = sample.sequences.len() + TABLE_HEADER_LINES;
     // The border of the events and the key help take one line each.

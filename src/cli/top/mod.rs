@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep_until};
 use super::args::{Connect, parse_duration};
 use super::error::{CliError, Exit};
 use super::output::{Format, Output, PipeState};
+use super::pin::{ClusterPin, MismatchWarning};
 use super::screen::Screen;
 
 const EXAMPLES: &str = "\
@@ -148,7 +149,7 @@ fn seconds_left(sequence: &SequenceStatusBody) -> u64 {
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
-    let poller = Poller::new(args.connect.quiet_client()?, args.prefix.clone());
+    let poller = Poller::new(args.connect.quiet_unpinned_client()?, args.prefix.clone());
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
@@ -167,9 +168,11 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
 impl Args {
     /// Prints samples as JSON until standard output is closed.
     async fn print(&self, mut poller: Poller, output: &Output) -> Result<(), CliError> {
+        let mut warning = MismatchWarning::new(self.connect.pin(), output);
         loop {
             let next = Instant::now() + self.interval;
             let sample = poller.sample().await?;
+            warning.observe(&sample.cluster.cluster);
             if output.line(&sample)? == PipeState::Closed {
                 return Ok(());
             }
@@ -189,7 +192,10 @@ impl Args {
                 "top requires a terminal; use --json to print one JSON object per refresh",
             )
         })?;
-        let (updates, dashboard) = channel(Dashboard::default());
+        let (updates, dashboard) = channel(Dashboard {
+            pin: self.connect.pin(),
+            ..Dashboard::default()
+        });
         let client = poller.client.clone();
         let interval = self.interval;
         runtime.spawn(async move {
@@ -206,6 +212,7 @@ impl Args {
 /// The state that the screen displays.
 #[derive(Debug, Clone, Default)]
 struct Dashboard {
+    pin: ClusterPin,
     sample: Option<Sample>,
     /// The error from the latest poll, if it failed.
     last_error: Option<String>,

@@ -79,6 +79,23 @@ fn render(dashboard: &Dashboard, width: u16) -> String {
 }
 
 #[test]
+fn shows_that_the_cluster_is_not_the_pinned_one() {
+    let pinned = "a".repeat(32);
+    let dashboard = Dashboard {
+        pin: ClusterPin {
+            cluster_id: Some(pinned.parse().unwrap()),
+        },
+        sample: Some(sample()),
+        ..Dashboard::default()
+    };
+
+    let shown = shown(&dashboard);
+
+    let lines = format!("This is not the pinned cluster, {pinned}.\n Leader: node 2");
+    assert!(shown.contains(&lines), "{shown}");
+}
+
+#[test]
 fn renders_summary_members_and_sequences() {
     let dashboard = Dashboard {
         sample: Some(sample()),

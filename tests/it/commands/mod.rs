@@ -13,6 +13,7 @@ mod imports;
 mod input_files;
 mod large_history;
 mod lists;
+mod pin;
 mod prepare;
 mod sequences;
 mod shell;

@@ -9,11 +9,12 @@ use tokio::task::spawn_blocking;
 
 use crate::support::cluster::three_nodes;
 use crate::support::examples::{
-    Example, assert_prints, console_examples, examples, matches, read_section,
+    Example, assert_prints, console_examples, examples, matches, read_section, run,
 };
 use crate::support::manual::{code_blocks, read_page};
 use crate::support::node::{
-    Node, lease_photos, os_args, serve_args, wait_for, wait_until, wait_until_ready, with_args,
+    Node, highwater_command, lease_photos, os_args, serve_args, wait_for, wait_until,
+    wait_until_ready,
 };
 use crate::support::process::http_client;
 
@@ -145,11 +146,11 @@ async fn chaos_page_examples_print_documented_output() {
 }
 
 #[tokio::test]
-async fn restore_page_examples_print_documented_output() {
+async fn restore_page_examples_print_documented_output_with_the_old_pin_exported() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
     let mut cluster = three_nodes(path).await;
-    lease_photos(&cluster.urls()).await;
+    let mut pin = lease_photos(&cluster.urls()).await.cluster().to_owned();
     let mut url = cluster.urls().remove(0);
     assert_prints(
         path,
@@ -162,20 +163,31 @@ async fn restore_page_examples_print_documented_output() {
     let page = read_page("docs/operate/backup.md");
     let (_, page) = page.split_once("## Choose the advance").unwrap();
     let mut served = None;
+    let mut restored = String::new();
 
     for Example { command, output } in &examples(page) {
-        match output {
-            Some(output) => assert_prints(path, &url, command, output),
-            None => {
-                assert_eq!(
-                    command,
-                    "highwater serve --data-dir ./restored --require-init"
-                );
-                let data_dir = path.join("restored");
-                let arguments = with_args(serve_args(&data_dir), &["--require-init"]);
-                served = Some(Node::start(&path.join("restored.log"), arguments));
-                url = wait_until_ready(&data_dir).await;
+        let script = format!("export HIGHWATER_CLUSTER_ID={pin}; RESTORED={restored}; {command}");
+        if let Some(output) = output {
+            let (printed, stderr) = run(path, &url, &script);
+            assert!(matches(&printed, output), "{command}:\n{printed}{stderr}");
+            if let Some((_, id)) = printed.split_once(" --cluster-id ") {
+                restored = id.trim().to_owned();
             }
+        } else if command == "highwater serve --data-dir ./restored --require-init" {
+            let data_dir = path.join("restored");
+            let mut serve = highwater_command(serve_args(&data_dir));
+            serve
+                .arg("--require-init")
+                .env("HIGHWATER_CLUSTER_ID", &pin);
+            served = Some(Node::spawn(&mut serve, &path.join("restored.log")));
+            url = wait_until_ready(&data_dir).await;
+        } else {
+            assert!(command.starts_with("export "), "{command}");
+            (pin, _) = run(
+                path,
+                &url,
+                &format!("{script}; printf $HIGHWATER_CLUSTER_ID"),
+            );
         }
     }
 

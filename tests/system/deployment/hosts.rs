@@ -195,7 +195,13 @@ impl Site {
 
     /// Runs the commands of a section, and checks their output.
     pub(super) fn follow(&self, page: &str, heading: &str) {
+        self.follow_after("", page, heading);
+    }
+
+    /// Works like [`Site::follow`], in a shell that has run `exports`.
+    pub(super) fn follow_after(&self, exports: &str, page: &str, heading: &str) {
         eprintln!("{heading}");
+        let mut environment = exports.to_owned();
         for Example { command, output } in section(page, heading) {
             if command == "scripts/package" {
                 // Building the dist profile takes minutes, so the test binary takes its place.
@@ -206,7 +212,11 @@ impl Site {
                 fs::copy(BINARY, dist.join("highwater")).unwrap();
                 continue;
             }
-            let printed = self.sh(&command);
+            let script = format!("{environment}\n{command}");
+            let printed = self.sh(&script);
+            if command.starts_with("unset ") {
+                environment = script;
+            }
             let is_documented = output.is_none_or(|it| matches(&printed, &it));
             assert!(is_documented, "{command} printed:\n{printed}");
         }

@@ -59,10 +59,18 @@ async fn assert_serves(site: &Site, load: &RecordedLoad, worker: &str) {
     );
 }
 
-/// Follows the restore procedure. The workers are replaced, because idempotency keys are not restored.
-async fn restore(site: &Site, load: &RecordedLoad, worker: &str) {
+/// Returns the command that pins a shell to the running cluster.
+fn export_pin(site: &Site) -> String {
+    let status = site.sh("~/production/cli status");
+    let id = status.split([' ', ',']).nth(1).unwrap();
+    format!("export HIGHWATER_CLUSTER_ID={id}")
+}
+
+/// Follows the restore procedure in a shell that has run `old_pin`. The workers are replaced,
+/// because idempotency keys are not restored.
+async fn restore(site: &Site, old_pin: &str, load: &RecordedLoad, worker: &str) {
     load.stop_workers().await;
-    site.follow(read_page(BACKUP), "## Restore");
+    site.follow_after(old_pin, read_page(BACKUP), "## Restore");
     assert_serves(site, load, worker).await;
 }
 
@@ -84,15 +92,16 @@ async fn no_id_repeats_after_lost_and_rolled_back_disks() {
     let directory = tempfile::tempdir().unwrap();
     let load = new_load(&site, directory.path());
     assert_serves(&site, &load, "new").await;
+    let pin = export_pin(&site);
 
     site.on(&ALL, "echo 'threads = 1' >>/etc/highwater/node.toml");
     site.replace_last_machine();
-    site.follow(read_page(DEPLOYMENT), "### Replace a host");
+    site.follow_after(&pin, read_page(DEPLOYMENT), "### Replace a host");
     assert_serves(&site, &load, "host-replaced").await;
     site.on(&[3], "grep -x 'threads = 1' /etc/highwater/node.toml");
 
     site.on(&[1, 3], LOSE_DISK);
-    restore(&site, &load, "two-disks-lost").await;
+    restore(&site, &pin, &load, "two-disks-lost").await;
 
     let snapshot =
         "systemctl stop highwater; cp -a /var/lib/highwater /snapshot; systemctl start highwater";
@@ -101,10 +110,10 @@ async fn no_id_repeats_after_lost_and_rolled_back_disks() {
     let roll_back =
         "systemctl stop highwater; rm -r /var/lib/highwater; mv /snapshot /var/lib/highwater";
     site.on(&[1, 2], roll_back);
-    restore(&site, &load, "majority-rolled-back").await;
+    restore(&site, &pin, &load, "majority-rolled-back").await;
 
     site.on(&ALL, LOSE_DISK);
-    restore(&site, &load, "all-disks-lost").await;
+    restore(&site, &pin, &load, "all-disks-lost").await;
 
     finish_with_gaps(load).await;
 }
@@ -158,10 +167,11 @@ async fn routine_operations_work_with_the_packaged_paths_and_users() {
 fn assert_staging_is_a_separate_cluster(site: &Site) {
     let commands = section(read_page(DEPLOYMENT), "### Clone production into staging");
     let commands: Vec<_> = commands.iter().map(|it| it.command.as_str()).collect();
-    site.sh(commands[0]);
+    let pin = export_pin(site);
+    site.sh(&format!("{pin}\n{}", commands[0]));
     site.sh("tar -c staging | ssh root@10.0.0.3 tar -x");
     let script = format!(
-        "trap 'kill $!' EXIT\n{}\nhighwater next photos --token-file staging.token",
+        "{pin}\ntrap 'kill $!' EXIT\n{}\nhighwater next photos --token-file staging.token",
         commands[1..].join("\n")
     );
     let printed = site.on(&[3], &script);
