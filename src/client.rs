@@ -29,9 +29,9 @@
 //! client rejects a grant that contradicts its earlier grants with [`ClientError::Fenced`].
 
 pub use highwater_client::{
-    BlockingSequence, BuildError, Changes, Client, ClientBuilder, ClientError, Consistency,
-    Created, DEADLINE_MAX, DEADLINE_MIN, Download, FakeCluster, FakeFault, FenceReason, Grant,
-    IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey, IdempotencyKeyError, Ids, ListQuery, Members,
-    NODES_MAX, NextError, NodeUrl, OpenError, Reads, Run, Sequence, SequenceBuilder, Setback,
-    SetbackReason, Spread, Tokens, TrustError,
+    BlockingSequence, BuildError, ChangeStatus, Changes, Client, ClientBuilder, ClientError,
+    Consistency, Created, DEADLINE_MAX, DEADLINE_MIN, Download, FakeCluster, FakeFault,
+    FenceReason, Grant, IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey, IdempotencyKeyError, Ids,
+    ListQuery, MemberChange, Members, NODES_MAX, NextError, NodeUrl, OpenError, Reads, Run,
+    Sequence, SequenceBuilder, Setback, SetbackReason, Spread, Tokens, TrustError,
 };

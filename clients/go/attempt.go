@@ -103,10 +103,11 @@ func nodeTimeout(r request, left time.Duration) time.Duration {
 type sender struct {
 	// lifetime ends when the client closes.
 	lifetime context.Context
-	// hedgeDelayMax differs from the constant only in tests.
-	hedgeDelayMax time.Duration
-	transport     transport
-	token         *reloadable[string]
+	// These differ from the constants only in tests.
+	hedgeDelayMax, rejectionGrace time.Duration
+
+	transport transport
+	token     *reloadable[string]
 	// outage is the network failure of the latest attempt, or nil if that attempt got a response.
 	outage *atomic.Pointer[failure]
 }

@@ -54,7 +54,7 @@ func newClient(config Config, newTransport func(Config) (transport, *Error)) (*C
 	if c.bounds, err = defaultBounds.with(SequenceOptions{config.RangeMin, config.RangeMax, config.MaxAge}); err != nil {
 		return nil, err
 	}
-	s := sender{hedgeDelayMax: hedgeDelayMax, outage: new(atomic.Pointer[failure])}
+	s := sender{hedgeDelayMax: hedgeDelayMax, rejectionGrace: rejectionGrace, outage: new(atomic.Pointer[failure])}
 	if s.token, err = load(func() (string, *Error) { return readToken(config.Token, config.TokenFile) }); err != nil {
 		return nil, err
 	}

@@ -11,12 +11,16 @@ const (
 	// unknown. A retry or hedge needs 2% of the call's timeout, within these bounds.
 	attemptTimeMin = 2 * nodeTimeoutMin
 	retryTimeMax   = 100 * time.Millisecond
+	// rejectionGrace is the shortest wait for other attempts after a rejection. With the hedge delay,
+	// it outlasts the connect timeout.
+	rejectionGrace = 250 * time.Millisecond
 )
 
 // attempt is one request to one node. Its result is set before it is sent to attempts.ended.
 type attempt struct {
 	node     string
 	started  time.Time
+	finished time.Time
 	received response
 	failed   *failure
 }
@@ -59,14 +63,27 @@ func (a *attempts) isLive() bool { return a.ctx.Err() == nil && a.sender.lifetim
 // newest requires an attempt in flight.
 func (a *attempts) newest() *attempt { return a.inFlight[len(a.inFlight)-1] }
 
-// hedgeAt returns the earliest start of the next attempt. Attempts without a response start after
-// 0, 1, 2, 4, 8, ... delays.
-func (a *attempts) hedgeAt() time.Time {
+func (a *attempts) isBusy(node string) bool { return hasAttemptAt(a.inFlight, node) }
+
+func hasAttemptAt(list []*attempt, node string) bool {
+	return len(filter(list, func(other *attempt) bool { return other.node == node })) > 0
+}
+
+// hedgeAt returns the earliest start of an attempt at this node. Attempts without a response start
+// after 0, 1, 2, 4, 8, ... delays.
+func (a *attempts) hedgeAt(node string) time.Time {
 	if a.isIdle() {
 		return time.Time{}
 	}
-	newest := a.newest().started
-	return newest.Add(greater(a.delay, newest.Sub(a.inFlight[0].started)))
+	isBusy := a.isBusy(node)
+	var counted []*attempt
+	for _, current := range a.inFlight {
+		// Attempts that pile up at a frozen node must not delay the other nodes.
+		if isBusy || !hasAttemptAt(counted, current.node) {
+			counted = append(counted, current)
+		}
+	}
+	return counted[len(counted)-1].started.Add(a.delay << clamp(len(counted)-2, 0, 16))
 }
 
 // mayStartAt reports whether a retry or hedge may start at the given time, or now if that has passed.
@@ -81,6 +98,7 @@ func (a *attempts) start(node string) {
 	a.inFlight = append(a.inFlight, current)
 	go func() {
 		current.received, current.failed = a.sender.attempt(a.ctx, node, r)
+		current.finished = time.Now()
 		a.ended <- current
 	}()
 }
@@ -91,6 +109,19 @@ func (a *attempts) next() *attempt {
 		return nil
 	}
 	return a.await(nil)
+}
+
+// nextAfter returns the next attempt that ends soon after a rejection, or nil if none does.
+func (a *attempts) nextAfter(rejected *attempt) *attempt {
+	if a.isIdle() {
+		return nil
+	}
+	wait := a.sender.rejectionGrace
+	// A newer attempt may need 2 more commits.
+	if a.inFlight[0].started.After(rejected.started) {
+		wait += 2 * rejected.finished.Sub(rejected.started)
+	}
+	return a.nextBefore(rejected.finished.Add(wait))
 }
 
 // nextBefore returns the next attempt that ends, or nil at the given time.

@@ -23,6 +23,7 @@ func overtaken(t *testing.T, rules call, first, hedges func(exchange) (response,
 		<-received
 		return first(e)
 	})
+	client.caller.sender.rejectionGrace = patience
 	ctx, cancel := context.WithTimeout(background, patience)
 	defer cancel()
 	_, err := client.lease(ctx, "photos", 1, rules)
@@ -42,13 +43,13 @@ func TestHedgesStartAtDoublingIntervals(t *testing.T) {
 		a.inFlight = []*attempt{{started: began}}
 		var starts []int64
 		for range want {
-			a.inFlight = append(a.inFlight, &attempt{started: a.hedgeAt()})
+			a.inFlight = append(a.inFlight, &attempt{started: a.hedgeAt("")})
 			starts = append(starts, a.newest().started.Sub(began).Milliseconds())
 		}
 		equal(t, starts, want)
 
 		a.remove(a.newest())
-		equal(t, a.hedgeAt().Sub(began).Milliseconds(), want[3])
+		equal(t, a.hedgeAt("").Sub(began).Milliseconds(), want[3])
 	}
 }
 

@@ -40,7 +40,7 @@ type retryLoop struct {
 	// last is the most informative failure. unknown is that of the writes that may have been applied.
 	last, unknown *failure
 	// After a rejection, no attempt starts, but one in flight may still succeed.
-	rejection *failure
+	rejection *attempt
 }
 
 func (l *retryLoop) run(ctx context.Context) (response, *Error) {
@@ -56,7 +56,7 @@ func (l *retryLoop) run(ctx context.Context) (response, *Error) {
 			l.caller.topology.noteSuccess(ended.node)
 			return ended.received, nil
 		}
-		if isFinal := l.noteFailure(ended.node, ended.failed); isFinal {
+		if isFinal := l.noteFailure(ended); isFinal {
 			l.stop()
 			return response{}, ended.failed.toError(ErrRefused)
 		}
@@ -70,11 +70,12 @@ func (l *retryLoop) run(ctx context.Context) (response, *Error) {
 func (l *retryLoop) nextResult() *attempt {
 	a := l.attempts
 	if l.rejection != nil {
-		return a.next()
+		return a.nextAfter(l.rejection)
 	}
 	for {
+		next := l.nextCandidate()
 		if !a.isIdle() {
-			if ended := a.nextBefore(a.hedgeAt()); ended != nil {
+			if ended := a.nextBefore(a.hedgeAt(next.node)); ended != nil {
 				return ended
 			}
 			l.avoid(a.newest().node)
@@ -82,7 +83,6 @@ func (l *retryLoop) nextResult() *attempt {
 		if l.isAbandoned() {
 			return nil
 		}
-		next := l.nextCandidate()
 		start, ok := l.reserveStart(next)
 		if !ok {
 			return a.next()
@@ -105,10 +105,24 @@ func (l *retryLoop) nextResult() *attempt {
 
 func (l *retryLoop) isAbandoned() bool { return l.call.isAbandoned != nil && l.call.isAbandoned() }
 
+// nextCandidate returns the node that can be tried soonest. One without an attempt in flight wins a
+// tie.
 func (l *retryLoop) nextCandidate() *candidate {
+	a := l.attempts
+	now := time.Now()
+	due := func(c *candidate) time.Time { return later(now, later(c.notBefore, a.hedgeAt(c.node))) }
+	precedes := func(one, other *candidate) bool {
+		if !due(one).Equal(due(other)) {
+			return due(one).Before(due(other))
+		}
+		if a.isBusy(one.node) != a.isBusy(other.node) {
+			return a.isBusy(other.node)
+		}
+		return one.notBefore.Before(other.notBefore)
+	}
 	best := l.candidates[0]
-	for _, other := range l.candidates {
-		if other.notBefore.Before(best.notBefore) {
+	for _, other := range l.candidates[1:] {
+		if precedes(other, best) {
 			best = other
 		}
 	}
@@ -143,15 +157,20 @@ func (l *retryLoop) avoid(node string) {
 
 // noteFailure records a failed attempt. It reports whether that ends the call with ErrRefused,
 // regardless of the attempts in flight.
-func (l *retryLoop) noteFailure(node string, failed *failure) bool {
+func (l *retryLoop) noteFailure(ended *attempt) bool {
+	node := ended.node
+	failed := ended.failed
 	tried := filter(l.candidates, func(other *candidate) bool { return other.node == node })[0]
 	if failed.problem != nil && l.call.onProblem != nil {
 		l.call.onProblem(failed)
 	}
-	yields := failed.problem != nil && l.call.yieldsTo != nil && l.call.yieldsTo(failed.problem, tried.failures)
+	yields := l.yieldsTo(failed, tried.failures)
 	if failed.kind == rejected {
-		l.rejection = failed
-		return l.call.method == http.MethodGet || yields
+		if l.rejection == nil {
+			l.rejection = ended
+		}
+		// Without a key, another attempt may have taken the last ids.
+		return l.call.method == http.MethodGet || yields && l.call.key != ""
 	}
 	if failed.kind == maybeApplied {
 		l.noteUnknown(failed)
@@ -165,6 +184,10 @@ func (l *retryLoop) noteFailure(node string, failed *failure) bool {
 	tried.failures++
 	l.avoid(node)
 	return false
+}
+
+func (l *retryLoop) yieldsTo(failed *failure, earlierFailures int) bool {
+	return failed.problem != nil && l.call.yieldsTo != nil && l.call.yieldsTo(failed.problem, earlierFailures)
 }
 
 func (l *retryLoop) noteUnknown(failed *failure) {
@@ -185,11 +208,11 @@ func (l *retryLoop) stop() {
 }
 
 func (l *retryLoop) giveUp(ctx context.Context) *Error {
-	if l.rejection != nil && l.unknown != nil {
-		return l.rejection.toError(ErrUnknownOutcome)
+	if l.rejection != nil && l.unknown != nil && !l.yieldsTo(l.rejection.failed, 0) {
+		return l.rejection.failed.toError(ErrUnknownOutcome)
 	}
 	if l.rejection != nil {
-		return l.rejection.toError(ErrRefused)
+		return l.rejection.failed.toError(ErrRefused)
 	}
 	if l.last != nil {
 		l.caller.topology.noteOutage()

@@ -148,7 +148,7 @@ func (s sender) probeUntilSettled(ctx context.Context, node, pinned string, upda
 // left to wait for.
 func nextProbe(probes *attempts, node string, notBefore time.Time) *attempt {
 	for {
-		start := later(probes.hedgeAt(), notBefore)
+		start := later(probes.hedgeAt(node), notBefore)
 		if !probes.mayStartAt(start) {
 			return probes.next()
 		}

@@ -6,7 +6,20 @@ from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
 import highwater
+from highwater.testing import FakeCluster
 from test_highwater import PATIENCE, Case, after, wait_for_client_threads
+
+
+class FullFence(Case):
+    @mock.patch.object(highwater._fence, "_SEQUENCES_MAX", 3)
+    def test_forgets_idle_sequences_unless_they_have_a_handle(self) -> None:
+        client = FakeCluster().client()
+        client.sequence("open")
+        for name in ("open", "a", "b", "c", "d", "e"):
+            client.create_sequence(name)
+            client.lease(name)
+
+        self.assertEqual(set(client._fence._histories), {"open", "d", "e"})
 
 
 @mock.patch.object(highwater, "REFILL_PAUSE", 0.0)

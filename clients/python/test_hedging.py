@@ -182,30 +182,35 @@ class AsyncioCalls(SimulatedCase):
 
         self.assert_elapsed(0.8)
 
-    def test_rejected_write_waits_for_the_attempts_in_flight(self):
+    def test_rejected_write_waits_briefly_for_the_attempts_in_flight(self):
         rejected = (0, error(410, "retired"))
-        self.assertEqual(self.finish(self.connect((3, GRANT), rejected).lease("photos")).first, 1)
-        for first, kind in (((3, error(503, "no_leader")), highwater.Refused), (SILENT, highwater.UnknownOutcome)):
+        self.assertEqual(self.finish(self.connect((1, GRANT), rejected).lease("photos")).first, 1)
+        for first, kind in (((1, error(503, "no_leader")), highwater.Refused), (SILENT, highwater.UnknownOutcome)):
             self.assertEqual(self.failure(kind, self.connect(first, rejected).lease, "photos").code, "retired")
             self.assertEqual(len(self.starts()), 2)
+        self.assert_elapsed(1.05)
+
+    def test_call_that_ends_returns_its_unused_retry(self) -> None:
+        client = self.connect(REFUSED)
+        client._router._retry_slot = 2000.0
+
+        self.failure(highwater.Unavailable, client.lease, "photos")
+
+        self.assertAlmostEqual(client._router._retry_slot, 2000.0)
 
     def test_call_is_unavailable_if_every_attempt_is_not_applied_just_before_the_deadline(self):
         script = [(4.95 - start, error(503, "no_leader")) for start in (0, 0.8, 1.6, 3.2)]
 
         self.assertEqual(self.failure(highwater.Unavailable, self.connect(*script).lease, "photos").code, "no_leader")
 
-    def test_advance_is_unchanged_only_if_no_attempt_may_have_changed_it(self):
-        for first, expected in (
-            ((3, advanced(True)), True),
-            (SILENT, True),
-            ((0, Failure("the connection was closed")), True),
-            ((3, advanced(False)), False),
-            ((3, error(403, "denied")), False),
-        ):
-            with self.subTest(first=first):
-                result = self.finish(self.connect(first, (0, advanced(False))).advance("photos", 10))
+    def test_attempts_of_an_advance_share_a_key_so_the_first_response_decides(self) -> None:
+        for changed in (True, False):
+            result = self.finish(self.connect(SILENT, (0, advanced(changed))).advance("photos", 10))
 
-                self.assertEqual((result["changed"], len(self.starts())), (expected, 2))
+            (key,) = {attempt.request.key for attempt in self.transport.attempts}
+            self.assertIsNotNone(key)
+            self.assertEqual(result["changed"], changed)
+            self.assert_elapsed(0.8)
 
     def test_create_with_an_attempt_in_flight_drops_the_buffer(self):
         client = self.connect(SILENT, (0, Response({"sequence": "photos"}, Message(), 200)))

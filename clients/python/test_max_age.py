@@ -178,7 +178,7 @@ class Expiry(unittest.IsolatedAsyncioTestCase):
     async def test_fenced_prefetch_is_reported_after_the_buffer_expires(self):
         photos = self.client.sequence("photos", max_age=1)
         await photos.next_id()
-        self.client._fence._highest["photos"] = 101
+        self.client._fence._histories["photos"].highest = 101
         self.time += 0.875
         for _ in range(2):
             await photos.next_id()

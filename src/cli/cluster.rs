@@ -146,11 +146,11 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
         ClusterCommand::ForceQuorum { connect } => {
             let (change, forced) = block_on(connect.client()?.force_quorum())??;
             let text = forced_text(change);
-            output.data(text, &forced)?;
+            output.change(text, &forced, change)?;
         }
         ClusterCommand::FinishRestore { connect } => {
             let (change, finished) = block_on(connect.client()?.finish_restore())??;
-            output.data(finished_text(change, &finished), &finished)?;
+            output.change(finished_text(change, &finished), &finished, change)?;
         }
     }
     Ok(Exit::Ok)

@@ -8,7 +8,7 @@ mod prune;
 use std::time::Duration;
 
 use clap::Subcommand;
-use highwater_client::{Client, ClientError, SetbackReason};
+use highwater_client::{ChangeStatus, Client, ClientError, MemberChange, SetbackReason};
 use highwater_common::health::Failure;
 use highwater_common::wire::{MemberRole, MembersBody, Problem};
 use highwater_server::types::Address;
@@ -231,63 +231,54 @@ impl MemberClient<'_> {
             }
             MemberCommand::Promote { node, .. } => self.promote(*node).await,
             MemberCommand::Demote { node, .. } => {
-                let changed = self.change(async || members().demote(*node).await);
-                let changed = changed.await?;
-                self.print_result(
-                    "is a learner",
-                    &ChangeResult {
-                        node: *node,
-                        with: None,
-                        changed,
-                    },
-                )
+                let status = self.change(MemberChange::Demote(*node)).await?;
+                self.print_result("is a learner", *node, None, status)
             }
             MemberCommand::Remove { node, .. } => self.remove(*node).await,
             MemberCommand::Prune { keep, .. } => self.prune(keep).await,
             MemberCommand::Replace { old, with, .. } => {
                 let new = self.resolve_learner(*with, Some(*old)).await?;
-                let changed = self.change(async || members().replace(*old, new).await);
-                let retry = format!("replace {old} --with {new}");
-                let changed = changed.await;
-                let changed = changed.map_err(|error| with_retry(error, &retry))?;
-                let what = format!("is not a member, and node {new} is a voter");
-                let done = ChangeResult {
+                let change = MemberChange::Replace {
                     node: *old,
-                    with: Some(new),
-                    changed,
+                    with: new,
                 };
-                self.print_result(&what, &done)
+                let retry = format!("replace {old} --with {new}");
+                let status = self.change(change).await;
+                let status = status.map_err(|error| with_retry(error, &retry))?;
+                let what = format!("is not a member, and node {new} is a voter");
+                self.print_result(&what, *old, Some(new), status)
             }
         }
     }
 
     async fn promote(&self, node: u64) -> Result<(), CliError> {
-        let changed = self.change(async || self.client.members().promote(node).await);
-        let changed = changed.await?;
-        self.print_result(
-            "is a voter",
-            &ChangeResult {
-                node,
-                with: None,
-                changed,
-            },
-        )
+        let status = self.change(MemberChange::Promote(node)).await?;
+        self.print_result("is a voter", node, None, status)
     }
 
     async fn remove(&self, node: u64) -> Result<(), CliError> {
-        let changed = self.change(async || self.client.members().remove(node).await);
-        let done = ChangeResult {
-            node,
-            with: None,
-            changed: changed.await?,
-        };
-        self.print_result("is not a member", &done)
+        let status = self.change(MemberChange::Remove(node)).await?;
+        self.print_result("is not a member", node, None, status)
     }
 
-    fn print_result(&self, what: &str, done: &ChangeResult) -> Result<(), CliError> {
-        let suffix = if done.changed { "" } else { " (unchanged)" };
-        let text = format_args!("node {} {what}{suffix}", done.node);
-        self.output.data(text, done)
+    fn print_result(
+        &self,
+        what: &str,
+        node: u64,
+        with: Option<u64>,
+        status: ChangeStatus,
+    ) -> Result<(), CliError> {
+        let suffix = match status {
+            ChangeStatus::NotNeeded => " (unchanged)",
+            ChangeStatus::Made | ChangeStatus::Uncertain => "",
+        };
+        let result = ChangeResult {
+            node,
+            with,
+            changed: status.is_made(),
+        };
+        let text = format!("node {node} {what}{suffix}");
+        self.output.change(text, &result, status)
     }
 
     /// Returns the named node, or else waits for a sole learner other than `excluded`.
@@ -325,14 +316,13 @@ impl MemberClient<'_> {
         }
     }
 
-    /// Retries a change, and returns whether this command may have made it.
-    async fn change(
-        &self,
-        request: impl AsyncFn() -> Result<bool, ClientError>,
-    ) -> Result<bool, CliError> {
+    /// Retries a change, and returns whether this command made it.
+    async fn change(&self, change: MemberChange) -> Result<ChangeStatus, CliError> {
+        let request = async || self.client.members().apply(change).await;
         let mut unknown = None;
         match self.retry_recording(request, &mut unknown).await {
-            Ok(changed) => Ok(changed || unknown.is_some()),
+            Ok(ChangeStatus::NotNeeded) if unknown.is_some() => Ok(ChangeStatus::Uncertain),
+            Ok(status) => Ok(status),
             Err(error) => {
                 // An earlier call may have been applied, even if the last one was not.
                 let mut error = with_earlier_unknown(error, unknown);

@@ -7,6 +7,7 @@ use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::ColorChoice;
+use highwater_client::ChangeStatus;
 use highwater_client::Setback;
 use serde::Serialize;
 use serde_json::json;
@@ -65,6 +66,27 @@ impl Output {
             Format::Json => json(value).map_err(|source| CliError::Output { source })?,
         };
         write_stdout(|stdout| writeln!(stdout, "{}", text.trim_end())).map(drop)
+    }
+
+    /// Prints the result of a change. Its JSON object gets the field `uncertain` if the command
+    /// cannot know whether it made the change.
+    pub(super) fn change(
+        &self,
+        text: impl Display,
+        value: &impl Serialize,
+        status: ChangeStatus,
+    ) -> Result<(), CliError> {
+        #[derive(Serialize)]
+        struct Marked<T> {
+            #[serde(flatten)]
+            value: T,
+            uncertain: bool,
+        }
+        let uncertain = status == ChangeStatus::Uncertain;
+        if uncertain {
+            return self.data(text, &Marked { value, uncertain });
+        }
+        self.data(text, value)
     }
 
     /// Prints one JSON value of a stream, on its own line.

@@ -4,20 +4,26 @@ import http.client
 import json
 import socket
 import threading
+import time
 from collections import Counter
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler
-from typing import Optional
+from typing import NamedTuple, Optional
 
 from cluster import claim_port
 
 # A client whose URLs have a path prefix does not use the members' own addresses.
 PREFIX = "/proxied"
-REQUEST_FAULTS = ("hang", "drop_request")
+REQUEST_FAULTS = ("hang", "drop_request", "proxy_error")
 REPLY_FAULTS = ("drop_reply", "hold_reply", "kill_leader")
 # These hold the first reply back until a later request has reached a certain point.
 RACES = ("only_first_replies", "first_replies_last")
+
+
+class Arrival(NamedTuple):
+    port: int
+    seconds: float
 
 
 @dataclass
@@ -29,6 +35,9 @@ class Fault:
     on: str = "leases"
     one_node: bool = False
     after: Optional[str] = None
+    status: int = 502
+    retry_after: int = 0
+    first_node_hangs: bool = False
     fired: int = 0
     victim: Optional["Proxy"] = None
     healed: threading.Event = field(default_factory=threading.Event)
@@ -57,6 +66,7 @@ class Network:
         self.fault = None
         self.leases = []  # the key of each request, whether or not it was forwarded
         self.hedged = Counter()  # the values of the Highwater-Hedged header in leases
+        self.lone: list[Arrival] = []  # the leases that were not hedges
         self.delivered = []  # the ranges in the responses that were passed on
         self.accepted = 0  # connections
         self.last_lease_connection = None  # the number of the connection that delivered the latest range
@@ -98,9 +108,19 @@ class Network:
                 return None
             if fault.kind == "kill_leader":
                 self.kill_leader()
-            fault.victim = proxy
+            fault.victim = fault.victim or proxy
             fault.fired += 1
             return fault
+
+    def hang_if_first_node(self, proxy: "Proxy", route: str) -> None:
+        with self.lock:
+            fault = self.fault
+            if not fault or not fault.first_node_hangs or fault.on != route:
+                return
+            fault.victim = fault.victim or proxy
+        if fault.victim is proxy:
+            fault.healed.wait()
+            raise ConnectionAbortedError
 
     def join_race(self, route):
         """Returns the current race if this request takes part in it, and whether the request is the first."""
@@ -180,12 +200,21 @@ class Handler(BaseHTTPRequestHandler):
             if route == "leases":
                 network.leases.append(self.headers["Idempotency-Key"])
                 network.hedged[self.headers["Highwater-Hedged"]] += 1
+                if self.headers["Highwater-Hedged"] == "false":
+                    network.lone.append(Arrival(proxy.port, time.monotonic()))
+        network.hang_if_first_node(proxy, route)
         race, is_first = network.join_race(route)
         if race and not is_first and race.kind == "only_first_replies":
             race.first_may_reply.set()
             race.healed.wait()
             raise ConnectionAbortedError
         if fault := network.fire(REQUEST_FAULTS, proxy, route):
+            if fault.kind == "proxy_error":
+                self.send_response_only(fault.status)
+                self.send_header("Retry-After", fault.retry_after)
+                self.send_header("Content-Length", 0)
+                self.end_headers()
+                return
             if fault.kind == "hang":
                 fault.healed.wait()
             raise ConnectionAbortedError

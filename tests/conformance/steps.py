@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import shutil
 import time
 from contextlib import closing, suppress
 from functools import cached_property
@@ -14,7 +15,7 @@ from ledger import Ledger
 from nodes import PATIENCE, cli, wait_until
 from proxy import Fault, Network
 
-DEADLINES_MS = {"long": 30_000, "medium": 2_500, "short": 500}
+DEADLINES_MS = {"endless": 60_000, "long": 30_000, "medium": 2_500, "short": 500}
 OUTCOMES = {"refused": "not_applied", "unavailable": "not_applied", "unknown": "unknown", "fenced": "unknown"}
 TIMEOUTS = ("unavailable", "unknown")
 # More than any scenario leaves in a buffer.
@@ -111,7 +112,7 @@ class Run:
         expected = error if isinstance(error, list) else [error]
         fault = self.network.fault
         give_up = time.monotonic() + PATIENCE
-        may_time_out = self.scenario.deadline != "long" and (error or not fault)
+        may_time_out = self.scenario.deadline in ("medium", "short") and (error or not fault)
         while True:
             reply = call()
             found = error_name(reply)
@@ -153,7 +154,7 @@ class Run:
     def do_drain(self, error):
         self.expect(lambda: self.take(DRAIN_CALLS), error)
 
-    def do_lease(self, count, first=None, key=None, error=None, attempts=None):
+    def do_lease(self, count, first=None, key=None, error=None, attempts=None, says=None):
         key = key and f"{self.name}-{key}"
 
         def call():
@@ -167,6 +168,7 @@ class Run:
             return reply
 
         reply = self.expect(call, error)
+        assert not says or says in reply["error"]["text"].lower(), reply
         if not error:
             lease = range(int(reply["first"]), int(reply["last"]) + 1, self.increment)
             self.ledger.add_lease(lease, key)
@@ -196,6 +198,13 @@ class Run:
     def do_hedged(self):
         values = set(self.network.hedged)
         assert values == {"false", "true"}, f"Highwater-Hedged must be false in a lone attempt, true in a hedge: {values}"
+
+    def do_sent(self, count: int, nodes: int = 1, pauses_ms: tuple[int, ...] = ()) -> None:
+        lone = self.network.lone
+        assert len(lone) == count and len({arrival.port for arrival in lone}) == nodes, f"the client sent {lone}"
+        # A busy machine can only lengthen a pause. The margin is for clocks that count milliseconds.
+        for index, pause_ms in enumerate(pauses_ms):
+            assert lone[index + 1].seconds - lone[index].seconds > 0.8 * pause_ms / 1000, f"the client sent {lone}"
 
     def do_advance(self, to, changed=True):
         reply = self.expect(lambda: self.driver.call("advance", to=str(to)))
@@ -239,6 +248,19 @@ class Run:
     def do_saw(self, code, at_most=None):
         seen = self.network.problems
         assert 0 < seen[code] <= (at_most or seen[code]), f"the nodes returned {dict(seen)}"
+
+    def do_snapshot_disk(self) -> None:
+        (node,) = self.cluster.members
+        node.kill()
+        shutil.copytree(node.data, self.directory / "snapshot")
+        self.restart_killed_nodes()
+
+    def do_roll_back(self) -> None:
+        (node,) = self.cluster.members
+        node.kill()
+        shutil.rmtree(node.data)
+        shutil.move(self.directory / "snapshot", node.data)
+        self.restart_killed_nodes()
 
     def do_backup(self):
         self.cli("backup", self.directory / "backup")

@@ -8,6 +8,7 @@ import { Closed } from "./errors.js";
 import { Fence } from "./fence.js";
 import { HttpTransport } from "./http.js";
 import type { JsonObject } from "./json.js";
+import { advanceKey } from "./keys.js";
 import { Leases, type Limits, sequencePath } from "./leases.js";
 import { Nodes } from "./nodes.js";
 import {
@@ -45,8 +46,8 @@ const CLIENT_OPTIONS = ["deadlineMs", "token", "tokenFile", "caFile", "clusterId
 
 type InternalOptions = ClientOptions & { [TRANSPORT]?: Transport };
 
-interface Change<T> extends Pick<Call<T>, "method" | "path" | "body" | "isUnchanged"> {
-  readonly convert: (body: JsonObject, hasUnknownAttempt: boolean) => T;
+interface Change<T> extends Pick<Call<T>, "method" | "path" | "body" | "key"> {
+  readonly convert: (body: JsonObject) => T;
 }
 
 /** Returns a variable unless it is empty. A test with a fake cluster must not depend on its environment. */
@@ -151,8 +152,7 @@ export class Client {
   async advance(name: string, to: Integer, ...extra: unknown[]): Promise<Advanced> {
     const path = `${sequencePath(checkName(name))}/advance`;
     const body = { to: String(checkInteger("to", to, 0, ID_MAX)) };
-    const isUnchanged = (response: Success) => response.body.changed === false;
-    return this.#change(name, { method: "POST", path, body, isUnchanged, convert: toAdvanced }, extra);
+    return this.#change(name, { method: "POST", path, body, key: advanceKey(), convert: toAdvanced }, extra);
   }
 
   /** Retires a sequence, and discards this client's buffered ids of it. */
@@ -221,7 +221,7 @@ export class Client {
       hasChanged = request.method !== "PUT" || status === 201;
       // Another client may have just created the sequence.
       this.#handles.get(name)?.supply.forgetFailure();
-      return convert(body, hasUnknownAttempt);
+      return convert(body);
     };
     const call = { ...request, signal, parse, onSend, onUnknown };
     try {

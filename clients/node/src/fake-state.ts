@@ -89,7 +89,7 @@ export class FakeState {
     const { time, ...fields } = JSON.parse(request.body ?? "{}") as Record<string, string>;
     const integers = Object.fromEntries(Object.entries(fields).map(([k, v]) => [k, BigInt(v)]));
     const response = this.#route(request.method, path, integers, time);
-    if (key !== undefined && response.status === 201) this.#keys.set(key, { request: fingerprint, response });
+    if (key !== undefined && response.status < 300) this.#keys.set(key, { request: fingerprint, response });
     return response;
   }
 

@@ -10,6 +10,8 @@ const HEDGE_DELAY_MAX_MS = 800;
 /** An attempt with less time left is unlikely to get a response, and would only make the outcome unknown. */
 export const ATTEMPT_TIME_MIN_MS = 2 * NODE_TIMEOUT_MIN_MS;
 const RETRY_TIME_MAX_MS = 100;
+/** The shortest wait for other attempts after a rejection. With the hedge delay, it outlasts the connect timeout. */
+const REJECTION_GRACE_MS = 250;
 
 export interface Deadline {
   readonly until: number;
@@ -19,6 +21,8 @@ export interface Deadline {
 
 export interface Ended {
   readonly node: string;
+  readonly started: number;
+  readonly received: number;
   readonly result: Success | Failure;
 }
 
@@ -56,12 +60,27 @@ export class Attempts {
     return this.#inFlight.length === 0;
   }
 
-  /** The earliest start of the next attempt. Attempts without a response start after 0, 1, 2, 4, 8, ... delays. */
-  get hedgeAt(): number {
+  isBusy(node: string): boolean {
+    return this.#inFlight.some((attempt) => attempt.node === node);
+  }
+
+  /** Returns the earliest start of an attempt at this node. Silent attempts start after 0, 1, 2, 4, 8, ... delays. */
+  hedgeAt(node: string): number {
+    const all = this.#inFlight;
+    const isOldestAtItsNode = (attempt: Attempt) => all.find((other) => other.node === attempt.node) === attempt;
+    // Attempts that pile up at a frozen node must not delay the other nodes.
+    const counted = this.isBusy(node) ? all : all.filter(isOldestAtItsNode);
+    const newest = counted.at(-1);
+    return newest ? newest.started + this.#delayMs * 2 ** Math.max(counted.length - 2, 0) : 0;
+  }
+
+  /** Returns the next attempt that ends soon after a rejection, or `undefined` if none does. */
+  async nextAfter(rejected: Ended): Promise<Ended | undefined> {
     const oldest = this.#inFlight[0];
-    const newest = this.#inFlight.at(-1);
-    if (!oldest || !newest) return 0;
-    return newest.started + Math.max(this.#delayMs, newest.started - oldest.started);
+    if (!oldest) return undefined;
+    // A newer attempt may need 2 more commits.
+    const commitsMs = oldest.started < rejected.started ? 0 : 2 * (rejected.received - rejected.started);
+    return this.next(rejected.received + REJECTION_GRACE_MS + commitsMs);
   }
 
   start(node: string): void {
@@ -88,7 +107,7 @@ export class Attempts {
       });
       if (!ended) return undefined;
       this.#inFlight = this.#inFlight.filter((attempt) => attempt !== ended);
-      return { node: ended.node, result: await ended.result };
+      return { node: ended.node, started: ended.started, received: now(), result: await ended.result };
     } finally {
       cancelTimer?.();
       unsubscribe?.();

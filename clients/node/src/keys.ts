@@ -28,6 +28,11 @@ function kernelKey(): string | undefined {
   return bytes.toString("hex").replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
 }
 
+/** Returns a key for an advance. Copies of a process may share it, because an advance returns no ids. */
+export function advanceKey(): string {
+  return kernelKey() ?? randomUUID();
+}
+
 /** The keys of a client from one discard to the next. */
 export class Keys {
   #suffix: string | undefined;

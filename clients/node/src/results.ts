@@ -93,10 +93,7 @@ export interface Advanced {
   readonly sequence: string;
   readonly previous: bigint | null;
   readonly high: bigint | null;
-  /**
-   * Whether the call raised the mark. It is also true if an attempt without a response may have raised it. `previous`
-   * then equals `high`, because the earlier mark is unknown.
-   */
+  /** Whether the call raised the mark. */
   readonly changed: boolean;
 }
 
@@ -131,11 +128,11 @@ export function toSequenceState(body: JsonObject): SequenceState {
 }
 
 /** @internal */
-export function toAdvanced(body: JsonObject, hasUnknownAttempt: boolean): Advanced {
+export function toAdvanced(body: JsonObject): Advanced {
   return {
     sequence: stringField(body, "sequence"),
     previous: optionalId(body, "previous"),
     high: optionalId(body, "high"),
-    changed: body.changed === true || hasUnknownAttempt,
+    changed: body.changed === true,
   };
 }

@@ -31,8 +31,6 @@ export interface Call<T> extends ApiRequest {
   readonly onUnknown?: (() => void) | undefined;
   /** Receives each error response. */
   readonly onProblem?: ((problem: Problem) => void) | undefined;
-  /** Returns whether the response reports that nothing changed, which another attempt may have caused. */
-  readonly isUnchanged?: ((response: Success) => boolean) | undefined;
   /** Returns whether to end the call with `Refused` after this error, because the caller has a better request. */
   readonly yieldsTo?: ((problem: Problem, earlierFailures: number) => boolean) | undefined;
   /** Returns whether the result is no longer needed. The call then ends instead of starting another attempt. */
@@ -66,9 +64,8 @@ export class RetryLoop<T> {
   /** The most informative failure, and the most informative one of a write that may have been applied. */
   #failure: Failure | undefined;
   #unknown: Failure | undefined;
-  /** After either of these responses, no attempt starts, and a better response may still arrive. */
-  #rejection: Failure | undefined;
-  #unchanged: { readonly node: string; readonly response: Success } | undefined;
+  /** After a rejection, no attempt starts, but one in flight may still succeed. */
+  #rejected: (Ended & { readonly result: Failure }) | undefined;
 
   constructor(cluster: Cluster, call: Call<T>, deadline: Deadline, releaseSlot: () => void) {
     this.#cluster = cluster;
@@ -88,11 +85,10 @@ export class RetryLoop<T> {
     try {
       for (let ended = await this.#nextResult(); ended; ended = await this.#nextResult()) {
         const { node, result } = ended;
-        if (result.kind !== "success") this.#noteFailure(node, result);
-        else if (call.isUnchanged?.(result)) this.#unchanged = { node, response: result };
-        else return this.#succeed(node, result);
+        if (result.kind === "success") return this.#succeed(node, result);
+        this.#noteFailure(node, result);
+        if (result.kind === "rejected") this.#rejected ??= { ...ended, result };
       }
-      if (this.#unchanged) return this.#succeed(this.#unchanged.node, this.#unchanged.response);
       throw this.#giveUp();
     } finally {
       this.#attempts.cancel();
@@ -102,16 +98,16 @@ export class RetryLoop<T> {
   /** Starts attempts as they become due, until one ends. Returns `undefined` if there is nothing left to wait for. */
   async #nextResult(): Promise<Ended | undefined> {
     const attempts = this.#attempts;
-    if (this.#rejection || this.#unchanged) return attempts.next();
+    if (this.#rejected) return attempts.nextAfter(this.#rejected);
     for (;;) {
+      const candidate = this.#nextCandidate();
       const awaited = attempts.newestNode;
       if (awaited !== undefined) {
-        const ended = await attempts.next(attempts.hedgeAt);
+        const ended = await attempts.next(attempts.hedgeAt(candidate.node));
         if (ended) return ended;
         this.#avoid(awaited);
       }
       if (this.#call.isAbandoned?.()) return undefined;
-      const candidate = this.#nextCandidate();
       const startAt = this.#reserveStart(candidate);
       if (startAt === undefined) return attempts.next();
       const ended = await attempts.next(startAt);
@@ -123,8 +119,17 @@ export class RetryLoop<T> {
     }
   }
 
+  /** Returns the node that can be tried soonest. One without an attempt in flight wins a tie. */
   #nextCandidate(): Candidate {
-    return this.#candidates.reduce((best, other) => (other.notBefore < best.notBefore ? other : best));
+    const time = now();
+    const due = ({ node, notBefore }: Candidate) => Math.max(time, notBefore, this.#attempts.hedgeAt(node));
+    const isBusy = ({ node }: Candidate) => this.#attempts.isBusy(node);
+    const precedes = (one: Candidate, other: Candidate): boolean => {
+      if (due(one) !== due(other)) return due(one) < due(other);
+      if (isBusy(one) !== isBusy(other)) return isBusy(other);
+      return one.notBefore < other.notBefore;
+    };
+    return this.#candidates.reduce((best, other) => (precedes(other, best) ? other : best));
   }
 
   /** Returns when the node's backoff and the client's retry budget allow an attempt, unless that is too late. */
@@ -152,8 +157,8 @@ export class RetryLoop<T> {
     if (problem) call.onProblem?.(problem);
     const yields = problem !== undefined && call.yieldsTo?.(problem, candidate.failures);
     if (kind === "rejected") {
-      if (call.method === "GET" || yields) throw this.#refuse(failure);
-      this.#rejection = failure;
+      // Without a key, another attempt may have taken the last ids.
+      if (call.method === "GET" || (yields && call.key !== undefined)) throw this.#refuse(failure);
       return;
     }
     if (kind === "unknown" && call.method !== "GET") {
@@ -198,7 +203,9 @@ export class RetryLoop<T> {
   #giveUp(): Error {
     const call = this.#call;
     const unknown = this.#abandonAttempts() ? { message: "an attempt had no response yet" } : this.#unknown;
-    if (this.#rejection) return unknown ? unknownOutcome(call, this.#rejection) : refused(this.#rejection, call.path);
+    const rejection = this.#rejected?.result;
+    if (rejection?.problem && call.yieldsTo?.(rejection.problem, 0)) return refused(rejection, call.path);
+    if (rejection) return unknown ? unknownOutcome(call, rejection) : refused(rejection, call.path);
     this.#cluster.topology.noteOutage();
     if (!unknown) return unavailable(this.#failure);
     return unknownOutcome(call, this.#failure?.problem ? this.#failure : unknown);

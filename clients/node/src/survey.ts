@@ -97,7 +97,7 @@ export function survey(sender: Sender, nodes: readonly string[], pinned: string 
       let notBefore = 0;
       probes.start(node);
       for (;;) {
-        const startAt = Math.max(probes.hedgeAt, notBefore);
+        const startAt = Math.max(probes.hedgeAt(node), notBefore);
         const mayRetry = Math.max(startAt, now()) < probes.lastStart;
         const ended = await probes.next(mayRetry ? startAt : undefined);
         if (over.signal.aborted) return;

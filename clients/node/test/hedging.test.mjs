@@ -171,7 +171,7 @@ for (const [name, first, expected] of [
   ["a rejection", [1_000, 409, problem("retired", false)], "Refused retired"],
   ["no response", HANG, "UnknownOutcome retired"],
 ]) {
-  test(`a rejected write waits for an earlier attempt, which gets ${name}`, async (t) => {
+  test(`a rejected write waits briefly for an earlier attempt, which gets ${name}`, async (t) => {
     const { client, requests, run } = open(t, "a:1", inTurn(first, [0, 409, problem("retired", false)]));
 
     const result = await run(client.lease("photos")).then(() => "granted", (error) => `${error.name} ${error.code}`);
@@ -220,17 +220,15 @@ test("a creation that leaves an attempt in flight discards the buffer", async (t
   assert.deepEqual(photos.discard(), []);
 });
 
-for (const [name, first, expected] of [
-  ["made the change", [1_000, 200, advanced(true)], [true, null]],
-  ["changed nothing", [1_000, 200, advanced(false)], [false, 5n]],
-  ["has no response", HANG, [true, 5n]],
-]) {
-  test(`an advance that finds no change waits for an earlier attempt, which ${name}`, async (t) => {
-    const { client, run } = open(t, "a:1", inTurn(first, [0, 200, advanced(false)]));
+for (const changed of [true, false]) {
+  test(`the attempts of an advance share a key, so a hedge can report changed: ${changed}`, async (t) => {
+    const { client, requests, clock, run } = open(t, "a:1", inTurn(HANG, [0, 200, advanced(changed)]));
 
-    const { changed, previous } = await run(client.advance("photos", 5));
+    assert.equal((await run(client.advance("photos", 5))).changed, changed);
 
-    assert.deepEqual([changed, previous], expected);
+    const [first, hedge] = requests.map(({ headers }) => headers["idempotency-key"]);
+    assert.ok(first && first === hedge);
+    assert.ok(clock.time < 1_000);
   });
 }
 

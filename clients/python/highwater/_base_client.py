@@ -79,11 +79,11 @@ class BaseClient(Generic[Handle]):
         self.deadline = deadline
         self._bounds = Bounds(range_min, range_max).validated()
         self._max_age = parse_max_age(max_age)
-        self._fence = Fence(cluster_id)
         self._router = Router(self, listed, Token(token, token_file))
         self._discovery = Discovery(self, listed)
         self._sequences: dict[str, Handle] = {}
         self._shared_supplies: dict[str, Supply] = {}  # of the handles that `sequence` returns, also on a copy
+        self._fence = Fence(cluster_id, self._shared_supplies)
         # These include the supplies of handles that were constructed directly.
         self._supplies: weakref.WeakValueDictionary[int, Supply] = weakref.WeakValueDictionary()
         self._discards: Counter[str | None] = Counter()  # by sequence, and None for all
@@ -236,7 +236,7 @@ class BaseClient(Generic[Handle]):
         # The grants of a cached sequence are not in the log, so a key could not replay them.
         if request.key is not None or self._fence.is_cached(sequence):
             return request
-        return request._replace(key=secrets.token_hex(16))  # tests often mock `uuid.uuid4` or seed `random`
+        return request._replace(key=_random_key())
 
     async def _show(self, sequence: str, deadline: float | None) -> SequenceInfo:
         response = await self._call(Request("GET", sequence_path(sequence)), self._until(deadline))
@@ -250,7 +250,7 @@ class BaseClient(Generic[Handle]):
         return cast(SequenceInfo, await self._change(sequence, Request("PUT", sequence_path(sequence), settings)))
 
     async def _advance(self, sequence: str, to: int) -> AdvanceResult:
-        request = Request("POST", sequence_path(sequence) + "/advance", {"to": to})
+        request = Request("POST", sequence_path(sequence) + "/advance", {"to": to}, _random_key())
         return cast(AdvanceResult, await self._change(sequence, request))
 
     async def _retire(self, sequence: str) -> SequenceInfo:
@@ -311,6 +311,10 @@ class BaseClient(Generic[Handle]):
             supply.after_fork()
         self._transport.after_fork()
         self._discovery.after_fork()
+
+
+def _random_key() -> str:
+    return secrets.token_hex(16)  # tests often mock `uuid.uuid4` or seed `random`
 
 
 def _lease_request(sequence: str, count: int, key: str | None) -> Request:

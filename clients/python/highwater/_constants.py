@@ -14,7 +14,7 @@ NODE_TIMEOUT_MIN = 0.01
 MARGIN_MAX = 0.25
 CONNECT_TIMEOUT_MAX = 1.0
 
-# The pause before a failed node is tried again. It doubles with each failure, and Retry-After overrides it.
+# The pause before a failed node is tried again. It doubles with each failure, and Retry-After can lengthen it.
 BACKOFF_FIRST = 0.02
 BACKOFF_MAX = 0.5
 RETRY_AFTER_MAX = 60.0

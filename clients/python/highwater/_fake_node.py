@@ -118,6 +118,7 @@ class FakeNode:
         self._cluster = {"epoch": 1, "cluster": cluster_id}
         self._sequences: dict[str, _Sequence] = {}
         self._grants: dict[str, dict[str, Any]] = {}  # by idempotency key
+        self._advances: dict[str, Reply] = {}  # likewise
         self.leases = 0
 
     def handle(self, method: str, path: str, body: Mapping[str, Any], key: str | None) -> Reply:
@@ -128,7 +129,7 @@ class FakeNode:
             if action == "leases":
                 return self._lease(name, _integer(body, "count", "invalid_count"), key)
             if action == "advance":
-                return self._advance(name, _integer(body, "to", "invalid_body"))
+                return self._advance(name, _integer(body, "to", "invalid_body"), key)
             if method == "PUT":
                 return self._create(name, _Settings.parse(body))
             sequence = self._find(name)
@@ -164,14 +165,19 @@ class FakeNode:
         sequence.retired = False
         return Reply(201, sequence.describe())
 
-    def _advance(self, name: str, to: int) -> Reply:
+    def _advance(self, name: str, to: int, key: str | None) -> Reply:
+        if key is not None and key in self._advances:
+            return self._advances[key]
         sequence = self._find_active(name)
         if to > sequence.settings.max_value:
             detail = f"cannot advance to {to}: max_value is {sequence.settings.max_value}"
             raise _Rejection(409, "above_max_value", detail)
         previous = sequence.high
         high = sequence.high = max(to, previous or 0)
-        return Reply(200, {"sequence": name, "previous": previous, "high": high, "changed": high != previous})
+        reply = Reply(200, {"sequence": name, "previous": previous, "high": high, "changed": high != previous})
+        if key is not None:
+            self._advances[key] = reply
+        return reply
 
     def _lease(self, name: str, count: int, key: str | None) -> Reply:
         if not 1 <= count <= _COUNT_MAX:

@@ -5,9 +5,44 @@ from __future__ import annotations
 import os
 import re
 import threading
+from collections import OrderedDict
+from collections.abc import Container
+from typing import NamedTuple
 
 from . import Fenced, Grant
 from ._constants import FENCED_HINT
+
+# The fence forgets the least recently leased sequences beyond this number, except those with an open handle.
+_SEQUENCES_MAX = 100_000
+_NO_ID = -1  # lower than every id
+
+
+class _Cluster(NamedTuple):
+    epoch: int
+    id: str
+
+
+class _History:
+    """What the accepted grants have shown about one sequence."""
+
+    __slots__ = ("epoch", "floor", "highest", "is_cached")
+
+    def __init__(self, first: Grant) -> None:
+        self.epoch = first.epoch  # of the latest grant
+        self.highest = first.last
+        # Even a replayed or concurrent grant must exceed this id. A new epoch or a repeated id raises it.
+        self.floor = _NO_ID
+        self.is_cached = first.cached
+
+    def floor_in(self, epoch: int) -> int:
+        """A restore drops all idempotency keys, so even a replay must be above the ids of earlier epochs."""
+        return self.highest if self.epoch < epoch else self.floor
+
+    def record(self, grant: Grant) -> None:
+        self.floor = self.floor_in(grant.epoch)
+        self.epoch = grant.epoch
+        self.highest = max(self.highest, grant.last)
+        self.is_cached = grant.cached
 
 
 class Fence:
@@ -17,7 +52,7 @@ class Fence:
     restored copy. The responses to concurrent leases may arrive in any order.
     """
 
-    def __init__(self, cluster_id: str | None) -> None:
+    def __init__(self, cluster_id: str | None, open_sequences: Container[str]) -> None:
         self._setting = "HIGHWATER_CLUSTER_ID" if cluster_id is None else "cluster_id"
         if cluster_id is None:
             cluster_id = os.environ.get("HIGHWATER_CLUSTER_ID") or None
@@ -26,24 +61,23 @@ class Fence:
             raise ValueError(f"{cluster_id!r} is not a cluster id: {rule}")
         self.lock = threading.Lock()
         self.pinned = cluster_id and cluster_id.lower()
-        self._latest: tuple[int, str] | None = None  # the latest epoch and its cluster
-        self._highest: dict[str, int] = {}  # the highest granted id of each sequence
-        # The epoch of each sequence's latest grant, and the highest id granted before that epoch, or -1.
-        self._before_epoch: dict[str, tuple[int, int]] = {}
-        self._cached: dict[str, bool] = {}
+        self._latest: _Cluster | None = None  # the cluster with the highest epoch
+        self._histories: OrderedDict[str, _History] = OrderedDict()  # the least recently leased first
+        self._open_sequences = open_sequences
 
     def highest(self, sequence: str) -> int | None:
-        return self._highest.get(sequence)
+        history = self._histories.get(sequence)
+        return None if history is None else history.highest
 
     def is_cached(self, sequence: str) -> bool:
-        return self._cached.get(sequence, False)
+        history = self._histories.get(sequence)
+        return history is not None and history.is_cached
 
     def forget_cache(self, sequence: str | None) -> None:
         """Makes the next lease of this sequence, or of any, carry an idempotency key."""
-        if sequence is None:
-            self._cached.clear()
-        else:
-            self._cached.pop(sequence, None)
+        for name in list(self._histories) if sequence is None else [sequence]:
+            if history := self._histories.get(name):
+                history.is_cached = False
 
     def rejection_reason(self, epoch: int, cluster: str) -> str | None:
         """Returns why this client must not use the cluster, or None if it may."""
@@ -59,33 +93,39 @@ class Fence:
     def bind(self, node: str, epoch: int, cluster: str) -> None:
         """Binds the client to the cluster that `node` reported, or raises `Fenced`."""
         with self.lock:
-            if not self._highest:
+            if not self._histories:
                 self._latest = None  # before the first grant, the latest check decides
             reason = self.rejection_reason(epoch, cluster)
             if reason:
                 raise Fenced(f"{node} must not be used: {reason}; {FENCED_HINT}")
-            self._latest = (epoch, cluster)
+            self._latest = _Cluster(epoch, cluster)
 
-    def admit(self, grant: Grant, floor: int | None) -> None:
-        """Records the grant, or raises `Fenced`. `floor` was the sequence's highest id when the lease began.
-
-        Every grant, even a replayed or concurrent one, must also be above all ids of earlier epochs.
-        """
+    def admit(self, grant: Grant, highest_when_sent: int | None) -> None:
+        """Records the grant, or raises `Fenced`. It must exceed `highest_when_sent` and the sequence's floor."""
         rejected = f"{grant.first} to {grant.last} of {grant.sequence} must not be used"
         with self.lock:
             reason = self.rejection_reason(grant.epoch, grant.cluster)
             if reason:
                 raise Fenced(f"{rejected}: {reason}; {FENCED_HINT}")
-            epoch, before_epoch = self._before_epoch.get(grant.sequence, (grant.epoch, -1))
-            if epoch < grant.epoch:
-                before_epoch = self._highest.get(grant.sequence, -1)
-            floor = before_epoch if floor is None else max(floor, before_epoch)
-            if grant.first <= floor:
+            history = self._histories.get(grant.sequence) or _History(grant)
+            required = max(history.floor_in(grant.epoch), _NO_ID if highest_when_sent is None else highest_when_sent)
+            if grant.first <= required:
+                history.floor = required  # the cluster has stored the range under its key, and would replay it
                 cause = "a restore advanced the sequence too little, or the nodes' disks were rolled back"
-                error = Fenced(f"{rejected}: {floor} was already granted, so {cause}; {FENCED_HINT}")
+                error = Fenced(f"{rejected}: {required} was already granted, so {cause}; {FENCED_HINT}")
                 error._repeats_ids = True
                 raise error
-            self._latest = (grant.epoch, grant.cluster)
-            self._before_epoch[grant.sequence] = (grant.epoch, before_epoch)
-            self._highest[grant.sequence] = max(grant.last, self._highest.get(grant.sequence, 0))
-            self._cached[grant.sequence] = grant.cached
+            self._latest = _Cluster(grant.epoch, grant.cluster)
+            history.record(grant)
+            self._histories[grant.sequence] = history
+            self._histories.move_to_end(grant.sequence)
+            self._forget_oldest()
+
+    def _forget_oldest(self) -> None:
+        """Examines up to 2 sequences per grant, so that the fence shrinks again after it has skipped an open one."""
+        for _ in range(min(2, len(self._histories) - _SEQUENCES_MAX)):
+            oldest = next(iter(self._histories))
+            if oldest in self._open_sequences:
+                self._histories.move_to_end(oldest)
+            else:
+                del self._histories[oldest]

@@ -1,7 +1,7 @@
 """Runs the attempts of one call, and derives the call's result from theirs.
 
 A failed attempt is retried. An attempt that has no response is hedged: another one starts, and the call waits for both.
-One attempt can find the effect of another, so a write reports that it changed nothing only after all have ended.
+The rules are those of docs/internals/clients.md.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from collections import Counter
 from typing import TYPE_CHECKING
 
 from ._log import log
-from ._protocol import Failure, Request, Response, Result, explain, quota_limit
+from ._protocol import Failure, Request, Result, explain, quota_limit
 from ._runtime import Attempt, now
-from ._timing import Deadline, backoff, jitter
+from ._timing import Deadline, backoff, give_up_time, jitter
 
 if TYPE_CHECKING:
     from ._router import Router
@@ -33,13 +33,11 @@ class HedgedCall:
         self._deadline = deadline
         self._failures = failures
         self._in_flight: list[Attempt] = []
-        # When each node's last attempt started or its backoff ends. The node with the earliest time is next.
+        # When each node's last attempt started or its backoff ends.
         self._not_before = dict.fromkeys(nodes, _UNTRIED)
         self._backoffs: Counter[str] = Counter()
         self._retry_slot: float | None = None  # the next attempt's reservation in the client's retry budget
-        # After either of these results, a write starts no more attempts.
-        self._rejection: Failure | None = None
-        self._unchanged: Response | None = None
+        self._rejection: Failure | None = None  # after it, no attempt starts
         #: The node that returned the successful response.
         self.winner: str | None = None
 
@@ -49,6 +47,8 @@ class HedgedCall:
         try:
             result = await self._run_attempts()
         finally:
+            if self._retry_slot is not None:
+                self._router.refund_retry()
             self._failures.extend(attempt.unanswered() for attempt in self._in_flight)
             await self._race.close()
         return self._conclude() if result is None else result
@@ -56,7 +56,7 @@ class HedgedCall:
     async def _run_attempts(self) -> Result | None:
         """Returns the first result that ends the call, or None if there is none."""
         while True:
-            node = min(self._not_before, key=self._not_before.__getitem__)
+            node = self._next_node()
             start = self._next_start(node)
             if start == math.inf and not self._in_flight:
                 return None
@@ -65,6 +65,8 @@ class HedgedCall:
                 result = self._record(*ended)
                 if result is not None:
                     return result
+                if self._rejection:
+                    return await self._wait_for_others(rejected=ended[0])
             elif self._request.refill and self._request.refill.is_abandoned():
                 return None
             elif self._not_before[node] != _UNTRIED and self._retry_slot is None:
@@ -72,16 +74,35 @@ class HedgedCall:
             else:
                 self._start(node)
 
+    async def _wait_for_others(self, rejected: Attempt) -> Result | None:
+        """Gives the other attempts of a rejected write a short time, in which one may still succeed."""
+        received = now()
+        while self._in_flight:
+            ended = await self._wait(give_up_time(rejected, received, self._in_flight[0]))
+            if ended is None:
+                break
+            result = self._record(*ended)
+            if result is not None:
+                return result
+        return None
+
     async def _wait(self, until: float) -> tuple[Attempt, Result] | None:
         return await self._race.wait(until)
 
+    def _next_node(self) -> str:
+        """Returns the node that can be tried soonest. One without an attempt in flight wins a tie."""
+        if not self._in_flight:
+            return min(self._not_before, key=self._not_before.__getitem__)
+        time = now()
+        busy = {attempt.node for attempt in self._in_flight}
+        return min(self._not_before, key=lambda node: (self._due(node, time), node in busy, self._not_before[node]))
+
+    def _due(self, node: str, earliest: float) -> float:
+        return max(earliest, self._not_before[node], self._deadline.hedge_time(node, self._in_flight))
+
     def _next_start(self, node: str) -> float:
         """Returns the time of the next attempt, which is infinite if none may start."""
-        if self._rejection or self._unchanged:
-            return math.inf
-        start = max(now(), self._not_before[node], self._retry_slot or 0.0)
-        if self._in_flight:
-            start = max(start, self._deadline.hedge_time([attempt.start for attempt in self._in_flight]))
+        start = max(self._due(node, now()), self._retry_slot or 0.0)
         if self._deadline.is_too_late(start, is_retry=bool(self._in_flight or self._failures)):
             return math.inf
         return start
@@ -102,9 +123,6 @@ class HedgedCall:
         if isinstance(result, Failure):
             return self._record_failure(attempt, result)
         self.winner = attempt.node
-        if result.body.get("changed") is False:
-            self._unchanged = result
-            return None
         return result
 
     def _record_failure(self, attempt: Attempt, failure: Failure) -> Failure | None:
@@ -126,10 +144,12 @@ class HedgedCall:
         return None
 
     def _should_shrink(self, failure: Failure) -> bool:
-        """Whether this is a refill that should continue with a smaller lease."""
+        """Whether this is a refill that should continue with a smaller lease immediately."""
         request = self._request
         if request.refill is None or request.body is None:
             return False
+        if failure.final and request.key is None:
+            return False  # another attempt may have taken the last ids, so this is an ordinary rejection
         count: int = request.body["count"]
         if failure.final and failure.problem["code"] in ("invalid_count", "exhausted"):
             return count > 1
@@ -139,7 +159,7 @@ class HedgedCall:
         return failure.final or not (self._in_flight or self._may_be_applied())
 
     def _back_off(self, node: str, failure: Failure) -> None:
-        pause = backoff(self._backoffs[node]) if failure.retry_after is None else failure.retry_after
+        pause = max(backoff(self._backoffs[node]), failure.retry_after or 0.0)
         self._backoffs[node] += 1
         self._not_before[node] = max(self._not_before[node], now() + jitter(pause))
         self._router.demote(node)
@@ -149,8 +169,6 @@ class HedgedCall:
 
     def _conclude(self) -> Result:
         """Returns the result of a call that no attempt has ended."""
-        if self._unchanged:
-            return self._unchanged._replace(body={**self._unchanged.body, "changed": self._may_be_applied()})
         if self._rejection:
             return explain([*self._failures, self._rejection])
         if self._failures:

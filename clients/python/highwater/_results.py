@@ -40,11 +40,7 @@ class SequenceInfo(_OptionalFields):
 
 
 class AdvanceResult(TypedDict):
-    """The high-water mark before and after an advance.
-
-    `changed` is False only if the call certainly did not raise the mark. If an attempt without a response may have done
-    so, it is True, and `previous` may already be the raised mark.
-    """
+    """The high-water mark before and after an advance, and whether this call raised it."""
 
     sequence: str
     previous: Optional[int]

@@ -68,6 +68,10 @@ class Router:
             self._retry_slot = max(self._retry_slot, now() - 1.0) + 1 / _constants.RETRIES_PER_SECOND_MAX
             return self._retry_slot
 
+    def refund_retry(self) -> None:
+        """Returns an unused reservation. It takes no lock, because the garbage collector may end a call."""
+        self._retry_slot -= 1 / _constants.RETRIES_PER_SECOND_MAX
+
     def rejection(self, problem: Mapping[str, Any], path: str = "") -> Refused:
         """Builds the error for a rejected request, with the node's hint or this client's own."""
         hint = problem.get("hint")

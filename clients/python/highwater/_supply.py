@@ -7,7 +7,7 @@ import os
 import weakref
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from . import MAY_PASS, Closed, Fenced, Grant, HighwaterError, Refused, Unavailable, _constants
+from . import MAY_PASS, Closed, Fenced, Grant, HighwaterError, Refused, Unavailable, UnknownOutcome, _constants
 from ._buffer import Buffer, locked
 from ._cause import Cause
 from ._log import flush_deferred, in_handler, log
@@ -305,10 +305,32 @@ class Supply:
         self, client: BaseClient[Any], refill: Refill, count: int, until: float, sizer: Sizer
     ) -> Grant:
         """Leases `count` ids, or as many as the quotas, `max_lease` and the rest of the sequence allow."""
+        unknown: list[UnknownOutcome] = []
+        try:
+            return await self._shrink_until_granted(client, refill, count, until, sizer, unknown)
+        except (Refused, Unavailable) as error:
+            if not unknown:
+                raise
+            raise UnknownOutcome(str(unknown[-1]), error.problem or unknown[-1].problem) from error
+
+    async def _shrink_until_granted(
+        self,
+        client: BaseClient[Any],
+        refill: Refill,
+        count: int,
+        until: float,
+        sizer: Sizer,
+        unknown: list[UnknownOutcome],
+    ) -> Grant:
+        """Appends to `unknown` each rejected lease of which another attempt may have been applied."""
         while True:
             try:
                 return await client._lease_range(self.name, count, until - now(), refill)
-            except Refused as refused:
+            except (Refused, UnknownOutcome) as refused:
+                if isinstance(refused, UnknownOutcome):
+                    if refused.problem.get("retryable", True):
+                        raise
+                    unknown.append(refused)
                 if refused.code in ("invalid_count", "exhausted"):
                     info = await client._show_limits(self.name, until - now())
                     if info["max_lease"] < count:

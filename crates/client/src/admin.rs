@@ -35,7 +35,7 @@ impl Client {
     pub async fn force_quorum(&self) -> Result<(ChangeStatus, ForcedQuorumBody), ClientError> {
         let response = self.change_cluster("/v1/cluster/force-quorum").await?;
         let change = response.change();
-        let changed = change.may_have_changed();
+        let changed = change.is_made();
         response.parse_body(|_: ForcedQuorumBody| Some((change, ForcedQuorumBody { changed })))
     }
 
@@ -44,7 +44,7 @@ impl Client {
     pub async fn finish_restore(&self) -> Result<(ChangeStatus, FinishedRestoreBody), ClientError> {
         let response = self.change_cluster("/v1/cluster/finish-restore").await?;
         let change = response.change();
-        let changed = change.may_have_changed();
+        let changed = change.is_made();
         response.parse_body(|body| Some((change, FinishedRestoreBody { changed, ..body })))
     }
 

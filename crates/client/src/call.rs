@@ -8,7 +8,8 @@
 //! Invariants:
 //! - No attempt is cancelled to make room for another, so a response before the deadline is used.
 //! - A call never reports that it changed nothing if one of its attempts may have made the change.
-//!   One attempt can find the effect of another, so such a response waits for all the others.
+//!   One attempt can find the effect of another, so such a response waits for the others, for as
+//!   long as `stragglers` allows.
 
 use std::time::Duration;
 
@@ -16,7 +17,6 @@ use highwater_common::wire::{Problem, ProblemFacts};
 use reqwest::header::HeaderValue;
 use tokio::time::Instant;
 
-use crate::Client;
 use crate::attempt::{ATTEMPT_TIME_MIN, Attempt, UNAUTHENTICATED};
 use crate::error::{ClientError, Setback, SetbackReason};
 use crate::hedging::InFlight;
@@ -24,6 +24,8 @@ use crate::history::{AttemptHistory, AttemptTime, is_timeout};
 use crate::nodes::{Candidate, Rotation};
 use crate::request::{Effect, Request};
 use crate::response::{AttemptOutcome, ChangeStatus, SuccessResponse};
+use crate::stragglers::RoundTrip;
+use crate::{Client, LOG_TARGET};
 
 /// The time that is enough for a healthy node, however long the deadline is.
 const AMPLE_TIME: Duration = Duration::from_millis(500);
@@ -52,6 +54,7 @@ struct Call<'a> {
 struct Finished<'a> {
     candidate: Candidate<'a>,
     authorization: Option<HeaderValue>,
+    sent: Instant,
     time: AttemptTime,
     outcome: AttemptOutcome,
     facts: ProblemFacts,
@@ -77,7 +80,7 @@ impl Client {
         request: Request,
         facts: &mut ProblemFacts,
     ) -> CallResult {
-        let began = Instant::now();
+        let began = request.began.unwrap_or_else(Instant::now);
         let deadline = began + self.deadline;
         let shared = self.shared();
         if shared.check.is_due() {
@@ -112,13 +115,58 @@ impl<'a> Call<'a> {
                 self.start_attempt();
                 continue;
             };
-            if finished.outcome.has_error_response() {
-                *facts = finished.facts;
+            let sent = finished.sent;
+            if let Some(result) = self.handle(finished, facts) {
+                return result;
             }
-            if let Some(result) = self.handle(finished) {
+            if self.no_change.is_some() {
+                let received = Instant::now();
+                return self
+                    .wait_for_others(RoundTrip { sent, received }, facts)
+                    .await;
+            }
+        }
+    }
+
+    /// Ends a call after an attempt has changed nothing. Another one may still succeed.
+    async fn wait_for_others(
+        &mut self,
+        response: RoundTrip,
+        facts: &mut ProblemFacts,
+    ) -> CallResult {
+        while let Some(oldest) = self.in_flight.oldest() {
+            let give_up = self.client.give_up_on(self.request, oldest, response);
+            let finished = tokio::select! {
+                biased;
+                finished = self.in_flight.next_result() => finished,
+                () = give_up => break,
+            };
+            if let Some(result) = self.handle(finished, facts) {
                 return result;
             }
         }
+        self.conclude()
+    }
+
+    /// Returns the node that can be tried soonest. One without an attempt in flight wins a tie.
+    fn next_candidate(&self, now: Instant) -> Candidate<'a> {
+        self.rotation.next_by(|node| {
+            (
+                self.due_time(node, now),
+                self.in_flight.has_attempt_at(node.url),
+            )
+        })
+    }
+
+    fn due_time(&self, node: &Candidate<'a>, now: Instant) -> Instant {
+        self.in_flight
+            .next_start(node.url, node.not_before.max(now))
+    }
+
+    /// Returns whether an attempt without a result may have changed the cluster.
+    fn may_have_changed(&self) -> bool {
+        self.request.effect != Effect::None
+            && (self.history.has_unknown() || !self.in_flight.is_empty())
     }
 
     /// Returns the time of the next attempt, or `None` if the call may not start one.
@@ -130,13 +178,15 @@ impl<'a> Call<'a> {
         if !self.request.is_retried || self.no_change.is_some() {
             return None;
         }
+        if self.request.effect == Effect::Repeated && self.may_have_changed() {
+            return None;
+        }
         let is_hedge = !self.in_flight.is_empty();
         if is_hedge && self.request.is_long_running && !self.rotation.has_others() {
             return None;
         }
         let latest = self.deadline - ATTEMPT_TIME_MIN.max(self.enough_time() / 5);
-        let backoff_end = self.rotation.next().not_before.max(now);
-        let start = self.in_flight.next_start(backoff_end);
+        let start = self.due_time(&self.next_candidate(now), now);
         (start < latest).then(|| start.max(self.paced_until).min(latest))
     }
 
@@ -148,10 +198,23 @@ impl<'a> Call<'a> {
     fn start_attempt(&mut self) {
         let client = self.client;
         let shared = client.shared();
+        let sent = Instant::now();
+        let candidate = self.next_candidate(sent);
         if let Some(silent) = self.awaited.take() {
             self.avoid(silent);
+            self.rotation.prefer(candidate);
         }
-        let candidate = self.rotation.next();
+        if let Some(oldest) = self.in_flight.oldest() {
+            tracing::debug!(
+                target: LOG_TARGET,
+                path = %self.request.path,
+                node = %candidate.url,
+                silent = %oldest.node,
+                silent_for = ?(sent - oldest.at),
+                earlier_attempts = self.attempts,
+                "hedging a request"
+            );
+        }
         self.rotation.record_start(candidate);
         self.awaited = Some(candidate);
         self.attempts += 1;
@@ -167,12 +230,13 @@ impl<'a> Call<'a> {
             kind: self.in_flight.next_kind(),
             deadline: self.deadline,
         };
-        self.in_flight.start(async move {
+        self.in_flight.start(candidate.url, async move {
             let mut facts = ProblemFacts::default();
             let outcome = client.send_attempt(&attempt, &mut facts).await;
             Finished {
                 candidate,
                 authorization: attempt.authorization,
+                sent,
                 time,
                 outcome,
                 facts,
@@ -180,17 +244,19 @@ impl<'a> Call<'a> {
         });
     }
 
-    /// Makes later attempts and calls try another address or node first.
+    /// Makes later attempts try another address of the host first.
     fn avoid(&self, silent: Candidate<'a>) {
         let shared = self.client.shared();
         shared.resolver.rotate(silent.url.host());
-        self.rotation.prefer_next();
         let timeout = silent.setback(SetbackReason::Elapsed);
         shared.report_retry(self.history.cause().or(Some(&timeout)));
     }
 
     /// Returns the result of the call if the attempt decides it.
-    fn handle(&mut self, finished: Finished<'a>) -> Option<CallResult> {
+    fn handle(&mut self, finished: Finished<'a>, facts: &mut ProblemFacts) -> Option<CallResult> {
+        if finished.outcome.has_error_response() {
+            *facts = finished.facts;
+        }
         let candidate = finished.candidate;
         let shared = self.client.shared();
         let awaited = self.awaited.take_if(|awaited| awaited.url == candidate.url);
@@ -245,7 +311,7 @@ impl<'a> Call<'a> {
         candidate: Candidate<'a>,
         response: SuccessResponse,
     ) -> Option<CallResult> {
-        self.rotation.record_response(candidate);
+        self.rotation.prefer(candidate);
         if !self.request.reports_no_change(&response) {
             return Some(Ok(response));
         }
@@ -263,13 +329,13 @@ impl<'a> Call<'a> {
         problem: Box<Problem>,
         facts: ProblemFacts,
     ) -> Option<CallResult> {
-        self.rotation.record_response(candidate);
+        self.rotation.prefer(candidate);
         if self.request.effect == Effect::None {
             return Some(Err(ClientError::Refused { problem }));
         }
         // The other attempts are too large as well, and the handle needs the time for a smaller
-        // lease.
-        if self.request.is_too_large(&problem, facts) {
+        // lease. Without a key, however, one of them may have taken the last ids.
+        if self.request.key.is_some() && self.request.is_too_large(&problem, facts) {
             return Some(Err(ClientError::Refused { problem }));
         }
         self.no_change
@@ -279,7 +345,7 @@ impl<'a> Call<'a> {
 
     fn should_shrink_for_rate(&self, candidate: Candidate<'a>, facts: ProblemFacts) -> bool {
         // Another attempt may have used up the quota, and its range may still arrive.
-        if !self.in_flight.is_empty() || self.history.has_unknown() {
+        if self.may_have_changed() {
             return false;
         }
         self.request.should_shrink_for_rate(facts, candidate)
@@ -294,9 +360,9 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Returns the result of a call whose attempts have all ended without a change.
+    /// Returns the result of a call in which no attempt has reported a change.
     fn conclude(&mut self) -> CallResult {
-        let may_have_changed = self.request.effect != Effect::None && self.history.has_unknown();
+        let may_have_changed = self.may_have_changed();
         match self.no_change.take() {
             Some(NoChange::NotNeeded(response)) if may_have_changed => {
                 Ok(response.with_change(ChangeStatus::Uncertain))

@@ -12,7 +12,7 @@ use reqwest::{Method, StatusCode};
 
 use crate::request::{Effect, Request};
 use crate::response::{ChangeStatus, SuccessResponse};
-use crate::{Client, ClientError, Created};
+use crate::{Client, ClientError, Created, IdempotencyKey};
 
 /// Whether a change is applied or only previewed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,7 +31,9 @@ pub enum Run {
 /// call is cancelled.
 ///
 /// If the response to one attempt is missing and another finds nothing to change, the first may
-/// have made the change. The fields `fresh` and `changed` are then true.
+/// have made the change. The fields `fresh` and `changed` are then false, and [`Changes::create`]
+/// and [`Changes::import_with_status`] return [`ChangeStatus::Uncertain`]. An advance has an
+/// idempotency key, so its result is always certain.
 #[derive(Debug, Clone, Copy)]
 pub struct Changes<'a> {
     client: &'a Client,
@@ -70,13 +72,16 @@ impl<'a> Changes<'a> {
     ) -> Result<Created, ClientError> {
         let (change, status) = self.create(sequence, settings).await?;
         Ok(Created {
-            fresh: change.may_have_changed(),
+            fresh: change.is_made(),
             sequence: status.body,
         })
     }
 
-    /// Creates a sequence. Returns whether it is new, and the whole response.
-    #[doc(hidden)]
+    /// Like [`Changes::create_sequence`], but also reports if the client cannot know whether this
+    /// call created the sequence.
+    ///
+    /// # Errors
+    /// As for [`Changes::create_sequence`].
     pub async fn create(
         self,
         sequence: &SequenceName,
@@ -91,7 +96,7 @@ impl<'a> Changes<'a> {
             .call(request.with_body(&self.extended(settings)))
             .await?;
         let change = response.change();
-        if !change.may_have_changed() {
+        if change == ChangeStatus::NotNeeded {
             invalidation.sequences.clear();
         }
         response.parse_body(|sequence| Some((change, sequence)))
@@ -212,18 +217,13 @@ impl<'a> Changes<'a> {
         let body = AdvanceBody {
             to: Number::from(to),
         };
-        let request = self
-            .request(Method::POST, format!("/v1/sequences/{sequence}/advance"))
-            .unchanged_if(SuccessResponse::has_changed_false);
+        let mut request = self.request(Method::POST, format!("/v1/sequences/{sequence}/advance"));
+        if self.run == Run::Real {
+            request = request.with_key(IdempotencyKey::random());
+        }
         let mut invalidation = self.invalidation(InvalidationScope::Ids, [sequence.clone()]);
         let response = invalidation.call(request.with_body(&body)).await?;
-        let changed = response.change().may_have_changed();
-        response.parse_body(|advanced| {
-            Some(AdvancedBody {
-                changed,
-                ..advanced
-            })
-        })
+        response.parse_body(Some)
     }
 
     /// Imports 1 to [`IMPORT_PARTS_MAX`](highwater_common::sequence::IMPORT_PARTS_MAX) sequences
@@ -239,6 +239,19 @@ impl<'a> Changes<'a> {
     /// whether the import may have been applied. If the cluster rejects the list,
     /// [`ClientError::position`] identifies the invalid entry.
     pub async fn import(self, sequences: &[ImportBody]) -> Result<Vec<ImportedBody>, ClientError> {
+        let (_change, imported) = self.import_with_status(sequences).await?;
+        Ok(imported)
+    }
+
+    /// Like [`Changes::import`], but also reports if the client cannot know whether this call
+    /// imported the entries that it found unchanged.
+    ///
+    /// # Errors
+    /// As for [`Changes::import`].
+    pub async fn import_with_status(
+        self,
+        sequences: &[ImportBody],
+    ) -> Result<(ChangeStatus, Vec<ImportedBody>), ClientError> {
         let request = self
             .request(Method::POST, "/v1/sequences".to_owned())
             .unchanged_if(|response| {
@@ -252,22 +265,16 @@ impl<'a> Changes<'a> {
         let mut invalidation = self.invalidation(InvalidationScope::Ids, names);
         let response = invalidation.call(request.with_body(&sequences)).await?;
         let change = response.change();
-        let mut imported = response.parse_body(|body: ImportsBody| {
+        let imported = response.parse_body(|body: ImportsBody| {
             (body.sequences.len() == sequences.len()).then_some(body.sequences)
         })?;
-        for part in &mut imported {
-            if change == ChangeStatus::Uncertain && part.result == ImportResult::Unchanged {
-                part.result = ImportResult::Advanced;
-                part.changed = true;
-            }
-        }
         invalidation.sequences.retain(|name| {
             let mut parts = imported
                 .iter()
                 .filter(|part| part.sequence == name.as_str());
             parts.any(|part| part.result != ImportResult::Refused)
         });
-        Ok(imported)
+        Ok((change, imported))
     }
 
     fn extended<B>(self, body: B) -> Extended<B> {

@@ -130,6 +130,14 @@ impl ClientError {
         }
     }
 
+    /// Returns the code of the rejection that ended the call, even if another attempt has left the
+    /// outcome unknown.
+    pub(crate) fn rejection_code(&self) -> Option<&str> {
+        let problem = self.problem()?;
+        let is_final = problem.outcome == ProblemOutcome::NotApplied && !problem.retryable;
+        (is_final || matches!(self, Self::Refused { .. })).then_some(problem.code.as_str())
+    }
+
     /// Returns the zero-based index of the rejected entry in a request that lists several leases or
     /// sequences.
     #[must_use]

@@ -68,6 +68,8 @@ struct State {
     sequences: BTreeMap<SequenceName, FakeSequence>,
     /// The grants of each idempotency key.
     keys: BTreeMap<String, Vec<GrantBody>>,
+    /// The advance of each idempotency key.
+    advances: BTreeMap<String, AdvancedBody>,
     fault: FakeFault,
     /// A counter that stands in for the log index.
     changes: u64,
@@ -216,8 +218,7 @@ impl State {
         parts: &[(SequenceName, RangeCount)],
         request: &Request,
     ) -> Result<http::Response<GrantsBody>, Rejection> {
-        let key = request.headers().get(KEY_HEADER);
-        let key = key.and_then(|key| key.to_str().ok()).map(ToOwned::to_owned);
+        let key = key_of(request);
         if let Some(grants) = key.as_ref().and_then(|key| self.keys.get(key)) {
             let grants = grants.clone();
             let mut response = response(201, GrantsBody { grants });
@@ -283,6 +284,10 @@ impl State {
     }
 
     fn advance(&mut self, name: &SequenceName, request: &Request) -> Result<Response, Rejection> {
+        let key = key_of(request);
+        if let Some(advanced) = key.as_ref().and_then(|key| self.advances.get(key)) {
+            return Ok(ok(200, advanced));
+        }
         let to = body::<AdvanceBody>(request)?.to.get();
         let entry = self.entry(name)?;
         let previous = entry.high;
@@ -295,8 +300,14 @@ impl State {
             high: entry.high.map(to_number),
             changed: entry.high != previous,
         };
+        self.advances.extend(key.map(|key| (key, advanced.clone())));
         Ok(ok(200, &advanced))
     }
+}
+
+fn key_of(request: &Request) -> Option<String> {
+    let key = request.headers().get(KEY_HEADER)?;
+    key.to_str().ok().map(ToOwned::to_owned)
 }
 
 fn settings(body: &CreateBody, time: Option<TimeLayout>) -> Result<Settings, Rejection> {

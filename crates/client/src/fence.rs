@@ -6,7 +6,7 @@
 //!
 //! Ordering (I2) follows real time, so a grant is compared with the highest id known when its
 //! request was sent. Responses to concurrent leases may arrive in any order. Every grant, even a
-//! replayed one, must also be above all ids of earlier epochs.
+//! replayed one, must also be above the sequence's floor.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -16,7 +16,7 @@ use highwater_common::sequence::SequenceName;
 use highwater_common::sync::IgnorePoison as _;
 use highwater_common::wire::GrantBody;
 
-use crate::{ClientError, Grant};
+use crate::{ClientError, Grant, LOG_TARGET};
 
 /// The most sequences that the fence remembers. It forgets the less recently leased half when it is
 /// full.
@@ -96,17 +96,18 @@ pub(crate) struct SequenceState {
     pub(crate) cached: bool,
     /// The epoch of the latest grant.
     epoch: u64,
-    /// The highest id granted before that epoch.
-    highest_before_epoch: Option<u64>,
+    /// The id that even a replayed or concurrent grant must exceed. A new epoch or a repeated id
+    /// raises it.
+    floor: Option<u64>,
 }
 
 impl SequenceState {
-    /// Returns the highest id granted before `epoch`, which is at least that of the latest grant.
-    fn highest_before(&self, epoch: u64) -> Option<u64> {
+    /// Returns the floor for a grant of `epoch`, which is at least that of the latest grant.
+    fn floor_in(&self, epoch: u64) -> Option<u64> {
         if self.epoch < epoch {
             self.highest
         } else {
-            self.highest_before_epoch
+            self.floor
         }
     }
 }
@@ -165,14 +166,14 @@ impl Fence {
 
     /// Forgets that a sequence is cached, because its settings have changed.
     pub(crate) fn forget_settings(&self, sequence: &SequenceName) {
-        let FenceState { recent, older, .. } = &mut *self.seen.lock().ignore_poison();
-        if let Some(known) = recent.get_mut(sequence).or_else(|| older.get_mut(sequence)) {
+        let mut seen = self.seen.lock().ignore_poison();
+        if let Some(known) = seen.sequence_state_mut(sequence) {
             known.cached = false;
         }
     }
 
     /// Accepts and records a grant if it is above `previous_highest`, the highest id known when the
-    /// request was sent, and above all ids of earlier epochs.
+    /// request was sent, and above the sequence's floor.
     ///
     /// # Errors
     /// [`ClientError::Fenced`] if the grant is not above those ids, or comes from an older epoch or
@@ -184,6 +185,24 @@ impl Fence {
     ) -> Result<Grant, ClientError> {
         let mut seen = self.seen.lock().ignore_poison();
         if let Err(reason) = self.check(&seen, &grant, previous_highest) {
+            // The cluster has stored the range under its key, and would replay it.
+            if let FenceReason::NotAbove { highest } = reason
+                && let Some(known) = seen.sequence_state_mut(&grant.body().sequence)
+            {
+                known.floor = Some(highest);
+            }
+            // A subscriber may take ids itself.
+            drop(seen);
+            tracing::debug!(
+                target: LOG_TARGET,
+                sequence = %grant.body().sequence,
+                first = grant.first(),
+                last = grant.last(),
+                epoch = grant.epoch(),
+                cluster = grant.cluster(),
+                ?reason,
+                "the fence rejected a grant"
+            );
             let grant = Box::new(grant);
             return Err(ClientError::Fenced { grant, reason });
         }
@@ -191,7 +210,7 @@ impl Fence {
         Ok(grant)
     }
 
-    /// Checks a grant against the rules under "Fencing" in `docs/reference/clients.md`.
+    /// Checks a grant against the rules under "The fence" in `docs/internals/clients.md`.
     ///
     /// The cluster is checked before the ids. A grant from the wrong cluster does not make later
     /// grants unsafe, so it must not halt a handle as [`FenceReason::NotAbove`] does.
@@ -237,6 +256,11 @@ impl FenceState {
         known.copied().unwrap_or_default()
     }
 
+    fn sequence_state_mut(&mut self, sequence: &SequenceName) -> Option<&mut SequenceState> {
+        let Self { recent, older, .. } = self;
+        recent.get_mut(sequence).or_else(|| older.get_mut(sequence))
+    }
+
     /// Rejects a grant from an older epoch, or from another cluster in the same epoch.
     fn check_cluster(&self, grant: &Grant) -> Result<(), FenceReason> {
         let Some(current) = &self.current_cluster else {
@@ -260,12 +284,12 @@ impl FenceState {
     }
 
     /// Rejects a grant that is not above the client's earlier grants. These are the grants that it
-    /// had received when it sent the request, and all grants of earlier epochs.
+    /// had received when it sent the request, and all up to the floor.
     fn check_ids(&self, grant: &Grant, previous_highest: Option<u64>) -> Result<(), FenceReason> {
         let known = self.sequence_state(&grant.body().sequence);
-        let highest_of_earlier_epochs = known.highest_before(grant.epoch());
+        let floor = known.floor_in(grant.epoch());
         // `None` is below every id, so the result is `None` only if there is no earlier grant.
-        let Some(highest) = previous_highest.max(highest_of_earlier_epochs) else {
+        let Some(highest) = previous_highest.max(floor) else {
             return Ok(());
         };
         if grant.first() <= highest {
@@ -300,7 +324,7 @@ impl FenceState {
                 self.recent.entry(sequence.clone()).or_insert(known)
             }
         };
-        known.highest_before_epoch = known.highest_before(grant.epoch());
+        known.floor = known.floor_in(grant.epoch());
         known.epoch = grant.epoch();
         // Responses may arrive in any order, so keep the higher id. `None` is below every id.
         known.highest = known.highest.max(Some(grant.last()));

@@ -14,8 +14,9 @@ pub struct Grant {
 /// The result of creating a sequence.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Created {
-    /// Whether this call created the sequence, or may have with an attempt whose response is
-    /// missing. False if it already existed with the same settings, and always false in a dry run.
+    /// Whether this call certainly created the sequence, which is true for at most one caller. It
+    /// is false in a dry run, and if the response to the attempt that created it was lost.
+    /// [`Changes::create`](crate::Changes::create) reports a missing response separately.
     pub fresh: bool,
     /// The sequence's current settings and state.
     pub sequence: SequenceBody,

@@ -13,6 +13,7 @@ use futures_core::future::BoxFuture;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout_at};
 
+use crate::NodeUrl;
 use crate::attempt::AttemptKind;
 
 /// How long a lone attempt may be unanswered before the next one starts. A failover takes less, so
@@ -27,8 +28,15 @@ pub(crate) struct InFlight<'a, T> {
 }
 
 struct Running<'a, T> {
-    started: Instant,
+    sent: Sent<'a>,
     result: BoxFuture<'a, T>,
+}
+
+/// Where and when an attempt started.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Sent<'a> {
+    pub(crate) node: &'a NodeUrl,
+    pub(crate) at: Instant,
 }
 
 impl<'a, T> InFlight<'a, T> {
@@ -53,20 +61,43 @@ impl<'a, T> InFlight<'a, T> {
         }
     }
 
-    pub(crate) fn start(&mut self, attempt: impl Future<Output = T> + Send + 'a) {
+    pub(crate) fn has_attempt_at(&self, node: &NodeUrl) -> bool {
+        self.attempts
+            .iter()
+            .any(|attempt| attempt.sent.node == node)
+    }
+
+    pub(crate) fn oldest(&self) -> Option<Sent<'a>> {
+        self.attempts.first().map(|attempt| attempt.sent)
+    }
+
+    pub(crate) fn start(
+        &mut self,
+        node: &'a NodeUrl,
+        attempt: impl Future<Output = T> + Send + 'a,
+    ) {
+        let at = Instant::now();
         self.attempts.push(Running {
-            started: Instant::now(),
+            sent: Sent { node, at },
             result: Box::pin(attempt),
         });
     }
 
-    /// Returns the first time from `earliest` on at which another attempt may start.
-    pub(crate) fn next_start(&self, earliest: Instant) -> Instant {
-        let Some((oldest, newest)) = self.attempts.first().zip(self.attempts.last()) else {
+    /// Returns the first time from `earliest` on at which another attempt may start at `node`.
+    pub(crate) fn next_start(&self, node: &NodeUrl, earliest: Instant) -> Instant {
+        let is_busy = self.has_attempt_at(node);
+        let mut counted: Vec<Sent<'a>> = Vec::new();
+        for Running { sent, .. } in &self.attempts {
+            // Attempts that pile up at a frozen node must not delay the other nodes.
+            if is_busy || counted.iter().all(|older| older.node != sent.node) {
+                counted.push(*sent);
+            }
+        }
+        let Some(newest) = counted.last() else {
             return earliest;
         };
-        let wait = self.delay.max(newest.started - oldest.started);
-        earliest.max(newest.started + wait)
+        let doublings = counted.len().saturating_sub(2).min(16);
+        earliest.max(newest.at + self.delay * (1_u32 << doublings))
     }
 
     /// Returns the result of the next attempt that ends before `time`.
@@ -111,15 +142,16 @@ mod tests {
             ),
         ] {
             let limit = Duration::from_millis(limit_ms);
+            let node: NodeUrl = "a:1".parse().unwrap();
             let began = Instant::now();
             let mut in_flight = InFlight::<()>::new(limit);
             let mut starts = Vec::new();
 
-            while in_flight.next_start(began) < began + limit {
-                let start = in_flight.next_start(began);
+            while in_flight.next_start(&node, began) < began + limit {
+                let start = in_flight.next_start(&node, began);
                 assert_eq!(in_flight.next_result_before(start).await, None);
                 starts.push(began.elapsed().as_millis());
-                in_flight.start(pending());
+                in_flight.start(&node, pending());
             }
 
             assert_eq!(starts, expected);
@@ -128,16 +160,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn hedge_that_fails_is_replaced_immediately() {
+        let node: NodeUrl = "a:1".parse().unwrap();
         let began = Instant::now();
         let mut in_flight = InFlight::new(Duration::from_secs(5));
-        in_flight.start(pending());
+        in_flight.start(&node, pending());
         in_flight
-            .next_result_before(in_flight.next_start(began))
+            .next_result_before(in_flight.next_start(&node, began))
             .await;
-        in_flight.start(ready("refused"));
+        in_flight.start(&node, ready("refused"));
 
         assert_eq!(in_flight.next_result().await, "refused");
 
-        assert_eq!(in_flight.next_start(began), Instant::now());
+        assert_eq!(in_flight.next_start(&node, began), Instant::now());
     }
 }

@@ -32,9 +32,11 @@ mod response;
 mod retries;
 mod sequence;
 mod state;
+mod stragglers;
 #[cfg(test)]
 mod tests;
 mod tokens;
+mod transfer;
 mod transport;
 
 pub use backup::Download;
@@ -46,10 +48,9 @@ pub use fence::FenceReason;
 pub use grant::{Created, Grant};
 pub use highwater_common::trust::TrustError;
 pub use highwater_common::wire::{IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey, IdempotencyKeyError};
-pub use members::Members;
+pub use members::{MemberChange, Members};
 pub use nodes::NodeUrl;
 pub use reads::{Consistency, ListQuery, Reads};
-#[doc(hidden)]
 pub use response::ChangeStatus;
 pub use sequence::{BlockingSequence, Ids, NextError, OpenError, Sequence, SequenceBuilder};
 pub use tokens::Tokens;
@@ -62,7 +63,7 @@ use std::time::Duration;
 use highwater_common::sequence::{Range, SequenceName};
 use highwater_common::wire::{
     AdvancedBody, AlterBody, ClusterBody, CreateBody, ImportBody, ImportedBody, SequenceBody,
-    SequencesBody, TransferBody, TransferredBody,
+    SequencesBody,
 };
 use reqwest::Method;
 use serde::Serialize;
@@ -262,19 +263,6 @@ impl Client {
         self.reads(Consistency::Linearizable)
             .list_sequences(query)
             .await
-    }
-
-    /// Transfers leadership to the voter `to`, or to any healthy voter if `to` is `None`. Returns
-    /// the new leader. Safe to retry.
-    ///
-    /// # Errors
-    /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the transfer may still take
-    /// place.
-    pub async fn transfer_leader(&self, to: Option<u64>) -> Result<TransferredBody, ClientError> {
-        let path = "/v1/cluster/transfer-leader".to_owned();
-        let request = Request::new(Method::POST, path, Effect::Idempotent).long_running();
-        let answer = self.call(request.with_body(&TransferBody { to })).await?;
-        answer.parse_body(Some)
     }
 
     /// Returns the operations that list and change the cluster's members.

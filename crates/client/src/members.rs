@@ -6,11 +6,31 @@ use highwater_common::wire::{
 use reqwest::Method;
 
 use crate::request::{Effect, Request};
-use crate::response::SuccessResponse;
+use crate::response::{ChangeStatus, SuccessResponse};
 use crate::{Client, ClientError};
 
+/// A change of the membership, for [`Members::apply`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum MemberChange {
+    /// See [`Members::promote`].
+    Promote(u64),
+    /// See [`Members::demote`].
+    Demote(u64),
+    /// See [`Members::remove`].
+    Remove(u64),
+    /// See [`Members::replace`].
+    Replace {
+        /// The node to remove.
+        node: u64,
+        /// The learner to promote.
+        with: u64,
+    },
+}
+
 /// Membership operations, returned by [`Client::members`]. Each change specifies a target state, so
-/// it is safe to retry. It returns `false` only if none of its attempts can have made the change.
+/// it is safe to retry. It returns `true` only if it certainly made the change. [`Members::apply`]
+/// also reports if the client cannot know.
 #[derive(Debug, Clone, Copy)]
 pub struct Members<'a> {
     client: &'a Client,
@@ -52,8 +72,7 @@ impl<'a> Members<'a> {
     /// Any [`ClientError`]. [`ClientError::Unavailable`] if the learner has not caught up with the
     /// log.
     pub async fn promote(self, node: u64) -> Result<bool, ClientError> {
-        self.change(Method::POST, format!("{PATH}/{node}/promote"))
-            .await
+        Ok(self.apply(MemberChange::Promote(node)).await?.is_made())
     }
 
     /// Demotes a voter to learner. Returns `false` if the node was already a learner.
@@ -62,8 +81,7 @@ impl<'a> Members<'a> {
     /// Any [`ClientError`]. [`ClientError::Refused`] if too few reachable voters would remain for a
     /// quorum.
     pub async fn demote(self, node: u64) -> Result<bool, ClientError> {
-        self.change(Method::POST, format!("{PATH}/{node}/demote"))
-            .await
+        Ok(self.apply(MemberChange::Demote(node)).await?.is_made())
     }
 
     /// Removes a node permanently. Its id is never reused. Returns `false` if the node was already
@@ -73,7 +91,7 @@ impl<'a> Members<'a> {
     /// Any [`ClientError`]. [`ClientError::Refused`] if too few reachable voters would remain for a
     /// quorum.
     pub async fn remove(self, node: u64) -> Result<bool, ClientError> {
-        self.change(Method::DELETE, format!("{PATH}/{node}")).await
+        Ok(self.apply(MemberChange::Remove(node)).await?.is_made())
     }
 
     /// Promotes the learner `with` to voter and permanently removes `node`, which may be down.
@@ -83,21 +101,30 @@ impl<'a> Members<'a> {
     /// Any [`ClientError`]. [`ClientError::Refused`] if too few reachable voters would remain for a
     /// quorum. [`ClientError::Unavailable`] if the learner has not caught up with the log.
     pub async fn replace(self, node: u64, with: u64) -> Result<bool, ClientError> {
-        let path = format!("{PATH}/{node}/replace");
-        let request = Request::new(Method::POST, path, Effect::Idempotent);
-        self.send(request.with_body(&ReplaceBody { with })).await
+        let change = MemberChange::Replace { node, with };
+        Ok(self.apply(change).await?.is_made())
     }
 
-    async fn change(self, method: Method, path: String) -> Result<bool, ClientError> {
-        self.send(Request::new(method, path, Effect::Idempotent))
-            .await
-    }
-
-    async fn send(self, request: Request) -> Result<bool, ClientError> {
+    /// Changes the membership, and returns whether this call made the change.
+    ///
+    /// # Errors
+    /// As for the method with the change's name.
+    pub async fn apply(self, change: MemberChange) -> Result<ChangeStatus, ClientError> {
+        let post = |path| Request::new(Method::POST, path, Effect::Idempotent);
+        let request = match change {
+            MemberChange::Promote(node) => post(format!("{PATH}/{node}/promote")),
+            MemberChange::Demote(node) => post(format!("{PATH}/{node}/demote")),
+            MemberChange::Remove(node) => {
+                Request::new(Method::DELETE, format!("{PATH}/{node}"), Effect::Idempotent)
+            }
+            MemberChange::Replace { node, with } => {
+                post(format!("{PATH}/{node}/replace")).with_body(&ReplaceBody { with })
+            }
+        };
         let request = request.unchanged_if(SuccessResponse::has_changed_false);
         let response = self.client.call(request.long_running()).await?;
-        let changed = response.change().may_have_changed();
-        response.parse_body(|_: MemberChangedBody| Some(changed))
+        let status = response.change();
+        response.parse_body(|_: MemberChangedBody| Some(status))
     }
 }
 

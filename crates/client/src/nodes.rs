@@ -346,9 +346,14 @@ impl<'a> Rotation<'a> {
     /// Returns the node that can be tried soonest. A node that has not failed yet can be tried
     /// immediately.
     pub(crate) fn next(&self) -> Candidate<'a> {
+        self.next_by(|node| node.not_before)
+    }
+
+    /// Returns the node with the lowest key. In a tie, the one that has waited longest comes first.
+    pub(crate) fn next_by<K: Ord>(&self, key: impl Fn(&Candidate<'a>) -> K) -> Candidate<'a> {
+        let order = |node: &Candidate<'a>| (key(node), node.not_before, node.rank);
         let first = |one: Candidate<'a>, other: &Candidate<'a>| {
-            // The rank decides only between nodes that can be tried at the same time.
-            if (other.not_before, other.rank) < (one.not_before, one.rank) {
+            if order(other) < order(&one) {
                 *other
             } else {
                 one
@@ -369,13 +374,8 @@ impl<'a> Rotation<'a> {
         });
     }
 
-    /// Makes later sticky calls start with the node that this call tries next.
-    pub(crate) fn prefer_next(&self) {
-        self.nodes.begin_at(self.next().index);
-    }
-
-    /// Records that the node responded, so that later sticky calls start with it.
-    pub(crate) fn record_response(&self, candidate: Candidate<'a>) {
+    /// Makes later sticky calls start with this node.
+    pub(crate) fn prefer(&self, candidate: Candidate<'a>) {
         self.nodes.begin_at(candidate.index);
     }
 
@@ -386,12 +386,12 @@ impl<'a> Rotation<'a> {
         retry_after: Option<Duration>,
     ) {
         self.update(candidate, |node| {
-            let wait = retry_after.unwrap_or_else(|| backoff(node.failures));
+            let wait = backoff(node.failures).max(retry_after.unwrap_or_default());
             // The failure of an older attempt must not shorten a `Retry-After`.
             node.not_before = node.not_before.max(Instant::now() + with_jitter(wait));
             node.failures += 1;
         });
-        self.prefer_next();
+        self.prefer(self.next());
     }
 
     fn update(&mut self, candidate: Candidate<'a>, change: impl FnOnce(&mut Candidate<'a>)) {

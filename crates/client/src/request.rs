@@ -6,6 +6,7 @@ use highwater_common::sequence::RangeCount;
 use highwater_common::wire::{Problem, ProblemCode, ProblemFacts};
 use reqwest::Method;
 use serde::Serialize;
+use tokio::time::Instant;
 
 use crate::history::LastErrorResponse;
 use crate::nodes::Candidate;
@@ -24,6 +25,8 @@ pub(crate) enum Effect {
     Keyed,
     /// A duplicate gets new ids, and the ids of the first attempt become a gap.
     Cached,
+    /// A duplicate would make the change again, so only an attempt that was not applied is retried.
+    Repeated,
 }
 
 impl Effect {
@@ -32,6 +35,7 @@ impl Effect {
             Self::Keyed | Self::Cached => {
                 "retry the lease; if the first one was applied, its ids become a gap"
             }
+            Self::Repeated => "check highwater cluster status before you repeat the request",
             Self::None | Self::Idempotent => "retry the request, which is safe to send twice",
         }
     }
@@ -58,6 +62,8 @@ pub(crate) struct Request {
     pub(crate) response_mode: ResponseMode,
     /// The timeout sent to the node, if it is shorter than the time that the call has left.
     pub(crate) node_timeout: Option<Duration>,
+    /// The start of the operation, if earlier requests have used a part of its deadline.
+    pub(crate) began: Option<Instant>,
     pub(crate) is_retried: bool,
     pub(crate) is_long_running: bool,
     /// Recognizes a successful response which states that nothing changed.
@@ -83,6 +89,7 @@ impl Request {
             effect,
             response_mode: ResponseMode::Buffered,
             node_timeout: None,
+            began: None,
             is_retried: true,
             is_long_running: false,
             reports_no_change: |_| false,
@@ -116,6 +123,12 @@ impl Request {
     /// Limits how long the node waits for its peers. The client still waits for the whole attempt.
     pub(crate) fn with_node_timeout(mut self, timeout: Duration) -> Self {
         self.node_timeout = Some(timeout);
+        self
+    }
+
+    /// Counts the deadline from the start of an operation that has several requests.
+    pub(crate) fn since(mut self, began: Instant) -> Self {
+        self.began = Some(began);
         self
     }
 

@@ -82,8 +82,10 @@ pub enum ChangeStatus {
 }
 
 impl ChangeStatus {
-    pub(crate) fn may_have_changed(self) -> bool {
-        self != Self::NotNeeded
+    /// Returns whether the call certainly made the change. That is true for at most one caller.
+    #[must_use]
+    pub fn is_made(self) -> bool {
+        self == Self::Made
     }
 }
 

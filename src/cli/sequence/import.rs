@@ -8,7 +8,7 @@ use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Instant;
 
-use highwater_client::{Changes, Client, ClientError, Run};
+use highwater_client::{ChangeStatus, Changes, Client, ClientError, Run};
 use highwater_common::clock;
 use highwater_common::sequence::IMPORT_PARTS_MAX;
 use highwater_common::wire::{ImportBody, ImportResult, ImportedBody, SequenceStatusBody};
@@ -101,16 +101,17 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     let Outcome {
         marks,
         results,
+        status,
         margins,
     } = block_on(apply(&client, marks, sizes.as_ref(), run, output))??;
     if run == Run::Dry {
         output.note(DRY_RUN_NOTE);
         list_new_names(&results, output);
     }
-    if results.iter().any(is_uncertain) {
+    if status == ChangeStatus::Uncertain {
         output.note(
-            "a response was lost, so \"advanced\" includes sequences that this command may have \
-             created or left as they were",
+            "a response was lost, so \"unchanged\" includes sequences that this command may have \
+             created or advanced",
         );
     }
     let mut report = Report::of(&marks, results);
@@ -118,7 +119,8 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     if report.refused == 0 {
         report.margins = margins;
     }
-    output.data(margin::describe(&report.margins, report.text()), &report)?;
+    let text = margin::describe(&report.margins, report.text());
+    output.change(text, &report, status)?;
     Ok(report.exit())
 }
 
@@ -127,6 +129,7 @@ struct Outcome {
     marks: Vec<Mark>,
     /// One result for each of `marks`.
     results: Vec<ImportedBody>,
+    status: ChangeStatus,
     /// One margin for each of `marks`, or none without `--margin`.
     margins: Vec<Margin>,
 }
@@ -156,7 +159,7 @@ async fn apply(
         None => Vec::new(),
     };
 
-    let results = import(client.changes(run), run, &marks, output).await?;
+    let (status, results) = import(client.changes(run), run, &marks, output).await?;
 
     let mut overlapping = Vec::new();
     for (mark, imported) in marks.iter().zip(&results) {
@@ -172,13 +175,18 @@ async fn apply(
     Ok(Outcome {
         marks,
         results,
+        status,
         margins,
     })
 }
 
-/// Returns whether the client reports a change only because a lost attempt may have made it.
-fn is_uncertain(imported: &ImportedBody) -> bool {
-    imported.result == ImportResult::Advanced && imported.previous == imported.high
+/// Returns the status of two requests together.
+fn combine(earlier: ChangeStatus, later: ChangeStatus) -> ChangeStatus {
+    if earlier == ChangeStatus::Uncertain || later == ChangeStatus::NotNeeded {
+        earlier
+    } else {
+        later
+    }
 }
 
 /// Lists the names that a dry run would create, so that a row such as `Total` stands out. They go
@@ -302,17 +310,20 @@ async fn import(
     run: Run,
     marks: &[Mark],
     output: &Output,
-) -> Result<Vec<ImportedBody>, CliError> {
+) -> Result<(ChangeStatus, Vec<ImportedBody>), CliError> {
+    let mut status = ChangeStatus::NotNeeded;
     let mut results = Vec::with_capacity(marks.len());
     let mut last_progress = Instant::now();
     for part in marks.chunks(IMPORT_PARTS_MAX) {
         let bodies: Vec<ImportBody> = part.iter().map(|mark| mark.body.clone()).collect();
-        let response = changes.import(&bodies).await;
+        let response = changes.import_with_status(&bodies).await;
         let failed = |part, error| import_error(part, run, results.len(), Box::new(error));
-        let mut response = response.map_err(|error| failed(part, error))?;
+        let (change, mut response) = response.map_err(|error| failed(part, error))?;
+        status = combine(status, change);
         for (mark, answer) in part.iter().zip(&mut response) {
             let raised = raise_despite_settings(changes, mark, answer).await;
-            raised.map_err(|error| failed(std::slice::from_ref(mark), error))?;
+            let raised = raised.map_err(|error| failed(std::slice::from_ref(mark), error))?;
+            status = combine(status, raised);
             if let Some(problem) = &answer.problem {
                 let Mark {
                     location, sequence, ..
@@ -332,7 +343,7 @@ async fn import(
             last_progress = Instant::now();
         }
     }
-    Ok(results)
+    Ok((status, results))
 }
 
 /// Imports only the mark of a line that was rejected for its settings, because the sequence would
@@ -341,21 +352,22 @@ async fn raise_despite_settings(
     changes: Changes<'_>,
     mark: &Mark,
     line: &mut ImportedBody,
-) -> Result<(), ClientError> {
+) -> Result<ChangeStatus, ClientError> {
     let Some(problem) = &line.problem else {
-        return Ok(());
+        return Ok(ChangeStatus::NotNeeded);
     };
     // Any other rejection, such as that of a retired sequence, does not depend on the settings.
     if problem.code != "sequence_exists" {
-        return Ok(());
+        return Ok(ChangeStatus::NotNeeded);
     }
     let body = without_settings(&mark.sequence, mark.body.at_least);
-    for raised in changes.import(&[body]).await? {
+    let (status, entries) = changes.import_with_status(&[body]).await?;
+    for raised in entries {
         line.changed = raised.changed;
         line.previous = raised.previous;
         line.high = raised.high;
     }
-    Ok(())
+    Ok(status)
 }
 
 /// Builds the error for a failed chunk. It names the line that the cluster rejected, or else the

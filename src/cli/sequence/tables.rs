@@ -79,9 +79,6 @@ pub(super) fn describe_advance(advanced: &AdvancedBody, run: Run) -> String {
         .map(|previous| format!(" from {previous}"));
     let from = from.unwrap_or_default();
     match (advanced.changed, run) {
-        (true, Run::Real) if advanced.previous == advanced.high => format!(
-            "{name} is at {high}; a response was lost, so this command may have advanced it"
-        ),
         (true, Run::Real) => format!("{name} advanced{from} to {high}"),
         (true, Run::Dry) => format!("{name} would advance{from} to {high}"),
         (false, _) => format!("{name} stays at {high}"),

@@ -4,3 +4,4 @@ mod agent;
 mod examples;
 mod fork;
 mod handles;
+mod initializer;

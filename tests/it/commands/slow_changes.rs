@@ -45,7 +45,7 @@ const CHANGES: [Change; 10] = [
         setup: CREATE,
         command: "sequence advance @ 100",
         report: "@ advanced to 100",
-        report_after_loss: "may have advanced it",
+        report_after_loss: "@ advanced to 100",
     },
     Change {
         setup: CREATE,
@@ -57,7 +57,7 @@ const CHANGES: [Change; 10] = [
         setup: &[],
         command: "sequence import DIR/@.txt",
         report: "1 created, 0 advanced, 0 unchanged",
-        report_after_loss: "0 created, 1 advanced, 0 unchanged",
+        report_after_loss: "may have created or advanced",
     },
     Change {
         setup: &["sequence create @:20200101", "sequence create @:20200102"],
@@ -287,6 +287,7 @@ async fn command_whose_first_response_is_lost_does_not_report_that_nothing_chang
     for (command, report) in [
         ("cluster force-quorum", "may have ended the wait"),
         ("cluster finish-restore", "may have finished the restore"),
+        ("cluster finish-restore --json", "\"uncertain\":true"),
         ("member demote NODE", "is a learner\n"),
         ("member promote NODE", "is a voter\n"),
         ("cluster transfer-leader --to NODE", "is the leader"),
@@ -308,4 +309,24 @@ async fn command_whose_first_response_is_lost_does_not_report_that_nothing_chang
         );
         assert!(proxy.has_lost.load(Ordering::Relaxed), "{command}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn transfer_whose_response_is_lost_moves_the_leadership_once() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut fixture = Fixture::start(directory.path()).await;
+    let leader = fixture.cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    let url = fixture.cluster.url(leader).unwrap();
+    let term = || {
+        let status = fixture.succeed("cluster status --json", &url);
+        let status: serde_json::Value = serde_json::from_str(&status).unwrap();
+        status["term"].as_u64().unwrap()
+    };
+    let before = term();
+    let proxy = LossyProxy::start(&url).await;
+
+    let output = fixture.run("cluster transfer-leader", &proxy.url);
+
+    assert!(proxy.has_lost.load(Ordering::Relaxed), "{}", output.err);
+    assert_eq!(term(), before + 1);
 }

@@ -165,10 +165,10 @@ impl Client {
             sleep(backoff(earlier)).await;
         }
         let mut in_flight = InFlight::new(self.deadline);
-        in_flight.start(self.query_cluster(node, AttemptKind::Lone, latest));
+        in_flight.start(node, self.query_cluster(node, AttemptKind::Lone, latest));
         let mut failed_hedges = 0;
         loop {
-            let start = in_flight.next_start(Instant::now() + backoff(failed_hedges));
+            let start = in_flight.next_start(node, Instant::now() + backoff(failed_hedges));
             let report = if start + ATTEMPT_TIME_MIN < latest {
                 in_flight.next_result_before(start).await
             } else {
@@ -177,7 +177,7 @@ impl Client {
             match report {
                 None => {
                     self.shared().resolver.rotate(node.host());
-                    in_flight.start(self.query_cluster(node, AttemptKind::Hedged, latest));
+                    in_flight.start(node, self.query_cluster(node, AttemptKind::Hedged, latest));
                 }
                 Some(report) if report.is_failure() && !in_flight.is_empty() => failed_hedges += 1,
                 Some(report) => return report,

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use highwater_common::sequence::RangeCount;
-use highwater_common::wire::ProblemFacts;
+use highwater_common::wire::{ProblemFacts, ProblemOutcome};
 use tokio::sync::oneshot;
 use tokio::time::sleep_until;
 
@@ -166,7 +166,22 @@ impl Refill {
     }
 
     /// Leases `count` ids, or fewer if a limit, a quota or the end of the sequence requires it.
-    async fn lease(&mut self, mut count: RangeCount) -> Result<Grant, ClientError> {
+    async fn lease(&mut self, count: RangeCount) -> Result<Grant, ClientError> {
+        let mut unknown = None;
+        match self.shrink_until_granted(count, &mut unknown).await {
+            Err(error) if error.outcome() == ProblemOutcome::NotApplied => {
+                Err(unknown.unwrap_or(error))
+            }
+            done => done,
+        }
+    }
+
+    /// Stores in `unknown` the error of a larger lease that may have been applied.
+    async fn shrink_until_granted(
+        &mut self,
+        mut count: RangeCount,
+        unknown: &mut Option<ClientError>,
+    ) -> Result<Grant, ClientError> {
         let client = self.supply.client().clone();
         let sequence = self.supply.sequence().clone();
         let mut tries_left = SMALLER_LEASES_MAX;
@@ -175,13 +190,16 @@ impl Refill {
             let last_error = self.supply.last_error();
             let leased =
                 client.lease_for_refill(&sequence, count, self.highest, &mut facts, last_error);
-            let problem = match leased.await {
-                Err(ClientError::Refused { problem }) if 0 < tries_left => problem,
+            let error = match leased.await {
+                Err(error) if 0 < tries_left => error,
                 done => return done,
             };
-            let max_count = match problem.code.as_str() {
-                "quota" => self.fit_quota(facts, count.get()),
-                "invalid_count" | "exhausted" => self.fit_sequence(count.get()).await?,
+            if error.outcome() == ProblemOutcome::Unknown {
+                *unknown = Some(error.clone());
+            }
+            let max_count = match error.rejection_code() {
+                Some("quota") => self.fit_quota(facts, count.get()),
+                Some("invalid_count" | "exhausted") => self.fit_sequence(count.get()).await?,
                 _ => 0,
             };
             let max_count = if tries_left == 1 {
@@ -190,7 +208,7 @@ impl Refill {
                 max_count
             };
             let Ok(smaller) = RangeCount::try_from(u64::from(max_count)) else {
-                return Err(ClientError::Refused { problem });
+                return Err(error);
             };
             count = smaller;
             tries_left -= 1;
@@ -241,12 +259,15 @@ impl Refill {
             self.supply.halt(error);
             return NextStep::Idle;
         }
+        // A retry would hide that an attempt without a response may have taken the last ids.
+        let is_exhausted = error.rejection_code() == Some("exhausted");
         // A grant from an older epoch or another cluster does not make later grants unsafe. Like a
         // rejection, it reaches only the callers that lack ids.
-        let is_permanent = matches!(
-            error,
-            ClientError::Refused { .. } | ClientError::Fenced { .. }
-        );
+        let is_permanent = is_exhausted
+            || matches!(
+                error,
+                ClientError::Refused { .. } | ClientError::Fenced { .. }
+            );
         if is_permanent {
             self.supply
                 .wake_waiters(|_| Some(Err(error.clone().into())));

@@ -1,6 +1,5 @@
 //! Tests of calls that have several attempts in flight.
 
-use highwater_common::wire::{ImportBody, ImportResult};
 use tokio::sync::Notify;
 
 use super::*;
@@ -51,7 +50,9 @@ async fn rejection_is_final_only_if_no_other_attempt_may_have_been_applied() {
     ] {
         let stub = racing(first, rejected(404, "unknown_sequence")).await;
 
-        let error = lease(&patient_client(&stub)).await.unwrap_err();
+        let client = patient_client(&stub);
+        let name = "photos".parse().unwrap();
+        let error = client.retire_sequence(&name).await.unwrap_err();
 
         assert_eq!(error.outcome(), outcome);
         assert_eq!(error.problem().unwrap().code, "unknown_sequence");
@@ -66,19 +67,32 @@ async fn call_reports_no_change_only_if_no_attempt_may_have_made_one() {
         http_reply(200, &format!(r#"{{"sequences":[{part}]}}"#))
     };
     let mark: ImportBody = serde_json::from_str(r#"{"sequence":"p","at_least":7}"#).unwrap();
-    for (first, changed, result) in [
-        (rejected(503, "no_leader"), false, ImportResult::Unchanged),
-        (Reply::Close, true, ImportResult::Advanced),
+    for (first, expected) in [
+        (rejected(503, "no_leader"), ChangeStatus::NotNeeded),
+        (Reply::Close, ChangeStatus::Uncertain),
     ] {
         let stub = Stub::start([first.clone(), membership(), first, import()]).await;
         let client = patient_client(&stub);
+        let changes = client.changes(Run::Real);
 
-        let removed = client.members().remove(2).await.unwrap();
-        let imported = client.import(std::slice::from_ref(&mark)).await.unwrap();
+        let removed = client.members().apply(MemberChange::Remove(2)).await;
+        let imported = changes.import_with_status(std::slice::from_ref(&mark));
+        let (status, entries) = imported.await.unwrap();
 
-        assert_eq!(removed, changed);
-        assert_eq!((imported[0].changed, imported[0].result), (changed, result));
+        assert_eq!(removed.unwrap(), expected);
+        assert_eq!(status, expected);
+        assert!(!entries[0].changed);
     }
+}
+
+#[tokio::test]
+async fn transfer_without_a_successor_is_not_sent_again_after_a_lost_response() {
+    let stub = Stub::start([member_of("c", 1), rejected(503, "no_leader"), Reply::Close]).await;
+
+    let error = patient_client(&stub).transfer_leader(None).await;
+
+    assert_eq!(error.unwrap_err().outcome(), ProblemOutcome::Unknown);
+    assert_eq!(stub.requests().len(), 3);
 }
 
 #[tokio::test]

@@ -45,6 +45,14 @@ impl Service {
             (Command::Advance { sequence, to }, Outcome::Advanced { previous, high, .. }) => {
                 previous == high && windows_are_above(sequence, *to)
             }
+            // A client that hedges adds a key to every advance, only to learn whether it made the
+            // change. Other callers rely on the stored response. A known key has another outcome.
+            (
+                Command::AdvanceKeyed { sequence, to, .. },
+                Outcome::Advanced { previous, high, .. },
+            ) => {
+                context.abandoned.is_some() && previous == high && windows_are_above(sequence, *to)
+            }
             (Command::Import { parts }, Outcome::Imported { parts: outcomes }) => parts
                 .iter()
                 .zip(outcomes)

@@ -46,7 +46,7 @@ type driver struct {
 
 func (d *driver) open(r request) (err error) {
 	timeout := time.Duration(r.DeadlineMs) * time.Millisecond
-	d.cliOptions = []string{"--url", strings.Join(r.URLs, ","), "--token-file", r.TokenFile, "--timeout", timeout.String()}
+	d.cliOptions = []string{"--url", strings.Join(r.URLs, ","), "--token-file", r.TokenFile, "--timeout", fmt.Sprint(r.DeadlineMs, "ms")}
 	d.client, err = highwater.New(highwater.Config{URLs: r.URLs, Timeout: timeout, TokenFile: r.TokenFile, ClusterID: r.ClusterID})
 	var options highwater.SequenceOptions
 	if r.MaxAgeMs != nil {

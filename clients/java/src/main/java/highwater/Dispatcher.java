@@ -21,7 +21,7 @@ final class Dispatcher {
     enum Phase {
         /** Further attempts may start. */
         SENDING,
-        /** No attempt starts, and those in flight continue. */
+        /** No attempt starts, and those in flight continue. After a rejection, they have only a short time. */
         WAITING,
         /** The attempts in flight are cancelled. */
         ENDING
@@ -54,6 +54,8 @@ final class Dispatcher {
     private Runnable stopTimer = () -> {};
     /** The time at which the limiter allows the next attempt. */
     private long turn = NO_TURN;
+    /** The first rejection, or null. */
+    private Schedule.Rejection rejection;
 
     Dispatcher(Sender sender, Sender.Request request, Schedule schedule, RetryLimiter limiter, Listener listener) {
         this.sender = sender;
@@ -101,7 +103,7 @@ final class Dispatcher {
             enter(Phase.WAITING);
             return null;
         }
-        if (turn == NO_TURN && schedule.repeatsNode()) {
+        if (turn == NO_TURN && schedule.repeatsNode(now())) {
             turn = limiter.reserve(schedule.cutoff);
         }
         if (now() < turn) {
@@ -136,6 +138,9 @@ final class Dispatcher {
         schedule.finish(attempt);
         boolean hasOthersInFlight = !schedule.inFlight().isEmpty();
         Phase next = listener.onResult(new Result(node, reply, schedule.failures(node), hasOthersInFlight));
+        if (next == Phase.WAITING && reply.kind() == Reply.Kind.REJECTED && rejection == null) {
+            rejection = new Schedule.Rejection(attempt.start, now());
+        }
         if (sender.isClosed() || Thread.currentThread().isInterrupted()) {
             next = Phase.ENDING;
         }
@@ -165,6 +170,9 @@ final class Dispatcher {
             return;
         }
         if (!schedule.inFlight().isEmpty()) {
+            if (phase == Phase.WAITING && rejection != null) {
+                stopTimer = Background.runAfter(schedule.giveUpAt(rejection) - now(), this::cancel);
+            }
             return;
         }
         if (turn != NO_TURN && turn < schedule.cutoff) {

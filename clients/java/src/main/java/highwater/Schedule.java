@@ -10,6 +10,11 @@ import java.util.Map;
 /** Decides when the next attempt of one request starts, and on which node. It has no clock and no lock. */
 final class Schedule {
     private static final long UNTRIED = -1;
+    /** The shortest wait for other attempts after a rejection. With the hedge delay, it outlasts a connect timeout. */
+    private static final long REJECTION_GRACE = 250;
+
+    /** The times of a rejected attempt. */
+    record Rejection(long sent, long received) {}
 
     private static final class Candidate {
         final Node node;
@@ -41,24 +46,25 @@ final class Schedule {
         return Collections.unmodifiableList(inFlight);
     }
 
-    /** Returns the earliest start of the next attempt. The gap doubles with each attempt, which limits their number. */
+    /** Returns the earliest start of the next attempt. */
     long nextStart() {
-        long readyAt = nextCandidate().readyAt;
-        if (inFlight.isEmpty()) {
-            return readyAt;
-        }
-        long oldest = inFlight.get(0).start;
-        long newest = inFlight.get(inFlight.size() - 1).start;
-        return Math.max(readyAt, newest + Math.max(hedgeDelay, newest - oldest));
+        return dueAt(nextCandidate(UNTRIED));
     }
 
-    /** Returns whether the next attempt goes to a node that has already had one. */
-    boolean repeatsNode() {
-        return nextCandidate().readyAt != UNTRIED;
+    /** Returns whether an attempt that starts now goes to a node that has already had one. */
+    boolean repeatsNode(long now) {
+        return nextCandidate(now).readyAt != UNTRIED;
+    }
+
+    /** Returns when to stop waiting for the attempts in flight, of which there must be one, after a rejection. */
+    long giveUpAt(Rejection rejection) {
+        boolean hasOlder = inFlight.get(0).start < rejection.sent;
+        // A newer attempt may need 2 more commits.
+        return rejection.received + REJECTION_GRACE + (hasOlder ? 0 : 2 * (rejection.received - rejection.sent));
     }
 
     Attempt start(long now) {
-        Candidate candidate = nextCandidate();
+        Candidate candidate = nextCandidate(now);
         candidate.readyAt = now;
         var attempt = new Attempt(candidate.node, now, until, !inFlight.isEmpty());
         inFlight.add(attempt);
@@ -80,7 +86,27 @@ final class Schedule {
         candidate.failures++;
     }
 
-    private Candidate nextCandidate() {
-        return Collections.min(candidates.values(), Comparator.comparingLong(candidate -> candidate.readyAt));
+    /** Returns the node that can be tried soonest. One without an attempt in flight wins a tie. */
+    private Candidate nextCandidate(long now) {
+        Comparator<Candidate> soonest = Comparator.comparingLong(candidate -> Math.max(now, dueAt(candidate)));
+        return Collections.min(candidates.values(),
+                soonest.thenComparing(this::isBusy).thenComparingLong(candidate -> candidate.readyAt));
+    }
+
+    /** The gap between attempts doubles, which limits their number. */
+    private long dueAt(Candidate candidate) {
+        if (inFlight.isEmpty()) {
+            return candidate.readyAt;
+        }
+        var oldestByNode = new LinkedHashMap<Node, Attempt>();
+        inFlight.forEach(attempt -> oldestByNode.putIfAbsent(attempt.node, attempt));
+        // Attempts that pile up at a frozen node must not delay the other nodes.
+        List<Attempt> counted = isBusy(candidate) ? inFlight : List.copyOf(oldestByNode.values());
+        long newest = counted.get(counted.size() - 1).start;
+        return Math.max(candidate.readyAt, newest + (hedgeDelay << Math.min(Math.max(counted.size() - 2, 0), 16)));
+    }
+
+    private boolean isBusy(Candidate candidate) {
+        return inFlight.stream().anyMatch(attempt -> attempt.node.equals(candidate.node));
     }
 }

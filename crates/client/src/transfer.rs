@@ -1,0 +1,77 @@
+//! Leadership transfer. A request without a successor moves the leadership each time that it
+//! arrives, so the client names one if it can.
+
+use std::time::Duration;
+
+use highwater_common::health::Failure;
+use highwater_common::wire::{
+    ClusterBody, MemberBody, MemberDisk, MemberRole, TransferBody, TransferredBody,
+};
+use reqwest::Method;
+use tokio::time::Instant;
+
+use crate::attempt::NODE_TIMEOUT_MIN;
+use crate::request::{Effect, Request};
+use crate::{Client, ClientError};
+
+/// The longest wait for the members' status. A slower member would be a poor successor.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(250);
+
+impl Client {
+    /// Transfers leadership to the voter `to`, or to any healthy voter if `to` is `None`. Returns
+    /// the new leader. One call transfers at most once, but a second call without `to` transfers
+    /// again.
+    ///
+    /// # Errors
+    /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the transfer may still take
+    /// place.
+    pub async fn transfer_leader(&self, to: Option<u64>) -> Result<TransferredBody, ClientError> {
+        let began = Instant::now();
+        let successor = match to {
+            Some(to) => Some(to),
+            None => self.choose_successor().await?,
+        };
+        let effect = match successor {
+            Some(_) => Effect::Idempotent,
+            None => Effect::Repeated,
+        };
+        let request = Request::new(
+            Method::POST,
+            "/v1/cluster/transfer-leader".to_owned(),
+            effect,
+        )
+        .with_body(&TransferBody { to: successor })
+        .long_running()
+        .since(began);
+        let mut response = self.call(request).await;
+        if to.is_none()
+            && let Err(ClientError::Unknown { way_out, .. }) = &mut response
+        {
+            *way_out = Effect::Repeated.advice();
+        }
+        response?.parse_body(Some)
+    }
+
+    /// Returns the healthy follower with the least lag, or `None` if the leader must choose.
+    async fn choose_successor(&self) -> Result<Option<u64>, ClientError> {
+        let timeout = (self.deadline / 4).clamp(NODE_TIMEOUT_MIN, STATUS_TIMEOUT);
+        let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None);
+        let response = self.call(request.with_node_timeout(timeout)).await?;
+        let Some(ClusterBody {
+            leader: Some(_),
+            members,
+            ..
+        }) = response.peek_body()
+        else {
+            return Ok(None);
+        };
+        let is_eligible = |member: &&MemberBody| {
+            member.role == MemberRole::Follower
+                && member.disk == Some(MemberDisk::Fit)
+                && Failure::of_member(member, &members).is_none()
+        };
+        let eligible = members.iter().filter(is_eligible);
+        let successor = eligible.min_by_key(|member| member.lag.unwrap_or(u64::MAX));
+        Ok(successor.map(|member| member.id))
+    }
+}
