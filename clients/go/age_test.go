@@ -84,32 +84,8 @@ func TestRangeIsSizedForMaxAge(t *testing.T) {
 	s := newSizer(bounds{10, 1000, time.Second})
 	now := time.Now()
 	s.next(now, 0, 0)
-	equal(t, s.next(now.Add(time.Second), 100, 0), 80)
+	equal(t, s.next(now.Add(time.Second/2), 50, 0), 80)
 	equal(t, s.lowWater(10), 16)
-}
-
-// sizesAtRate returns the sizes of the next ranges, which are leased once per interval.
-func sizesAtRate(s *sizer, ranges int, ids uint64, interval time.Duration) []uint64 {
-	var sizes []uint64
-	for len(sizes) < ranges {
-		sizes = append(sizes, s.next(s.since.Add(interval), s.usedBefore+ids, 0))
-	}
-	return sizes
-}
-
-func TestMinimumAppliesOnlyToIDsThatAreUsedInTime(t *testing.T) {
-	short := newSizer(bounds{30_000, 1_000_000, time.Second})
-	equal(t, sizesAtRate(&short, 3, 100, time.Second), []uint64{100, 80, 80})
-	long := newSizer(bounds{500, 1_000_000, time.Hour})
-	equal(t, sizesAtRate(&long, 5, 1, time.Second), []uint64{100, 200, 400, 500, 500})
-}
-
-func TestRangeSizeRecoversAfterAQuietPeriod(t *testing.T) {
-	s := newSizer(bounds{10, 1000, time.Second})
-	equal(t, sizesAtRate(&s, 3, 1, time.Minute), []uint64{100, 1, 1})
-	equal(t, s.isQuiet(), true)
-	equal(t, sizesAtRate(&s, 4, 1, time.Millisecond), []uint64{2, 4, 8, 16})
-	equal(t, s.isQuiet(), false)
 }
 
 func TestQuietWorkerLeasesOneIDPerCall(t *testing.T) {

@@ -62,9 +62,14 @@ type sizer struct {
 	usedBefore   uint64
 	limit        uint64
 	limitExpires time.Time
+	bursts       bursts
+	// burstCount is the number of ids that complete the current burst, or 0 if the rate decides.
+	burstCount uint64
 }
 
-func newSizer(b bounds) sizer { return sizer{bounds: b, size: firstRangeSize} }
+func newSizer(b bounds) sizer {
+	return sizer{bounds: b, size: greater(firstRangeSize, b.min), bursts: bursts{bounds: b}}
+}
 
 // next adapts the size to the rate since its last call, and returns the number of ids to lease.
 // used is the total usage so far, and missing is the number of ids that waiting callers lack.
@@ -82,7 +87,22 @@ func (s *sizer) next(now time.Time, used, missing uint64) uint64 {
 	s.since = now
 	s.usedBefore = used
 	s.size = s.fit(now, s.size)
-	return s.fit(now, greater(s.size, missing))
+	s.bursts.recordRefill(now, used, missing)
+	s.coverBurst(s.bursts.expected(used))
+	return s.fit(now, greater(greater(s.size, s.burstCount), missing))
+}
+
+func (s *sizer) coverBurst(expected uint64) {
+	// Only a longer burst takes the spare id, which starts a refill.
+	var spare uint64
+	if !s.isQuiet() {
+		spare = 1
+	}
+	s.burstCount = 0
+	if expected > s.size+spare {
+		s.burstCount = expected + spare
+	}
+	s.size = greater(s.size, expected/2)
 }
 
 func (s *sizer) targetSize() float64 {
@@ -125,5 +145,8 @@ func (s *sizer) setLimit(now time.Time, count uint64) {
 
 // lowWater returns the number of buffered ids at which to refill after a range of count ids.
 func (s *sizer) lowWater(count uint64) uint64 {
+	if s.burstCount > 0 && count >= s.burstCount {
+		return 0
+	}
 	return uint64(greater(float64(count), s.idsPerSecond*s.bounds.rangeSeconds()) * refillFraction)
 }

@@ -212,8 +212,12 @@ func (s *Sequence) finishRefill(from origin, grant Grant, limit uint64, err *Err
 		s.forgetFailure()
 		s.buffer.put(leasedSpan{span{grant.First, grant.Increment, grant.Count}, from})
 		s.lowWater = s.sizer.lowWater(grant.Count)
+		hasExpired := time.Since(from.sent) >= s.bounds.maxAge
+		if hasExpired {
+			s.sizer.bursts.forget()
+		}
 		// If this range expired in flight, a prefetched one probably would too.
-		if s.settle(nil); hadWaiters && s.demand == 0 && time.Since(from.sent) < s.bounds.maxAge {
+		if s.settle(nil); hadWaiters && s.demand == 0 && !hasExpired {
 			s.refillIfLow()
 		}
 	}

@@ -102,16 +102,28 @@ class Expiry(unittest.IsolatedAsyncioTestCase):
 
         self.assertEqual(photos.try_next_id(), 102)
 
-    async def test_range_min_leases_no_ids_that_would_expire(self):
-        ids = await self.take_steadily(self.client.sequence("photos", max_age=1, range_min=30_000), 400, pause=0.01)
+    async def test_range_min_applies_until_its_ids_would_expire(self):
+        await self.take_steadily(self.client.sequence("photos", max_age=1, range_min=30_000), 400, pause=0.01)
 
-        self.assertEqual((self.counts[0], max(self.counts[1:])), (100, 81))
-        self.assertLess(ids[-1], 450)
+        self.assertEqual((self.counts[0], max(self.counts[1:])), (30_000, 80))
 
-    async def test_ranges_grow_to_range_min_if_max_age_is_long_enough(self):
+    async def test_range_min_applies_to_every_range_if_max_age_is_long_enough(self):
         await self.take_steadily(self.client.sequence("photos", max_age=3600, range_min=300), 600, pause=1)
 
-        self.assertEqual(self.counts, [100, 200, 300, 300])
+        self.assertEqual(self.counts, [300, 300, 300])
+
+    async def test_outage_does_not_shrink_the_next_range(self) -> None:
+        photos = self.client.sequence("photos", max_age=1)
+        await photos.next_ids(50)
+        self.time += 0.125
+        with mock.patch.object(self.client, "_lease_range", side_effect=highwater.Unavailable("down")):
+            with self.assertLogs("highwater"), self.assertRaises(highwater.Unavailable):
+                await photos.next_ids(51)
+        self.time += 60
+
+        await photos.next_id()
+
+        self.assertEqual(self.counts[:2], [100, 200])
 
     async def test_ranges_double_in_a_burst_after_a_quiet_period(self):
         photos = self.client.sequence("photos", max_age=1)
@@ -132,6 +144,15 @@ class Expiry(unittest.IsolatedAsyncioTestCase):
         self.assertIsNone(photos.try_next_id())
         await settle()
         self.assertEqual(photos.try_next_id(), 102)
+
+    async def test_ranges_that_expire_in_flight_are_not_sized_for_a_burst(self) -> None:
+        photos = self.client.sequence("photos", max_age=1)
+        self.latency = 10
+        await asyncio.gather(photos.next_id(), photos.next_ids(49))
+
+        await photos.next_id()
+
+        self.assertEqual(self.counts, [100, 4])
 
     async def test_zero_shares_one_exact_lease_among_the_waiters(self):
         photos = self.client.sequence("photos", max_age=0, range_min=50)

@@ -1,5 +1,6 @@
 // Chooses the size of each range from the recent usage rate, and the point at which to lease the next one.
 
+import { Bursts } from "./bursts.js";
 import { uptime } from "./clock.js";
 import { checkCount, checkMaxAge, type RangeOptions } from "./options.js";
 
@@ -35,10 +36,13 @@ function clamp(value: number, min: number, max: number): number {
 }
 
 export class Sizer {
+  readonly bursts: Bursts;
   readonly #bounds: Bounds;
   /** How long a range can be used before it must be renewed. */
   readonly #usableMs: number;
-  #size = FIRST_SIZE;
+  #size: number;
+  /** The number of ids that complete the current burst, or 0 if the rate decides. */
+  #burstCount = 0;
   /** The rate of the last measurement, if there was one. */
   #idsPerMs: number | undefined;
   /** The start of the current measurement, and the total number of ids used by then. */
@@ -48,6 +52,8 @@ export class Sizer {
   constructor(bounds: Bounds) {
     this.#bounds = bounds;
     this.#usableMs = bounds.maxAgeMs * USABLE_AGE_FRACTION;
+    this.#size = Math.max(FIRST_SIZE, bounds.min);
+    this.bursts = new Bursts(bounds.maxAgeMs, this.#usableMs);
   }
 
   /** Whether calls are so rare that a range would expire before the next one. */
@@ -55,16 +61,26 @@ export class Sizer {
     return this.#usableMs !== Infinity && this.#idsPerMs !== undefined && this.#idsPerMs * this.#usableMs < 1;
   }
 
-  /** Adapts the size to the rate since the last measurement. `used` is the total number of ids used so far. */
-  measure(used: number): void {
-    const time = uptime();
+  /** Returns the number of ids to lease. `used` ids were taken so far, and waiting callers lack `missing`. */
+  nextCount(time: number, used: number, missing: number): number {
+    if (this.#bounds.maxAgeMs === 0) return this.#fit(missing);
     if (this.#mark) {
       this.#idsPerMs = (used - this.#mark.used) / Math.max(time - this.#mark.time, 0.001);
       // The size at most doubles, so that a burst is not mistaken for a sustained rate.
       this.#size = Math.floor(Math.min(this.#targetSize(this.#idsPerMs), this.#size * 2));
     }
     this.#mark = { time, used };
-    this.#size = this.count(0);
+    this.#size = this.#fit(this.#size);
+    this.bursts.recordRefill(time, used, missing);
+    this.#coverBurst(this.bursts.expected(used));
+    return this.#fit(Math.max(this.#size, this.#burstCount, missing));
+  }
+
+  #coverBurst(expected: number): void {
+    // Only a longer burst takes the spare id, which starts a refill.
+    const spare = this.isQuiet ? 0 : 1;
+    this.#burstCount = expected > this.#size + spare ? expected + spare : 0;
+    this.#size = Math.max(this.#size, Math.floor(expected / 2));
   }
 
   #targetSize(idsPerMs: number): number {
@@ -79,12 +95,10 @@ export class Sizer {
     this.#mark = undefined;
   }
 
-  /** Returns the number of ids to lease if waiting callers lack `missing` ids. */
-  count(missing: number): number {
+  #fit(count: number): number {
     const limit = uptime() < this.#limit.expires ? this.#limit.count : Infinity;
-    if (this.#bounds.maxAgeMs === 0) return Math.min(missing, this.#bounds.max, limit);
     const min = this.#usableMs === Infinity ? this.#bounds.min : 1;
-    return Math.min(clamp(Math.max(this.#size, missing), min, this.#bounds.max), limit);
+    return Math.min(clamp(count, min, this.#bounds.max), limit);
   }
 
   /** Records that the cluster allows at most `count` ids in one lease. */
@@ -95,6 +109,7 @@ export class Sizer {
 
   /** Returns the number of buffered ids at which to refill after a range of `count` ids. */
   lowWater(count: number): number {
+    if (this.#burstCount > 0 && count >= this.#burstCount) return 0;
     const durationMs = Math.min(RANGE_DURATION_MS, this.#usableMs);
     return Math.floor(Math.max(count, (this.#idsPerMs ?? 0) * durationMs) * REFILL_FRACTION);
   }

@@ -184,10 +184,10 @@ export class Supply {
     const sizer = this.#sizer;
     const isCurrent = () => number === this.#refills;
     // If a caller still waits, all buffered ids are reserved for its batch.
-    sizer.measure(this.buffer.used + (this.#waiters.first ? this.buffer.size : 0));
+    const used = this.buffer.used + (this.#waiters.first ? this.buffer.size : 0);
     const timeMs = Math.max(this.#deadlineMs, this.#waiters.latestDeadline - now());
     const lease = this.#leases.refill(this.name, {
-      count: sizer.count(this.#waiters.demand - this.buffer.size),
+      count: sizer.nextCount(sent, used, this.#waiters.demand - this.buffer.size),
       until: now() + timeMs - Math.min(timeMs / 10, REFILL_LEAD_MS),
       isAbandoned: () => this.#closed || !isCurrent(),
       onSend: () => (this.#sentRefill = number),
@@ -216,13 +216,15 @@ export class Supply {
     this.#refill = undefined;
     this.forgetFailure();
     const expires = sent + this.bounds.maxAgeMs;
+    const hasExpired = uptime() >= expires;
+    if (hasExpired) this.#sizer.bursts.forget();
     this.buffer.put(range, { number: this.#refills, expires });
     this.#lowWater = this.#sizer.lowWater(range.count);
     this.#renewAt = sent + this.bounds.maxAgeMs * USABLE_AGE_FRACTION;
     this.#settle(() => undefined);
     if (this.#waiters.first) this.#beginRefill();
     // If this range expired in flight, a prefetched one probably would too.
-    else if (hadWaiters && uptime() < expires) this.refillIfLow();
+    else if (hadWaiters && !hasExpired) this.refillIfLow();
   }
 
   #fail(error: unknown): void {

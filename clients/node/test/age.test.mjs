@@ -59,16 +59,17 @@ test("a quiet worker leases one id per call, and its ranges grow again in a burs
   assert.ok(cluster.leases < 20, String(cluster.leases));
 });
 
-test("the minimum size does not apply to ids that would expire", async (t) => {
+test("the minimum size applies until its ids would expire", async (t) => {
   const { client } = await open(t, 1_000);
   await client.createSequence("albums");
 
   await takeSteadily(client.sequence("albums", { rangeMin: 30_000 }), 500, 10);
 
-  assert.ok((await client.show("albums")).high < 700n);
+  const { high } = await client.show("albums");
+  assert.ok(high > 30_000n && high < 30_600n, String(high));
 });
 
-test("ranges reach the minimum size if the limit is long enough", async (t) => {
+test("ranges keep the minimum size if the limit is long enough", async (t) => {
   const { client } = await open(t, 3_600_000);
   await client.createSequence("albums");
   const albums = client.sequence("albums", { rangeMin: 300 });
@@ -104,6 +105,17 @@ test("a range that expires in flight serves only earlier calls, and causes no pr
   await nextTurn();
 
   assert.equal(cluster.leases, 3);
+});
+
+test("ranges that expire in flight are not sized for a burst", async (t) => {
+  const { client, photos } = await open(t, 1_000);
+  const early = Promise.all([photos.nextId(), photos.nextIds(49)]);
+  time += 100_000;
+  await early;
+
+  await photos.nextId();
+
+  assert.equal((await client.show("photos")).high, 101n);
 });
 
 test("with 0, concurrent calls share one lease of exactly their ids", async (t) => {

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from ._buffer import Buffer
 from ._runtime import Instant, Task, instant, now
-from ._sizing import USABLE_AGE_PART, Plan
+from ._sizing import USABLE_AGE_PART
 from ._supply import Call, Supply
 
 if TYPE_CHECKING:
@@ -83,11 +83,14 @@ class ExpiringSupply(Supply):
         super()._add(ids, expires)
         self._renew_at = expires[0] - self.max_age * (1 - USABLE_AGE_PART)
         self._arrived_expired = now() >= expires[0]
+        if self._arrived_expired:
+            self._sizer.bursts.forget()
         self._assign()
 
-    def _plan(self, needed: int) -> Plan:
+    def _lease_count(self, needed: int) -> int:
         demand = sum(call.count for call in self._waiting.copy())
-        return self._sizer.plan(self.buffer.position - self._expired, max(demand - self.buffer.left, 1))
+        reserved = min(demand, self.buffer.left)  # for the batch of a waiting caller
+        return self._sizer.next_count(self.buffer.position - self._expired + reserved, max(demand - reserved, 1))
 
     def _refill_ahead(self, client: BaseClient[Any], call: Call) -> Task[None] | None:
         if self._waiting or not self.max_age:

@@ -7,6 +7,7 @@ import time
 from typing import NamedTuple
 
 from . import _constants
+from ._bursts import Bursts
 from ._runtime import now
 
 _LEASE_COUNT_MAX = 2**32 - 1
@@ -44,12 +45,9 @@ class Bounds(NamedTuple):
         return min(self.range_min or _constants.RANGE_MIN, largest), largest
 
 
-class Plan(NamedTuple):
-    """The size of one refill, and the measurement behind it."""
+class _Mark(NamedTuple):
+    """The start of a measurement of the rate."""
 
-    lease_count: int  # the ids to lease: `size`, or more if callers are waiting for more
-    size: int
-    rate: float | None  # in ids per second, or None for the first range
     time: float
     used: int
 
@@ -60,49 +58,60 @@ class Sizer:
     def __init__(self, bounds: Bounds, max_age: float) -> None:
         self._bounds = bounds
         self._usable_age = max_age * USABLE_AGE_PART
-        self._size = _constants.RANGE_FIRST
-        self._previous: Plan | None = None
+        self._size = max(_constants.RANGE_FIRST, bounds.resolve()[0])
+        self._mark: _Mark | None = None
+        self._rate: float | None = None  # in ids per second
+        self.bursts = Bursts(max_age, self._usable_age)
+        self._burst_count = 0  # the ids that complete the current burst, or 0 if the rate decides
         self._limit = (0, 0.0)  # the largest lease that the cluster allows, and when that knowledge expires
         self.threshold = 0  # a refill starts when no more than this many ids are left
 
     @property
     def is_quiet(self) -> bool:
         """Whether a prefetched range would expire unused at the last measured rate."""
-        rate = self._previous and self._previous.rate
-        return rate is not None and rate * self._usable_age < 1
+        return self._rate is not None and self._rate * self._usable_age < 1
 
-    def plan(self, used: int, needed: int) -> Plan:
-        """`used` is the total number of ids taken so far. `needed` is the number that waiting callers lack."""
+    def next_count(self, used: int, missing: int) -> int:
+        """Returns the number of ids to lease. `used` ids were taken so far, and waiting callers lack `missing`."""
         # The rate follows the application's clock, which its tests may patch.
         moment = time.monotonic()
-        previous = self._previous
-        rate = None if previous is None else (used - previous.used) / max(moment - previous.time, 1e-6)
         smallest, largest = self._bounds.resolve()
-        has_max_age = self._usable_age < math.inf
-        size = min(self._expiring_size(rate, smallest) if has_max_age else self._lasting_size(rate, smallest), largest)
-        count = min(max(size, needed) if self._usable_age else needed, largest)
+        if self._mark:
+            self._rate = max(used - self._mark.used, 0) / max(moment - self._mark.time, 1e-6)
+            # The size at most doubles, so that a burst is not mistaken for a sustained rate.
+            self._size = int(min(self._target_size(self._rate, smallest), self._size * 2))
+        self._mark = _Mark(moment, used)
+        self._size = min(max(self._size, smallest if self._usable_age == math.inf else 1), largest)
+        self.bursts.record_refill(moment, used, missing)
+        self._cover_burst(self.bursts.expected(used))
+        count = min(max(self._size, self._burst_count, missing) if self._usable_age else missing, largest)
         limit, expires = self._limit
-        return Plan(min(count, limit) if now() < expires else count, size, rate, moment, used)
+        return min(count, limit) if now() < expires else count
 
-    def _lasting_size(self, rate: float | None, smallest: int) -> int:
-        """Returns between half and twice the previous size, and at least `smallest`."""
-        if rate is None:
-            return max(self._size, smallest)
-        wanted = int(rate * _constants.RANGE_SECONDS)
-        return max(min(wanted, self._size * 2), self._size // 2, smallest)
+    def _target_size(self, rate: float, smallest: int) -> float:
+        wanted = rate * _constants.RANGE_SECONDS
+        if self._usable_age == math.inf:
+            return max(wanted, self._size // 2)
+        # Ids beyond those that callers use in time would expire, so the minimum does not apply to them.
+        return min(max(wanted, smallest), rate * self._usable_age)
 
-    def _expiring_size(self, rate: float | None, smallest: int) -> int:
-        """Returns at most twice the previous size. `smallest` applies only as far as the ids would be used in time."""
-        if rate is None:
-            return self._size
-        wanted = max(rate * _constants.RANGE_SECONDS, smallest)
-        return max(int(min(wanted, rate * self._usable_age, self._size * 2)), 1)
+    def _cover_burst(self, expected: int) -> None:
+        spare = 0 if self.is_quiet else 1  # only a longer burst takes this id, which starts a refill
+        self._burst_count = expected + spare if expected > self._size + spare else 0
+        self._size = max(self._size, expected // 2)
 
-    def record(self, plan: Plan, granted: int) -> None:
-        self._size = min(plan.size, granted)
-        self._previous = plan
+    def record(self, granted: int) -> None:
+        """Sets the threshold for a range of `granted` ids."""
+        self._size = min(self._size, granted)
+        if 0 < self._burst_count <= granted:
+            self.threshold = 0
+            return
         lead_time = min(_constants.AHEAD_SECONDS, self._usable_age / 5)
-        self.threshold = int(max(granted * _constants.AHEAD_PART, (plan.rate or 0.0) * lead_time))
+        self.threshold = int(max(granted * _constants.AHEAD_PART, (self._rate or 0.0) * lead_time))
+
+    def skip_measurement(self) -> None:
+        """Drops the current measurement, because the usage during an outage does not reflect demand."""
+        self._mark = None
 
     def limit(self, count: int) -> None:
         """Records the largest lease that the cluster allows. It takes precedence over the bounds."""

@@ -13,7 +13,7 @@ from ._cause import Cause
 from ._log import flush_deferred, in_handler, log
 from ._protocol import TIMEOUT_HINT, Refill, quota_limit
 from ._runtime import Instant, Interrupted, Task, instant, now
-from ._sizing import Bounds, Plan, Sizer
+from ._sizing import Bounds, Sizer
 from ._timing import jitter
 
 if TYPE_CHECKING:
@@ -188,8 +188,8 @@ class Supply:
     def _add(self, ids: range, expires: Instant) -> None:
         self.buffer.add(ids, expires)
 
-    def _plan(self, needed: int) -> Plan:
-        return self._sizer.plan(self.buffer.position, max(needed, self._backlog))
+    def _lease_count(self, needed: int) -> int:
+        return self._sizer.next_count(self.buffer.position, max(needed, self._backlog))
 
     def _live_refill(self) -> Task[None] | None:
         """Returns the refill in flight, if the caller can wait for it."""
@@ -218,7 +218,7 @@ class Supply:
         """Requires the lock. The caller passes the result to `_start` after it has released the lock."""
         sizer = self._sizer
         began = now()
-        plan = self._plan(needed)
+        count = self._lease_count(needed)
         expires = instant(self.max_age)
         # The refill gives up before its waiters do, so that they receive its error.
         until = began + client.deadline - min(client.deadline / 10, 0.1)
@@ -226,12 +226,12 @@ class Supply:
 
         async def run() -> None:
             try:
-                ids = (await self._lease_within_limits(client, link, plan.lease_count, until, sizer)).ids
+                ids = (await self._lease_within_limits(client, link, count, until, sizer)).ids
             except Exception as error:
                 self._fail(client, refill, error, began)
                 return
             client._fork.check()
-            if self._record_grant(refill, plan, ids, expires):
+            if self._record_grant(refill, ids, expires):
                 log(logging.DEBUG, "leased %d ids of %s: %d to %d", len(ids), self.name, ids[0], ids[-1])
 
         refill: Task[None] = client._scheduler.create_task(run)
@@ -256,7 +256,7 @@ class Supply:
         return pid == os.getpid()
 
     @locked
-    def _record_grant(self, refill: Task[None], plan: Plan, ids: range, expires: Instant) -> bool:
+    def _record_grant(self, refill: Task[None], ids: range, expires: Instant) -> bool:
         """Returns False if the refill was discarded, replaced, or inherited from the parent process."""
         if self._refill is not refill:
             return False
@@ -264,7 +264,7 @@ class Supply:
             self._refill = None
             return False
         self._add(ids, expires)
-        self._sizer.record(plan, len(ids))
+        self._sizer.record(len(ids))
         self._backlog = self._demand - self.buffer.left
         self._refill = self._failure = None
         self._cause.resolve()
@@ -291,6 +291,7 @@ class Supply:
         if self._refill is not refill:
             return None
         self._refill_after = now() + jitter(_constants.REFILL_PAUSE)
+        self._sizer.skip_measurement()
         self._failure = error
         self._failure_raised = False
         self._refill = None

@@ -13,7 +13,7 @@ from pathlib import Path
 from cluster import Cluster
 from nodes import DIES_WITH_TEST, PATIENCE, Case, wait_until
 from postgres import Postgres
-from tools import ROOT, run
+from tools import RANGE_SIZES, ROOT, run
 
 SOURCE = ROOT / "clients/java"
 # A short-lived JVM gains nothing from the optimizing compiler or a parallel collector.
@@ -39,6 +39,7 @@ class MavenCase(Case):
         options = " ".join([*QUICK_JVM, f"-Duser.home={self.home}"])
         program = shutil.which(os.environ["HIGHWATER_TEST_PROGRAM"])
         environment = {**os.environ, "MAVEN_OPTS": options, "HIGHWATER_TEST_PROGRAM": os.path.abspath(program)}
+        environment["HIGHWATER_TEST_RANGE_SIZES"] = str(RANGE_SIZES)
         command = ["mvn", "--batch-mode", "--offline", f"-Dmaven.repo.local={self.repository}", *arguments]
         return run(*DIES_WITH_TEST, *command, cwd=project, env=environment)
 

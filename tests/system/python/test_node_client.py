@@ -1,5 +1,6 @@
 """Runs the tests of the Node client against a private build."""
 
+import os
 import shutil
 import tempfile
 import unittest
@@ -7,11 +8,12 @@ from pathlib import Path
 
 import node_package
 from node_package import SOURCE
-from tools import MODULES, ROOT, TSC, run
+from tools import MODULES, RANGE_SIZES, ROOT, TSC, run
 
 # The files that start no node. Each class runs a part of the suite, so that it stays short.
 WITHOUT_NODES = {
-    f"{name}.test.mjs" for name in ("age", "buffer", "calls", "clock", "hedging", "input", "network", "responses")
+    f"{name}.test.mjs"
+    for name in ("age", "buffer", "calls", "clock", "hedging", "input", "network", "responses", "sizes")
 }
 
 
@@ -25,7 +27,7 @@ class BuiltPackage(unittest.TestCase):
         shutil.copytree(SOURCE / "test", cls.directory / "test")
 
     def succeed(self, *command):
-        run(*command, cwd=self.directory)
+        run(*command, cwd=self.directory, env={**os.environ, "HIGHWATER_TEST_RANGE_SIZES": str(RANGE_SIZES)})
 
     def run_suite(self, names):
         self.succeed("node", "--test", *(f"test/{name}" for name in sorted(names)))

@@ -40,7 +40,7 @@ impl<'a> SequenceBuilder<'a> {
     }
 
     /// Sets the limits on the number of ids per range. The default is 10 to 1,000,000. With
-    /// [`SequenceBuilder::max_age`], the minimum applies only if that many ids are used in time.
+    /// [`SequenceBuilder::max_age`], the minimum applies until use shows that its ids would expire.
     pub fn sizes(mut self, sizes: RangeInclusive<u32>) -> Self {
         self.options.sizes = sizes;
         self

@@ -14,6 +14,7 @@ mod background;
 mod blocking;
 mod buffer;
 mod builder;
+mod bursts;
 mod error;
 mod handle;
 mod ids;

@@ -124,12 +124,12 @@ impl Refill {
             self.sizer.forget_limit();
         }
         let failure = self.failures.as_ref().map(|failures| failures.last.clone());
-        let count = match &failure {
-            // Keep the previous size: the usage rate during an outage does not reflect demand.
-            Some(_) => self.sizer.current(),
-            None => self.sizer.next(started, supply.used()),
-        };
-        let count = self.sizer.cover(count, supply.start_lease());
+        let used = supply.used();
+        // The usage rate during an outage does not reflect demand, so the size then stays.
+        if failure.is_none() {
+            self.sizer.next(started, used);
+        }
+        let count = self.sizer.cover(started, used, supply.start_lease());
         let leased = run_with_waiter_timeouts(&supply, failure, self.lease(count));
         let grant = match leased.await {
             Ok(grant) => grant,
@@ -150,6 +150,7 @@ impl Refill {
             self.sizer
                 .restart_measurement(Instant::now(), supply.used());
         }
+        self.sizer.record_grant(Instant::now());
         self.highest = Some(grant.last());
         supply.last_error().record_success();
         let range = Piece {

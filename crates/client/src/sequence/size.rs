@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 
 use highwater_common::sequence::RangeCount;
 
+use super::bursts::Bursts;
+
 /// How long a range should last.
 pub(super) const RANGE_DURATION: Duration = Duration::from_secs(10);
 /// A refill starts when 1/5 of a range's ids, of its intended duration or of `max_age` is left,
@@ -53,18 +55,24 @@ pub(super) struct Sizer {
     last: Option<(Instant, u64)>,
     /// The number of ids used between the last two refills, and the time between them.
     rate: Option<(u64, Duration)>,
+    /// `None` if ranges do not expire.
+    bursts: Option<Bursts>,
+    /// The number of ids that complete the current burst, or `None` if the rate decides.
+    burst_count: Option<u32>,
 }
 
 impl Sizer {
     /// Creates a sizer. The lower end of `bounds` must be at least 1.
     pub(super) fn new(bounds: RangeInclusive<u32>, max_age: Option<Duration>) -> Self {
         Self {
+            size: INITIAL_SIZE.max(*bounds.start()),
             bounds,
             usable_time: max_age.map(refill_age),
-            size: INITIAL_SIZE,
             limit: None,
             last: None,
             rate: None,
+            bursts: max_age.map(|max_age| Bursts::new(max_age, refill_age(max_age))),
+            burst_count: None,
         }
     }
 
@@ -98,19 +106,40 @@ impl Sizer {
     }
 
     /// Returns the current size within all limits, without updating the usage rate.
-    pub(super) fn current(&self) -> RangeCount {
+    fn current(&self) -> RangeCount {
         if self.usable_time.is_some() {
             return self.capped(self.size);
         }
         self.capped(self.size.max(*self.bounds.start()))
     }
 
-    /// Adjusts the `planned` size to the number of ids that callers are waiting for.
-    pub(super) fn cover(&self, planned: RangeCount, awaited: u32) -> RangeCount {
+    /// Returns the number of ids to lease. It covers the current size, the `awaited` ids that
+    /// callers lack, and the rest of a burst.
+    pub(super) fn cover(&mut self, now: Instant, used: u64, awaited: u32) -> RangeCount {
         if self.usable_time == Some(Duration::ZERO) {
-            self.capped(awaited)
-        } else {
-            self.capped(awaited.max(planned.get()))
+            return self.capped(awaited);
+        }
+        if let Some(bursts) = &mut self.bursts {
+            bursts.record_refill(now, used, awaited);
+            let expected = bursts.expected(used);
+            self.cover_burst(expected);
+        }
+        let planned = self.burst_count.unwrap_or_else(|| self.current().get());
+        self.capped(planned.max(awaited))
+    }
+
+    fn cover_burst(&mut self, expected: u32) {
+        // Only a longer burst takes the spare id, which starts a refill.
+        let spare = u32::from(self.should_prefetch());
+        let exceeds_size = expected > self.size.saturating_add(spare);
+        self.burst_count = exceeds_size.then(|| expected.saturating_add(spare));
+        self.size = self.size.max(expected / GROWTH_FACTOR);
+    }
+
+    /// Records that the range of the last refill has arrived.
+    pub(super) fn record_grant(&mut self, now: Instant) {
+        if let Some(bursts) = &mut self.bursts {
+            bursts.record_grant(now);
         }
     }
 
@@ -140,6 +169,9 @@ impl Sizer {
 
     /// Returns how many ids of a range may be used before the next refill starts.
     pub(super) fn low_at(&self, count: u32) -> u32 {
+        if self.burst_count.is_some_and(|burst| count >= burst) {
+            return count;
+        }
         let duration = self.usable_time.unwrap_or(RANGE_DURATION);
         let lead_time = duration.min(RANGE_DURATION) / REFILL_DIVISOR;
         let soon = self.rate.map_or(0, |rate| used_in(lead_time, rate));
@@ -216,10 +248,11 @@ mod tests {
         let begin = Instant::now();
         sizer.next(begin, 0);
 
-        let planned = sizer.next(begin + Duration::from_secs(1), 100);
+        let now = begin + Duration::from_millis(500);
+        let planned = sizer.next(now, 50);
 
         assert_eq!((planned.get(), sizer.low_at(40)), (80, 24));
-        let covering = [1, 500, 5_000].map(|awaited| sizer.cover(planned, awaited).get());
+        let covering = [1, 500, 5_000].map(|awaited| sizer.cover(now, 50, awaited).get());
         assert_eq!(covering, [80, 500, 1_000]);
     }
 
@@ -244,14 +277,14 @@ mod tests {
     }
 
     #[test]
-    fn minimum_size_applies_only_if_the_ids_are_used_before_max_age() {
+    fn minimum_size_applies_until_its_ids_would_expire() {
         for (max_age_s, expected) in [(1, 80), (3_600, 30_000)] {
             let max_age = Some(Duration::from_secs(max_age_s));
             let mut sizer = Sizer::new(30_000..=1_000_000, max_age);
 
             let sizes = steady_sizes(&mut sizer, Duration::from_secs(1), 100, 12);
 
-            assert_eq!((sizes[0], sizes[11]), (100, expected), "{max_age_s} s");
+            assert_eq!((sizes[0], sizes[11]), (30_000, expected), "{max_age_s} s");
         }
     }
 

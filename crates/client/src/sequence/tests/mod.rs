@@ -2,6 +2,7 @@
 
 mod documented_sizes;
 mod max_age;
+mod recorded_sizes;
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -22,7 +22,10 @@ final class Sizer {
     private final MaxAge maxAge;
     /** How long a range serves callers before its age makes a refill due. */
     private final double usableTime;
-    private int size = FIRST_SIZE;
+    private final Bursts bursts;
+    private long size;
+    /** The number of ids that complete the current burst, or 0 if the rate decides. */
+    private long burstCount;
     private double idsPerMillisecond;
     private boolean isQuiet;
     private boolean isMeasuring;
@@ -35,21 +38,29 @@ final class Sizer {
         this.bounds = bounds;
         this.maxAge = maxAge;
         this.usableTime = maxAge.refillAge() / 1e6;
+        this.bursts = new Bursts(maxAge);
+        this.size = Math.max(FIRST_SIZE, bounds.min);
     }
 
-    /** Adapts the size to the rate since the last measurement. {@code used} is the total number of ids used. */
-    synchronized void measure(long used) {
-        long nanos = maxAge.isLimited() ? maxAge.now() : Background.nanos();
+    /** Returns the number of ids to lease. {@code used} ids were taken so far, and callers lack {@code missing}. */
+    synchronized int nextCount(long nanos, long used, long missing) {
+        // With a maximum age of 0, only the callers that are already waiting can use the range.
+        if (maxAge.nanos() == 0) {
+            return fit(missing);
+        }
         if (isMeasuring) {
             idsPerMillisecond = (used - markUsed) * 1e6 / Math.max(nanos - markNanos, 1);
             isQuiet = maxAge.isLimited() && idsPerMillisecond * usableTime < 1;
             // The size at most doubles, so that a burst is not mistaken for a sustained rate.
-            size = (int) Math.min(targetSize(), size * 2.0);
+            size = (long) Math.min(targetSize(), size * 2.0);
         }
         isMeasuring = true;
         markNanos = nanos;
         markUsed = used;
-        size = count(0);
+        size = fit(size);
+        bursts.recordRefill(nanos, used, missing);
+        coverBurst(bursts.expected(used));
+        return fit(Math.max(Math.max(size, burstCount), missing));
     }
 
     /** Returns whether, at the last measured rate, even a range of one id would expire unused. */
@@ -62,14 +73,8 @@ final class Sizer {
         isMeasuring = false;
     }
 
-    /** Returns the number of ids to lease if waiting callers lack {@code missing} ids. */
-    synchronized int count(long missing) {
-        // With a maximum age, the minimum size applies only as far as the target size allows.
-        int floor = maxAge.isLimited() ? 1 : bounds.min;
-        // With a maximum age of 0, only the callers that are already waiting can use the range.
-        long wanted = maxAge.nanos() == 0 ? missing : Math.max(Math.max(size, missing), floor);
-        int count = (int) Math.min(wanted, bounds.max);
-        return Background.now() < limitExpires ? Math.min(count, limit) : count;
+    synchronized void forgetBursts() {
+        bursts.forget();
     }
 
     /** Records that the cluster allows at most {@code count} ids in one lease. */
@@ -81,8 +86,25 @@ final class Sizer {
 
     /** Returns the number of buffered ids at which to refill after a range of {@code count} ids. */
     synchronized long lowWater(int count) {
+        if (burstCount > 0 && count >= burstCount) {
+            return 0;
+        }
         double duration = Math.min(RANGE_DURATION, usableTime);
         return (long) (Math.max(count, idsPerMillisecond * duration) * REFILL_FRACTION);
+    }
+
+    private void coverBurst(long expected) {
+        // Only a longer burst takes the spare id, which starts a refill.
+        int spare = isQuiet ? 0 : 1;
+        burstCount = expected > size + spare ? expected + spare : 0;
+        size = Math.max(size, expected / 2);
+    }
+
+    private int fit(long wanted) {
+        // With a maximum age, the minimum size applies only as far as the target size allows.
+        int floor = maxAge.isLimited() ? 1 : bounds.min;
+        int count = (int) Math.min(Math.max(wanted, floor), bounds.max);
+        return Background.now() < limitExpires ? Math.min(count, limit) : count;
     }
 
     private double targetSize() {

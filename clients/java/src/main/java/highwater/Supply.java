@@ -182,8 +182,9 @@ final class Supply {
             return;
         }
         // If a caller still waits, all buffered ids are reserved for its batch.
-        sizer.measure(buffer.used() + (waiters.isEmpty() ? 0 : buffer.size()));
-        int count = sizer.count(waiters.stream().mapToLong(waiter -> waiter.count).sum() - buffer.size());
+        long used = buffer.used() + (waiters.isEmpty() ? 0 : buffer.size());
+        long missing = waiters.stream().mapToLong(waiter -> waiter.count).sum() - buffer.size();
+        int count = sizer.nextCount(maxAge.isLimited() ? maxAge.now() : Background.nanos(), used, missing);
         long number = ++refills;
         refillSent = maxAge.now();
         Sizer current = sizer;
@@ -243,6 +244,9 @@ final class Supply {
         newestSent = refillSent;
         buffer.put(grant, number, refillSent);
         lowWater = sizer.lowWater(grant.count());
+        if (maxAge.now() - refillSent >= maxAge.nanos()) {
+            sizer.forgetBursts();
+        }
         if (!waiters.isEmpty()) {
             serve(waiter -> null);
             refillIfDue();
