@@ -231,7 +231,7 @@ impl MemberClient<'_> {
             }
             MemberCommand::Promote { node, .. } => self.promote(*node).await,
             MemberCommand::Demote { node, .. } => {
-                let status = self.change(MemberChange::Demote(*node)).await?;
+                let status = self.apply(MemberChange::Demote(*node)).await?;
                 self.print_result("is a learner", *node, None, status)
             }
             MemberCommand::Remove { node, .. } => self.remove(*node).await,
@@ -243,7 +243,7 @@ impl MemberClient<'_> {
                     with: new,
                 };
                 let retry = format!("replace {old} --with {new}");
-                let status = self.change(change).await;
+                let status = self.apply(change).await;
                 let status = status.map_err(|error| with_retry(error, &retry))?;
                 let what = format!("is not a member, and node {new} is a voter");
                 self.print_result(&what, *old, Some(new), status)
@@ -252,12 +252,12 @@ impl MemberClient<'_> {
     }
 
     async fn promote(&self, node: u64) -> Result<(), CliError> {
-        let status = self.change(MemberChange::Promote(node)).await?;
+        let status = self.apply(MemberChange::Promote(node)).await?;
         self.print_result("is a voter", node, None, status)
     }
 
     async fn remove(&self, node: u64) -> Result<(), CliError> {
-        let status = self.change(MemberChange::Remove(node)).await?;
+        let status = self.apply(MemberChange::Remove(node)).await?;
         self.print_result("is not a member", node, None, status)
     }
 
@@ -316,9 +316,16 @@ impl MemberClient<'_> {
         }
     }
 
+    async fn apply(&self, change: MemberChange) -> Result<ChangeStatus, CliError> {
+        self.change(async || self.client.members().apply(change).await)
+            .await
+    }
+
     /// Retries a change, and returns whether this command made it.
-    async fn change(&self, change: MemberChange) -> Result<ChangeStatus, CliError> {
-        let request = async || self.client.members().apply(change).await;
+    async fn change(
+        &self,
+        request: impl AsyncFn() -> Result<ChangeStatus, ClientError>,
+    ) -> Result<ChangeStatus, CliError> {
         let mut unknown = None;
         match self.retry_recording(request, &mut unknown).await {
             Ok(ChangeStatus::NotNeeded) if unknown.is_some() => Ok(ChangeStatus::Uncertain),
