@@ -15,6 +15,7 @@ use crate::request::{Effect, Request};
 use crate::{Client, ClientError};
 
 /// The longest wait for the members' status. A slower member would be a poor successor.
+/// Test: `transfer_whose_response_is_lost_moves_the_leadership_once`.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(250);
 
 impl Client {

@@ -317,6 +317,12 @@ async fn transfer_whose_response_is_lost_moves_the_leadership_once() {
     let mut fixture = Fixture::start(directory.path()).await;
     let leader = fixture.cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let url = fixture.cluster.url(leader).unwrap();
+    // The client must not choose this node as the successor.
+    fixture
+        .cluster
+        .freeze(leader % 3 + 1, WAIT_TIMEOUT)
+        .await
+        .unwrap();
     let term = || {
         let status = fixture.succeed("cluster status --json", &url);
         let status: serde_json::Value = serde_json::from_str(&status).unwrap();
