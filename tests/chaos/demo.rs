@@ -1,8 +1,10 @@
 //! Runs a short `highwater demo` as a user would, and checks its exit code and JSON summary.
 
-use std::process::Command;
-
+use highwater_common::isolation::isolated_command;
 use serde_json::Value;
+
+use crate::support::turns::wait_for_turn;
+use crate::test_cluster::TESTS_PER_CORE;
 
 struct DemoOutput {
     exit: Option<i32>,
@@ -11,7 +13,8 @@ struct DemoOutput {
 }
 
 fn demo(arguments: &[&str]) -> DemoOutput {
-    let output = Command::new(env!("CARGO_BIN_EXE_highwater"))
+    wait_for_turn(TESTS_PER_CORE);
+    let output = isolated_command(env!("CARGO_BIN_EXE_highwater"))
         .args(["demo", "--json"])
         .args(arguments)
         .output()
@@ -71,7 +74,7 @@ fn guarantees_hold_while_leaders_are_killed() {
     ] {
         assert!(reported.lines().any(|line| line.contains(kind)), "{kind}");
     }
-    let verified = Command::new(env!("CARGO_BIN_EXE_highwater"))
+    let verified = isolated_command(env!("CARGO_BIN_EXE_highwater"))
         .args(["verify", "--json", history])
         .output()
         .unwrap();

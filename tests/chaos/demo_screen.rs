@@ -1,5 +1,6 @@
 //! Tests the interactive demo on a pseudo-terminal.
 
+use highwater_common::isolation::isolated_command;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::terminal::{Screen, Terminal};
@@ -8,7 +9,7 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_highwater");
 
 /// Runs the demo on a terminal, and prints the terminal settings on a line before and after it.
 fn demo(arguments: &str, environment: &[(&str, &str)]) -> Terminal {
-    let demo = format!("sh -c 'echo pid $$; exec {PROGRAM} demo {arguments}'");
+    let demo = format!("sh -c 'echo pid $$; exec \"$0\" demo {arguments}' '{PROGRAM}'");
     let command = format!("stty -g; {demo}; code=$?; stty -g; exit $code");
     Terminal::run(&command, environment)
 }
@@ -106,13 +107,13 @@ fn screen_is_redrawn_when_window_shrinks() {
     // An aborted run keeps its directory for inspection.
     let directory = tempfile::tempdir().unwrap();
     let within = [("TMPDIR", directory.path().to_str().unwrap())];
-    let mut terminal = Terminal::run(&format!("tty; {PROGRAM} demo --duration 10m"), &within);
+    let mut terminal = Terminal::run(&format!("tty; '{PROGRAM}' demo --duration 10m"), &within);
     let device = terminal.wait_for("the device", |sight| {
         let line = sight.lines.lines().next()?;
         sight.is_full_screen.then(|| line.to_owned())
     });
 
-    let resized = std::process::Command::new("stty")
+    let resized = isolated_command("stty")
         .args(["-F", &device, "cols", "60", "rows", "15"])
         .status();
     assert!(resized.unwrap().success());

@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use highwater::chaos::ProcessUse;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use highwater_common::isolation::enter_own_process_with_many_files;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
@@ -141,15 +141,6 @@ async fn measure_load(fixture: &TestCluster, grants: u64) -> (Vec<TimedGrant>, D
     (taken, p99)
 }
 
-fn allow_open_files() {
-    let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit {
-        current: limit.maximum,
-        ..limit
-    };
-    setrlimit(Resource::Nofile, raised).unwrap();
-}
-
 fn memory(fixture: &TestCluster) -> Vec<u64> {
     let pids = fixture.cluster.ids().into_iter();
     let pids = pids.map(|id| fixture.cluster.pid(id).unwrap());
@@ -160,7 +151,9 @@ fn memory(fixture: &TestCluster) -> Vec<u64> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: run scripts/test-faults"]
 async fn misbehaving_clients_cause_no_errors_and_bounded_memory_growth() {
-    allow_open_files();
+    if !enter_own_process_with_many_files() {
+        return;
+    }
     let fixture = TestCluster::new().await;
     let hostile: usize = setting("HOSTILE_CLIENTS").unwrap_or(120);
     let grants = setting("HOSTILE_GRANTS").unwrap_or(500);

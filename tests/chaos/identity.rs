@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::time::Instant;
 
 use highwater::chaos::{ClaimedPort, Connection};
+use highwater_common::isolation::isolated_command;
 use tokio::process::Command;
 use tokio::time::timeout;
 
@@ -20,7 +21,7 @@ use crate::test_cluster::{TestCluster, wait_until_ready};
 async fn run_duplicate_node(fixture: &TestCluster, node: u64, data_dir: &Path) -> String {
     let ports = ClaimedPort::claim(2).unwrap();
     let address = |at: usize| ports[at].address().to_string();
-    let serve = Command::new(program().path)
+    let serve = Command::from(isolated_command(program().path))
         .args(["serve", "--node", &node.to_string(), "--cluster"])
         .arg(fixture.cluster.directory().join("cluster.toml"))
         .args(["--listen", &address(0), "--peer-listen", &address(1)])

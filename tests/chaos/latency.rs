@@ -107,7 +107,8 @@ async fn distant_idle_cluster_keeps_its_leader_transfers_it_and_fails_over() {
     })
     .await;
 
-    let metrics = reqwest::get(format!("{}/metrics", fixture.url(1))).await;
+    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let metrics = http.get(format!("{}/metrics", fixture.url(1))).send().await;
     let metrics = metrics.unwrap().text().await.unwrap();
     assert!(
         metrics.contains("highwater_peer_round_trip_seconds{peer=\"2\"} "),

@@ -60,5 +60,6 @@ mod support {
     pub(crate) mod stable_leader;
     pub(crate) mod terminal;
     pub(crate) mod timeouts;
+    pub(crate) mod turns;
     pub(crate) mod wait;
 }

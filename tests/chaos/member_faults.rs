@@ -7,6 +7,7 @@ use futures::future::{Either, join_all, select};
 use highwater::chaos::{ClusterSize, Connection};
 use highwater::client::{Client, Members};
 use highwater::wire::{MemberChangedBody, MemberRole};
+use highwater_common::isolation::isolated_command;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -117,7 +118,7 @@ async fn learner_removed_while_paused_exits_on_resume() {
 /// Returns whether the last vote in a stopped node's data directory is committed, meaning that its
 /// candidate became leader.
 async fn has_voted_for_a_leader(data_dir: &Path) -> bool {
-    let inspect = Command::new(program().path)
+    let inspect = Command::from(isolated_command(program().path))
         .args(["inspect", "--json"])
         .arg(data_dir)
         .output();

@@ -6,6 +6,7 @@ use std::process::Stdio;
 
 use highwater::client::Client;
 use highwater::wire::Number;
+use highwater_common::isolation::isolated_command;
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
@@ -17,7 +18,7 @@ use crate::test_cluster::{TestCluster, p};
 
 /// Returns a command that runs the binary with these arguments.
 fn highwater<S: AsRef<OsStr>>(arguments: &[S]) -> Command {
-    let mut command = Command::new(program().path);
+    let mut command = Command::from(isolated_command(program().path));
     command.args(arguments).kill_on_drop(true);
     command
 }

@@ -11,6 +11,7 @@ use std::process::Command;
 
 use highwater::client::ListQuery;
 use highwater::history::read_history;
+use highwater_common::isolation::isolated_command;
 use serde_json::Value;
 
 use crate::support::settings::{program, setting};
@@ -54,7 +55,11 @@ struct ChaosOutput {
 }
 
 fn chaos(arguments: &[&str]) -> ChaosOutput {
-    ended(Command::new(program().path).arg("chaos").args(arguments))
+    ended(
+        isolated_command(program().path)
+            .arg("chaos")
+            .args(arguments),
+    )
 }
 
 fn ended(command: &mut Command) -> ChaosOutput {
@@ -77,7 +82,7 @@ fn guarantees_hold_under_all_fault_kinds() {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/chaos");
         let seed = seed.to_string();
         let duration = format!("{seconds}s");
-        let mut script = Command::new(script);
+        let mut script = isolated_command(script);
         script.args(["--seed", &seed, "--duration", &duration]);
 
         let ChaosOutput { exit, summary, .. } = ended(script.env("HIGHWATER_BIN", program().path));
@@ -267,7 +272,7 @@ fn injected_duplicate_is_detected_and_history_is_kept() {
     assert_eq!(ended.summary["verdict"], "violated");
     // The duplicate is in whichever sequence was leased from last.
     assert!(ended.stderr.contains("I1: two grants of chaos-"));
-    let verified = Command::new(program().path)
+    let verified = isolated_command(program().path)
         .args(["verify", &format!("{kept}/history.ndjson")])
         .output()
         .unwrap();

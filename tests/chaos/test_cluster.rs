@@ -14,10 +14,14 @@ use tokio::time::{sleep, timeout};
 
 use crate::support::convergence::wait_until_converged;
 use crate::support::recorded_load::RecordedLoad;
-use crate::support::settings::{program, setting};
+use crate::support::settings::{program, setting, with_default_logging};
 use crate::support::stable_leader::with_stable_leader;
 use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
+use crate::support::turns::wait_for_turn;
 use crate::support::wait::wait_until;
+
+/// These tests generate load, so each needs a core.
+pub(crate) const TESTS_PER_CORE: usize = 1;
 
 /// A local cluster with the sequence `p`.
 pub(crate) struct TestCluster {
@@ -72,6 +76,7 @@ impl TestCluster {
     /// Starts three nodes with this binary and these options.
     pub(crate) async fn with_program(program: Program, settings: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
+        let program = with_default_logging(program);
         let cluster = LocalCluster::create(directory.path(), ClusterSize::Three, program);
         let mut cluster = cluster.unwrap();
         cluster.serve_with(settings);
@@ -91,6 +96,7 @@ impl TestCluster {
         settings: &[&str],
     ) -> Self {
         let directory = tempfile::tempdir().unwrap();
+        let program = with_default_logging(program);
         let cluster = LocalCluster::create_with_network(directory.path(), size, program).await;
         let mut cluster = cluster.unwrap();
         cluster.serve_with(settings);
@@ -99,6 +105,7 @@ impl TestCluster {
 
     /// Starts the nodes of `cluster` and creates the sequence `p`.
     pub(crate) async fn start(cluster: LocalCluster, directory: tempfile::TempDir) -> Self {
+        wait_for_turn(TESTS_PER_CORE);
         let mut fixture = Self { cluster, directory };
         fixture.restart().await;
         let settings = CreateBody::default();

@@ -63,5 +63,6 @@ mod support {
     pub(crate) mod terminal;
     pub(crate) mod terminal_output;
     pub(crate) mod timeouts;
+    pub(crate) mod turns;
     pub(crate) mod wait;
 }

@@ -159,7 +159,7 @@ fn recorded_program(scratch: &Path, directory: &Path) -> Program {
     let recorder = Recorder::build(scratch);
     let library = recorder.library.display();
     let script = format!(
-        "if [ -e {library} ]; then export LD_PRELOAD={library} RECORDER_ROOT={} RECORDER_TRACE={}$5; fi; exec {} \"$@\"",
+        "if [ -e {library} ]; then export LD_PRELOAD={library} RECORDER_ROOT={} RECORDER_TRACE={}$5; fi; exec '{}' \"$@\"",
         directory.display(),
         trace(scratch, "").display(),
         env!("CARGO_BIN_EXE_highwater")

@@ -50,4 +50,5 @@ mod support {
     pub(crate) mod expected_state;
     pub(crate) mod process;
     pub(crate) mod timeouts;
+    pub(crate) mod turns;
 }

@@ -1,7 +1,9 @@
 //! Runs the command line and captures its output.
 
 use std::io::Write as _;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
+
+use highwater_common::isolation::isolated_command;
 
 /// The exit code and output of one CLI run.
 pub(crate) struct CliOutput {
@@ -15,15 +17,8 @@ pub(crate) fn highwater(arguments: &[&str]) -> CliOutput {
 }
 
 pub(crate) fn highwater_with_stdin(arguments: &[&str], input: &str) -> CliOutput {
-    let settings = std::env::vars_os().map(|(name, _)| name);
-    let settings = settings.filter(|name| name.to_string_lossy().starts_with("HIGHWATER_"));
-    let mut command = Command::new(env!("CARGO_BIN_EXE_highwater"));
-    settings.for_each(|name| {
-        command.env_remove(name);
-    });
-    let mut child = command
+    let mut child = isolated_command(env!("CARGO_BIN_EXE_highwater"))
         .args(arguments)
-        .env_remove("COLUMNS")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

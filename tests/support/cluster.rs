@@ -12,10 +12,12 @@ use serde_json::Value;
 
 use super::convergence::wait_until_converged;
 use super::node::{wait_for, wait_until};
+use super::process::TESTS_PER_CORE;
 use super::process::http_client;
 use super::settings;
 use super::stable_leader::with_stable_leader;
 pub(crate) use super::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
+use super::turns::wait_for_turn;
 use crate::support::openapi::assert_described;
 
 /// The flag that replaces a node's [stable leader](with_stable_leader) with the default election
@@ -31,18 +33,19 @@ pub(crate) fn rounds(variable: &str, default: u64) -> u64 {
 
 /// Returns the binary under test, [with a stable leader](with_stable_leader).
 pub(crate) fn program() -> Program {
-    with_stable_leader(settings::program())
+    program_under(&[])
 }
 
 /// Returns a [`program`] that runs after these words: environment variables as `NAME=value`, and
 /// then a wrapper command, if any.
 pub(crate) fn program_under(words: &[&str]) -> Program {
+    wait_for_turn(TESTS_PER_CORE);
     let mut arguments: Vec<_> = words.iter().map(Into::into).collect();
     arguments.push(settings::program().path.into());
-    with_stable_leader(Program {
+    settings::with_default_logging(with_stable_leader(Program {
         path: "/usr/bin/env".into(),
         arguments,
-    })
+    }))
 }
 
 /// Starts the nodes of a new cluster, and waits until it is ready.

@@ -1,7 +1,8 @@
 //! Parses the shell examples of the manual, runs them and compares their output.
 
 use std::path::Path;
-use std::process::Command;
+
+use highwater_common::isolation::isolated_command;
 
 use super::manual::read_page;
 
@@ -84,14 +85,12 @@ pub(crate) fn console_examples(page: &str) -> Vec<(String, String)> {
 }
 
 /// Runs a shell command in `directory` against `urls`, and returns its standard output and standard
-/// error. The shell inherits only `PATH`.
+/// error.
 pub(crate) fn run(directory: &Path, urls: &str, command: &str) -> (String, String) {
     let binary = env!("CARGO_BIN_EXE_highwater");
-    let script = format!("highwater() {{ {binary} \"$@\"; }}; {command}");
-    let output = Command::new("sh")
+    let script = format!("highwater() {{ '{binary}' \"$@\"; }}; {command}");
+    let output = isolated_command("sh")
         .args(["-c", &script])
-        .env_clear()
-        .env("PATH", std::env::var_os("PATH").unwrap())
         .env("HIGHWATER_URL", urls)
         .current_dir(directory)
         .output()

@@ -5,16 +5,20 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 
+use highwater_common::isolation::isolated_command;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use super::timeouts::{STABLE_LEADER, WAIT_TIMEOUT};
+use super::turns::wait_for_turn;
 
-/// Builds a `highwater` command with these arguments. It does not inherit `HIGHWATER_*` variables
-/// from the test's environment. `serve` gets a stable leader, which `--election-timeout-ms`
-/// overrides.
+/// These tests mostly wait for their nodes, so two of them can share a core.
+pub(crate) const TESTS_PER_CORE: usize = 2;
+
+/// Builds a `highwater` command with these arguments. `serve` gets a stable leader, which
+/// `--election-timeout-ms` overrides.
 pub(crate) fn highwater_command<S: AsRef<OsStr>>(
     arguments: impl IntoIterator<Item = S>,
 ) -> Command {
@@ -28,7 +32,7 @@ pub(crate) fn wrapped_command<S: AsRef<OsStr>>(
 ) -> Command {
     let binary = env!("CARGO_BIN_EXE_highwater").to_owned();
     let os_args: Vec<&String> = wrapper.iter().chain([&binary]).collect();
-    let mut command = Command::new(os_args[0]);
+    let mut command = Command::from(isolated_command(os_args[0]));
     command
         .args(&os_args[1..])
         .args(arguments)
@@ -36,12 +40,8 @@ pub(crate) fn wrapped_command<S: AsRef<OsStr>>(
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .kill_on_drop(true);
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("HIGHWATER_") {
-            command.env_remove(name);
-        }
-    }
     if command.as_std().get_args().any(|word| word == "serve") {
+        wait_for_turn(TESTS_PER_CORE);
         command.envs([STABLE_LEADER]);
     }
     command

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use highwater_common::isolation::isolated_command;
 use tokio::process::Command;
 
 pub(crate) const CLIENT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/python");
@@ -11,7 +12,7 @@ pub(crate) const TOOLS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/tool
 /// Builds a `python3` command that can import the client, and that runs in `directory` against
 /// `urls`.
 pub(crate) fn python(directory: &Path, urls: &str, arguments: &[&str]) -> Command {
-    let mut command = Command::new(Path::new(TOOLS).join("python3"));
+    let mut command = Command::from(isolated_command(Path::new(TOOLS).join("python3")));
     command.args(arguments).current_dir(directory);
     command.env("PYTHONPATH", CLIENT).env("HIGHWATER_URL", urls);
     command.env("PYTHONDONTWRITEBYTECODE", "1");

@@ -16,3 +16,21 @@ pub(crate) fn program() -> Program {
         arguments: Vec::new(),
     }
 }
+
+/// Returns `program` without the user's logging variables. The harness passes those to its nodes,
+/// but tests read the nodes' logs.
+pub(crate) fn with_default_logging(program: Program) -> Program {
+    let names = [
+        "HIGHWATER_LOG",
+        "HIGHWATER_LOG_LEVEL",
+        "HIGHWATER_LOG_FORMAT",
+    ];
+    let options = names.into_iter().flat_map(|name| ["-u", name]);
+    let mut arguments: Vec<_> = options.map(Into::into).collect();
+    arguments.push(program.path.into());
+    arguments.extend(program.arguments);
+    Program {
+        path: "/usr/bin/env".into(),
+        arguments,
+    }
+}

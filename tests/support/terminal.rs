@@ -1,10 +1,12 @@
 //! Runs a program on a pseudo-terminal, so that tests can type keys and inspect the screen.
 
 use std::io::{Read as _, Write as _};
-use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
+use std::process::{Child, ChildStdin, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
+
+use highwater_common::isolation::isolated_command;
 
 use super::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
 
@@ -20,10 +22,9 @@ impl Terminal {
     /// Runs `command` in a shell on a new terminal. The terminal exits with the shell's exit code.
     pub(crate) fn run(command: &str, environment: &[(&str, &str)]) -> Self {
         let command = format!("stty cols 80 rows 24; {command}");
-        let mut child = Command::new("script")
+        let mut child = isolated_command("script")
             .args(["--quiet", "--return", "--command", &command, "/dev/null"])
             .env("TERM", "xterm")
-            .env_remove("NO_COLOR")
             .envs(environment.iter().copied())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -48,5 +48,6 @@ mod support {
     pub(crate) mod socket;
     pub(crate) mod stable_leader;
     pub(crate) mod timeouts;
+    pub(crate) mod turns;
     pub(crate) mod wait;
 }

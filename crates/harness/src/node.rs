@@ -66,6 +66,20 @@ impl Program {
         }
     }
 
+    /// Builds a command for this binary. It inherits none of the user's `HIGHWATER_*` variables,
+    /// which describe another cluster, except for those that configure logging.
+    pub(crate) fn command(&self) -> Command {
+        let mut command = Command::new(&self.path);
+        command.args(&self.arguments);
+        for (name, _) in std::env::vars_os() {
+            let text = name.to_string_lossy();
+            if text.starts_with("HIGHWATER_") && !text.starts_with("HIGHWATER_LOG") {
+                command.env_remove(&name);
+            }
+        }
+        command
+    }
+
     /// Returns the binary of the current process.
     pub(crate) fn current() -> Result<Self, HarnessError> {
         let failed = HarnessError::file(Path::new("highwater"), "find");
@@ -179,9 +193,8 @@ impl NodeProcess {
         }
         let log = OpenOptions::new().create(true).append(true).open(&self.log);
         let log = log.map_err(HarnessError::file(&self.log, "open"))?;
-        let mut command = Command::new(&program.path);
+        let mut command = program.command();
         command
-            .args(&program.arguments)
             .arg("serve")
             .args(self.origin_args())
             .arg("--data-dir")
@@ -204,13 +217,6 @@ impl NodeProcess {
             // stops the nodes.
             .process_group(0)
             .kill_on_drop(true);
-        // Do not pass the user's `HIGHWATER_*` variables to the node, except for the logging ones.
-        for (name, _) in std::env::vars_os() {
-            let text = name.to_string_lossy();
-            if text.starts_with("HIGHWATER_") && !text.starts_with("HIGHWATER_LOG") {
-                command.env_remove(&name);
-            }
-        }
         command.envs(environment.iter().map(|(name, value)| (name, value)));
         let mut child = command.spawn().map_err(self.process_error("start"))?;
         self.stdin_pipe = child.stdin.take();

@@ -166,7 +166,7 @@ mod tests {
         let test = format!("cli::screen::tests::{test}");
         let program = std::env::current_exe().unwrap();
         let command = format!(
-            "stty cols 80 rows 24; stty -g; {} --exact {test} --ignored --nocapture; stty -g",
+            "stty cols 80 rows 24; stty -g; '{}' --exact {test} --ignored --nocapture; stty -g",
             program.display()
         );
         let output = Command::new("script")

@@ -1,8 +1,8 @@
 //! MySQL counter rows in a cluster that has nodes of both versions.
 
 use std::fs;
-use std::process::Command;
 
+use highwater_common::isolation::isolated_command;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -62,7 +62,7 @@ async fn assert_continues(fixture: &TestCluster, key: &str, mark: u8) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: run scripts/test-faults"]
 async fn upgraded_node_uses_the_same_sequence_for_a_row_or_fails() {
-    let version = Command::new(older().path)
+    let version = isolated_command(older().path)
         .arg("--version")
         .output()
         .unwrap()

@@ -3,7 +3,6 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
-use std::process::Command;
 use std::time::Instant;
 
 use highwater::chaos::{ClusterSize, LocalCluster, Program};
@@ -11,6 +10,7 @@ use highwater::client::{Client, IdempotencyKey, Run, Spread};
 use highwater::history::{GapRule, Verdict};
 use highwater::wire::{AlterBody, ImportBody};
 use highwater::{RangeCount, SequenceName, TimeLayout, TokenSecret};
+use highwater_common::isolation::isolated_command;
 use highwater_harness::RecordedRun;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -130,7 +130,7 @@ async fn send_level_5_commands(admin: &Client, name: &str) {
 
 /// Waits until the node reports the version of `program`, which shows that it runs that binary.
 async fn wait_until_node_runs(admin: &Client, node: u64, program: &Program) {
-    let printed = Command::new(&program.path).arg("--version").output();
+    let printed = isolated_command(&program.path).arg("--version").output();
     let printed = String::from_utf8(printed.unwrap().stdout).unwrap();
     let expected = printed.trim().strip_prefix("highwater ").unwrap();
     let deadline = Instant::now() + WAIT_TIMEOUT;

@@ -7,6 +7,7 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 
 use highwater::chaos::{ClusterSize, LocalCluster};
+use highwater_common::isolation::isolated_command;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::tempdir;
@@ -650,7 +651,7 @@ async fn unix_socket_is_owner_only_and_removed_on_exit() {
     drop(UnixListener::bind(&socket).unwrap());
     let agent = Agent::start(&cluster.urls(), &["--socket", path]).await;
 
-    let curl = tokio::process::Command::new("curl")
+    let curl = tokio::process::Command::from(isolated_command("curl"))
         .args(["-sS", "-X", "POST", "-H", TEXT[0], "--unix-socket", path])
         .arg("http://agent/v1/sequences/p/next?count=2")
         .output()

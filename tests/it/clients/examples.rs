@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
+use highwater_common::isolation::isolated_command;
 use tokio::process::Command;
 
 use crate::support::cluster::send;
@@ -32,7 +33,7 @@ async fn node(directory: &Path, name: &str) -> (Node, String) {
 
 /// Runs an example against these nodes and returns its standard output.
 async fn run_example(example: &str, urls: &[&str]) -> String {
-    let mut command = Command::new(example_path(example));
+    let mut command = Command::from(isolated_command(example_path(example)));
     command
         .env("HIGHWATER_URL", urls.join(","))
         .kill_on_drop(true);

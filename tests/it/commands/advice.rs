@@ -5,6 +5,7 @@ use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::Path;
 
 use highwater::chaos::{DiskAction, DiskFault, LocalCluster};
+use highwater_common::isolation::isolated_command;
 use highwater_common::secrets::TokenSecret;
 use highwater_common::wire::hint;
 use serde_json::Value;
@@ -205,7 +206,7 @@ async fn advice_for_a_secret_of_root_lets_another_user_read_it() {
     fs::write(&token, TokenSecret::generate().reveal()).unwrap();
     set_mode(&token, 0o644).unwrap();
     let list = async || {
-        let mut command = tokio::process::Command::new(&program);
+        let mut command = tokio::process::Command::from(isolated_command(&program));
         command.args(["sequence", "list", "--url", &url, "--token-file"]);
         command.arg(&token).uid(SERVICE).gid(SERVICE);
         run_to_exit(command).await

@@ -418,8 +418,9 @@ fn unsent_requests_count_as_late() {
         "100",
         "--clients",
         "1",
+        // The timeout also applies to the setup, which must succeed on a busy machine.
         "--timeout",
-        "100ms",
+        "2s",
         "--url",
         &url,
     ];

@@ -128,7 +128,7 @@ fn retry_is_reported_once_and_only_on_a_terminal() {
 
     // With several addresses, the cluster check retries instead of the request.
     let terminals = [one.clone(), format!("{one},{other}")]
-        .map(|urls| Terminal::run(&format!("{PROGRAM} {status} --url {urls}"), &[]));
+        .map(|urls| Terminal::run(&format!("'{PROGRAM}' {status} --url {urls}"), &[]));
     let piped = run(status, &one, 8).err;
 
     assert!(!piped.contains("retrying"), "{piped}");

@@ -153,8 +153,7 @@ impl Shell {
         let mut command = highwater_command(words.split(' '));
         command
             .current_dir(self.directory.path())
-            .env("HIGHWATER_URL", &self.url)
-            .env_remove("COLUMNS");
+            .env("HIGHWATER_URL", &self.url);
         let output = run_to_exit(command).await;
         CliOutput {
             exit: output.status.code().unwrap(),

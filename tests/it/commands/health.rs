@@ -197,7 +197,7 @@ async fn large_advance_requires_confirmation_only_on_a_terminal() {
         ("900 --yes", None, 0, 900),
         ("990 < /dev/null", None, 0, 990),
     ] {
-        let command = format!("{program} sequence advance --url {url} p {arguments}");
+        let command = format!("'{program}' sequence advance --url {url} p {arguments}");
         let mut terminal = Terminal::run(&command, &[]);
         if reply.is_some() {
             terminal.wait_for("the question", |screen| {
@@ -231,7 +231,7 @@ async fn widening_asks_for_confirmation_only_on_a_terminal() {
         ("int8", Some("y\n"), 0, json!("1")),
         ("js", None, 4, json!("1")),
     ] {
-        let command = format!("{program} sequence alter --url {url} p --column {arguments}");
+        let command = format!("'{program}' sequence alter --url {url} p --column {arguments}");
         let mut terminal = Terminal::run(&command, &[]);
         if reply.is_some() {
             terminal.wait_for("the question", |screen| {

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use highwater::chaos::ProcessUse;
+use highwater_common::isolation::isolated_command;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
@@ -110,7 +111,7 @@ async fn verify_checks_large_history_in_bounded_memory() {
     let path = directory.path().join("history.ndjson");
     write_history(&path, grants).unwrap();
     let started = Instant::now();
-    let mut verify = Command::new(settings::program().path)
+    let mut verify = Command::from(isolated_command(settings::program().path))
         .arg("verify")
         .arg(&path)
         .env("TMPDIR", directory.path())

@@ -2,8 +2,8 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
+use highwater_common::isolation::isolated_command;
 use serde_json::Value;
 
 use crate::support::cli::{highwater, highwater_with_stdin};
@@ -203,7 +203,7 @@ async fn oversized_lists_are_rejected_under_a_memory_cap() {
 
     for (file, cause) in &lists {
         for arguments in [&["sequence", "import"][..], &restore] {
-            let output = Command::new("sh")
+            let output = isolated_command("sh")
                 .args(["-c", "ulimit -v 2097152 && exec \"$@\"", "sh"])
                 .arg(env!("CARGO_BIN_EXE_highwater"))
                 .args(arguments)

@@ -3,8 +3,8 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
+use highwater_common::isolation::isolated_command;
 use serde_json::{Value, json};
 
 use super::startup_errors::without_capabilities;
@@ -22,7 +22,7 @@ fn extract(dir: &Path, host: &str) -> PathBuf {
     let root = dir.with_file_name(host.replace(':', "-"));
     fs::create_dir(&root).unwrap();
     let archive = fs::File::open(dir.join(format!("{host}.tar"))).unwrap();
-    let mut tar = Command::new("tar");
+    let mut tar = isolated_command("tar");
     tar.args(["-xpf", "-"]).current_dir(&root).stdin(archive);
     assert!(tar.status().unwrap().success());
     root.join("etc/highwater")

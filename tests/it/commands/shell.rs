@@ -1,10 +1,10 @@
 //! Tests of the CLI in scripts and on terminals: `next`, `wait`, completions, colors and progress
 //! output.
 
-use std::process::Command;
 use std::thread;
 
 use highwater::chaos::{ClaimedPort, ClusterSize, LocalCluster};
+use highwater_common::isolation::isolated_command;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -54,10 +54,10 @@ async fn next_prints_one_id_per_line_from_one_lease() {
 /// output.
 fn bash(script: &str, url: &str) -> String {
     let binary = env!("CARGO_BIN_EXE_highwater");
-    let output = Command::new("bash")
+    let output = isolated_command("bash")
         .args([
             "-c",
-            &format!("highwater() {{ {binary} \"$@\"; }}; {script}"),
+            &format!("highwater() {{ '{binary}' \"$@\"; }}; {script}"),
         ])
         .env("URL", url)
         .output()
@@ -180,11 +180,10 @@ fn completions_are_printed_as_script_or_json() {
 /// Runs these commands in turn on a pseudoterminal, and returns the terminal's output.
 pub(crate) async fn run_on_terminal(commands: &[&str], environment: &[(&str, &str)]) -> String {
     let binary = env!("CARGO_BIN_EXE_highwater");
-    let commands = commands.iter().map(|words| format!("{binary} {words}"));
-    let mut shell = Command::new("sh");
+    let commands = commands.iter().map(|words| format!("'{binary}' {words}"));
+    let mut shell = isolated_command("sh");
     shell
         .args(["-c", &commands.collect::<Vec<_>>().join("; ")])
-        .env_remove("NO_COLOR")
         .env("TERM", "xterm")
         .envs(environment.iter().copied());
     let (output, _) = capture_terminal_output(shell).await;

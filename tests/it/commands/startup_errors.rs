@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use highwater::chaos::{HarnessError, LocalCluster};
+use highwater_common::isolation::isolated_command;
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -148,7 +149,7 @@ fn on_read_only_disk(directory: &Path) -> Vec<String> {
         &["unshare", "--user", "--map-root-user", "--mount"],
     ];
     let works = |way: &&&[&str]| {
-        let tried = std::process::Command::new(way[0])
+        let tried = isolated_command(way[0])
             .args(&way[1..])
             .arg("true")
             .output();

@@ -1,7 +1,6 @@
 //! Tests of `highwater top`, on a terminal and in a pipe.
 
-use std::process::Command;
-
+use highwater_common::isolation::isolated_command;
 use serde_json::Value;
 
 use crate::support::cluster::{create_sequence, three_nodes};
@@ -15,7 +14,7 @@ async fn shows_live_changes_and_restores_terminal_on_quit() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
     let top = format!(
-        "{PROGRAM} top --interval 200ms --url {}",
+        "'{PROGRAM}' top --interval 200ms --url {}",
         cluster.urls().join(",")
     );
     let mut terminal = Terminal::run(
@@ -57,10 +56,13 @@ async fn shows_whole_numbers_and_lost_quorum() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
     let create = format!(
-        "{PROGRAM} sequence create wide --start 4 --column bigint --url {}",
+        "'{PROGRAM}' sequence create wide --start 4 --column bigint --url {}",
         cluster.urls().join(",")
     );
-    let top = format!("{PROGRAM} top --interval 200ms --url {}", cluster.urls()[0]);
+    let top = format!(
+        "'{PROGRAM}' top --interval 200ms --url {}",
+        cluster.urls()[0]
+    );
     let mut terminal = Terminal::run(&format!("{create} && {top}"), &[]);
 
     terminal.wait_for("the whole number of remaining ids", |sight| {
@@ -96,14 +98,17 @@ async fn json_prints_one_object_per_refresh_until_pipe_closes() {
         create_sequence(&cluster, name).await;
     }
     let top = format!(
-        "{PROGRAM} top --json --prefix ph --interval 100ms --url {}",
+        "'{PROGRAM}' top --json --prefix ph --interval 100ms --url {}",
         cluster.urls()[0]
     );
     // After a linearizable read, the node's local state has both sequences.
-    let listed = format!("{PROGRAM} sequence list --url {} >&2", cluster.urls()[0]);
+    let listed = format!("'{PROGRAM}' sequence list --url {} >&2", cluster.urls()[0]);
     let script = format!("{listed}; {top} | head -n 2; exit ${{PIPESTATUS[0]}}");
 
-    let output = Command::new("bash").args(["-c", &script]).output().unwrap();
+    let output = isolated_command("bash")
+        .args(["-c", &script])
+        .output()
+        .unwrap();
 
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     let text = String::from_utf8(output.stdout).unwrap();

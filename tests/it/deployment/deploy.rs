@@ -10,6 +10,7 @@ use highwater::RangeCount;
 use highwater::chaos::ClaimedPort;
 use highwater::client::Client;
 use highwater::wire::CreateBody;
+use highwater_common::isolation::isolated_command;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::net::UnixDatagram;
@@ -222,7 +223,7 @@ async fn unit_passes_systemd_verify_and_security_checks() {
     let text = file("highwater.service").replace("/usr/local/bin/highwater", program);
     fs::write(&unit, text).unwrap();
     let analyzed = async |arguments: &[&str]| {
-        let mut command = Command::new("systemd-analyze");
+        let mut command = Command::from(isolated_command("systemd-analyze"));
         command.args(arguments).arg(&unit);
         let output = run_to_exit(command).await;
         let stderr = [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap());
@@ -240,7 +241,7 @@ async fn unit_passes_systemd_verify_and_security_checks() {
 
 /// Returns the system calls that the unit's filter allows, with systemd's `@` sets expanded.
 async fn allowed_calls() -> BTreeSet<String> {
-    let mut command = Command::new("systemd-analyze");
+    let mut command = Command::from(isolated_command("systemd-analyze"));
     command.args(["syscall-filter", "--no-pager"]);
     let text = String::from_utf8(run_to_exit(command).await.stdout).unwrap();
     let mut sets: BTreeMap<&str, Vec<&str>> = BTreeMap::new();

@@ -4,6 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use highwater_common::isolation::isolated_command;
+
 use crate::support::command::{BINARY, ROOT, run};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -13,7 +15,7 @@ fn man_writes_a_page_for_each_subcommand() {
     let guard = tempfile::tempdir().unwrap();
     let directory = guard.path().join("man/man1");
 
-    let listed = run(Command::new(BINARY).arg("man").arg(&directory));
+    let listed = run(isolated_command(BINARY).arg("man").arg(&directory));
 
     let read = |name: &str| fs::read_to_string(directory.join(name)).unwrap();
     assert_eq!(listed.lines().count(), files_below(&directory).len());
@@ -86,7 +88,7 @@ fn crates_package_their_sources_without_tests() {
     let members = members.filter(|name| name != "highwater-checks");
     for name in members.chain(["highwater".to_owned()]) {
         let archive = format!("package/{name}-{VERSION}.crate");
-        run(Command::new("tar")
+        run(isolated_command("tar")
             .args(["-xzf", &archive])
             .current_dir(guard.path()));
         let root = guard.path().join(format!("{name}-{VERSION}"));

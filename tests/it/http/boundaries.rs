@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use highwater::chaos::LocalCluster;
 use highwater::client::Client;
 use highwater::{RangeCount, SequenceName};
+use highwater_common::isolation::enter_own_process_with_many_files;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -205,6 +206,9 @@ async fn altering_settings_keeps_next_value() {
 // A burst of single-value leases on a new sequence: each is granted or gets a retryable error.
 #[tokio::test(flavor = "multi_thread")]
 async fn burst_on_new_sequence_is_granted_or_retryable() {
+    if !enter_own_process_with_many_files() {
+        return;
+    }
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes_with(directory.path(), cluster::program(), &["--auto-create"]).await;
     let http = reqwest::Client::builder().no_proxy().build().unwrap();

@@ -4,6 +4,7 @@
 use highwater::RangeCount;
 use highwater::chaos::LocalCluster;
 use highwater::client::{ClientError, NextError};
+use highwater_common::isolation::enter_own_process_with_many_files;
 use serde_json::{Value, json};
 
 use crate::support::cluster::{
@@ -94,6 +95,9 @@ async fn leases_across_nodes_are_contiguous_and_ordered() {
 
 #[tokio::test]
 async fn concurrent_leases_spanning_many_windows_do_not_overlap() {
+    if !enter_own_process_with_many_files() {
+        return;
+    }
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
     create_cached_sequence(&cluster, 200).await;

@@ -4,12 +4,13 @@
 use std::fmt::Write as _;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Output;
 
 use highwater::chaos::{FlowFault, LocalCluster, Proxy};
 use highwater::client::{Client, ClientError};
 use highwater::wire::{ImportBody, ImportResult};
 use highwater::{IMPORT_PARTS_MAX, NAME_LENGTH_MAX, RangeCount, SequenceName};
+use highwater_common::isolation::isolated_command;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -478,7 +479,7 @@ async fn progress_is_shown_only_on_terminal() {
         .answers
         .set(FlowFault::Throttle { bytes_per_second });
     let binary = env!("CARGO_BIN_EXE_highwater");
-    let mut command = Command::new(binary);
+    let mut command = isolated_command(binary);
     command.args(["sequence", "import", "--url", &proxy.url()]);
     command.arg(&list).env("TERM", "xterm");
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use highwater::RangeCount;
 use highwater::chaos::{Connection, LocalCluster, ProcessUse, Program, RawAnswer};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use highwater_common::isolation::enter_own_process_with_many_files;
+use highwater_common::isolation::isolated_command;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -29,17 +30,6 @@ const BURST_MEMORY_MAX: u64 = 192 * 1024 * 1024;
 /// Maximum anonymous memory of an idle node, in KiB. It excludes the binary, whose size depends on
 /// the build profile.
 const IDLE_ANONYMOUS_KIB_MAX: u64 = 16 * 1024;
-
-/// Raises the soft limit on open files to the hard limit, because each connection needs a
-/// descriptor.
-fn raise_open_file_limit() {
-    let limit = getrlimit(Resource::Nofile);
-    let raised = Rlimit {
-        current: limit.maximum,
-        ..limit
-    };
-    setrlimit(Resource::Nofile, raised).unwrap();
-}
 
 /// Returns the binary with a limit of `files` open files.
 fn program_with_file_limit(files: u32) -> Program {
@@ -74,7 +64,9 @@ async fn high(cluster: &LocalCluster, name: &str) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: run scripts/test-faults"]
 async fn queue_overflow_is_rejected_unapplied_in_bounded_memory() {
-    raise_open_file_limit();
+    if !enter_own_process_with_many_files() {
+        return;
+    }
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes_with_fast_elections(directory.path()).await;
     cluster::create_sequence(&cluster, "p").await;
@@ -164,7 +156,9 @@ fn assert_overloaded(answer: &RawAnswer) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: run scripts/test-faults"]
 async fn idle_connections_do_not_block_workers_or_peers() {
-    raise_open_file_limit();
+    if !enter_own_process_with_many_files() {
+        return;
+    }
     let directory = tempfile::tempdir().unwrap();
     // A limit of 640 files allows 128 API connections.
     let program = program_with_file_limit(640);
@@ -225,7 +219,9 @@ async fn idle_connections_do_not_block_workers_or_peers() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: run scripts/test-faults"]
 async fn bodies_over_budget_are_rejected_while_leases_continue() {
-    raise_open_file_limit();
+    if !enter_own_process_with_many_files() {
+        return;
+    }
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
     cluster::create_sequence(&cluster, "p").await;
@@ -268,7 +264,7 @@ async fn low_open_file_limit_fails_startup() {
     let data = directory.path().join("data");
     let program = program_with_file_limit(500);
 
-    let mut command = tokio::process::Command::new(program.path);
+    let mut command = tokio::process::Command::from(isolated_command(program.path));
     command
         .args(program.arguments)
         .args(serve_args(&data))

@@ -1,10 +1,11 @@
 //! Checks of the alert rules and the dashboard: the rules pass their `promtool` tests, and both use
 //! only documented metrics.
 
+use highwater_common::isolation::isolated_command;
+
 use crate::support::manual::read_page;
 
 use std::collections::BTreeSet;
-use std::process::Command;
 
 const ALERTS: &str = include_str!("../../../cluster/deploy/prometheus/alerts.yml");
 const DASHBOARD: &str = include_str!("../../../cluster/deploy/grafana/highwater.json");
@@ -60,7 +61,7 @@ fn each_alert_has_its_runbook() {
 fn alert_rules_pass_promtool_tests() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/cluster/deploy/prometheus");
 
-    let mut promtool = Command::new("promtool");
+    let mut promtool = isolated_command("promtool");
     promtool
         .args(["test", "rules", "alerts.test.yml", "backups.test.yml"])
         .current_dir(folder);

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use crate::support::cluster::{self, WAIT_TIMEOUT, follower_url, send, three_nodes};
 use crate::support::manual::read_page;
 use crate::support::node::{Node, serve_args, wait_for, wait_until, wait_until_ready};
+use crate::support::process::http_client;
 
 const RESERVED: &str = "highwater_window_values_reserved_total";
 
@@ -136,7 +137,11 @@ async fn documented_metrics_are_exported_in_every_node_state() {
     waiting.start(&[1]).unwrap();
     let url = waiting.url(1).unwrap();
     wait_until("the node is listening", async || {
-        reqwest::get(format!("{url}/livez")).await.is_ok()
+        http_client()
+            .get(format!("{url}/livez"))
+            .send()
+            .await
+            .is_ok()
     })
     .await;
     assert_names(&shown(&url).await);

@@ -4,6 +4,8 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
+use highwater_common::isolation::enter_own_process_with_many_files;
+
 use super::closing::{ID_PREFIX, lease_in_each_protocol};
 use crate::support::protocols::Server;
 use crate::support::socket::{Socket, error_code};
@@ -110,6 +112,9 @@ async fn request_head_may_arrive_in_pieces() {
 #[tokio::test]
 async fn pooled_connection_takes_at_most_8_kib_at_every_listener() {
     const CONNECTIONS: usize = 600;
+    if !enter_own_process_with_many_files() {
+        return;
+    }
     let lease = b"POST /v1/sequences/p/leases HTTP/1.1\r\nHost: localhost\r\n\r\n".to_vec();
     for (listener, request) in lease_in_each_protocol().into_iter().chain([("api", lease)]) {
         let server = Server::start(&[]).await;

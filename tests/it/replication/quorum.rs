@@ -6,6 +6,7 @@ use std::time::Duration;
 use highwater::RangeCount;
 use highwater::chaos::{ClusterSize, Connection, LocalCluster};
 use highwater::wire::ProblemOutcome;
+use highwater_common::isolation::enter_own_process_with_many_files;
 use tokio::time::timeout;
 
 use crate::support::cluster::{
@@ -40,6 +41,9 @@ async fn leases_across_nodes_are_contiguous_and_ordered() {
 // A burst of concurrent requests on a sequence that was never leased from.
 #[tokio::test]
 async fn concurrent_leases_are_all_granted_without_duplicates() {
+    if !enter_own_process_with_many_files() {
+        return;
+    }
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
     let sequence = cluster::create_sequence(&cluster, "cold").await;

@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use highwater::chaos::ClaimedPort;
+use highwater_common::isolation::isolated_command;
 use memchr::memmem;
 use tokio::process::Command;
 
@@ -81,7 +82,7 @@ impl Operator {
 
     /// Sends an HTTP request with this token through `curl`, and returns the status line.
     async fn request(&mut self, token: &str, method: &str, path: &str) -> String {
-        let mut command = Command::new("curl");
+        let mut command = Command::from(isolated_command("curl"));
         command
             .args(["-sS", "-i", "--cacert", "ca.crt", "-X", method, "-H"])
             .arg(format!("Authorization: Bearer {token}"))

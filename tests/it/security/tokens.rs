@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use highwater::chaos::{ClusterSize, Connection, FlowFault, LocalCluster};
 use highwater::{RangeCount, TokenSecret};
+use highwater_common::isolation::isolated_command;
 use serde_json::{Value, json};
 
 use crate::support::backup::run_restore;
@@ -16,6 +17,7 @@ use crate::support::convergence::{ConvergedState, wait_until_converged};
 use crate::support::examples::{assert_prints, console_examples};
 use crate::support::manual::read_page;
 use crate::support::node::{Node, serve_args, wait_until, wait_until_ready, with_args};
+use crate::support::process::http_client;
 
 /// Every route: its required permission, method, path template and a request body.
 /// `route_permissions_match_expected_table` fails if a route is missing here or requires a
@@ -663,7 +665,7 @@ async fn tokens_survive_crashes_and_reach_node_behind_purged_log() {
 async fn wait_until_node_ready(guarded: &AuthCluster, node: usize) {
     let url = format!("{}/readyz", guarded.cluster.urls()[node]);
     wait_until("the node is ready", async || {
-        let answer = reqwest::get(&url).await;
+        let answer = http_client().get(&url).send().await;
         answer.is_ok_and(|answer| answer.status() == 200)
     })
     .await;
@@ -841,7 +843,7 @@ async fn secret_is_printed_once_and_never_stored() {
         again.err
     );
     for secret in [&secret, &second] {
-        let search = std::process::Command::new("grep")
+        let search = isolated_command("grep")
             .args(["-rlF", secret])
             .arg(guarded.directory.path())
             .output();

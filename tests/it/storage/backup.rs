@@ -4,10 +4,11 @@ use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Output;
 use std::time::SystemTime;
 
 use highwater::RangeCount;
+use highwater_common::isolation::isolated_command;
 use serde_json::Value;
 
 use crate::support::backup::take_backup;
@@ -141,11 +142,12 @@ async fn existing_file_is_replaced_only_with_force() {
     assert_eq!(marks(&file), [("photos".to_owned(), 3.into())]);
 }
 
-/// Runs a bash script in `directory`, with the binary as `$hw`.
+/// Runs a bash script in `directory`, with the binary as `hw`.
 fn shell(directory: &Path, url: &str, script: &str) -> Output {
-    let mut bash = Command::new("bash");
-    bash.args(["-o", "pipefail", "-c", script]);
-    bash.envs([("hw", PROGRAM), ("HIGHWATER_URL", url)]);
+    let mut bash = isolated_command("bash");
+    let script = format!("hw() {{ '{PROGRAM}' \"$@\"; }}; {script}");
+    bash.args(["-o", "pipefail", "-c", &script]);
+    bash.env("HIGHWATER_URL", url);
     bash.current_dir(directory).output().unwrap()
 }
 
@@ -154,20 +156,20 @@ async fn backup_and_restore_work_through_pipes() {
     let guard = tempfile::tempdir().unwrap();
     let (_node, url) = start_node_with_lease(guard.path()).await;
     let files = tempfile::tempdir().unwrap();
-    let restore = "$hw restore --advance-by 10 --old-cluster-is-stopped --data-dir";
+    let restore = "hw restore --advance-by 10 --old-cluster-is-stopped --data-dir";
 
     for (script, exit, text) in [
         (
-            "$hw backup - > piped".to_owned(),
+            "hw backup - > piped".to_owned(),
             0,
             "standard output: 1 sequence of",
         ),
         (
-            "$hw backup - --json > piped".to_owned(),
+            "hw backup - --json > piped".to_owned(),
             0,
             r#""sequences":1"#,
         ),
-        (format!("$hw backup - | {restore} one - >&2"), 0, " 14 "),
+        (format!("hw backup - | {restore} one - >&2"), 0, " 14 "),
         (format!("{restore} two <(cat piped) >&2"), 0, " 14 "),
         (
             format!("head -c -1 piped | {restore} none -"),
@@ -180,13 +182,13 @@ async fn backup_and_restore_work_through_pipes() {
             "cannot both come from",
         ),
         (
-            "$hw backup - > /dev/full".to_owned(),
+            "hw backup - > /dev/full".to_owned(),
             1,
             "cannot write to standard output",
         ),
         // The pipe's reader has exited before the backup starts.
         (
-            "exec > >(:); wait $!; $hw backup -".to_owned(),
+            "exec > >(:); wait $!; hw backup -".to_owned(),
             1,
             "cannot write to standard output",
         ),
@@ -210,7 +212,7 @@ fn terminal_is_rejected_in_place_of_a_pipe() {
     let guard = tempfile::tempdir().unwrap();
     let directory = guard.path().display();
     for command in ["backup - --from-dir data", "restore - --data-dir data"] {
-        let command = format!("cd {directory} && {PROGRAM} {command}");
+        let command = format!("cd {directory} && '{PROGRAM}' {command}");
 
         let (status, screen) = Terminal::run(&command, &[]).ended();
 

@@ -3,7 +3,8 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
+
+use highwater_common::isolation::isolated_command;
 
 use crate::support::examples::run;
 use crate::support::files::copy_tree;
@@ -108,7 +109,10 @@ async fn node_exits_when_its_volume_is_unmounted() {
     SmallDisk::mount(&data_dir, 256);
     let node = start_ready_node(&data_dir).await;
 
-    let unmounted = Command::new("umount").arg("--lazy").arg(&data_dir).status();
+    let unmounted = isolated_command("umount")
+        .arg("--lazy")
+        .arg(&data_dir)
+        .status();
 
     assert!(unmounted.unwrap().success());
     assert_exits(node, &data_dir).await;

@@ -3,8 +3,9 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Output;
 
+use highwater_common::isolation::isolated_command;
 use serde_json::{Value, json};
 
 use crate::support::cluster::{
@@ -17,7 +18,7 @@ use crate::support::node::{
 };
 
 fn inspect(arguments: &[&str], data_dir: &Path) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_highwater"))
+    isolated_command(env!("CARGO_BIN_EXE_highwater"))
         .arg("inspect")
         .arg(data_dir)
         .args(arguments)

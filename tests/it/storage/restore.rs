@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use highwater::chaos::ClaimedPort;
 use highwater::client::{Client, ClientError, FenceReason, Grant};
 use highwater::{RangeCount, SequenceName};
+use highwater_common::isolation::isolated_command;
 use serde_json::Value;
 
 use super::inspect::inspect_json;
@@ -572,7 +573,7 @@ async fn printed_command_serves_at_the_given_addresses() {
 
     let (_, arguments) = output.out.rsplit_once(": highwater ").unwrap();
     let program = env!("CARGO_BIN_EXE_highwater");
-    let mut shell = tokio::process::Command::new("sh");
+    let mut shell = tokio::process::Command::from(isolated_command("sh"));
     shell.args(["-c", &format!("exec \"$0\" {arguments}"), program]);
     let node = Node::spawn(shell.kill_on_drop(true), &at("new.log"));
     assert_eq!(wait_until_ready(&data_dir).await, format!("http://{api}"));

@@ -256,7 +256,11 @@ async fn advance_adds_the_margin_until_the_restore_is_finished() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retired_sequence_gets_a_higher_max_value_only_with_a_margin() {
-    let full = ["sequence create p --max-value 1000", "lease p 1000"];
+    // A lease would give the backup a rate, and the suggested advance would then depend on time.
+    let full = [
+        "sequence create p --max-value 1000",
+        "sequence advance p 1000",
+    ];
     let mut drill = Drill::with_backup_after(&full).await;
     drill.restore(&["--advance-suggested"]).await;
     drill.run("sequence retire p");
@@ -538,7 +542,7 @@ async fn low_estimates_need_confirmation_on_a_terminal() {
         let backup = drill.path("backup");
         let data = drill.path(&format!("case{number}"));
         let command = format!(
-            "{program} restore {} --data-dir {} --advance-suggested --old-cluster-is-stopped {options}",
+            "'{program}' restore {} --data-dir {} --advance-suggested --old-cluster-is-stopped {options}",
             backup.display(),
             data.display()
         );

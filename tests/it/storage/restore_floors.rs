@@ -2,8 +2,8 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
+use highwater_common::isolation::isolated_command;
 use highwater_server::offline::Backup;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -48,7 +48,7 @@ async fn lost_cluster() -> TempDir {
 pub(super) fn shell(directory: &Path, script: &str, exit: i32) -> (String, String) {
     let prelude = r#"rm -rf restored
         restore() { "$hw" restore --data-dir restored --old-cluster-is-stopped --yes "$@"; }"#;
-    let output = Command::new("bash")
+    let output = isolated_command("bash")
         .args(["-c", &format!("{prelude}\n{script}")])
         .env("hw", env!("CARGO_BIN_EXE_highwater"))
         .current_dir(directory)

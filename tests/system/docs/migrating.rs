@@ -108,7 +108,8 @@ impl Recipe {
     async fn shell(&self, command: &str) -> Result<String, String> {
         let binary = env!("CARGO_BIN_EXE_highwater");
         let clients = &self.clients;
-        let script = format!("exec 2>&1\nhighwater() {{ {binary} \"$@\"; }}\n{clients}\n{command}");
+        let script =
+            format!("exec 2>&1\nhighwater() {{ '{binary}' \"$@\"; }}\n{clients}\n{command}");
         let mut shell = Command::new("sh");
         shell.env_clear().env("PATH", env::var_os("PATH").unwrap());
         shell.args(["-c", &script]).env("HIGHWATER_URL", &self.url);

@@ -7,7 +7,6 @@ use std::process::{Output, Stdio};
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::Number;
 use serde::Deserialize;
-use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::context::{Claim, POLL_INTERVAL, RunContext, STEP_TIMEOUT, StepOutcome};
@@ -122,8 +121,8 @@ async fn run<'a>(
     program: &Program,
     arguments: impl Iterator<Item = &'a std::ffi::OsStr>,
 ) -> Result<Option<Output>, HarnessError> {
-    let running = Command::new(&program.path)
-        .args(&program.arguments)
+    let running = program
+        .command()
         .args(arguments)
         .stdin(Stdio::null())
         .kill_on_drop(true)

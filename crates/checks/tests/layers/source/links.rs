@@ -4,9 +4,26 @@
 use std::fs;
 use std::path::Path;
 
-/// Folders with build output, and the files of earlier releases, which never change.
+/// Returns whether a path is not the project's own text: build output, installed packages, a node's
+/// data, or the files of an earlier release, which never change.
 fn is_skipped(path: &Path) -> bool {
-    let names = [".git", "target", "node_modules"];
+    // Users choose the names of Cargo's target directory and of a Python environment.
+    let markers = [
+        ".rustc_info.json",
+        "CACHEDIR.TAG",
+        "pyvenv.cfg",
+        "conda-meta",
+    ];
+    if markers.iter().any(|marker| path.join(marker).exists()) {
+        return true;
+    }
+    let names = [
+        ".git",
+        "target",
+        "node_modules",
+        "highwater-data",
+        "node.log",
+    ];
     let is_release = path.parent().unwrap().ends_with("tests/compat") && path.is_dir();
     is_release || path.is_symlink() || names.iter().any(|name| path.ends_with(name))
 }

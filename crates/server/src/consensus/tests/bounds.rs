@@ -241,7 +241,7 @@ async fn server_stops_reading_from_a_peer_that_reads_no_replies() {
         loop {
             let frame = tagged(sent + 1, &Call::Status).unwrap();
             // Send until every buffer between the two ends is full.
-            let flushed = timeout(Duration::from_millis(300), connection.send(frame)).await;
+            let flushed = timeout(Duration::from_millis(300), connection.feed(frame)).await;
             if flushed.is_err() {
                 return;
             }
