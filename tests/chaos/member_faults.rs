@@ -163,7 +163,7 @@ async fn node_removed_while_partitioned_exits_without_starting_a_term() {
 }
 
 /// Posts a membership change to one node after another, and returns whether the first node that
-/// succeeds reports a change. A `Client` would also report one after an attempt without a response.
+/// succeeds reports a change.
 async fn node_reports_change(urls: &[String], path: &str) -> bool {
     let http = reqwest::Client::builder().no_proxy().timeout(WAIT_TIMEOUT);
     let http = http.build().unwrap();

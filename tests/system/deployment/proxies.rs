@@ -162,7 +162,7 @@ async fn every_client_works_under_a_path_prefix() {
         fs::remove_file(backup).unwrap();
 
         let binary = env!("CARGO_BIN_EXE_highwater");
-        let top = format!("{binary} top --json --interval 100ms --url {url} | head -n 2");
+        let top = format!("'{binary}' top --json --interval 100ms --url {url} | head -n 2");
         let mut shell = Command::new("sh");
         shell.args(["-c", &top]).kill_on_drop(true);
         assert_eq!(stdout_of(shell).await.matches("\"photos\"").count(), 2);

@@ -235,21 +235,21 @@ async fn snapshot_transfer_times_out_on_a_stalled_receiver() {
 
 #[tokio::test]
 async fn server_stops_reading_from_a_peer_that_reads_no_replies() {
+    // The limit is a count, because the time to fill the sockets depends on the machine's load.
+    const MORE_THAN_SOCKETS_HOLD: u64 = 10_000_000;
     let (_node, mut connection) = dialed(Purpose::Calls).await;
     let mut sent = 0_u64;
-    let stalls = async {
-        loop {
-            let frame = tagged(sent + 1, &Call::Status).unwrap();
-            // Send until every buffer between the two ends is full.
-            let flushed = timeout(Duration::from_millis(300), connection.feed(frame)).await;
-            if flushed.is_err() {
-                return;
-            }
-            sent += 1;
-        }
-    };
 
-    with_timeout(stalls).await;
+    // Send until every buffer between the two ends is full.
+    loop {
+        let frame = tagged(sent + 1, &Call::Status).unwrap();
+        let flushed = timeout(Duration::from_millis(300), connection.send(frame)).await;
+        if flushed.is_err() {
+            break;
+        }
+        sent += 1;
+        assert!(sent < MORE_THAN_SOCKETS_HOLD, "the server keeps reading");
+    }
 
     assert!(64 < sent);
 }
