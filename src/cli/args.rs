@@ -99,10 +99,11 @@ impl Connect {
         output: &Output,
         read: impl FnOnce(&Client) -> Result<T, CliError>,
     ) -> Result<T, CliError> {
-        let result = read(&self.unpinned_client()?);
+        let client = self.unpinned_client()?;
+        let result = read(&client);
         // A wrong cluster may explain why an object is missing, but not why a request failed.
         if let Ok(_) | Err(Exit::NotFound) = result.as_ref().map_err(CliError::exit) {
-            self.nodes.compare_with_pin(self.timeout, output);
+            self.nodes.compare_with_pin(&client, output);
         }
         result
     }
@@ -188,11 +189,12 @@ impl NodeUrls {
     }
 
     /// Queries the cluster's id if there is a pin, and warns of a mismatch. A failed query is not
-    /// an error, because a pin must not make a read fail.
-    pub(super) fn compare_with_pin(&self, timeout: Duration, output: &Output) {
+    /// an error, because a pin must not make a read fail. `client` is the one that served the
+    /// read, so it already avoids a frozen node.
+    pub(super) fn compare_with_pin(&self, client: &Client, output: &Output) {
+        let query = async { tokio::time::timeout(ADVICE_TIMEOUT, client.cluster()).await };
         if self.pin.cluster_id.is_some()
-            && let Ok(client) = self.unpinned_client(ADVICE_TIMEOUT.min(timeout))
-            && let Ok(Ok(status)) = block_on(client.cluster())
+            && let Ok(Ok(Ok(status))) = block_on(query)
         {
             self.pin.warn_of_mismatch(&status.cluster, output);
         }

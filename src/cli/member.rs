@@ -204,7 +204,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     };
     block_on(member_client.execute(&args.verb))??;
     if is_read {
-        reach.nodes.compare_with_pin(deadline, output);
+        reach.nodes.compare_with_pin(&member_client.client, output);
     }
     Ok(Exit::Ok)
 }
