@@ -3,6 +3,7 @@
 use highwater_common::isolation::isolated_command;
 use serde_json::Value;
 
+use crate::support::cli::highwater;
 use crate::support::cluster::{create_sequence, three_nodes};
 use crate::support::terminal::Terminal;
 
@@ -56,15 +57,21 @@ async fn shows_whole_numbers_and_lost_quorum() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;
     let create = format!(
-        "'{PROGRAM}' sequence create wide --start 4 --column bigint --url {}",
+        "sequence create wide --start 4 --column bigint --url {}",
         cluster.urls().join(",")
     );
     let top = format!(
         "'{PROGRAM}' top --interval 200ms --url {}",
         cluster.urls()[0]
     );
-    let mut terminal = Terminal::run(&format!("{create} && {top}"), &[]);
+    let mut terminal = Terminal::run(&top, &[]);
 
+    // `top` learns the other members after its first refresh. The sequence appears in a later one.
+    terminal.wait_for("the first refresh", |sight| {
+        sight.row(" Leader: ").map(drop)
+    });
+    let created = highwater(&create.split(' ').collect::<Vec<_>>());
+    assert_eq!(created.exit, 0, "{}", created.err);
     terminal.wait_for("the whole number of remaining ids", |sight| {
         sight.row(" wide ")?.find(" 9223372036854775804 ")
     });
