@@ -14,8 +14,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::support::cluster::{WAIT_TIMEOUT, bootstrap};
-use crate::support::settings;
+use crate::support::cluster::{WAIT_TIMEOUT, bootstrap, program};
 
 /// What a proxy does with the first attempt to create a sequence.
 #[derive(Clone, Copy, PartialEq)]
@@ -99,7 +98,7 @@ async fn forward(
 async fn frozen_node_neither_adds_an_initializer_nor_takes_the_deadline() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster =
-        LocalCluster::create(directory.path(), ClusterSize::Three, settings::program()).unwrap();
+        LocalCluster::create(directory.path(), ClusterSize::Three, program()).unwrap();
     bootstrap(&mut cluster).await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let url = cluster.url(leader).unwrap();
@@ -126,8 +125,7 @@ async fn frozen_node_neither_adds_an_initializer_nor_takes_the_deadline() {
 #[tokio::test]
 async fn creator_whose_response_is_overtaken_is_still_the_initializer() {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster =
-        LocalCluster::create(directory.path(), ClusterSize::One, settings::program()).unwrap();
+    let mut cluster = LocalCluster::create(directory.path(), ClusterSize::One, program()).unwrap();
     bootstrap(&mut cluster).await;
     let url = cluster.url(1).unwrap();
     let name = "photos".parse().unwrap();

@@ -16,6 +16,8 @@ use super::shell::run_on_terminal;
 use crate::support::cli::{CliOutput, highwater};
 use crate::support::cluster::{WAIT_TIMEOUT, send};
 use crate::support::node::{Node, highwater_command, serve_args, wait_until, wait_until_ready};
+use crate::support::process::TESTS_PER_CORE;
+use crate::support::turns::wait_for_turn;
 
 /// Starts a single node and returns it with its URL once it is ready.
 async fn node(directory: &Path) -> (Node, String) {
@@ -217,6 +219,7 @@ type GrantFn = Box<dyn FnMut(u64) -> u64 + Send>;
 
 /// Starts a stub node and returns its URL.
 fn stub(grants: GrantFn) -> String {
+    wait_for_turn(TESTS_PER_CORE);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let leases = Arc::new(Mutex::new((0, grants)));
@@ -322,13 +325,7 @@ fn detects_duplicate_grant() {
 // Ordering (I2): smaller values are granted after larger ones were acknowledged.
 #[test]
 fn detects_out_of_order_grant() {
-    let falls = |number| {
-        if number < 100 {
-            1_000_000 + number
-        } else {
-            number
-        }
-    };
+    let falls = |number| 1_000_000_000 - number;
 
     let output = bench(&stub(Box::new(falls)), &["--json"]);
 
