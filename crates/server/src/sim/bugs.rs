@@ -32,7 +32,7 @@ const FOUND_BY_SEED: [(Bug, Option<u64>, &str); 19] = [
     (Bug::KeyForgotten, Some(1), "I4: one idempotency key"),
     (Bug::VoteNotSynced, None, "is using an older copy"),
     (Bug::TruncateNotSynced, None, STALE_READ),
-    (Bug::WipedNodeVotes, Some(2), "lost its store but is still"),
+    (Bug::WipedNodeVotes, Some(1), "lost its store but is still"),
     (Bug::StateTimeFromClock, Some(1), DIVERGED),
     (Bug::HashOrder, Some(1), OVERLAP),
     (Bug::ReadWithoutLeaderCheck, Some(4), STALE_READ),
@@ -42,7 +42,7 @@ const FOUND_BY_SEED: [(Bug, Option<u64>, &str); 19] = [
     (Bug::WindowsKept, None, OUT_OF_ORDER),
     (Bug::StaleAcknowledgement, Some(1), STALE_READ),
     (Bug::HistoryNotCompared, Some(3), "I7: a rollback made"),
-    (Bug::CopyAccepted, Some(3), "I12: a copy"),
+    (Bug::CopyAccepted, Some(1), "I12: a copy"),
     (Bug::StalledLeaderKept, None, NO_GRANT),
 ];
 

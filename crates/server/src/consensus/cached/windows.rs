@@ -164,7 +164,10 @@ impl Windows {
         for command in commands {
             #[cfg(test)]
             if Bug::WindowOpenAfterAdvance.is_injected()
-                && matches!(command, Command::Advance { .. })
+                && matches!(
+                    command,
+                    Command::Advance { .. } | Command::AdvanceKeyed { .. }
+                )
             {
                 continue;
             }
