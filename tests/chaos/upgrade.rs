@@ -3,6 +3,7 @@
 
 mod counter_rows;
 mod load;
+mod positions;
 mod rollback;
 
 use std::time::Instant;

@@ -161,22 +161,22 @@ async fn advance_and_import_below_the_free_values_keep_the_window() {
         ("POST /v1/sequences", r#"[{"sequence":"p","at_least":1}]"#),
     ];
 
-    // The leader answers without an entry, so that keyed leases can use the window too.
-    for (node, is_keyed) in [(&cluster.leader, true), (&cluster.follower, false)] {
+    // Both nodes respond without an entry, so that keyed leases can use the window too.
+    for node in [&cluster.leader, &cluster.follower] {
         for (request, body) in requests {
             assert_eq!(node.send(request, body, "").await.status, 200);
             last += 1;
-            assert_eq!(node.next(if is_keyed { request } else { "" }).await, last);
+            assert_eq!(node.next(&format!("k{last}")).await, last);
         }
     }
 
-    assert!(last < cluster.follower.next("k").await, "I2");
+    assert_eq!(cluster.follower.next("k").await, last + 1);
     let advance = cluster
         .leader
-        .send(requests[0].0, r#"{"to":1500}"#, "")
+        .send(requests[0].0, r#"{"to":500}"#, "")
         .await;
     assert_eq!(advance.status, 200);
-    assert!(1_500 < cluster.follower.next("").await, "I2");
+    assert!(500 < cluster.follower.next("").await, "I2");
 }
 
 #[tokio::test]

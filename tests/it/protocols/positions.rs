@@ -1,6 +1,10 @@
-//! `setval`, `SETVAL` and `SET` on a cached sequence, whose mark is above its next id.
+//! `GET`, `SET`, `setval` and `SETVAL` on a cached sequence, whose mark is above its next id.
 
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tokio::task::JoinSet;
 
 use super::mysql::packets::Client;
 use crate::support::cluster::{WAIT_TIMEOUT, send};
@@ -33,8 +37,25 @@ impl<'a> Cached<'a> {
     }
 
     async fn next(&self) -> u64 {
-        let reply = self.redis(&format!("INCR {}", self.name)).await;
-        reply.trim_matches([':', '\r', '\n']).parse().expect(&reply)
+        last_number(&self.redis(&format!("INCR {}", self.name)).await)
+    }
+
+    /// Takes an id with an idempotency key, which only the latest recorded window can serve.
+    async fn next_with_key(&self, key: &str) -> u64 {
+        let api = address(self.data_dir, "api");
+        let url = format!("http://{api}/v1/sequences/{}/leases", self.name);
+        let response = send("POST", &url, "", &[&format!("Idempotency-Key: {key}")]).await;
+        response.json()["first"].as_u64().expect(&response.text)
+    }
+
+    /// Returns the value that `GET`, `MGET` and `INCRBY 0` agree on.
+    async fn value(&self) -> u64 {
+        let name = &self.name;
+        let value = last_number(&self.redis(&format!("GET {name}")).await);
+        for command in [format!("MGET {name}"), format!("INCRBY {name} 0")] {
+            assert_eq!(last_number(&self.redis(&command).await), value, "{command}");
+        }
+        value
     }
 
     /// Sets the sequence, and returns whether the reply confirms the value.
@@ -58,6 +79,93 @@ impl<'a> Cached<'a> {
             }
         }
     }
+}
+
+fn last_number(reply: &str) -> u64 {
+    let last = reply.rsplit([' ', ':']).next().unwrap();
+    last.parse().expect(reply)
+}
+
+#[tokio::test]
+async fn get_returns_the_last_granted_id_at_every_node() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    cluster.leader(WAIT_TIMEOUT).await.unwrap();
+
+    for (node, increment) in [(1, 1), (2, 1), (3, 1), (1, 50)] {
+        let data_dir = cluster.data_dir(node).unwrap();
+        let sequence = Cached::create(data_dir, format!("s{node}_{increment}"), increment).await;
+
+        assert_eq!(sequence.value().await, 1, "node {node}");
+        assert_eq!(sequence.next_with_key("k").await, 1 + increment);
+        assert_eq!(sequence.value().await, 1 + increment, "node {node}");
+        assert!(sequence.set("redis", 300).await);
+        let value = sequence.value().await;
+        assert!(300 <= value && value < sequence.next().await, "node {node}");
+    }
+}
+
+#[tokio::test]
+async fn get_after_a_failover_returns_the_end_of_the_lost_window() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    let data_dir = cluster.data_dir(leader % 3 + 1).unwrap().to_owned();
+    let sequence = Cached::create(&data_dir, "s".to_owned(), 1).await;
+
+    cluster.kill(&[leader]).await.unwrap();
+    cluster.leader(WAIT_TIMEOUT).await.unwrap();
+
+    assert_eq!(sequence.value().await, 1_000);
+    assert_eq!(sequence.next_with_key("k").await, 1_001);
+    assert_eq!(sequence.value().await, 1_001);
+}
+
+// The windows are so small that a reservation is nearly always in flight.
+#[tokio::test(flavor = "multi_thread")]
+async fn get_separates_earlier_ids_from_later_ones_under_load() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    let url = format!("{}/v1/sequences/s", cluster.urls()[0]);
+    assert_eq!(send("PUT", &url, r#"{"cache":4}"#, &[]).await.status, 201);
+    let highest_granted = Arc::new(AtomicU64::new(0));
+
+    let mut workers = JoinSet::new();
+    for node in [1, 2, 3, 1, 2, 3] {
+        let listener = address(cluster.data_dir(node).unwrap(), "redis");
+        let highest_granted = Arc::clone(&highest_granted);
+        workers.spawn(async move {
+            let mut wire = redis::Wire::connect(listener).await;
+            for _ in 0..50 {
+                let earlier = highest_granted.load(Ordering::SeqCst);
+                let value = last_number(&wire.call("GET s").await);
+                let later = last_number(&wire.call("INCR s").await);
+                assert!(
+                    earlier <= value && value < later,
+                    "{earlier} {value} {later}"
+                );
+                highest_granted.fetch_max(later, Ordering::SeqCst);
+            }
+        });
+    }
+    workers.join_all().await;
+}
+
+// PostgreSQL reports the end of its cache too, and a migration needs that value.
+#[tokio::test]
+async fn last_value_and_high_stay_at_the_end_of_the_window() {
+    let server = Server::start(&[]).await;
+    let data_dir = server.path("data");
+    Cached::create(&data_dir, "s".to_owned(), 1).await;
+    let wire = postgres::Wire::open_at(server.address("postgres")).await;
+    let mut wire = wire.log_in().await;
+
+    let rows = wire.ask(&query("SELECT last_value FROM s")).await;
+    let url = format!("http://{}/v1/sequences/s", server.address("api"));
+
+    assert!(rows.contains("D(1000)"), "{rows}");
+    assert_eq!(send("GET", &url, "", &[]).await.json()["high"], 1_000);
 }
 
 #[tokio::test]
@@ -92,7 +200,8 @@ async fn value_below_the_next_id_skips_nothing_at_any_node() {
             assert!(!sequence.set(protocol, 0).await, "0 is below the start");
             assert!(sequence.set(protocol, next - 1).await, "{protocol}");
 
-            assert_eq!(sequence.next().await, next, "{protocol} at node {node}");
+            let id = sequence.next_with_key(protocol).await;
+            assert_eq!(id, next, "{protocol} at node {node}");
         }
     }
 }

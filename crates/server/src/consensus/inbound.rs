@@ -323,6 +323,10 @@ impl PeerService for Inbound {
                         .await,
                 )
             }
+            Call::Positions { sequences, left_ms } => {
+                let deadline = Instant::now() + Duration::from_millis(left_ms.into());
+                Reply::Positions(self.cached.positions_as_leader(&sequences, deadline).await)
+            }
             _ => Reply::Failed {
                 reason: "unexpected request type for the leader".to_owned(),
             },

@@ -72,6 +72,7 @@ pub(crate) use bootstrap::initial_members::{InitialMembers, MemberAddresses};
 pub(crate) use bootstrap::{
     FormationError, form, identify, initialize, wait_for_membership, warn_about_non_members,
 };
+pub(crate) use cached::PositionError;
 pub(crate) use clock::CLOCK_WARNING_MS;
 pub(crate) use feature_level::LevelError;
 pub(crate) use handle::{Leader, left_ms};

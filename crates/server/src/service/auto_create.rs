@@ -121,7 +121,7 @@ impl Service {
             return Ok(settings);
         }
         // Only a table that has all committed entries may reject the request.
-        let (table, _) = Box::pin(self.table_for_write(context.deadline)).await?;
+        let table = Box::pin(self.table_for_write(context.deadline)).await?;
         choose(&table)
     }
 

@@ -131,7 +131,7 @@ impl Service {
             return Ok(Plan::Take(claims));
         }
         // Only a table that has all committed entries may reject or replay the request.
-        let (table, _) = self.table_for_write(context.deadline).await?;
+        let table = self.table_for_write(context.deadline).await?;
         Ok(dry_run(&table))
     }
 

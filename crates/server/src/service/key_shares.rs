@@ -89,7 +89,7 @@ impl Service {
             return Ok(charge);
         }
         // A retry of a stored key adds nothing. Another node may have stored it just now.
-        let (table, _) = self.table_for_write(context.deadline).await?;
+        let table = self.table_for_write(context.deadline).await?;
         if table.keys().contains(key) {
             return Ok(None);
         }

@@ -1,12 +1,19 @@
-//! Serves no-op changes to cached sequences from a linearizable read instead of the log.
+//! Serves no-op changes to cached sequences from linearizable reads instead of the log.
 //!
 //! In the log, such a command would clear the table's record of the window. Keyed and
 //! multi-sequence leases need that record, so the next one would have to discard the window.
 
 use highwater_common::sequence::SequenceName;
+use tokio::time::Instant;
 
+use super::reads::unsent_after;
 use super::{RequestContext, Service, ServiceError};
-use crate::table::{Command, ImportOutcome, Outcome};
+use crate::batcher::SubmitError;
+use crate::consensus::PositionError;
+use crate::table::{Command, ImportOutcome, ImportParts, Outcome, Table};
+
+/// A value that every later id of a sequence must exceed.
+type Floor<'a> = (&'a SequenceName, u64);
 
 impl Service {
     /// Submits a change, unless it names a cached sequence and a read shows that it is a no-op. An
@@ -25,55 +32,99 @@ impl Service {
         Ok(self.submit(command, context).await?.outcome)
     }
 
-    async fn no_op_outcome(
+    /// Returns the command's outcome if it would neither change the table nor skip a cached id.
+    pub(super) async fn no_op_outcome(
         &self,
         command: &Command,
         context: RequestContext<'_>,
     ) -> Result<Option<Outcome>, ServiceError> {
-        let (table, leader) = self.table_for_write(context.deadline).await?;
-        // An advance below the mark must still close a window that holds a lower value.
-        let windows_are_above = |name: &SequenceName, to| {
-            leader == Some(self.consensus.node())
-                && self.consensus.cached.windows_are_above(&table, name, to)
-        };
+        // A caller that has chosen a key relies on the stored response. A client that hedges adds a
+        // key to every advance, only to learn whether it made the change.
+        if matches!(command, Command::AdvanceKeyed { .. }) && context.abandoned.is_none() {
+            return Ok(None);
+        }
+        let table = self.table_for_write(context.deadline).await?;
         let outcome = self.dry_run(&table, command);
-        let is_no_op = match (command, &outcome) {
-            (_, Outcome::Created { fresh, .. }) => !fresh,
-            (Command::Alter { sequence: name, .. }, Outcome::Altered { sequence }) => {
-                table.get(name).as_ref() == Some(sequence)
-            }
-            (Command::Advance { sequence, to }, Outcome::Advanced { previous, high, .. }) => {
-                previous == high && windows_are_above(sequence, *to)
-            }
-            // A client that hedges adds a key to every advance, only to learn whether it made the
-            // change. Other callers rely on the stored response. A known key has another outcome.
-            (
-                Command::AdvanceKeyed { sequence, to, .. },
-                Outcome::Advanced { previous, high, .. },
-            ) => {
-                context.abandoned.is_some() && previous == high && windows_are_above(sequence, *to)
-            }
-            (Command::Import { parts }, Outcome::Imported { parts: outcomes }) => parts
-                .iter()
-                .zip(outcomes)
-                .all(|(part, outcome)| match outcome {
-                    ImportOutcome::Done {
-                        fresh,
-                        previous,
-                        high,
-                        ..
-                    } => {
-                        !fresh
-                            && previous == high
-                            && windows_are_above(
-                                &part.sequence,
-                                table.floor_after(&part.sequence, part.at_least, None),
-                            )
-                    }
-                    ImportOutcome::Refused(_) => true,
-                }),
-            _ => false,
+        let Some(floors) = floors_if_unchanged(&table, command, &outcome) else {
+            return Ok(None);
         };
-        Ok(is_no_op.then_some(outcome))
+        let is_no_op = self.next_ids_exceed(&table, floors, context.deadline);
+        Ok(is_no_op.await?.then_some(outcome))
     }
+
+    /// Returns whether every later id is known to exceed these floors, which the marks cover.
+    async fn next_ids_exceed(
+        &self,
+        table: &Table,
+        mut floors: Vec<Floor<'_>>,
+        deadline: Instant,
+    ) -> Result<bool, ServiceError> {
+        // Only a window holds ids below the mark.
+        floors.retain(|(name, _)| table.is_cached(name));
+        if floors.is_empty() {
+            return Ok(true);
+        }
+        let names: Vec<SequenceName> = floors.iter().map(|(name, _)| (*name).clone()).collect();
+        let positions = match self.consensus.cached.positions(&names, deadline).await {
+            Ok(positions) => positions,
+            // The leader compares the floors with its windows when it proposes the command.
+            Err(PositionError::OlderLeader) => return Ok(false),
+            Err(PositionError::DiskFull) => return Err(SubmitError::DiskFull.into()),
+            Err(PositionError::Read(error)) => return Err(unsent_after(&error).into()),
+        };
+        let is_exceeded = |((name, floor), position): (Floor<'_>, Option<u64>)| {
+            let next = table
+                .get(name)
+                .and_then(|found| found.settings.next_above(position));
+            next.is_none_or(|next| floor < next)
+        };
+        Ok(floors.into_iter().zip(positions).all(is_exceeded))
+    }
+}
+
+/// Returns the floors that a command sets, or `None` unless it leaves every mark and setting as it
+/// is.
+fn floors_if_unchanged<'a>(
+    table: &Table,
+    command: &'a Command,
+    outcome: &Outcome,
+) -> Option<Vec<Floor<'a>>> {
+    match (command, outcome) {
+        (_, Outcome::Created { fresh: false, .. }) => Some(Vec::new()),
+        (Command::Alter { sequence: name, .. }, Outcome::Altered { sequence }) => {
+            (table.get(name).as_ref() == Some(sequence)).then(Vec::new)
+        }
+        (
+            Command::Advance { sequence, to } | Command::AdvanceKeyed { sequence, to, .. },
+            Outcome::Advanced { previous, high, .. },
+        ) => (previous == high).then(|| vec![(sequence, *to)]),
+        (Command::Import { parts }, Outcome::Imported { parts: outcomes }) => {
+            import_floors(table, parts, outcomes)
+        }
+        _ => None,
+    }
+}
+
+fn import_floors<'a>(
+    table: &Table,
+    parts: &'a ImportParts,
+    outcomes: &[ImportOutcome],
+) -> Option<Vec<Floor<'a>>> {
+    let mut floors = Vec::new();
+    for (part, outcome) in parts.iter().zip(outcomes) {
+        match outcome {
+            ImportOutcome::Done {
+                fresh: false,
+                previous,
+                high,
+                ..
+            } if previous == high => {
+                let floor = table.floor_after(&part.sequence, part.at_least, None);
+                floors.push((&part.sequence, floor));
+            }
+            ImportOutcome::Done { .. } => return None,
+            ImportOutcome::Refused(_) => {}
+        }
+    }
+    Some(floors)
 }

@@ -12,7 +12,6 @@ use crate::batcher::SubmitError;
 use crate::consensus::ReadError;
 use crate::store::Rates;
 use crate::table::{Sequence, Table};
-use crate::types::NodeId;
 
 /// How fresh a read must be.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -185,19 +184,19 @@ impl Service {
         self.read(context, Consistency::Linearizable).await
     }
 
-    /// Performs a linearizable read ahead of a write. Returns the table and the node that proposed
-    /// its last entry.
-    pub(super) async fn table_for_write(
-        &self,
-        deadline: Instant,
-    ) -> Result<(Table, Option<NodeId>), ServiceError> {
+    /// Performs a linearizable read ahead of a write.
+    pub(super) async fn table_for_write(&self, deadline: Instant) -> Result<Table, ServiceError> {
         let read = self.consensus.reads.linearize(deadline).await;
-        read.map_err(|error| match error {
-            ReadError::Overloaded => SubmitError::ExpiredInQueue,
-            ReadError::NoLeader | ReadError::Stopped => SubmitError::NoLeader,
-        })?;
-        let (table, last) = self.consensus.tables().table_at();
-        Ok((table, last.map(|last| last.committed_leader_id().node_id)))
+        read.map_err(|error| unsent_after(&error))?;
+        Ok(self.consensus.tables().table())
+    }
+}
+
+/// Returns the error of a write that was not sent because the read before it failed.
+pub(super) fn unsent_after(error: &ReadError) -> SubmitError {
+    match error {
+        ReadError::Overloaded => SubmitError::ExpiredInQueue,
+        ReadError::NoLeader | ReadError::Stopped => SubmitError::NoLeader,
     }
 }
 

@@ -210,11 +210,11 @@ impl Service {
         }
     }
 
-    /// Advances a cached sequence to a value below its mark, which skips its windows if they hold an
-    /// id at or below `to`. The mark stays, even while a restore is pending.
+    /// Advances a cached sequence to a value that its mark covers, which skips its windows if they
+    /// hold an id at or below `to`. The mark stays, even while a restore is pending.
     ///
     /// A lease can skip a window too. `permission` is therefore `Admin` or `Lease`, and a caller
-    /// without the `admin` scope pays for a window from its quotas.
+    /// without the `admin` scope pays for a skipped window from its quotas.
     pub(crate) async fn skip_cached(
         &self,
         context: RequestContext<'_>,
@@ -235,10 +235,20 @@ impl Service {
         if found.high.is_none_or(|mark| mark < to) {
             return Err(ServiceError::Refused(Refusal::WindowClosed));
         }
-        if permission == Permission::Admin || caller.check(Permission::Admin).is_ok() {
+        let is_admin = caller.check(Permission::Admin).is_ok();
+        if is_admin || permission == Permission::Admin {
             self.authorize_change(context).await?;
         } else {
             caller.check_sequence(Permission::Lease, sequence)?;
+        }
+        let advance = Command::Advance {
+            sequence: sequence.clone(),
+            to,
+        };
+        if self.no_op_outcome(&advance, context).await?.is_some() {
+            return Ok(());
+        }
+        if !is_admin {
             // Both the token's quota and this node's quotas must cover the skipped window.
             let window = found.settings.cache();
             if !caller.charge_discarded(window) {
@@ -248,9 +258,7 @@ impl Service {
                 return Err(QuotaError::Window { window }.into());
             }
         }
-        let sequence = sequence.clone();
-        let advance = Command::Advance { sequence, to };
-        match self.change(advance, context).await? {
+        match self.submit(advance, context).await?.outcome {
             Outcome::Advanced { .. } => Ok(()),
             Outcome::Refused(refusal) => Err(ServiceError::Refused(refusal)),
             _ => Err(unexpected_outcome()),
@@ -270,7 +278,7 @@ impl Service {
             return self.import_together(context, parts, dry_run).await;
         }
         self.authorize_change(context).await?;
-        let (table, _) = self.table_for_write(context.deadline).await?;
+        let table = self.table_for_write(context.deadline).await?;
         let together = parts.iter().filter(|part| !table.imports_by_advance(part));
         let mut outcomes = match together.cloned().collect::<Vec<_>>().try_into() {
             Ok(together) => self.import_together(context, together, dry_run).await?,
@@ -339,7 +347,7 @@ impl Service {
         let command = self.prepare_redo(command, context).await?;
         // An invalid layout must not raise the feature level, which would rule out a downgrade.
         if command.sets_layout() && self.consensus.tables().level() < command.required_level() {
-            let (table, _) = self.table_for_write(context.deadline).await?;
+            let table = self.table_for_write(context.deadline).await?;
             if let Outcome::Refused(refusal) = self.dry_run(&table, &command) {
                 return Err(ServiceError::Refused(refusal));
             }
@@ -375,7 +383,7 @@ impl Service {
         if !self.may_have_restore_steps() {
             return Ok(command);
         }
-        let (table, _) = self.table_for_write(context.deadline).await?;
+        let table = self.table_for_write(context.deadline).await?;
         table
             .prepare_redo(command, self.consensus.clock.estimate())
             .map_err(|error| match error {

@@ -272,7 +272,7 @@ impl Service {
             return Ok(choice);
         }
         // Only a table that has all committed entries may start a counter or reject the request.
-        let (table, _) = Box::pin(self.table_for_write(context.deadline)).await?;
+        let table = Box::pin(self.table_for_write(context.deadline)).await?;
         let (choice, conflict) = spellings.choose(&table, has_rule);
         reject(context, &choice, conflict)?;
         let may_create = match creation {

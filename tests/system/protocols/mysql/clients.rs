@@ -116,9 +116,13 @@ async fn lease_scope_skips_cached_ids_but_cannot_raise_the_mark() {
     assert_eq!(limited.run("DO SETVAL(s, 500)").await, "error 1226");
     assert_eq!(console.run("DO SETVAL(s, 1001)").await, "error 1142");
     assert_eq!(console.run("DO SETVAL(s, 1)").await, "0 rows, id 0");
+    assert_eq!(limited.run("DO SETVAL(s, 1)").await, "0 rows, id 0");
     assert_eq!(server.cli("next s").await, "2");
     assert_eq!(console.run("DO SETVAL(s, 500)").await, "0 rows, id 0");
     assert_eq!(server.cli("next s").await, "1001");
+    // The highest id of an application can be the last of a window.
+    assert_eq!(server.cli("lease s 999").await, "1002 2000");
+    assert_eq!(limited.run("DO SETVAL(s, 2000)").await, "0 rows, id 0");
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@
 //!
 //! [`WindowCache`] owns the windows. `windows` and `sequence_windows` keep track of their values,
 //! and `reserve` proposes new windows. The proposer pauses them while it commits an entry that
-//! could close them.
+//! could close them. `position` finds how far a sequence has granted within its windows.
 //!
 //! Invariants:
 //!
@@ -21,6 +21,7 @@
 //!
 //! The full argument is in `docs/internals/cached-sequences.md`.
 
+mod position;
 mod reserve;
 mod sequence_windows;
 mod windows;
@@ -28,11 +29,12 @@ mod windows;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures::future::join_all;
-use highwater_common::sequence::SequenceName;
 use highwater_common::sync::IgnorePoison as _;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
+use self::position::LeaderSupport;
+pub(crate) use self::position::PositionError;
 use self::sequence_windows::{ReservationResult, has_injected_bug};
 use self::windows::{TakeResult, Windows};
 use super::handle::RaftHandle;
@@ -40,7 +42,7 @@ use super::peer::messages::{CachedLease, CachedReplies, CachedReply, ValueUse};
 use super::read::Reads;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
-use crate::table::{Batch, BatchOutcome, Refusal, Table};
+use crate::table::{Batch, BatchOutcome, Refusal};
 use crate::telemetry::metrics::Loss;
 use crate::types::{Leadership, NodeId};
 
@@ -57,6 +59,8 @@ pub(crate) struct WindowCache {
     windows: Mutex<Windows>,
     /// Wakes the task that reserves windows.
     requested: Notify,
+    /// The latest result of `WindowCache::reports_positions`.
+    leader_support: Mutex<Option<LeaderSupport>>,
 }
 
 impl WindowCache {
@@ -67,24 +71,13 @@ impl WindowCache {
             reads,
             windows: Mutex::new(windows),
             requested: Notify::new(),
+            leader_support: Mutex::default(),
         }
     }
 
     fn windows(&self) -> MutexGuard<'_, Windows> {
         // Only a failed assertion panics while holding this lock, and the process then exits.
         self.windows.lock().ignore_poison()
-    }
-
-    /// Returns whether every value that any node's windows of the sequence can still grant is above
-    /// `floor`. `table` must come from a linearizable read, have a mark of at least `floor`, and end
-    /// with an entry that this node proposed.
-    ///
-    /// Later leaders reserve above the mark, and earlier ones cannot confirm their leadership. An
-    /// earlier leader can still take values for a command, though, and the log grants them for as
-    /// long as the table records that window. A reservation of this node replaces the record.
-    pub(crate) fn windows_are_above(&self, table: &Table, name: &SequenceName, floor: u64) -> bool {
-        let windows = self.windows();
-        windows.is_above(name, floor) && (windows.has_free_values(name) || !table.has_window(name))
     }
 
     /// Serves cached leases if this node is the leader. A lease that no window can serve waits for

@@ -77,9 +77,13 @@ impl WindowCache {
         requests: &[ReservationRequest],
         proposals: &mpsc::Sender<ForwardedBatch>,
     ) -> Option<Vec<ProposalOutcome>> {
-        let commands = requests.iter().map(|request| Command::Reserve {
-            sequence: request.sequence.clone(),
-            count: request.count,
+        let commands = requests.iter().map(|request| {
+            let sequence = request.sequence.clone();
+            match request.count {
+                Some(count) => Command::Reserve { sequence, count },
+                // Every advance ends the table's window, and this one cannot raise the mark.
+                None => Command::Advance { sequence, to: 0 },
+            }
         });
         // The batch needs no session because it is sent only once. An unknown outcome costs one
         // window per reservation.

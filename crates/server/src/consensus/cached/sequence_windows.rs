@@ -69,7 +69,8 @@ pub(super) struct SequenceWindows {
 #[derive(Debug)]
 pub(super) struct PendingReservation {
     pub(super) request_id: u64,
-    pub(super) count: RangeCount,
+    /// The size of the lease that caused the request, if a lease did.
+    pub(super) count: Option<RangeCount>,
     /// The total number of values that the waiting leases need.
     pub(super) demand: u64,
     pub(super) result: watch::Sender<ReservationResult>,
@@ -189,13 +190,19 @@ impl SequenceWindows {
         windows.map(Window::free).fold(0, u64::saturating_add)
     }
 
-    /// Returns whether every value that these windows can still grant is above `floor`.
-    pub(super) fn is_above(&self, floor: u64) -> bool {
+    /// Returns the lowest value that these windows can still grant.
+    pub(super) fn lowest_free(&self) -> Option<u64> {
         let mut windows = self.current.iter().chain(&self.next);
-        match windows.find_map(|window| window.free) {
-            Some(lowest) => floor < lowest,
-            // The values of a reservation in flight are not known yet.
-            None => self.pending.is_none(),
+        windows.find_map(|window| window.free)
+    }
+
+    /// Returns the value before the lowest free one, or the last value of the windows if none is
+    /// free. Returns `None` if no such value exists.
+    pub(super) fn last_taken(&self) -> Option<u64> {
+        let latest = self.latest()?.reserved.range;
+        match self.lowest_free() {
+            Some(free) => free.checked_sub(latest.increment().get()),
+            None => Some(latest.last()),
         }
     }
 
@@ -238,7 +245,7 @@ impl SequenceWindows {
             ProposalOutcome::Applied(_, Outcome::Refused(refusal)) => {
                 tracing::debug!(%sequence, %refusal, "window reservation rejected");
                 self.is_last |= matches!(refusal, Refusal::Exhausted { .. });
-                let count = pending.as_ref().map(|pending| pending.count);
+                let count = pending.as_ref().and_then(|pending| pending.count);
                 count.map(|count| ReservationResult::Refused(count, refusal))
             }
             ProposalOutcome::Applied(..) | ProposalOutcome::Lost => {

@@ -53,12 +53,26 @@ pub(super) enum TakeResult {
     NotOwner,
 }
 
+/// The result of one attempt to find the position of a sequence.
+#[derive(Debug)]
+pub(super) enum PositionResult {
+    /// The position, or `None` if every value of the sequence is still free.
+    Known(Option<u64>),
+    /// The position depends on an entry in flight. The receiver yields a result or closes when the
+    /// caller should retry.
+    Wait(watch::Receiver<ReservationResult>),
+    /// A later leadership owns the windows.
+    NotOwner,
+}
+
 /// A reservation to be proposed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ReservationRequest {
     request_id: u64,
     pub(super) sequence: SequenceName,
-    pub(super) count: RangeCount,
+    /// The number of values that the window must hold. With `None`, the request reserves nothing
+    /// and only ends the window that the table records.
+    pub(super) count: Option<RangeCount>,
 }
 
 /// All windows of the current leadership.
@@ -101,13 +115,8 @@ impl Windows {
         value_use: ValueUse,
         reservable: impl Fn() -> Reservable,
     ) -> TakeResult {
-        // Only the leadership that reserved a window takes values from it (rule 1).
-        if self.owner.is_some_and(|current| owner < current) {
+        if !self.claim(owner) {
             return TakeResult::NotOwner;
-        }
-        // A new leadership starts with no windows (rule 3).
-        if self.owner != Some(owner) {
-            self.reset(owner);
         }
         if !self.active.contains_key(sequence) {
             match self.older.remove(sequence) {
@@ -131,7 +140,7 @@ impl Windows {
                 && sequence_windows.pending.is_none()
                 && sequence_windows.is_low()
             {
-                sequence_windows.pending = Some(self.requests.add(sequence, RangeCount::ONE));
+                sequence_windows.pending = Some(self.requests.add(sequence, Some(RangeCount::ONE)));
             }
             return TakeResult::Granted(grant, entry);
         }
@@ -143,10 +152,62 @@ impl Windows {
             Reservable::NotCached => return TakeResult::NotCached,
             Reservable::Yes => {}
         }
-        let request = || self.requests.add(sequence, *count);
+        let request = || self.requests.add(sequence, Some(*count));
         let pending = sequence_windows.pending.get_or_insert_with(request);
         pending.demand = pending.demand.saturating_add(count.get().into());
         TakeResult::Wait(pending.result.subscribe())
+    }
+
+    /// Makes `owner` the owning leadership. Returns false if a later one owns the windows.
+    fn claim(&mut self, owner: Leadership) -> bool {
+        // Only the leadership that reserved a window takes values from it (rule 1).
+        if self.owner.is_some_and(|current| owner < current) {
+            return false;
+        }
+        // A new leadership starts with no windows (rule 3).
+        if self.owner != Some(owner) {
+            self.reset(owner);
+        }
+        true
+    }
+
+    /// Finds the position of a sequence. `table` must end with an entry of the leadership `owner`.
+    pub(super) fn position(
+        &mut self,
+        owner: Leadership,
+        sequence: &SequenceName,
+        table: &Table,
+    ) -> PositionResult {
+        if !self.claim(owner) {
+            return PositionResult::NotOwner;
+        }
+        if let Some(sequence_windows) = self.sequence_windows(sequence) {
+            // The command in flight may end these windows (rule 2).
+            if let Some(paused) = &sequence_windows.paused {
+                return PositionResult::Wait(paused.subscribe());
+            }
+            if sequence_windows.current.is_some() {
+                return PositionResult::Known(sequence_windows.last_taken());
+            }
+            // The mark may already include the window that is about to open.
+            if let Some(pending) = &sequence_windows.pending {
+                return PositionResult::Wait(pending.result.subscribe());
+            }
+        }
+        if !table.has_window(sequence) {
+            return PositionResult::Known(table.get(sequence).and_then(|found| found.high));
+        }
+        // A deposed leader can take values from its window for a command, and the log grants them
+        // for as long as the table records that window (rule 6).
+        let pending = self.requests.add(sequence, None);
+        let result = pending.result.subscribe();
+        if self.sequence_windows(sequence).is_none() {
+            self.insert(sequence, SequenceWindows::default());
+        }
+        if let Some(sequence_windows) = self.sequence_windows_mut(sequence) {
+            sequence_windows.pending = Some(pending);
+        }
+        PositionResult::Wait(result)
     }
 
     /// Pauses the windows that these commands could close, and returns whether any are paused.
@@ -270,21 +331,11 @@ impl Windows {
         }
     }
 
-    /// Returns whether every value that the sequence's windows can still grant is above `floor`.
-    pub(super) fn is_above(&self, sequence: &SequenceName, floor: u64) -> bool {
-        self.sequence_windows(sequence)
-            .is_none_or(|sequence_windows| sequence_windows.is_above(floor))
-    }
-
-    /// Returns whether the sequence has a window that is not exhausted.
-    pub(super) fn has_free_values(&self, sequence: &SequenceName) -> bool {
-        self.sequence_windows(sequence)
-            .is_some_and(|sequence_windows| 0 < sequence_windows.free())
-    }
-
-    /// Keeps the windows only if all their free values are above the advance (rule 2).
+    /// Keeps the windows only if they have free values, and all are above the advance (rule 2).
     fn apply_advance(&mut self, sequence: &SequenceName, to: u64, index: u64) {
-        if self.is_above(sequence, to) {
+        let windows = self.sequence_windows(sequence);
+        let lowest_free = windows.and_then(SequenceWindows::lowest_free);
+        if lowest_free.is_some_and(|free| to < free) {
             self.mark_unusable_for_commands(sequence, index);
         } else {
             self.close_if_paused(sequence, "an advance or import may reach the free ids");
@@ -462,7 +513,7 @@ impl Windows {
 }
 
 impl ReservationQueue {
-    fn add(&mut self, sequence: &SequenceName, count: RangeCount) -> PendingReservation {
+    fn add(&mut self, sequence: &SequenceName, count: Option<RangeCount>) -> PendingReservation {
         self.request_id += 1;
         let request_id = self.request_id;
         self.waiting.push(ReservationRequest {
@@ -606,6 +657,19 @@ mod tests {
             expect_wait(self.take(size, ValueUse::Response))
         }
 
+        fn position(&mut self) -> PositionResult {
+            self.windows
+                .position(leadership(1, 1), &name("p"), &Table::default())
+        }
+
+        #[track_caller]
+        fn known_position(&mut self) -> Option<u64> {
+            match self.position() {
+                PositionResult::Known(position) => position,
+                other => panic!("{other:?}"),
+            }
+        }
+
         fn requests(&mut self) -> Vec<ReservationRequest> {
             self.windows
                 .requests(100)
@@ -714,7 +778,7 @@ mod tests {
         fixture.granted(2);
         let mut first = fixture.expect_wait(20);
         let mut second = fixture.expect_wait(7);
-        assert_eq!(fixture.request().count, count(20));
+        assert_eq!(fixture.request().count, Some(count(20)));
         assert_eq!(
             fixture.granted(2),
             (3, 4, 5),
@@ -778,7 +842,7 @@ mod tests {
         let result = fixture.expect_wait(2);
         assert_eq!(
             fixture.request().count,
-            count(2),
+            Some(count(2)),
             "the request must go through the log"
         );
         drop(result);
@@ -813,7 +877,7 @@ mod tests {
 
             let result = fixture.expect_wait(1);
             drop(result);
-            assert_eq!(fixture.request().count, count(1), "{command:?}");
+            assert_eq!(fixture.request().count, Some(count(1)), "{command:?}");
             fixture.assert_lost(Loss::Command, 100);
         }
     }
@@ -874,13 +938,60 @@ mod tests {
     }
 
     #[test]
-    fn is_above_is_false_with_only_a_pending_reservation() {
-        let mut fixture = Fixture::new();
-        assert!(fixture.windows.is_above(&name("p"), 5));
+    fn position_is_the_last_value_taken_from_the_windows() {
+        let mut fixture = Fixture::with(1, 10);
+        assert_eq!(fixture.known_position(), Some(0));
 
+        fixture.granted(10);
+        assert_eq!(
+            fixture.known_position(),
+            Some(10),
+            "a reservation is pending"
+        );
+
+        fixture.reserve(reserved(6, 11, 20));
+        assert_eq!(fixture.known_position(), Some(10));
+        fixture.granted(3);
+        assert_eq!(fixture.known_position(), Some(13));
+    }
+
+    #[test]
+    fn position_waits_for_the_first_window() {
+        let mut fixture = Fixture::new();
         let _result = fixture.expect_wait(1);
 
-        assert!(!fixture.windows.is_above(&name("p"), 5));
+        assert!(matches!(fixture.position(), PositionResult::Wait(_)));
+    }
+
+    #[test]
+    fn position_waits_for_a_command_in_flight() {
+        let mut fixture = Fixture::with(1, 10);
+        fixture.windows.pause([advance(5)].iter());
+
+        assert!(matches!(fixture.position(), PositionResult::Wait(_)));
+    }
+
+    #[test]
+    fn exhausted_window_does_not_hide_a_later_advance() {
+        let mut fixture = Fixture::with(1, 10);
+        granted(fixture.take(10, ValueUse::Command));
+        let advanced = Outcome::Advanced {
+            previous: Some(10),
+            high: Some(50),
+            id_form: IdForm::Number,
+        };
+
+        fixture.windows.pause([advance(50)].iter());
+        fixture
+            .windows
+            .apply_outcome(&advance(50), Some((6, &advanced)), &Table::default());
+        fixture.windows.resume();
+
+        assert_eq!(
+            fixture.known_position(),
+            None,
+            "the mark of the empty table"
+        );
     }
 
     #[test]
@@ -916,7 +1027,7 @@ mod tests {
         assert!(fixture.requests().is_empty());
         fixture.granted(1);
 
-        assert_eq!(fixture.request().count, count(1));
+        assert_eq!(fixture.request().count, Some(count(1)));
     }
 
     fn advance_of(text: &str) -> Command {

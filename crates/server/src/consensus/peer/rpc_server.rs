@@ -143,7 +143,8 @@ async fn dispatch<S: PeerService>(service: &S, from: NodeId, call: Call) -> Repl
         call @ (Call::RequestLeaderTransfer { .. }
         | Call::ChangeMember { .. }
         | Call::CheckLevel { .. }
-        | Call::LeaseCached { .. }) => service.serve_as_leader(from, call).await,
+        | Call::LeaseCached { .. }
+        | Call::Positions { .. }) => service.serve_as_leader(from, call).await,
         Call::Announce {
             node,
             member,

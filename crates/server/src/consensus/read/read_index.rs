@@ -7,6 +7,7 @@ use std::pin::pin;
 
 use futures::future::{Either, select};
 use openraft::async_runtime::WatchReceiver as _;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout_at};
 
 use super::{ReadError, Reads};
@@ -14,7 +15,7 @@ use crate::consensus::handle::{Leader, left_ms};
 use crate::consensus::peer::messages::{Call, ReadIndexReply, Reply};
 #[cfg(test)]
 use crate::injected_bugs::Bug;
-use crate::types::{LogId, Member, NodeId};
+use crate::types::{Leadership, LogId, Member, NodeId};
 
 impl Reads {
     /// Waits until this node's table contains every entry that was committed when the call began.
@@ -24,7 +25,7 @@ impl Reads {
         if Bug::ReadWithoutLeaderCheck.is_injected() {
             return Ok(());
         }
-        let _permit = self.limiter.acquire_read(deadline).await?;
+        let _permit = self.acquire_permit(deadline).await?;
         let mut changes = self.handle.changes();
         while Instant::now() < deadline {
             let leader = self.handle.leader();
@@ -42,6 +43,26 @@ impl Reads {
             self.handle.wait_for_change(&mut changes).await;
         }
         Err(ReadError::NoLeader)
+    }
+
+    /// Waits until this node may have another read in flight.
+    pub(in crate::consensus) async fn acquire_permit(
+        &self,
+        deadline: Instant,
+    ) -> Result<OwnedSemaphorePermit, ReadError> {
+        self.limiter.acquire_read(deadline).await
+    }
+
+    /// Linearizes a read without forwarding it. Returns this node's confirmed leadership, or `None`
+    /// if it is not the leader or the deadline passes.
+    pub(in crate::consensus) async fn linearize_as_leader(
+        &self,
+        deadline: Instant,
+    ) -> Option<Leadership> {
+        let confirmed = self.leader_check.confirm(deadline).await?;
+        let index = confirmed.read_index.index();
+        self.await_applied(index, deadline).await.ok()?;
+        Some(confirmed.leadership)
     }
 
     /// Requests a read index from `leader`, which confirms its leadership first.

@@ -1,4 +1,4 @@
-//! Tests of cached leases whose reservations the test intercepts.
+//! Tests of cached sequences whose reservations the test intercepts or proposes.
 
 use highwater_common::sequence::{RangeCount, SequenceName, Settings};
 
@@ -55,5 +55,38 @@ async fn outdated_rejection_of_a_reservation_does_not_reject_the_lease() {
         matches!(*replies, [CachedReply::Granted(..)]),
         "{replies:?}"
     );
+    tasks.stop().await;
+}
+
+// A deposed leader could still take values from such a window for a command.
+#[tokio::test(flavor = "multi_thread")]
+async fn position_ends_a_window_that_the_leader_does_not_hold() {
+    let cluster = cluster(1);
+    let nodes = cluster.start(Retention::default()).await;
+    let leader = stored_leader(&nodes).await;
+    let sequence: SequenceName = "s".parse().unwrap();
+    let create = Command::Create {
+        sequence: sequence.clone(),
+        settings: Settings::default().with_cache(10),
+    };
+    let reserve = Command::Reserve {
+        sequence: sequence.clone(),
+        count: RangeCount::ONE,
+    };
+    assert!(leader.propose(vec![create, reserve]).await);
+    let cached = &leader.consensus.cached;
+    let tasks = Tasks::default();
+    tasks.spawn(Arc::clone(cached).reserve_windows(leader.proposals.clone()));
+    let tables = leader.consensus.tables();
+    assert!(tables.table().has_window(&sequence));
+    let names = [sequence.clone()];
+
+    let positions = cached.positions(&names, deadline()).await;
+
+    assert_eq!(positions, Ok(vec![Some(10)]));
+    assert!(!tables.table().has_window(&sequence));
+    let applied = leader.applied();
+    assert_eq!(cached.positions(&names, deadline()).await, positions);
+    assert_eq!(leader.applied(), applied, "a second read writes nothing");
     tasks.stop().await;
 }

@@ -19,7 +19,8 @@ use crate::consensus::peer::handshake::{
 };
 use crate::consensus::peer::messages::{
     CachedLease, CachedReplies, CachedReply, Call, ForwardReply, LeaderTransferRefusal,
-    LeaderTransferReply, LevelRefusal, LevelReply, MemberReply, PROTOCOL_VERSION, Reply, ValueUse,
+    LeaderTransferReply, LevelRefusal, LevelReply, MemberReply, PROTOCOL_VERSION, PositionsReply,
+    Reply, ValueUse,
 };
 use crate::consensus::peer::probe::{Probe, ProbeReply};
 use crate::consensus::peer::rollback_guard::DurablePosition;
@@ -596,6 +597,30 @@ fn sentinel_query_encoding_is_stable() {
 fn clock_query_encoding_is_stable() {
     assert_encoding(&Call::Clock, "0f000000");
     assert_encoding(&Reply::Clock { unix_ms: 7 }, "10000000 0700000000000000");
+}
+
+#[test]
+fn positions_query_encoding_is_stable() {
+    let call = Call::Positions {
+        sequences: vec!["p".parse().unwrap()],
+        left_ms: 5,
+    };
+    assert_encoding(
+        &call,
+        "10000000 0100000000000000 0100000000000000 70 05000000",
+    );
+    assert_encoding(
+        &Reply::Positions(PositionsReply::Known(vec![Some(7), None])),
+        "11000000 00000000 0200000000000000 01 0700000000000000 00",
+    );
+    assert_encoding(
+        &Reply::Positions(PositionsReply::Unconfirmed),
+        "11000000 01000000",
+    );
+    assert_encoding(
+        &Reply::Positions(PositionsReply::DiskFull),
+        "11000000 02000000",
+    );
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Reads and forward-only writes of counters.
 //!
-//! The value of a counter is its high-water mark. Before the first lease it is one less than the
-//! sequence's start. Either way, every id that is not yet reserved is above it.
+//! The value of a counter is its position: every granted id is at or below it, and every later id
+//! is above it. Before the first lease it is one less than the sequence's start.
 
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::ProblemCode;
@@ -9,23 +9,33 @@ use highwater_common::wire::ProblemCode;
 use super::command::{Command, CounterCommand, Key, SUPPORTED};
 use super::reply::{Error, Reply};
 use super::script::check_no_failed_script;
-use crate::frontend::session::{ClientSession, Failure, Permission, starting_above};
-use crate::table::Sequence;
+use crate::frontend::session::{ClientSession, Failure, Permission, Positioned, starting_above};
 
 async fn execute(session: &ClientSession, command: CounterCommand) -> Result<Reply, Failure> {
     let as_text = |value: Option<i128>| value.map_or(Reply::Null, Reply::text);
     Ok(match command {
         CounterCommand::Get(key) => as_text(read(session, &key).await?),
         CounterCommand::GetMany(keys) => {
-            let values = read_each(session, &keys).await?;
-            Reply::Array(values.into_iter().map(as_text).collect())
+            let mut values = Vec::with_capacity(keys.len());
+            for key in &keys {
+                values.push(as_text(read(session, key).await?));
+            }
+            Reply::Array(values)
         }
         CounterCommand::Exists(keys) => {
-            Reply::count(read_each(session, &keys).await?.iter().flatten().count())
+            let mut count = 0;
+            for key in &keys {
+                count += usize::from(exists(session, key).await?);
+            }
+            Reply::count(count)
         }
-        CounterCommand::Ttl(key) => Reply::Integer(read(session, &key).await?.map_or(-2, |_| -1)),
+        CounterCommand::Ttl(key) => {
+            let is_known = exists(session, &key).await?;
+            Reply::Integer(if is_known { -1 } else { -2 })
+        }
         CounterCommand::Type(key) => {
-            Reply::Status(read(session, &key).await?.map_or("none", |_| "string"))
+            let is_known = exists(session, &key).await?;
+            Reply::Status(if is_known { "string" } else { "none" })
         }
         CounterCommand::AddZero(name) => match value(session, &name).await?.unwrap_or(0) {
             value if value <= i64::MAX.into() => Reply::Integer(value),
@@ -80,15 +90,15 @@ pub(super) fn check_expiry(session: &ClientSession, name: &SequenceName) -> Resu
     ))
 }
 
-/// Returns the value of a counter. A retired sequence keeps its value, so `SETNX` cannot revive it.
+/// Returns the value of a counter. A retired sequence keeps its value.
 async fn value(session: &ClientSession, name: &SequenceName) -> Result<Option<i128>, Failure> {
-    Ok(session.get(name).await?.as_ref().map(value_of))
+    Ok(session.position(name).await?.map(value_of))
 }
 
-fn value_of(found: &Sequence) -> i128 {
+fn value_of(found: Positioned) -> i128 {
     let before_start = i128::from(found.settings.start()) - 1;
-    let high = found.high.map_or(before_start, i128::from);
-    high.max(before_start)
+    let position = found.position.map_or(before_start, i128::from);
+    position.max(before_start)
 }
 
 async fn read(session: &ClientSession, key: &Key) -> Result<Option<i128>, Failure> {
@@ -98,12 +108,11 @@ async fn read(session: &ClientSession, key: &Key) -> Result<Option<i128>, Failur
     }
 }
 
-async fn read_each(session: &ClientSession, keys: &[Key]) -> Result<Vec<Option<i128>>, Failure> {
-    let mut values = Vec::with_capacity(keys.len());
-    for key in keys {
-        values.push(read(session, key).await?);
+async fn exists(session: &ClientSession, key: &Key) -> Result<bool, Failure> {
+    match key {
+        Some(name) => Ok(session.get(name).await?.is_some()),
+        None => session.check().map(|()| false),
     }
-    Ok(values)
 }
 
 /// Raises a counter to `to`, or creates it there. Fails if it is known to be higher, because the
@@ -126,7 +135,8 @@ async fn set(session: &ClientSession, name: &SequenceName, to: u64) -> Result<()
     }
     let found = found.ok_or_else(|| Failure::unknown_sequence(name))?;
     if to.saturating_add(1) < found.settings.start() {
-        return Err(backward(value_of(&found)));
+        let current = value(session, name).await?;
+        return Err(current.map_or_else(|| Failure::unknown_sequence(name), backward));
     }
     // A client that emulates `INCR` with `GET` and `SET` could repeat an id, so a token that only
     // leases must never succeed here.
@@ -137,13 +147,13 @@ async fn set(session: &ClientSession, name: &SequenceName, to: u64) -> Result<()
 }
 
 /// Returns whether this call created the counter. It reads first, so that a token that only leases
-/// can run `SETNX` on an existing one.
+/// can run `SETNX` on an existing one. A retired sequence exists, so `SETNX` cannot revive it.
 pub(super) async fn set_if_absent(
     session: &ClientSession,
     name: &SequenceName,
     to: u64,
 ) -> Result<bool, Failure> {
-    Ok(value(session, name).await?.is_none() && create(session, name, to).await?)
+    Ok(session.get(name).await?.is_none() && create(session, name, to).await?)
 }
 
 /// Creates a sequence that starts above `value`, in one commit. Returns false if the name exists.

@@ -85,11 +85,15 @@ impl ClientSession {
         to: u64,
         skip_permission: Permission,
     ) -> Result<Option<u64>, Failure> {
-        // Only the leader knows which ids below the mark of a cached sequence are still free.
+        // Released programs rely on success for any value from `start` if there is a cache.
         let may_be_cached = 0 < found.settings.cache() && found.settings.start() <= to;
-        let is_below_mark = found.high.is_some_and(|mark| to < mark);
+        // A window may still hold ids up to `to`, which must be skipped.
+        if may_be_cached && !found.retired && Some(to) <= found.high {
+            self.skip_cached(name, to, skip_permission).await?;
+            return Ok(None);
+        }
         // An advance raises the mark. For a retired sequence it fails, wherever the mark is.
-        if found.retired || !is_below_mark {
+        if found.retired || found.high <= Some(to) {
             let advanced = self.advance(name, to).await?;
             // A mark above `to` does not show that `to` was granted: a window may have held it.
             if may_be_cached {
@@ -97,11 +101,6 @@ impl ClientSession {
             }
             // A concurrent lease may have passed `to` since the caller's read.
             return Ok(advanced.previous.filter(|&mark| to < mark));
-        }
-        // A window may still hold ids up to `to`, which must be skipped.
-        if may_be_cached {
-            self.skip_cached(name, to, skip_permission).await?;
-            return Ok(None);
         }
         // Every later id is already above `to`.
         Ok(found.high)

@@ -27,7 +27,7 @@ pub(crate) use self::connection::{COMMAND_BYTES_MAX, Connection};
 pub(crate) use self::failure::{Failure, quoted};
 pub(crate) use self::leases::{Lease, Reported};
 pub(crate) use self::listener::Listener;
-pub(crate) use crate::service::{Permission, Row, Spellings, bulk};
+pub(crate) use crate::service::{Permission, Positioned, Row, Spellings, bulk};
 
 use super::net::connections::ConnectionPermit;
 use crate::service::{Caller, Consistency, Creation, RequestContext, Service, ServiceError};
@@ -144,11 +144,19 @@ impl ClientSession {
         let service = &request.service;
         let context = request.context();
         let name = request.resolve(name).await?;
-        match Box::pin(service.get(context, name, Consistency::Linearizable)).await {
-            Ok(status) => Ok(Some(status.sequence)),
-            Err(ServiceError::Refused(Refusal::UnknownSequence | Refusal::Purged)) => Ok(None),
-            Err(error) => Err(error.into()),
-        }
+        let read = Box::pin(service.get(context, name, Consistency::Linearizable)).await;
+        unless_missing(read.map(|status| status.sequence))
+    }
+
+    /// Reads a sequence like [`Self::get`], but returns its position. That is below the mark while
+    /// a window has free ids.
+    pub(crate) async fn position(
+        &self,
+        name: &SequenceName,
+    ) -> Result<Option<Positioned>, Failure> {
+        let request = self.request()?;
+        let name = request.resolve(name).await?;
+        unless_missing(Box::pin(request.service.position(request.context(), name)).await)
     }
 
     /// Reads a sequence like [`Self::get`], but treats a retired one as missing, as SQL does after
@@ -228,6 +236,15 @@ impl ClientSession {
     fn authenticate(&self, token: Option<TokenHash>) -> Result<Caller, Failure> {
         let handle = &self.listener.handle;
         Ok(handle.authenticate(token, Permission::Token, Some(self.permit.slot()))?)
+    }
+}
+
+/// Returns the result of a read, or `None` if the sequence was never created or is purged.
+fn unless_missing<T>(read: Result<T, ServiceError>) -> Result<Option<T>, Failure> {
+    match read {
+        Ok(found) => Ok(Some(found)),
+        Err(ServiceError::Refused(Refusal::UnknownSequence | Refusal::Purged)) => Ok(None),
+        Err(error) => Err(error.into()),
     }
 }
 

@@ -51,7 +51,7 @@ impl Sequence {
     }
 
     /// Returns whether the sequence has a cache and is not retired.
-    pub(super) fn is_cached(&self) -> bool {
+    pub(crate) fn is_cached(&self) -> bool {
         0 < self.settings.cache() && !self.retired
     }
 

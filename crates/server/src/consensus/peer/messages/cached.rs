@@ -1,4 +1,4 @@
-//! Lease requests for cached sequences, and their replies.
+//! Requests for the values and positions of cached sequences, and their replies.
 
 use serde::{Deserialize, Serialize};
 
@@ -52,4 +52,15 @@ pub(crate) struct CachedReplies {
     /// If set, values taken for a response are valid only if the forwarding node has seen no
     /// leadership later than this one. It must check that after it receives the replies.
     pub(crate) leadership_to_confirm: Option<LeadershipFormat>,
+}
+
+/// The leader's reply to a query for the positions of cached sequences.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum PositionsReply {
+    /// One position per sequence, in request order. It is `None` for a sequence without a mark.
+    Known(Vec<Option<u64>>),
+    /// This node is not the leader, or did not find the positions in time.
+    Unconfirmed,
+    /// The window of an earlier leader cannot be ended, because the disk is full.
+    DiskFull,
 }

@@ -10,12 +10,13 @@ mod membership;
 mod status;
 
 use bytes::Bytes;
+use highwater_common::sequence::SequenceName;
 use openraft::raft::{
     TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::cached::{CachedLease, CachedReplies, CachedReply, ValueUse};
+pub(crate) use self::cached::{CachedLease, CachedReplies, CachedReply, PositionsReply, ValueUse};
 pub(crate) use self::leader::{
     LeaderReply, LeaderTransferRefusal, LeaderTransferReply, LevelRefusal, LevelReply, MemberReply,
 };
@@ -104,6 +105,13 @@ pub(crate) enum Call {
     Sentinel,
     /// Requests the peer's wall clock. Sent only from [`FeatureLevel::TIME`] on.
     Clock,
+    /// Asks the leader for the positions of cached sequences. Never sent to releases 0.1.0 to
+    /// 0.5.0, which cannot decode it.
+    Positions {
+        sequences: Vec<SequenceName>,
+        /// Milliseconds until the caller's deadline.
+        left_ms: u32,
+    },
 }
 
 /// The reply to a [`Call`].
@@ -152,6 +160,8 @@ pub(crate) enum Reply {
         /// The Unix time in milliseconds.
         unix_ms: u64,
     },
+    /// Reply to [`Call::Positions`].
+    Positions(PositionsReply),
 }
 
 /// The result of a forwarded batch.

@@ -1,0 +1,183 @@
+//! Finds the *position* of a cached sequence: every granted value is at or below it, and every
+//! later one is above it.
+//!
+//! The mark does not show the position, because windows hold free values below the mark. Only the
+//! leader knows which, so every other node asks it with `Call::Positions`. The argument is in
+//! "The position of a sequence" in `docs/internals/cached-sequences.md`.
+
+use std::pin::pin;
+
+use futures::future::{Either, select, try_join_all};
+use highwater_common::sequence::SequenceName;
+use highwater_common::sync::IgnorePoison as _;
+use tokio::time::{Instant, timeout_at};
+
+use super::sequence_windows::ReservationResult;
+use super::windows::PositionResult;
+use super::{WindowCache, wait_for_result};
+use crate::consensus::ReadError;
+use crate::consensus::handle::{Leader, left_ms};
+use crate::consensus::peer::messages::{Call, PositionsReply, Reply};
+use crate::types::{Leadership, Member, NodeId};
+
+/// The releases that close the connection if they receive [`Call::Positions`].
+const RELEASES_WITHOUT_CALL: [&str; 5] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
+
+/// The reason why positions are unknown. The query has granted and skipped nothing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum PositionError {
+    /// The leader runs a release that cannot report positions.
+    OlderLeader,
+    /// The window of an earlier leader must end first, and the disk is full.
+    DiskFull,
+    /// No leader replied in time.
+    Read(ReadError),
+}
+
+/// What the leader of one leadership supports. A leadership never outlasts its process.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LeaderSupport {
+    leadership: Leadership,
+    reports_positions: bool,
+}
+
+impl WindowCache {
+    /// Returns the position of each sequence, or `None` for one that has no mark. The read is
+    /// linearizable (I6), and is retried until the deadline.
+    pub(crate) async fn positions(
+        &self,
+        names: &[SequenceName],
+        deadline: Instant,
+    ) -> Result<Vec<Option<u64>>, PositionError> {
+        let permit = self.reads.acquire_permit(deadline).await;
+        let _permit = permit.map_err(PositionError::Read)?;
+        let mut changes = self.handle.changes();
+        while Instant::now() < deadline {
+            let leader = self.handle.leader();
+            let reply = pin!(self.positions_from(&leader, names, deadline));
+            // A deposed leader may never reply.
+            let superseded = pin!(self.handle.wait_for_other_leader(&leader));
+            if let Ok(Either::Left((reply, _))) =
+                timeout_at(deadline, select(reply, superseded)).await
+            {
+                match reply? {
+                    PositionsReply::Known(positions) if positions.len() == names.len() => {
+                        return Ok(positions);
+                    }
+                    PositionsReply::DiskFull => return Err(PositionError::DiskFull),
+                    PositionsReply::Known(_) | PositionsReply::Unconfirmed => {}
+                }
+            }
+            self.handle.wait_for_change(&mut changes).await;
+        }
+        Err(PositionError::Read(ReadError::NoLeader))
+    }
+
+    async fn positions_from(
+        &self,
+        leader: &Leader,
+        names: &[SequenceName],
+        deadline: Instant,
+    ) -> Result<PositionsReply, PositionError> {
+        let (id, member) = match leader {
+            Leader::Local(_) => return Ok(self.positions_as_leader(names, deadline).await),
+            Leader::Remote(id, member) => (*id, member),
+            Leader::Unknown => return Ok(PositionsReply::Unconfirmed),
+        };
+        match self.reports_positions(id, member, deadline).await {
+            Some(true) => {}
+            Some(false) => return Err(PositionError::OlderLeader),
+            None => return Ok(PositionsReply::Unconfirmed),
+        }
+        let call = Call::Positions {
+            sequences: names.to_vec(),
+            left_ms: left_ms(deadline),
+        };
+        match self.handle.call(id, member, call, deadline).await {
+            Ok(Reply::Positions(reply)) => Ok(reply),
+            Ok(_) | Err(_) => Ok(PositionsReply::Unconfirmed),
+        }
+    }
+
+    /// Returns whether the leader `id` supports [`Call::Positions`], or `None` if it is unreachable
+    /// or has been replaced. Queries it once per leadership.
+    async fn reports_positions(
+        &self,
+        id: NodeId,
+        member: &Member,
+        deadline: Instant,
+    ) -> Option<bool> {
+        let leadership = *self.handle.vote().leader_id();
+        if leadership.node_id != id {
+            return None;
+        }
+        let known = *self.leader_support.lock().ignore_poison();
+        if let Some(known) = known.filter(|known| known.leadership == leadership) {
+            return Some(known.reports_positions);
+        }
+        let status = self.handle.status_of(id, member, deadline).await?;
+        let reports_positions = !RELEASES_WITHOUT_CALL.contains(&status.version.as_str());
+        *self.leader_support.lock().ignore_poison() = Some(LeaderSupport {
+            leadership,
+            reports_positions,
+        });
+        Some(reports_positions)
+    }
+
+    /// Reports the positions if a quorum confirms that this node is the leader.
+    pub(in crate::consensus) async fn positions_as_leader(
+        &self,
+        names: &[SequenceName],
+        deadline: Instant,
+    ) -> PositionsReply {
+        // No later leader has granted anything before the request, and the table has every grant
+        // and window of the earlier ones.
+        let Some(owner) = self.reads.linearize_as_leader(deadline).await else {
+            return PositionsReply::Unconfirmed;
+        };
+        let positions = names
+            .iter()
+            .map(|name| self.wait_for_position(owner, name, deadline));
+        match try_join_all(positions).await {
+            Ok(positions) => PositionsReply::Known(positions),
+            Err(failure) => failure,
+        }
+    }
+
+    async fn wait_for_position(
+        &self,
+        owner: Leadership,
+        name: &SequenceName,
+        deadline: Instant,
+    ) -> Result<Option<u64>, PositionsReply> {
+        loop {
+            let mut result = match self.try_position(owner, name) {
+                PositionResult::Known(position) => return Ok(position),
+                PositionResult::Wait(result) => result,
+                PositionResult::NotOwner => return Err(PositionsReply::Unconfirmed),
+            };
+            match timeout_at(deadline, wait_for_result(&mut result)).await {
+                Ok(ReservationResult::DiskFull) => return Err(PositionsReply::DiskFull),
+                Ok(_) => {}
+                Err(_elapsed) => return Err(PositionsReply::Unconfirmed),
+            }
+        }
+    }
+
+    fn try_position(&self, owner: Leadership, name: &SequenceName) -> PositionResult {
+        if self.handle.leadership() != Some(owner) {
+            return PositionResult::NotOwner;
+        }
+        let mut windows = self.windows();
+        let (table, last) = self.handle.tables().table_at();
+        // The mark may include the window of a later leader, whose free values are unknown here.
+        if last.is_none_or(|last| *last.committed_leader_id() != owner) {
+            return PositionResult::NotOwner;
+        }
+        let result = windows.position(owner, name, &table);
+        if windows.has_requests() {
+            self.requested.notify_one();
+        }
+        result
+    }
+}
