@@ -8,6 +8,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use highwater::chaos::ClaimedPort;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -523,7 +524,10 @@ async fn interrupted_run_reports_partial_results() {
 
 #[test]
 fn unreachable_cluster_fails_before_load_starts() {
-    let output = bench("http://127.0.0.1:1", &["--timeout", "100ms"]);
+    let closed = ClaimedPort::claim(1).unwrap();
+    let url = format!("http://{}", closed[0].address());
+
+    let output = bench(&url, &["--timeout", "100ms"]);
 
     assert_eq!((output.exit, output.out.as_str()), (8, ""));
 }

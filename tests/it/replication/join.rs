@@ -109,12 +109,13 @@ async fn joiner_logs_why_target_is_not_a_cluster() {
 async fn joiner_logs_peer_protocol_mismatch() {
     let directory = tempfile::tempdir().unwrap();
     let mut servers = JoinSet::new();
+    let closed = ClaimedPort::claim(1).unwrap();
     for (name, version) in [("older", 1), ("newer", 60_000)] {
         let member = json!({
             "id": 1,
             "incarnation": format!("{:032x}", 1),
-            "api": "127.0.0.1:9",
-            "peer": "127.0.0.1:9",
+            "api": closed[0].address(),
+            "peer": closed[0].address(),
         });
         let cluster = format!("{:032x}", 7);
         let admitted = json!({ "id": 2, "cluster": cluster, "members": [member] });

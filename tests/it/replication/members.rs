@@ -62,7 +62,8 @@ async fn joiner_waits_for_unreachable_cluster() {
 
     // A member restarts with `--join`, even if that address is no longer reachable.
     joins.kill().await;
-    let _again = join("http://127.0.0.1:9");
+    let closed = ClaimedPort::claim(1).unwrap();
+    let _again = join(&format!("http://{}", closed[0].address()));
     wait_until_ready(&second).await;
 }
 
@@ -149,16 +150,12 @@ async fn invalid_membership_requests_are_rejected() {
 
     // One incarnation gets one node id, however often and through whichever node it asks.
     let urls = cluster.urls();
+    let closed = ClaimedPort::claim(1).unwrap();
+    let closed = closed[0].address().to_string();
     let mut given = Vec::new();
     for url in [&urls[0], &urls[1], &urls[2]] {
         let url = format!("{url}/v1/cluster/members");
-        let answer = send(
-            "POST",
-            &url,
-            &node(&id(9), "127.0.0.1:9", "127.0.0.1:9"),
-            &[],
-        )
-        .await;
+        let answer = send("POST", &url, &node(&id(9), &closed, &closed), &[]).await;
         given.push(answer.json()["id"].as_u64().unwrap());
     }
     assert_eq!(given, [4, 4, 4]);
@@ -196,12 +193,13 @@ async fn removing_never_started_node_frees_its_slot() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
     let url = format!("{}/v1/cluster/members", cluster.urls()[0]);
+    let closed = ClaimedPort::claim(1).unwrap();
     let admit = async |incarnation: u128| {
         let node = json!({
             "incarnation": format!("{incarnation:032x}"),
             "feature_level_max": 5,
-            "api": "127.0.0.1:9",
-            "peer": "127.0.0.1:9",
+            "api": closed[0].address(),
+            "peer": closed[0].address(),
         });
         send("POST", &url, &node.to_string(), &[]).await
     };
