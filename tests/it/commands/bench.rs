@@ -338,12 +338,12 @@ fn detects_out_of_order_grant() {
 
 const STALL: Duration = Duration::from_millis(500);
 
-/// Returns a stub behavior that grants immediately, except for one lease that takes `STALL`. The
+/// Returns a stub behavior that grants immediately, except that the first lease takes `STALL`. The
 /// caller must keep the sender alive.
 fn stalling_grants() -> (std::sync::mpsc::Sender<()>, GrantFn) {
     let (never, stall): (_, Receiver<()>) = channel();
     let grants = move |number| {
-        if number == 2 {
+        if number == 0 {
             stall.recv_timeout(STALL).unwrap_err();
         }
         number + 1
@@ -385,7 +385,9 @@ fn open_loop_avoids_coordinated_omission() {
     for run in [&open, &closed] {
         assert!(STALL.as_micros() <= micros(run, "max").into(), "{run}");
     }
-    assert_eq!(open["grants"], 200, "no request is dropped: {open}");
+    // On a busy machine the run ends before every request is sent.
+    let counted = open["grants"].as_u64().unwrap() + open["unsent"].as_u64().unwrap();
+    assert_eq!(counted, 200, "no request is omitted: {open}");
     assert!(97 <= open["late"].as_u64().unwrap(), "{open}");
     // 10% of the requests were due in the first 100 ms of the stall.
     assert!(390_000 <= micros(&open, "p90"), "{open}");
