@@ -6,19 +6,18 @@ use std::time::Duration;
 use futures::future::{Either, join_all, select};
 use highwater::chaos::{ClusterSize, Connection};
 use highwater::client::{Client, Members};
-use highwater::wire::{MemberChangedBody, MemberRole};
+use highwater::wire::MemberRole;
 use highwater_common::isolation::isolated_command;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use tokio::process::Command;
-use tokio::time::{Instant, sleep};
 
 use crate::members::{wait_a_moment, wait_until_done, wait_until_moved};
 use crate::support::recorded_load::RecordedLoad;
 use crate::support::settings::{program, setting};
 use crate::support::stable_leader::with_stable_leader;
-use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
+use crate::support::timeouts::WAIT_TIMEOUT;
 use crate::test_cluster::{TestCluster, wait_until_not_ready};
 
 const SEED: u64 = 7;
@@ -162,42 +161,18 @@ async fn node_removed_while_partitioned_exits_without_starting_a_term() {
     watched.stop_and_check(&fixture).await;
 }
 
-/// Posts a membership change to one node after another, and returns whether the first node that
-/// succeeds reports a change.
-async fn node_reports_change(urls: &[String], path: &str) -> bool {
-    let http = reqwest::Client::builder().no_proxy().timeout(WAIT_TIMEOUT);
-    let http = http.build().unwrap();
-    let post = async |url: &String| -> reqwest::Result<String> {
-        let request = http.post(format!("{url}/v1/cluster/members/{path}"));
-        request.send().await?.error_for_status()?.text().await
-    };
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        for url in urls {
-            match post(url).await {
-                Ok(text) => {
-                    let body: MemberChangedBody = serde_json::from_str(&text).unwrap();
-                    return body.changed;
-                }
-                Err(error) => assert!(Instant::now() < deadline, "{error}"),
-            }
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
 /// Promotes and demotes a node repeatedly. No other client changes this node, so repeating a change
 /// must be a no-op.
-async fn promote_and_demote(client: Client, urls: &[String], node: u64, rounds: u64) {
+async fn promote_and_demote(client: Client, node: u64, rounds: u64) {
     for _ in 0..rounds {
         wait_until_done(&client, async |members| members.promote(node).await).await;
         assert!(
-            !node_reports_change(urls, &format!("{node}/promote")).await,
+            !wait_until_done(&client, async |members| members.promote(node).await).await,
             "{node} is already a voter"
         );
         wait_until_done(&client, async |members| members.demote(node).await).await;
         assert!(
-            !node_reports_change(urls, &format!("{node}/demote")).await,
+            !wait_until_done(&client, async |members| members.demote(node).await).await,
             "{node} is already a learner"
         );
     }
@@ -217,8 +192,7 @@ async fn concurrent_membership_changes_persist_across_node_failures() {
     ];
     fixture.all_ready().await;
     let watched = RecordedLoad::at_each(&fixture, 1);
-    let urls = fixture.cluster.urls();
-    let changes = changed.map(|node| promote_and_demote(fixture.client(), &urls, node, rounds));
+    let changes = changed.map(|node| promote_and_demote(fixture.client(), node, rounds));
     let mut changes = Box::pin(join_all(changes));
 
     let mut done = false;
