@@ -170,6 +170,24 @@ func TestRefillThatShrankPastAHungAttemptHasAnUnknownOutcome(t *testing.T) {
 	equal(t, fails(t, err, ErrUnknownOutcome).Code, "retired")
 }
 
+func TestRefillWithoutAKeyShrinksImmediatelyIfItExceedsALimit(t *testing.T) {
+	client, _ := scripted(t, Config{}, func(e exchange) (response, *failure) {
+		if e.count() == 1 {
+			return e.grant(2)
+		}
+		if !e.isHedged {
+			return e.hang()
+		}
+		equal(t, e.key, "")
+		return replyProblem("quota", false, `,"lease_max":1`)
+	})
+	client.caller.sender.rejectionGrace = time.Hour
+	cached := Grant{Sequence: "photos", First: 1, Last: 1, Cluster: "a", Epoch: 1, cached: true}
+	succeed(public(client.fence.accept(cached, mark{})))
+
+	equal(t, must(must(client.Sequence("photos")).Next(background)), 2)
+}
+
 func TestCreationWithAnAttemptInFlightDropsTheBuffer(t *testing.T) {
 	client, _ := scripted(t, Config{}, func(e exchange) (response, *failure) {
 		if e.method == http.MethodPost {

@@ -170,7 +170,8 @@ func (l *retryLoop) noteFailure(ended *attempt) bool {
 			l.rejection = ended
 		}
 		// Without a key, another attempt may have taken the last ids.
-		return l.call.method == http.MethodGet || yields && l.call.key != ""
+		mayHaveLastIDs := l.call.key == "" && failed.problem != nil && failed.problem.Code == "exhausted"
+		return l.call.method == http.MethodGet || yields && !mayHaveLastIDs
 	}
 	if failed.kind == maybeApplied {
 		l.noteUnknown(failed)

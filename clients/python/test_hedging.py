@@ -34,6 +34,10 @@ def advanced(changed):
     return Response({"changed": changed}, Message())
 
 
+def shown(cache: int, high: "int | None") -> Response:
+    return Response({"cache": cache, "high": high}, Message())
+
+
 RATE_QUOTA = error(429, "quota", retryable=True, ids_per_second=5)
 
 
@@ -205,12 +209,31 @@ class AsyncioCalls(SimulatedCase):
 
     def test_attempts_of_an_advance_share_a_key_so_the_first_response_decides(self) -> None:
         for changed in (True, False):
-            result = self.finish(self.connect(SILENT, (0, advanced(changed))).advance("photos", 10))
+            client = self.connect((0, shown(cache=0, high=10)), SILENT, (0, advanced(changed)))
 
-            (key,) = {attempt.request.key for attempt in self.transport.attempts}
+            result = self.finish(client.advance("photos", 10))
+
+            (key,) = {attempt.request.key for attempt in self.transport.attempts[1:]}
             self.assertIsNotNone(key)
             self.assertEqual(result["changed"], changed)
             self.assert_elapsed(0.8)
+
+    def test_advance_omits_its_key_only_if_a_cached_sequence_has_reached_the_target(self) -> None:
+        for found, has_key in [
+            (shown(cache=100, high=10), False),
+            (shown(cache=100, high=9), True),
+            (shown(cache=100, high=None), True),
+            (error(404, "unknown_sequence"), True),
+        ]:
+            self.finish(self.connect((0, found), (0, advanced(False))).advance("photos", 10))
+
+            self.assertEqual(self.transport.attempts[-1].request.key is not None, has_key)
+
+    def test_advance_is_sent_even_if_its_read_has_no_response(self) -> None:
+        client = self.connect(SILENT, SILENT, SILENT, (0, advanced(True)))
+
+        self.assertTrue(self.finish(client.advance("photos", 10))["changed"])
+        self.assert_elapsed(0.5)
 
     def test_create_with_an_attempt_in_flight_drops_the_buffer(self):
         client = self.connect(SILENT, (0, Response({"sequence": "photos"}, Message(), 200)))
@@ -244,6 +267,15 @@ class Refills(SimulatedCase):
         photos = self.connect(SILENT, (0, error(403, "quota", lease_max=50)), (0, GRANT)).sequence("photos")
 
         self.assertEqual((self.finish(photos.next_id()), self.counts()), (1, [100, 100, 50]))
+        self.assert_elapsed(0.8)
+
+    def test_size_quota_shrinks_a_lease_without_a_key_immediately(self) -> None:
+        client = self.connect(SILENT, (0, error(403, "quota", lease_max=50)), (0, GRANT))
+
+        with mock.patch.object(client._fence, "is_cached", return_value=True):
+            self.assertEqual(self.finish(client.sequence("photos").next_id()), 1)
+
+        self.assertIsNone(self.transport.attempts[0].request.key)
         self.assert_elapsed(0.8)
 
     def test_rate_quota_does_not_end_an_attempt_in_flight(self):

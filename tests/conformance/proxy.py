@@ -65,6 +65,7 @@ class Network:
         self.kill_leader = kill_leader
         self.fault = None
         self.leases = []  # the key of each request, whether or not it was forwarded
+        self.last_advance_key: str | None = None
         self.hedged = Counter()  # the values of the Highwater-Hedged header in leases
         self.lone: list[Arrival] = []  # the leases that were not hedges
         self.delivered = []  # the ranges in the responses that were passed on
@@ -197,6 +198,8 @@ class Handler(BaseHTTPRequestHandler):
         request = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         route = self.path.partition("?")[0].rpartition("/")[2]
         with network.lock:
+            if route == "advance":
+                network.last_advance_key = self.headers["Idempotency-Key"]
             if route == "leases":
                 network.leases.append(self.headers["Idempotency-Key"])
                 network.hedged[self.headers["Highwater-Hedged"]] += 1

@@ -23,6 +23,8 @@ export interface ApiRequest {
   readonly signal?: Signal | undefined;
   /** The timeout to send to the node, if it is shorter than the time left. */
   readonly nodeTimeoutMs?: number;
+  /** Whether the node may serve this read from its own state, which may be stale. */
+  readonly isLocal?: boolean;
   /** Whether another attempt of the same request is in flight. */
   readonly isHedged?: boolean;
 }
@@ -102,7 +104,7 @@ export class Sender {
     if (request.body !== undefined) headers["content-type"] = "application/json";
     return this.#transport.send({
       method: request.method,
-      url: `${node}${request.path}?timeout=${Math.floor(nodeTimeoutMs)}ms`,
+      url: `${node}${request.path}?timeout=${Math.floor(nodeTimeoutMs)}ms${request.isLocal ? "&consistency=local" : ""}`,
       headers,
       body: request.body && JSON.stringify(request.body),
       timeoutMs,

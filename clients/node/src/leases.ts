@@ -12,6 +12,8 @@ import type { Topology } from "./topology.js";
 
 /** The divisor for a lease that competes with other workers for a rate quota. */
 const CONTENDED_DIVISOR = 4;
+/** The share of the deadline that limits the read before an advance. */
+const ADVANCE_READ_SHARE = 0.1;
 /** The errors that a smaller lease may avoid. */
 const SIZE_CODES = new Set(["quota", "invalid_count", "exhausted"]);
 
@@ -53,6 +55,20 @@ export class Leases {
   show(name: string, { until, signal, onProblem }: Limits): Promise<SequenceState> {
     const parse = ({ body }: Success) => toSequenceState(body);
     return this.#caller.call({ method: "GET", path: sequencePath(name), parse, signal, onProblem }, until);
+  }
+
+  /** Returns whether a short local read shows a cached sequence whose mark has reached `to`. A mark never falls. */
+  async hasCachedUpTo(name: string, to: bigint, { until, signal }: Limits, onSend: () => void): Promise<boolean> {
+    const parse = ({ body }: Success) => toSequenceState(body);
+    const read = { method: "GET" as const, path: sequencePath(name), isLocal: true, parse, signal, onSend };
+    await this.#caller.ensureChecked(until, signal);
+    try {
+      const { cache, high } = await this.#caller.call(read, now() + (until - now()) * ADVANCE_READ_SHARE);
+      return cache > 0 && high !== null && high >= to;
+    } catch (error) {
+      if (error instanceof Refused || error instanceof Unavailable) return false;
+      throw error;
+    }
   }
 
   /** Separates later leases from those of any copy of this process. */

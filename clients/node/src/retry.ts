@@ -158,7 +158,8 @@ export class RetryLoop<T> {
     const yields = problem !== undefined && call.yieldsTo?.(problem, candidate.failures);
     if (kind === "rejected") {
       // Without a key, another attempt may have taken the last ids.
-      if (call.method === "GET" || (yields && call.key !== undefined)) throw this.#refuse(failure);
+      const mayHaveLastIds = call.key === undefined && problem?.code === "exhausted";
+      if (call.method === "GET" || (yields && !mayHaveLastIds)) throw this.#refuse(failure);
       return;
     }
     if (kind === "unknown" && call.method !== "GET") {

@@ -228,6 +228,7 @@ test("close does not wait for a refill that has sent no lease", async (t) => {
 test("a change that is rejected after an unknown outcome is still unknown", async (t) => {
   for (const [method, ...args] of [["advance", 5], ["retire"], ["createSequence"]]) {
     const responses = [[200, CLUSTER], [502, {}], [403, problem("denied", "not_applied", false)]];
+    if (method === "advance") responses.splice(1, 0, [404, problem("unknown_sequence", "not_applied", false)]);
     const client = inMemory(t, "node:1", () => responses.shift());
 
     await assert.rejects(client[method]("photos", ...args), { outcome: "unknown", code: "denied" });

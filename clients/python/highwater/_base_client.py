@@ -9,10 +9,10 @@ import secrets
 import threading
 import weakref
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Generic, NoReturn, Optional, TypeVar, cast
 
-from . import MAY_PASS, Grant, HighwaterError, UnknownOutcome, _constants
+from . import MAY_PASS, Grant, HighwaterError, Refused, Unavailable, UnknownOutcome, _constants
 from ._addresses import parse_nodes
 from ._base_sequence import BaseSequence, public_name
 from ._credentials import Token, TrustStore
@@ -33,6 +33,8 @@ from ._timing import Deadline
 
 Handle = TypeVar("Handle", bound=BaseSequence)
 _Client = TypeVar("_Client", bound="BaseClient[Any]")
+# The share of the deadline that limits the read before an advance.
+_ADVANCE_READ_SHARE = 0.1
 
 
 class BaseClient(Generic[Handle]):
@@ -250,8 +252,27 @@ class BaseClient(Generic[Handle]):
         return cast(SequenceInfo, await self._change(sequence, Request("PUT", sequence_path(sequence), settings)))
 
     async def _advance(self, sequence: str, to: int) -> AdvanceResult:
-        request = Request("POST", sequence_path(sequence) + "/advance", {"to": to}, _random_key())
-        return cast(AdvanceResult, await self._change(sequence, request))
+        path = sequence_path(sequence)
+
+        async def choose_key(until: float) -> str | None:
+            await self._prepare_call(Deadline(until))
+            # With a key, a node before release 0.6.0 would skip the rest of the cached window.
+            return None if await self._has_cached_up_to(path, to) else _random_key()
+
+        request = Request("POST", path + "/advance", {"to": to})
+        return cast(AdvanceResult, await self._change(sequence, request, choose_key))
+
+    async def _has_cached_up_to(self, path: str, to: int) -> bool:
+        """Whether a short local read shows a cached sequence whose mark has reached `to`. A mark never falls."""
+        until = now() + self.deadline * _ADVANCE_READ_SHARE
+        try:
+            response = await self._call(Request("GET", path, is_local=True), until)
+        except (Refused, Unavailable):
+            return False
+        high = response.body.get("high")
+        # The node validates `to`, which may also be a string of digits.
+        is_reached = isinstance(high, int) and str(to).isdecimal() and high >= int(to)
+        return is_reached and bool(response.body.get("cache"))
 
     async def _retire(self, sequence: str) -> SequenceInfo:
         return cast(SequenceInfo, await self._change(sequence, Request("DELETE", sequence_path(sequence))))
@@ -262,12 +283,17 @@ class BaseClient(Generic[Handle]):
         self._transport.close_idle()
         return unused
 
-    async def _change(self, name: str, request: Request) -> dict[str, Any]:
+    async def _change(
+        self, name: str, request: Request, choose_key: Callable[[float], Awaitable[str | None]] | None = None
+    ) -> dict[str, Any]:
         """Sends a change, then discards the sequence's buffered ids unless the sequence is certainly unchanged."""
         failures: list[Failure] = []
         changed = True
+        until = self._until(None)
         try:
-            response = await self._call(request, failures=failures)
+            if choose_key:
+                request = request._replace(key=await choose_key(until))
+            response = await self._call(request, until, failures)
             changed = request.method != "PUT" or response.status == 201
         except HighwaterError:
             changed = False
@@ -291,10 +317,7 @@ class BaseClient(Generic[Handle]):
     ) -> Response:
         deadline = Deadline(self._until(None) if until is None else until)
         request = request._replace(connect_timeout_max=self.deadline / 4)
-        flush_deferred()
-        self._fork.check()
-        if not self._discovery.is_checked:
-            await self._discovery.check(deadline)
+        await self._prepare_call(deadline)
         try:
             response = await self._router.call(request, deadline, [] if failures is None else failures)
         except MAY_PASS:
@@ -303,6 +326,12 @@ class BaseClient(Generic[Handle]):
             raise
         self._discovery.refresh_if_due()
         return response
+
+    async def _prepare_call(self, deadline: Deadline) -> None:
+        flush_deferred()
+        self._fork.check()
+        if not self._discovery.is_checked:
+            await self._discovery.check(deadline)
 
     def _after_fork(self) -> None:
         """Abandons the parent's ids and connections, and every lock that one of its threads may have held."""

@@ -148,7 +148,7 @@ class HedgedCall:
         request = self._request
         if request.refill is None or request.body is None:
             return False
-        if failure.final and request.key is None:
+        if failure.final and failure.problem["code"] == "exhausted" and request.key is None:
             return False  # another attempt may have taken the last ids, so this is an ordinary rejection
         count: int = request.body["count"]
         if failure.final and failure.problem["code"] in ("invalid_count", "exhausted"):

@@ -37,12 +37,14 @@ class Request(NamedTuple):
     refill: Refill | None = None
     node_timeout_max: float = float("inf")
     connect_timeout_max: float = float("inf")
+    is_local: bool = False  # whether the node may serve this read from its own state, which may be stale
 
     def target(self, timeout: float) -> str:
         """Returns the path and query. The node gets less than `timeout`, so that its error response arrives in time."""
         margin = min(_constants.MARGIN_MAX, timeout / 5)
         node_timeout = min(timeout - margin, self.node_timeout_max, _constants.DEADLINE_MAX)
-        return f"{self.path}?timeout={int(max(node_timeout, _constants.NODE_TIMEOUT_MIN) * 1000)}ms"
+        consistency = "&consistency=local" if self.is_local else ""
+        return f"{self.path}?timeout={int(max(node_timeout, _constants.NODE_TIMEOUT_MIN) * 1000)}ms{consistency}"
 
     def content(self) -> bytes | None:
         return None if self.body is None else json.dumps(self.body).encode()

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use highwater_common::wire::{Problem, ProblemFacts};
 use reqwest::header::HeaderValue;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use crate::attempt::{ATTEMPT_TIME_MIN, Attempt, UNAUTHENTICATED};
 use crate::error::{ClientError, Setback, SetbackReason};
@@ -134,8 +134,16 @@ impl<'a> Call<'a> {
         response: RoundTrip,
         facts: &mut ProblemFacts,
     ) -> CallResult {
+        let client = self.client;
         while let Some(oldest) = self.in_flight.oldest() {
-            let give_up = self.client.give_up_on(self.request, oldest, response);
+            let may_be_own_effect = self.may_be_own_effect();
+            let give_up = async {
+                if may_be_own_effect {
+                    Box::pin(client.wait_while_healthy(oldest.node)).await;
+                } else {
+                    sleep_until(response.end_of_grace(oldest)).await;
+                }
+            };
             let finished = tokio::select! {
                 biased;
                 finished = self.in_flight.next_result() => finished,
@@ -146,6 +154,16 @@ impl<'a> Call<'a> {
             }
         }
         self.conclude()
+    }
+
+    /// Returns whether an attempt found the state that a successful one leaves. Only a missing
+    /// response can then show that this call made the change.
+    fn may_be_own_effect(&self) -> bool {
+        match &self.no_change {
+            Some(NoChange::NotNeeded(_)) => true,
+            Some(NoChange::Rejected(_, problem)) => self.request.is_duplicate_rejection(problem),
+            None => false,
+        }
     }
 
     /// Returns the node that can be tried soonest. One without an attempt in flight wins a tie.
@@ -232,7 +250,13 @@ impl<'a> Call<'a> {
         };
         self.in_flight.start(candidate.url, async move {
             let mut facts = ProblemFacts::default();
-            let outcome = client.send_attempt(&attempt, &mut facts).await;
+            let outcome = match client.check_node(&attempt).await {
+                Ok(()) => client.send_attempt(&attempt, &mut facts).await,
+                Err(reason) => AttemptOutcome::NotApplied {
+                    reason,
+                    retry_after: None,
+                },
+            };
             Finished {
                 candidate,
                 authorization: attempt.authorization,
@@ -334,8 +358,8 @@ impl<'a> Call<'a> {
             return Some(Err(ClientError::Refused { problem }));
         }
         // The other attempts are too large as well, and the handle needs the time for a smaller
-        // lease. Without a key, however, one of them may have taken the last ids.
-        if self.request.key.is_some() && self.request.is_too_large(&problem, facts) {
+        // lease.
+        if self.request.is_too_large(&problem, facts) {
             return Some(Err(ClientError::Refused { problem }));
         }
         self.no_change

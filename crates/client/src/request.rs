@@ -68,6 +68,8 @@ pub(crate) struct Request {
     pub(crate) is_long_running: bool,
     /// Recognizes a successful response which states that nothing changed.
     reports_no_change: fn(&SuccessResponse) -> bool,
+    /// The code with which the cluster rejects a duplicate of the successful request.
+    duplicate_code: Option<ProblemCode>,
     refill: Option<Refill>,
 }
 
@@ -93,6 +95,7 @@ impl Request {
             is_retried: true,
             is_long_running: false,
             reports_no_change: |_| false,
+            duplicate_code: None,
             refill: None,
         }
     }
@@ -151,6 +154,12 @@ impl Request {
         self
     }
 
+    /// Marks a change that the cluster rejects with `code` if it has already been made.
+    pub(crate) fn with_duplicate_code(mut self, code: ProblemCode) -> Self {
+        self.duplicate_code = Some(code);
+        self
+    }
+
     /// Marks a lease of `count` ids for a handle, which finds each error response in `last_error`.
     pub(crate) fn for_refill(mut self, count: RangeCount, last_error: LastErrorResponse) -> Self {
         self.refill = Some(Refill { count, last_error });
@@ -161,19 +170,26 @@ impl Request {
         (self.reports_no_change)(response)
     }
 
+    pub(crate) fn is_duplicate_rejection(&self, problem: &Problem) -> bool {
+        self.duplicate_code
+            .is_some_and(|code| code.name() == problem.code)
+    }
+
     pub(crate) fn last_error(&self) -> Option<&LastErrorResponse> {
         self.refill.as_ref().map(|refill| &refill.last_error)
     }
 
-    /// Returns whether the caller can replace this rejected lease with a smaller one that may
-    /// succeed.
+    /// Returns whether all attempts of this rejected lease are too large, and the caller can
+    /// replace it with a smaller one.
     pub(crate) fn is_too_large(&self, problem: &Problem, facts: ProblemFacts) -> bool {
         if self.shrinkable_count().is_none() {
             return false;
         }
-        facts.lease_max.is_some()
-            || problem.code == ProblemCode::InvalidCount.name()
-            || problem.code == ProblemCode::Exhausted.name()
+        // Without a key, another attempt may have taken the last ids.
+        if problem.code == ProblemCode::Exhausted.name() {
+            return self.key.is_some();
+        }
+        facts.lease_max.is_some() || problem.code == ProblemCode::InvalidCount.name()
     }
 
     /// Returns whether a smaller lease is better than waiting for a rate quota. That is the case if

@@ -4,18 +4,22 @@
 
 use std::time::Duration;
 
-use futures_core::future::BoxFuture;
-use highwater_common::health::Failure;
-use highwater_common::wire::{ClusterBody, MemberBody};
+use highwater_common::health::{Failure, Voters};
+use highwater_common::wire::{ClusterBody, MemberBody, ProblemFacts};
 use reqwest::Method;
 use tokio::time::{Instant, sleep_until};
 
+use crate::attempt::{Attempt, AttemptKind};
 use crate::hedging::Sent;
 use crate::request::{Effect, Request};
-use crate::{Client, NodeUrl};
+use crate::response::AttemptOutcome;
+use crate::{Client, NodeUrl, SetbackReason};
 
 /// The shortest wait. Together with the hedging delay, it outlasts the connect timeout.
 const GRACE: Duration = Duration::from_millis(250);
+/// How long a polled node waits for its peers. The rest of [`GRACE`] is for the round trip.
+/// Test: `slow_response_of_a_healthy_node_is_used`.
+const PEER_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// The times of the attempt that changed nothing.
 #[derive(Debug, Clone, Copy)]
@@ -24,51 +28,70 @@ pub(crate) struct RoundTrip {
     pub(crate) received: Instant,
 }
 
-impl Client {
-    /// Completes when the call should stop waiting for `oldest` and all newer attempts. The future
-    /// is boxed because it can make a call itself.
-    pub(crate) fn give_up_on<'a>(
-        &'a self,
-        request: &Request,
-        oldest: Sent<'a>,
-        response: RoundTrip,
-    ) -> BoxFuture<'a, ()> {
-        // Without a key, only the missing response can show that this call made the change.
-        if request.effect == Effect::Idempotent && request.key.is_none() {
-            return Box::pin(self.wait_until_unavailable(oldest.node));
-        }
-        let mut until = response.received + GRACE;
+impl RoundTrip {
+    /// Returns when a rejected write stops waiting for `oldest` and all newer attempts.
+    pub(crate) fn end_of_grace(self, oldest: Sent<'_>) -> Instant {
+        let mut end = self.received + GRACE;
         // A newer attempt may need two more commits.
-        if response.sent < oldest.at {
-            until += 2 * (response.received - response.sent);
+        if self.sent < oldest.at {
+            end += 2 * (self.received - self.sent);
         }
-        Box::pin(sleep_until(until))
+        end
     }
+}
 
-    /// Polls the cluster's status until an unavailable member explains why `silent` has not
-    /// responded.
-    async fn wait_until_unavailable(&self, silent: &NodeUrl) {
+impl Client {
+    /// Polls `silent` for as long as it shows that its pending attempt can still get a response.
+    pub(crate) async fn wait_while_healthy(&self, silent: &NodeUrl) {
         loop {
             let next_poll = Instant::now() + GRACE;
-            let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None);
-            let response = self.call(request.with_node_timeout(GRACE)).await;
-            let cluster = response
-                .ok()
-                .and_then(|response| response.peek_body::<ClusterBody>());
+            let is_healthy = self.poll_health(silent, next_poll).await;
             sleep_until(next_poll).await;
-            if cluster.is_some_and(|cluster| may_be_unavailable(silent, &cluster.members)) {
+            if !is_healthy {
                 return;
             }
         }
     }
+
+    /// Requests the cluster's status, which a node returns without waiting for a disk.
+    async fn poll_health(&self, node: &NodeUrl, deadline: Instant) -> bool {
+        let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None)
+            .with_node_timeout(PEER_TIMEOUT);
+        let attempt = Attempt {
+            request: &request,
+            node,
+            authorization: self.shared().credentials.authorization(),
+            kind: AttemptKind::Lone,
+            deadline,
+        };
+        let facts = &mut ProblemFacts::default();
+        match self.send_attempt(&attempt, facts).await {
+            AttemptOutcome::Success(response) => {
+                let status = response.peek_body::<ClusterBody>();
+                status.is_none_or(|status| can_commit(node, &status.members))
+            }
+            // The path works, and the status is only hidden from this client.
+            AttemptOutcome::Rejected(_)
+            | AttemptOutcome::NotApplied {
+                reason: SetbackReason::Foreign { .. },
+                ..
+            } => true,
+            AttemptOutcome::NotApplied { .. } | AttemptOutcome::Unknown { .. } => false,
+        }
+    }
 }
 
-fn may_be_unavailable(url: &NodeUrl, members: &[MemberBody]) -> bool {
-    let is_unavailable = |member: &MemberBody| Failure::of_member(member, members).is_some();
+/// Returns whether every member to which `url` may lead can complete a write.
+fn can_commit(url: &NodeUrl, members: &[MemberBody]) -> bool {
+    // A partitioned node responds, but it cannot reach the other voters.
+    if !Voters::of(members).has_quorum() {
+        return false;
+    }
+    let is_available = |member: &MemberBody| Failure::of_member(member, members).is_none();
     let has_url = |member: &&MemberBody| url.with_address(&member.api).as_ref() == Some(url);
     match members.iter().find(has_url) {
-        Some(member) => is_unavailable(member),
+        Some(member) => is_available(member),
         // A proxy or another host name may lead to any member.
-        None => members.iter().any(is_unavailable),
+        None => members.iter().all(is_available),
     }
 }

@@ -1,7 +1,7 @@
 //! Token management: listing, creating, rotating and revoking access tokens.
 
 use highwater_common::sequence::TokenName;
-use highwater_common::wire::{PutTokenBody, RevokedTokenBody, TokenBody, TokensBody};
+use highwater_common::wire::{ProblemCode, PutTokenBody, RevokedTokenBody, TokenBody, TokensBody};
 use reqwest::Method;
 
 use crate::request::{Effect, Request};
@@ -68,7 +68,8 @@ impl Tokens<'_> {
     /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the token may have been
     /// revoked.
     pub async fn revoke(self, name: &TokenName) -> Result<RevokedTokenBody, ClientError> {
-        let request = Request::new(Method::DELETE, format!("{PATH}/{name}"), Effect::Idempotent);
+        let request = Request::new(Method::DELETE, format!("{PATH}/{name}"), Effect::Idempotent)
+            .with_duplicate_code(ProblemCode::UnknownToken);
         self.client.call(request).await?.parse_body(Some)
     }
 }

@@ -106,12 +106,6 @@ pub(in crate::cli) fn for_problem(problem: &Problem) -> &str {
             "check that --token-file holds a current token of this cluster; an admin can check \
              with `highwater token list`"
         }
-        // The code has other causes, which do not involve a pin.
-        "cluster_mismatch" if problem.detail.starts_with("no reachable node belongs") => {
-            "check --url; after a restore, set --cluster-id or HIGHWATER_CLUSTER_ID to the id that \
-             `restore` printed; otherwise stop taking ids, and follow \
-             docs/guide/clients.md#fenced-refills"
-        }
         "tls_required" => "use https:// in --url, and pass the cluster's CA with --ca-cert",
         "unknown_path" | "method_not_allowed" => {
             "if the node has --admin-listen, set --url to that address; otherwise check that the \

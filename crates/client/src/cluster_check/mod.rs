@@ -6,6 +6,9 @@
 //! Two reachable clusters are an error, unless the client already knows which one is right: its
 //! cluster id is pinned, or it has accepted grants from the cluster with the higher epoch. It then
 //! skips the nodes of the other cluster.
+//!
+//! The check does not wait for every node, and the fence sees only grants. A pinned client therefore
+//! queries a node that the check has missed before it sends that node a read or a change.
 
 mod probe;
 
@@ -13,13 +16,14 @@ use std::mem;
 use std::sync::{Mutex, MutexGuard};
 
 use highwater_common::sync::IgnorePoison as _;
-use highwater_common::wire::ProblemCode;
+use highwater_common::wire::{Problem, ProblemCode, hint};
 use tokio::time::{Instant, timeout_at};
 
 use crate::advice::FENCED_HINT;
-use crate::attempt::ATTEMPT_TIME_MIN;
+use crate::attempt::{ATTEMPT_TIME_MIN, Attempt};
 use crate::fence::{Fence, ReportedBy};
-use crate::{Client, ClientError, NodeUrl};
+use crate::request::Effect;
+use crate::{Client, ClientError, NodeUrl, SetbackReason};
 use probe::{Identity, Report};
 
 /// Lets concurrent calls share one check. Holds the last failure and its time.
@@ -30,6 +34,8 @@ pub(crate) type CheckLock = tokio::sync::Mutex<Option<(Instant, ClientError)>>;
 pub(crate) struct ClusterCheck {
     /// `None` if there is nothing to compare.
     status: Option<Mutex<Status>>,
+    /// The nodes whose last report did not contradict the pin.
+    verified: Mutex<Vec<NodeUrl>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,18 +52,25 @@ enum Status {
 
 impl ClusterCheck {
     pub(crate) fn enabled() -> Self {
-        let status = Some(Mutex::new(Status::Due));
-        Self { status }
+        Self {
+            status: Some(Mutex::new(Status::Due)),
+            verified: Mutex::default(),
+        }
     }
 
     pub(crate) fn disabled() -> Self {
-        Self { status: None }
+        Self {
+            status: None,
+            verified: Mutex::default(),
+        }
     }
 
     /// Returns the check of a forked child, which runs its own.
     pub(crate) fn after_fork(&self) -> Self {
-        let status = self.status.as_ref().map(|_| Mutex::new(Status::Due));
-        Self { status }
+        match self.status {
+            Some(_) => Self::enabled(),
+            None => Self::disabled(),
+        }
     }
 
     pub(crate) fn is_due(&self) -> bool {
@@ -76,6 +89,32 @@ impl ClusterCheck {
         if let Some(mut status) = status.filter(|status| **status == Status::Provisional) {
             *status = Status::Due;
         }
+    }
+
+    fn needs_report_of(&self, node: &NodeUrl) -> bool {
+        self.status.is_some() && !self.verified.lock().ignore_poison().contains(node)
+    }
+
+    /// Records whether the node may get requests, and returns the reason if it may not.
+    fn verify(&self, node: &NodeUrl, report: &Report, pinned: &str) -> Result<(), SetbackReason> {
+        let result = match report {
+            Report::Member(found) if found.cluster == pinned => Ok(()),
+            Report::Member(Identity { cluster, .. }) => {
+                let detail = format!("{node} belongs to cluster {cluster}, not to {pinned}");
+                Err(SetbackReason::Problem(mismatch(detail, hint::CHECK_PIN)))
+            }
+            // A proxy may forward only some routes.
+            Report::Anonymous => Ok(()),
+            Report::Unauthenticated(problem) => Err(SetbackReason::Problem(problem.clone())),
+            Report::Busy(reason) | Report::Down(reason) => Err(reason.clone()),
+            Report::Pending => Err(SetbackReason::Elapsed),
+        };
+        let mut verified = self.verified.lock().ignore_poison();
+        verified.retain(|other| other != node);
+        if result.is_ok() {
+            verified.push(node.clone());
+        }
+        result
     }
 
     fn set(&self, new: Status) {
@@ -119,9 +158,36 @@ impl Client {
         checked
     }
 
+    /// Compares the attempt's node with the pin, unless the client has already done so.
+    ///
+    /// # Errors
+    /// The reason why the attempt must not be sent.
+    pub(crate) async fn check_node(&self, attempt: &Attempt<'_>) -> Result<(), SetbackReason> {
+        let shared = self.shared();
+        let Some(pinned) = shared.fence.pinned() else {
+            return Ok(());
+        };
+        // The fence checks the cluster of each grant.
+        if matches!(attempt.request.effect, Effect::Keyed | Effect::Cached) {
+            return Ok(());
+        }
+        if !shared.check.needs_report_of(attempt.node) {
+            return Ok(());
+        }
+        let query = self.query_cluster(attempt.node, attempt.kind, attempt.deadline);
+        let report = Box::pin(query).await;
+        shared.check.verify(attempt.node, &report, pinned)
+    }
+
     /// Selects the cluster and restricts the client to it.
     fn adopt(&self, reports: &[(NodeUrl, Report)]) -> Result<(), ClientError> {
         let shared = self.shared();
+        if let Some(pinned) = shared.fence.pinned() {
+            for (node, report) in reports {
+                // `check_node` queries a node again if it has not passed.
+                drop(shared.check.verify(node, report, pinned));
+            }
+        }
         let members: Vec<(&NodeUrl, &Identity)> = reports
             .iter()
             .filter_map(|(node, report)| Some((node, report.identity()?)))
@@ -204,22 +270,27 @@ fn select<'a>(
     if let Some(pinned) = fence.pinned() {
         let member = members.find(|(_, found)| found.cluster == pinned);
         return member.map(Some).ok_or_else(|| {
-            mismatch(format!(
+            let detail = format!(
                 "no reachable node belongs to cluster {pinned}: {node} belongs to cluster {cluster}"
-            ))
+            );
+            let problem = mismatch(detail, hint::CHECK_PIN);
+            ClientError::Refused { problem }
         });
     }
     let is_in_use = fence.has_grants_from(cluster);
     let is_superseded = |found: &Identity| is_in_use && found.epoch < newest.epoch;
     match members.find(|(_, found)| found.cluster != *cluster && !is_superseded(found)) {
         None => Ok(Some((node, newest))),
-        Some((other_node, Identity { cluster: other, .. })) => Err(mismatch(format!(
-            "the nodes belong to different clusters: {node} to {cluster}, and {other_node} to {other}"
-        ))),
+        Some((other_node, Identity { cluster: other, .. })) => {
+            let detail = format!(
+                "the nodes belong to different clusters: {node} to {cluster}, and {other_node} to {other}"
+            );
+            let problem = mismatch(detail, FENCED_HINT);
+            Err(ClientError::Refused { problem })
+        }
     }
 }
 
-fn mismatch(detail: String) -> ClientError {
-    let problem = Box::new(ProblemCode::ClusterMismatch.problem(detail, FENCED_HINT));
-    ClientError::Refused { problem }
+fn mismatch(detail: String, hint: &str) -> Box<Problem> {
+    Box::new(ProblemCode::ClusterMismatch.problem(detail, hint))
 }

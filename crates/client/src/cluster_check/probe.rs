@@ -185,7 +185,12 @@ impl Client {
         }
     }
 
-    async fn query_cluster(&self, node: &NodeUrl, kind: AttemptKind, deadline: Instant) -> Report {
+    pub(super) async fn query_cluster(
+        &self,
+        node: &NodeUrl,
+        kind: AttemptKind,
+        deadline: Instant,
+    ) -> Report {
         // Any token may read this route. The node reports its own cluster id even if its peers do
         // not respond in time.
         let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None)

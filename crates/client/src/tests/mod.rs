@@ -3,12 +3,11 @@
 mod hedging;
 mod node_list;
 mod single_url;
+mod stragglers;
 mod stub;
 
 use highwater_common::sequence::RangeCount;
-use highwater_common::wire::{
-    MemberBody, MemberRole, Number, Problem, ProblemFacts, ProblemOutcome,
-};
+use highwater_common::wire::{MemberBody, MemberRole, Problem, ProblemFacts, ProblemOutcome};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -399,7 +398,7 @@ async fn rejection_after_lost_response_is_unknown_for_a_change_but_not_for_a_rea
     let name = "photos".parse().unwrap();
     let nodes = [&stub, &other];
 
-    let change = client_for(&nodes).advance(&name, 500).await.unwrap_err();
+    let change = client_for(&nodes).retire_sequence(&name).await.unwrap_err();
     let read = client_for(&nodes).show_sequence(&name).await.unwrap_err();
 
     assert_eq!(change.outcome(), ProblemOutcome::Unknown);
@@ -534,19 +533,11 @@ async fn redirect_is_not_followed() {
 #[tokio::test]
 async fn idempotent_request_is_retried_on_another_node() {
     let cut = Stub::start([Reply::Close]).await;
-    let good = Stub::start([Reply::Http {
-        status: 200,
-        headers: String::new(),
-        body: "{\"sequence\":\"photos\",\"previous\":null,\"high\":9,\"changed\":true}".to_owned(),
-    }])
-    .await;
+    let good = Stub::start([http_reply(200, r#"{"changed":true}"#)]).await;
 
-    let advanced = client_for(&[&cut, &good])
-        .advance(&"photos".parse().unwrap(), 9)
-        .await
-        .unwrap();
+    let changed = client_for(&[&cut, &good]).members().promote(2).await;
 
-    assert_eq!(advanced.high.and_then(Number::get), Some(9));
+    assert!(changed.unwrap());
     assert_eq!((cut.requests().len(), good.requests().len()), (1, 1));
 }
 

@@ -49,6 +49,26 @@ async fn two_clusters_are_rejected_before_any_request_until_they_agree() {
 }
 
 #[tokio::test]
+async fn pinned_client_sends_a_change_to_a_late_node_only_if_it_has_the_pinned_cluster() {
+    for (cluster, late_requests) in [("other", 0), ("c", 1)] {
+        let revoked = http_reply(200, r#"{"name":"worker"}"#);
+        let first = Stub::start([rejected(503, "no_leader"), revoked.clone()]).await;
+        let late = Stub::start([revoked]).await;
+        late.reply_to_probes([Reply::Close]);
+        let client = builder(&[&first, &late]).cluster_id("c").build().unwrap();
+        let deadline = tokio::time::Instant::now() + DEADLINE_MAX;
+        client.check_cluster(deadline).await.unwrap();
+        late.reply_to_probes([member_of(cluster, 1)]);
+
+        let result = client.tokens().revoke(&"worker".parse().unwrap()).await;
+
+        result.unwrap();
+        assert_eq!(late.requests().len(), late_requests, "{cluster}");
+        assert_eq!(first.probes(), 1);
+    }
+}
+
+#[tokio::test]
 async fn check_waits_for_a_busy_node() {
     let wiped = node("new", 1, 1).await;
     let busy = node("c", 1, 101).await;

@@ -114,7 +114,7 @@ hints! {
             ["docs/reference/errors.md#immutable_setting"
             => "`highwater errors immutable_setting`"];
     }
-    // Hints that name only a header or a query parameter.
+    // Hints that name only a header, a query parameter or a setting of the client.
     OPTIONS {
         WIDEN = "to widen the sequence and permanently turn its ids into JSON strings, add "
             ["?allow_string_ids=true" => "--allow-string-ids"];
@@ -125,6 +125,10 @@ hints! {
         USE_FEWER_KEYS = "retry after a pause; lease more ids in fewer requests, or omit the "
             ["Idempotency-Key" => "--key"];
         CORRECT_KEY = "correct or remove the " ["Idempotency-Key" => "--key"] " header";
+        CHECK_PIN = ["check the URLs; after a restore, set the pinned cluster id"
+            => "check --url; after a restore, set --cluster-id or HIGHWATER_CLUSTER_ID"]
+            " to the id that `restore` printed; otherwise stop taking ids, and follow \
+            docs/guide/clients.md#fenced-refills";
     }
 }
 

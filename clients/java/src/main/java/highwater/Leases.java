@@ -138,9 +138,10 @@ final class Leases {
     }
 
     /** Makes a call end as soon as a smaller lease is the better option. */
-    private static void allowShrinking(Call call, int count) {
+    static void allowShrinking(Call call, int count) {
         // Without a key, another attempt may have taken the last ids.
-        call.endsEarlyOn = problem -> call.request.key() != null && isAboutCount(problem);
+        call.endsEarlyOn = problem ->
+                problem.text("code").equals("exhausted") ? call.request.key() != null : isAboutCount(problem);
         // A smaller lease is better than a wait if this one exceeds a second's quota, or others used it first.
         call.yieldsTo = (problem, earlierFailures) ->
                 rate(problem) > 0 && (rate(problem) < count || earlierFailures > 0);

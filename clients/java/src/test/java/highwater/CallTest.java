@@ -46,6 +46,16 @@ class CallTest {
     }
 
     @Test
+    void refillWithoutKeyWaitsOnlyIfAnotherAttemptMayHaveTheLastIds() {
+        Map.of("invalid_count", Phase.ENDING, "exhausted", Phase.WAITING).forEach((code, phase) -> {
+            call = new Call(new Sender.Request("POST", "/", "", null), 0);
+            Leases.allowShrinking(call, 100);
+
+            assertEquals(phase, recordWithOthersInFlight(Reply.of(NODE, Support.rejection(code))), code);
+        });
+    }
+
+    @Test
     void successOfWriteOverridesRejection() {
         Reply success = success();
 
