@@ -90,7 +90,7 @@ pub(super) struct Connect {
 impl Connect {
     /// Returns a client for taking ids or making changes. It uses only the pinned cluster.
     pub(super) fn client(&self) -> Result<Client, CliError> {
-        Ok(self.pin().apply(self.builder()).build()?)
+        Ok(self.pin().apply(self.builder())?.build()?)
     }
 
     /// Runs `read` with a client of any cluster, and warns if that is not the pinned one.
@@ -118,8 +118,8 @@ impl Connect {
         self.nodes.unpinned_client(self.timeout)
     }
 
-    pub(super) fn pin(&self) -> ClusterPin {
-        self.nodes.pin
+    pub(super) fn pin(&self) -> &ClusterPin {
+        &self.nodes.pin
     }
 
     fn builder(&self) -> ClientBuilder {
@@ -180,7 +180,7 @@ impl Connect {
 impl NodeUrls {
     /// Returns a client for taking ids or making changes. It uses only the pinned cluster.
     pub(super) fn client(&self, deadline: Duration) -> Result<Client, CliError> {
-        Ok(self.pin.apply(self.builder(deadline)).build()?)
+        Ok(self.pin.apply(self.builder(deadline))?.build()?)
     }
 
     /// Returns a client for reading from any cluster.
@@ -192,11 +192,11 @@ impl NodeUrls {
     /// an error, because a pin must not make a read fail. `client` is the one that served the
     /// read, so it already avoids a frozen node.
     pub(super) fn compare_with_pin(&self, client: &Client, output: &Output) {
-        let query = async { tokio::time::timeout(ADVICE_TIMEOUT, client.cluster()).await };
+        let query = async { tokio::time::timeout(ADVICE_TIMEOUT, client.cluster_id()).await };
         if self.pin.cluster_id.is_some()
-            && let Ok(Ok(Ok(status))) = block_on(query)
+            && let Ok(Ok(Ok(cluster))) = block_on(query)
         {
-            self.pin.warn_of_mismatch(&status.cluster, output);
+            self.pin.warn_of_mismatch(&cluster, output);
         }
     }
 

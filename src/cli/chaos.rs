@@ -100,7 +100,7 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
         output.note(format_args!("seed {}", plan.schedule.seed));
         runtime.block_on(run_chaos(&plan, &log))
     } else {
-        runtime.block_on(run_target(&target_plan(args), &log))
+        runtime.block_on(run_target(&target_plan(args)?, &log))
     };
     let verdict = result.summary.verdict;
     let text = text(&result);
@@ -136,22 +136,22 @@ fn plan(args: Args) -> Result<ChaosPlan, CliError> {
     })
 }
 
-fn target_plan(args: Args) -> TargetPlan {
+fn target_plan(args: Args) -> Result<TargetPlan, CliError> {
     let mut repeat = format!(
         "highwater chaos --target {} --duration {}ms{}",
         args.target.join(","),
         args.duration.as_millis(),
         args.trust.arguments()
     );
-    if let Some(id) = args.pin.cluster_id {
+    if let Some(id) = &args.pin.cluster_id {
         repeat.push_str(&format!(" --cluster-id {id}"));
     }
     if let Some(sequence) = &args.sequence {
         repeat.push_str(&format!(" --sequence {sequence}"));
     }
-    TargetPlan {
+    Ok(TargetPlan {
         urls: args.target,
-        client: args.pin.apply(args.trust.client()),
+        client: args.pin.apply(args.trust.client())?,
         sequence: args.sequence,
         duration: args.duration,
         paths: RunPaths {
@@ -159,7 +159,7 @@ fn target_plan(args: Args) -> TargetPlan {
             directory: args.directory,
         },
         repeat,
-    }
+    })
 }
 
 /// Splits the selected fault kinds into available and skipped ones. Fails if an explicitly

@@ -2,55 +2,72 @@
 //!
 //! A command that takes ids or changes anything uses only the pinned cluster. A command that only
 //! reads works with any cluster and warns of a mismatch, because an operator needs it to find the
-//! cause, and to back up a cluster that was just restored.
+//! cause, and to back up a cluster that was just restored. For the same reason, a malformed pin
+//! stops only the commands that must honor it.
 
 use highwater_client::ClientBuilder;
 use highwater_server::types::ClusterId;
 
+use super::error::CliError;
 use super::output::Output;
 
+const SETTING: &str = "--cluster-id or HIGHWATER_CLUSTER_ID";
+
 // A doc comment here would become the description of the command.
-#[derive(Debug, Clone, Copy, Default, clap::Args)]
+#[derive(Debug, Clone, Default, clap::Args)]
 pub(super) struct ClusterPin {
     /// Expected cluster id; with another cluster, leases and changes fail, and reads warn
     #[arg(long, value_name = "ID", env = "HIGHWATER_CLUSTER_ID")]
-    pub(super) cluster_id: Option<ClusterId>,
+    pub(super) cluster_id: Option<String>,
 }
 
 impl ClusterPin {
-    /// Restricts a client to the pinned cluster, if there is one.
-    pub(super) fn apply(self, client: ClientBuilder) -> ClientBuilder {
-        match self.cluster_id {
-            Some(id) => client.cluster_id(id.to_string()),
-            None => client,
+    /// Restricts a client to the pinned cluster, if there is one. Fails if the pin is malformed.
+    pub(super) fn apply(&self, client: ClientBuilder) -> Result<ClientBuilder, CliError> {
+        let Some(text) = &self.cluster_id else {
+            return Ok(client);
+        };
+        if text.parse::<ClusterId>().is_err() {
+            return Err(CliError::usage(&format!(
+                "{SETTING} is {}; `highwater status` shows the cluster's id",
+                describe(text)
+            )));
         }
+        Ok(client.cluster_id(text))
     }
 
-    /// Returns the pinned id if `cluster` is another one.
-    pub(super) fn mismatch(self, cluster: &str) -> Option<ClusterId> {
-        self.cluster_id.filter(|id| id.to_string() != cluster)
+    /// Describes the pin if it is not the id of `cluster`.
+    pub(super) fn mismatch(&self, cluster: &str) -> Option<String> {
+        let text = self.cluster_id.as_ref()?;
+        (!text.eq_ignore_ascii_case(cluster)).then(|| describe(text))
     }
 
-    pub(super) fn warn_of_mismatch(self, cluster: &str, output: &Output) {
+    pub(super) fn warn_of_mismatch(&self, cluster: &str, output: &Output) {
         if let Some(pinned) = self.mismatch(cluster) {
             output.progress("");
             output.note(format_args!(
-                "highwater: warning: this is cluster {cluster}, but --cluster-id or \
-                 HIGHWATER_CLUSTER_ID is {pinned}"
+                "highwater: warning: this is cluster {cluster}, but {SETTING} is {pinned}"
             ));
         }
     }
 }
 
+fn describe(pin: &str) -> String {
+    match pin.parse::<ClusterId>() {
+        Ok(id) => id.to_string(),
+        Err(_) => format!("{pin:?}, which is not 32 hexadecimal digits"),
+    }
+}
+
 /// Warns of a mismatch in a command that polls, without repeating the warning at every poll.
 pub(super) struct MismatchWarning<'a> {
-    pin: ClusterPin,
+    pin: &'a ClusterPin,
     output: &'a Output,
     last_cluster: Option<String>,
 }
 
 impl<'a> MismatchWarning<'a> {
-    pub(super) fn new(pin: ClusterPin, output: &'a Output) -> Self {
+    pub(super) fn new(pin: &'a ClusterPin, output: &'a Output) -> Self {
         Self {
             pin,
             output,

@@ -78,7 +78,7 @@ impl Args {
     async fn wait(&self, client: &Client, output: &Output) -> Result<Readiness, CliError> {
         let within = self.timeout;
         let until = Instant::now() + within;
-        let mut warning = MismatchWarning::new(self.nodes.pin, output);
+        let mut warning = MismatchWarning::new(&self.nodes.pin, output);
         loop {
             let next = Instant::now() + POLL_INTERVAL;
             let timeout_error = match client.cluster_status().await {

@@ -2,11 +2,12 @@
 
 use highwater_common::sequence::TokenName;
 use highwater_common::wire::{
-    ClusterStatusBody, FinishedRestoreBody, ForcedQuorumBody, ProblemFacts, SequenceLimitBody,
-    SetSequenceLimitBody,
+    ClusterBody, ClusterStatusBody, FinishedRestoreBody, ForcedQuorumBody, ProblemFacts,
+    SequenceLimitBody, SetSequenceLimitBody,
 };
 use reqwest::Method;
 
+use crate::attempt::NODE_TIMEOUT_MIN;
 use crate::request::{Effect, Request};
 use crate::response::{ChangeStatus, SuccessResponse};
 use crate::{Client, ClientError};
@@ -17,6 +18,16 @@ impl Client {
     pub async fn cluster_status(&self) -> Result<ClusterStatusBody, ClientError> {
         let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None);
         self.call(request).await?.parse_body(Some)
+    }
+
+    /// Returns the cluster's id. Unlike [`Client::cluster`], it does not wait for a frozen member.
+    #[doc(hidden)]
+    pub async fn cluster_id(&self) -> Result<String, ClientError> {
+        let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None);
+        let response = self
+            .call(request.with_node_timeout(NODE_TIMEOUT_MIN))
+            .await?;
+        response.parse_body(|status: ClusterBody| Some(status.cluster))
     }
 
     /// Requests [`Client::cluster_status`] once, and stores the facts of an error response.

@@ -193,7 +193,7 @@ impl Args {
             )
         })?;
         let (updates, dashboard) = channel(Dashboard {
-            pin: self.connect.pin(),
+            pin: self.connect.pin().clone(),
             ..Dashboard::default()
         });
         let client = poller.client.clone();

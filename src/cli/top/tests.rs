@@ -83,7 +83,7 @@ fn shows_that_the_cluster_is_not_the_pinned_one() {
     let pinned = "a".repeat(32);
     let dashboard = Dashboard {
         pin: ClusterPin {
-            cluster_id: Some(pinned.parse().unwrap()),
+            cluster_id: Some(pinned.clone()),
         },
         sample: Some(sample()),
         ..Dashboard::default()

@@ -161,6 +161,22 @@ async fn reads_work_on_any_cluster_and_warn_only_of_a_mismatch() {
     assert_eq!(err.matches(&warning).count(), 1, "{err}");
 }
 
+#[tokio::test]
+async fn malformed_pin_stops_writes_and_makes_reads_warn() {
+    let cluster = Cluster::start().await;
+    let problem = "HIGHWATER_CLUSTER_ID is \"prod\", which is not 32 hexadecimal digits";
+
+    let writes = WRITES.map(|command| (command, 2));
+    for (command, expected) in writes.into_iter().chain(READS) {
+        let CliOutput { exit, err, .. } = cluster.run("prod", command).await;
+        assert_eq!(exit, expected, "{command}: {err}");
+        assert_eq!(err.matches(problem).count(), 1, "{command}: {err}");
+    }
+
+    let status = cluster.run("prod", "status").await.out;
+    assert!(status.contains(&cluster.id), "{status}");
+}
+
 #[test]
 fn every_command_that_takes_a_url_is_listed_as_a_read_or_a_write() {
     // `agent` and `top` do not exit, so they are tested separately.
