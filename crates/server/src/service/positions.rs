@@ -1,7 +1,8 @@
 //! Reads the position of a sequence: every granted id is at or below it, and every later id is
 //! above it. Without a cache, that is the mark.
 
-use futures::future::{OptionFuture, join};
+use futures::FutureExt as _;
+use futures::future::{OptionFuture, try_join};
 use highwater_common::sequence::{RangeCount, SequenceName, Settings};
 use tokio::time::Instant;
 
@@ -35,8 +36,9 @@ impl Service {
         // If this node already knows of the cache, the query shares the read's leadership check.
         let early_query = self.consensus.tables().is_cached(&name).then(query);
         let read = self.get(context, name.clone(), Consistency::Linearizable);
-        let (read, early_reply) = join(read, OptionFuture::from(early_query)).await;
-        let found = read?.sequence;
+        let early_query = OptionFuture::from(early_query).map(Ok);
+        let (read, early_reply) = try_join(read, early_query).await?;
+        let found = read.sequence;
         let settings = found.settings;
         // No window holds ids below this mark.
         if !found.is_cached() || found.high.is_none() {

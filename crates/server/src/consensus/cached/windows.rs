@@ -790,7 +790,7 @@ mod tests {
         let request = ReservationRequest {
             request_id,
             sequence: name("p"),
-            count: count(20),
+            count: Some(count(20)),
         };
         fixture
             .windows
