@@ -407,6 +407,44 @@ async fn tenant_recipe_is_safe() {
 }
 
 #[tokio::test]
+async fn each_documented_key_expression_continues_the_rows_that_the_application_sends() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = maria_db(directory.path(), "billing").await;
+    let section = sections().remove(TENANTS).unwrap();
+    let rows: Vec<_> = section
+        .lines()
+        .filter(|line| line.starts_with("| `"))
+        .collect();
+    assert!(rows.iter().any(|row| row.contains("DECIMAL")), "{section}");
+
+    for row in rows {
+        let spans: Vec<_> = row.split('`').skip(1).step_by(2).collect();
+        let [columns, keys @ .., expression] = &spans[..] else {
+            panic!("{row}");
+        };
+        let mut schema = format!("CREATE TABLE orders ({columns}, last_id bigint)");
+        for key in keys {
+            schema += &format!("; INSERT INTO orders VALUES ({key}, 7)");
+        }
+        server.recreate("billing", &schema).await;
+        let text = section.replace("LOWER(RTRIM(shop))", expression);
+        let recipe = Recipe::from_text(text, &mysql(&[&server.socket])).await;
+
+        recipe.rehearse().await.unwrap();
+        recipe.cut_over().await.unwrap();
+
+        let port = address(&recipe.directory.path().join("data"), "mysql").port();
+        for key in keys {
+            let take = format!(
+                "mysql -h 127.0.0.1 -P {port} billing -BNe \"UPDATE orders \
+                 SET last_id = LAST_INSERT_ID(last_id + 1) WHERE k = {key}; SELECT LAST_INSERT_ID()\""
+            );
+            assert_eq!(recipe.shell(&take).await.as_deref(), Ok("8\n"), "{row}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn leaf_recipe_is_safe() {
     let directory = tempfile::tempdir().unwrap();
     let source = MariaDbSource {

@@ -45,6 +45,15 @@ pub(crate) struct Row {
     /// The other names that the row may have used, such as the table's or the key's. A table in
     /// `--mysql-exact-rows` has none.
     pub(crate) fallbacks: Vec<SequenceName>,
+    pub(crate) key_type: KeyType,
+}
+
+/// The type with which a client has sent a row's key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum KeyType {
+    Number,
+    /// A string or a date.
+    Text,
 }
 
 /// Whether a request creates its sequence if that is missing.

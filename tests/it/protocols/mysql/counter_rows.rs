@@ -157,17 +157,56 @@ async fn concurrent_first_updates_of_a_row_all_succeed() {
 
 #[tokio::test]
 async fn row_that_was_imported_under_an_equal_key_is_not_created_again() {
-    let marks = "t:2026-03-09,50 t:7,50 t:0042,50 T:1.50,50";
+    let marks = "t:2026-03-09,50 t:7,50 t:0042,50 T:3.00,50";
     for options in [&["--mysql-exact-rows", "t"][..], &[]] {
         let (_server, mut client) = start(options, marks).await;
 
-        for key in ["'20260309'", "260309", "'2026-3-9'", "'007'", "42", "'1.5'"] {
+        for key in [
+            "'20260309'",
+            "260309",
+            "'2026.3.9'",
+            "'2026-3-9'",
+            "'007'",
+            "42",
+            "3",
+        ] {
             match client.increment(key).await {
                 Ok(id) => assert!(50 < id, "{key} restarted at {id} with {options:?}"),
                 Err(error) => assert!(error.contains("was not created"), "{error}"),
             }
         }
     }
+}
+
+#[tokio::test]
+async fn quoted_keys_with_a_dot_are_distinct_rows() {
+    for options in [&["--mysql-exact-rows", "t"][..], &[]] {
+        let (_server, mut client) = start(options, "t:1.1,50 t:2,50").await;
+
+        for key in ["'1.10'", "'01.1'", "'2.0'", "'2026.1'", "'2026.10'"] {
+            assert_eq!(client.increment(key).await, Ok(1), "{key} with {options:?}");
+        }
+        assert_eq!(client.increment("'1.1'").await, Ok(51));
+    }
+}
+
+#[tokio::test]
+async fn parameter_with_a_dot_is_compared_as_a_number_unless_it_is_a_string() {
+    const DOUBLE: u8 = 0x05;
+    const DECIMAL: u8 = 0xf6;
+    const STRING: u8 = 0xfd;
+    let (server, _client) = start(&["--mysql-exact-rows", "t"], "t:1.50,50").await;
+    let increment = async |code, key: &[u8]| {
+        let mut client = Client::login(&server).await;
+        client.increment_prepared(code, key).await
+    };
+
+    for (code, key) in [(DOUBLE, &1.5_f64.to_le_bytes()[..]), (DECIMAL, b"\x031.5")] {
+        let error = increment(code, key).await.unwrap_err();
+        assert!(error.contains("MySQL may treat it as t:1.50"), "{error}");
+    }
+    assert_eq!(increment(DECIMAL, b"\x041.50").await, Ok(51));
+    assert_eq!(increment(STRING, b"\x031.5").await, Ok(1));
 }
 
 #[tokio::test]

@@ -101,11 +101,28 @@ impl Client {
         self.insert_id(&update).await
     }
 
+    /// Increments a row like [`Self::increment`], with the key as a parameter of the type `code`.
+    /// It must be the connection's first prepared statement.
+    pub(super) async fn increment_prepared(&mut self, code: u8, key: &[u8]) -> Result<u8, String> {
+        let update = "UPDATE t SET n = LAST_INSERT_ID(n + 1) WHERE k = ?";
+        self.command(PREPARE, update).await.expect_ok().await;
+        // The parameter's definition and the end of the list follow.
+        self.receive().await;
+        self.receive().await;
+        let body = [&FIRST_STATEMENT[..], &[0, 1, code, 0], key].concat();
+        self.command(EXECUTE, body).await.receive_insert_id().await
+    }
+
     /// Runs a statement. Returns an insert id below 251, or the error's message.
     pub(super) async fn insert_id(&mut self, statement: &str) -> Result<u8, String> {
-        match &self.command(QUERY, statement).await.receive().await[..] {
-            [0, 1, id, ..] => Ok(*id),
-            [0, ..] => panic!("{statement} succeeded without changing a row"),
+        self.command(QUERY, statement).await;
+        self.receive_insert_id().await
+    }
+
+    async fn receive_insert_id(&mut self) -> Result<u8, String> {
+        match &self.receive().await[..] {
+            [0, 1 | 2, id, ..] => Ok(*id),
+            [0, ..] => panic!("the statement succeeded without changing a row"),
             error => Err(String::from_utf8_lossy(&error[9..]).into_owned()),
         }
     }

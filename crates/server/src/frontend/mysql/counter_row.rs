@@ -2,7 +2,7 @@
 
 use super::error::Error;
 use super::value::{Operand, Value, parenthesized};
-use crate::frontend::session::{ClientSession, Row, Spellings, sequence_name};
+use crate::frontend::session::{ClientSession, KeyType, Row, Spellings, sequence_name};
 use crate::frontend::sql::Cursor;
 
 pub(super) const UPDATE_HINT: &str =
@@ -115,6 +115,7 @@ impl Increment {
         // MySQL ignores letter case and trailing spaces.
         let text = match key {
             Value::Text(text) => text.trim_end_matches(' ').to_owned(),
+            Value::Decimal(number) => number.clone(),
             Value::Integer(number) => number.to_string(),
             Value::Null => String::new(),
         };
@@ -126,7 +127,7 @@ impl Increment {
                 vec![format!("{table}:{number}"), table.clone()]
             }
             // One character would be a stub.
-            (Value::Text(written), Err(_)) if 1 < written.len() => {
+            (Value::Decimal(written) | Value::Text(written), Err(_)) if 1 < written.len() => {
                 vec![own.clone(), format!("{table}:{text}"), folded, text]
             }
             _ => {
@@ -147,6 +148,10 @@ impl Increment {
             own: sequence_name(own).unwrap_or_else(|_| unpadded.clone()),
             unpadded,
             fallbacks: valid.collect(),
+            key_type: match key {
+                Value::Integer(_) | Value::Decimal(_) => KeyType::Number,
+                Value::Text(_) | Value::Null => KeyType::Text,
+            },
         }))
     }
 }

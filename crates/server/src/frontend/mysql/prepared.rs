@@ -162,17 +162,22 @@ fn parameter(reader: &mut Reader<'_>, [code, flags]: [u8; 2]) -> Option<Value> {
         0x03 | 0x09 => 4,
         0x08 => 8,
         // JavaScript clients send every number as a `DOUBLE`. A whole one prints as an integer.
-        0x04 => return Some(Value::Text(f32::from_le_bytes(reader.array()?).to_string())),
-        0x05 => return Some(Value::Text(f64::from_le_bytes(reader.array()?).to_string())),
+        0x04 => {
+            return Some(Value::Decimal(
+                f32::from_le_bytes(reader.array()?).to_string(),
+            ));
+        }
+        0x05 => {
+            return Some(Value::Decimal(
+                f64::from_le_bytes(reader.array()?).to_string(),
+            ));
+        }
         0x06 => return Some(Value::Null),
         // `TIMESTAMP`, `DATE` and `DATETIME`. Some drivers send every date as a `DATETIME`.
         0x07 | 0x0a | 0x0c => return date(reader.string()?).map(Value::Text),
-        // Decimals, strings and blobs.
-        0x00 | 0x0f | 0xf5..=0xfe => {
-            return Some(Value::Text(
-                String::from_utf8_lossy(reader.string()?).into_owned(),
-            ));
-        }
+        0x00 | 0xf6 => return text(reader).map(Value::Decimal),
+        // Strings and blobs.
+        0x0f | 0xf5 | 0xf7..=0xfe => return text(reader).map(Value::Text),
         _ => return None,
     };
     let number = i128::from(reader.unsigned(width)?);
@@ -183,6 +188,10 @@ fn parameter(reader: &mut Reader<'_>, [code, flags]: [u8; 2]) -> Option<Value> {
     } else {
         number
     }))
+}
+
+fn text(reader: &mut Reader<'_>) -> Option<String> {
+    Some(String::from_utf8_lossy(reader.string()?).into_owned())
 }
 
 /// Returns a binary date as its literal, which has a time only if it is not midnight.

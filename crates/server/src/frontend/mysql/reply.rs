@@ -146,7 +146,7 @@ fn text_row(values: &[Value]) -> Vec<u8> {
         match value {
             Value::Null => row.push(0xfb),
             Value::Integer(number) => put_string(&mut row, &number.to_string()),
-            Value::Text(text) => put_string(&mut row, text),
+            Value::Decimal(text) | Value::Text(text) => put_string(&mut row, text),
         }
     }
     row
@@ -164,7 +164,7 @@ fn binary_row(values: &[Value]) -> Vec<u8> {
                 }
             }
             Value::Integer(number) => row.extend(number.to_le_bytes().into_iter().take(8)),
-            Value::Text(text) => put_string(&mut row, text),
+            Value::Decimal(text) | Value::Text(text) => put_string(&mut row, text),
         }
     }
     row

@@ -29,7 +29,9 @@ pub(super) enum Expression {
 impl Expression {
     fn column_type(&self) -> ColumnType {
         match self {
-            Self::Constant(Value::Null | Value::Text(_)) | Self::Database => ColumnType::Text,
+            Self::Constant(Value::Null | Value::Decimal(_) | Value::Text(_)) | Self::Database => {
+                ColumnType::Text
+            }
             Self::LastInsertId => ColumnType::Unsigned,
             _ => ColumnType::Signed,
         }

@@ -10,6 +10,8 @@ use crate::frontend::sql::{Cursor, Token};
 pub(super) enum Value {
     Null,
     Integer(i128),
+    /// A parameter of a decimal or floating-point type, in decimal notation.
+    Decimal(String),
     Text(String),
 }
 
@@ -22,7 +24,9 @@ impl Value {
         };
         match self {
             Self::Integer(number) => Ok(*number),
-            Self::Text(text) => text.parse().map_err(|_syntax| invalid(quoted(text))),
+            Self::Decimal(text) | Self::Text(text) => {
+                text.parse().map_err(|_syntax| invalid(quoted(text)))
+            }
             Self::Null => Err(invalid("NULL".to_owned())),
         }
     }

@@ -27,7 +27,7 @@ pub(crate) use self::connection::{COMMAND_BYTES_MAX, Connection};
 pub(crate) use self::failure::{Failure, quoted};
 pub(crate) use self::leases::{Lease, Reported};
 pub(crate) use self::listener::Listener;
-pub(crate) use crate::service::{Permission, Positioned, Row, Spellings, bulk};
+pub(crate) use crate::service::{KeyType, Permission, Positioned, Row, Spellings, bulk};
 
 use super::net::connections::ConnectionPermit;
 use crate::service::{Caller, Consistency, Creation, RequestContext, Service, ServiceError};

@@ -10,7 +10,7 @@ mod row_key;
 
 use highwater_common::sequence::{SequenceName, source};
 
-use super::{NameConflict, Spellings, in_any_case};
+use super::{NameConflict, Row, Spellings, in_any_case};
 use crate::config::Protocol;
 use crate::table::Table;
 
@@ -34,7 +34,7 @@ pub(super) fn conflict(
     let (database, other) = match (protocol, counter) {
         (Protocol::Postgres, _) => ("PostgreSQL", same_after_truncation(table, name)?),
         (Protocol::Mysql, Spellings::Named(_)) => ("MySQL", in_another_case(table, name)?),
-        (Protocol::Mysql, Spellings::Row(row)) => ("MySQL", with_equal_key(table, &row.own)?),
+        (Protocol::Mysql, Spellings::Row(row)) => ("MySQL", with_equal_key(table, row)?),
         _ => return None,
     };
     Some(NameConflict::Lookalike {
@@ -60,9 +60,9 @@ fn in_another_case(table: &Table, name: &SequenceName) -> Option<SequenceName> {
 }
 
 /// Finds a row of the same table whose key is the same number, date or UUID.
-fn with_equal_key(table: &Table, row: &SequenceName) -> Option<SequenceName> {
-    let (table_name, key) = row.as_str().split_once(':')?;
-    let keys = row_key::equal_keys(key);
+fn with_equal_key(table: &Table, row: &Row) -> Option<SequenceName> {
+    let (table_name, key) = row.own.as_str().split_once(':')?;
+    let keys = row_key::equal_keys(key, row.key_type);
     if keys.is_empty() {
         return None;
     }

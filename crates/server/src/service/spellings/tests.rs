@@ -33,6 +33,7 @@ fn spellings(names: &[&str]) -> Spellings {
             own: name(own),
             unpadded: name(unpadded),
             fallbacks: fallbacks.iter().copied().map(name).collect(),
+            key_type: KeyType::Text,
         }),
         _ => Spellings::Named(name(names[0])),
     }

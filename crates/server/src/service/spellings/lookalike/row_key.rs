@@ -1,9 +1,11 @@
 //! The spellings of a row's key that MySQL treats as equal.
 //!
 //! MySQL compares a key by its column's type, which the listener does not know. A key therefore
-//! counts as every type that it could be.
+//! counts as every type that it could be, except that a string with a dot is not a number.
 
 use std::fmt;
+
+use crate::service::KeyType;
 
 /// The most digits that an integer column prints with `ZEROFILL` by default.
 const INTEGER_DIGITS: usize = 20;
@@ -13,9 +15,11 @@ const FRACTION_DIGITS: usize = 30;
 const DATE_SEPARATORS: [char; 4] = ['-', '.', ':', '_'];
 
 /// Returns the spellings of a key, which is in lower case. They may include the key itself.
-pub(super) fn equal_keys(key: &str) -> Vec<String> {
+pub(super) fn equal_keys(key: &str, key_type: KeyType) -> Vec<String> {
     let mut keys = Vec::new();
-    if let Some(number) = Number::parse(key) {
+    // Versions and months, such as '1.1' and '1.10', are distinct rows of a text column.
+    let is_dotted_text = key_type == KeyType::Text && key.contains('.');
+    if !is_dotted_text && let Some(number) = Number::parse(key) {
         keys.extend(number.spellings());
     }
     if let Some(date) = Date::parse(key) {
@@ -198,7 +202,8 @@ mod tests {
     use super::*;
 
     fn finds(sent: &str, existing: &str) -> bool {
-        equal_keys(sent).iter().any(|key| key == existing)
+        let keys = equal_keys(sent, KeyType::Number);
+        keys.iter().any(|key| key == existing)
     }
 
     #[test]
