@@ -12,6 +12,9 @@ use super::objects::{Kind, Object, Source, TableColumn};
 const NO_DEFINITIONS: &str = "the dump does not define its sequences, as with --data-only, so a \
     new sequence gets increment 1; if the source has a larger one, ids can repeat, so import a dump \
     with the schema";
+const NO_ROWS: &str = "the dump has no rows, so the import cannot see counter rows; a row that is \
+    not imported can continue from its table's AUTO_INCREMENT and repeat ids, so if a table has \
+    counter rows, see docs/reference/import.md#counter-rows-per-tenant";
 /// Parts of the names that applications give to their own counter tables and columns.
 const COUNTER_WORDS: [&str; 6] = ["seq", "counter", "next", "last", "max", "current"];
 /// Maximum number of levels of partitions or inheritance that are followed, which ends a cycle.
@@ -64,6 +67,23 @@ pub(super) fn add(objects: &[Object], list: &mut List<'_>) {
     };
     for (object, places) in objects.iter().zip(id_columns(objects)) {
         add_object(object, &places, context, list);
+    }
+    warn_if_rows_are_missing(objects, list);
+}
+
+/// Warns once about a MySQL dump without rows, in which `may_hold_counters` can find nothing.
+fn warn_if_rows_are_missing(objects: &[Object], list: &mut List<'_>) {
+    // A restore creates no sequence that a row could use as its fallback.
+    if list.purpose == Purpose::Floors {
+        return;
+    }
+    // MySQL writes no statement for an empty table, so one table without rows shows nothing.
+    if objects.iter().any(|object| object.has_data) {
+        return;
+    }
+    let is_auto_increment = |object: &&Object| object.kind == Kind::AutoIncrement;
+    if let Some(table) = objects.iter().find(is_auto_increment) {
+        list.report.warn(table.line, Warning::Caveat(NO_ROWS));
     }
 }
 

@@ -300,14 +300,15 @@ fn export_of_a_graphical_client_is_read() {
 }
 
 #[test]
-fn hundreds_of_tables_share_one_warning() {
+fn hundreds_of_tables_share_each_warning() {
     let table = |n| format!("CREATE TABLE t{n} (id int AUTO_INCREMENT) AUTO_INCREMENT=5;");
     let text: String = (0..300).map(table).collect();
 
     let (_, warnings) = parse(Dialect::Mysql, text.as_bytes()).unwrap();
 
-    assert_eq!(warnings.len(), 1);
-    assert!(warnings[0].ends_with("\"t19\", and 280 more"));
+    assert_eq!(warnings.len(), 2);
+    assert!(warnings[0].contains("cannot see counter rows"));
+    assert!(warnings[1].ends_with("\"t19\", and 280 more"));
 }
 
 #[test]

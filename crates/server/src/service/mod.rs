@@ -77,6 +77,7 @@ use self::headroom::HeadroomMonitor;
 use self::key_shares::KeyShares;
 use self::name_gate::NameGate;
 use self::quota::Quotas;
+use self::spellings::FallbackLog;
 use crate::batcher;
 use crate::config::{AutoCreate, Protocol};
 use crate::consensus::Consensus;
@@ -158,6 +159,8 @@ pub(crate) struct Service {
     auto_create: AutoCreate,
     /// Limits auto-create by non-admin tokens.
     names: NameGate,
+    /// Warns about counter rows that use a fallback name.
+    fallback_log: FallbackLog,
     /// Cancelled when shutdown begins.
     stopping: CancellationToken,
     /// Whether the table again holds everything that this node may have served before its restart
@@ -182,6 +185,7 @@ impl Service {
             grant_log: components.grant_log,
             auto_create: components.auto_create,
             names: NameGate::default(),
+            fallback_log: FallbackLog::default(),
             stopping: components.stopping,
             recovered: components.recovered,
         }

@@ -12,6 +12,7 @@
 //!   every table that has the new sequence also has this grant.
 
 mod conflict;
+mod fallback_log;
 mod lookalike;
 
 use std::collections::BTreeSet;
@@ -19,6 +20,7 @@ use std::collections::BTreeSet;
 use highwater_common::sequence::{Range, SequenceName, source};
 
 pub(crate) use self::conflict::NameConflict;
+pub(super) use self::fallback_log::FallbackLog;
 use super::{Permission, RequestContext, Service, ServiceError};
 use crate::config::Protocol;
 use crate::table::Table;
@@ -321,7 +323,11 @@ impl Service {
         }
         let tables = self.consensus.tables();
         let conflict = tables.with_table(|table| choice.recheck(spellings, table, range));
-        reject(context, choice, conflict)
+        reject(context, choice, conflict)?;
+        if let Spellings::Row(row) = spellings {
+            self.fallback_log.record(row, &choice.name);
+        }
+        Ok(())
     }
 }
 

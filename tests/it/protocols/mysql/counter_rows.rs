@@ -5,8 +5,10 @@ use std::fs;
 use futures::future::join_all;
 
 use super::packets::Client;
-use crate::support::examples::{assert_prints, console_examples, read_section};
+use crate::support::examples::{assert_prints, console_examples, read_section, run};
 use crate::support::protocols::{Server, suggested_commands};
+
+const FALLBACK_WARNING: &str = "takes its ids from a fallback";
 
 async fn start(options: &[&str], marks: &str) -> (Server, Client) {
     let server = Server::start(&[&["--auto-create-prefix", "t:*"], options].concat()).await;
@@ -101,6 +103,55 @@ async fn documented_separation_continues_a_row_above_all_its_ids_with_its_limit(
     assert_eq!(client.insert_id(update).await, Ok(46));
     let shown = server.cli("sequence show orders:7").await;
     assert!(shown.contains("max_value  2147483647"), "{shown}");
+}
+
+#[tokio::test]
+async fn node_warns_once_per_table_whose_rows_use_a_fallback() {
+    let marks = "t,40 acme,50 own:7,60 own:Zed,70 single,80";
+    let (mut server, mut client) = start(&["--auto-create-prefix=own:*"], marks).await;
+
+    for (table, condition, id) in [
+        ("t", "WHERE k = 1", 41),
+        ("t", "WHERE k = 2", 42),
+        ("shops", "WHERE k = 'Acme'", 51),
+        ("own", "WHERE k = 7", 61),
+        ("own", "WHERE k = '007'", 62),
+        ("own", "WHERE k = 'zed'", 71),
+        ("own", "WHERE k = 'new'", 1),
+        ("single", "WHERE stub = 'a'", 81),
+        ("single", "", 82),
+    ] {
+        let update = format!("UPDATE {table} SET n = LAST_INSERT_ID(n + 1) {condition}");
+        assert_eq!(client.insert_id(&update).await, Ok(id), "{update}");
+    }
+
+    server.stop().await;
+    let log = server.node.log();
+    let warnings: Vec<_> = log
+        .lines()
+        .filter(|line| line.contains(FALLBACK_WARNING))
+        .collect();
+    assert_eq!(warnings.len(), 2, "{log}");
+    assert!(warnings[0].contains("t:1"), "{log}");
+    assert!(warnings[1].contains("shops:acme"), "{log}");
+}
+
+#[tokio::test]
+async fn import_of_a_dump_without_rows_warns_once_that_it_cannot_see_counter_rows() {
+    let server = Server::start(&[]).await;
+    let url = format!("http://{}", server.address("api"));
+    let tables = "CREATE TABLE `a` (`id` int AUTO_INCREMENT, `cards` int) AUTO_INCREMENT=4;
+        CREATE TABLE `b` (`id` int AUTO_INCREMENT, `cards` int) AUTO_INCREMENT=9;";
+
+    for (rows, expected) in [("", 1), ("INSERT INTO `b` VALUES (1,0);", 0)] {
+        fs::write(server.path("dump.sql"), format!("{tables}{rows}")).unwrap();
+
+        let (_, stderr) = run(&server.path(""), &url, "highwater sequence import dump.sql");
+
+        let warnings = stderr.matches("cannot see counter rows").count();
+        assert_eq!(warnings, expected, "{stderr}");
+        assert!(stderr.contains("stored ids are not checked"), "{stderr}");
+    }
 }
 
 #[tokio::test]
