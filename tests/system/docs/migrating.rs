@@ -424,7 +424,9 @@ async fn each_documented_key_expression_continues_the_rows_that_the_application_
         };
         let mut schema = format!("CREATE TABLE orders ({columns}, last_id bigint)");
         for key in keys {
-            schema += &format!("; INSERT INTO orders VALUES ({key}, 7)");
+            // A joined key has one part for each column.
+            let values = key.replace(':', "', '");
+            schema += &format!("; INSERT INTO orders VALUES ({values}, 7)");
         }
         server.recreate("billing", &schema).await;
         let text = section.replace("LOWER(RTRIM(shop))", expression);

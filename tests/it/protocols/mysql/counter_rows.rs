@@ -318,3 +318,70 @@ async fn table_that_was_imported_in_another_letter_case_is_not_created_again() {
     let error = client.insert_id("REPLACE INTO TICKETS (stub) VALUES ('a')");
     assert!(error.await.unwrap_err().contains("unknown_sequence"));
 }
+
+/// Unsupported statements on counter rows, one per line, each with a part of its cause.
+const UNSUPPORTED: &str = "\
+INSERT INTO t (shop, yr, n) VALUES ('north', 2026, LAST_INSERT_ID(1)) {upsert} | several columns
+INSERT INTO t (shop, yr) VALUES ('north', 2026) {upsert} | several columns
+INSERT INTO t (shop, n, at) VALUES ('north', 1, NOW()) {upsert}, at = NOW() | several columns
+INSERT INTO t (shop, n) VALUES ('north', 1) {upsert}, at = NOW() | sets another column
+INSERT INTO t (day, n) VALUES (CURDATE(), 1) {upsert} | not a string
+INSERT INTO t (shop, n) VALUES ('north', 1), ('south', 1) {upsert} | several rows
+INSERT INTO t VALUES ('north', 1) {upsert} | does not list its columns
+INSERT INTO t SET shop = 'north', n = 1 {upsert} | does not list its columns
+INSERT IGNORE INTO t (shop, n) VALUES ('north', 1) {upsert} | modifier
+INSERT INTO t (shop, n) VALUES ('north', 1) ON DUPLICATE KEY UPDATE n = n + 1 | does not set the counter
+UPDATE t SET {step} WHERE shop = 'north' AND yr = 2026 | several conditions
+UPDATE t SET at = NOW(), {step} WHERE shop = 'north' | sets another column
+UPDATE t SET {step} WHERE rate = 1.5 | not a string
+UPDATE t SET {step} WHERE shop IN ('north', 'south') | key = value
+UPDATE t SET n = n + 1 WHERE shop = 'north' | does not set the counter";
+
+#[tokio::test]
+async fn unsupported_statement_gets_its_cause_and_a_working_form_that_keeps_the_key() {
+    let (_server, mut client) = start(&[], "t,200 t:north,10").await;
+
+    for (line, id) in UNSUPPORTED.lines().zip(11..) {
+        let line = line.replace("{upsert}", "ON DUPLICATE KEY UPDATE {step}");
+        let line = line.replace("{step}", "n = LAST_INSERT_ID(n + 1)");
+        let (statement, cause) = line.split_once(" | ").unwrap();
+
+        let error = client.insert_id(statement).await.unwrap_err();
+
+        assert!(error.contains(cause), "{error}");
+        let suggested = error.split('`').nth(1).unwrap().replace("'key'", "'north'");
+        assert_eq!(suggested[..6], statement[..6], "{error}");
+        assert_eq!(client.insert_id(&suggested).await, Ok(id), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn unsupported_statement_without_a_key_gets_a_form_that_keeps_the_counter_of_the_table() {
+    let (_server, mut client) = start(&[], "t,200").await;
+
+    for (statement, id) in [
+        ("UPDATE t SET n = n + 1", 201),
+        (
+            "INSERT INTO t (n) VALUES (1) ON DUPLICATE KEY UPDATE n = LAST_INSERT_ID(n + 1)",
+            202,
+        ),
+    ] {
+        let error = client.insert_id(statement).await.unwrap_err();
+
+        let suggested = error.split('`').nth(1).unwrap();
+        assert_eq!(client.insert_id(suggested).await, Ok(id), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn plain_insert_with_data_gets_advice_for_tickets_and_for_counter_rows() {
+    let (_server, mut client) = start(&[], "t,200").await;
+
+    let insert = "INSERT INTO t (shop, n) VALUES ('north', 0)";
+    let error = client.insert_id(insert).await.unwrap_err();
+
+    assert!(error.contains("mysql.md#counter-rows"), "{error}");
+    let ticket = "REPLACE INTO t (stub) VALUES ('a')";
+    assert!(error.contains(ticket), "{error}");
+    assert_eq!(client.insert_id(ticket).await, Ok(201));
+}

@@ -2,11 +2,52 @@
 
 use super::error::Error;
 use super::value::{Operand, Value, parenthesized};
-use crate::frontend::session::{ClientSession, KeyType, Row, Spellings, sequence_name};
-use crate::frontend::sql::Cursor;
+use crate::frontend::session::{ClientSession, KeyType, Row, Spellings, quoted, sequence_name};
+use crate::frontend::sql::{Cursor, Token};
 
-pub(super) const UPDATE_HINT: &str =
-    "use UPDATE t SET id = LAST_INSERT_ID(id + n), optionally with WHERE name = 'key'";
+// A client that drops a key, or a part of it, would move its rows to another counter. A joined key
+// needs an import, so the hints link to that procedure.
+const UPDATE_HINT: &str = "a counter row has one key and one counter; use `UPDATE t SET id = \
+    LAST_INSERT_ID(id + 1) WHERE name = 'key'`, and keep your whole key as in \
+    docs/reference/mysql.md#counter-rows";
+const UPSERT_HINT: &str = "a counter row has one key and one counter; use `INSERT INTO t (name, id) \
+    VALUES ('key', 1) ON DUPLICATE KEY UPDATE id = LAST_INSERT_ID(id + 1)`, and keep your whole key \
+    as in docs/reference/mysql.md#counter-rows";
+// A client that adds a key would move to another counter too.
+const NO_KEY_HINT: &str =
+    "for a table with one counter, use `UPDATE t SET id = LAST_INSERT_ID(id + 1)`";
+
+/// The reason why a statement on a counter row is not supported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+enum Unsupported {
+    #[error("the statement does not list its columns, followed by VALUES")]
+    NoColumnList,
+    #[error("the row has no key column")]
+    NoKey,
+    #[error("the row has several columns besides its counter")]
+    SeveralColumns,
+    #[error("the statement inserts several rows")]
+    SeveralRows,
+    #[error("a key or a value is not a string, an integer or a parameter")]
+    ComputedValue,
+    #[error("the statement sets another column besides the counter")]
+    SeveralAssignments,
+    #[error("the statement does not set the counter to LAST_INSERT_ID(counter + n)")]
+    NoIncrement,
+    #[error("the statement has several conditions")]
+    SeveralConditions,
+    #[error("the condition does not have the form key = value")]
+    OtherCondition,
+    #[error("the statement has an unsupported modifier or clause")]
+    OtherClause,
+}
+
+impl Unsupported {
+    fn error(self, statement: Cursor<'_>, hint: &'static str) -> Error {
+        let text = quoted(statement.text());
+        Error::unsupported(format!("{text} is not supported: {self}"), hint)
+    }
+}
 
 /// A statement that adds to the counter in one row.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,22 +61,40 @@ pub(super) struct Increment {
 }
 
 impl Increment {
+    /// Parses a whole statement. Returns `None` unless it is an `UPDATE`, or an `INSERT` with
+    /// `ON DUPLICATE KEY UPDATE`.
+    pub(super) fn parse(statement: Cursor<'_>) -> Option<Result<Self, Error>> {
+        let mut rest = statement;
+        if rest.eat("update") {
+            let has_key = contains(rest, "where");
+            let hint = if has_key { UPDATE_HINT } else { NO_KEY_HINT };
+            let parsed = Self::parse_update(rest);
+            return Some(parsed.map_err(|cause| cause.error(statement, hint)));
+        }
+        if rest.eat("insert") && contains(rest, "on duplicate key update") {
+            let parsed = Self::parse_upsert(rest);
+            return Some(parsed.map_err(|cause| match cause {
+                Unsupported::NoKey => cause.error(statement, NO_KEY_HINT),
+                _ => cause.error(statement, UPSERT_HINT),
+            }));
+        }
+        None
+    }
+
     /// Parses an `UPDATE` after its first keyword.
-    pub(super) fn parse_update(cursor: &mut Cursor<'_>) -> Option<Self> {
-        let table = cursor.object_name()?;
-        cursor.expect("set")?;
-        let (counter, count) = assignment(cursor)?;
+    fn parse_update(mut cursor: Cursor<'_>) -> Result<Self, Unsupported> {
+        let table = cursor.object_name().ok_or(Unsupported::OtherClause)?;
+        cursor.expect("set").ok_or(Unsupported::OtherClause)?;
+        let (counter, count) = only_assignment(&mut cursor)?;
         let mut key = None;
         if cursor.eat("where") {
-            // A condition on the counter is a compare-and-set.
-            let column = cursor
-                .identifier()
-                .filter(|column| !column.eq_ignore_ascii_case(&counter))?;
-            cursor.expect("=")?;
-            key = Some((column, Operand::parse(cursor)?));
+            key = Some(condition(&mut cursor, &counter)?);
         }
         cursor.eat("limit 1");
-        Some(Self {
+        if !cursor.is_done() {
+            return Err(Unsupported::OtherClause);
+        }
+        Ok(Self {
             table,
             count,
             key,
@@ -44,31 +103,31 @@ impl Increment {
     }
 
     /// Parses an `INSERT` of one row with `ON DUPLICATE KEY UPDATE`, after its first keyword.
-    pub(super) fn parse_upsert(cursor: &mut Cursor<'_>) -> Option<Self> {
+    fn parse_upsert(mut cursor: Cursor<'_>) -> Result<Self, Unsupported> {
+        if cursor.eat_any(&["ignore", "low_priority", "high_priority"]) {
+            return Err(Unsupported::OtherClause);
+        }
         cursor.eat("into");
-        let table = cursor.object_name()?;
-        let columns = parenthesized(cursor, Cursor::identifier)?;
-        cursor.eat_any(&["values", "value"]).then_some(())?;
-        let values = parenthesized(cursor, |cursor| {
-            if !cursor.eat("last_insert_id (") {
-                return Operand::parse(cursor);
-            }
-            Operand::parse(cursor).filter(|_| cursor.eat(")"))
-        });
-        let values = values.filter(|values| values.len() == columns.len())?;
-        cursor.expect("on duplicate key update")?;
-        let (counter, count) = assignment(cursor)?;
-        let (mut initial, mut keys): (Vec<_>, Vec<_>) = (columns.into_iter().zip(values))
+        let table = cursor.object_name().ok_or(Unsupported::OtherClause)?;
+        let row = inserted_row(&mut cursor)?;
+        let update = cursor.expect("on duplicate key update");
+        update.ok_or(Unsupported::OtherClause)?;
+        let (counter, count) = only_assignment(&mut cursor)?;
+        if !cursor.is_done() {
+            return Err(Unsupported::OtherClause);
+        }
+        let (mut initial, mut keys): (Vec<_>, Vec<_>) = row
+            .into_iter()
             .partition(|(column, _)| column.eq_ignore_ascii_case(&counter));
-        let (key, initial) = (
-            keys.pop()?,
-            initial.pop().map_or(Operand::NULL, |(_, value)| value),
-        );
-        keys.is_empty().then_some(Self {
+        let key = keys.pop().ok_or(Unsupported::NoKey)?;
+        if !keys.is_empty() {
+            return Err(Unsupported::SeveralColumns);
+        }
+        Ok(Self {
             table,
             count,
             key: Some(key),
-            initial: Some(initial),
+            initial: Some(initial.pop().map_or(Operand::NULL, |(_, value)| value)),
         })
     }
 
@@ -132,7 +191,11 @@ impl Increment {
             }
             _ => {
                 let detail = "the key must be a name of 2 or more characters, or a number that is not a version";
-                return Err(Error::unsupported(detail, UPDATE_HINT));
+                let hint = match self.initial {
+                    Some(_) => UPSERT_HINT,
+                    None => UPDATE_HINT,
+                };
+                return Err(Error::unsupported(detail, hint));
             }
         };
         if session.has_exact_rows(table) {
@@ -153,6 +216,75 @@ impl Increment {
                 Value::Text(_) | Value::Null => KeyType::Text,
             },
         }))
+    }
+}
+
+/// Parses `(name, id) VALUES ('key', 1)`. Returns each column with its value.
+fn inserted_row(cursor: &mut Cursor<'_>) -> Result<Vec<(String, Operand)>, Unsupported> {
+    let columns = parenthesized(cursor, Cursor::identifier).ok_or(Unsupported::NoColumnList)?;
+    // The order of several key columns would be one more way to spell a name.
+    if 2 < columns.len() {
+        return Err(Unsupported::SeveralColumns);
+    }
+    if !cursor.eat_any(&["values", "value"]) {
+        return Err(Unsupported::NoColumnList);
+    }
+    let values = parenthesized(cursor, |cursor| {
+        if !cursor.eat("last_insert_id (") {
+            return Operand::parse(cursor);
+        }
+        Operand::parse(cursor).filter(|_| cursor.eat(")"))
+    });
+    let values = values.ok_or(Unsupported::ComputedValue)?;
+    if values.len() != columns.len() {
+        return Err(Unsupported::NoColumnList);
+    }
+    if cursor.eat(",") {
+        return Err(Unsupported::SeveralRows);
+    }
+    Ok(columns.into_iter().zip(values).collect())
+}
+
+/// Parses `name = 'key'` after `WHERE`.
+fn condition(cursor: &mut Cursor<'_>, counter: &str) -> Result<(String, Operand), Unsupported> {
+    if contains(*cursor, "and") || contains(*cursor, "or") {
+        return Err(Unsupported::SeveralConditions);
+    }
+    let column = cursor.identifier().ok_or(Unsupported::OtherCondition)?;
+    // A condition on the counter is a compare-and-set.
+    if column.eq_ignore_ascii_case(counter) {
+        return Err(Unsupported::OtherCondition);
+    }
+    cursor.expect("=").ok_or(Unsupported::OtherCondition)?;
+    let key = Operand::parse(cursor).ok_or(Unsupported::ComputedValue)?;
+    // The key continues, as in `1.5` or `7 + 1`.
+    if cursor.eat_any(&[".", "+", "-", "*", "/", "%"]) {
+        return Err(Unsupported::ComputedValue);
+    }
+    Ok((column, key))
+}
+
+/// Parses a list of assignments, which must have only that of the counter.
+fn only_assignment(cursor: &mut Cursor<'_>) -> Result<(String, Operand), Unsupported> {
+    if contains(*cursor, ",") {
+        return Err(Unsupported::SeveralAssignments);
+    }
+    assignment(cursor).ok_or(Unsupported::NoIncrement)
+}
+
+/// Returns whether the rest of the statement has `pattern` outside parentheses.
+fn contains(mut cursor: Cursor<'_>, pattern: &str) -> bool {
+    let mut depth = 0_usize;
+    loop {
+        if depth == 0 && cursor.eat(pattern) {
+            return true;
+        }
+        match cursor.token() {
+            Some(Token::Symbol('(')) => depth += 1,
+            Some(Token::Symbol(')')) => depth = depth.saturating_sub(1),
+            Some(_) => {}
+            None => return false,
+        }
     }
 }
 

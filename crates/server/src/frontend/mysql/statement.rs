@@ -1,6 +1,6 @@
 //! The closed list of statements. A statement is accepted only if all of its text is recognized.
 
-use super::counter_row::{Increment, UPDATE_HINT};
+use super::counter_row::Increment;
 use super::error::Error;
 use super::fixed_replies::FIXED_REPLIES;
 use super::reply::{Column, ColumnType};
@@ -54,18 +54,15 @@ impl Statement {
         if let Some(definition) = Definition::parse(cursor) {
             return Ok(Self::Define(definition?));
         }
+        if let Some(increment) = Increment::parse(cursor) {
+            return increment.map(Self::Increment);
+        }
         let statement = cursor;
         let rest = &mut cursor;
         let (parsed, reject, hint): (_, Reject, _) = if rest.eat("select") {
             (select::parse(rest), Error::syntax, SELECT_HINT)
         } else if rest.eat("do setval (") {
             (select::set_value(None, rest), Error::syntax, SELECT_HINT)
-        } else if let Some(increment) = upsert(rest) {
-            (
-                Some(Self::Increment(increment)),
-                Error::unsupported,
-                UPDATE_HINT,
-            )
         } else if rest.eat("drop table if exists") {
             (
                 rest.object_name().map(Self::DropMissing),
@@ -74,12 +71,6 @@ impl Statement {
             )
         } else if rest.eat_any(&["insert", "replace"]) {
             (Insert::parse(rest), Error::unsupported, INSERT_HINT)
-        } else if rest.eat("update") {
-            (
-                Increment::parse_update(rest).map(Self::Increment),
-                Error::unsupported,
-                UPDATE_HINT,
-            )
         } else if rest.eat("set") {
             (variables::parse_set(rest), Error::unsupported, SET_HINT)
         } else if rest.eat("create table") {
@@ -144,15 +135,6 @@ impl Statement {
             | Self::NoEffect => false,
         }
     }
-}
-
-/// Consumes an `INSERT … ON DUPLICATE KEY UPDATE`, or nothing.
-fn upsert(cursor: &mut Cursor<'_>) -> Option<Increment> {
-    let mut ahead = *cursor;
-    ahead.expect("insert")?;
-    let increment = Increment::parse_upsert(&mut ahead)?;
-    *cursor = ahead;
-    Some(increment)
 }
 
 fn session_control(cursor: &mut Cursor<'_>) -> Option<Statement> {

@@ -13,8 +13,9 @@ use crate::frontend::sql::{Cursor, Definition, Options};
 
 pub(super) const CREATE_HINT: &str = "Highwater stores no rows, so a table has one integer \
     AUTO_INCREMENT column, and at most a stub that is CHAR(1) or named stub; or use CREATE SEQUENCE";
-pub(super) const INSERT_HINT: &str = "Highwater stores no rows and accepts no explicit id; use \
-    REPLACE INTO t (stub) VALUES ('a') or INSERT INTO t VALUES (NULL)";
+pub(super) const INSERT_HINT: &str = "Highwater stores no rows and accepts no explicit id; for a \
+    table with one counter, use REPLACE INTO t (stub) VALUES ('a') or INSERT INTO t VALUES (NULL); \
+    for one counter per key, see docs/reference/mysql.md#counter-rows";
 
 /// An `INSERT` or a `REPLACE`.
 #[derive(Debug, Clone, PartialEq, Eq)]
