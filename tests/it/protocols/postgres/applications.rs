@@ -46,6 +46,24 @@ async fn replayed_statements_of_each_client_succeed_and_take_the_next_id() {
 }
 
 #[tokio::test]
+async fn catalog_query_gets_a_fixed_reply_only_if_that_has_its_columns() {
+    let server = Server::start(&[]).await;
+    let mut wire = Wire::highwater(&server).await;
+
+    for sql in [
+        "SELECT t.oid, t.typname, t.typlen FROM pg_type AS t",
+        "SELECT t.oid, t.typname AS name FROM pg_type AS t",
+        "SELECT typname AS name, oid, typarray AS array_oid, typlen FROM pg_type t",
+        "SELECT enumlabel FROM pg_enum",
+        "WITH ranges AS (SELECT pg_range.rngtypid FROM pg_range) SELECT count(*) FROM ranges",
+    ] {
+        assert_eq!(wire.ask(&query(sql)).await, "E(0A000) Z(I)", "{sql}");
+    }
+    let other_condition = "SELECT t.oid, t.typname FROM pg_type AS t WHERE t.oid < 9999";
+    expect(&mut wire, &[(other_condition, "D(20,int8)")]).await;
+}
+
+#[tokio::test]
 async fn next_value_is_a_whole_increment_above_every_value_that_was_in_use() {
     let server = Server::start(&["--auto-create-prefix", "pooled* increment=50"]).await;
 

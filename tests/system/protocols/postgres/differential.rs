@@ -2,7 +2,7 @@
 
 use crate::support::databases::postgres;
 use crate::support::postgres::{Wire, bind, execute, message, parse, query, synced};
-use crate::support::protocols::Server;
+use crate::support::protocols::{Server, transcript_clients};
 
 /// Simple queries with equal replies, one per line.
 const EQUAL: &str = r#"
@@ -204,6 +204,43 @@ async fn replies_equal_those_of_postgres_except_for_the_documented_differences()
         let found = ours.ask(&request).await;
         if !expected.contains(parts[1]) || !found.contains(parts[2]) {
             mismatches.push(format!("{line}\n  real: {expected}\n  ours: {found}"));
+        }
+    }
+
+    database.stop_postgres().await;
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
+}
+
+/// Returns the column names of each result in a reply.
+fn column_names(reply: &str) -> Vec<Vec<&str>> {
+    let descriptions = reply.split(' ').filter_map(|part| part.strip_prefix("T("));
+    let columns = descriptions.map(|columns| columns.split(','));
+    columns
+        .map(|columns| {
+            columns
+                .filter_map(|column| column.split(':').next())
+                .collect()
+        })
+        .collect()
+}
+
+#[tokio::test]
+async fn fixed_replies_have_the_columns_that_postgres_returns() {
+    let directory = tempfile::tempdir().unwrap();
+    let (database, server) = tokio::join!(postgres(directory.path(), "real"), Server::start(&[]));
+    let mut real = Wire::postgres(&database.socket).await;
+    let mut ours = Wire::highwater(&server).await;
+    let clients = transcript_clients(include_str!("../../../it/protocols/postgres/clients.txt"));
+    let statements = clients.flat_map(|(_, statements)| statements);
+    let mut mismatches = Vec::new();
+
+    for sql in statements.filter(|sql| sql.contains("FROM pg_") || sql.contains("from pg_")) {
+        let request = query(&sql.replace("$1", "'int4'"));
+        let expected = real.ask(&request).await;
+        let found = ours.ask(&request).await;
+        let expected = column_names(&expected);
+        if expected.is_empty() || expected != column_names(&found) {
+            mismatches.push(format!("{sql}\n  real: {expected:?}\n  ours: {found}"));
         }
     }
 

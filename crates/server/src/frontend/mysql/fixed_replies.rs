@@ -19,7 +19,15 @@ pub(super) static FIXED_REPLIES: [FixedReply<ColumnType>; 4] = [
     // MySql.Data for .NET fails on a partial list of collations.
     FixedReply {
         pattern: "SHOW COLLATION",
-        columns: &[("Collation", Text), ("Charset", Text), ("Id", Signed)],
+        columns: &[
+            ("Collation", Text),
+            ("Charset", Text),
+            ("Id", Signed),
+            ("Default", Text),
+            ("Compiled", Text),
+            ("Sortlen", Signed),
+            ("Pad_attribute", Text),
+        ],
         rows: &[],
     },
     FixedReply {
@@ -28,3 +36,15 @@ pub(super) static FIXED_REPLIES: [FixedReply<ColumnType>; 4] = [
         rows: &["00:00:00"],
     },
 ];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_reply_fixes_its_columns() {
+        for reply in &FIXED_REPLIES {
+            reply.assert_fixes_its_columns();
+        }
+    }
+}

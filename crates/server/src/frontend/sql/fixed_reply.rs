@@ -5,10 +5,11 @@ use super::{Cursor, Token, Tokens};
 /// A query and its result. `T` is the protocol's type of a column.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct FixedReply<T: 'static> {
-    /// The query, in which `…` stands for any tokens.
+    /// The query, in which a final `…` stands for any tokens. It must follow the outermost
+    /// `FROM`, so that a query with other columns does not match.
     pub(crate) pattern: &'static str,
     pub(crate) columns: &'static [(&'static str, T)],
-    /// Each row has the cells of the columns, separated by commas. An empty cell is null.
+    /// Each row starts with the cells of the columns, separated by `|`. An empty cell is null.
     pub(crate) rows: &'static [&'static str],
 }
 
@@ -40,41 +41,33 @@ impl<T> FixedReply<T> {
     /// Iterates over the rows, each as its cells.
     pub(crate) fn rows(&self) -> impl Iterator<Item = impl Iterator<Item = Option<&'static str>>> {
         let cell = |cell: &'static str| Some(cell).filter(|cell| !cell.is_empty());
-        self.rows.iter().map(move |row| row.split(',').map(cell))
+        let width = self.columns.len();
+        let cells = move |row: &&'static str| row.split('|').take(width).map(cell);
+        self.rows.iter().map(cells)
+    }
+
+    /// Asserts that every matching query has the same columns, and that each row fills them.
+    #[cfg(test)]
+    pub(crate) fn assert_fixes_its_columns(&self) {
+        if let Some(fixed) = self.pattern.strip_suffix('…') {
+            let is_outermost = |(at, _)| {
+                let before = &fixed[..at];
+                before.matches('(').count() == before.matches(')').count()
+            };
+            assert!(fixed.match_indices(" FROM ").any(is_outermost), "{fixed}");
+        }
+        for row in self.rows() {
+            assert_eq!(row.count(), self.columns.len(), "{}", self.pattern);
+        }
     }
 }
 
-fn matches(pattern: &[&Token<'_>], mut tokens: &[&Token<'_>]) -> bool {
-    let equal = |part: &[&Token<'_>], tokens: &[&Token<'_>]| {
-        part.len() == tokens.len() && part.iter().zip(tokens).all(|(a, b)| is_same(a, b))
+fn matches(pattern: &[&Token<'_>], tokens: &[&Token<'_>]) -> bool {
+    let (fixed, fits) = match pattern {
+        [fixed @ .., Token::Word("…")] => (fixed, fixed.len() <= tokens.len()),
+        whole => (whole, whole.len() == tokens.len()),
     };
-    let mut parts = pattern.split(|token| **token == Token::Word("…"));
-    let first = parts.next().unwrap_or_default();
-    // A pattern without a wildcard has only one part.
-    let Some(last) = parts.next_back() else {
-        return equal(pattern, tokens);
-    };
-    if !tokens
-        .split_off(..first.len())
-        .is_some_and(|head| equal(first, head))
-    {
-        return false;
-    }
-    for part in parts.filter(|part| !part.is_empty()) {
-        let Some(at) = tokens
-            .windows(part.len())
-            .position(|window| equal(part, window))
-        else {
-            return false;
-        };
-        let (_, rest) = tokens.split_at(at + part.len());
-        tokens = rest;
-    }
-    let tail = tokens
-        .len()
-        .checked_sub(last.len())
-        .and_then(|at| tokens.get(at..));
-    tail.is_some_and(|tail| equal(last, tail))
+    fits && fixed.iter().zip(tokens).all(|(a, b)| is_same(a, b))
 }
 
 fn is_same(expected: &Token<'_>, found: &Token<'_>) -> bool {
@@ -94,11 +87,11 @@ mod tests {
         for (pattern, text, is_match) in [
             ("SELECT a FROM t", "select A /* b */ from T", true),
             ("SELECT a FROM t", "SELECT a FROM t, u", false),
-            ("SELECT a … FROM t …", "SELECT a FROM t", true),
-            ("SELECT a … FROM t …", "SELECT a, b FROM t WHERE c", true),
-            ("SELECT a … FROM t …", "SELECT a FROM u", false),
-            ("SELECT a … a", "SELECT a", false),
-            ("SELECT a … FROM t", "SELECT a, NEXTVAL('s') FROM t", false),
+            ("SELECT a FROM t …", "SELECT a FROM t", true),
+            ("SELECT a FROM t …", "SELECT a FROM t WHERE c", true),
+            ("SELECT a FROM t …", "SELECT a, b FROM t", false),
+            ("SELECT a FROM t …", "SELECT a FROM u", false),
+            ("SELECT a FROM t …", "SELECT a FROM t, NEXTVAL('s')", false),
         ] {
             let columns: &[(_, ())] = &[];
             let rows = &[];
