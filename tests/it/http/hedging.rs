@@ -1,5 +1,7 @@
 //! Tests of requests with the `Highwater-Hedged` header.
 
+use std::fs;
+
 use highwater::chaos::{ClusterSize, DiskAction, DiskFault};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -8,6 +10,7 @@ use crate::support::cluster::{
     WAIT_TIMEOUT, create_sequence, program, send, start_cluster, three_nodes_with_fast_elections,
     wait_for_readyz,
 };
+use crate::support::node::wait_until;
 use crate::support::preload::FaultInjector;
 
 const FIRST: &str = "Highwater-Hedged: false";
@@ -87,6 +90,57 @@ async fn node_that_resumes_from_a_pause_drops_only_abandoned_changes_and_counts_
         .lines()
         .filter(|line| line.contains("\"overloaded\""));
     assert!(counts.all(|line| line.ends_with(" 0")), "{metrics}");
+}
+
+#[tokio::test]
+async fn change_that_is_abandoned_after_it_was_sent_is_audited_with_its_outcome() {
+    let directory = tempfile::tempdir().unwrap();
+    let disk = FaultInjector::new(directory.path());
+    let audit = directory.path().join("audit");
+    let flags = ["--audit-log", audit.to_str().unwrap()];
+    let cluster = start_cluster(
+        directory.path(),
+        ClusterSize::One,
+        disk.program(&[]),
+        &flags,
+    )
+    .await;
+    create_sequence(&cluster, "p").await;
+    let url = cluster.url(1).unwrap();
+    let last_index = async || {
+        let metrics = send("GET", &format!("{url}/metrics"), "", &[]).await.text;
+        let mut lines = metrics.lines();
+        let line = lines.find(|line| line.starts_with("highwater_log_last_index"));
+        line.unwrap().to_owned()
+    };
+    let before = last_index().await;
+    disk.inject(DiskFault {
+        call: "fsync,fdatasync",
+        path: "node-1",
+        nth: 1,
+        action: DiskAction::Hang,
+    });
+    let mut stream = start_retire(&url, "p", FIRST).await;
+    wait_until("the change is in the log", async || {
+        last_index().await != before
+    })
+    .await;
+
+    stream.shutdown().await.unwrap();
+    // The node notices the disconnect while it serves another request.
+    last_index().await;
+    disk.clear();
+
+    let record = || {
+        let text = fs::read_to_string(&audit).unwrap();
+        let mut lines = text.split_inclusive('\n');
+        let line = lines.find(|line| line.contains("DELETE") && line.ends_with('\n'));
+        line.map(str::to_owned)
+    };
+    wait_until("the change is audited", async || record().is_some()).await;
+    let record = record().unwrap();
+    assert!(record.contains(r#""status":200"#), "{record}");
+    assert!(is_retired(&url, "p").await);
 }
 
 #[tokio::test]

@@ -23,6 +23,7 @@ mod queue;
 mod request;
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
@@ -129,9 +130,9 @@ impl Handle {
         self.submit_unless_abandoned(command, deadline, None).await
     }
 
-    /// Submits a command like [`Handle::submit`], and treats the cancellation of `abandoned` as its
-    /// deadline. The client may have sent the command to another node and made further changes
-    /// since, which a late duplicate would undo.
+    /// Submits a command like [`Handle::submit`], but starts no send once `abandoned` is cancelled.
+    /// The client may have sent the command to another node and made further changes since, which
+    /// a late duplicate would undo.
     pub(crate) async fn submit_unless_abandoned(
         &self,
         command: Command,
@@ -156,10 +157,22 @@ impl Handle {
         })?;
         // This future is dropped if its connection fails. Abandon the request in that case too.
         let _abandon_guard = AbandonOnDrop(&send_state);
-        match unless_abandoned(abandoned, timeout_at(deadline, response)).await {
-            Some(Ok(Ok(result))) => result,
+        let mut response = pin!(timeout_at(deadline, response));
+        let received = match unless_abandoned(abandoned, &mut response).await {
+            Some(received) => received,
+            None => {
+                let is_unsent = send_state.abandon();
+                if is_unsent {
+                    return Err(self.unsent_error());
+                }
+                // A send cannot be recalled, and the audit log and the grant log need its outcome.
+                response.await
+            }
+        };
+        match received {
+            Ok(Ok(result)) => result,
             // The batcher dropped the request without a response.
-            Some(Ok(Err(_gone))) => {
+            Ok(Err(_gone)) => {
                 let is_unsent = send_state.abandon();
                 if is_unsent {
                     Err(SubmitError::Stopping)
@@ -167,8 +180,7 @@ impl Handle {
                     Err(SubmitError::LeaderLost)
                 }
             }
-            // The deadline passed, or the caller abandoned the request.
-            Some(Err(_)) | None => {
+            Err(_elapsed) => {
                 let is_unsent = send_state.abandon();
                 if is_unsent {
                     Err(self.unsent_error())

@@ -52,13 +52,13 @@ impl SendState {
     }
 
     /// Marks the request as queued again, after every send was rejected before an append. Returns
-    /// false if the waiter has already left with an unknown outcome.
+    /// false if it was abandoned during the send, and must not be sent again.
     pub(super) fn release(&self) -> bool {
         self.transition(Self::SENT, Self::QUEUED)
     }
 
     /// Marks the request as abandoned. Returns true if it was queued and so will never be applied.
-    /// Otherwise its outcome is unknown.
+    /// Otherwise only the reply to the current send can show its outcome.
     pub(super) fn abandon(&self) -> bool {
         let before = self.0.swap(Self::ABANDONED, Ordering::AcqRel);
         #[cfg(test)]
