@@ -10,7 +10,7 @@ use std::rc::Rc;
 use highwater_common::sequence::{IdForm, SequenceName, source};
 use highwater_common::wire::Number;
 use highwater_server::offline::{Backup, Evidence, RaisePolicy};
-use highwater_server::table::{Sequence, Skip, Table};
+use highwater_server::table::{Skip, Table};
 use serde::Serialize;
 
 use super::source::Backups;
@@ -159,11 +159,8 @@ impl<'a> Floors<'a> {
         let Some(sequence) = self.table().get(name) else {
             return Skip::Percent;
         };
-        let raised = Sequence {
-            high: sequence.high.max(Some(value)),
-            ..sequence
-        };
-        Skip::Distance(self.backups.estimator().suggested(name, &raised))
+        let estimator = self.backups.estimator();
+        Skip::Distance(estimator.suggested_above(name, &sequence, Some(value)))
     }
 
     /// Lists the floors in name order.

@@ -10,6 +10,7 @@ use highwater::chaos::LocalCluster;
 use highwater::history::{GapRule, ViolationKind};
 use highwater::{RangeCount, TimeLayout};
 use highwater_harness::RecordedRun;
+use highwater_server::offline::{Backup, MarkGrowth};
 use serde_json::{Value, json};
 
 use crate::support::backup::run_restore;
@@ -220,6 +221,50 @@ async fn restore_advances_and_warns_about_a_time_based_sequence_only_if_it_is_ah
     assert_eq!(too_far["ahead"], json!(["ahead", "time"]));
     let warning = "these time-based sequences are ahead of the clock: ahead\n";
     assert!(unraised.err.contains(warning), "{}", unraised.err);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lower_bound_keeps_the_advance_of_a_sequence_that_was_ahead_in_its_backup() {
+    const HOUR_MS: u64 = 3_600_000;
+    let guard = tempfile::tempdir().unwrap();
+    let file = backup_with_sequence_ahead(guard.path()).await;
+    let original = Backup::read(fs::File::open(&file).unwrap(), &file).unwrap();
+    let name = "time".parse().unwrap();
+    let bound = original.table.get(&name).unwrap().high.unwrap() + 1;
+    let log = guard.path().join("grants");
+    let grant = format!("{{\"at\":\"t\",\"sequence\":\"time\",\"last\":{bound}}}\n");
+    fs::write(&log, grant).unwrap();
+
+    // An earlier time puts the mark ahead of the backup's clock, but not of today's.
+    for (age_hours, growth, expected_hours) in [(0, HOUR_OF_IDS, 0), (5, 0, 1), (5, HOUR_OF_IDS, 5)]
+    {
+        let mut backup = original.clone();
+        backup.taken_ms -= age_hours * HOUR_MS;
+        backup.growth = MarkGrowth {
+            window_ms: HOUR_MS,
+            by_name: [(name.clone(), growth)].into(),
+        };
+        backup.write(fs::File::create(&file).unwrap()).unwrap();
+        let floors = ["--floors", log.to_str().unwrap()];
+        let others = [
+            "--floor=counter=9",
+            "--floor=ahead=9",
+            "--dry-run",
+            "--json",
+        ];
+
+        let output = run_restore(
+            &file,
+            &guard.path().join("new"),
+            &[&floors[..], &others].concat(),
+        );
+
+        let preview: Value = serde_json::from_str(&output.out).unwrap();
+        let margin = preview["floors"][2]["margin"].as_u64().unwrap();
+        assert_eq!(margin / HOUR_OF_IDS, expected_hours, "{preview}");
+        let next = preview["sequences"][2]["next"].as_u64().unwrap();
+        assert!(bound + margin < next, "{preview}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -24,7 +24,7 @@ enum SequenceKind {
     Counter,
     /// A time-based sequence whose mark was not ahead of the clock.
     FollowsClock,
-    /// A time-based sequence whose mark was ahead of the clock `age_ms` ago.
+    /// A time-based sequence whose mark was ahead of the clock within the last `age_ms`.
     AheadOfClock {
         layout: TimeLayout,
         age_ms: u64,
@@ -35,9 +35,25 @@ impl AdvanceEstimator<'_> {
     /// Safety factor on rate × age. Rates change, and skipped values cost nothing.
     pub const SAFETY_FACTOR: u128 = 10;
 
-    /// Returns the suggested advance of a sequence.
+    /// Returns the suggested advance of a sequence in the backup.
     pub fn suggested(&self, name: &SequenceName, sequence: &Sequence) -> u64 {
-        match self.kind(name, sequence) {
+        self.suggested_above(name, sequence, None)
+    }
+
+    /// Returns the suggested advance of a sequence in the backup, counted from its mark or from
+    /// `lower_bound`, whichever is higher. A bound never lowers the mark that results.
+    pub fn suggested_above(
+        &self,
+        name: &SequenceName,
+        in_backup: &Sequence,
+        lower_bound: Option<u64>,
+    ) -> u64 {
+        let sequence = &Sequence {
+            // `None` is below every value.
+            high: in_backup.high.max(lower_bound),
+            ..*in_backup
+        };
+        match self.kind(name, in_backup, sequence) {
             SequenceKind::Counter => self.counter_advance(name, sequence),
             // The clock has passed every id that the old cluster granted.
             SequenceKind::FollowsClock => {
@@ -55,21 +71,26 @@ impl AdvanceEstimator<'_> {
         }
     }
 
-    fn kind(&self, name: &SequenceName, sequence: &Sequence) -> SequenceKind {
-        let Some(layout) = sequence.time else {
+    /// Classifies a sequence. `raised` is the sequence with its mark raised to any lower bound.
+    fn kind(&self, name: &SequenceName, in_backup: &Sequence, raised: &Sequence) -> SequenceKind {
+        let Some(layout) = in_backup.time else {
             return SequenceKind::Counter;
         };
-        // Compare the mark with the time of its backup. A mark that was ahead then kept rising,
-        // even if the clock has passed it since.
-        let age_ms = self.mark_age_ms(name, sequence);
-        if sequence.follows_clock(self.now_ms - age_ms) {
-            return SequenceKind::FollowsClock;
+        let age_ms = self.mark_age_ms(name, in_backup);
+        // A mark that was ahead at the time of its backup kept rising, even if the clock has passed
+        // it since.
+        if !in_backup.follows_clock(self.now_ms - age_ms) {
+            return SequenceKind::AheadOfClock { layout, age_ms };
         }
-        SequenceKind::AheadOfClock { layout, age_ms }
+        // A lower bound has no time. It may be as recent as the restore, and as old as the backup.
+        if !raised.follows_clock(self.now_ms) {
+            return SequenceKind::AheadOfClock { layout, age_ms };
+        }
+        SequenceKind::FollowsClock
     }
 
-    /// Returns the age of the most recent backup that has the sequence in this state. Returns 0 if
-    /// the age is unknown, or if the mark comes from another source, such as a lower bound.
+    /// Returns the age of the most recent backup that has the sequence in this state, or 0 if the
+    /// age is unknown.
     fn mark_age_ms(&self, name: &SequenceName, sequence: &Sequence) -> u64 {
         let has_mark = |backup: &&Backup| backup.table.get(name).as_ref() == Some(sequence);
         let Some(source) = self.backups.iter().find(has_mark) else {
