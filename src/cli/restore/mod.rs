@@ -147,8 +147,10 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
         ));
     }
     let mut files = Files::read(&args.files, &args.floor_files)?;
-    let backups = &Backups::merge(mem::take(&mut files.parts), files.empty.clone())?;
-    let floors = args.read_floors(backups, files, output)?;
+    let empty = files.empty_files(&args.floor_files);
+    let backups = &Backups::merge(mem::take(&mut files.parts), empty.backups)?;
+    let mut floors = args.read_floors(backups, files, output)?;
+    check_empty_files(&mut floors, empty.grant_logs, output)?;
     let raise = &args.policy(backups, &floors);
     let sources = Sources {
         backups: backups.summaries.clone(),
@@ -205,7 +207,8 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
 /// Verifies the backups in a file, and prints their merged content.
 pub(super) fn describe(file: &Path, output: &Output) -> Result<Exit, CliError> {
     let files = Files::read(&[file.to_path_buf()], &[])?;
-    let backups = Backups::merge(files.parts, files.empty)?;
+    let empty = files.empty_files(&[]);
+    let backups = Backups::merge(files.parts, empty.backups)?;
     let advice = Advice::of(&backups, None);
     output.data(backups.text() + &advice.text(), &advice)?;
     Ok(Exit::Ok)
@@ -282,7 +285,6 @@ impl Args {
         for (path, log) in files.grant_logs {
             log.add_to(&mut floors, &display_name(&path), output);
         }
-        check_empty_files(&mut floors, files.empty, output)?;
         Ok(floors)
     }
 

@@ -35,10 +35,19 @@ pub(super) struct Files {
     pub(super) parts: Vec<Part>,
     /// The names of the empty files. `reset --backup` writes one for a lost disk, and a node that
     /// has served no lease has an empty grant log.
-    pub(super) empty: Vec<String>,
+    empty: Vec<String>,
+    /// The names of the files that have backups.
+    backup_names: Vec<String>,
     /// The files in archives that `--floors` names.
     pub(super) floors: Vec<(PathBuf, Vec<u8>)>,
     pub(super) grant_logs: Vec<(PathBuf, GrantLog)>,
+}
+
+/// The names of the empty files, by what they may have been meant as.
+#[derive(Default)]
+pub(super) struct EmptyFiles {
+    pub(super) backups: Vec<String>,
+    pub(super) grant_logs: Vec<String>,
 }
 
 /// The backups of one restore.
@@ -91,6 +100,25 @@ impl Files {
             ));
         }
         Ok(files)
+    }
+
+    /// Sorts the empty files by their extensions, because they have no content that shows their
+    /// kind. A file is of both kinds unless only one of them has a file with its extension.
+    pub(super) fn empty_files(&self, floor_files: &[PathBuf]) -> EmptyFiles {
+        let mut sorted = EmptyFiles::default();
+        for name in &self.empty {
+            let is_alike = |other: &Path| other.extension() == Path::new(name).extension();
+            let is_like_backup = self.backup_names.iter().map(Path::new).any(is_alike);
+            let logs = self.grant_logs.iter().map(|(path, _)| path);
+            let is_like_floors = logs.chain(floor_files).any(|path| is_alike(path));
+            if is_like_backup || !is_like_floors {
+                sorted.backups.push(name.clone());
+            }
+            if is_like_floors || !is_like_backup {
+                sorted.grant_logs.push(name.clone());
+            }
+        }
+        sorted
     }
 
     /// Returns whether the file at `path` has been read as a source of floors.
@@ -152,10 +180,12 @@ impl Files {
 
     /// Adds the backups in `input`, which starts with `head`.
     fn add(&mut self, name: String, head: &[u8], input: impl Read) -> Result<(), CliError> {
-        match head {
-            [] => self.empty.push(name),
-            _ => self.parts.extend(read_parts(input, &name)?),
+        if head.is_empty() {
+            self.empty.push(name);
+            return Ok(());
         }
+        self.parts.extend(read_parts(input, &name)?);
+        self.backup_names.push(name);
         Ok(())
     }
 }

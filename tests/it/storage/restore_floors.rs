@@ -291,6 +291,32 @@ async fn one_floors_option_reads_every_grant_log_and_names_the_empty_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn empty_file_is_listed_with_the_files_that_have_its_extension() {
+    let guard = lost_cluster().await;
+    let directory = guard.path();
+    shell(directory, SPLIT_LOG, 0);
+    shell(directory, "cp old 1.backup; >2.backup; >3.copy", 0);
+
+    for script in [
+        "restore *.backup 3.copy --floors *.grants",
+        "tar cf - *.backup 3.copy *.grants | restore - --floors *.grants",
+    ] {
+        let (text, warnings) = shell(directory, &format!("{script} --dry-run"), 0);
+
+        let (backups, logs) = text.split_once("LAST GRANT").unwrap();
+        for (name, is_backup, is_log) in [
+            ("2.backup", true, false),
+            ("4.grants", false, true),
+            ("3.copy", true, true),
+        ] {
+            assert_eq!(backups.contains(name), is_backup, "{name}: {text}");
+            assert_eq!(logs.contains(name), is_log, "{name}: {text}");
+            assert_eq!(warnings.contains(name), is_log, "{name}: {warnings}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn failed_copy_or_export_of_floors_restores_nothing() {
     let guard = lost_cluster().await;
     shell(guard.path(), SPLIT_LOG, 0);
