@@ -5,6 +5,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use highwater_common::platform::sync_parent;
 use tempfile::NamedTempFile;
 
 use super::error::CliError;
@@ -37,7 +38,7 @@ impl<'a> Draft<'a> {
         file.sync_all().map_err(write_error(self.path))
     }
 
-    /// Gives the file its final name. It does not fsync the directory.
+    /// Gives the file its final name, and makes that name durable.
     pub(super) fn rename(self, if_exists: IfExists) -> Result<(), CliError> {
         let path = self.path;
         let renamed = match if_exists {
@@ -45,7 +46,7 @@ impl<'a> Draft<'a> {
             IfExists::Fail => self.temporary.persist_noclobber(path),
         };
         match renamed.map_err(io::Error::from) {
-            Ok(_) => Ok(()),
+            Ok(_) => sync_parent(path).map_err(write_error(path)),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 Err(CliError::Exists { path: path.into() })
             }
@@ -57,7 +58,7 @@ impl<'a> Draft<'a> {
 /// Creates or replaces the file `path` in `dir`, and creates `dir` if it is missing.
 pub(super) fn write(dir: &Path, path: &Path, mode: u32, content: &[u8]) -> Result<(), CliError> {
     let failed = write_error(path);
-    fs::create_dir_all(dir).map_err(failed)?;
+    create_directories(dir).map_err(failed)?;
     let mut draft = Draft::create(dir, path, ".tmp")?;
     draft.temporary.write_all(content).map_err(failed)?;
     let file = draft.temporary.as_file();
@@ -65,6 +66,14 @@ pub(super) fn write(dir: &Path, path: &Path, mode: u32, content: &[u8]) -> Resul
         .map_err(failed)?;
     draft.sync()?;
     draft.rename(IfExists::Replace)
+}
+
+/// Durably creates a directory and its parents, if they are missing.
+pub(super) fn create_directories(dir: &Path) -> io::Result<()> {
+    let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
+    let missing: Vec<&Path> = dir.ancestors().take_while(is_missing).collect();
+    fs::create_dir_all(dir)?;
+    missing.into_iter().try_for_each(sync_parent)
 }
 
 /// Returns a function that describes a failure to write `path`.

@@ -126,9 +126,6 @@ fn write_file(args: &Args, output: &Output) -> Result<(), CliError> {
         IfExists::Fail
     };
     draft.rename(if_exists)?;
-    File::open(directory)
-        .and_then(|directory| directory.sync_all())
-        .map_err(failed)?;
     let summary = BackupSummary::new(file, &backup, bytes);
     output.data(summary.text(&summary.file), &summary)
 }

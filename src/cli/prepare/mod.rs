@@ -14,6 +14,7 @@ use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use highwater_common::platform::sync_parent;
 use highwater_common::secrets::TokenSecret;
 use serde_json::json;
 use time::OffsetDateTime;
@@ -287,13 +288,15 @@ fn create_directory(path: &Path) -> Result<(), CliError> {
         path: path.to_owned(),
         source,
     };
-    let parent = path.parent().map_or(Ok(()), fs::create_dir_all);
+    let parent = path
+        .parent()
+        .map_or(Ok(()), atomic_file::create_directories);
     parent.map_err(failed)?;
     match DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Err(CliError::usage(&format!(
             "{} already exists and may hold a cluster's secrets: choose another --dir, or pass --update to add or replace hosts",
             path.display()
         ))),
-        created => created.map_err(failed),
+        created => created.and_then(|()| sync_parent(path)).map_err(failed),
     }
 }

@@ -4,6 +4,7 @@ mod advice;
 mod basics;
 mod bench;
 mod configuration;
+mod durable_files;
 mod first_mistakes;
 mod golden;
 mod health;

@@ -16,6 +16,7 @@ use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 #[cfg(windows)]
 use std::os::windows::fs::FileExt as _;
+use std::path::Path;
 
 /// Whether this is Linux. Fault injection needs its `/proc` and `LD_PRELOAD`.
 pub const IS_LINUX: bool = cfg!(target_os = "linux");
@@ -50,6 +51,30 @@ pub fn new_private_file() -> OpenOptions {
     #[cfg(unix)]
     options.mode(0o600);
     options
+}
+
+/// Makes the name of a new or renamed file or directory durable, by an fsync of its parent.
+///
+/// It succeeds without an fsync if none is possible: on Windows, in a directory that the user can
+/// write but not read, and on a file system that does not support it for directories.
+///
+/// # Errors
+/// Returns any other I/O error.
+pub fn sync_parent(path: &Path) -> io::Result<()> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+    if cfg!(windows) {
+        return Ok(());
+    }
+    let parent = match path.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        _ => Path::new("."),
+    };
+    match File::open(parent).and_then(|directory| directory.sync_all()) {
+        Err(error) if matches!(error.kind(), InvalidInput | PermissionDenied | Unsupported) => {
+            Ok(())
+        }
+        synced => synced,
+    }
 }
 
 /// Returns a number that changes when the file is replaced: its inode. Stable Rust has no

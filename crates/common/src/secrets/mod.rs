@@ -120,7 +120,9 @@ impl StagedSecret {
     /// [`SecretError::Unwritable`] if the destination exists or cannot be created.
     pub fn install(self) -> Result<(), SecretError> {
         // Unlike a rename, a hard link never replaces an existing file.
-        fs::hard_link(&self.temp_path, &self.path).map_err(|source| self.unwritable(source))
+        fs::hard_link(&self.temp_path, &self.path)
+            .and_then(|()| platform::sync_parent(&self.path))
+            .map_err(|source| self.unwritable(source))
     }
 
     /// Atomically replaces the destination, so that a reader sees either the old or the new secret.
@@ -128,7 +130,9 @@ impl StagedSecret {
     /// # Errors
     /// [`SecretError::Unwritable`] if the temporary file cannot be renamed.
     pub fn replace(self) -> Result<(), SecretError> {
-        fs::rename(&self.temp_path, &self.path).map_err(|source| self.unwritable(source))
+        fs::rename(&self.temp_path, &self.path)
+            .and_then(|()| platform::sync_parent(&self.path))
+            .map_err(|source| self.unwritable(source))
     }
 
     fn unwritable(&self, source: io::Error) -> SecretError {
