@@ -31,6 +31,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use highwater_common::sync::IgnorePoison as _;
 use openraft::errors::{RPCError, Unreachable};
@@ -115,9 +116,16 @@ pub(crate) struct BootInfo {
 #[derive(Debug, Clone)]
 pub(crate) struct RollbackGuard {
     peers: Arc<Mutex<BTreeMap<NodeId, PeerState>>>,
-    /// For each peer, the time since which it has rejected this process as a duplicate.
-    duplicate_since: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
+    /// The peers that reject this process as a duplicate.
+    duplicate_timers: Arc<Mutex<BTreeMap<NodeId, DuplicateTimer>>>,
     rejection: watch::Sender<Option<RejectedByPeer>>,
+}
+
+/// The time for which one peer is known to have rejected this process as a duplicate.
+#[derive(Debug, Clone, Copy)]
+struct DuplicateTimer {
+    total: Duration,
+    last_rejection: Instant,
 }
 
 /// The reason why this process must stop acting as this node.
@@ -213,7 +221,7 @@ impl Default for RollbackGuard {
     fn default() -> Self {
         Self {
             peers: Arc::default(),
-            duplicate_since: Arc::default(),
+            duplicate_timers: Arc::default(),
             rejection: watch::Sender::new(None),
         }
     }
@@ -439,7 +447,7 @@ impl RollbackGuard {
                 // A restarted member looks like a copy until the peer notices that the previous
                 // process is gone.
                 let grace_period = limits.silence * DUPLICATE_SILENCE_TIMEOUTS;
-                let rejected_for = self.start_duplicate_timer(reported_by).elapsed();
+                let rejected_for = self.add_duplicate_rejection(reported_by, limits);
                 if rejected_for < grace_period {
                     debug!(
                         peer = %reported_by,
@@ -470,8 +478,8 @@ impl RollbackGuard {
     /// Records that a peer accepted this node's handshake, so it no longer takes this process for a
     /// copy.
     pub(super) fn record_acceptance(&self, by: NodeId) {
-        let duplicate_since = self.duplicate_since().remove(&by);
-        if duplicate_since.is_some() {
+        let timer = self.duplicate_timers().remove(&by);
+        if timer.is_some() {
             debug!(peer = %by, "peer no longer takes this process for a copy");
         }
     }
@@ -494,18 +502,26 @@ impl RollbackGuard {
         }
     }
 
-    /// Starts timing a peer's rejections of this process as a duplicate, unless that has started
-    /// already. Returns the start.
-    fn start_duplicate_timer(&self, peer: NodeId) -> Instant {
-        *self
-            .duplicate_since()
-            .entry(peer)
-            .or_insert_with(Instant::now)
+    /// Records a peer's rejection of this process as a duplicate, and returns the total time for
+    /// which it has rejected it.
+    fn add_duplicate_rejection(&self, peer: NodeId, limits: Limits) -> Duration {
+        let now = Instant::now();
+        let mut timers = self.duplicate_timers();
+        let timer = timers.entry(peer).or_insert(DuplicateTimer {
+            total: Duration::ZERO,
+            last_rejection: now,
+        });
+        // A long interval means a partition or a paused process, during which the peer rejected
+        // nothing. It still counts in part, so that a copy on a slow link exits too.
+        let interval = now.duration_since(timer.last_rejection);
+        timer.total += interval.min(limits.silence);
+        timer.last_rejection = now;
+        timer.total
     }
 
-    fn duplicate_since(&self) -> MutexGuard<'_, BTreeMap<NodeId, Instant>> {
+    fn duplicate_timers(&self) -> MutexGuard<'_, BTreeMap<NodeId, DuplicateTimer>> {
         // No code panics while holding this lock.
-        self.duplicate_since.lock().ignore_poison()
+        self.duplicate_timers.lock().ignore_poison()
     }
 }
 
@@ -677,39 +693,49 @@ mod tests {
         rollback_guard.check_process(node_2(), restarted).unwrap();
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn duplicate_rejection_is_fatal_only_after_the_grace_period() {
-        let rollback_guard = RollbackGuard::default();
+    /// Rejects the process as a duplicate after each of these intervals, which are in silence
+    /// timeouts. Returns the reason why it must exit, if there is one.
+    async fn reject_as_duplicate(
+        rollback_guard: &RollbackGuard,
+        intervals: &[u32],
+    ) -> Option<RejectedByPeer> {
         let hello = hello();
-        let limits = Timing::default().into();
+        let limits: Limits = Timing::default().into();
         let refusal = PeerRefusal::DuplicateProcess {
             node: hello.from.node,
             running: at(1000),
             given: at(2000),
         };
-        let refused = || rollback_guard.record_refusal(&hello, refusal, limits);
-        let rejection = || rollback_guard.wait_for_rejection().now_or_never();
+        for &interval in intervals {
+            tokio::time::advance(limits.silence * interval).await;
+            rollback_guard.record_refusal(&hello, refusal, limits);
+        }
+        rollback_guard.wait_for_rejection().now_or_never()
+    }
 
-        refused();
-        tokio::time::advance(limits.silence * DUPLICATE_SILENCE_TIMEOUTS / 2).await;
-        refused();
+    #[tokio::test(start_paused = true)]
+    async fn partition_between_duplicate_rejections_does_not_end_the_grace_period() {
+        let guard = RollbackGuard::default();
+
+        assert_eq!(reject_as_duplicate(&guard, &[0, 1, 100]).await, None);
+        // A copy exits even if all its attempts are slow.
+        assert!(reject_as_duplicate(&guard, &[100, 100]).await.is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn duplicate_rejection_is_fatal_only_after_the_grace_period() {
+        let guard = RollbackGuard::default();
+
+        let early = reject_as_duplicate(&guard, &[0, 1, 1, 1]).await;
         assert_eq!(
-            rejection(),
-            None,
+            early, None,
             "the previous process may have only just exited"
         );
-        rollback_guard.record_acceptance(hello.to.node);
-        tokio::time::advance(limits.silence * DUPLICATE_SILENCE_TIMEOUTS / 2).await;
-        refused();
-        assert_eq!(
-            rejection(),
-            None,
-            "an accepted connection must reset the timer"
-        );
-        tokio::time::advance(limits.silence * DUPLICATE_SILENCE_TIMEOUTS).await;
-        refused();
+        guard.record_acceptance(hello().to.node);
+        let again = reject_as_duplicate(&guard, &[1, 1, 1, 1]).await;
+        assert_eq!(again, None, "an accepted connection must reset the timer");
 
-        let disowned = rejection().unwrap();
+        let disowned = reject_as_duplicate(&guard, &[1]).await.unwrap();
         assert_eq!(
             disowned.to_string(),
             "node 1 is running twice: node 2 is connected to it at 127.0.0.1:1000, and this \
