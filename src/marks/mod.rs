@@ -33,7 +33,7 @@ use self::counter::{Counter, Unusable};
 use self::entry::{Cell, Entry};
 pub(crate) use self::report::ListError;
 use self::report::{Problem, Report, Warning};
-use self::systems::System;
+use self::systems::{MissingValue, System};
 
 /// Maximum number of entries in all files of one command. A cluster holds no more sequences.
 const ENTRIES_MAX: usize = 1_000_000;
@@ -194,7 +194,7 @@ impl List<'_> {
             self.report.warn_once(line, Warning::Caveat(caveat));
         }
         // A table without `auto_increment` is not a counter.
-        if counter.position.is_none() && system.has_other_rows {
+        if counter.position.is_none() && system.missing_value == MissingValue::NoCounter {
             return Ok(());
         }
         // Only pg_sequences has other rows without a position, and they need their own advice.

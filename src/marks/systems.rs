@@ -22,8 +22,7 @@ pub(super) struct System {
     other_keys: &'static [&'static str],
     /// The other columns that are required. `Start` is a remainder.
     settings: &'static [(&'static str, Field)],
-    /// Whether a row without a value is not a counter. Otherwise its position is unknown.
-    pub(super) has_other_rows: bool,
+    pub(super) missing_value: MissingValue,
     /// What the table cannot show.
     pub(super) caveat: Option<&'static str>,
 }
@@ -34,6 +33,17 @@ enum Content {
     Id(Meaning),
     /// The number of a block whose size the table does not record, so the ids are unknown.
     BlockNumber,
+}
+
+/// The meaning of a row whose value is null or empty.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum MissingValue {
+    /// The value is an invalid number.
+    Invalid,
+    /// The row is not a counter, like a table without `auto_increment`.
+    NoCounter,
+    /// The counter's position is unknown, like that of an unused or unreadable sequence.
+    NoPosition,
 }
 
 const HIBERNATE_CAVEAT: &str = "Hibernate's table does not record allocationSize; if Hibernate \
@@ -52,7 +62,7 @@ pub(super) static TABLES: [System; 8] = [
         content: Content::Id(Meaning::Highest),
         other_keys: &[],
         settings: &[],
-        has_other_rows: false,
+        missing_value: MissingValue::Invalid,
         caveat: None,
     },
     System {
@@ -62,7 +72,7 @@ pub(super) static TABLES: [System; 8] = [
         content: Content::Id(Meaning::Highest),
         other_keys: &[],
         settings: &[("delta", Field::Increment), ("remainder", Field::Start)],
-        has_other_rows: false,
+        missing_value: MissingValue::Invalid,
         caveat: None,
     },
     // Depending on its version and optimizer, Hibernate's highest id is `next_val` or below it.
@@ -73,7 +83,7 @@ pub(super) static TABLES: [System; 8] = [
         content: Content::Id(Meaning::Highest),
         other_keys: &[],
         settings: &[],
-        has_other_rows: false,
+        missing_value: MissingValue::Invalid,
         caveat: Some(HIBERNATE_CAVEAT),
     },
     // Hibernate's table with one column. The table above also has that column, so it comes first.
@@ -84,7 +94,7 @@ pub(super) static TABLES: [System; 8] = [
         content: Content::Id(Meaning::Highest),
         other_keys: &[],
         settings: &[],
-        has_other_rows: false,
+        missing_value: MissingValue::Invalid,
         caveat: Some(HIBERNATE_CAVEAT),
     },
     // The two hi/lo tables are recognized only to explain why they cannot be imported.
@@ -95,7 +105,7 @@ pub(super) static TABLES: [System; 8] = [
         content: Content::BlockNumber,
         other_keys: &[],
         settings: &[],
-        has_other_rows: false,
+        missing_value: MissingValue::Invalid,
         caveat: None,
     },
     System {
@@ -105,7 +115,7 @@ pub(super) static TABLES: [System; 8] = [
         content: Content::BlockNumber,
         other_keys: &[],
         settings: &[],
-        has_other_rows: false,
+        missing_value: MissingValue::Invalid,
         caveat: None,
     },
     System {
@@ -115,7 +125,7 @@ pub(super) static TABLES: [System; 8] = [
         content: Content::Id(Meaning::Next),
         other_keys: &["id", "cache"],
         settings: &[],
-        has_other_rows: false,
+        missing_value: MissingValue::Invalid,
         caveat: None,
     },
     System {
@@ -129,7 +139,7 @@ pub(super) static TABLES: [System; 8] = [
             ("maximum_value", Field::MaxValue),
             ("cycle_option", Field::Cycle),
         ],
-        has_other_rows: false,
+        missing_value: MissingValue::Invalid,
         caveat: None,
     },
 ];
@@ -148,7 +158,7 @@ static VIEWS: [System; 2] = [
             ("max_value", Field::MaxValue),
             ("cycle", Field::Cycle),
         ],
-        has_other_rows: false,
+        missing_value: MissingValue::NoPosition,
         caveat: None,
     },
     System {
@@ -158,7 +168,7 @@ static VIEWS: [System; 2] = [
         content: Content::Id(Meaning::Next),
         other_keys: &[],
         settings: &[],
-        has_other_rows: true,
+        missing_value: MissingValue::NoCounter,
         caveat: Some(INFORMATION_SCHEMA_CAVEAT),
     },
 ];
@@ -306,22 +316,11 @@ impl System {
         Ok(counter)
     }
 
-    /// Returns the cell with the counter's value, unless the row is one of a view and has none.
-    /// In a table, a missing value is an invalid number.
+    /// Returns the cell with the counter's value, unless it is missing and the system allows that.
     fn value_cell<'a>(&self, cells: &[Cell<'a>]) -> Option<Cell<'a>> {
         let cell = find(cells, Field::AtLeast)?;
-        if !entry::is_null(cell.text) {
-            return Some(cell);
-        }
-        // information_schema.tables also lists the tables without `auto_increment`.
-        if self.has_other_rows {
-            return None;
-        }
-        // Only pg_sequences has a schema. Its `last_value` is missing for an unused sequence.
-        if find(cells, Field::Schema).is_some() {
-            return None;
-        }
-        Some(cell)
+        let is_required = self.missing_value == MissingValue::Invalid;
+        (is_required || !entry::is_null(cell.text)).then_some(cell)
     }
 }
 

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use super::lists::backup;
 use crate::support::cli::{CliOutput, highwater, highwater_with_stdin};
 use crate::support::node::{Node, serve_args, wait_until_ready, with_args};
-use crate::support::protocols::address;
+use crate::support::protocols::{Server, address};
 use crate::support::redis::Wire;
 
 struct Fixture {
@@ -331,4 +331,25 @@ async fn set_below_a_cached_mark_skips_no_restore_advance() {
         ("INCR p", ":100002"),
     ];
     redis.expect(&exchanges).await;
+}
+
+#[tokio::test]
+async fn sequence_without_a_last_value_can_be_skipped_in_an_export_with_added_names() {
+    let server = Server::start(&[]).await;
+    let url = format!("http://{}", server.address("api"));
+    let export = "sequence,schemaname,sequencename,max_value,increment_by,cycle,last_value\n\
+        shop.used,public,used,99,1,f,7\nshop.idle,public,idle,99,1,f,\n";
+    let import = |options: &[&str]| {
+        let arguments = ["sequence", "import", "-", "--url", &url];
+        highwater_with_stdin(&[&arguments[..], options].concat(), export)
+    };
+
+    let rejected = import(&[]);
+    let skipped = import(&["--skip", "shop.idle"]);
+
+    for part in ["not readable: \"shop.idle\"", "--skip NAME"] {
+        assert!(rejected.err.contains(part), "{}", rejected.err);
+    }
+    assert_eq!(skipped.exit, 0, "{}", skipped.err);
+    assert_eq!(server.cli("next shop.used").await, "8");
 }
