@@ -1,5 +1,9 @@
 # docs/operate/kubernetes.md explains how to install and operate this chart. NAME is the release name.
 
+# For a parent chart whose dependency has "condition: highwater.enabled". Without that condition,
+# false is an error, because it would not disable the chart.
+enabled: true
+
 image:
   # Required. Build the image from cluster/deploy/Containerfile, and push it to your registry.
   repository: ""

@@ -1,5 +1,7 @@
 //! Renders the chart, and tests its options.
 
+use std::fs;
+use std::path::Path;
 use std::process::{Command, Output};
 
 use serde_json::{Value, json};
@@ -149,7 +151,7 @@ fn list_names(values: &Value, prefix: &str) -> Vec<String> {
 #[test]
 #[ignore = "needs helm: run scripts/test-release"]
 fn empty_braces_and_null_clear_every_list() {
-    let defaults = std::fs::read_to_string(format!("{CHART}/values.yaml")).unwrap();
+    let defaults = fs::read_to_string(format!("{CHART}/values.yaml")).unwrap();
     let names = list_names(&serde_saphyr::from_str(&defaults).unwrap(), "");
     assert!(names.iter().any(|name| name == "tls.extraNames"));
     let issuer = "tls.issuerRef.name=a";
@@ -171,6 +173,8 @@ fn invalid_values_are_rejected() {
         ("ids", "replicas=4", "replicas"),
         ("ids", "replicaCount=5", "replicaCount"),
         ("ids", "image.repository=", "repository"),
+        ("ids", "enabled=no", "enabled"),
+        ("ids", "enabled=false", "condition: highwater.enabled"),
         ("ids", "backup.keep=0", "keep"),
         ("ids", "backup.enabled=true", "backup.claimName is required"),
         (
@@ -215,4 +219,38 @@ fn selectors_match_the_nodes_but_not_the_jobs() {
         .map(|service| &service["metadata"]["name"])
         .collect();
     assert_eq!(scraped, ["ids-nodes"]);
+}
+
+#[test]
+#[ignore = "needs helm: run scripts/test-release"]
+fn parent_chart_switches_the_subchart_with_a_condition() {
+    let parent = tempfile::tempdir().unwrap();
+    let definition = "apiVersion: v2\nname: shop\nversion: 1.0.0\ndependencies:\n\
+        - {name: highwater, version: '*', condition: highwater.enabled}\n";
+    fs::write(parent.path().join("Chart.yaml"), definition).unwrap();
+    let charts = parent.path().join("charts");
+    let packaged = helm_in(
+        parent.path(),
+        &["package", CHART, "-d", charts.to_str().unwrap()],
+    );
+    assert!(packaged.status.success(), "{packaged:?}");
+
+    for (values, is_installed) in [
+        ("highwater.image.repository=a", true),
+        ("highwater.image.repository=a,highwater.enabled=true", true),
+        ("highwater.enabled=false", false),
+    ] {
+        let output = helm_in(parent.path(), &["template", "ids", ".", "--set", values]);
+
+        assert!(output.status.success(), "{values}: {output:?}");
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert_eq!(text.contains("kind: StatefulSet"), is_installed, "{values}");
+        assert_eq!(text.trim().is_empty(), !is_installed, "{values}");
+    }
+}
+
+fn helm_in(directory: &Path, arguments: &[&str]) -> Output {
+    let mut helm = Command::new("helm");
+    let output = helm.args(arguments).current_dir(directory).output();
+    output.expect("helm is installed")
 }

@@ -1,3 +1,6 @@
+{{- if eq (toString .Values.enabled) "false" }}
+{{- fail (printf "enabled=false needs \"condition: %s.enabled\" in the dependencies of a parent chart" .Chart.Name) }}
+{{- end }}
 {{- if not (regexMatch "^[a-z][-a-z0-9]{0,44}$" .Release.Name) }}
 {{- fail "the release name must start with a letter, and have at most 45 letters, digits and hyphens" }}
 {{- end }}
