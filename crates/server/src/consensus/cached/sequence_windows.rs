@@ -281,7 +281,7 @@ impl SequenceWindows {
             free: Some(reserved.range.first()),
         };
         // One leadership reserves these windows one after the other, and each raises the mark.
-        debug_assert!(
+        assert!(
             self.latest().is_none_or(|latest| latest.precedes(&window)) || has_injected_bug(),
             "I1, I2: {window:?} of {sequence} does not follow {:?}",
             self.latest()
@@ -309,7 +309,7 @@ impl Window {
             max_lease,
         } = self.reserved;
         let first = self.free?;
-        debug_assert!(
+        assert!(
             (whole.first()..=whole.last()).contains(&first) || has_injected_bug(),
             "I1: the free value {first} is outside its window {whole}"
         );

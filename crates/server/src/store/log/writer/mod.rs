@@ -370,12 +370,12 @@ impl Writer {
             "the next checkpoint would exceed the limit of one database fsync"
         );
         // `None` is below every vote and every log id.
-        debug_assert!(
+        assert!(
             self.journaled.hard_state.vote.map(VoteFormat::from)
                 <= self.hard_state.vote.map(VoteFormat::from),
             "I7: the stored vote would regress"
         );
-        debug_assert!(
+        assert!(
             self.journaled.hard_state.purged <= self.hard_state.purged,
             "I7: the stored purge marker would regress"
         );
@@ -429,7 +429,7 @@ impl Writer {
     }
 
     fn notify_waiters(&mut self) {
-        debug_assert!(
+        assert!(
             self.pending.changes.is_empty(),
             "I3: a command would be acknowledged before it is durable"
         );
@@ -493,7 +493,7 @@ impl Writer {
     /// references. If the newer slot is corrupted later, the other must not require data that was
     /// removed deliberately.
     fn write_both_slots(&mut self) -> io::Result<()> {
-        debug_assert!(
+        assert!(
             self.is_checkpointed(),
             "I3: a new slot would discard changes that the database lacks"
         );
@@ -506,7 +506,7 @@ impl Writer {
         let Some(upto) = self.remove_upto else {
             return Ok(());
         };
-        debug_assert_eq!(
+        assert_eq!(
             self.journaled
                 .hard_state
                 .purged
