@@ -118,6 +118,20 @@ async fn last_host_grants_after_force_quorum_and_a_second_restore_never_does() {
     site.stop(&[1]).await;
     let log = site.spawn(2).wait_until_failed().await;
     assert!(log.contains("holds a restore that must not grant"), "{log}");
+
+    // The advice for an unrelated cluster works while that cluster runs.
+    assert!(log.contains("unrelated, remove its hosts"), "{log}");
+    site.start(&[1]).await;
+    let elsewhere = Site::new();
+    let mut file = fs::read_to_string(site.path("cluster.toml")).unwrap();
+    for (unrelated, own) in site.addresses(1).iter().zip(elsewhere.addresses(1)) {
+        file = file.replace(unrelated, &own);
+    }
+    fs::write(site.path("cluster.toml"), file).unwrap();
+    assert!(site.run(&["reset"], 2).await.status.success());
+    site.restore(2);
+    site.start(&[2]).await;
+    site.assert_waits(2, "but has only 1").await;
 }
 
 #[tokio::test]

@@ -50,8 +50,10 @@ pub enum BootstrapError {
     /// Another restored cluster began to grant while this one waited for its hosts.
     #[error(
         "{} holds a restore that must not grant ids, because cluster {rival} was restored too and \
-         may have granted the same ones; if that cluster is a rehearsal, stop it, and then reset \
-         this node and restore again; if applications use it, run highwater reset here to join it",
+         may have granted the same ones; if that cluster is a rehearsal, stop it, and if it is \
+         unrelated, remove its hosts from --join or the cluster file; in both cases, then reset \
+         this node and restore again; if the applications of this backup use it, run highwater \
+         reset here to join it",
         path.display()
     )]
     Outdated {
