@@ -15,9 +15,9 @@ use tokio::time::{Instant, timeout_at};
 use super::sequence_windows::ReservationResult;
 use super::windows::PositionResult;
 use super::{WindowCache, wait_for_result};
-use crate::consensus::ReadError;
 use crate::consensus::handle::{Leader, left_ms};
 use crate::consensus::peer::messages::{Call, PositionsReply, Reply};
+use crate::consensus::read::ReadError;
 use crate::types::{Leadership, Member, NodeId};
 
 /// The releases that close the connection if they receive [`Call::Positions`].
