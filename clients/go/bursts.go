@@ -43,7 +43,8 @@ func (b *bursts) forget() {
 
 // expected returns how many more ids the current burst will probably take.
 func (b *bursts) expected(used uint64) uint64 {
-	if len(b.sizes) == 0 {
+	// One burst may be a spike.
+	if len(b.sizes) < 2 {
 		return 0
 	}
 	size := b.usualSize()

@@ -148,11 +148,12 @@ class Expiry(unittest.IsolatedAsyncioTestCase):
     async def test_ranges_that_expire_in_flight_are_not_sized_for_a_burst(self) -> None:
         photos = self.client.sequence("photos", max_age=1)
         self.latency = 10
-        await asyncio.gather(photos.next_id(), photos.next_ids(49))
+        for _ in range(2):
+            await asyncio.gather(photos.next_id(), photos.next_ids(49))
 
         await photos.next_id()
 
-        self.assertEqual(self.counts, [100, 4])
+        self.assertEqual(self.counts, [100, 4, 46, 2])
 
     async def test_zero_shares_one_exact_lease_among_the_waiters(self):
         photos = self.client.sequence("photos", max_age=0, range_min=50)

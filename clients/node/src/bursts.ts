@@ -37,7 +37,8 @@ export class Bursts {
 
   /** Returns how many more ids the current burst will probably take. */
   expected(used: number): number {
-    if (!this.#start || this.#sizes.length === 0) return 0;
+    // One burst may be a spike.
+    if (!this.#start || this.#sizes.length < 2) return 0;
     const size = used > this.#start.used ? this.#largeSize() : this.#usualSize();
     // A single call is not a burst.
     return size > 1 ? Math.max(this.#start.used + size - used, 0) : 0;

@@ -109,13 +109,19 @@ test("a range that expires in flight serves only earlier calls, and causes no pr
 
 test("ranges that expire in flight are not sized for a burst", async (t) => {
   const { client, photos } = await open(t, 1_000);
+  for (let burst = 0; burst < 2; burst++) {
+    await takeSteadily(photos, 50, 0);
+    time += 100_000;
+  }
   const early = Promise.all([photos.nextId(), photos.nextIds(49)]);
   time += 100_000;
   await early;
+  const before = (await client.show("photos")).high;
+  time += 100_000;
 
   await photos.nextId();
 
-  assert.equal((await client.show("photos")).high, 101n);
+  assert.equal((await client.show("photos")).high - before, 1n);
 });
 
 test("with 0, concurrent calls share one lease of exactly their ids", async (t) => {

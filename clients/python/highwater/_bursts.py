@@ -43,8 +43,8 @@ class Bursts:
 
     def expected(self, used: int) -> int:
         """Returns how many more ids the current burst will probably take."""
-        if not self._start or not self._sizes:
-            return 0
+        if not self._start or len(self._sizes) < 2:
+            return 0  # one burst may be a spike
         size = self._large_size() if used > self._start.used else self._usual_size()
         return max(self._start.used + size - used, 0) if size > 1 else 0  # a single call is not a burst
 

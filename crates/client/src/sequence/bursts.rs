@@ -110,8 +110,10 @@ impl Bursts {
     }
 }
 
+/// Returns `None` for fewer than 2 sizes, because one burst may be a spike.
 fn smaller_of_last_two(sizes: &[u64]) -> Option<u64> {
-    sizes.iter().rev().take(2).min().copied()
+    let [before_last, last] = sizes.last_chunk()?;
+    Some(*before_last.min(last))
 }
 
 #[cfg(test)]
@@ -124,12 +126,14 @@ mod tests {
         for (lease_time, expected) in [(max_age / 2, 50), (max_age, 0)] {
             let mut bursts = Bursts::new(max_age, max_age);
             let begin = Instant::now();
-            bursts.record_refill(begin, 0, 1);
-            bursts.record_grant(begin + lease_time);
+            for (began, used) in [(begin, 0), (begin + max_age, 50)] {
+                bursts.record_refill(began, used, 1);
+                bursts.record_grant(began + lease_time);
+            }
 
-            bursts.record_refill(begin + max_age, 50, 1);
+            bursts.record_refill(begin + 2 * max_age, 100, 1);
 
-            assert_eq!(bursts.expected(50), expected);
+            assert_eq!(bursts.expected(100), expected);
         }
     }
 }

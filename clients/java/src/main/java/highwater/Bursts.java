@@ -49,7 +49,8 @@ final class Bursts {
 
     /** Returns how many more ids the current burst will probably take. */
     long expected(long used) {
-        if (sizes.isEmpty()) {
+        // One burst may be a spike.
+        if (sizes.size() < 2) {
             return 0;
         }
         long size = used > start.used ? largeSize() : usualSize();
