@@ -66,10 +66,12 @@ pub(crate) enum Bug {
     GrantWithoutClock,
     /// A leader that cannot commit keeps sending heartbeats as long as a quorum acknowledges them.
     StalledLeaderKept,
+    /// A node that has voted supports another election without waiting for the voters' disks.
+    SlowElectionInterrupted,
 }
 
 impl Bug {
-    pub(crate) const ALL: [Self; 25] = [
+    pub(crate) const ALL: [Self; 26] = [
         Self::RangeEnd,
         Self::ReplyBeforeCommit,
         Self::BatchRenumbered,
@@ -95,6 +97,7 @@ impl Bug {
         Self::LeaderClockTrusted,
         Self::GrantWithoutClock,
         Self::StalledLeaderKept,
+        Self::SlowElectionInterrupted,
     ];
 
     /// Returns the name that selects this bug in the environment variable.

@@ -9,6 +9,8 @@ use super::ConfigError;
 pub(super) const HEARTBEAT_MS: RangeInclusive<u64> = 10..=10_000;
 /// The longest election timeout that can be configured, in milliseconds.
 pub(super) const LONGEST_ELECTION_MS: u64 = 60_000;
+/// The lower limit of [`Timing::long_election`].
+const LONG_ELECTION_MIN: Duration = Duration::from_secs(3);
 
 /// The measured latency of the slowest voters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -107,6 +109,13 @@ impl Timing {
     #[must_use]
     pub(crate) fn election_max(self) -> Duration {
         self.election * 2 + self.extension()
+    }
+
+    /// Returns the election timeout that openraft is given. It is the time limit of a pre-vote
+    /// request and the leader's lease. The real timeout backs off up to it.
+    #[must_use]
+    pub(crate) fn long_election(self) -> Duration {
+        LONG_ELECTION_MIN.max(self.election * 4)
     }
 
     /// Returns the time between the pre-votes of two followers that have lost their leader. It is

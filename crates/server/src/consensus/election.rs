@@ -3,7 +3,8 @@
 //! openraft fixes its timeouts at startup, and uses one value for three purposes: the follower's
 //! timeout, the leader's lease and the time limit of a vote request. No single value suits both a
 //! fast failover and a slow network. openraft therefore gets a long timeout (see `raft_config`),
-//! and this module applies the real one, which follows the measured latency.
+//! and this module applies the real one, which follows the measured latency. openraft's own timer
+//! runs only at a sole voter.
 //!
 //! A follower gives up when the leader's lease expires, or immediately if the leader's process
 //! has exited. It rejects candidates until then, so an election needs a majority that has given up.
@@ -12,6 +13,13 @@
 //! heartbeat plus 2 round trips and an fsync, and at most half an election timeout. A random
 //! timeout applies only after a start or a failed election. A follower that detects a pause of its
 //! own process first waits 2 more heartbeats.
+//!
+//! An election waits for the disks that it needs. It takes 5 fsyncs in a row, which delay heartbeats
+//! and their replies: the candidate and then the voters store the vote, both store it again once the
+//! candidate has won, and the voters store its first entry. Until that entry is committed, a node
+//! starts or supports another election only after a silence of 4 times its own fsync. Fast disks lose
+//! no time, and a majority of them does not wait for a slow node. Likewise, a new leader allows its
+//! followers twice the duration of its election before it expects a quorum.
 //!
 //! A leader without a quorum pauses its heartbeats, on and off, after about 1 s. A follower that it
 //! still reaches can then vote for another node. The leader itself votes only after openraft's
@@ -45,9 +53,16 @@ use crate::types::{LogId, TypeConfig, Vote};
 /// The time without a commit after which a leader's quorum counts as unable to write. It is the
 /// default timeout of a lease. A faster quorum still grants, and an election would need its disks too.
 const COMMIT_STALL: Duration = Duration::from_secs(5);
-/// The number of times that consecutive failed elections double the timeout. openraft's fallback
-/// timer cuts a wait short after about 3 s.
+/// The number of times that consecutive failed elections double the timeout. The wait never
+/// exceeds [`Timing::long_election`].
 const DOUBLINGS: u32 = 4;
+/// The silence, in fsyncs, that a node tolerates during an election. The winner's first heartbeat
+/// follows 2 fsyncs after its vote request, and each of those may have to wait for an earlier write.
+const ELECTION_FSYNCS: u32 = 4;
+/// The longest fsync that an election allows for. A slower disk cannot serve a lease in time, and
+/// a disk that has just recovered must not delay the next election for as long as it hung.
+/// Test: `election_time_follows_the_fsync_up_to_the_limit`.
+const FSYNC_TIME_MAX: Duration = COMMIT_STALL;
 
 /// The part of Raft's state that elections depend on.
 #[derive(Debug, Clone, Copy)]
@@ -99,6 +114,25 @@ impl VoteState {
         };
         self.is_following(handle)
             .then(|| lease.saturating_sub(silence))
+    }
+
+    /// Returns how much longer this node waits for the election in which it last voted. The wait
+    /// ends with the winner's first commit.
+    fn election_left(&self, fsync: Duration) -> Duration {
+        #[cfg(test)]
+        if Bug::SlowElectionInterrupted.is_injected() {
+            return Duration::ZERO;
+        }
+        let committed_by = self.committed.as_ref().map(LogId::committed_leader_id);
+        if committed_by == Some(self.vote.leader_id()) {
+            return Duration::ZERO;
+        }
+        (fsync.min(FSYNC_TIME_MAX) * ELECTION_FSYNCS).saturating_sub(self.silence)
+    }
+
+    /// Returns the reply that rejects a candidate.
+    fn rejection(&self) -> VoteResponse<TypeConfig> {
+        VoteResponse::new(self.vote, self.last_log_id, false)
     }
 
     /// Returns whether this node is a leader that has lost its quorum, or whose quorum cannot write
@@ -188,9 +222,49 @@ impl CommitWatch {
     }
 }
 
+/// This node's progress from its candidacy to the time at which it expects a quorum.
+#[derive(Debug, Clone, Copy, Default)]
+enum Campaign {
+    #[default]
+    None,
+    Running {
+        vote: Vote,
+        since: Instant,
+    },
+    Won {
+        quorum_due: Instant,
+    },
+}
+
+impl Campaign {
+    fn observe(&mut self, state: &VoteState) {
+        let now = Instant::now();
+        let is_winner = |vote: Vote| state.is_leader && vote.leader_id() == state.vote.leader_id();
+        *self = match *self {
+            // The voters needed this long for one fsync, and the first commit needs two more.
+            Self::Running { vote, since } if is_winner(vote) => Self::Won {
+                quorum_due: now + (now - since).min(FSYNC_TIME_MAX * 2) * 2,
+            },
+            _ if state.is_leader => *self,
+            _ if state.vote.is_committed() => Self::None,
+            Self::Running { vote, .. } if vote == state.vote => *self,
+            _ => Self::Running {
+                vote: state.vote,
+                since: now,
+            },
+        };
+    }
+
+    /// Returns whether this node has won so recently that its followers may still be writing.
+    fn awaits_followers(self) -> bool {
+        matches!(self, Self::Won { quorum_due } if Instant::now() < quorum_due)
+    }
+}
+
 /// A leader's quorum, followed from one check to the next.
 #[derive(Debug, Default)]
 struct QuorumWatch {
+    campaign: Campaign,
     commits: CommitWatch,
     /// When this node became a leader without a quorum, if it is one.
     lost_at: Option<Instant>,
@@ -200,7 +274,8 @@ struct QuorumWatch {
 impl QuorumWatch {
     fn observe(&mut self, handle: &RaftHandle, state: &VoteState, timing: Timing) {
         let commits = self.commits.observe(state);
-        if !state.is_without_quorum(handle, commits) {
+        self.campaign.observe(state);
+        if self.campaign.awaits_followers() || !state.is_without_quorum(handle, commits) {
             if self.lost_at.is_some() && state.is_leader {
                 tracing::debug!(?commits, "this leader has a working quorum");
             }
@@ -232,7 +307,31 @@ impl QuorumWatch {
     }
 }
 
-/// Prepares Raft for a vote or pre-vote request. Returns a rejection if the candidate lacks committed
+/// Prepares Raft for a pre-vote request. Returns a rejection while this node waits for an earlier
+/// election, and in the cases of [`prepare_for_candidate`].
+///
+/// A vote request is not rejected for that reason. Its candidate has already left the earlier
+/// election, which it would disrupt anyway.
+pub(super) async fn prepare_for_pre_vote(
+    handle: &RaftHandle,
+    history: &HistoryCheck,
+    request: &mut VoteRequest<TypeConfig>,
+) -> Result<Option<VoteResponse<TypeConfig>>, Fatal<TypeConfig>> {
+    let state = VoteState::read(handle).await?;
+    let left = state.election_left(handle.disk().last_write_time());
+    if left.is_zero() {
+        return check_candidate(handle, history, &state, request).await;
+    }
+    tracing::debug!(
+        candidate = %request.vote.leader_id(),
+        vote = %state.vote,
+        ?left,
+        "rejecting a pre-vote because an earlier election may still be waiting for disks"
+    );
+    Ok(Some(state.rejection()))
+}
+
+/// Prepares Raft for a vote request. Returns a rejection if the candidate lacks committed
 /// entries, or if this node still hears from a leader that did not transfer its leadership. The
 /// latter keeps one isolated node from deposing a healthy leader.
 pub(super) async fn prepare_for_candidate(
@@ -241,6 +340,15 @@ pub(super) async fn prepare_for_candidate(
     request: &mut VoteRequest<TypeConfig>,
 ) -> Result<Option<VoteResponse<TypeConfig>>, Fatal<TypeConfig>> {
     let state = VoteState::read(handle).await?;
+    check_candidate(handle, history, &state, request).await
+}
+
+async fn check_candidate(
+    handle: &RaftHandle,
+    history: &HistoryCheck,
+    state: &VoteState,
+    request: &mut VoteRequest<TypeConfig>,
+) -> Result<Option<VoteResponse<TypeConfig>>, Fatal<TypeConfig>> {
     let has_leader = (state.lease_left(handle, None)).is_some_and(|left| !left.is_zero());
     if let Some(from) = &mut request.leadership_transfer_from {
         // Raft ignores its lease only for a transfer from the leader that it knows.
@@ -249,7 +357,7 @@ pub(super) async fn prepare_for_candidate(
             return Ok(None);
         }
     }
-    let rejection = VoteResponse::new(state.vote, state.last_log_id, false);
+    let rejection = state.rejection();
     if has_leader {
         tracing::debug!(
             candidate = %request.vote.leader_id(),
@@ -278,10 +386,10 @@ pub(super) async fn run_timer(handle: &RaftHandle) -> Result<(), Fatal<TypeConfi
         timer.observe(state.vote);
         let timing = handle.timing();
         quorum_watch.observe(handle, &state, timing);
-        handle
-            .raft()
-            .runtime_config()
-            .heartbeat(!quorum_watch.pauses_heartbeats);
+        let switches = handle.raft().runtime_config();
+        switches.heartbeat(!quorum_watch.pauses_heartbeats);
+        // openraft's timer runs during the fsync of a vote, and would interrupt a slow election.
+        switches.elect(state.elects_itself(handle));
         let mut wait = match state.lease_left(handle, Some(timer.started)) {
             Some(Duration::ZERO) => {
                 let rank = state.rank(handle);
@@ -301,6 +409,9 @@ pub(super) async fn run_timer(handle: &RaftHandle) -> Result<(), Fatal<TypeConfi
             }
             None => timer.remaining(timing, state.silence),
         };
+        let election_left = state.election_left(handle.disk().last_write_time());
+        // Wake early, because the commit that ends the election does not wake this task.
+        wait = wait.max(election_left.min(timing.election_min()));
         if state.is_leader || state.elects_itself(handle) {
             wait = timing.election_max();
         } else if wait.is_zero() {
@@ -476,7 +587,10 @@ impl Timer {
         let timeout = timing.election_min().mul_f64(self.jitter);
         // An election takes about twice as long as a leader needs for its first acknowledgment.
         let extension = timing.extension() * if self.elections == 0 { 1 } else { 2 };
-        let round = ((timeout + extension) * backoff).saturating_sub(self.started.elapsed());
+        // The jitter also applies to the limit, so that nodes at the limit stay apart.
+        let longest = timing.long_election() + timeout - timing.election_min();
+        let round = ((timeout + extension) * backoff).min(longest);
+        let round = round.saturating_sub(self.started.elapsed());
         round.max(timeout.saturating_sub(silence))
     }
 }
@@ -494,6 +608,27 @@ mod tests {
             [0, 719, 720, 1_439, 1_440].map(pauses),
             [false, false, true, true, false]
         );
+    }
+
+    #[test]
+    fn election_time_follows_the_fsync_up_to_the_limit() {
+        let left_ms = |committed_term, fsync_ms| {
+            let leadership = |term| *Vote::new(term, NodeId::from(2)).leader_id();
+            let fsync = Duration::from_millis(fsync_ms);
+            let state = VoteState {
+                vote: Vote::new_committed(2, NodeId::from(2)),
+                silence: fsync,
+                last_log_id: None,
+                committed: Some(LogId::new(leadership(committed_term), 7)),
+                is_leader: false,
+            };
+            state.election_left(fsync).as_millis()
+        };
+
+        let waits = [1, 2_200, 6_000, 60_000].map(|fsync| left_ms(1, fsync));
+
+        assert_eq!(waits, [3, 6_600, 14_000, 0]);
+        assert_eq!(left_ms(2, 2_200), 0);
     }
 
     #[tokio::test(start_paused = true)]

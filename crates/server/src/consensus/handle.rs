@@ -21,7 +21,7 @@ use super::peer::latest_members::LatestMembers;
 use super::peer::messages::{Call, NodeStatus, Reply};
 use super::peer::pool::{CallError, Peers};
 use crate::config::Timing;
-use crate::store::{FormationRecord, StateMachine, TableReader};
+use crate::store::{Disk, FormationRecord, StateMachine, TableReader};
 use crate::tasks::Tasks;
 use crate::telemetry::metrics::Metrics;
 use crate::types::{Leadership, Member, NodeId, StoredMembership, TypeConfig, Vote};
@@ -49,6 +49,7 @@ pub(crate) struct RaftHandle {
     changes: Changes,
     peers: Peers,
     tables: TableReader,
+    disk: Disk,
     latency: LatencyTracker,
     metrics: Metrics,
     last_append: LastAppend,
@@ -75,6 +76,7 @@ impl RaftHandle {
         raft: Raft<TypeConfig, StateMachine>,
         peers: Peers,
         tables: TableReader,
+        disk: Disk,
         timing: Timing,
         metrics: Metrics,
     ) -> Self {
@@ -83,6 +85,7 @@ impl RaftHandle {
             raft,
             peers,
             tables,
+            disk,
             latency: LatencyTracker::new(timing),
             metrics,
             last_append: LastAppend::default(),
@@ -122,6 +125,11 @@ impl RaftHandle {
     /// Returns the reader for this node's applied state.
     pub(crate) fn tables(&self) -> &TableReader {
         &self.tables
+    }
+
+    /// Returns the disk that stores this node's vote and log.
+    pub(super) fn disk(&self) -> &Disk {
+        &self.disk
     }
 
     /// Returns this node's metrics.

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use super::Consensus;
 use super::cached::WindowCache;
-use super::election::prepare_for_candidate;
+use super::election::{prepare_for_candidate, prepare_for_pre_vote};
 use super::feature_level::LevelCheck;
 use super::handle::RaftHandle;
 use super::history::HistoryCheck;
@@ -212,7 +212,7 @@ impl PeerService for Inbound {
     ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
         let candidate = *request.vote.leader_id();
         let candidate_last = request.last_log_id;
-        let rejection = prepare_for_candidate(&self.handle, &self.history, &mut request).await?;
+        let rejection = prepare_for_pre_vote(&self.handle, &self.history, &mut request).await?;
         let response = match rejection {
             Some(rejection) => rejection,
             None => self.handle.raft().pre_vote(request).await?,

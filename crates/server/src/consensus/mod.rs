@@ -166,7 +166,8 @@ impl Consensus {
         let raft = Raft::build(peers.node(), config, network, store.log, machine).await?;
         disk.measure(metrics.disk_syncs.clone());
 
-        let handle = Arc::new(RaftHandle::new(raft, peers, store.tables, timing, metrics));
+        let handle = RaftHandle::new(raft, peers, store.tables, disk.clone(), timing, metrics);
+        let handle = Arc::new(handle);
         let shared = || Arc::clone(&handle);
         let limiter = ReadLimiter::default();
         let reads = Arc::new(Reads::new(shared(), limiter.clone()));

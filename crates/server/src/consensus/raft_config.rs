@@ -15,17 +15,13 @@ const APPEND_ENTRIES_MAX: u64 = 64;
 /// Test: `snapshot_transfer_times_out_on_a_stalled_receiver`.
 const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The shortest election timeout that openraft is given. It is the time limit of a vote request,
-/// the leader's lease, and a fallback for the real timeout, which `election` applies.
-const FALLBACK_ELECTION: Duration = Duration::from_secs(3);
-
 pub(super) fn raft_config(timing: Timing, retention: Retention) -> Result<Config, ConfigError> {
-    let fallback = FALLBACK_ELECTION.max(timing.election_max() * 2);
-    let lease = fallback + timing.election_min();
+    let election = timing.long_election();
+    let lease = election + timing.election_min();
     let config = Config {
         cluster_name: "highwater".to_owned(),
         heartbeat_interval: millis(timing.heartbeat()),
-        election_timeout_min: millis(fallback),
+        election_timeout_min: millis(election),
         election_timeout_max: millis(lease),
         // `election` pauses the heartbeats of a leader without a quorum.
         quorum_loss_probe_interval: None,

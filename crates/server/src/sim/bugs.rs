@@ -50,7 +50,7 @@ const FOUND_BY_SEED: [(Bug, Option<u64>, &str); 19] = [
 /// seed detects the others. A seed has no time-based sequence, and too few workers to fill a queue.
 /// It also rarely produces two leaders within one round trip, or a very brief partition of the
 /// leader.
-const FOUND_BY_TEST: [(Bug, &str, &str); 12] = [
+const FOUND_BY_TEST: [(Bug, &str, &str); 13] = [
     (
         Bug::BatchRenumbered,
         "sim::pipelining::leader_crash_with_several_entries_in_flight_applies_each_lease_once",
@@ -80,6 +80,11 @@ const FOUND_BY_TEST: [(Bug, &str, &str); 12] = [
         Bug::StalledLeaderKept,
         "sim::failover::leader_whose_quorum_includes_a_hung_follower_is_replaced",
         NO_GRANT,
+    ),
+    (
+        Bug::SlowElectionInterrupted,
+        "sim::failover::slow_disks_elect_a_leader_in_one_term",
+        "I10: the election was interrupted",
     ),
     (
         Bug::QueueUnbounded,

@@ -122,6 +122,29 @@ impl Cluster {
         self.board.leader().unwrap()
     }
 
+    /// Gives the followers these fsync times, in the order of their ids, and kills the leader.
+    fn kill_leader_with_fsyncs(&mut self, fsyncs_ms: &[u64]) {
+        let leader = self.leader();
+        let followers = (1..).filter(|id| *id != leader);
+        for (millis, follower) in fsyncs_ms.iter().zip(followers) {
+            let time = Duration::from_millis(*millis);
+            self.disk(follower).database.set_sync_time(time);
+        }
+        self.run_ms(100);
+        self.board.record_stopped(leader);
+        self.kill(name(leader));
+    }
+
+    /// Returns whether a grant that was not already on its way arrives within this time.
+    fn grants_within_ms(&mut self, millis: u64) -> bool {
+        self.run_ms(5);
+        let grants = self.clients.grants.get();
+        (0..millis).any(|_| {
+            self.run_ms(1);
+            grants < self.clients.grants.get()
+        })
+    }
+
     /// Asserts that another node soon replaces a leader that cannot commit, and grants.
     fn assert_stalled_leader_is_replaced(&mut self, leader: u64) {
         self.run_ms(STALL_AND_ELECTION_MS);
@@ -214,6 +237,52 @@ fn silent_leader_is_replaced_when_its_lease_expires() {
         let lease = timing.election_max();
         let expected = lease - timing.heartbeat()..=lease + ELECTION_AND_GRANT;
         assert!(expected.contains(&pause), "{pause:?}");
+    });
+}
+
+/// The election and its first commit take 5 fsyncs. A pending write, a retried batch and the
+/// lease itself add up to 3.
+#[test]
+#[ignore = "slow: run scripts/test-faults"]
+fn slow_disks_elect_a_leader_in_one_term() {
+    run_seeded(|| {
+        let cases: [&[u64]; 5] = [
+            &[2_200; 2],
+            &[4_000; 4],
+            &[4_000, 1],
+            &[1, 4_000],
+            &[4_000, 4_000, 1, 1],
+        ];
+        for fsyncs_ms in cases {
+            let mut cluster = Cluster::start(fsyncs_ms.len() as u64 + 1, name);
+            let (term, _) = cluster.leadership();
+
+            cluster.kill_leader_with_fsyncs(fsyncs_ms);
+
+            let has_granted = cluster.grants_within_ms(8 * fsyncs_ms.iter().max().unwrap());
+            let new_term = cluster.board.leadership().map(|(term, _)| term);
+            assert_eq!(
+                (has_granted, new_term),
+                (true, Some(term + 1)),
+                "I10: the election was interrupted with fsyncs of {fsyncs_ms:?} ms"
+            );
+        }
+    });
+}
+
+/// The slow node has the highest id in the first case, so it is the first candidate.
+#[test]
+#[ignore = "slow: run scripts/test-faults"]
+fn majority_with_fast_disks_does_not_wait_for_a_slow_node_to_vote() {
+    run_seeded(|| {
+        for fsyncs_ms in [[1, 1, 1, 4_000], [4_000, 1, 1, 1]] {
+            let mut cluster = Cluster::start(5, name);
+
+            cluster.kill_leader_with_fsyncs(&fsyncs_ms);
+
+            let pause = cluster.time_to_recover();
+            assert!(pause <= ELECTION_AND_GRANT, "{fsyncs_ms:?}: {pause:?}");
+        }
     });
 }
 

@@ -93,6 +93,11 @@ impl Disk {
         }
     }
 
+    /// Returns the duration of the writer's latest completed operation.
+    pub(crate) fn last_write_time(&self) -> Duration {
+        self.inner.timer.0.timer_state.lock().ignore_poison().latest
+    }
+
     /// Starts recording the duration of disk operations in `syncs`.
     pub(crate) fn measure(&self, syncs: Timings) {
         self.inner.timer.measure(syncs);
@@ -138,6 +143,8 @@ struct TimerState {
     since: Option<Instant>,
     /// The longest operation since the last `take_longest`.
     longest: Duration,
+    /// The duration of the latest completed operation.
+    latest: Duration,
 }
 
 impl IoTimer {
@@ -182,6 +189,7 @@ impl Drop for IoGuard<'_> {
         };
         let took = since.elapsed();
         timer_state.longest = timer_state.longest.max(took);
+        timer_state.latest = took;
         drop(timer_state);
         if let Some(syncs) = self.0.0.syncs.get() {
             syncs.record(took);

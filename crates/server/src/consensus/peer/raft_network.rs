@@ -34,6 +34,12 @@ use super::snapshot_transfer;
 use crate::store::SnapshotFile;
 use crate::types::{Address, Member, NodeId, TypeConfig, Vote};
 
+/// The least time that a candidate waits for a vote. A voter replies only after its pending writes
+/// and the vote are durable, and openraft accepts a reply that comes after its own time limit. After
+/// this time the vote is lost, and the election is repeated.
+/// Test: `slow_disks_elect_a_leader_in_one_term`.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// The factory for openraft's network clients.
 #[derive(Debug, Clone)]
 pub(crate) struct Network {
@@ -88,8 +94,8 @@ pub(crate) struct PeerClient {
 }
 
 impl PeerClient {
-    async fn call(&self, call: Call, option: &RPCOption) -> Result<Reply, RPCError<TypeConfig>> {
-        let deadline = Instant::now() + option.soft_ttl();
+    async fn call(&self, call: Call, within: Duration) -> Result<Reply, RPCError<TypeConfig>> {
+        let deadline = Instant::now() + within;
         match self.peers.call(self.to, &self.member, call, deadline).await {
             Ok(Reply::Failed { reason }) => Err(NetworkError::from_string(reason).into()),
             Ok(reply) => Ok(reply),
@@ -200,7 +206,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let vote = request.vote;
-        match self.call(Call::Vote(request.into()), &option).await? {
+        let within = VOTE_TIMEOUT.max(option.soft_ttl());
+        match self.call(Call::Vote(request.into()), within).await? {
             Reply::Vote(reply) => {
                 let response = VoteResponse::from(reply);
                 if response.vote_granted {
@@ -219,7 +226,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        match self.call(Call::PreVote(request.into()), &option).await? {
+        let call = Call::PreVote(request.into());
+        match self.call(call, option.soft_ttl()).await? {
             Reply::PreVote(reply) => Ok(reply.into()),
             other => Err(unexpected(&other)),
         }
@@ -231,7 +239,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         let call = Call::TransferLeader(request.into());
-        match self.call(call, &option).await? {
+        match self.call(call, option.soft_ttl()).await? {
             Reply::TransferLeader(reply) => Ok(reply.into()),
             other => Err(unexpected(&other)),
         }

@@ -22,7 +22,7 @@ async fn restarted_former_leader_has_no_leadership() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sole_voter_that_followed_another_node_does_not_need_the_fallback_timer() {
+async fn sole_voter_that_followed_another_node_does_not_need_the_timer_of_openraft() {
     let cluster = cluster(2);
     let nodes = cluster.start_with_learners().await;
     let voter = &nodes[0].consensus;

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::ops::RangeBounds;
+use std::ops::{RangeBounds, RangeInclusive};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub(crate) struct MemoryDisk(Arc<Mutex<Inner>>);
 struct Inner {
     visible: Content,
     synced: Content,
-    sync_time_max: Duration,
+    sync_time: RangeInclusive<Duration>,
     is_hung: bool,
     syncs: u64,
 }
@@ -48,7 +48,7 @@ impl MemoryDisk {
         let disk = Self(Arc::new(Mutex::new(Inner {
             visible: Content::default(),
             synced: Content::default(),
-            sync_time_max: SYNC_TIME,
+            sync_time: Duration::ZERO..=SYNC_TIME,
             is_hung: false,
             syncs: 0,
         })));
@@ -82,7 +82,12 @@ impl MemoryDisk {
 
     /// Sets the maximum duration of future fsyncs.
     pub(crate) fn set_sync_time_max(&self, time: Duration) {
-        self.with(|inner| inner.sync_time_max = time);
+        self.with(|inner| inner.sync_time = Duration::ZERO..=time);
+    }
+
+    /// Sets the exact duration of future fsyncs.
+    pub(crate) fn set_sync_time(&self, time: Duration) {
+        self.with(|inner| inner.sync_time = time..=time);
     }
 
     pub(crate) fn reset_sync_time_max(&self) {
@@ -101,8 +106,8 @@ impl MemoryDisk {
 
     /// Waits for the random duration of an fsync, and then for as long as the disk hangs.
     pub(super) async fn wait_for_sync(&self) {
-        let longest = self.with(|inner| inner.sync_time_max);
-        let time = rand::rng().random_range(Duration::ZERO..=longest);
+        let range = self.with(|inner| inner.sync_time.clone());
+        let time = rand::rng().random_range(range);
         sleep(time).await;
         while self.with(|inner| inner.is_hung) {
             sleep(HANG_POLL_INTERVAL).await;
