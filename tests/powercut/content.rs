@@ -33,11 +33,6 @@ impl Content {
         self.length
     }
 
-    /// Returns whether all bytes are zero.
-    pub(crate) fn is_blank(&self) -> bool {
-        self.blocks.is_empty()
-    }
-
     /// Writes bytes, extending the file if necessary.
     pub(crate) fn write(&mut self, offset: u64, bytes: &[u8]) {
         let mut rest = bytes;

@@ -102,14 +102,14 @@ impl Image {
         image
     }
 
-    /// Returns the names that differ between the two images. All-zero files count as equal, because
-    /// the recorder cannot see every way of preallocating space.
+    /// Returns the names that differ between the two images. The ballast only has to exist in
+    /// both, because the recorder cannot see how its space is preallocated.
     pub(crate) fn differences(&self, other: &Self) -> BTreeSet<Name> {
         let directories = self.directories.symmetric_difference(&other.directories);
         let files = self.files.keys().chain(other.files.keys());
         let differ = files.filter(
             |name| match (self.files.get(*name), other.files.get(*name)) {
-                (Some(one), Some(two)) => one != two && !(one.is_blank() && two.is_blank()),
+                (Some(one), Some(two)) => one != two && !name.ends_with("/ballast"),
                 _ => true,
             },
         );

@@ -290,8 +290,8 @@ async fn interrupted_replacement_finishes_with_the_suggested_command() {
     let old = members.followers[0];
     let replace = format!("member replace {old}");
 
-    // The disks are idle, so they are reported as healthy until the change writes to them.
-    members.hang("/node-");
+    // Only the journals hang, so the disks are reported as healthy until the change writes.
+    members.hang("/superblock");
     let interrupted = run(&members.url, &format!("{replace} --timeout 6s"));
     members.faults.clear();
 

@@ -1,4 +1,5 @@
 //! Tests that a voter with a hung disk does not count toward a quorum, and that a slow one does.
+//! That holds for an idle cluster too.
 
 use highwater::chaos::{DiskAction, DiskFault, LocalCluster};
 use tempfile::TempDir;
@@ -10,6 +11,8 @@ use crate::support::cluster::{
 use crate::support::node::wait_until;
 use crate::support::preload::FaultInjector;
 
+const EIO: i32 = 5;
+const ENOSPC: i32 = 28;
 const NO_QUORUM: &str = "no quorum: too few voters can write to their disks\n";
 
 /// A cluster with the sequence `p`, whose faults affect all nodes except the leader.
@@ -74,6 +77,10 @@ impl Fixture {
     async fn stall(&self, follower: u64) {
         self.inject(&format!("/node-{follower}/"), DiskAction::Hang);
         assert_eq!(self.lease("30s").await.status, 201);
+        self.wait_for_stalled_disk().await;
+    }
+
+    async fn wait_for_stalled_disk(&self) {
         let is_reported = async || {
             let (_, text) = self.run("status --check");
             text.contains("stalled disk")
@@ -158,6 +165,60 @@ async fn stalled_voter_cannot_be_relied_on_but_can_be_removed() {
     let (exit, text) = fixture.run(&format!("member remove {hung}"));
     assert_eq!(exit, 0, "{text}");
     assert_eq!(fixture.lease("30s").await.status, 201);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
+async fn idle_cluster_rejects_a_demotion_that_would_need_a_hung_disk() {
+    let fixture = Fixture::start().await;
+    let [hung, healthy] = fixture.followers();
+    let demote = format!("member demote {healthy}");
+
+    // The log's files keep working, so no write of a request can reveal the fault.
+    fixture.inject(&format!("/node-{hung}/ballast"), DiskAction::Hang);
+    fixture.wait_for_stalled_disk().await;
+
+    let (exit, text) = fixture.run(&demote);
+    assert_eq!(exit, 4, "{text}");
+    assert_ne!(fixture.run(&format!("status --can-stop {healthy}")).0, 0);
+
+    fixture.faults.clear();
+    assert_eq!(fixture.run("wait --members 3 --timeout 1m").0, 0);
+    let (exit, text) = fixture.run(&demote);
+    assert_eq!(exit, 0, "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
+async fn idle_node_exits_if_its_disk_fails_but_not_if_it_is_full() {
+    let mut fixture = Fixture::start().await;
+    let [follower, _] = fixture.followers();
+    let path = format!("/node-{follower}/ballast");
+
+    // The second probe shows that the node has survived the first.
+    for _ in 0..2 {
+        fixture.inject(&path, DiskAction::Fail(ENOSPC));
+        fixture.faults.wait_until_hit().await;
+    }
+    assert_eq!(fixture.run("status --check").0, 0);
+
+    fixture.inject(&path, DiskAction::Fail(EIO));
+    let exit = cluster::wait_for_node_exit(&mut fixture.cluster).await;
+    assert!(exit.last_line.contains("disk failure in "), "{exit:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
+async fn lease_does_not_wait_for_a_pending_probe() {
+    let mut fixture = Fixture::start().await;
+    let [stopped, probed] = fixture.followers();
+    fixture.cluster.kill(&[stopped]).await.unwrap();
+
+    fixture.inject(&format!("/node-{probed}/ballast"), DiskAction::Hang);
+    fixture.faults.wait_until_hit().await;
+
+    assert_eq!(fixture.lease("30s").await.status, 201);
+    fixture.faults.clear();
 }
 
 #[tokio::test(flavor = "multi_thread")]

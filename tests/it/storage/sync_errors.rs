@@ -215,7 +215,7 @@ async fn exit_on_io_error_does_not_wait_for_blocked_request() {
     let url = cluster.urls().remove(usize::try_from(failing - 1).unwrap());
     let mut waiting = Connection::open(&url).await.unwrap();
     waiting.ask("GET", "/livez", "").await.unwrap();
-    let path = format!("/node-{failing}/");
+    let path = format!("/node-{failing}/superblock");
     faults.inject(DiskFault {
         action: DiskAction::FailLate(EIO, 3_000),
         ..eio_fault("fdatasync", &path, 1)
@@ -535,7 +535,7 @@ async fn node_blocked_persisting_vote_exits_on_sigterm() {
     let voter = leader % 3 + 1;
     faults.inject(DiskFault {
         action: DiskAction::Hang,
-        ..eio_fault("fdatasync", &format!("/node-{voter}/"), 1)
+        ..eio_fault("fdatasync", &format!("/node-{voter}/superblock"), 1)
     });
     cluster.kill(&[leader]).await.unwrap();
     faults.wait_until_hit().await;

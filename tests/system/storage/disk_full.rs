@@ -285,7 +285,7 @@ async fn leader_keeps_leading_after_failed_transfer() {
     let full = (leader + 1) % 3 + 1;
     faults.inject(DiskFault {
         call: "fdatasync",
-        path: &format!("/node-{hung}/"),
+        path: &format!("/node-{hung}/superblock"),
         nth: 1,
         action: DiskAction::Hang,
     });

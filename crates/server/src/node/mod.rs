@@ -286,6 +286,7 @@ impl Node {
         self.report_started(plan.node, &record);
         let (disk, disk_watch) = store.disk(space, self.config.disk_free_min.bytes());
         self.tasks.spawn(disk_watch.run(self.events.clone()));
+        self.tasks.spawn(store.probe(disk.clone()).run());
         let (store, failed, closed) = EngineStore::split(store, disk);
         self.failed = Some(failed);
         self.closed = Some(closed);

@@ -2,9 +2,10 @@
 //!
 //! The writer marks the start and end of each disk operation on an `IoTimer`. Reading the timer
 //! never waits for that operation, so other threads can detect a hung disk while the writer is
-//! blocked.
+//! blocked. While the writer is idle, `probe` writes in its place.
 
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -41,7 +42,7 @@ pub(crate) enum DiskState {
     Fit,
     /// Free space is below the threshold, and the node has stopped proposing.
     Full,
-    /// A write or fsync has been pending for at least [`IO_TIME_MAX`].
+    /// A write or fsync has been pending for at least [`IO_TIME_MAX`], or a probe is overdue.
     Stuck,
 }
 
@@ -68,6 +69,7 @@ struct Inner {
     /// The free-space threshold in bytes. With 0 the disk is never considered full.
     threshold: u64,
     timer: IoTimer,
+    is_probe_overdue: AtomicBool,
 }
 
 impl Disk {
@@ -78,13 +80,15 @@ impl Disk {
                 space: Some(space),
                 threshold,
                 timer,
+                is_probe_overdue: AtomicBool::new(false),
             }),
         }
     }
 
     /// Returns the current health.
     pub(crate) fn state(&self) -> DiskState {
-        if self.inner.timer.is_pending_for(IO_TIME_MAX) {
+        let is_probe_overdue = self.inner.is_probe_overdue.load(Ordering::Relaxed);
+        if is_probe_overdue || self.inner.timer.is_pending_for(IO_TIME_MAX) {
             DiskState::Stuck
         } else if self.is_full() {
             DiskState::Full
@@ -118,11 +122,39 @@ impl Disk {
         self.inner.threshold
     }
 
+    /// Returns whether the writer has had no operation in progress for this long.
+    pub(super) fn is_idle_for(&self, time: Duration) -> bool {
+        let timer_state = self.inner.timer.0.timer_state.lock().ignore_poison();
+        timer_state.since.is_none() && timer_state.ended.is_none_or(|at| time <= at.elapsed())
+    }
+
+    /// Writes and fsyncs a page that holds no data. Blocks on the disk.
+    pub(super) fn write_probe(&self) -> io::Result<()> {
+        let space = self.inner.space.as_ref();
+        space.map_or(Ok(()), DiskSpace::write_to_ballast)
+    }
+
+    /// Marks the disk as stuck until the guard is dropped.
+    pub(super) fn mark_probe_overdue(&self) -> OverdueProbe<'_> {
+        self.inner.is_probe_overdue.store(true, Ordering::Relaxed);
+        OverdueProbe(&self.inner.is_probe_overdue)
+    }
+
     fn ensure_ballast(&self) -> io::Result<()> {
         match &self.inner.space {
             Some(space) => space.ensure_ballast(self.inner.threshold),
             None => Ok(()),
         }
+    }
+}
+
+/// A guard that marks the disk as stuck until it is dropped.
+#[must_use = "the disk counts as stuck until this guard is dropped"]
+pub(super) struct OverdueProbe<'a>(&'a AtomicBool);
+
+impl Drop for OverdueProbe<'_> {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::Relaxed);
     }
 }
 
@@ -145,6 +177,8 @@ struct TimerState {
     longest: Duration,
     /// The duration of the latest completed operation.
     latest: Duration,
+    /// The end of the latest completed operation.
+    ended: Option<Instant>,
 }
 
 impl IoTimer {
@@ -187,7 +221,9 @@ impl Drop for IoGuard<'_> {
         let Some(since) = timer_state.since.take() else {
             return;
         };
-        let took = since.elapsed();
+        let now = Instant::now();
+        let took = now - since;
+        timer_state.ended = Some(now);
         timer_state.longest = timer_state.longest.max(took);
         timer_state.latest = took;
         drop(timer_state);

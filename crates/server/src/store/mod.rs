@@ -39,6 +39,7 @@ mod init;
 mod inspect;
 mod io_hook;
 mod log;
+mod probe;
 mod recovery;
 mod snapshot;
 mod state_machine;
@@ -83,9 +84,11 @@ use std::sync::{Arc, Weak};
 use tokio::sync::oneshot;
 
 use self::db::Database;
+use self::failure::FailureSender;
 #[cfg(not(test))]
 use self::io_hook::IoHook;
 use self::log::writer::Writer;
+use self::probe::DiskProbe;
 use self::snapshot::{CurrentSnapshot, SnapshotManager};
 use crate::table::FeatureLevel;
 use crate::types::{LogId, Vote};
@@ -118,6 +121,7 @@ pub(crate) struct Store {
     pub(crate) closed: StoreClosed,
     /// Times the pending disk operation.
     io_timer: IoTimer,
+    failures: FailureSender,
     database: Weak<Database>,
     snapshot: CurrentSnapshot,
 }
@@ -209,12 +213,13 @@ impl Store {
             log: LogStore::new(shared, queue),
             tables,
             machine,
-            snapshots: SnapshotInbox::new(recovered.directory, level_max, failure_sender),
+            snapshots: SnapshotInbox::new(recovered.directory, level_max, failure_sender.clone()),
             vote,
             last_log_id,
             failed,
             closed: StoreClosed { closed },
             io_timer,
+            failures: failure_sender,
             database,
             snapshot,
         })
@@ -237,5 +242,10 @@ impl Store {
         let disk = Disk::new(space, threshold, self.io_timer.clone());
         let watch = DiskWatch::new(disk.clone(), Weak::clone(&self.database));
         (disk, watch)
+    }
+
+    /// Returns the task that probes `disk` while this store writes nothing.
+    pub(crate) fn probe(&self, disk: Disk) -> DiskProbe {
+        DiskProbe::new(disk, self.failures.clone())
     }
 }

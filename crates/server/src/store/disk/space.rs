@@ -9,7 +9,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt as _, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -28,6 +28,8 @@ const BALLAST_BYTES: u64 = 16 * 1024 * 1024;
 const START_BYTES: u64 = 10 * 1024 * 1024;
 /// The write size for filling the ballast on a file system without `fallocate`.
 const PIECE_BYTES: usize = 64 * 1024;
+/// The size of a probe write, which is one page.
+const PROBE_BYTES: usize = 4096;
 /// The interval between free-space checks while startup waits.
 const START_PAUSE: Duration = Duration::from_secs(1);
 
@@ -100,6 +102,16 @@ impl DiskSpace {
             // Ignore this error and return the original one.
             fs::remove_file(&path).ok();
         })
+    }
+
+    /// Overwrites the first page of the ballast and fsyncs it. Fails if there is no ballast. The
+    /// data is random, so that the file system can neither skip nor compress it.
+    pub(in crate::store) fn write_to_ballast(&self) -> io::Result<()> {
+        let mut page = [0; PROBE_BYTES];
+        rand::rng().fill_bytes(&mut page);
+        let file = File::options().write(true).open(self.ballast())?;
+        file.write_all_at(&page, 0)?;
+        file.sync_data()
     }
 
     fn ballast(&self) -> PathBuf {

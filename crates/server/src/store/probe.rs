@@ -1,0 +1,127 @@
+//! Writes to an idle disk, so that a node detects a hung or failed disk without waiting for a
+//! request. Otherwise the node would count toward a quorum that cannot commit (liveness, I10).
+//!
+//! The probe overwrites a page of the ballast file, whose content has no meaning and whose space is
+//! already allocated. It does not use the log writer, because on a slow disk a request would then
+//! wait for two fsyncs instead of one. Its duration is not part of the fsync metric or of the
+//! election timing, which both describe the log.
+
+use std::io;
+use std::pin::pin;
+use std::time::Duration;
+
+use rustix::io::Errno;
+use tokio::time::{sleep, timeout};
+
+use super::failure::FailureSender;
+use super::health::Disk;
+use crate::host;
+
+/// The pause between probes, and the interval at which a pending probe is checked.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The number of checks after which a pending probe marks the disk as stuck. They span the default
+/// timeout of a lease, so an idle disk that could still serve one causes no leadership transfer.
+/// Counting checks instead of time keeps a paused process from blaming its disk.
+/// Test: `probe_that_stays_pending_marks_the_disk_as_stuck_until_it_completes`.
+const PENDING_CHECKS_MAX: u32 = 5;
+
+/// The background task that probes the disk while the log writer is idle.
+#[derive(Debug)]
+pub(crate) struct DiskProbe {
+    disk: Disk,
+    failures: FailureSender,
+}
+
+impl DiskProbe {
+    pub(super) fn new(disk: Disk, failures: FailureSender) -> Self {
+        Self { disk, failures }
+    }
+
+    /// Probes the disk until it fails, and then reports the failure, which exits the process.
+    pub(crate) async fn run(self) {
+        loop {
+            sleep(INTERVAL).await;
+            if !self.disk.is_idle_for(INTERVAL) {
+                continue;
+            }
+            let disk = self.disk.clone();
+            let write = host::blocking(move || disk.write_probe());
+            let Err(error) = supervise(&self.disk, write).await.flatten() else {
+                continue;
+            };
+            if is_disk_failure(&error) {
+                return self.failures.send(&error);
+            }
+            tracing::trace!(%error, "cannot probe the disk");
+        }
+    }
+}
+
+/// Waits for a probe, and marks the disk as stuck while the probe is overdue.
+async fn supervise<T>(disk: &Disk, write: impl Future<Output = T>) -> T {
+    let mut write = pin!(write);
+    for _ in 0..PENDING_CHECKS_MAX {
+        if let Ok(result) = timeout(INTERVAL, &mut write).await {
+            return result;
+        }
+    }
+    let _stuck = disk.mark_probe_overdue();
+    write.await
+}
+
+/// Returns whether the log writer would fail too. A full disk, a missing ballast file or too many
+/// open files prove nothing about the log.
+fn is_disk_failure(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::ROFS))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::poll;
+    use tokio::sync::oneshot;
+    use tokio::time::advance;
+
+    use super::*;
+    use crate::store::DiskState;
+
+    /// Returns the disk's state after each of these delays of a pending probe, and after its end.
+    async fn states_after(seconds: &[u64]) -> Vec<DiskState> {
+        let disk = Disk::default();
+        let (complete, write) = oneshot::channel();
+        let mut probe = pin!(supervise(&disk, write));
+        assert!(poll!(&mut probe).is_pending());
+        let mut states = Vec::new();
+        for delay in seconds {
+            advance(Duration::from_secs(*delay)).await;
+            assert!(poll!(&mut probe).is_pending());
+            states.push(disk.state());
+        }
+        complete.send(()).unwrap();
+        probe.await.unwrap();
+        states.push(disk.state());
+        states
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn probe_that_stays_pending_marks_the_disk_as_stuck_until_it_completes() {
+        use DiskState::{Fit, Stuck};
+
+        let states = states_after(&[1; 6]).await;
+
+        assert_eq!(states, [Fit, Fit, Fit, Fit, Stuck, Stuck, Fit]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn process_that_is_paused_during_a_probe_keeps_a_healthy_disk() {
+        assert_eq!(states_after(&[600]).await, [DiskState::Fit; 2]);
+    }
+
+    #[test]
+    fn only_an_error_that_the_log_would_get_too_is_a_disk_failure() {
+        let is_failure = |errno: Errno| is_disk_failure(&errno.into());
+
+        assert!([Errno::IO, Errno::ROFS].into_iter().all(is_failure));
+        let harmless = [Errno::NOSPC, Errno::DQUOT, Errno::NOENT, Errno::MFILE];
+        assert!(!harmless.into_iter().any(is_failure));
+    }
+}
