@@ -13,6 +13,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use highwater_client::{Client, ClientError, Consistency, ListQuery};
+use highwater_common::health::{Failure, Voters};
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{ClusterBody, SequenceStatusBody};
 use highwater_harness::interrupted;
@@ -20,7 +21,7 @@ use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use serde::Serialize;
 use tokio::runtime::Runtime;
 use tokio::sync::watch::{Receiver, Sender, channel};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::args::{Connect, parse_duration};
 use super::error::{CliError, Exit};
@@ -48,6 +49,10 @@ const NEAR_END_INTERVAL: Duration = Duration::from_secs(60);
 const SHOWN_MAX: usize = 100;
 /// Number of load samples kept. More than a chart has columns.
 const LOADS_MAX: usize = 300;
+/// How long a refresh waits for current sequences if the responding node has a stalled disk. It
+/// then shows that node's sequences.
+/// Test: `commands_report_the_real_state_through_a_former_leader_with_a_hung_disk`.
+const CURRENT_LIST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Minimum refresh interval. Each refresh queries all members.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
@@ -106,8 +111,16 @@ impl Poller {
             limit: Some(PAGE),
             ..ListQuery::default()
         };
-        let (cluster, listed) =
+        let (cluster, mut listed) =
             tokio::try_join!(self.client.cluster(), reads.list_statuses(&page))?;
+        if is_responder_left_behind(&cluster) {
+            // That node rejects this read, which moves the client to another one.
+            let reads = self.client.reads(Consistency::Linearizable);
+            let current = timeout(CURRENT_LIST_TIMEOUT, reads.list_statuses(&page)).await;
+            if let Ok(Ok(current)) = current {
+                listed = current;
+            }
+        }
         let (near_end, since) = &mut self.near_end;
         if listed.next.is_some() && since.is_none_or(|since| NEAR_END_INTERVAL <= since.elapsed()) {
             let query = ListQuery {
@@ -123,6 +136,15 @@ impl Poller {
             sequences: sort_by_exhaustion(known),
         })
     }
+}
+
+/// Returns whether the responding node has a stalled disk while the other nodes keep granting.
+fn is_responder_left_behind(cluster: &ClusterBody) -> bool {
+    let members = &cluster.members;
+    let responder = members.iter().find(|member| member.id == cluster.node);
+    let failure = responder.and_then(|member| Failure::of_member(member, members));
+    let is_granting = cluster.leader.is_some() && Voters::of(members).has_quorum();
+    failure == Some(Failure::StalledDisk) && is_granting
 }
 
 /// Sorts the active sequences by time to exhaustion, then by usage, and keeps the first

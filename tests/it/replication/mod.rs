@@ -7,6 +7,7 @@ mod crash;
 mod disks;
 mod feature_levels;
 mod formation;
+mod hung_leader;
 mod join;
 mod members;
 mod quorum;

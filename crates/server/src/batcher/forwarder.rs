@@ -33,7 +33,6 @@ use crate::consensus::{
 };
 #[cfg(test)]
 use crate::injected_bugs::Bug;
-use crate::store::DiskState;
 use crate::table::{Batch, BatchHash, BatchResult, Command, Origin, Outcome, SessionId};
 use crate::telemetry::trace::{Span, TRACED_MAX};
 use crate::types::{Member, NodeId};
@@ -197,9 +196,7 @@ impl Forwarder {
         if leader != Leader::Unknown && self.consensus.has_leader_contact() {
             return Ok(leader);
         }
-        // A stuck disk keeps this node from hearing from its leader, probably for some time. The
-        // client should try another node.
-        if self.consensus.monitor.disk().state() == DiskState::Stuck {
+        if self.consensus.is_blocked_by_disk() {
             return Err(NoLeaderReason::DiskStuck);
         }
         Err(NoLeaderReason::Unknown)

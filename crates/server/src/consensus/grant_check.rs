@@ -33,6 +33,7 @@ impl Consensus {
                 Ok(may_serve) => return may_serve,
                 Err(ReadError::Stopped) => return false,
                 Err(ReadError::NoLeader | ReadError::Overloaded) => {}
+                Err(ReadError::DiskStuck) => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }
     }

@@ -2,6 +2,10 @@
 //!
 //! It reports this node's own view of the leader and the membership, which may be stale. A caller
 //! that needs a current view confirms it through `read`.
+//!
+//! Raft's core blocks while a vote waits for a hung disk, and its metrics then keep naming the old
+//! leader, which may be this node. A later leader that a peer reports therefore takes precedence.
+//! That only directs requests, and no guarantee depends on it.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -21,7 +25,7 @@ use super::peer::latest_members::LatestMembers;
 use super::peer::messages::{Call, NodeStatus, Reply};
 use super::peer::pool::{CallError, Peers};
 use crate::config::Timing;
-use crate::store::{Disk, FormationRecord, StateMachine, TableReader};
+use crate::store::{Disk, DiskState, FormationRecord, StateMachine, TableReader};
 use crate::tasks::Tasks;
 use crate::telemetry::metrics::Metrics;
 use crate::types::{Leadership, Member, NodeId, StoredMembership, TypeConfig, Vote};
@@ -54,6 +58,15 @@ pub(crate) struct RaftHandle {
     metrics: Metrics,
     last_append: LastAppend,
     vote_seen: Mutex<VoteSeen>,
+    reported_leader: Mutex<Option<ReportedLeader>>,
+}
+
+/// The latest leader of which a peer has applied an entry.
+struct ReportedLeader {
+    leadership: Leadership,
+    member: Member,
+    /// The time of the latest report.
+    at: Instant,
 }
 
 /// The vote that a waiting request saw last.
@@ -93,6 +106,7 @@ impl RaftHandle {
                 vote: None,
                 since: Instant::now(),
             }),
+            reported_leader: Mutex::default(),
         }
     }
 
@@ -154,6 +168,9 @@ impl RaftHandle {
 
     /// Returns the current leader, according to this node.
     pub(crate) fn leader(&self) -> Leader {
+        if let Some((id, member)) = self.later_leader() {
+            return Leader::Remote(id, member);
+        }
         if let Ok(leader) = self.raft.as_leader() {
             return Leader::Local(leader.to_committed_leader_id());
         }
@@ -170,6 +187,41 @@ impl RaftHandle {
             Some(member) => Leader::Remote(id, member.clone()),
             None => Leader::Unknown,
         }
+    }
+
+    /// Returns whether this node's Raft has yet to learn of `leadership`.
+    pub(super) fn has_missed(&self, leadership: Leadership) -> bool {
+        *self.vote().leader_id() < leadership && leadership.node_id != self.node()
+    }
+
+    /// Records that a peer has applied an entry of a leadership that Raft has missed.
+    pub(super) fn record_leader(&self, leadership: Leadership, member: Member) {
+        let mut reported = self.reported_leader.lock().ignore_poison();
+        let known = reported.as_ref().map(|known| known.leadership);
+        // `None` is below every leadership.
+        if Some(leadership) < known {
+            return;
+        }
+        if known != Some(leadership) {
+            tracing::debug!(%leadership, "a peer reports a later leader than raft knows");
+        }
+        *reported = Some(ReportedLeader {
+            leadership,
+            member,
+            at: Instant::now(),
+        });
+    }
+
+    /// Returns the leader that has replaced the one in Raft's metrics, if a peer has reported one.
+    pub(super) fn later_leader(&self) -> Option<(NodeId, Member)> {
+        let mut reported = self.reported_leader.lock().ignore_poison();
+        reported.take_if(|leader| !self.has_missed(leader.leadership));
+        let leader = reported.as_ref()?;
+        // A leader that still works outweighs the report, whose sender may have another history.
+        if self.has_leader_contact_within(leader.at.elapsed()) {
+            return None;
+        }
+        Some((leader.leadership.node_id, leader.member.clone()))
     }
 
     /// Returns this node's leadership, or `None` if it is not the leader. Use it instead of
@@ -245,7 +297,16 @@ impl RaftHandle {
     /// It does not show that a quorum can write, because a follower acknowledges heartbeats while
     /// its writes are pending. `Monitor::has_working_leader` checks that too.
     pub(crate) fn has_leader_contact(&self) -> bool {
-        let limit = self.timing().election_max();
+        self.has_leader_contact_within(self.timing().election_max())
+    }
+
+    /// Returns whether a stuck disk keeps this node from hearing from its leader, probably for some
+    /// time. Its clients should then try another node.
+    pub(crate) fn is_blocked_by_disk(&self) -> bool {
+        !self.has_leader_contact() && self.disk.state() == DiskState::Stuck
+    }
+
+    fn has_leader_contact_within(&self, limit: Duration) -> bool {
         match self.raft.as_leader() {
             // A sole voter needs no acknowledgment.
             Ok(_) if self.raft.voter_ids().eq([self.node()]) => true,

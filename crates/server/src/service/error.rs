@@ -215,6 +215,7 @@ fn read_kind(error: &ReadError) -> Kind {
     match error {
         ReadError::Overloaded => overloaded(),
         ReadError::NoLeader => no_leader(),
+        ReadError::DiskStuck => submit_kind(SubmitError::DiskStuck),
         ReadError::Stopped => kind(ProblemCode::NoLeader, "retry on another node"),
     }
 }

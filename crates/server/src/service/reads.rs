@@ -196,6 +196,7 @@ impl Service {
 pub(super) fn unsent_after(error: &ReadError) -> SubmitError {
     match error {
         ReadError::Overloaded => SubmitError::ExpiredInQueue,
+        ReadError::DiskStuck => SubmitError::DiskStuck,
         ReadError::NoLeader | ReadError::Stopped => SubmitError::NoLeader,
     }
 }

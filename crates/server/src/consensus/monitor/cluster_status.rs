@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use futures::future::{join, join_all};
+use futures::future::{Either, join, join_all, select};
 use highwater_common::sync::IgnorePoison as _;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, timeout_at};
@@ -16,7 +16,7 @@ use crate::consensus::peer::messages::{
 };
 use crate::consensus::read::ReadError;
 use crate::store::{DiskState, LogSpan};
-use crate::types::{Member, NodeId};
+use crate::types::{LogId, Member, NodeId};
 
 /// How long before its deadline the leader stops waiting for members. The peer server abandons a
 /// call at the deadline, which would discard the status of the members that did reply.
@@ -36,14 +36,34 @@ impl Monitor {
     }
 
     pub(super) async fn view(&self, deadline: Instant) -> ClusterView {
-        let reported = match self.handle.leader() {
+        let leader = self.handle.leader();
+        let restart_by = halfway_to(deadline);
+        let mut view = pin!(self.view_from(&leader, deadline));
+        // The members' replies can reveal a later leader, which needs time for its own queries.
+        let replaced = timeout_at(restart_by, self.handle.wait_for_other_leader(&leader));
+        let view = match select(view.as_mut(), pin!(replaced)).await {
+            Either::Left((view, _)) => view,
+            Either::Right((Ok(()), _)) => {
+                return self.view_from(&self.handle.leader(), deadline).await;
+            }
+            Either::Right((Err(_elapsed), _)) => return view.await,
+        };
+        let latest = self.handle.leader();
+        if latest == leader || restart_by <= Instant::now() {
+            return view;
+        }
+        self.view_from(&latest, deadline).await
+    }
+
+    /// Returns the view of `leader`, or this node's if it does not reply as the leader.
+    async fn view_from(&self, leader: &Leader, deadline: Instant) -> ClusterView {
+        let reported = match leader {
             Leader::Local(_) => Some(self.collect_status(deadline).await),
             Leader::Remote(id, member) => {
                 // The leader waits for a silent member until its own deadline, so give it only half
                 // of the time. Its reply then arrives before this node gives up.
-                let now = Instant::now();
-                let halfway = now + deadline.saturating_duration_since(now) / 2;
-                let mut reply = pin!(self.query_leader(id, &member, halfway, deadline));
+                let halfway = halfway_to(deadline);
+                let mut reply = pin!(self.query_leader(*id, member, halfway, deadline));
                 match timeout_at(halfway, &mut reply).await {
                     Ok(reported) => reported,
                     // The leader itself may be silent, so use the other half for the members too.
@@ -114,7 +134,7 @@ impl Monitor {
     /// that progress, so any other node returns its local view.
     pub(crate) async fn collect_status(&self, deadline: Instant) -> ClusterView {
         let state = self.handle.raft().server_metrics().borrow_watched().state;
-        if !state.is_leader() {
+        if !state.is_leader() || self.handle.later_leader().is_some() {
             return self.local_view();
         }
         let deadline = deadline.checked_sub(REPLY_MARGIN).unwrap_or(deadline);
@@ -123,7 +143,7 @@ impl Monitor {
         let mut changes = self.handle.raft().data_metrics();
         loop {
             self.add_progress(&mut view);
-            if !view.members.values().any(awaits_first_ack) {
+            if view.leader.is_none() || !view.members.values().any(awaits_first_ack) {
                 return view;
             }
             let Ok(Ok(())) = timeout_at(acks_by, changes.changed()).await else {
@@ -134,6 +154,9 @@ impl Monitor {
 
     /// Adds the leader and each member's replication progress, if this node is still the leader.
     pub(super) fn add_progress(&self, view: &mut ClusterView) {
+        if self.handle.later_leader().is_some() {
+            return;
+        }
         let own = self.handle.node();
         // Each lag is compared with the length of the leader's log, so read both at the same time.
         if let Some(status) = view.members.get_mut(&own).and_then(|it| it.status.as_mut()) {
@@ -172,8 +195,30 @@ impl Monitor {
             self.handle.status_of(id, &view.member, deadline).await
         };
         view.reachable = Some(view.status.is_some());
-        if let Some(status) = &view.status {
-            self.record_disk(id, status.disk);
+        let Some(status) = &view.status else {
+            return;
+        };
+        self.record_disk(id, status.disk);
+        if let Some(applied) = status.applied {
+            self.learn_leader(applied.into(), id, &view.member, deadline)
+                .await;
+        }
+    }
+
+    /// Records the leader of an entry that the member `id` has applied, if Raft has missed it.
+    async fn learn_leader(&self, applied: LogId, id: NodeId, member: &Member, deadline: Instant) {
+        let leadership = *applied.committed_leader_id();
+        if !self.handle.has_missed(leadership) {
+            return;
+        }
+        if let Some(leader) = self.handle.membership().get_node(&leadership.node_id) {
+            return self.handle.record_leader(leadership, leader.clone());
+        }
+        // The leader joined after this node's last entry, so get its addresses from the member.
+        let view = self.query_leader(id, member, halfway_to(deadline), deadline);
+        let mut members = view.await.unwrap_or_default().members;
+        if let Some(leader) = members.remove(&leadership.node_id) {
+            self.handle.record_leader(leadership, leader.member);
         }
     }
 
@@ -210,6 +255,11 @@ impl Monitor {
             members: membership.nodes().map(view).collect(),
         }
     }
+}
+
+fn halfway_to(deadline: Instant) -> Instant {
+    let now = Instant::now();
+    now + deadline.saturating_duration_since(now) / 2
 }
 
 /// Returns whether the member responds, but has acknowledged no entry to the leader yet.

@@ -52,6 +52,7 @@ impl Monitor {
     /// Returns this node's Raft progress.
     pub(crate) fn progress(&self) -> Progress {
         let stalled = self.stalled.lock().ignore_poison().clone();
+        let is_replaced = self.handle.later_leader().is_some();
         let metrics = self.handle.raft().metrics();
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
@@ -64,7 +65,7 @@ impl Monitor {
             let matched = metrics.replication.as_ref()?.get(id)?.as_ref()?;
             Some(matched.index())
         };
-        let is_leader = metrics.state.is_leader();
+        let is_leader = metrics.state.is_leader() && !is_replaced;
         let peers = members.nodes().map(|(id, _)| *id);
         let peers = peers.filter(|id| is_leader && *id != self.handle.node());
         let peers = peers.map(|id| {

@@ -27,6 +27,9 @@ pub(crate) enum ReadError {
     /// The read was queued behind others until its deadline.
     #[error("the read timed out in this node's queue")]
     Overloaded,
+    /// A leader confirmed the read, but this node cannot apply the leader's entries.
+    #[error("this node's disk is not responding")]
+    DiskStuck,
     /// Raft has stopped, and the process is about to exit.
     #[error("raft has stopped")]
     Stopped,

@@ -36,9 +36,12 @@ impl Reads {
             if let Ok(Either::Left((ReadIndexReply::Confirmed { read }, _))) =
                 timeout_at(deadline, select(read_index, superseded)).await
             {
-                return self
-                    .await_applied(LogId::from(read).index(), deadline)
-                    .await;
+                let read = LogId::from(read);
+                // The leader has a quorum, so another node can serve the read without waiting.
+                if self.handle.is_blocked_by_disk() && self.handle.tables().applied() < Some(read) {
+                    return Err(ReadError::DiskStuck);
+                }
+                return self.await_applied(read.index(), deadline).await;
             }
             self.handle.wait_for_change(&mut changes).await;
         }

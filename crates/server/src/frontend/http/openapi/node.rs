@@ -86,7 +86,7 @@ fn common_errors(operation: &Operation, permission: Permission) -> Vec<ProblemCo
     }
     // An operation with a timeout contacts the cluster.
     if operation.options.contains(&"timeout") {
-        codes.extend([InvalidQuery, NoLeader, Starting]);
+        codes.extend([InvalidQuery, NoLeader, DiskStuck, Starting]);
     }
     if operation.method != GET {
         codes.extend([InvalidKey, InvalidBody, UnsupportedMediaType, BodyTooLarge]);

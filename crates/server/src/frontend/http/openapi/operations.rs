@@ -11,7 +11,7 @@ use crate::frontend::http::status_page::history::HistoryBody;
 use crate::table::GRANT_PARTS_MAX;
 
 /// Errors of any operation that goes through the log.
-const COMMIT_ERRORS: &[ProblemCode] = &[DiskFull, DiskStuck, Draining, TimedOut, LeaderLost];
+const COMMIT_ERRORS: &[ProblemCode] = &[DiskFull, Draining, TimedOut, LeaderLost];
 /// Errors of a membership change.
 const MEMBERSHIP_ERRORS: &[ProblemCode] = &[
     UnknownMember,

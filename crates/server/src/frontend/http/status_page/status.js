@@ -92,6 +92,9 @@ async function look() {
     const { members, node } = seen.cluster;
     const gone = members.find(({ id, reachable }) => `${id}` === state.get("from") && reachable !== true);
     say(goOn, gone ? `Node ${gone.id} stopped responding, so this page switched to node ${node}.` : "");
+    const isStalled = members.some(({ id, disk }) => id === node && disk === "stuck");
+    const isLeftBehind = isStalled && !summary.outage(seen.cluster);
+    say(showCluster, isLeftBehind ? `Node ${node} has a stalled disk, so its sequences and events may be out of date. Open another node's page for those.` : "");
 }
 
 async function list() {

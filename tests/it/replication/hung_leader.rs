@@ -1,0 +1,171 @@
+//! Tests the responses of a former leader whose disk hangs. It cannot store its vote for the
+//! successor, so its own Raft state never changes again.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
+
+use highwater::chaos::{DiskAction, DiskFault, LocalCluster};
+use highwater_common::isolation::isolated_command;
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::support::cli::{CliOutput, highwater};
+use crate::support::cluster::{
+    self, WAIT_TIMEOUT, send, three_nodes_with, wait_for_readyz, wait_until_replicated,
+};
+use crate::support::node::wait_until;
+use crate::support::preload::FaultInjector;
+
+/// A cluster with the sequence `p`, whose first leader has a hung disk.
+struct Fixture {
+    cluster: LocalCluster,
+    faults: FaultInjector,
+    hung: u64,
+    hung_url: String,
+    _directory: TempDir,
+}
+
+impl Fixture {
+    async fn start() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let faults = FaultInjector::new(directory.path());
+        let mut cluster = three_nodes_with(directory.path(), faults.program(&[]), &[]).await;
+        cluster::create_sequence(&cluster, "p").await;
+        let hung = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+        let hung_url = cluster.url(hung).unwrap();
+        wait_until_replicated(&hung_url).await;
+        faults.inject(DiskFault {
+            call: "fdatasync",
+            path: &format!("/node-{hung}/"),
+            nth: 1,
+            action: DiskAction::Hang,
+        });
+        Self {
+            cluster,
+            faults,
+            hung,
+            hung_url,
+            _directory: directory,
+        }
+    }
+
+    /// Returns the URLs of all nodes, starting with the hung one.
+    fn urls(&self) -> String {
+        let others = self.cluster.urls_without(self.hung).join(",");
+        format!("{},{others}", self.hung_url)
+    }
+
+    fn succeed(&self, command: &str) -> String {
+        let output = run(&self.urls(), command);
+        assert_eq!(output.exit, 0, "{command}: {}", output.err);
+        output.out
+    }
+
+    /// Waits until the hung node reports a leader that is `wanted`.
+    async fn wait_for_leader(&self, wanted: impl Fn(u64) -> bool) {
+        let is_reported = async || {
+            let leader = status(&self.hung_url).await["leader"].as_u64();
+            leader.is_some_and(&wanted)
+        };
+        wait_until("the hung node reports the new leader", is_reported).await;
+    }
+}
+
+fn run(urls: &str, command: &str) -> CliOutput {
+    let arguments: Vec<&str> = command.split(' ').chain(["--url", urls]).collect();
+    highwater(&arguments)
+}
+
+async fn status(url: &str) -> Value {
+    let url = format!("{url}/v1/cluster");
+    send("GET", &url, "", &[]).await.json()
+}
+
+fn first_sample_of_top(urls: &str) -> Value {
+    let mut top = isolated_command(env!("CARGO_BIN_EXE_highwater"))
+        .args(["top", "--json", "--url", urls])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let line = BufReader::new(top.stdout.take().unwrap()).lines().next();
+    top.kill().unwrap();
+    top.wait().unwrap();
+    serde_json::from_str(&line.unwrap().unwrap()).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
+async fn commands_report_the_real_state_through_a_former_leader_with_a_hung_disk() {
+    let mut fixture = Fixture::start().await;
+    let hung = fixture.hung;
+    let healthy = hung % 3 + 1;
+    let healthy_url = fixture.cluster.url(healthy).unwrap();
+    let lease = format!("{healthy_url}/v1/sequences/p/leases?timeout=30s");
+    assert_eq!(send("POST", &lease, "", &[]).await.status, 201);
+
+    fixture.wait_for_leader(|leader| leader != hung).await;
+
+    fixture.succeed("wait --ready --timeout 1m");
+    fixture.succeed(&format!("status --can-stop {hung}"));
+    let can_stop = run(&fixture.urls(), &format!("status --can-stop {healthy}"));
+    assert_eq!(can_stop.exit, 8, "{}", can_stop.out);
+    let metrics = send("GET", &format!("{}/metrics", fixture.hung_url), "", &[]).await;
+    assert!(metrics.text.contains("\nhighwater_leads 0"));
+
+    // The hung node has no entry about this sequence, or about node 4.
+    fixture.succeed("sequence create later --timeout 30s");
+    let read = format!("{}/v1/sequences/later?timeout=1s", fixture.hung_url);
+    let is_rejected = async || send("GET", &read, "", &[]).await.field("code") == "disk_stuck";
+    wait_until("the hung node rejects a read", is_rejected).await;
+    let shows_sequence = async || {
+        let sample = first_sample_of_top(&fixture.urls());
+        sample["sequences"].to_string().contains("later")
+    };
+    wait_until("top shows the new sequence", shows_sequence).await;
+    assert_eq!(fixture.cluster.join(WAIT_TIMEOUT).await.unwrap(), 4);
+    fixture.succeed("member add --timeout 1m");
+    fixture.succeed("cluster transfer-leader --to 4 --timeout 1m");
+    fixture.wait_for_leader(|leader| leader == 4).await;
+
+    fixture.succeed(&format!("member remove {hung} --timeout 1m"));
+    let members = status(&healthy_url).await["members"].clone();
+    assert_eq!(members.as_array().unwrap().len(), 3, "{members}");
+    fixture.faults.clear();
+}
+
+/// Follows the runbook of `HighwaterDiskStuck` in a cluster that serves no requests.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
+async fn idle_leader_with_a_hung_disk_can_be_replaced_although_it_is_listed_first() {
+    let mut fixture = Fixture::start().await;
+    let hung = fixture.hung;
+    fixture.wait_for_leader(|leader| leader != hung).await;
+
+    assert_eq!(fixture.cluster.join(WAIT_TIMEOUT).await.unwrap(), 4);
+    let replaced = fixture.succeed(&format!("member replace {hung} --timeout 1m"));
+
+    let expected = format!("node {hung} is not a member, and node 4 is a voter");
+    assert!(replaced.starts_with(&expected), "{replaced}");
+    fixture.faults.clear();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
+async fn node_with_a_hung_disk_still_diagnoses_a_lost_quorum() {
+    let mut fixture = Fixture::start().await;
+    let hung = fixture.hung;
+    wait_for_readyz(&fixture.hung_url, 503, "disk does not answer\n").await;
+    fixture.wait_for_leader(|leader| leader != hung).await;
+    let others = [hung % 3 + 1, (hung + 1) % 3 + 1];
+
+    fixture.cluster.kill(&others).await.unwrap();
+
+    let check = run(&fixture.urls(), "status --check");
+    assert_eq!(check.exit, 8, "{}", check.err);
+    let unreachable = others.map(|node| format!("node {node} is unreachable"));
+    let stalled = format!("node {hung} has a stalled disk");
+    for problem in unreachable.iter().chain([&stalled]) {
+        assert!(check.out.contains(problem), "{}", check.out);
+    }
+    fixture.faults.clear();
+}
