@@ -16,8 +16,7 @@ impl Client {
     /// Returns the result of [`Client::cluster`] together with the state of a pending restore.
     #[doc(hidden)]
     pub async fn cluster_status(&self) -> Result<ClusterStatusBody, ClientError> {
-        let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None);
-        self.call(request).await?.parse_body(Some)
+        self.read_members("/v1/cluster").await?.parse_body(Some)
     }
 
     /// Returns the cluster's id. Unlike [`Client::cluster`], it does not wait for a frozen member.

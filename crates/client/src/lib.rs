@@ -22,6 +22,7 @@ mod grant;
 mod hedging;
 mod history;
 mod leases;
+mod majority_view;
 mod members;
 mod nodes;
 mod per_process;
@@ -65,11 +66,9 @@ use highwater_common::wire::{
     AdvancedBody, AlterBody, ClusterBody, CreateBody, ImportBody, ImportedBody, SequenceBody,
     SequencesBody,
 };
-use reqwest::Method;
 use serde::Serialize;
 
 use per_process::PerProcess;
-use request::{Effect, Request};
 use state::State;
 
 /// The target of log events: the path under which applications know this crate.
@@ -271,13 +270,13 @@ impl Client {
         Members::new(self)
     }
 
-    /// Returns the cluster's status: its id, leader and members.
+    /// Returns the cluster's status: its id, leader and members. A node that reaches a majority takes
+    /// precedence over a partitioned one.
     ///
     /// # Errors
     /// [`ClientError::Unavailable`] if no node responds.
     pub async fn cluster(&self) -> Result<ClusterBody, ClientError> {
-        let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None);
-        self.call(request).await?.parse_body(Some)
+        self.read_members("/v1/cluster").await?.parse_body(Some)
     }
 }
 

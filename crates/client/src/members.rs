@@ -46,8 +46,7 @@ impl<'a> Members<'a> {
     /// # Errors
     /// [`ClientError::Unavailable`] if no node responds.
     pub async fn list(self) -> Result<Vec<MemberBody>, ClientError> {
-        let request = Request::new(Method::GET, PATH.to_owned(), Effect::None);
-        let response = self.client.call(request).await?;
+        let response = self.client.read_members(PATH).await?;
         response.parse_body(|body: MembersBody| Some(body.members))
     }
 

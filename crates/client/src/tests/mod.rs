@@ -1,6 +1,7 @@
 //! Tests of retries, failover and error classification against stub nodes with scripted responses.
 
 mod hedging;
+mod majority_view;
 mod node_list;
 mod single_url;
 mod stragglers;
@@ -8,6 +9,7 @@ mod stub;
 
 use highwater_common::sequence::RangeCount;
 use highwater_common::wire::{MemberBody, MemberRole, Problem, ProblemFacts, ProblemOutcome};
+use reqwest::Method;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -15,6 +17,7 @@ use tokio::task::JoinSet;
 use self::stub::{Reply, Stub, http_reply, member_of, read_request};
 use super::*;
 use crate::history::LastErrorResponse;
+use crate::request::{Effect, Request};
 
 fn granted() -> Reply {
     Reply::Http {
