@@ -2,44 +2,52 @@
 
 use std::fs;
 
+use highwater::TokenSecret;
+use highwater::wire::CreateBody;
 use highwater_common::isolation::isolated_command;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
-use super::{older, request, restart_with};
+use super::older;
+use super::rollback::{configure, create_token, start};
 use crate::support::settings::program;
 use crate::support::stable_leader::with_stable_leader;
+use crate::support::timeouts::WAIT_TIMEOUT;
 use crate::test_cluster::TestCluster;
 
 const OPTIONS: &[&str] = &["--redis-listen=127.0.0.1:0"];
 
-/// Sends an inline command to this node, and returns the last line of the reply.
-async fn redis(fixture: &TestCluster, node: u64, command: &str) -> String {
-    let ready = fixture.cluster.data_dir(node).unwrap().join("ready.json");
-    let ready: Value = serde_json::from_slice(&fs::read(ready).unwrap()).unwrap();
-    let address = ready["redis"].as_str().unwrap();
-    let mut stream = TcpStream::connect(address).await.unwrap();
-    let line = format!("{command}\r\n");
-    stream.write_all(line.as_bytes()).await.unwrap();
-    let mut lines = BufReader::new(stream).lines();
-    let first = lines.next_line().await.unwrap().unwrap();
-    if first.starts_with('$') {
-        return lines.next_line().await.unwrap().unwrap();
+/// A token at one node.
+struct Caller<'a> {
+    fixture: &'a TestCluster,
+    node: u64,
+    token: TokenSecret,
+}
+
+impl Caller<'_> {
+    /// Sends an inline command, and returns the last line of the reply.
+    async fn call(&self, command: &str) -> String {
+        let data_dir = self.fixture.cluster.data_dir(self.node).unwrap();
+        let ready = fs::read(data_dir.join("ready.json")).unwrap();
+        let ready: Value = serde_json::from_slice(&ready).unwrap();
+        let address = ready["redis"].as_str().unwrap();
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        let commands = format!("AUTH {}\r\n{command}\r\n", self.token.reveal());
+        stream.write_all(commands.as_bytes()).await.unwrap();
+        let mut lines = BufReader::new(stream).lines();
+        assert_eq!(lines.next_line().await.unwrap().unwrap(), "+OK");
+        let first = lines.next_line().await.unwrap().unwrap();
+        if first.starts_with('$') {
+            return lines.next_line().await.unwrap().unwrap();
+        }
+        first
     }
-    first
-}
 
-async fn number(fixture: &TestCluster, node: u64, command: &str) -> u64 {
-    let reply = redis(fixture, node, command).await;
-    reply.trim_start_matches(':').parse().expect(&reply)
-}
-
-async fn transfer_leadership(fixture: &TestCluster, to: u64) {
-    let path = "/v1/cluster/transfer-leader?timeout=60s";
-    let body = json!({ "to": to }).to_string();
-    let (status, body) = request(&fixture.url(to), "POST", path, &body).await;
-    assert_eq!(status, 200, "{body}");
+    async fn number(&self, command: &str) -> u64 {
+        let reply = self.call(command).await;
+        reply.trim_start_matches(':').parse().expect(&reply)
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -50,25 +58,43 @@ async fn upgraded_node_reads_the_position_under_a_leader_of_either_version() {
     if version.unwrap().stdout.starts_with(b"highwater 0.1.") {
         return;
     }
-    let mut fixture = TestCluster::with_program(with_stable_leader(older()), OPTIONS).await;
-    fixture.create_cached().await;
-    restart_with(&mut fixture, 1, with_stable_leader(program()), OPTIONS).await;
-    fixture.all_ready().await;
+    let (mut fixture, admin) = start(with_stable_leader(older()), OPTIONS).await;
+    let settings = CreateBody {
+        cache: Some(500.into()),
+        ..CreateBody::default()
+    };
+    let name = "c".parse().unwrap();
+    admin.create_sequence(&name, &settings).await.unwrap();
+    let setter = create_token(&admin, "setter", "admin").await;
+    let reader = create_token(&admin, "reader", "read").await;
+    let worker = create_token(&admin, "worker", "lease:c").await;
+    fixture.cluster.terminate(&[1], WAIT_TIMEOUT).await.unwrap();
+    configure(&mut fixture, with_stable_leader(program()), OPTIONS);
+    fixture.restart().await;
+    let fixture = &fixture;
+    let at = |node, token| Caller {
+        fixture,
+        node,
+        token,
+    };
+    let upgraded = at(1, setter);
+    let reader = at(1, reader);
+    let not_upgraded = at(3, worker);
 
     for leader in [2, 1] {
-        transfer_leadership(&fixture, leader).await;
-        let granted = number(&fixture, 3, "INCR cached").await;
+        admin.transfer_leader(Some(leader)).await.unwrap();
+        let granted = not_upgraded.number("INCR c").await;
 
-        let value = number(&fixture, 1, "GET cached").await;
-        let set = redis(&fixture, 1, &format!("SET cached {granted}")).await;
+        let value = upgraded.number("GET c").await;
+        assert_eq!(upgraded.call(&format!("SET c {granted}")).await, "+OK");
+        assert!(value <= reader.number("GET c").await);
 
-        // Under an older leader, the read skips one id.
+        // Under an older leader, only the read of a token that may lease skips an id.
         let skipped_max = u64::from(leader != 1);
         assert!(
             (granted..=granted + skipped_max).contains(&value),
             "{value}"
         );
-        assert_eq!(set, "+OK");
-        assert_eq!(number(&fixture, 3, "INCR cached").await, value + 1);
+        assert_eq!(not_upgraded.number("INCR c").await, value + 1);
     }
 }

@@ -36,7 +36,7 @@ fn client(fixture: &TestCluster, token: TokenSecret) -> Client {
 }
 
 /// Selects the binary and options of the nodes that start next.
-fn configure(fixture: &mut TestCluster, program: Program, options: &[&str]) {
+pub(super) fn configure(fixture: &mut TestCluster, program: Program, options: &[&str]) {
     let token = fixture.directory.path().join("admin.token");
     let entries = SNAPSHOT_ENTRIES.to_string();
     let token = ["--admin-token-file", token.to_str().unwrap()];
@@ -46,7 +46,7 @@ fn configure(fixture: &mut TestCluster, program: Program, options: &[&str]) {
 }
 
 /// Starts a cluster that requires tokens, and returns it with an admin's client.
-async fn start(version: Program, options: &[&str]) -> (TestCluster, Client) {
+pub(super) async fn start(version: Program, options: &[&str]) -> (TestCluster, Client) {
     let directory = tempfile::tempdir().unwrap();
     let token = TokenSecret::generate();
     let file = directory.path().join("admin.token");
@@ -61,7 +61,7 @@ async fn start(version: Program, options: &[&str]) -> (TestCluster, Client) {
     (fixture, admin)
 }
 
-async fn create_token(admin: &Client, name: &str, scope: &str) -> TokenSecret {
+pub(super) async fn create_token(admin: &Client, name: &str, scope: &str) -> TokenSecret {
     let token = TokenSecret::generate();
     let hash = blake3::hash(token.reveal().as_bytes()).to_string();
     let settings = body(json!({"hash": hash, "scopes": [scope]}));

@@ -16,7 +16,7 @@ use crate::support::cluster::{
 use crate::support::node::wait_until;
 use crate::support::preload::FaultInjector;
 
-/// A cluster with the sequence `p`, whose first leader has a hung disk.
+/// A cluster with the sequence `p` and the cached sequence `c`, whose first leader has a hung disk.
 struct Fixture {
     cluster: LocalCluster,
     faults: FaultInjector,
@@ -33,6 +33,11 @@ impl Fixture {
         cluster::create_sequence(&cluster, "p").await;
         let hung = cluster.leader(WAIT_TIMEOUT).await.unwrap();
         let hung_url = cluster.url(hung).unwrap();
+        let cached = format!("{hung_url}/v1/sequences/c");
+        assert_eq!(
+            send("PUT", &cached, r#"{"cache":9}"#, &[]).await.status,
+            201
+        );
         wait_until_replicated(&hung_url).await;
         faults.inject(DiskFault {
             call: "fdatasync",
@@ -117,6 +122,9 @@ async fn commands_report_the_real_state_through_a_former_leader_with_a_hung_disk
     let read = format!("{}/v1/sequences/later?timeout=1s", fixture.hung_url);
     let is_rejected = async || send("GET", &read, "", &[]).await.field("code") == "disk_stuck";
     wait_until("the hung node rejects a read", is_rejected).await;
+    let lease = format!("{}/v1/sequences/c/leases?timeout=30s", fixture.hung_url);
+    let cached = send("POST", &lease, "", &[]).await;
+    assert_eq!(cached.field("code"), "disk_stuck");
     let shows_sequence = async || {
         let sample = first_sample_of_top(&fixture.urls());
         sample["sequences"].to_string().contains("later")

@@ -84,6 +84,10 @@ impl CachedHandle {
                 Some(CachedReply::Unconfirmed) => failure = SubmitError::TimedOut,
                 Some(CachedReply::NotTaken | CachedReply::DiskFull) | None => {}
             }
+            // Like `DiskFull`, this error means that no values were taken.
+            if failure == SubmitError::NoLeader && self.consensus.is_blocked_by_disk() {
+                return Err(SubmitError::DiskStuck);
+            }
             let changes = changes.get_or_insert_with(|| self.consensus.changes());
             self.consensus.wait_for_change(changes).await;
         }

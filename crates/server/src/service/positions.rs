@@ -49,8 +49,14 @@ impl Service {
             Some(reply) => reply,
             None => query().await,
         };
+        let may_lease = context
+            .caller
+            .check_sequence(Permission::Lease, &name)
+            .is_ok();
         let position = match reply {
             Ok(mut positions) => positions.pop().flatten(),
+            // A token that only reads must not use up ids, so it gets the mark, as at that leader.
+            Err(PositionError::OlderLeader) if !may_lease => found.high,
             Err(PositionError::OlderLeader) => self.skip_one_id(name, context.deadline).await?,
             Err(PositionError::DiskFull) => return Err(SubmitError::DiskFull.into()),
             Err(PositionError::Read(error)) => return Err(error.into()),
@@ -72,7 +78,7 @@ impl Service {
         let leased = self.cached.lease(part, None, deadline).await;
         // The caller has only read, so its error has no unknown outcome.
         let leased = leased.map_err(|error| match error {
-            SubmitError::DiskFull => ServiceError::from(error),
+            SubmitError::DiskFull | SubmitError::DiskStuck => ServiceError::from(error),
             _ => ReadError::NoLeader.into(),
         })?;
         match leased.map(|committed| committed.outcome) {
