@@ -12,6 +12,7 @@ use crate::support::node::wait_until;
 use crate::support::preload::FaultInjector;
 
 const EIO: i32 = 5;
+const EACCES: i32 = 13;
 const ENOSPC: i32 = 28;
 const NO_QUORUM: &str = "no quorum: too few voters can write to their disks\n";
 
@@ -190,7 +191,7 @@ async fn idle_cluster_rejects_a_demotion_that_would_need_a_hung_disk() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: run scripts/test-faults"]
-async fn idle_node_exits_if_its_disk_fails_but_not_if_it_is_full() {
+async fn idle_node_exits_if_its_disk_fails_but_not_if_it_is_full_or_denies_the_probe() {
     let mut fixture = Fixture::start().await;
     let [follower, _] = fixture.followers();
     let path = format!("/node-{follower}/ballast");
@@ -200,6 +201,8 @@ async fn idle_node_exits_if_its_disk_fails_but_not_if_it_is_full() {
         fixture.inject(&path, DiskAction::Fail(ENOSPC));
         fixture.faults.wait_until_hit().await;
     }
+    fixture.inject(&path, DiskAction::Fail(EACCES));
+    cluster::wait_for_log(&fixture.cluster, follower, "cannot detect a hung disk").await;
     assert_eq!(fixture.run("status --check").0, 0);
 
     fixture.inject(&path, DiskAction::Fail(EIO));

@@ -39,6 +39,7 @@ impl DiskProbe {
 
     /// Probes the disk until it fails, and then reports the failure, which exits the process.
     pub(crate) async fn run(self) {
+        let mut has_warned = false;
         loop {
             sleep(INTERVAL).await;
             if !self.disk.is_idle_for(INTERVAL) {
@@ -51,6 +52,15 @@ impl DiskProbe {
             };
             if is_disk_failure(&error) {
                 return self.failures.send(&error);
+            }
+            // A node without free space has no ballast file, and reports that separately.
+            if !has_warned && error.kind() == io::ErrorKind::PermissionDenied {
+                has_warned = true;
+                tracing::warn!(
+                    %error,
+                    "cannot detect a hung disk while idle: make the file ballast in the data \
+                     directory writable for this user"
+                );
             }
             tracing::trace!(%error, "cannot probe the disk");
         }
