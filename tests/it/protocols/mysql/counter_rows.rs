@@ -385,3 +385,14 @@ async fn plain_insert_with_data_gets_advice_for_tickets_and_for_counter_rows() {
     assert!(error.contains(ticket), "{error}");
     assert_eq!(client.insert_id(ticket).await, Ok(201));
 }
+
+// `NEXTVAL(t)` alone would take the row's ids from the counter of the table.
+#[tokio::test]
+async fn select_of_a_row_gets_advice_for_counter_rows() {
+    let (_server, mut client) = start(&[], "t,200").await;
+
+    let select = "SELECT n FROM t WHERE shop = 'north' FOR UPDATE";
+    let error = client.insert_id(select).await.unwrap_err();
+
+    assert!(error.contains("mysql.md#counter-rows"), "{error}");
+}

@@ -13,7 +13,8 @@ use crate::frontend::sql::{Cursor, Usage, timestamp};
 const COLUMNS_MAX: usize = 64;
 
 pub(super) const SELECT_HINT: &str = "select up to 64 of LAST_INSERT_ID(), NEXTVAL(s), LASTVAL(s) \
-    and common @@variables, without a table; or SETVAL(s, n); or NEXT n VALUES FROM s";
+    and common @@variables, without a table; or SETVAL(s, n); or NEXT n VALUES FROM s; for a \
+    table with one counter per key, see docs/reference/mysql.md#counter-rows";
 
 /// The source of a column's value.
 #[derive(Debug, Clone, PartialEq, Eq)]
