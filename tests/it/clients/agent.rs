@@ -400,6 +400,8 @@ async fn serves_buffer_during_outage_then_fails_and_recovers() {
     let agent = Agent::for_cluster(&cluster).await;
     let mut all = agent.next("p", 10).await;
     cluster.kill(&[1]).await.unwrap();
+    // This query ends the idle connections. A refill that is sent on one has an unknown outcome.
+    assert_eq!(agent.ready().await.json()["cluster_reachable"], false);
 
     all.extend(agent.next("p", 90).await);
 
