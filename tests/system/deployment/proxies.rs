@@ -1,4 +1,4 @@
-//! Runs the configurations in `docs/operate/deploy.md` with Debian's nginx and HAProxy, on top of the
+//! Runs the configurations in `docs/operate/proxies.md` with Debian's nginx and HAProxy, on top of the
 //! default configuration that each package installs. These tests remove TLS from them, and `runbooks`
 //! runs them unchanged.
 
@@ -27,7 +27,7 @@ use crate::support::node::{
 use crate::support::process::http_client;
 use crate::support::python::python;
 
-const PAGE: &str = "docs/operate/deploy.md";
+const PAGE: &str = "docs/operate/proxies.md";
 
 /// A proxy process, killed on drop.
 struct Proxy {

@@ -13,6 +13,7 @@ use crate::support::namespaces;
 use crate::support::recorded_load::RecordedLoad;
 
 const BACKUP: &str = "docs/operate/backup.md";
+const PROXIES: &str = "docs/operate/proxies.md";
 const ALL: [u8; 3] = [1, 2, 3];
 const LOSE_DISK: &str = "
     systemctl kill --signal KILL highwater
@@ -190,8 +191,8 @@ fn lease_through_proxy(site: &Site, token: &str) -> String {
 
 /// Runs a proxy's service with the manual's configuration appended to `file`.
 fn assert_proxy_works(site: &Site, proxy: &str, file: &str) {
-    let config = block(read_page(DEPLOYMENT), PROXY, proxy);
-    site.follow(read_page(DEPLOYMENT), PROXY);
+    let config = block(read_page(PROXIES), PROXY, proxy);
+    site.follow(read_page(PROXIES), PROXY);
     site.on(
         &[9],
         &format!("cat >>{file} <<'EOF'\n{config}EOF\nsystemctl start {proxy}"),
@@ -253,9 +254,11 @@ async fn cluster_with_tls_proxies_and_grant_logs_grows_and_shrinks() {
     site.boot(&[4, 5, 9]);
     let volume = "mount --mkdir -t tmpfs tmpfs /var/log/highwater-grants";
     site.on(&[1, 2, 3, 4, 5], volume);
-    let settings = ["## Run under systemd", PROXY]
-        .map(|it| block(page, it, "toml"))
-        .concat();
+    let settings = [
+        block(page, "## Run under systemd", "toml"),
+        block(read_page(PROXIES), PROXY, "toml"),
+    ]
+    .concat();
     site.on(
         &ALL,
         &format!("cat >>/etc/highwater/node.toml <<'EOF'\n{settings}{STABLE_LEADER}\nEOF"),
