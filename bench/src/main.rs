@@ -93,7 +93,8 @@ fn run(plan: &Plan) -> Result<(), BenchError> {
             docs::update(docs, &run)?;
         }
     }
-    let written = std::io::stdout().write_all(report::tables(&run).as_bytes());
+    let text = [report::tables(&run), report::previous_release(&run)].concat();
+    let written = std::io::stdout().write_all(text.as_bytes());
     written.map_err(BenchError::file("standard output", "write"))?;
     if failed.is_empty() {
         Ok(())

@@ -1,7 +1,4 @@
 //! Generates the tables and the plot of the benchmark pages from a run's data alone.
-//!
-//! A test in the main package also compiles this module, to check that the committed pages and plot
-//! match the committed data. The module may therefore depend only on serde.
 
 mod availability;
 mod clients;
@@ -21,4 +18,4 @@ mod throughput;
 pub(crate) use headlines::headlines;
 pub(crate) use plot::plot;
 pub(crate) use scale::scale;
-pub(crate) use tables::tables;
+pub(crate) use tables::{previous_release, tables};

@@ -44,27 +44,28 @@ pub(super) fn comparison(results: &Results) -> String {
     table(&rows)
 }
 
-/// Compares the production configuration with the plain one.
+/// Compares the production configuration with the plain one. It gives only ratios, because the
+/// `load` part has the absolute figures.
 pub(super) fn production(results: &Results) -> String {
     let plain = Work::plain(Subject::Highwater, WORKERS);
     let mut rows = vec![row([
-        "System",
-        "Grants/s, c=64",
-        "Relative to plain",
-        "Server CPU per grant, µs",
-        "Worker CPU per grant, µs",
+        "System, c=64",
+        "Throughput",
+        "Server CPU per grant",
+        "Worker CPU per grant",
     ])];
-    for subject in [Subject::Highwater, Subject::Secured, Subject::Production] {
+    for subject in [Subject::Secured, Subject::Production] {
         let work = Work { subject, ..plain };
         rows.push(vec![
             subject.title().to_owned(),
-            cell(results.spread(work, rate)),
             cell(results.ratio(work, plain, rate)),
-            cell(results.spread(work, |load| load.server_cpu_us)),
-            cell(results.spread(work, |load| load.client_cpu_us)),
+            cell(results.ratio(work, plain, |load| load.server_cpu_us)),
+            cell(results.ratio(work, plain, |load| load.client_cpu_us)),
         ]);
     }
-    table(&rows)
+    let caption = "Each cell is relative to a plain cluster that alternates with this one every 100 ms.\n\
+        [Throughput](#throughput) and [Cost per grant](#cost-per-grant) have the absolute figures, from separate loads.";
+    captioned(caption, &rows)
 }
 
 /// Compares the previous release with this one.
@@ -136,6 +137,10 @@ pub(super) fn protocols(results: &Results) -> String {
             ..Work::plain(subject, workers)
         };
         for system in subjects.iter().copied().map(work) {
+            // The table of throughput already has this rate.
+            if system.subject == original && leases == 1 {
+                continue;
+            }
             if let rates @ Some(_) = results.spread(system, rate) {
                 rows.push(vec![
                     system.subject.title().to_owned(),
@@ -149,7 +154,8 @@ pub(super) fn protocols(results: &Results) -> String {
         }
     }
     let caption = "The same workers use Highwater's [listeners](../guide/protocols.md) and the original systems. One server\n\
-        stores a grant on 1 disk. Highwater and [replicated Redis](#replicated-redis) store it on 2 of 3.";
+        stores a grant on 1 disk. Highwater and [replicated Redis](#replicated-redis) store it on 2 of 3.\n\
+        The ratios are from loads in the same round. [Throughput](#throughput) has the rates of one server without pipelines.";
     captioned(caption, &rows)
 }
 

@@ -11,14 +11,13 @@ use super::{availability, clients, fairness, ratios, resources, sizing, throughp
 /// A heading, the part that it reports on, and the function that generates its content.
 type Section = (&'static str, Part, fn(&Results) -> String);
 
-const SECTIONS: [Section; 15] = [
+const SECTIONS: [Section; 14] = [
     ("Comparison", Part::Load, ratios::comparison),
     (
         "Production configuration",
         Part::Configurations,
         ratios::production,
     ),
-    ("Previous release", Part::Configurations, ratios::releases),
     ("Throughput", Part::Load, throughput::rates),
     ("Latency", Part::Load, throughput::latencies),
     (
@@ -58,6 +57,17 @@ pub(crate) fn tables(run: &Run) -> String {
     }
     add("Machine", environment(run));
     text
+}
+
+/// Returns the comparison with the previous release, or an empty string if it was not measured. A
+/// run prints it to reveal a regression, and the page omits it.
+pub(crate) fn previous_release(run: &Run) -> String {
+    let results = run.parts.get(&Part::Configurations);
+    let section = results.map(ratios::releases).unwrap_or_default();
+    if section.is_empty() {
+        return section;
+    }
+    format!("## Previous release\n\n{section}\n")
 }
 
 fn failures(run: &Run) -> String {
