@@ -234,11 +234,28 @@ async fn quoted_keys_with_a_dot_are_distinct_rows() {
     for options in [&["--mysql-exact-rows", "t"][..], &[]] {
         let (_server, mut client) = start(options, "t:1.1,50 t:2,50").await;
 
-        for key in ["'1.10'", "'01.1'", "'2.0'", "'2026.1'", "'2026.10'"] {
+        for key in ["'01.1'", "'1.10'", "'2.0'", "'2026.1'", "'2026.10'"] {
             assert_eq!(client.increment(key).await, Ok(1), "{key} with {options:?}");
         }
         assert_eq!(client.increment("'1.1'").await, Ok(51));
     }
+}
+
+#[tokio::test]
+async fn quoted_key_does_not_restart_an_imported_decimal() {
+    let marks = "t:1.50,50 t:20.00,50";
+    let (server, mut client) = start(&["--mysql-exact-rows", "t"], marks).await;
+
+    for (key, imported) in [("'1.5'", "t:1.50"), ("'20.0'", "t:20.00")] {
+        let error = client.increment(key).await.unwrap_err();
+        let reason = format!("MySQL may treat it as {imported}");
+        assert!(error.contains(&reason), "{error}");
+    }
+
+    // The fix for a text column, in which the two keys are separate rows.
+    server.cli("sequence create t:1.5").await;
+    assert_eq!(client.increment("'1.5'").await, Ok(1));
+    assert_eq!(client.increment("'1.50'").await, Ok(51));
 }
 
 #[tokio::test]
@@ -252,12 +269,13 @@ async fn parameter_with_a_dot_is_compared_as_a_number_unless_it_is_a_string() {
         client.increment_prepared(code, key).await
     };
 
-    for (code, key) in [(DOUBLE, &1.5_f64.to_le_bytes()[..]), (DECIMAL, b"\x031.5")] {
+    let double = 1.5_f64.to_le_bytes();
+    for (code, key) in [(DOUBLE, &double[..]), (DECIMAL, b"\x051.500")] {
         let error = increment(code, key).await.unwrap_err();
         assert!(error.contains("MySQL may treat it as t:1.50"), "{error}");
     }
     assert_eq!(increment(DECIMAL, b"\x041.50").await, Ok(51));
-    assert_eq!(increment(STRING, b"\x031.5").await, Ok(1));
+    assert_eq!(increment(STRING, b"\x051.500").await, Ok(1));
 }
 
 #[tokio::test]

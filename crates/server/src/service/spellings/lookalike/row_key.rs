@@ -1,7 +1,8 @@
 //! The spellings of a row's key that MySQL treats as equal.
 //!
 //! MySQL compares a key by its column's type, which the listener does not know. A key therefore
-//! counts as every type that it could be, except that a string with a dot is not a number.
+//! counts as every type that it could be. A string with a dot may also be a version or a month, so
+//! it equals only the spellings that a `DECIMAL` column would have exported for it.
 
 use std::fmt;
 
@@ -17,10 +18,14 @@ const DATE_SEPARATORS: [char; 4] = ['-', '.', ':', '_'];
 /// Returns the spellings of a key, which is in lower case. They may include the key itself.
 pub(super) fn equal_keys(key: &str, key_type: KeyType) -> Vec<String> {
     let mut keys = Vec::new();
-    // Versions and months, such as '1.1' and '1.10', are distinct rows of a text column.
-    let is_dotted_text = key_type == KeyType::Text && key.contains('.');
-    if !is_dotted_text && let Some(number) = Number::parse(key) {
-        keys.extend(number.spellings());
+    if let Some(number) = Number::parse(key) {
+        match key.split_once('.') {
+            // '1.5' finds the imported 1.50, but the version '1.10' does not find '1.1'.
+            Some((_, fraction)) if key_type == KeyType::Text => {
+                keys.extend(number.as_decimals(fraction.len() + 1));
+            }
+            _ => keys.extend(number.as_integers().chain(number.as_decimals(1))),
+        }
     }
     if let Some(date) = Date::parse(key) {
         keys.extend(date.spellings_with_separators());
@@ -64,23 +69,27 @@ impl<'a> Number<'a> {
         })
     }
 
-    /// Returns the number with each count of leading zeros, and with each count of trailing zeros.
-    fn spellings(&self) -> Vec<String> {
+    /// Returns the number with each count of leading zeros.
+    fn as_integers(&self) -> impl Iterator<Item = String> {
         let Self {
             sign,
             whole,
             fraction,
-        } = self;
+        } = *self;
         let point = if fraction.is_empty() { "" } else { "." };
-        let mut spellings = Vec::new();
-        for width in 1..=INTEGER_DIGITS {
-            spellings.push(format!("{sign}{whole:0>width$}{point}{fraction}"));
-        }
-        for width in 1..=FRACTION_DIGITS {
-            spellings.push(format!("{sign}{whole:0>1}.{fraction:0<width$}"));
-        }
-        spellings.dedup();
-        spellings
+        let widths = whole.len().clamp(1, INTEGER_DIGITS)..=INTEGER_DIGITS;
+        widths.map(move |width| format!("{sign}{whole:0>width$}{point}{fraction}"))
+    }
+
+    /// Returns the number as each `DECIMAL` column with at least `scale_min` decimal places prints it.
+    fn as_decimals(&self, scale_min: usize) -> impl Iterator<Item = String> {
+        let Self {
+            sign,
+            whole,
+            fraction,
+        } = *self;
+        let scales = scale_min.max(fraction.len())..=FRACTION_DIGITS;
+        scales.map(move |scale| format!("{sign}{whole:0>1}.{fraction:0<scale$}"))
     }
 }
 
