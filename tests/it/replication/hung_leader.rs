@@ -3,6 +3,7 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
+use std::time::Duration;
 
 use highwater::chaos::{DiskAction, DiskFault, LocalCluster};
 use highwater_common::isolation::isolated_command;
@@ -16,7 +17,7 @@ use crate::support::cluster::{
 use crate::support::node::wait_until;
 use crate::support::preload::FaultInjector;
 
-/// A cluster with the sequence `p` and the cached sequence `c`, whose first leader has a hung disk.
+/// An idle cluster with the sequence `p` and the cached sequence `c`, whose first leader has a hung disk.
 struct Fixture {
     cluster: LocalCluster,
     faults: FaultInjector,
@@ -38,6 +39,7 @@ impl Fixture {
             send("PUT", &cached, r#"{"cache":9}"#, &[]).await.status,
             201
         );
+        assert_eq!(lease_cached(&hung_url).await, 1);
         wait_until_replicated(&hung_url).await;
         faults.inject(DiskFault {
             call: "fdatasync",
@@ -66,6 +68,20 @@ impl Fixture {
         output.out
     }
 
+    /// Sends a write, which makes the hung node transfer leadership.
+    async fn depose(&self) {
+        let healthy_url = self.cluster.url(self.hung % 3 + 1).unwrap();
+        let lease = format!("{healthy_url}/v1/sequences/p/leases?timeout=30s");
+        assert_eq!(send("POST", &lease, "", &[]).await.status, 201);
+        self.wait_for_leader(|leader| leader != self.hung).await;
+    }
+
+    async fn wait_for_stalled_disk(&self) {
+        let problem = format!("node {} has a stalled disk", self.hung);
+        let is_reported = async || run(&self.urls(), "status --check").out.contains(&problem);
+        wait_until("the disk is reported as stalled", is_reported).await;
+    }
+
     /// Waits until the hung node reports a leader that is `wanted`.
     async fn wait_for_leader(&self, wanted: impl Fn(u64) -> bool) {
         let is_reported = async || {
@@ -79,6 +95,12 @@ impl Fixture {
 fn run(urls: &str, command: &str) -> CliOutput {
     let arguments: Vec<&str> = command.split(' ').chain(["--url", urls]).collect();
     highwater(&arguments)
+}
+
+/// Leases one id of `c`. Without an idempotency key, that needs no write.
+async fn lease_cached(url: &str) -> Value {
+    let url = format!("{url}/v1/sequences/c/leases");
+    send("POST", &url, "", &[]).await.json()["first"].clone()
 }
 
 async fn status(url: &str) -> Value {
@@ -105,10 +127,8 @@ async fn commands_report_the_real_state_through_a_former_leader_with_a_hung_disk
     let hung = fixture.hung;
     let healthy = hung % 3 + 1;
     let healthy_url = fixture.cluster.url(healthy).unwrap();
-    let lease = format!("{healthy_url}/v1/sequences/p/leases?timeout=30s");
-    assert_eq!(send("POST", &lease, "", &[]).await.status, 201);
 
-    fixture.wait_for_leader(|leader| leader != hung).await;
+    fixture.depose().await;
 
     fixture.succeed("wait --ready --timeout 1m");
     fixture.succeed(&format!("status --can-stop {hung}"));
@@ -141,13 +161,60 @@ async fn commands_report_the_real_state_through_a_former_leader_with_a_hung_disk
     fixture.faults.clear();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
+async fn stall_of_all_idle_disks_keeps_the_leader_its_window_and_every_node_ready() {
+    let fixture = Fixture::start().await;
+    fixture.faults.inject(DiskFault {
+        call: "fdatasync",
+        path: "/node-",
+        nth: 1,
+        action: DiskAction::Hang,
+    });
+    let has_no_quorum = async || run(&fixture.urls(), "status --check").exit == 8;
+    wait_until("the stalled disks are reported", has_no_quorum).await;
+
+    // Longer than a node takes to become unready if an entry waits for the disks.
+    let stall = tokio::time::sleep(Duration::from_secs(6));
+    let probes = async {
+        loop {
+            for url in fixture.cluster.urls() {
+                let ready = send("GET", &format!("{url}/readyz"), "", &[]).await;
+                assert_eq!(ready.text, "ok\n");
+            }
+            tokio::time::sleep(cluster::POLL_INTERVAL * 10).await;
+        }
+    };
+    tokio::select! {
+        () = stall => {}
+        () = probes => {}
+    }
+
+    assert_eq!(lease_cached(&fixture.hung_url).await, 2);
+    assert_eq!(status(&fixture.hung_url).await["leader"], fixture.hung);
+    fixture.faults.clear();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-faults"]
+async fn idle_leader_keeps_its_window_through_a_stall_of_its_disk() {
+    let fixture = Fixture::start().await;
+    fixture.wait_for_stalled_disk().await;
+
+    wait_for_readyz(&fixture.hung_url, 200, "ok\n").await;
+    fixture.faults.clear();
+    fixture.succeed("wait --members 3 --timeout 1m");
+
+    assert_eq!(lease_cached(&fixture.hung_url).await, 2);
+}
+
 /// Follows the runbook of `HighwaterDiskStuck` in a cluster that serves no requests.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: run scripts/test-faults"]
 async fn idle_leader_with_a_hung_disk_can_be_replaced_although_it_is_listed_first() {
     let mut fixture = Fixture::start().await;
     let hung = fixture.hung;
-    fixture.wait_for_leader(|leader| leader != hung).await;
+    fixture.wait_for_stalled_disk().await;
 
     assert_eq!(fixture.cluster.join(WAIT_TIMEOUT).await.unwrap(), 4);
     let replaced = fixture.succeed(&format!("member replace {hung} --timeout 1m"));
@@ -162,8 +229,8 @@ async fn idle_leader_with_a_hung_disk_can_be_replaced_although_it_is_listed_firs
 async fn node_with_a_hung_disk_still_diagnoses_a_lost_quorum() {
     let mut fixture = Fixture::start().await;
     let hung = fixture.hung;
+    fixture.depose().await;
     wait_for_readyz(&fixture.hung_url, 503, "disk does not answer\n").await;
-    fixture.wait_for_leader(|leader| leader != hung).await;
     let others = [hung % 3 + 1, (hung + 1) % 3 + 1];
 
     fixture.cluster.kill(&others).await.unwrap();

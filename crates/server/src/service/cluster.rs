@@ -96,7 +96,7 @@ impl ServiceHandle {
             return Err(NotReady::Draining);
         }
         let consensus = &service.consensus;
-        let disk = consensus.monitor.disk().state();
+        let disk = consensus.monitor.disk().log_state();
         // Check this first: a stuck disk can also keep the node from hearing from its leader.
         if disk == DiskState::Stuck {
             return Err(NotReady::DiskStuck);

@@ -85,10 +85,18 @@ impl Disk {
         }
     }
 
-    /// Returns the current health.
+    /// Returns the health that this node reports, which decides whether others may rely on it.
     pub(crate) fn state(&self) -> DiskState {
-        let is_probe_overdue = self.inner.is_probe_overdue.load(Ordering::Relaxed);
-        if is_probe_overdue || self.inner.timer.is_pending_for(IO_TIME_MAX) {
+        if self.inner.is_probe_overdue.load(Ordering::Relaxed) {
+            return DiskState::Stuck;
+        }
+        self.log_state()
+    }
+
+    /// Returns the health without the probe, which decides this node's readiness and leadership. An
+    /// overdue probe delays no request, and the node can still serve reads and cached leases.
+    pub(crate) fn log_state(&self) -> DiskState {
+        if self.inner.timer.is_pending_for(IO_TIME_MAX) {
             DiskState::Stuck
         } else if self.is_full() {
             DiskState::Full

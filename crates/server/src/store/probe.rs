@@ -20,7 +20,7 @@ use crate::host;
 /// The pause between probes, and the interval at which a pending probe is checked.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The number of checks after which a pending probe marks the disk as stuck. They span the default
-/// timeout of a lease, so an idle disk that could still serve one causes no leadership transfer.
+/// timeout of a lease, so an idle disk that could still serve one raises no alarm.
 /// Counting checks instead of time keeps a paused process from blaming its disk.
 /// Test: `probe_that_stays_pending_marks_the_disk_as_stuck_until_it_completes`.
 const PENDING_CHECKS_MAX: u32 = 5;

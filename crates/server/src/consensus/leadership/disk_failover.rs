@@ -56,7 +56,7 @@ impl LeaderTransfer {
             let next_poll = Instant::now() + POLL_INTERVAL;
             // Check the disk after either a notification or the timeout.
             drop(timeout_at(next_poll, self.disk_failover.requested.notified()).await);
-            let state = self.disk.state();
+            let state = self.disk.log_state();
             if state == DiskState::Fit || !matches!(self.handle.leader(), Leader::Local(_)) {
                 self.disk_failover.attempted.store(false, Ordering::Release);
                 last_logged = None;
@@ -68,7 +68,7 @@ impl LeaderTransfer {
             );
             // If all disks are slow, this node's write ends while the successor catches up. An
             // election would then only stop grants for several more fsyncs.
-            let is_unhealthy = || self.disk.state() != DiskState::Fit;
+            let is_unhealthy = || self.disk.log_state() != DiskState::Fit;
             let result = self.transfer_leader_if(None, is_unhealthy).await;
             if result == Err(TransferError::NotNeeded) {
                 continue;

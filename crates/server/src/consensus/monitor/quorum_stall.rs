@@ -11,8 +11,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::time::Instant;
 
 use super::Monitor;
-use crate::consensus::peer::messages::ClusterView;
+use crate::consensus::peer::messages::{ClusterView, NodeStatus};
 use crate::store::DiskState;
+use crate::types::LogId;
 
 /// The number of consecutive polls without a quorum from which a node is not ready. They span at
 /// least 2 s, so a write has then been pending for 5 s, the default timeout of a lease. A disk that
@@ -59,8 +60,12 @@ impl Monitor {
 
     /// Updates the stall after a poll of the members.
     pub(super) async fn check_quorum_stall(&self, polled: &ClusterView, deadline: Instant) {
-        let mut statuses = polled.members.values().flat_map(|member| &member.status);
-        if !statuses.any(|status| status.disk == DiskState::Stuck) {
+        let statuses = || polled.members.values().flat_map(|member| &member.status);
+        if !statuses().any(|status| status.disk == DiskState::Stuck) {
+            return self.quorum_stall.end();
+        }
+        // Until an entry waits for the disks, the cluster still serves reads and cached leases.
+        if !statuses().any(has_unapplied_entry) {
             return self.quorum_stall.end();
         }
         // Use the leader's view, because it may reach voters that this node does not.
@@ -78,6 +83,11 @@ impl Monitor {
         }
         self.quorum_stall.extend();
     }
+}
+
+fn has_unapplied_entry(status: &NodeStatus) -> bool {
+    let applied = status.applied.map(|applied| LogId::from(applied).index());
+    status.last_log_index > applied
 }
 
 #[cfg(test)]
