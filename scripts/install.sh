@@ -276,7 +276,7 @@ install_rclone() {
 # The virtual environment with the Python linters, build tools, and the frameworks and servers that
 # tests run the Python client in.
 PYTHON_TOOLS=$TOOLS/python
-PYTHON_REQUIREMENTS=tests/system/python/requirements.txt
+PYTHON_REQUIREMENTS=tests/system/clients/packages/requirements.txt
 
 install_python_tools() {
     if ! cmp --silent "$PYTHON_REQUIREMENTS" "$PYTHON_TOOLS/requirements.txt"; then

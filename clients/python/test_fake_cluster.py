@@ -1,4 +1,7 @@
-"""The faults and options of `FakeCluster`. tests/system/python/test_parity.py compares it with a real node."""
+"""The faults and options of `FakeCluster`.
+
+tests/system/clients/packages/test_parity.py compares it with a real node.
+"""
 
 import asyncio
 import os

@@ -1,6 +1,6 @@
 """A fork from C runs no Python hooks, so the client must detect it by the process id.
 
-tests/system/python/test_runtimes.py tests a real fork from C under uWSGI.
+tests/system/clients/packages/test_runtimes.py tests a real fork from C under uWSGI.
 """
 
 import json

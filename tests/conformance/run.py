@@ -15,7 +15,7 @@ import tomllib
 
 HERE = Path(__file__).resolve().parent
 sys.dont_write_bytecode = True
-sys.path.append(str(HERE.parent / "system/python"))
+sys.path.append(str(HERE.parent / "system/clients/packages"))
 os.environ.setdefault("HIGHWATER_TEST_PROGRAM", str(HERE.parents[1] / "target/debug/highwater"))
 # The user's own settings must reach neither the nodes nor the clients.
 for variable in list(os.environ):

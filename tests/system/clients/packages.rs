@@ -1,4 +1,4 @@
-//! Runs the tests in `tests/system/python` that use the client packages as applications do.
+//! Runs the tests in the `packages` folder, which use the client packages as applications do.
 
 use super::python::assert_passes;
 

@@ -13,7 +13,8 @@ use crate::support::python::{CLIENT, python};
 use crate::support::settings;
 
 /// The tests that are written in Python, and their helpers.
-pub(crate) const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/python");
+pub(crate) const TESTS: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/clients/packages");
 
 /// Runs the test files in `folder` that match `pattern`.
 async fn assert_unit_tests_pass(folder: &str, pattern: &str) {

@@ -11,9 +11,10 @@ from contextlib import closing
 from pathlib import Path
 
 from nodes import DIES_WITH_TEST, PATIENCE, Case, Node, cli, wait_until
+from tools import TOOLS
 
 HERE = Path(__file__).resolve().parent
-PYTHON = HERE.parents[2] / "target/tools/python/bin/python"
+PYTHON = TOOLS / "python/bin/python"
 
 
 class RuntimeCase(Case):

@@ -6,12 +6,12 @@ import re
 import socket
 import subprocess
 import sys
-from pathlib import Path
 
 from cluster import Cluster
 from nodes import DIES_WITH_TEST, PATIENCE, Case
 from orm_support import class_scope
 from postgres import Postgres
+from tools import ROOT
 
 SETTINGS = """
 DATABASES = {{"default": {database!r}}}
@@ -48,7 +48,7 @@ def manage(*commands):
         ManagementUtility(["manage.py", *command.split()]).execute()
 """
 MIGRATE = "manage('check', 'makemigrations shop --noinput', 'migrate', 'makemigrations --check')"
-MANUAL = Path(__file__).parents[3] / "docs/guide/python.md"
+MANUAL = ROOT / "docs/guide/python.md"
 DATA_MIGRATION = """
 from django.db import migrations
 

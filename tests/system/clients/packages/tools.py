@@ -3,7 +3,7 @@
 import subprocess
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[3]
+ROOT = Path(__file__).resolve().parents[4]
 RANGE_SIZES = ROOT / "tests/conformance/range_sizes.txt"
 TOOLS = ROOT / "target/tools"
 MODULES = TOOLS / "node/node_modules"

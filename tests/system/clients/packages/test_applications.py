@@ -21,9 +21,9 @@ import node_package
 from cluster import Cluster
 from nodes import DIES_WITH_TEST, PATIENCE, Case, wait_until
 from postgres import Postgres
+from tools import MODULES
 
 APPS = Path(__file__).resolve().parent / "apps"
-NODE_MODULES = APPS.parents[3] / "target/tools/node/node_modules"
 KILLS = int(os.environ.get("HIGHWATER_TEST_PYTHON_KILLS", "2"))
 WORKERS = 2
 THREADS = 6
@@ -148,7 +148,7 @@ class Applications(Case):
     def test_node_in_cluster_mode(self):
         directory = self.directory()
         node_package.build(directory)
-        (directory / "node_modules/pg").symlink_to(NODE_MODULES / "pg")
+        (directory / "node_modules/pg").symlink_to(MODULES / "pg")
         shutil.copy(APPS / "node_app.mjs", directory)
         command = ["node", "node_app.mjs", WORKERS, "{fd}"]
         self.assert_survives_leader_kills(command, [(FIRST, "before the fork")], directory)
