@@ -113,10 +113,6 @@ install_release_packages() {
 
 # Installs everything that scripts/test-system and scripts/check need.
 install_system_tools() {
-    if ((EUID == 0)); then
-        echo "This script runs as root, and installs the missing Debian packages on this machine."
-        echo "They include servers such as PostgreSQL and Redis, which Debian starts."
-    fi
     step "build packages" install_build_packages
     step "test packages" install_test_packages
     step "benchmark packages" install_bench_packages ""
@@ -186,6 +182,8 @@ install_debian() {
         echo "missing on this machine: $*; install with: sudo apt-get install $*" >&2
         return 1
     fi
+    echo "This script now installs these Debian packages on this machine, as root: $*"
+    echo "Debian starts any servers among them."
     export DEBIAN_FRONTEND=noninteractive
     apt-get update -q
     apt-get install -y -q --no-install-recommends ca-certificates "$@"
