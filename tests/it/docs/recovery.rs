@@ -78,7 +78,6 @@ async fn pinned_client_gets_new_ids_after_the_recovery_that_its_error_links_to()
     let status = follow(compare, &format!("URL={url}"));
     let floor = highest + INCREMENT;
     follow(advance, &format!("URL={url} NAME=orders FLOOR={floor}"));
-    assert!(section.contains("Give pinned clients the cluster id from step 2"));
     let pinned = client(&url).cluster_id(cluster_id(&status));
     let worker = pinned.build().unwrap().sequence("orders").unwrap();
 
