@@ -90,7 +90,9 @@ def python_client(directory: Path) -> Facts:
             yield from (f"python {type(instance).__name__}.{name}" for name in vars(instance) if not name.startswith("_"))
         aio, fake = module.aio.Client(), module.testing.FakeCluster()
         for submodule, instance in [("aio", aio), ("aio", aio.sequence("p")), ("testing", fake)]:
-            yield from (f"python {submodule}.{type(instance).__name__}.{name}" for name in vars(instance) if not name.startswith("_"))
+            yield from (
+                f"python {submodule}.{type(instance).__name__}.{name}" for name in vars(instance) if not name.startswith("_")
+            )
         for variable, nodes in VARIABLES:
             try:
                 with mock.patch.dict(os.environ, {variable: "/missing"}):
@@ -104,7 +106,9 @@ def java_client(directory: Path) -> Facts:
     quick = ["-J-XX:TieredStopAtLevel=1", "-J-XX:+UseSerialGC"]
     with tempfile.TemporaryDirectory() as classes:
         subprocess.run(["javac", *quick, "-d", classes, *directory.glob("src/main/**/*.java")], check=True)
-        text = subprocess.check_output(["javap", *quick, "-protected", "-constants", *Path(classes).rglob("*.class")], text=True)
+        text = subprocess.check_output(
+            ["javap", *quick, "-protected", "-constants", *Path(classes).rglob("*.class")], text=True
+        )
     # Callers do not depend on these modifiers.
     text = re.sub(r"\b(final|synchronized) ", "", text)
     public = re.findall(r"^public .*?(class|interface) (\S+) (.*)\{\n((?:  .*\n)*)", text, re.MULTILINE)

@@ -135,7 +135,10 @@ REQUESTS: list[tuple[str, str, Any]] = [
     ("POST", "/v1/purges", {"prefix": "h:", "before": "h:20200101"}),
     ("POST", "/v1/cluster/finish-restore", None),
     ("GET", "/healthz", None),
-    *[("PUT", f"/v1/sequences/time-{layout}", {"time": layout}) for layout in ("js", "snowflake", "tso", "1420070400000:22")],
+    *[
+        ("PUT", f"/v1/sequences/time-{layout}", {"time": layout})
+        for layout in ("js", "snowflake", "tso", "1420070400000:22")
+    ],
     ("PUT", "/v1/sequences/time-object", {"time": {"since_ms": 1420070400000, "shift": 22}}),
     ("PATCH", "/v1/sequences/column-js", {"time": "js"}),
     ("POST", "/v1/sequences/time-js/leases", None),
@@ -190,7 +193,9 @@ def command_line(highwater: Highwater, command: str = "") -> Facts:
         for kind, values in re.findall(r"\[(env|default|possible values): (.*?)=?\]", " ".join(option.split())):
             if (flag, kind) != ("--feature-level-max", "default"):  # It rises with each new level.
                 yield from (f"{subject} {flag} {kind} {value}" for value in values.split(", "))
-        yield from (f"{subject} {flag} possible values {value}" for value in re.findall(r"^ +- ([\w-]+):", option, re.MULTILINE))
+        yield from (
+            f"{subject} {flag} possible values {value}" for value in re.findall(r"^ +- ([\w-]+):", option, re.MULTILINE)
+        )
     groups = re.findall(r"^Commands.*:\n((?: .*\n)*)", text, re.MULTILINE)
     for name in re.findall(r"^  (\w\S*)", "".join(groups), re.MULTILINE):
         if name != "help":
@@ -366,7 +371,9 @@ def running_node(highwater: Highwater) -> Facts:
         wait_until("the rate of p and the round trip to the learner are known", lease_until_measured)
         yield from requests(highwater, "node", url, REQUESTS)
         yield from lease_headers(highwater, url)
-        wait_until("the lead of time-js is known", lambda: "ahead_seconds{" in highwater.request("GET", f"{url}/metrics").text)
+        wait_until(
+            "the lead of time-js is known", lambda: "ahead_seconds{" in highwater.request("GET", f"{url}/metrics").text
+        )
         yield from metrics(highwater.request("GET", f"{url}/metrics").text)
         yield from agent(highwater)
         for command in items(COMMANDS):
@@ -387,7 +394,16 @@ def list_interface(binary: Path, clients: Path) -> set[str]:
     facts = {*python_client(clients / "python"), *java_client(clients / "java")}
     with tempfile.TemporaryDirectory() as scratch:
         highwater = Highwater(binary, Path(scratch))
-        for source in (command_line, other_spellings, toml_keys, openapi, error_codes, unreachable_nodes, protocols, running_node):
+        for source in (
+            command_line,
+            other_spellings,
+            toml_keys,
+            openapi,
+            error_codes,
+            unreachable_nodes,
+            protocols,
+            running_node,
+        ):
             facts.update(source(highwater))
     return facts
 

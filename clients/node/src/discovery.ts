@@ -23,12 +23,7 @@ function memberUrl(nodes: Nodes, member: JsonObject): string | undefined {
  * Learns the members in a response to `GET /v1/cluster`, unless the client is behind a reverse proxy. That is the case
  * if a configured URL has a path prefix, or if the responding node is unreachable at its advertised address.
  */
-export async function learnMembers(
-  nodes: Nodes,
-  sender: Sender,
-  cluster: JsonObject,
-  deadlineMs: number,
-): Promise<void> {
+export async function learnMembers(nodes: Nodes, sender: Sender, cluster: JsonObject, deadlineMs: number): Promise<void> {
   if (!Array.isArray(cluster.members) || nodes.configured.some((node) => new URL(node).pathname !== "/")) return;
   const members = cluster.members.filter(isObject);
   const responder = members.find((member) => member.id === cluster.node);

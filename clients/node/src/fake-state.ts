@@ -10,7 +10,11 @@ export const FAKE_CLUSTER_ID = "f".repeat(32);
 const DEFAULTS = { start: 1n, increment: 1n, max_value: 2n ** 53n - 1n, cache: 0n, max_lease: 1_000_000n };
 
 const JS_LAYOUT = "1735689600000:12";
-const LAYOUTS = new Map([["js", JS_LAYOUT], ["snowflake", "1288834974657:22"], ["tso", "0:18"]]);
+const LAYOUTS = new Map([
+  ["js", JS_LAYOUT],
+  ["snowflake", "1288834974657:22"],
+  ["tso", "0:18"],
+]);
 
 type Settings = typeof DEFAULTS & { readonly time?: { readonly since_ms: bigint; readonly shift: bigint } };
 

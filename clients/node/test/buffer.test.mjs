@@ -25,7 +25,10 @@ test("the next range is leased when 20% of the first are left", async () => {
   assert.equal(photos.tryNextId(), 80n);
   await nextTurn();
 
-  assert.deepEqual(bounds(await photos.close()), [[81n, 100n], [101n, 300n]]);
+  assert.deepEqual(bounds(await photos.close()), [
+    [81n, 100n],
+    [101n, 300n],
+  ]);
 });
 
 test("ranges shrink to the minimum at a low rate", async (t) => {

@@ -46,7 +46,10 @@ test("a fault times out under fake timers that leave performance.now alone", asy
   // The call would otherwise keep the process alive if this test fails.
   t.mock.method(globalThis, "setInterval", () => undefined);
 
-  for (const [fault, expected] of [["unreachable", "Unavailable"], ["notAnswered", "UnknownOutcome"]]) {
+  for (const [fault, expected] of [
+    ["unreachable", "Unavailable"],
+    ["notAnswered", "UnknownOutcome"],
+  ]) {
     cluster.setFault(fault);
     let result;
     client.lease("photos").catch(({ name }) => (result = name));

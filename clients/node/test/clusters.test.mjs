@@ -20,7 +20,10 @@ test("a cluster and its restored copy", async (t) => {
   const restored = await startNode(t, { data });
 
   await t.test("cannot be listed together", async (subtest) => {
-    for (const urls of [[old.url, restored.url], [restored.url, old.url]]) {
+    for (const urls of [
+      [old.url, restored.url],
+      [restored.url, old.url],
+    ]) {
       await assert.rejects(connect(subtest, urls).advance("photos", 5), /Fenced: .* different clusters/);
     }
     assert.equal((await admin.show("photos")).high, 1n);
@@ -58,7 +61,12 @@ test("a cluster and its restored copy", async (t) => {
 
     second.intercept = undefined;
 
-    await waitUntil(() => client.show("photos").then(() => false, (error) => error instanceof Fenced));
+    await waitUntil(() =>
+      client.show("photos").then(
+        () => false,
+        (error) => error instanceof Fenced,
+      ),
+    );
     await assert.rejects(client.sequence("photos").nextId(), Fenced);
   });
 

@@ -27,7 +27,10 @@ test("copies of a process", async (t) => {
     ["on Windows", `Object.defineProperty(process, "platform", { value: "win32" });`, {}, [false, true, true]],
     ["under the permission model", "", restricted, [false, true, true]],
   ]) {
-    for (const [when, DISCARD] of [["after a discard", "1"], ["before the first lease", ""]]) {
+    for (const [when, DISCARD] of [
+      ["after a discard", "1"],
+      ["before the first lease", ""],
+    ]) {
       await t.test(`get different ids ${name}, ${when}`, async (subtest) => {
         const proxy = await startProxy(subtest, node.url);
         const run = () => runScript(prelude + COPY, { ...env, DISCARD, HIGHWATER_URL: proxy.url });
@@ -35,7 +38,10 @@ test("copies of a process", async (t) => {
         const printed = `${await run()} ${await run()}`;
 
         assert.equal(new Set(printed.split(" ")).size, 6);
-        assert.deepEqual(proxy.leases.map(({ key }) => key !== undefined), [...hasKeys, ...hasKeys]);
+        assert.deepEqual(
+          proxy.leases.map(({ key }) => key !== undefined),
+          [...hasKeys, ...hasKeys],
+        );
       });
     }
   }
@@ -58,7 +64,8 @@ test("a discard closes idle connections, and busy ones when their request ends",
   let respond;
   const url = await serve(t, ({ socket, url: path }, response) => {
     sockets.push(socket);
-    const end = () => response.end(JSON.stringify({ cluster: "a".repeat(32), epoch: 1, previous: 1, high: 1, sequence: "a" }));
+    const end = () =>
+      response.end(JSON.stringify({ cluster: "a".repeat(32), epoch: 1, previous: 1, high: 1, sequence: "a" }));
     if (path.includes("/held/")) respond = end;
     else end();
   });

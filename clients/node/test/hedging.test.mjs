@@ -106,8 +106,14 @@ test("silent attempts are hedged at doubling intervals, on each node in turn", a
   await assert.rejects(run(client.lease("photos")), { name: "UnknownOutcome" });
 
   assert.deepEqual(starts(requests), [0, 8, 16, 32]);
-  assert.deepEqual(requests.map(({ node }) => node), ["a", "b", "c", "a"]);
-  assert.deepEqual(requests.map(({ headers }) => headers["highwater-hedged"]), ["false", "true", "true", "true"]);
+  assert.deepEqual(
+    requests.map(({ node }) => node),
+    ["a", "b", "c", "a"],
+  );
+  assert.deepEqual(
+    requests.map(({ headers }) => headers["highwater-hedged"]),
+    ["false", "true", "true", "true"],
+  );
   assert.equal(new Set(requests.map(({ headers }) => headers["idempotency-key"])).size, 1);
 });
 
@@ -120,7 +126,10 @@ test("a hedge that cannot connect is replaced immediately, and the winner is pre
   await run(client.lease("photos"));
 
   assert.deepEqual(starts(requests), [0, 8, 8, 8]);
-  assert.deepEqual(requests.map(({ node }) => node), ["a", "b", "c", "c"]);
+  assert.deepEqual(
+    requests.map(({ node }) => node),
+    ["a", "b", "c", "c"],
+  );
 });
 
 test("a late response wins, and leaves no request or timer behind", async (t) => {
@@ -128,7 +137,10 @@ test("a late response wins, and leaves no request or timer behind", async (t) =>
 
   assert.equal((await run(client.lease("photos"))).first, 1n);
 
-  assert.deepEqual(requests.map(({ isOpen }) => isOpen), [false, false, false, false]);
+  assert.deepEqual(
+    requests.map(({ isOpen }) => isOpen),
+    [false, false, false, false],
+  );
   await run(new Promise((resolve) => setTimeout(resolve, 10)));
   assert.equal(clock.timers.size, 0);
 });
@@ -140,7 +152,10 @@ test("an abort closes every attempt", async (t) => {
 
   await assert.rejects(run(client.lease("photos", 1, { signal: controller.signal })), { name: "AbortError" });
 
-  assert.deepEqual(requests.map(({ isOpen }) => isOpen), [false, false]);
+  assert.deepEqual(
+    requests.map(({ isOpen }) => isOpen),
+    [false, false],
+  );
 });
 
 test("close does not wait until the deadline for a silent refill", async (t) => {
@@ -178,7 +193,10 @@ for (const [name, first, expected] of [
   test(`a rejected write waits briefly for an earlier attempt, which gets ${name}`, async (t) => {
     const { client, requests, run } = open(t, "a:1", inTurn(first, [0, 409, problem("retired", false)]));
 
-    const result = await run(client.lease("photos")).then(() => "granted", (error) => `${error.name} ${error.code}`);
+    const result = await run(client.lease("photos")).then(
+      () => "granted",
+      (error) => `${error.name} ${error.code}`,
+    );
 
     assert.deepEqual([result, requests.length], [expected, 2]);
   });
@@ -308,7 +326,10 @@ test("a new client skips a restored node that waits", async (t) => {
 
   await run(client.lease("photos"));
 
-  assert.deepEqual(requests.map(({ node }) => node), ["b", "b"]);
+  assert.deepEqual(
+    requests.map(({ node }) => node),
+    ["b", "b"],
+  );
 });
 
 test("the only reachable node reports its wait, and its cluster is not adopted", async (t) => {

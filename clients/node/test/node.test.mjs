@@ -150,14 +150,20 @@ test("a real node", async (t) => {
     const { proxy, sequence } = await open(subtest, "limited", { maxLease: 30 });
 
     assert.deepEqual(await sequence.nextIds(65), ids(1, 65));
-    assert.deepEqual(proxy.leases.slice(0, 4).map(({ count }) => count), [100, 30, 30, 30]);
+    assert.deepEqual(
+      proxy.leases.slice(0, 4).map(({ count }) => count),
+      [100, 30, 30, 30],
+    );
   });
 
   await t.test("shrinks ranges to a quota, but never an explicit lease", async (subtest) => {
     const { proxy, sequence } = await open(subtest, "metered");
 
     assert.deepEqual(await sequence.nextIds(10), ids(1, 10));
-    assert.deepEqual(proxy.leases.slice(0, 3).map(({ count }) => count), [100, 7, 7]);
+    assert.deepEqual(
+      proxy.leases.slice(0, 3).map(({ count }) => count),
+      [100, 7, 7],
+    );
     await assert.rejects(sequence.lease(8), { name: "Refused", code: "quota" });
   });
 

@@ -33,7 +33,10 @@ test("a process that does not close its client", async (t) => {
     return runScript(OPEN + source, { HIGHWATER_URL: proxy.url });
   }
 
-  for (const [name, fault] of [["is down", disconnect], ["hangs", () => true]]) {
+  for (const [name, fault] of [
+    ["is down", disconnect],
+    ["hangs", () => true],
+  ]) {
     // The timer keeps the script alive until the background work is under way.
     const linger = "setTimeout(() => console.log('done'), 200);";
 

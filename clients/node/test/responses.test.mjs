@@ -55,7 +55,10 @@ test("a Retry-After beyond the deadline ends the call", async (t) => {
   const overloaded = [503, problem("overloaded", "not_applied", true), { "retry-after": "60" }];
   const { client, requests } = await scripted(t, overloaded);
 
-  const error = await client.sequence("photos").nextId().catch((reason) => reason);
+  const error = await client
+    .sequence("photos")
+    .nextId()
+    .catch((reason) => reason);
 
   assert.ok(error instanceof Unavailable);
   assert.match(error.message, /detail of overloaded; hint for overloaded/);
@@ -77,7 +80,10 @@ test("a refill shrinks to one second of a rate quota instead of waiting", async 
 });
 
 test("a refill shrinks to the limit in a field of a quota error", async (t) => {
-  for (const [retryable, field] of [[true, "ids_per_second"], [false, "lease_max"]]) {
+  for (const [retryable, field] of [
+    [true, "ids_per_second"],
+    [false, "lease_max"],
+  ]) {
     const quota = { ...problem("quota", "not_applied", retryable), detail: "reworded", [field]: 40 };
     const granted = [201, { ...GRANT, count: 40, last: 40 }];
     const { client } = await scripted(t, [429, quota, { "retry-after": "60" }], granted);
@@ -127,7 +133,12 @@ test("a restored cluster's grant must be above the old cluster's concurrent gran
     const grants = [...earlier, { ...GRANT, ...RESTORED }];
     const client = inMemory(t, "node:1", ({ method }) => (method === "GET" ? [200, CLUSTER] : [201, grants.shift()]));
 
-    const leases = grants.map(() => client.lease("photos").then(() => "granted", ({ name }) => name));
+    const leases = grants.map(() =>
+      client.lease("photos").then(
+        () => "granted",
+        ({ name }) => name,
+      ),
+    );
 
     assert.deepEqual(await Promise.all(leases), [...earlier.map(() => "granted"), "Fenced"]);
   }
@@ -227,7 +238,11 @@ test("close does not wait for a refill that has sent no lease", async (t) => {
 
 test("a change that is rejected after an unknown outcome is still unknown", async (t) => {
   for (const [method, ...args] of [["advance", 5], ["retire"], ["createSequence"]]) {
-    const responses = [[200, CLUSTER], [502, {}], [403, problem("denied", "not_applied", false)]];
+    const responses = [
+      [200, CLUSTER],
+      [502, {}],
+      [403, problem("denied", "not_applied", false)],
+    ];
     if (method === "advance") responses.splice(1, 0, [404, problem("unknown_sequence", "not_applied", false)]);
     const client = inMemory(t, "node:1", () => responses.shift());
 

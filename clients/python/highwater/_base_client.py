@@ -312,9 +312,7 @@ class BaseClient(Generic[Handle]):
             raise ValueError("the deadline is NaN: use a number of seconds")
         return now() + (self.deadline if deadline is None else deadline)
 
-    async def _call(
-        self, request: Request, until: float | None = None, failures: list[Failure] | None = None
-    ) -> Response:
+    async def _call(self, request: Request, until: float | None = None, failures: list[Failure] | None = None) -> Response:
         deadline = Deadline(self._until(None) if until is None else until)
         request = request._replace(connect_timeout_max=self.deadline / 4)
         await self._prepare_call(deadline)

@@ -55,9 +55,7 @@ class Client(BaseClient[Sequence]):
     _handle_type = Sequence
     _scheduler_type = ThreadScheduler
 
-    def lease(
-        self, sequence: str, count: int = 1, key: Optional[str] = None, deadline: Optional[float] = None
-    ) -> Grant:
+    def lease(self, sequence: str, count: int = 1, key: Optional[str] = None, deadline: Optional[float] = None) -> Grant:
         """Leases `count` ids directly from the cluster.
 
         The same `key` returns the same range for up to 10 minutes, even in another process. `deadline` is in seconds

@@ -1,5 +1,7 @@
 """The asyncio client. It has the arguments, methods and errors of `highwater.Client`.
 
+Example:
+
     async with highwater.aio.Client() as client:
         photo_id = await client.sequence("photos").next_id()
 """

@@ -1,5 +1,7 @@
 """A SQLAlchemy column default that takes its values from a Highwater sequence.
 
+Example:
+
     id: Mapped[int] = mapped_column(BigInteger, primary_key=True, insert_default=id_default(photos))
 """
 

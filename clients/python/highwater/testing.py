@@ -1,5 +1,7 @@
 """An in-memory cluster for testing code that uses a client.
 
+Example:
+
     client = highwater.testing.FakeCluster().client()
     client.create_sequence("photos")
     assert client.sequence("photos").next_id() == 1

@@ -86,9 +86,15 @@ test("an intercepted request has no connect timeout, and may have been applied",
   const { default: nock } = await import("nock");
   t.after(() => nock.restore());
   const url = await serve(t, (_request, response) => response.end());
-  const scope = nock(url).persist().get(/cluster/).reply(200, ORIGIN);
+  const scope = nock(url)
+    .persist()
+    .get(/cluster/)
+    .reply(200, ORIGIN);
   // The connect timeout is at most 1 second.
-  scope.post(/photos/).delay(1_200).reply(201, GRANT);
+  scope
+    .post(/photos/)
+    .delay(1_200)
+    .reply(201, GRANT);
   scope.post(/albums/).reply(() => new Promise(() => {}));
   const client = connect(t, url);
 

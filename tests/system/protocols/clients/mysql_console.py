@@ -23,10 +23,7 @@ def describe(cursor: pymysql.cursors.Cursor) -> str:
     if cursor.description is None:
         in_transaction = " in transaction" if cursor.connection.server_status & 1 else ""
         return f"{cursor.rowcount} rows, id {cursor.lastrowid}{in_transaction}"
-    columns = [
-        name + (" bigint" if kind == FIELD_TYPE.LONGLONG else "")
-        for name, kind, *_ in cursor.description
-    ]
+    columns = [name + (" bigint" if kind == FIELD_TYPE.LONGLONG else "") for name, kind, *_ in cursor.description]
     return f"{', '.join(columns)}: {[list(row) for row in cursor.fetchall()]}"
 
 

@@ -19,9 +19,7 @@ def lease_four(connection: Connection) -> list[int]:
 
 async def lease_with_asyncpg() -> list[int]:
     # SQLAlchemy would pass the URL's TLS options as keywords, which asyncpg does not accept.
-    engine = create_async_engine(
-        "postgresql+asyncpg://", async_creator=lambda: asyncpg.connect(URL), pool_pre_ping=True
-    )
+    engine = create_async_engine("postgresql+asyncpg://", async_creator=lambda: asyncpg.connect(URL), pool_pre_ping=True)
     ids = []
     for _ in range(2):
         async with engine.begin() as connection:
