@@ -285,7 +285,17 @@ install_python_tools() {
     fi
 }
 
-# The JavaScript linter, the TypeScript compiler, and the Node.js packages that tests use.
+# python_tool NAME ARGUMENT…: runs a tool from the virtual environment, or skips it if that is not
+# installed.
+python_tool() {
+    if [[ ! -f $PYTHON_TOOLS/requirements.txt ]]; then
+        skip "$1 is not installed; scripts/test-system installs it"
+        return
+    fi
+    "$PYTHON_TOOLS/bin/python" -m "$@"
+}
+
+# The JavaScript formatter and linter, the TypeScript compiler, and the packages that tests use.
 NODE_TOOLS=$TOOLS/node
 NODE_PACKAGES=tests/system/protocols/clients/package.json
 
@@ -295,6 +305,21 @@ install_node_tools() {
         npm install --prefix "$NODE_TOOLS" --ignore-scripts --no-audit --no-fund --loglevel error
         cp "$NODE_PACKAGES" "$NODE_TOOLS/installed.json"
     fi
+}
+
+# node_tool NAME ARGUMENT…: runs a tool from the Node.js packages, or skips it if they are not
+# installed.
+node_tool() {
+    if [[ ! -f $NODE_TOOLS/installed.json ]]; then
+        skip "$1 is not installed; scripts/test-system installs it"
+        return
+    fi
+    "$NODE_TOOLS/node_modules/.bin/$1" "${@:2}"
+}
+
+# run_prettier OPTION: runs prettier on the TypeScript and JavaScript of the clients and the tests.
+run_prettier() {
+    node_tool prettier "$1" '{bench/clients,clients/node,tests}/**/*.{ts,mts,cts,mjs,cjs}'
 }
 
 require_compilers() {
