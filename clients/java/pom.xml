@@ -32,7 +32,7 @@
     <resources>
       <resource>
         <directory>${project.basedir}</directory>
-        <includes><include>LICENSE-*</include></includes>
+        <includes><include>LICENSE-*</include><include>README.md</include></includes>
         <targetPath>META-INF</targetPath>
       </resource>
     </resources>

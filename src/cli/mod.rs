@@ -67,6 +67,10 @@ Examples:
   highwater lease photos 1000        print the first and last id of the range
   highwater --url http://127.0.0.1:7102 status
 
+Messages refer to pages of the manual by paths that start with docs/. The Debian
+package installs them in /usr/share/doc/highwater, and the tarball and the image
+in /usr/local/share/doc/highwater. They are also in the source repository.
+
 Exit codes: 0 success, 1 internal error, 2 usage or invalid input, 3 not found,
 4 conflict, 5 exhausted, 6 denied, 7 timeout (the request may have been
 applied), 8 unavailable (nothing was changed), 10 verification failed";

@@ -43,6 +43,7 @@ fn check_single_container(docker: &Docker) {
         "docker run --rm {container} init --data-dir /data
         docker run --detach --name single {container}
         docker exec single highwater wait --ready --timeout 60s
+        docker exec single test -r /usr/local/share/doc/highwater/docs/guide/clients.md
         docker stop --time 60 single"
     ));
     assert_eq!(docker.sh("docker wait single"), "0");

@@ -64,7 +64,10 @@ impl Machine {
             grep -q 'MIT License' doc/highwater/copyright doc/highwater/LICENSE-MIT
             id highwater"
         ));
-        let installed = self.path(&format!(".{prefix}/share/doc/highwater"));
+        let manual = format!("{prefix}/share/doc/highwater");
+        let help = self.sh("highwater --help");
+        assert!(help.contains(&manual), "{help}");
+        let installed = self.path(&format!(".{manual}"));
         let shipped = ["docs", "examples/agent", "examples/migrate", "cluster"];
         for path in shipped.into_iter().chain(["CHANGELOG.md", "SECURITY.md"]) {
             run(Command::new("diff")

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from cluster import Cluster
 from nodes import DIES_WITH_TEST, PATIENCE, Case, wait_until
-from tools import ROOT, TOOLS, run
+from tools import INSTALLED_MANUAL, ROOT, TOOLS, run
 
 SOURCE = ROOT / "clients/go"
 APP = Path(__file__).resolve().parent / "apps/go_app.go"
@@ -76,6 +76,9 @@ class Package(Case):
         self.assertIn(f'const Version = "{version}"', (SOURCE / "client.go").read_text())
         for name in ("LICENSE-APACHE", "LICENSE-MIT"):
             self.assertEqual((SOURCE / name).read_text(), (ROOT / name).read_text())
+
+    def test_readme_locates_the_manual(self):
+        self.assertIn(INSTALLED_MANUAL, (SOURCE / "README.md").read_text())
 
 
 class Worker:

@@ -16,7 +16,7 @@ from pathlib import Path
 import flit_core
 from cluster import Cluster
 from nodes import PATIENCE, Case
-from tools import MODULES, ROOT, TSC
+from tools import INSTALLED_MANUAL, MODULES, ROOT, TSC
 
 VERSION = re.search(r'^version = "(.+)"', (ROOT / "Cargo.toml").read_text(), re.MULTILINE)[1]
 LICENSES = ["LICENSE-APACHE", "LICENSE-MIT"]
@@ -110,6 +110,7 @@ class Python(Installation):
         self.assertEqual(sorted(os.listdir(packages / "highwater")), sorted(os.listdir(self.source / "highwater")))
         self.assertTrue((packages / "highwater" / "py.typed").exists())
         self.assert_has_licenses(packages / metadata / "licenses")
+        self.assertIn(INSTALLED_MANUAL, (packages / metadata / "METADATA").read_text())
 
         printed = self.command(self.python, "app.py", HIGHWATER_URL=Cluster(self, size=1).urls[0])
 
@@ -162,6 +163,7 @@ class Npm(Installation):
         self.assertEqual(sorted(os.listdir(package)), [*LICENSES, "README.md", "dist", "package.json"])
         self.assertEqual(list(package.rglob("*.test.*")), [])
         self.assert_has_licenses(package)
+        self.assertIn(INSTALLED_MANUAL, (package / "README.md").read_text())
 
         for name in ("app.mts", "app.cts"):
             (self.app / name).write_text(TYPESCRIPT_PROGRAM)

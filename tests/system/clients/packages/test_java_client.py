@@ -7,13 +7,14 @@ import shutil
 import socket
 import subprocess
 import threading
+import zipfile
 from contextlib import suppress
 from pathlib import Path
 
 from cluster import Cluster
 from nodes import DIES_WITH_TEST, PATIENCE, Case, wait_until
 from postgres import Postgres
-from tools import RANGE_SIZES, ROOT, run
+from tools import INSTALLED_MANUAL, RANGE_SIZES, ROOT, run
 
 SOURCE = ROOT / "clients/java"
 # A short-lived JVM gains nothing from the optimizing compiler or a parallel collector.
@@ -95,6 +96,7 @@ class Application(MavenCase):
         pom.write_text(re.sub("<!--.*-->", readme_block("xml"), pom.read_text()))
         self.maven(project, "compile")
         (jar,) = self.repository.glob("highwater/highwater-client/*/*.jar")
+        self.assertIn(INSTALLED_MANUAL, zipfile.Path(jar, "META-INF/README.md").read_text())
         return f"{project / 'target/classes'}:{jar}"
 
     def test_threads_take_ids_while_leaders_are_killed(self):

@@ -8,6 +8,8 @@ RANGE_SIZES = ROOT / "tests/conformance/range_sizes.txt"
 TOOLS = ROOT / "target/tools"
 MODULES = TOOLS / "node/node_modules"
 TSC = MODULES / ".bin/tsc"
+# Where the Debian package installs the pages that error messages name. Each client's package must state it.
+INSTALLED_MANUAL = "/usr/share/doc/highwater"
 
 
 def run(*command, **options):
