@@ -59,6 +59,7 @@ install_test_packages() {
     command -v mariadb >/dev/null || wanted+=(mariadb-client-core)
     command -v mariadb-dump >/dev/null || wanted+=(mariadb-client)
     compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || wanted+=(postgresql)
+    [[ -x /usr/sbin/pgbouncer ]] || wanted+=(pgbouncer)
     command -v redis-server >/dev/null || wanted+=(redis-server)
     # The protocol tests and the documented examples use these clients.
     command -v npm >/dev/null || wanted+=(npm)
@@ -126,6 +127,7 @@ install_system_tools() {
 # Installs what the tests of scripts/test-release need in addition.
 install_release_tools() {
     step "rclone" install_rclone
+    step "newest PostgreSQL" install_newest_postgres
     step "release packages" install_release_packages
     step "kubernetes" install_kubernetes
     step "containers" install_container_tools
@@ -269,6 +271,11 @@ install_container_tools() (
 # Installs rclone, which is also the S3 server of the backup test. Debian's version lacks that server.
 install_rclone() {
     install_conda "$TOOLS/rclone/bin/rclone" rclone 'rclone>=1.73'
+}
+
+# Installs the newest PostgreSQL, on which the column default is tested in addition to Debian's.
+install_newest_postgres() {
+    install_conda "$TOOLS/postgres/bin/initdb" postgres 'postgresql>=18'
 }
 
 # The virtual environment with the Python linters, build tools, and the frameworks and servers that

@@ -3,7 +3,8 @@
 -- See docs/guide/migrate.md.
 \set ON_ERROR_STOP on
 BEGIN;
-CREATE SCHEMA highwater;
+SET LOCAL client_min_messages = warning;
+CREATE SCHEMA IF NOT EXISTS highwater;
 
 -- The numeric columns that own a sequence or use it in their default.
 CREATE VIEW highwater.columns AS
@@ -29,7 +30,7 @@ SELECT seqrelid::regclass AS source,
   least(seqmax, narrowest, 9007199254740991) AS max_value, seqmax AS old_max_value, false AS stopped
 FROM pg_sequence
 JOIN pg_class c ON c.oid = seqrelid AND relpersistence <> 't'
-JOIN pg_namespace n ON n.oid = relnamespace
+JOIN pg_namespace n ON n.oid = relnamespace AND nspname <> 'highwater'
 LEFT JOIN (SELECT source, min(max_value) AS narrowest FROM highwater.columns GROUP BY 1) AS u ON source = seqrelid
 WHERE NOT EXISTS ( -- Skip a sequence if it or its table belongs to an extension.
   SELECT FROM pg_depend e WHERE e.classid = 'pg_class'::regclass AND e.deptype = 'e' AND e.objid IN (
@@ -82,5 +83,16 @@ BEGIN
     WHERE source = s.source;
     COMMIT;
   END LOOP;
+END $$;
+
+-- Removes the plan. The schema stays if it has highwater.next_id, because column defaults depend on that function.
+CREATE PROCEDURE highwater.drop_plan() LANGUAGE plpgsql SET client_min_messages = warning AS $$
+BEGIN
+  DROP VIEW highwater.columns, highwater.final_marks, highwater.counters;
+  DROP TABLE highwater.plan;
+  DROP PROCEDURE IF EXISTS highwater.read_marks, highwater.switch_defaults, highwater.drop_plan;
+  IF to_regproc('highwater.next_id') IS NULL THEN
+    DROP SCHEMA highwater;
+  END IF;
 END $$;
 COMMIT;

@@ -17,6 +17,8 @@ const NO_ROWS: &str = "the dump has no rows, so the import cannot see counter ro
     counter rows, see docs/reference/import.md#counter-rows-per-tenant";
 /// Parts of the names that applications give to their own counter tables and columns.
 const COUNTER_WORDS: [&str; 6] = ["seq", "counter", "next", "last", "max", "current"];
+/// The sequences of `clients/postgres/highwater.sql`, which supply no ids.
+const OWN_SEQUENCES: [&str; 2] = ["highwater.calls", "highwater.last_id"];
 /// Maximum number of levels of partitions or inheritance that are followed, which ends a cycle.
 /// Test: `rows_of_partitions_and_child_tables_belong_to_the_counter_of_the_parent`.
 const ANCESTORS_MAX: usize = 64;
@@ -91,6 +93,9 @@ fn warn_if_rows_are_missing(objects: &[Object], list: &mut List<'_>) {
 fn add_object(object: &Object, places: &[Place<'_>], context: Context, list: &mut List<'_>) {
     let line = object.line;
     let name = &object.counter.name;
+    if OWN_SEQUENCES.contains(&name.as_str()) {
+        return;
+    }
     if list.is_skipped(name) {
         return;
     }

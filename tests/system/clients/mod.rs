@@ -2,4 +2,5 @@
 
 mod conformance;
 mod packages;
+mod postgres;
 pub(crate) mod python;

@@ -103,7 +103,13 @@ async fn python_threads_survive_leader_kills_without_duplicates_or_gaps() {
 
 /// Runs the named Python integration tests, which start their own nodes.
 pub(super) async fn assert_passes(tests: &str) {
+    assert_passes_with(tests, &[]).await;
+}
+
+/// Runs the named Python integration tests with additional environment variables.
+pub(super) async fn assert_passes_with(tests: &str, variables: &[(&str, &str)]) {
     let mut command = python(Path::new(TESTS), "", &["-m", "unittest", "-v", tests]);
+    command.envs(variables.iter().copied());
     command.env("HIGHWATER_TEST_PROGRAM", settings::program().path);
 
     // Some of these compile a client first, so only nextest limits their time.

@@ -1,4 +1,4 @@
-"""Runs the system's PostgreSQL on a private Unix socket."""
+"""Runs PostgreSQL on a private Unix socket."""
 
 import os
 import pwd
@@ -11,31 +11,49 @@ from nodes import wait_until
 from tools import run
 
 
-class Postgres:
-    """A server whose superuser `postgres` needs no password. The case's cleanup stops it."""
+def programs():
+    """Returns the directory that HIGHWATER_TEST_POSTGRES names, or else that of the system's PostgreSQL."""
+    if "HIGHWATER_TEST_POSTGRES" in os.environ:
+        return Path(os.environ["HIGHWATER_TEST_POSTGRES"])
+    installed = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
+    assert installed, "PostgreSQL is missing: run scripts/test-system once"
+    return installed[-1].parent
 
-    def __init__(self, case):
-        installed = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
-        assert installed, "PostgreSQL is missing: run scripts/test-system once"
+
+def unprivileged(directory):
+    """Returns the prefix of a command that runs in the directory, and not as root, which PostgreSQL refuses."""
+    # SIGINT is a fast shutdown. A killed server would leave a shared memory segment behind.
+    launcher = ["setpriv", "--pdeathsig", "INT"]
+    if os.getuid() == 0:
+        nobody = pwd.getpwnam("nobody")
+        os.chown(directory, nobody.pw_uid, nobody.pw_gid)
+        launcher += [f"--reuid={nobody.pw_uid}", f"--regid={nobody.pw_gid}", "--clear-groups"]
+    # dblink looks for client certificates in the home directory, so it must be accessible.
+    return [*launcher, "env", f"HOME={directory}"]
+
+
+class Postgres:
+    """A server whose users need no password. The case's cleanup stops it. With `primary`, it is a streaming replica."""
+
+    def __init__(self, case, primary=None):
         home = case.directory()
         self.host = str(home)
-        # SIGINT is a fast shutdown. A killed server would leave a shared memory segment behind.
-        launcher = ["setpriv", "--pdeathsig", "INT"]
-        if os.getuid() == 0:  # PostgreSQL refuses to run as root
-            nobody = pwd.getpwnam("nobody")
-            os.chown(home, nobody.pw_uid, nobody.pw_gid)
-            launcher += [f"--reuid={nobody.pw_uid}", f"--regid={nobody.pw_gid}", "--clear-groups"]
-        initdb = [installed[-1], "-D", "data", "--username=postgres", "--auth=trust", "--no-sync", "--encoding=UTF8"]
-        run(*launcher, *initdb, "--no-locale", cwd=home)
-        command = [installed[-1].with_name("postgres"), "-D", "data", "-h", "", "-k", home, "-F"]
-        log = home / "log"
-        with log.open("w") as output:
-            server = subprocess.Popen([*launcher, *command], cwd=home, stdout=output, stderr=output)
-        case.addCleanup(server.wait)
-        case.addCleanup(server.send_signal, signal.SIGINT)
+        self.log = home / "log"
+        launcher = unprivileged(home)
+        if primary:
+            create = [programs() / "pg_basebackup", "-h", primary.host, "--write-recovery-conf", "--checkpoint=fast"]
+        else:
+            create = [programs() / "initdb", "--auth=trust", "--encoding=UTF8", "--no-locale"]
+        run(*launcher, *create, "-D", "data", "--username=postgres", "--no-sync", cwd=home)
+        command = [programs() / "postgres", "-D", "data", "-h", "", "-k", home, "-F"]
+        with self.log.open("w") as output:
+            self.server = subprocess.Popen([*launcher, *command], cwd=home, stdout=output, stderr=output)
+        case.addCleanup(self.stop)
+        self.wait_until_reachable()
 
+    def wait_until_reachable(self):
         def accepts_connections():
-            assert server.poll() is None, log.read_text()
+            assert self.server.poll() is None, self.log.read_text()
             try:
                 return self.run("SELECT 1")
             except psycopg.OperationalError:
@@ -43,8 +61,18 @@ class Postgres:
 
         wait_until(accepts_connections)
 
+    def stop(self):
+        self.server.send_signal(signal.SIGINT)
+        self.server.wait()
+
+    def address(self, user="postgres", database="postgres"):
+        return f"host={self.host} port=5432 user={user} dbname={database}"
+
+    def connect(self, user="postgres", database="postgres"):
+        return psycopg.connect(self.address(user, database), autocommit=True)
+
     def run(self, sql):
         """Runs a statement in the database `postgres` and returns its rows."""
-        with psycopg.connect(host=self.host, port=5432, user="postgres", dbname="postgres") as connection:
+        with self.connect() as connection:
             cursor = connection.execute(sql)
             return cursor.fetchall() if cursor.description else []

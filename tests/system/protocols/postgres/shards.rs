@@ -1,4 +1,4 @@
-//! Runs the dblink recipe of docs/reference/postgres.md on two PostgreSQL servers.
+//! Runs the strictly ordered column default of docs/reference/postgres.md on two PostgreSQL servers.
 
 use std::convert::Infallible;
 use std::fs::{self, Permissions};
@@ -11,6 +11,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 use crate::support::databases::postgres;
+use crate::support::examples::read_section;
 use crate::support::manual::{code_blocks, read_page};
 use crate::support::protocols::Server;
 
@@ -25,11 +26,12 @@ async fn relay(socket: TcpListener, target: SocketAddr, links: &Mutex<JoinSet<()
     }
 }
 
-/// Returns the page's SQL, with each placeholder replaced.
+/// Returns the guide's foreign server and the reference's default, with each placeholder replaced.
 fn recipe(replacements: [(&str, String); 4]) -> String {
-    let page = read_page("docs/reference/postgres.md");
-    let (_, section) = page.split_once("\n## Use one sequence").unwrap();
-    let mut sql = code_blocks(section, "sql")[0].to_owned();
+    let server = code_blocks(read_page("docs/guide/shards.md"), "sql")[0];
+    let default = read_section("docs/reference/postgres.md", "Column defaults");
+    let script = read_page("clients/postgres/highwater.sql");
+    let mut sql = [script, server, code_blocks(default, "sql")[0]].concat();
     for (placeholder, value) in replacements {
         assert!(sql.contains(placeholder), "{placeholder}");
         sql = sql.replace(placeholder, &value);
@@ -53,9 +55,9 @@ async fn column_defaults_of_two_shards_share_a_sequence_across_a_cut_connection(
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let sql = recipe([
         ("5432", socket.local_addr().unwrap().port().to_string()),
-        ("ids.example.com", "127.0.0.1".to_owned()),
-        ("/etc/highwater/ca.crt", ca.display().to_string()),
-        ("TOKEN", token),
+        ("ids1,ids2,ids3", "127.0.0.1".to_owned()),
+        ("/etc/postgresql/highwater-ca.crt", ca.display().to_string()),
+        ("`cat shards.token`", token),
     ]);
     let schema = "CREATE ROLE app; CREATE TABLE photos (id bigint PRIMARY KEY, title text);
         GRANT ALL ON photos TO app;";

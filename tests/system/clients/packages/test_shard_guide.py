@@ -1,0 +1,260 @@
+"""Runs the commands of docs/guide/shards.md, as the page prints them, on two PostgreSQL servers."""
+
+import json
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+from nodes import Case, Node, cli, wait_until
+from postgres import Postgres, programs
+from shards import INSERT, value
+from tools import ROOT, run
+
+GUIDE = ROOT / "docs/guide/shards.md"
+PAGE = GUIDE.read_text()
+MARGIN = 1_000_000
+# Creates the table if it is missing, saves a photo and two more in bulk, and prints their ids.
+DJANGO_APPLICATION = """
+import sys, django
+from django.conf import settings
+from django.db import connection, models
+
+server = {"ENGINE": "django.db.backends.postgresql", "HOST": sys.argv[1], "NAME": "postgres", "USER": "app"}
+settings.configure(DATABASES={"default": server}, DEFAULT_AUTO_FIELD="django.db.models.BigAutoField")
+django.setup()
+
+class Photo(models.Model):
+    title = models.TextField(null=True)
+
+    class Meta:
+        app_label = "gallery"
+        db_table = "photos"
+
+if "photos" not in connection.introspection.table_names():
+    with connection.schema_editor() as editor:
+        editor.create_model(Photo)
+print(*(photo.id for photo in [Photo.objects.create(), *Photo.objects.bulk_create([Photo(), Photo()])]))
+"""
+
+
+def section(heading):
+    return re.split(r"\n#+ ", PAGE.split(f"# {heading}", 1)[1])[0]
+
+
+def commands(heading):
+    """Returns each console command of a section, and its documented output."""
+    text = "\n".join(re.findall(r"```console\n(.*?)```", section(heading), re.S))
+    return [(command.replace("\n> ", "\n"), output) for command, output in re.findall(r"\$ (.*(?:\n> .*)*)\n([^$]*)", text)]
+
+
+def sql(heading):
+    return re.search(r"```sql\n(.*?)```", section(heading), re.S)[1]
+
+
+class Guide(Case):
+    def setUp(self):
+        self.home = self.directory()
+        self.home.chmod(0o755)
+        cli("cert", "ca", "--dir", self.home)
+        cli("cert", "node", "127.0.0.1", "--name", "node", "--dir", self.home)
+        self.ca = self.home / "ca.crt"
+        self.ca.chmod(0o644)
+        tls = ["--tls-cert", self.home / "node.crt", "--tls-key", self.home / "node.key"]
+        self.node = Node(self, *tls, "--postgres-listen", "127.0.0.1:0", ca_file=self.ca)
+        port = json.loads((self.node.directory / "data/ready.json").read_text())["postgres"].split(":")[1]
+
+        for link in re.findall(r"\]\((\S+\.sql)\)", PAGE):
+            shutil.copy(GUIDE.parent / link, self.home)
+        server = sql("1. ").replace("ids1,ids2,ids3", "127.0.0.1").replace("5432", port)
+        (self.home / "server.sql").write_text(server.replace("/etc/postgresql/highwater-ca.crt", str(self.ca)))
+        (self.home / "highwater").symlink_to(os.environ["HIGHWATER_TEST_PROGRAM"])
+        self.shards = [self.start_shard() for _ in range(2)]
+
+    def start_shard(self):
+        shard = Postgres(self)
+        shard.run("CREATE ROLE app LOGIN; GRANT CREATE ON SCHEMA public TO app")
+        return shard
+
+    def create_tables(self, column="bigserial", more=""):
+        for shard in self.shards:
+            with shard.connect("app") as app:
+                app.execute(f"CREATE TABLE photos (id {column} PRIMARY KEY); CREATE TABLE albums (id serial); {more}")
+
+    def shell(self, command):
+        variables = {
+            "PATH": f"{self.home}:{programs()}:{os.environ['PATH']}",
+            "HIGHWATER_URL": self.node.url,
+            "HIGHWATER_CA_CERT": str(self.ca),
+            "HIGHWATER_TOKEN_FILE": str(self.node.admin_token),
+        }
+        output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+        return subprocess.run(["bash", "-c", command], cwd=self.home, env=variables, **output)
+
+    def follow(self, *steps, only=slice(None)):
+        """Runs the commands of these steps on each shard. Returns the output of the first that fails, if any."""
+        for command, documented in [command for step in steps for command in commands(step)][only]:
+            is_per_shard = "shard1" in command and "shard2" not in command
+            for number, shard in enumerate(self.shards if is_per_shard else self.shards[:1], 1):
+                own = re.sub(r"shard1(?!\.csv)", shlex.quote(shard.address()), command)
+                done = self.shell(own.replace("shard1.csv", f"shard{number}.csv"))
+                if done.returncode:
+                    return done.stdout
+                pattern = ".*".join(map(re.escape, documented.strip().split("…")))
+                self.assertRegex(done.stdout.strip(), f"(?s)^{pattern}$", command)
+        return None
+
+    def convert(self):
+        self.assertIsNone(self.follow("1. ", "2. ", "3. ", "4. "))
+
+    def insert(self):
+        """Inserts a row into each shard as the application, and returns the ids."""
+        ids = []
+        for shard in self.shards:
+            with shard.connect("app") as app:
+                ids.append(value(app, INSERT))
+        return ids
+
+    def assert_shared(self, ids):
+        self.assertEqual(len(set(ids)), len(ids))
+        self.assertGreater(min(ids), MARGIN)
+
+
+class Conversion(Guide):
+    def assert_converts_under_load(self, first, second):
+        for shard, column in zip(self.shards, (first, second)):
+            with shard.connect("app") as app:
+                app.execute(f"CREATE TABLE photos (id {column} PRIMARY KEY); CREATE TABLE albums (id serial)")
+        stop = threading.Event()
+        ids = [[], []]
+
+        def write(shard, ids):
+            with shard.connect("app") as app:
+                while not stop.wait(0.002):
+                    ids.append(value(app, INSERT))
+
+        with ThreadPoolExecutor(2) as pool:
+            writers = [pool.submit(write, *arguments) for arguments in zip(self.shards, ids)]
+            try:
+                wait_until(lambda: all(ids))
+                self.convert()
+                wait_until(lambda: all(each[-1] > MARGIN for each in ids) or any(each.done() for each in writers))
+            finally:
+                stop.set()
+        for writer in writers:
+            writer.result()
+
+        self.assert_shared([id for each in ids for id in each if id > MARGIN])
+        for shard in self.shards:
+            untouched = shard.run("SELECT max_value FROM pg_sequences WHERE schemaname = 'public'")
+            self.assertEqual(untouched, [(2**31 - 1,)])
+
+    def test_bigint_serial_and_identity_columns_convert_without_a_failed_insert(self):
+        self.assert_converts_under_load("bigserial", "bigint GENERATED BY DEFAULT AS IDENTITY")
+
+    def test_integer_serial_and_identity_columns_convert_without_a_failed_insert(self):
+        self.assert_converts_under_load("serial", "integer GENERATED ALWAYS AS IDENTITY")
+
+    def test_django_application_runs_unchanged_and_can_return_to_local_sequences(self):
+        def save_photos():
+            outputs = [run(sys.executable, "-c", DJANGO_APPLICATION, shard.host) for shard in self.shards]
+            return [int(id) for output in outputs for id in output.split()]
+
+        self.assertEqual(save_photos(), [1, 2, 3, 1, 2, 3])
+        self.convert()
+        shared = save_photos()
+        self.assert_shared(shared)
+
+        self.assertIsNone(self.follow("Return to local"))
+        mark = json.loads(self.node.cli("sequence", "show", "photos_id_seq", "--json"))["high"]
+        for number, shard in enumerate(self.shards, 1):
+            shard.run(sql("Return to local").replace("2000001", str(mark + number)))
+        self.node.kill()
+        self.assert_shared(shared + save_photos())
+
+    def test_interleaved_shards_continue_with_every_remainder(self):
+        self.create_tables()
+        for number, shard in enumerate(self.shards, 1):
+            shard.run(f"ALTER SEQUENCE photos_id_seq INCREMENT 2 RESTART {number}")
+
+        self.convert()
+
+        first, second = self.insert()
+        self.assertEqual(second, first + 1)
+
+    def test_shard_from_migrations_joins_later_and_old_keys_can_be_renumbered(self):
+        self.create_tables(more="CREATE TABLE likes (photo bigint REFERENCES photos ON UPDATE CASCADE)")
+        self.assertEqual(self.insert(), [1, 1])
+        self.convert()
+        first, second = self.shards
+
+        self.shards = [self.start_shard()]
+        self.create_tables()
+        self.assertIsNone(self.follow("1. ", "2. ", "4. ", only=slice(1, None)))
+        limit = json.loads((self.home / "margins.json").read_text())["margins"][0]["limit"]
+        second.run("INSERT INTO likes VALUES (1)")
+        second.run(re.search(r"`(UPDATE photos .*?)`", PAGE)[1].replace("LIMIT", str(limit)))
+
+        ((renumbered,),) = second.run("SELECT photo FROM likes")
+        self.shards += [first, second]
+        self.assert_shared([renumbered, *self.insert()])
+
+
+class Mistakes(Guide):
+    """Each mistake fails with its fix, while the old sequence still works."""
+
+    def apply_hint(self, error):
+        for shard in self.shards:
+            shard.run(re.search(r"HINT: .*?[Rr]un (.*;)", error)[1])
+
+    def test_rehearsal_rejects_a_role_that_could_no_longer_insert(self):
+        self.create_tables()
+        for shard in self.shards:
+            shard.run("CREATE ROLE loader; CREATE ROLE reader")
+            shard.run("GRANT INSERT ON photos TO loader; GRANT SELECT ON photos TO reader")
+
+        error = self.follow("1. ", "2. ")
+
+        self.assertIn("may not lease ids: loader\n", error)
+        self.assertEqual(self.insert(), [1, 1])
+        self.apply_hint(error)
+        self.assertIsNone(self.follow("2. ", "3. ", "4. ", only=slice(1, None)))
+        self.assert_shared(self.insert())
+
+    def test_rehearsal_rejects_a_computed_default(self):
+        self.create_tables(more="ALTER TABLE photos ALTER id SET DEFAULT nextval('photos_id_seq') * 10")
+
+        self.assertIn("no column takes its ids directly from photos_id_seq", self.follow("1. ", "2. "))
+        self.assertEqual(self.insert(), [10, 10])
+
+    def test_rehearsal_rejects_another_use_of_the_sequence(self):
+        self.create_tables(more="CREATE TABLE labels (label text DEFAULT 'p' || nextval('photos_id_seq'))")
+
+        self.assertIn("label of table labels depends on sequence", self.follow("1. ", "2. "))
+        self.assertEqual(self.insert(), [1, 1])
+
+    def test_switch_rejects_a_sequence_without_its_cap(self):
+        self.create_tables()
+        self.assertIsNone(self.follow("1. ", "2. ", "3. "))
+
+        self.assertIn("photos_id_seq can reach", self.follow("4. ", only=slice(1, None)))
+
+        self.assertEqual(self.insert(), [1, 1])
+        self.assertIsNone(self.follow("4. "))
+        self.assert_shared(self.insert())
+
+    def test_switch_rejects_a_stored_id_above_the_margin(self):
+        self.create_tables()
+        self.assertIsNone(self.follow("1. ", "2. ", "3. "))
+        self.shards[0].run("INSERT INTO photos VALUES (5000000)")
+
+        self.assertIn("photos has the id 5000000", self.follow("4. "))
+
+        self.assertEqual(self.insert(), [1, 1])
+        self.node.cli("sequence", "advance", "photos_id_seq", 5_000_000)
+        self.assertIsNone(self.follow("4. "))
+        self.assertGreater(min(self.insert()), 5_000_000)

@@ -1,0 +1,33 @@
+//! Runs the tests of the column default for PostgreSQL, of its guide and of its example.
+
+use super::python::{assert_passes, assert_passes_with};
+
+const NEWEST_POSTGRES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/tools/postgres/bin");
+
+#[tokio::test]
+async fn column_default_works_as_documented() {
+    assert_passes("test_postgres_default").await;
+}
+
+#[tokio::test]
+async fn shards_repeat_no_id_through_faults() {
+    assert_passes("test_shards.Faults").await;
+}
+
+#[tokio::test]
+async fn example_merges_two_shards_after_a_leader_kill() {
+    assert_passes("test_shards.Example").await;
+}
+
+#[tokio::test]
+async fn guide_converts_running_shards() {
+    assert_passes("test_shard_guide").await;
+}
+
+#[tokio::test]
+#[ignore = "tests another PostgreSQL: run scripts/test-release"]
+async fn tests_pass_on_the_newest_postgres() {
+    for tests in ["test_postgres_default", "test_shards", "test_shard_guide"] {
+        assert_passes_with(tests, &[("HIGHWATER_TEST_POSTGRES", NEWEST_POSTGRES)]).await;
+    }
+}
