@@ -176,9 +176,9 @@ BEGIN
         (SELECT extnamespace::regnamespace FROM pg_extension WHERE extname = 'dblink'));
 END $$;
 
--- Only the foreign server's privileges and the user mappings decide who can lease.
+-- Only the foreign server's privileges and the user mappings decide who can lease. pg_dump needs SELECT.
 GRANT USAGE ON SCHEMA highwater TO PUBLIC;
-GRANT USAGE ON SEQUENCE highwater.calls TO PUBLIC;
-GRANT USAGE, UPDATE ON SEQUENCE highwater.last_id TO PUBLIC;
+GRANT USAGE, SELECT ON SEQUENCE highwater.calls TO PUBLIC;
+GRANT USAGE, SELECT, UPDATE ON SEQUENCE highwater.last_id TO PUBLIC;
 GRANT EXECUTE ON FUNCTION
     highwater.clock_ms, highwater.request_range, highwater.lease_range, highwater.next_id TO PUBLIC;

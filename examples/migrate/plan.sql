@@ -48,6 +48,11 @@ CREATE VIEW highwater.counters AS
 SELECT sequence, coalesce(pg_sequence_last_value(source), seqstart)::numeric + seqincrement - 1 AS at_least
 FROM highwater.plan LEFT JOIN pg_sequence ON seqrelid = source ORDER BY sequence;
 
+-- The sequences that are stopped or capped, each with the statement that undoes that.
+CREATE VIEW highwater.capped AS
+SELECT source, format('ALTER SEQUENCE %s MAXVALUE %s;', source, old_max_value) AS undo
+FROM highwater.plan JOIN pg_sequence ON seqrelid = source WHERE seqmax < old_max_value ORDER BY sequence;
+
 CREATE PROCEDURE highwater.read_marks(stop boolean) LANGUAGE plpgsql AS $$
 DECLARE
   s record; col record; latest numeric; stored numeric; mark numeric; unsupported text;
@@ -87,10 +92,15 @@ END $$;
 
 -- Removes the plan. The schema stays if it has highwater.next_id, because column defaults depend on that function.
 CREATE PROCEDURE highwater.drop_plan() LANGUAGE plpgsql SET client_min_messages = warning AS $$
+DECLARE
+  capped CONSTANT text := (SELECT string_agg(source::text, ', ') FROM highwater.capped);
 BEGIN
-  DROP VIEW highwater.columns, highwater.final_marks, highwater.counters;
+  IF capped IS NOT NULL THEN
+    RAISE WARNING 'these sequences stay stopped or capped: %', capped;
+  END IF;
+  DROP VIEW highwater.columns, highwater.final_marks, highwater.counters, highwater.capped;
   DROP TABLE highwater.plan;
-  DROP PROCEDURE IF EXISTS highwater.read_marks, highwater.switch_defaults, highwater.drop_plan;
+  DROP PROCEDURE IF EXISTS highwater.read_marks, highwater.keep_tables, highwater.switch_defaults, highwater.drop_plan;
   IF to_regproc('highwater.next_id') IS NULL THEN
     DROP SCHEMA highwater;
   END IF;

@@ -1,10 +1,29 @@
--- Defines the procedure highwater.switch_defaults. It gives each serial or identity column in highwater.plan the default
--- highwater.next_id, and drops the column's sequence. This script itself changes no table.
--- See docs/guide/shards.md.
+-- Defines the procedures that give serial and identity columns the default highwater.next_id. They work on the sequences in
+-- highwater.plan. This script itself changes no table. See docs/guide/shards.md.
 \set ON_ERROR_STOP on
 
--- Each sequence is switched in a transaction of its own, which a rehearsal rolls back. After an error, the sequence keeps
--- supplying its columns, and the procedure is safe to run again.
+-- Removes every sequence from the plan, except those of these tables.
+CREATE OR REPLACE PROCEDURE highwater.keep_tables(VARIADIC tables regclass[]) LANGUAGE plpgsql AS $$
+DECLARE
+  kept CONSTANT oid[] := ARRAY(SELECT source FROM highwater.columns WHERE relation = ANY (tables));
+  missing text; s record;
+BEGIN
+  SELECT string_agg(wanted::text, ', ') INTO missing FROM unnest(tables) AS wanted
+  WHERE wanted NOT IN (SELECT relation FROM highwater.columns JOIN highwater.plan USING (source));
+  IF missing IS NOT NULL THEN
+    RAISE 'the plan has no sequence for these tables: %', missing
+      USING HINT = 'To start again with all sequences, run CALL highwater.drop_plan(), and then plan.sql and switch.sql.';
+  END IF;
+  -- A capped sequence that is never switched would make its inserts fail much later.
+  FOR s IN SELECT * FROM highwater.capped WHERE source <> ALL (kept) LOOP
+    RAISE '% is already capped', s.source
+      USING HINT = format('Keep its table. Or, if no shard has switched it, run %s', s.undo);
+  END LOOP;
+  DELETE FROM highwater.plan WHERE source <> ALL (kept);
+END $$;
+
+-- Replaces the default of each column, and drops its sequence. Each sequence has a transaction of its own, which a rehearsal
+-- rolls back. After an error, the sequence keeps supplying its columns, and the procedure is safe to run again.
 CREATE OR REPLACE PROCEDURE highwater.switch_defaults(rehearse boolean) LANGUAGE plpgsql AS $$
 DECLARE
   s record; col record; old_name text; first_id bigint; stored numeric; roles text; switched integer;
@@ -19,7 +38,7 @@ BEGIN
     first_id := CASE WHEN NOT rehearse THEN highwater.next_id(s.sequence) END;
     IF first_id <= s.seqmax THEN
       RAISE 'Highwater granted %, but % can reach %', first_id, old_name, s.seqmax
-        USING HINT = 'Import the sequence with a margin and cap it, as docs/guide/shards.md describes.';
+        USING HINT = 'Check that the import has created the sequence, and run cap.sql on every shard before you switch any.';
     END IF;
 
     FOR col IN
@@ -48,13 +67,14 @@ BEGIN
         EXECUTE format('ALTER TABLE %s ALTER %I DROP IDENTITY', col.relation, col.attname);
       END IF;
       EXECUTE format('ALTER TABLE %s ALTER %I SET DEFAULT highwater.next_id(%L)', col.relation, col.attname, s.sequence);
-      RAISE NOTICE '% %.%', CASE WHEN rehearse THEN 'would switch' ELSE 'switching' END, col.relation, col.attname;
+      RAISE NOTICE '% %.% to the sequence %',
+        CASE WHEN rehearse THEN 'would switch' ELSE 'switching' END, col.relation, col.attname, s.sequence;
       switched := switched + 1;
     END LOOP;
 
     IF switched = 0 THEN
       RAISE 'no column takes its ids directly from %', old_name
-        USING HINT = format('To keep the sequence, run DELETE FROM highwater.plan WHERE sequence = %L;', s.sequence);
+        USING HINT = 'Leave its table out of highwater.keep_tables.';
     END IF;
     -- If the sequence stayed, currval would return the id of an earlier row. The statement fails if anything else depends
     -- on the sequence. DROP IDENTITY has already dropped the sequence of an identity column.

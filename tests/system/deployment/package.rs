@@ -68,7 +68,14 @@ impl Machine {
         let help = self.sh("highwater --help");
         assert!(help.contains(&manual), "{help}");
         let installed = self.path(&format!(".{manual}"));
-        let shipped = ["docs", "examples/agent", "examples/migrate", "cluster"];
+        let shipped = [
+            "docs",
+            "examples/agent",
+            "examples/migrate",
+            "examples/shards",
+            "clients/postgres",
+            "cluster",
+        ];
         for path in shipped.into_iter().chain(["CHANGELOG.md", "SECURITY.md"]) {
             run(Command::new("diff")
                 .args(["--recursive", "--brief", "--exclude=__pycache__", path])

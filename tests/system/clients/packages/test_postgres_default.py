@@ -281,6 +281,12 @@ class Setup(Shard):
 
         self.assertEqual(len(set(ids)), 400)
 
+    def test_ordinary_role_can_still_dump_its_database(self):
+        self.shard.run("CREATE DATABASE owned OWNER app")
+        install(self.shard, "owned")
+
+        self.assertIn("highwater.next_id", run(programs() / "pg_dump", self.shard.address("app", "owned")))
+
     def test_import_of_a_dump_omits_the_sequences_of_the_script(self):
         self.shard.run("CREATE TABLE comments (id bigserial)")
         dump = self.directory() / "dump.sql"
@@ -334,13 +340,14 @@ class Outages(Shard):
 
     def test_late_response_to_a_cancelled_statement_does_not_supply_another_sequence(self):
         self.create("--start", 1_000_000)
+        self.create(name="cancelled")
         take(self.app, "photos")
         (node,) = self.cluster.members
 
         node.process.send_signal(signal.SIGSTOP)
         self.app.execute("SET statement_timeout = '200ms'")
         with self.assertRaises(errors.QueryCanceled):
-            take(self.app, "photos")
+            take(self.app, "cancelled")
         self.app.execute("RESET statement_timeout")
         node.process.send_signal(signal.SIGCONT)
 
