@@ -66,6 +66,9 @@ fn follow(page: &str) {
         .env_clear()
         .env("PATH", path)
         .envs([STABLE_LEADER])
+        // Without these, scripts/cluster would build a binary and keep its data in the checkout.
+        .env("HIGHWATER_BIN", env!("CARGO_BIN_EXE_highwater"))
+        .env("HIGHWATER_DATA", home.join("highwater-data/cluster"))
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .current_dir(&home)
         .stdin(Stdio::null())
