@@ -20,6 +20,7 @@ mod error;
 mod errors;
 mod health;
 mod help;
+mod humanize;
 mod init;
 mod input;
 mod inspect;

@@ -269,18 +269,6 @@ pub(super) fn or_dash(value: Option<impl Display>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-/// Formats a duration, rounded to the largest unit in which it is at least 2.
-pub(super) fn format_duration(seconds: u64) -> String {
-    let units = [("d", 86_400), ("h", 3_600), ("m", 60)];
-    let found = units
-        .iter()
-        .find(|(_, length)| 2 * length <= seconds + length / 2);
-    match found {
-        Some((unit, length)) => format!("{}{unit}", (seconds + length / 2) / length),
-        None => format!("{seconds}s"),
-    }
-}
-
 /// Quotes a word for a POSIX shell, if it needs quoting.
 pub(super) fn quote(word: &str) -> String {
     let is_plain =
@@ -295,21 +283,6 @@ pub(super) fn quote(word: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn duration_uses_largest_unit_with_at_least_two() {
-        for (seconds, text) in [
-            (0, "0s"),
-            (89, "89s"),
-            (90, "2m"),
-            (3_600, "60m"),
-            (7_200, "2h"),
-            (86_400, "24h"),
-            (90 * 86_400 - 1, "90d"),
-        ] {
-            assert_eq!(format_duration(seconds), text);
-        }
-    }
 
     #[test]
     fn columns_are_as_wide_as_their_widest_cell() {

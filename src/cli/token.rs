@@ -17,7 +17,8 @@ use serde_json::json;
 
 use super::args::{Connect, block_on, parse_duration};
 use super::error::{CliError, Exit};
-use super::output::{Output, Table, format_duration, or_dash};
+use super::output::{Output, Table, or_dash};
+use crate::cli::humanize::short_duration;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -347,12 +348,12 @@ fn table(tokens: &[TokenBody]) -> Table {
     let head = Table::new().row(["NAME", "SCOPES", "EXPIRES", "LAST USED"]);
     tokens.iter().fold(head, |table, token| {
         let expires = token.expires_at.map(|at| match at.checked_sub(now) {
-            Some(left) if 0 < left => format!("in {}", format_duration(left)),
+            Some(left) if 0 < left => format!("in {}", short_duration(left)),
             _ => "expired".to_owned(),
         });
         let used = token
             .last_used_at
-            .map(|at| format!("{} ago", format_duration(now.saturating_sub(at))));
+            .map(|at| format!("{} ago", short_duration(now.saturating_sub(at))));
         table.row([
             token.name.to_string(),
             token.scopes.to_string(),

@@ -110,6 +110,25 @@ impl<'a> Reads<'a> {
         self.client.call(request).await?.parse_body(Some)
     }
 
+    /// Returns up to `limit` active sequences, closest to exhaustion first. A node before release
+    /// 0.6.0 rejects the request with `invalid_query`.
+    #[doc(hidden)]
+    pub async fn closest_to_exhaustion(
+        self,
+        prefix: Option<&SequenceName>,
+        limit: usize,
+    ) -> Result<Vec<SequenceStatusBody>, ClientError> {
+        let mut request = self
+            .request("/v1/sequences".to_owned())
+            .with_query("order", "exhaustion")
+            .with_query("limit", limit.to_string());
+        if let Some(prefix) = prefix {
+            request = request.with_query("prefix", prefix.as_str());
+        }
+        let response = self.client.call(request).await?;
+        response.parse_body(|page: SequenceStatusesBody| Some(page.sequences))
+    }
+
     fn request(self, path: String) -> Request {
         let request = Request::new(Method::GET, path, Effect::None);
         match self.consistency {

@@ -1,11 +1,13 @@
-//! Value types, HTTP bodies, the rule for available voters, secret files, certificate trust,
-//! randomness, lock handling and platform-specific calls, shared by the Highwater crates.
+//! Value types, HTTP bodies, the rules for available voters and exhaustion, secret files,
+//! certificate trust, randomness, lock handling and platform-specific calls, shared by the Highwater
+//! crates.
 //!
 //! This crate is internal. The `highwater` crate re-exports its public part.
 
 pub mod accept;
 pub mod clock;
 pub mod connection;
+pub mod exhaustion;
 pub mod health;
 #[cfg(feature = "test-util")]
 pub mod isolation;

@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use super::source::Backups;
 use super::{HEADING, Row, SHOWN_MAX, more};
+use crate::cli::humanize::precise_duration;
 use crate::cli::output::{Table, or_dash};
 
 /// The preview of a backup, with suggested advances.
@@ -112,9 +113,9 @@ impl Advice {
         let index = or_dash(*index);
         let taken = match age_seconds {
             Some(age) if self.age_is_lower_bound => {
-                format!("with data that is at least {} old", format_age(*age))
+                format!("with data that is at least {} old", precise_duration(*age))
             }
-            Some(age) => format!("taken {} ago", format_age(*age)),
+            Some(age) => format!("taken {} ago", precise_duration(*age)),
             None if self.taken_ms == 0 => "with data of unknown age".to_owned(),
             None => "with a timestamp ahead of this machine's clock".to_owned(),
         };
@@ -138,22 +139,6 @@ impl Advice {
             percent = Skip::PERCENT,
             more = more(self.sequences.len()),
         )
-    }
-}
-
-/// Formats a duration in its two largest units.
-pub(super) fn format_age(seconds: u64) -> String {
-    let days = seconds / 86_400;
-    let hours = seconds / 3_600 % 24;
-    let minutes = seconds / 60 % 60;
-    if 0 < days {
-        format!("{days} d {hours} h")
-    } else if 0 < hours {
-        format!("{hours} h {minutes} min")
-    } else if 0 < minutes {
-        format!("{minutes} min {} s", seconds % 60)
-    } else {
-        format!("{seconds} s")
     }
 }
 
@@ -237,17 +222,5 @@ mod tests {
             text.ends_with("remaining ids, because the backup has no rates."),
             "{text}"
         );
-    }
-
-    #[test]
-    fn age_uses_two_largest_units() {
-        for (seconds, text) in [
-            (0, "0 s"),
-            (61, "1 min 1 s"),
-            (3_599, "59 min 59 s"),
-            (90_000, "1 d 1 h"),
-        ] {
-            assert_eq!(format_age(seconds), text);
-        }
     }
 }

@@ -10,11 +10,11 @@ use highwater_server::offline::{AdvanceEstimator, Backup, BackupError};
 use highwater_server::table::MergeConflicts;
 use serde::Serialize;
 
-use super::advice::format_age;
 use super::archive::{self, Content};
 use super::floor_files::{GrantLog, is_grant_log, read_head};
 use crate::cli::diagnostic::Diagnostic;
 use crate::cli::error::CliError;
+use crate::cli::humanize::precise_duration;
 use crate::cli::input::display_name;
 use crate::cli::output::{Table, or_dash};
 
@@ -256,7 +256,7 @@ impl Backups {
             } else {
                 ""
             };
-            let age = (part.age_seconds).map(|age| format!("{bound}{}", format_age(age)));
+            let age = (part.age_seconds).map(|age| format!("{bound}{}", precise_duration(age)));
             let source = part.source.clone();
             let epoch = part.epoch.to_string();
             table = table.row([source, or_dash(age), epoch, or_dash(part.index)]);

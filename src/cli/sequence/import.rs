@@ -18,12 +18,13 @@ use super::super::args::{Connect, block_on};
 use super::super::diagnostic::hints;
 use super::super::error::{CliError, Exit, problem_exit};
 use super::super::mark_files::{Dumps, FORMATS, PROGRESS_INTERVAL, read};
-use super::super::output::{Format, Output, format_duration};
+use super::super::output::{Format, Output};
 use super::DRY_RUN_NOTE;
 use super::blocks::{self, Values};
 use super::existing::{self, Existing, is_covered, value};
 use super::margin::{self, Margin, NamedSize, Sizes};
 use super::targets::{resolve, without_settings};
+use crate::cli::humanize::short_duration;
 use crate::marks::{Mark, Origin};
 
 const EXAMPLES: &str = "\
@@ -296,7 +297,7 @@ fn warning(
     if lead_ms <= SUSPICIOUS_LEAD_MS {
         return None;
     }
-    let lead = format_duration(lead_ms / 1_000);
+    let lead = short_duration(lead_ms / 1_000);
     Some(format!(
         "the mark of {name} is {lead} ahead of the clock; check that the generator's layout is \
          {layout} (see docs/guide/migrate.md#snowflake-generators)"

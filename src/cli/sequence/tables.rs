@@ -5,8 +5,9 @@ use highwater_common::wire::{
     AdvancedBody, SequenceBody, SequenceStatusBody, SequenceStatusesBody,
 };
 
-use super::super::output::{Table, format_duration, or_dash};
+use super::super::output::{Table, or_dash};
 use super::time::layout_and_end;
+use crate::cli::humanize::{short_duration, used_percent};
 
 /// Formats a list of sequences, one per row.
 pub(super) fn list_table(listed: &SequenceStatusesBody) -> Table {
@@ -33,13 +34,13 @@ pub(super) fn exhaustion_table(listed: &SequenceStatusesBody) -> Table {
             percent(sequence),
             sequence.remaining.to_string(),
             or_dash(speed.map(|speed| format!("{speed:.1}"))),
-            or_dash(sequence.exhausted_in_seconds.map(format_duration)),
+            or_dash(sequence.exhausted_in_seconds.map(short_duration)),
         ])
     })
 }
 
 fn percent(sequence: &SequenceBody) -> String {
-    format!("{:.2} %", sequence.used_ratio * 100.0)
+    format!("{} %", used_percent(sequence))
 }
 
 fn yes_or_no(sequence: &SequenceBody) -> &'static str {

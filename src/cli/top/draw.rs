@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use highwater_common::sequence::TimeLayout;
+use highwater_common::exhaustion::Outlook;
 use highwater_common::wire::{ClusterBody, MemberBody, MemberDisk, MemberRole, SequenceStatusBody};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -10,8 +10,9 @@ use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Paragraph, RenderDirection, Sparkline, Wrap};
 
-use super::summary::{self, SYNC_SLOW_MS, format_duration, percent};
+use super::summary::{self, SYNC_SLOW_MS};
 use super::{Dashboard, Load};
+use crate::cli::humanize::{duration_in_words, used_percent};
 use crate::cli::output::or_dash;
 use crate::cli::screen::Colours;
 use crate::cli::screen::fit::{self, Column, Content};
@@ -165,24 +166,21 @@ fn draw_sequences(
     colours: Colours,
 ) {
     let row = |sequence: &SequenceStatusBody| {
-        // A sequence that follows the clock can be nearly full years before its end date.
-        let follows_clock = matches!(sequence.ahead_ms, Some(..TimeLayout::AHEAD_MS));
-        let style = match sequence.used_ratio {
-            _ if follows_clock && sequence.next.is_some() => Style::new(),
-            ..0.8 => Style::new(),
-            0.8..0.95 => colours.style(Color::Yellow),
-            _ => colours.style(Color::Red),
+        let style = match Outlook::of(sequence) {
+            outlook if outlook.is_critical() => colours.style(Color::Red),
+            outlook if outlook.is_near() => colours.style(Color::Yellow),
+            _ => Style::new(),
         };
         let exhausted_in = match (sequence.next, layout_and_end(sequence)) {
             (None, _) => "exhausted".to_owned(),
             (Some(_), Some((layout, end))) => format!("{end} ({layout})"),
-            (Some(_), None) => or_dash(sequence.exhausted_in_seconds.map(format_duration)),
+            (Some(_), None) => or_dash(sequence.exhausted_in_seconds.map(duration_in_words)),
         };
         let cells = [
             format!(" {}", sequence.sequence),
             or_dash(sequence.high),
             sequence.remaining.to_string(),
-            percent(sequence),
+            format!("{}%", used_percent(sequence)),
             or_dash(sequence.ids_per_second.map(|rate| format!("{rate:.1}"))),
             exhausted_in,
         ];

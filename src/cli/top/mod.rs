@@ -7,12 +7,14 @@ mod summary;
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
 use highwater_client::{Client, ClientError, Consistency, ListQuery};
+use highwater_common::exhaustion::Outlook;
 use highwater_common::health::{Failure, Voters};
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{ClusterBody, SequenceStatusBody};
@@ -43,7 +45,7 @@ Each node also serves a status page at its API address.";
 /// The largest page size that nodes accept.
 const PAGE: NonZeroU32 = NonZeroU32::new(1_000).unwrap();
 /// Interval between queries for sequences near exhaustion, which make a node scan all sequences.
-/// Used only if the sequences do not fit in one page.
+/// Used only if the node cannot rank them.
 const NEAR_END_INTERVAL: Duration = Duration::from_secs(60);
 /// Number of sequences kept. More than a screen has lines.
 const SHOWN_MAX: usize = 100;
@@ -81,7 +83,7 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 #[derive(Debug, Clone, Serialize)]
 struct Sample {
     cluster: ClusterBody,
-    /// Sorted by time to exhaustion, soonest first.
+    /// Closest to exhaustion first.
     sequences: Vec<SequenceStatusBody>,
 }
 
@@ -89,8 +91,8 @@ struct Sample {
 struct Poller {
     client: Client,
     prefix: Option<SequenceName>,
-    /// The sequences near exhaustion and when they were fetched. Used only if the sequences do not
-    /// fit in one page.
+    /// The sequences near exhaustion and when they were fetched. Used only if the node cannot rank
+    /// them.
     near_end: (Vec<SequenceStatusBody>, Option<Instant>),
 }
 
@@ -121,8 +123,33 @@ impl Poller {
                 listed = current;
             }
         }
+        let mut known = Vec::new();
+        if listed.next.is_some() {
+            known = self.closest_to_exhaustion(page).await?;
+        }
+        known.extend(listed.sequences);
+        Ok(Sample {
+            cluster,
+            sequences: sort_by_exhaustion(known.into_iter()),
+        })
+    }
+
+    /// Returns the node's ranking of all sequences that match `page`. A node before release 0.6.0
+    /// has none, and can only list those that are near exhaustion.
+    async fn closest_to_exhaustion(
+        &mut self,
+        page: ListQuery,
+    ) -> Result<Vec<SequenceStatusBody>, ClientError> {
+        let reads = self.client.reads(Consistency::Local);
+        match reads
+            .closest_to_exhaustion(page.prefix.as_ref(), SHOWN_MAX)
+            .await
+        {
+            Err(ClientError::Refused { problem }) if problem.code == "invalid_query" => {}
+            ranked => return ranked,
+        }
         let (near_end, since) = &mut self.near_end;
-        if listed.next.is_some() && since.is_none_or(|since| NEAR_END_INTERVAL <= since.elapsed()) {
+        if since.is_none_or(|since| NEAR_END_INTERVAL <= since.elapsed()) {
             let query = ListQuery {
                 near_end: true,
                 ..page
@@ -130,11 +157,7 @@ impl Poller {
             *near_end = reads.list_statuses(&query).await?.sequences;
             *since = Some(Instant::now());
         }
-        let known = near_end.iter().cloned().chain(listed.sequences);
-        Ok(Sample {
-            cluster,
-            sequences: sort_by_exhaustion(known),
-        })
+        Ok(near_end.clone())
     }
 }
 
@@ -147,27 +170,16 @@ fn is_responder_left_behind(cluster: &ClusterBody) -> bool {
     failure == Some(Failure::StalledDisk) && is_granting
 }
 
-/// Sorts the active sequences by time to exhaustion, then by usage, and keeps the first
-/// `SHOWN_MAX`. If a name appears twice, the later entry wins.
+/// Sorts the active sequences, closest to exhaustion first, and keeps the first `SHOWN_MAX`.
+/// If a name appears twice, the later entry wins.
 fn sort_by_exhaustion(known: impl Iterator<Item = SequenceStatusBody>) -> Vec<SequenceStatusBody> {
     let known = known.map(|sequence| (sequence.sequence.clone(), sequence));
     let known: BTreeMap<SequenceName, SequenceStatusBody> = known.collect();
     let mut sequences: Vec<SequenceStatusBody> = known.into_values().collect();
     sequences.retain(|sequence| !sequence.retired);
-    sequences.sort_by(|one, other| {
-        let fullest = other.used_ratio.total_cmp(&one.used_ratio);
-        seconds_left(one).cmp(&seconds_left(other)).then(fullest)
-    });
+    sequences.sort_by_key(|sequence| Reverse(Outlook::of(sequence).urgency()));
     sequences.truncate(SHOWN_MAX);
     sequences
-}
-
-/// Returns the estimated time to exhaustion, or `u64::MAX` for an idle sequence.
-fn seconds_left(sequence: &SequenceStatusBody) -> u64 {
-    match sequence.next {
-        None => 0,
-        Some(_) => sequence.exhausted_in_seconds.unwrap_or(u64::MAX),
-    }
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
@@ -253,14 +265,7 @@ struct Load {
 }
 
 impl Dashboard {
-    fn add(&mut self, mut sample: Sample) {
-        // Order the sequences that are far from exhaustion by usage, so that a nearly full idle
-        // sequence is not hidden behind active ones that will last for centuries.
-        let is_near =
-            |sequence: &SequenceStatusBody| seconds_left(sequence) < summary::HORIZON_SECONDS;
-        let near = sample.sequences.partition_point(is_near);
-        let (_, far) = sample.sequences.split_at_mut(near);
-        far.sort_by(|one, other| other.used_ratio.total_cmp(&one.used_ratio));
+    fn add(&mut self, sample: Sample) {
         let members = || sample.cluster.members.iter();
         let rates = members().filter_map(|member| member.grants_per_second);
         let p99 =

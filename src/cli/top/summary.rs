@@ -1,20 +1,19 @@
 //! The summary at the top of `highwater top`: leader, quorum, next exhaustion and disk health.
 
+use highwater_common::exhaustion::{HORIZON_SECONDS, Outlook};
 use highwater_common::health::Voters;
 use highwater_common::wire::{ClusterBody, MemberDisk, SequenceStatusBody};
 use ratatui::style::{Color, Modifier};
 use ratatui::text::{Line, Span};
 
 use super::{Dashboard, Sample};
+use crate::cli::humanize::{duration_in_words, used_percent};
 use crate::cli::screen::{Colours, fit};
 
 /// An fsync that takes at least this long is shown as slow, as on the status page.
 pub(super) const SYNC_SLOW_MS: f64 = 100.0;
 /// Longest name shown inside a sentence. The rest of the sentence then fits in 80 columns.
 pub(super) const NAME_CHARS_MAX: usize = 24;
-const DAY: u64 = 86_400;
-/// Exhaustion estimates from here on are not shown as numbers: they say nothing useful.
-pub(super) const HORIZON_SECONDS: u64 = 100 * 365 * DAY;
 
 /// Returns the five summary lines.
 pub(super) fn lines(
@@ -95,21 +94,22 @@ fn exhaustion_line(sequences: &[SequenceStatusBody], colours: Colours) -> Line<'
         return Line::raw(" No sequences to show. Create one: highwater sequence create NAME");
     };
     let name = fit::name(first.sequence.as_str(), NAME_CHARS_MAX);
-    let used = percent(first);
+    let used = used_percent(first);
     match first.exhausted_in_seconds {
         _ if first.next.is_none() => {
             let text = format!(" Sequence {name} is exhausted and rejects leases.");
             Line::styled(text, colours.alarm())
         }
         Some(seconds @ ..HORIZON_SECONDS) => {
-            let time = format_duration(seconds);
-            let text = format!(" Next exhaustion: {name} in {time} ({used} used).");
-            match seconds {
-                ..DAY => Line::styled(text, colours.alarm()),
-                _ => Line::raw(text),
+            let time = duration_in_words(seconds);
+            let text = format!(" Next exhaustion: {name} in {time} ({used}% used).");
+            if Outlook::of(first).is_critical() {
+                Line::styled(text, colours.alarm())
+            } else {
+                Line::raw(text)
             }
         }
-        _ => Line::raw(format!(" Fullest sequence: {name} ({used} used).")),
+        _ => Line::raw(format!(" Fullest sequence: {name} ({used}% used).")),
     }
 }
 
@@ -139,31 +139,5 @@ fn disk_health_line(cluster: &ClusterBody, colours: Colours) -> Line<'static> {
             " Disks are healthy{scope}. Slowest fsync: {ms:.1} ms (node {node})."
         )),
         None => Line::raw(format!(" Disks are healthy{scope}.")),
-    }
-}
-
-/// Formats a sequence's usage. Only an exhausted sequence shows 100%.
-pub(super) fn percent(sequence: &SequenceStatusBody) -> String {
-    let most = if sequence.next.is_some() {
-        99.99
-    } else {
-        100.0
-    };
-    format!("{:.2}%", (sequence.used_ratio * 100.0).min(most))
-}
-
-/// Formats a duration in words, such as "5 days".
-pub(super) fn format_duration(seconds: u64) -> String {
-    let units = [
-        ("years", 365 * DAY),
-        ("days", DAY),
-        ("hours", 3_600),
-        ("minutes", 60),
-    ];
-    match units.into_iter().find(|(_, size)| 2 * size <= seconds) {
-        _ if HORIZON_SECONDS <= seconds => "100+ years".to_owned(),
-        Some((unit, size)) => format!("{} {unit}", seconds / size),
-        None if seconds == 1 => "1 second".to_owned(),
-        None => format!("{seconds} seconds"),
     }
 }

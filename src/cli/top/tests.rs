@@ -249,6 +249,7 @@ fn full_idle_sequence_comes_before_one_that_lasts_centuries() {
     let mut sample = sample();
     sample.sequences[0].body.exhausted_in_seconds = Some(u64::MAX);
     sample.sequences[1].body.used_ratio = 0.99;
+    sample.sequences = sort_by_exhaustion(sample.sequences.into_iter());
     dashboard.add(sample);
 
     let lines: Vec<String> = shown(&dashboard).lines().map(collapse_spaces).collect();

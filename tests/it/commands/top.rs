@@ -3,8 +3,9 @@
 use highwater_common::isolation::isolated_command;
 use serde_json::Value;
 
-use crate::support::cli::highwater;
+use crate::support::cli::{highwater, highwater_with_stdin};
 use crate::support::cluster::{create_sequence, three_nodes};
+use crate::support::node::{Node, serve_args, wait_until_ready};
 use crate::support::terminal::Terminal;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_highwater");
@@ -125,4 +126,32 @@ async fn json_prints_one_object_per_refresh_until_pipe_closes() {
     assert_eq!(samples[1]["cluster"]["tolerates_loss_of"], 1);
     assert_eq!(samples[1]["sequences"].as_array().unwrap().len(), 1);
     assert_eq!(samples[1]["sequences"][0]["sequence"], "photos");
+}
+
+#[tokio::test]
+async fn ranking_covers_the_sequences_beyond_the_first_page() {
+    let directory = tempfile::tempdir().unwrap();
+    let data_dir = directory.path().join("node");
+    let _node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
+    let url = wait_until_ready(&data_dir).await;
+    let tenants = (0..1_100).map(|number| format!("tenant-{number},5,integer\n"));
+    let list = format!(
+        "sequence,at_least,column\n{}users,1600000000,integer\ntenant-z,900,integer\n",
+        String::from_iter(tenants)
+    );
+    let imported = highwater_with_stdin(&["sequence", "import", "-", "--url", &url], &list);
+    assert_eq!(imported.exit, 0, "{}", imported.err);
+
+    for (flags, first) in [("", "users"), ("--prefix tenant", "tenant-z")] {
+        let script =
+            format!("'{PROGRAM}' top --json --interval 100ms {flags} --url {url} | head -n 1");
+        let output = isolated_command("bash")
+            .args(["-c", &script])
+            .output()
+            .unwrap();
+
+        let sample: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert_eq!(sample["sequences"][0]["sequence"], first);
+        assert_eq!(sample["sequences"].as_array().unwrap().len(), 100);
+    }
 }

@@ -289,7 +289,11 @@ async fn invalid_query_is_rejected() {
         query(
             "/v1/sequences?offset=1",
             "unknown parameter `offset`: expected one of `prefix`, `after`, `limit`, `near_end`, \
-             `timeout`, `consistency`",
+             `order`, `timeout`, `consistency`",
+        ),
+        query(
+            "/v1/sequences?order=exhaustion&after=a",
+            "order=exhaustion cannot be combined with after or near_end",
         ),
         query(
             &format!("{show}?consistency=weak"),

@@ -241,6 +241,32 @@ async fn charts_show_load_from_before_the_page_opened() {
     .await;
 }
 
+#[tokio::test]
+#[ignore = "needs Chromium: run scripts/test-release"]
+async fn page_ranks_the_sequences_beyond_the_first_page() {
+    let directory = tempfile::tempdir().unwrap();
+    let data_dir = directory.path().join("data");
+    let _node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
+    let url = wait_until_ready(&data_dir).await;
+    let entry =
+        |name, mark| serde_json::json!({"sequence": name, "at_least": mark, "max_value": 100});
+    let tenants = (0..1_100).map(|number| entry(format!("tenant-{number}"), 5));
+    let entries = Vec::from_iter(tenants.chain([entry("users".to_owned(), 74)]));
+    for chunk in entries.chunks(100) {
+        let list = serde_json::to_string(chunk).unwrap();
+        let imported = send("POST", &format!("{url}/v1/sequences"), &list, &[]).await;
+        assert_eq!(imported.status, 200, "{}", imported.text);
+    }
+
+    let mut page = Page::open(&url).await;
+
+    page.wait_for("#sequences td", |text| text == "users").await;
+    assert_eq!(
+        page.text("#end .detail").await,
+        "Fullest: users is 74% used."
+    );
+}
+
 /// Asserts that a time-based sequence has its layout, its end date and no rate, and that it is
 /// marked once it is ahead of the clock.
 async fn assert_time_based_row(page: &mut Page, url: &str) {

@@ -194,7 +194,7 @@ fn add_table_gauges(gauges: &mut GaugeSet, service: Option<&Service>) {
     );
 }
 
-/// Adds gauges for each of the fullest and busiest sequences, and aggregates for the rest.
+/// Adds gauges for each of the reported sequences, and aggregates for the rest.
 fn add_sequence_gauges(gauges: &mut GaugeSet, overview: &Overview) {
     let each = |read: fn(&Headroom) -> Option<f64>| {
         let reported = overview.reported.iter();

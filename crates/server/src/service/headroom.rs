@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use highwater_common::exhaustion::Outlook;
 use highwater_common::sequence::{SequenceName, TimeLayout};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
@@ -19,20 +20,16 @@ use crate::store::{RateTracker, Rates};
 use crate::table::{Sequence, Table};
 use crate::telemetry::events::{Event, Events};
 
-/// How many of the fullest, the busiest and the time-based sequences get their own metrics. The rest
-/// are aggregated.
+/// How many sequences of each kind in [`Overview::reported`] get their own metrics. The rest are
+/// aggregated.
 /// Test: `overview_reports_the_fullest_sequences_and_counts_the_rest`.
 const REPORTED_MAX: usize = 25;
 /// A scan is cached for this multiple of its duration, so scans use at most 2% of one CPU.
-const SCAN_CACHE_FACTOR: u32 = 50;
+pub(super) const SCAN_CACHE_FACTOR: u32 = 50;
 /// How often the leader checks whether a warning is due.
 const WARN_INTERVAL: Duration = Duration::from_secs(10);
 /// Percentages of used values at which the leader warns, highest first.
 const WARN_AT: [u8; 3] = [95, 90, 80];
-/// A sequence is near exhaustion at this used ratio, or if it will be exhausted within
-/// `NEAR_END_SECONDS`.
-const NEAR_END_RATIO: f64 = 0.8;
-const NEAR_END_SECONDS: u64 = 30 * 24 * 60 * 60;
 
 /// How close one sequence is to exhaustion.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -96,24 +93,23 @@ impl Headroom {
         }
     }
 
-    /// Returns the used ratio as a measure of risk. A sequence that follows the clock has none: its
-    /// end date is exact, and it can be nearly full years before that date.
-    fn risk_ratio(&self) -> f64 {
-        match self.ahead_ms {
-            Some(..TimeLayout::AHEAD_MS) => 0.0,
-            _ => self.used_ratio,
+    pub(super) fn outlook(&self) -> Outlook {
+        Outlook {
+            is_exhausted: self.next.is_none(),
+            used_ratio: self.used_ratio,
+            exhausted_in_seconds: self.exhausted_in_seconds,
+            ahead_ms: self.ahead_ms,
         }
     }
 
     /// Returns true if the sequence needs an operator's attention.
     pub(crate) fn is_near_exhaustion(&self) -> bool {
-        let soon = self.exhausted_in_seconds;
-        NEAR_END_RATIO <= self.risk_ratio() || soon.is_some_and(|soon| soon < NEAR_END_SECONDS)
+        self.outlook().is_near()
     }
 
     /// Returns the highest percentage in `WARN_AT` that the sequence has reached.
     fn warning(&self) -> Option<u8> {
-        let reached = |at: &u8| f64::from(*at) / 100.0 <= self.risk_ratio();
+        let reached = |at: &u8| f64::from(*at) / 100.0 <= self.outlook().risk_ratio();
         WARN_AT.into_iter().find(reached)
     }
 }
@@ -121,7 +117,8 @@ impl Headroom {
 /// The result of one scan of all sequences that are not retired.
 #[derive(Debug, Default)]
 pub(crate) struct Overview {
-    /// The fullest sequences, the busiest ones, and the time-based ones that lead the clock most.
+    /// The sequences that are closest to exhaustion, the fullest, the busiest, and the time-based
+    /// ones that lead the clock most.
     pub(crate) reported: BTreeMap<SequenceName, Headroom>,
     /// The number of other sequences.
     pub(crate) others: usize,
@@ -131,7 +128,10 @@ pub(crate) struct Overview {
 
 impl Overview {
     fn of(table: &Table, rates: Option<&Rates>, now_ms: u64) -> Self {
-        let [mut fullest, mut busiest, mut furthest_ahead] = <[Top; 3]>::default();
+        let mut closest = Top::new(REPORTED_MAX);
+        let mut fullest = Top::new(REPORTED_MAX);
+        let mut busiest = Top::new(REPORTED_MAX);
+        let mut furthest_ahead = Top::new(REPORTED_MAX);
         let mut count = 0;
         let mut ids_per_second = 0.0;
         let mut in_order = rates.map(Rates::in_order);
@@ -141,6 +141,7 @@ impl Overview {
             let rate = headroom.ids_per_second.unwrap_or(0.0);
             count += 1;
             ids_per_second += rate;
+            closest.add(headroom.outlook().urgency(), name);
             fullest.add(whole(headroom.used_ratio * 1e15), name);
             busiest.add(whole(rate * 1e3), name);
             if let Some(ahead_ms) = headroom.ahead_ms {
@@ -149,7 +150,8 @@ impl Overview {
         }
         let names = [fullest, busiest, furthest_ahead]
             .into_iter()
-            .flat_map(Top::names);
+            .flat_map(Top::names)
+            .chain(closest.names());
         let reported = names.filter_map(|name| {
             let headroom = Headroom::of(&name, &table.get(&name)?, rates, now_ms);
             Some((name, headroom))
@@ -166,23 +168,34 @@ impl Overview {
     }
 }
 
-/// The `REPORTED_MAX` names with the highest scores.
-#[derive(Default)]
-struct Top(BinaryHeap<Reverse<(u64, SequenceName)>>);
+/// The names with the highest scores. Of equal scores, the earlier one stays.
+pub(super) struct Top<S> {
+    capacity: usize,
+    lowest_first: BinaryHeap<Reverse<(S, SequenceName)>>,
+}
 
-impl Top {
-    fn add(&mut self, score: u64, name: &SequenceName) {
-        let least = self.0.peek().map(|Reverse((least, _))| *least);
-        if self.0.len() < REPORTED_MAX || least.is_none_or(|least| least < score) {
-            self.0.push(Reverse((score, name.clone())));
-        }
-        if REPORTED_MAX < self.0.len() {
-            self.0.pop();
+impl<S: Ord> Top<S> {
+    pub(super) fn new(capacity: usize) -> Self {
+        Self {
+            capacity,
+            lowest_first: BinaryHeap::new(),
         }
     }
 
-    fn names(self) -> impl Iterator<Item = SequenceName> {
-        self.0.into_iter().map(|Reverse((_, name))| name)
+    pub(super) fn add(&mut self, score: S, name: &SequenceName) {
+        let heap = &mut self.lowest_first;
+        if heap.len() < self.capacity {
+            heap.push(Reverse((score, name.clone())));
+        } else if let Some(mut lowest) = heap.peek_mut()
+            && lowest.0.0 < score
+        {
+            *lowest = Reverse((score, name.clone()));
+        }
+    }
+
+    /// Returns the names in no particular order.
+    pub(super) fn names(self) -> impl Iterator<Item = SequenceName> {
+        self.lowest_first.into_iter().map(|Reverse((_, name))| name)
     }
 }
 
@@ -458,6 +471,32 @@ mod tests {
         assert!(fullest.into_iter().all(|high| reported.contains(&high)));
         assert!(overview.reported.len() <= 2 * REPORTED_MAX);
         assert_eq!(overview.reported.len() + overview.others, 100);
+    }
+
+    #[test]
+    fn overview_reports_a_sequence_that_ends_soon_although_others_are_fuller() {
+        let mut table = Table::default();
+        for number in 0..2 * REPORTED_MAX {
+            table.restore(format!("idle{number}").parse().unwrap(), used(70));
+            let ahead = Sequence {
+                settings: Settings::new(1, 1, 1 << 53, RangeCount::ONE).unwrap(),
+                time: Some(TimeLayout::TSO),
+                ..used(1 << 30)
+            };
+            table.restore(format!("ahead{number}").parse().unwrap(), ahead);
+        }
+        let in_an_hour = TimeLayout::TSO.floor(3_600_000);
+        let ending = Sequence {
+            settings: Settings::new(1, 1, in_an_hour, RangeCount::ONE).unwrap(),
+            time: Some(TimeLayout::TSO),
+            ..used(1)
+        };
+        let name: SequenceName = "soon".parse().unwrap();
+        table.restore(name.clone(), ending);
+
+        let overview = Overview::of(&table, None, 0);
+
+        assert!(overview.reported.contains_key(&name));
     }
 
     #[test]

@@ -48,6 +48,7 @@ mod no_op;
 mod positions;
 mod purge;
 pub(crate) mod quota;
+mod ranking;
 mod reads;
 mod sequences;
 mod spellings;
@@ -77,6 +78,7 @@ use self::headroom::HeadroomMonitor;
 use self::key_shares::KeyShares;
 use self::name_gate::NameGate;
 use self::quota::Quotas;
+use self::ranking::Rankings;
 use self::spellings::FallbackLog;
 use crate::batcher;
 use crate::config::{AutoCreate, Protocol};
@@ -144,6 +146,7 @@ pub(crate) struct Service {
     cluster_text: String,
     /// Reports how close sequences are to exhaustion.
     headroom_monitor: HeadroomMonitor,
+    rankings: Rankings,
     /// Provides the usage rates that backups include.
     rate_tracker: RateTracker,
     metrics: Metrics,
@@ -177,6 +180,7 @@ impl Service {
             cluster: components.cluster,
             cluster_text: components.cluster.to_string(),
             headroom_monitor: components.headroom_monitor,
+            rankings: Rankings::default(),
             rate_tracker: components.rate_tracker,
             metrics: components.metrics,
             quotas: components.quotas,

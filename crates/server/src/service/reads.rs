@@ -1,5 +1,6 @@
 //! Reads of the local table, by default after a leadership check (linearizable reads, I6).
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use highwater_common::sequence::{SequenceName, Settings};
@@ -137,6 +138,62 @@ impl Service {
         // The filter may scan a million sequences without a match.
         self.scan(context.deadline, move |table| {
             page(table, &query, monitor.rates().as_ref(), clock.estimate())
+        })
+        .await
+    }
+
+    /// Returns up to `limit` active sequences with the prefix, closest to exhaustion first. Requires
+    /// the `read` scope.
+    pub(crate) async fn closest_to_exhaustion(
+        &self,
+        context: RequestContext<'_>,
+        prefix: Option<SequenceName>,
+        limit: usize,
+        consistency: Consistency,
+    ) -> Result<Vec<SequenceStatus>, ServiceError> {
+        context.caller.check(Permission::Read)?;
+        self.read(context, consistency).await?;
+        let names = self.ranked_names(prefix, context.deadline).await?;
+        let turn = timeout_at(context.deadline, bulk::turn(names.len())).await;
+        turn.map_err(|_elapsed| ReadError::Overloaded)?;
+        let table = self.consensus.tables().table();
+        let rates = self.headroom_monitor.rates();
+        let now_ms = self.consensus.clock.estimate();
+        let statuses = names.iter().filter_map(|name| {
+            let found = table.get(name).filter(|found| !found.retired)?;
+            Some(SequenceStatus::new(
+                name.clone(),
+                found,
+                rates.as_ref(),
+                now_ms,
+            ))
+        });
+        let mut statuses = Vec::from_iter(statuses);
+        statuses
+            .sort_by_cached_key(|it| (Reverse(it.headroom.outlook().urgency()), it.name.clone()));
+        statuses.truncate(limit);
+        Ok(statuses)
+    }
+
+    /// Returns the names in the cached ranking for the prefix, or else in a new one.
+    async fn ranked_names(
+        &self,
+        prefix: Option<SequenceName>,
+        deadline: Instant,
+    ) -> Result<Arc<[SequenceName]>, ServiceError> {
+        let requested = Instant::now();
+        if let Some(names) = self.rankings.cached(prefix.as_ref(), requested) {
+            return Ok(names);
+        }
+        let rankings = self.rankings.clone();
+        let monitor = self.headroom_monitor.clone();
+        let clock = Arc::clone(&self.consensus.clock);
+        self.scan(deadline, move |table| {
+            let prefix = prefix.as_ref();
+            // A request that was ahead in the queue may have made the same scan.
+            rankings.cached(prefix, requested).unwrap_or_else(|| {
+                rankings.scan(table, prefix, monitor.rates().as_ref(), clock.estimate())
+            })
         })
         .await
     }

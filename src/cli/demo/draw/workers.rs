@@ -1,11 +1,10 @@
 //! The worker section of the demo screen: each worker's latest grant, in as many columns as fit.
 
-use std::time::Duration;
-
 use highwater_harness::demo_view::WorkerView;
 use ratatui::style::{Color, Style};
 use ratatui::text::{Line, Span};
 
+use crate::cli::humanize::short_duration;
 use crate::cli::screen::{Colours, fit};
 
 const COLUMN_WIDTH: u16 = 40;
@@ -41,7 +40,8 @@ fn cell(worker: &WorkerView, colours: Colours) -> Span<'static> {
         Some(last) => {
             let range = format_range(last.first, last.last);
             if STALE_AGE <= last.age {
-                (range, format_age(last.age), colours.style(Color::Yellow))
+                let age = format!("{} ago", short_duration(last.age.as_secs()));
+                (range, age, colours.style(Color::Yellow))
             } else {
                 let from = last
                     .node
@@ -71,12 +71,4 @@ fn format_range(first: u64, last: u64) -> String {
         .into_iter()
         .find(|form| form.chars().count() <= RANGE_WIDTH);
     fitting.unwrap_or_else(|| format!("~{first:.3e}"))
-}
-
-/// Formats an age in at most 7 characters, for ages of up to a few hours.
-fn format_age(age: Duration) -> String {
-    match age.as_secs() {
-        seconds @ ..100 => format!("{seconds}s ago"),
-        seconds => format!("{}m ago", seconds / 60),
-    }
 }

@@ -48,9 +48,33 @@ pub(crate) struct ListOptions {
     #[serde(default)]
     near_end: bool,
     #[serde(default)]
+    order: Order,
+    #[serde(default)]
     timeout: Timeout,
     #[serde(default)]
     consistency: Consistency,
+}
+
+/// The order of a list.
+#[derive(Debug, Default, Deserialize)]
+#[serde(try_from = "String")]
+enum Order {
+    #[default]
+    Name,
+    /// Closest to exhaustion first. Such a list has one page.
+    Exhaustion,
+}
+
+impl TryFrom<String> for Order {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        match &*text {
+            "name" => Ok(Self::Name),
+            "exhaustion" => Ok(Self::Exhaustion),
+            _ => Err(format!("expected name or exhaustion, got {text:?}")),
+        }
+    }
 }
 
 /// A name prefix or page cursor. It must be empty or a valid name, but the sequence need not exist.
@@ -103,7 +127,22 @@ pub(crate) async fn list(
         near_end: options.near_end,
     };
     let service = api.service()?;
-    let Page { sequences, next } = service.list(context, query, options.consistency).await?;
+    let consistency = options.consistency;
+    let Page { sequences, next } = match options.order {
+        Order::Name => service.list(context, query, consistency).await?,
+        Order::Exhaustion if query.after.is_some() || query.near_end => {
+            let reason = "order=exhaustion cannot be combined with after or near_end".to_owned();
+            return Err(ApiError::InvalidQuery { reason });
+        }
+        Order::Exhaustion => {
+            let ranked =
+                service.closest_to_exhaustion(context, query.prefix, query.limit, consistency);
+            Page {
+                sequences: ranked.await?,
+                next: None,
+            }
+        }
+    };
     let sequences = sequences.into_iter().map(describe).collect();
     Ok(Json(SequenceStatusesBody { sequences, next }))
 }

@@ -70,6 +70,7 @@ fn sequences() -> Vec<Operation> {
                 "after",
                 "limit",
                 "near_end",
+                "order",
                 "timeout",
                 "consistency",
             ])

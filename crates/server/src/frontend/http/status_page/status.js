@@ -3,21 +3,19 @@
 import { charts } from "./charts.js";
 import { PREFIX, Refused, ask, events, firstThere, hasToken, keepToken, pageOf } from "./node.js";
 import * as summary from "./summary.js";
-import { byEnd, showEvent, showMembers, showSequences } from "./tables.js";
+import { ROWS_MAX, byEnd, showEvent, showMembers, showSequences } from "./tables.js";
 
 const LOOK_INTERVAL = 2_000;
 // Lists are large and change slowly.
 const LIST_INTERVAL = 5_000;
 const LIST_LIMIT = 1_000;
-// Where there are more, a node looks at all of them to find those near their end.
-const NEAR_END_INTERVAL = 60_000;
 // A node that was silent for so many looks is given up.
 const SILENT_LOOKS_MAX = 2;
 
 const find = (selector) => document.querySelector(selector);
 // What another member's page goes on with.
 const state = new URLSearchParams(location.hash.slice(1));
-const seen = { cluster: null, samples: null, events: [], unreachable: new Set(), silent: 0, nearEnd: [], nearEndAt: 0 };
+const seen = { cluster: null, samples: null, events: [], unreachable: new Set(), silent: 0 };
 // What is wrong, by what found it.
 const troubles = new Map();
 let addToCharts = null;
@@ -98,22 +96,21 @@ async function look() {
 }
 
 async function list() {
-    const all = await sequences({});
-    if (all.next !== null && seen.nearEndAt + NEAR_END_INTERVAL < Date.now()) {
-        seen.nearEndAt = Date.now();
-        seen.nearEnd = (await sequences({ near_end: true })).sequences;
-    }
-    // What was asked for last counts.
-    const known = new Map([...seen.nearEnd, ...all.sequences].map((sequence) => [sequence.sequence, sequence]));
-    const ending = [...known.values()].sort(byEnd);
-    answer("end", summary.end(ending.filter(({ retired }) => !retired)));
+    const all = await ranked({});
+    answer("end", summary.end(all.sequences.filter(({ retired }) => !retired)));
     const begin = state.get("find") ?? "";
-    const found = begin
-        ? await sequences({ prefix: begin }).catch(nothingFound)
-        : { sequences: ending, next: all.next };
-    found.sequences.sort(byEnd);
+    const found = begin ? await ranked({ prefix: begin }).catch(nothingFound) : all;
     showSequences(found.sequences);
     find("#more").textContent = more(found);
+}
+
+// Returns the first page of the matching sequences, sorted. If more match, it adds those that the node ranks
+// closest to exhaustion.
+async function ranked(which) {
+    const page = await sequences(which);
+    const closest = page.next === null ? [] : (await sequences({ ...which, order: "exhaustion", limit: ROWS_MAX })).sequences;
+    const byName = new Map([...page.sequences, ...closest].map((sequence) => [sequence.sequence, sequence]));
+    return { sequences: [...byName.values()].sort(byEnd), next: page.next };
 }
 
 function sequences(which) {
@@ -130,7 +127,7 @@ function nothingFound(error) {
 
 function more({ sequences, next }) {
     if (next !== null) {
-        return `More than ${LIST_LIMIT.toLocaleString("en")} sequences match. Filter by prefix to find one that is not listed.`;
+        return `Showing the ${ROWS_MAX} of more than ${LIST_LIMIT.toLocaleString("en")} sequences that are closest to exhaustion. Filter by prefix to find others.`;
     }
     const [shown, there] = [find("#sequences").rows.length, sequences.length];
     return there === 0 ? "No sequences found." : shown < there ? `Showing the ${shown} of ${there} sequences that are closest to exhaustion.` : "";

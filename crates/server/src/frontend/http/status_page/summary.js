@@ -7,6 +7,9 @@ const DAY = 86_400;
 const SYNC_MS_SLOW = 100;
 // Worth a look, however slowly it is used.
 const FULL = 0.8;
+// These thresholds and FULL are those of the node and the alerts.
+const CRITICALLY_FULL = 0.95;
+const NEAR_SECONDS = 30 * DAY;
 // The lead over the clock from which a time-based sequence grants as a counter.
 const AHEAD_MS = 2_000;
 
@@ -94,8 +97,8 @@ export function loss(cluster) {
 export function urgency(sequence) {
     const { retired, remaining, used_ratio: ratio, exhausted_in_seconds: seconds } = sequence;
     const left = Number(remaining) === 0 ? 0 : seconds ?? Infinity;
-    const isFull = FULL <= ratio && !followsClock(sequence);
-    return retired ? "" : left < DAY ? "bad" : left < 14 * DAY || isFull ? "warn" : "";
+    const used = followsClock(sequence) ? 0 : ratio;
+    return retired ? "" : left < DAY || CRITICALLY_FULL <= used ? "bad" : left < NEAR_SECONDS || FULL <= used ? "warn" : "";
 }
 
 // Such a sequence has an exact end date, and can be nearly full years before it.
@@ -119,7 +122,7 @@ export function end(sequences) {
     if (!state) {
         return ["ok", "OK", seconds === Infinity ? `Fullest: ${used}.` : `${used}, with ${duration(seconds)} left.`];
     }
-    const left = seconds < 14 * DAY ? `${duration(seconds)} left` : "Nearly exhausted";
+    const left = seconds < NEAR_SECONDS ? `${duration(seconds)} left` : "Nearly exhausted";
     return [state, left, `${used}, with ${exact(first.remaining)} remaining.`];
 }
 

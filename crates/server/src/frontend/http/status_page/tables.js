@@ -3,7 +3,9 @@
 import { followsClock, happened, isSlow, outage, urgency } from "./summary.js";
 import { count, duration, endDate, exact, layout, milliseconds, percent } from "./words.js";
 
-const ROWS_MAX = 100;
+export const ROWS_MAX = 100;
+// An estimate beyond 100 years says nothing useful, so it ranks like an idle sequence.
+const HORIZON_SECONDS = 100 * 365 * 86_400;
 const P99_MS_SLOW = 1_000;
 const ROLES = { leader: "Leader", follower: "Follower", learner: "Learner" };
 
@@ -34,7 +36,7 @@ export function showSequences(sequences) {
 
 // What ends first, first; then what is fullest. A retired one ends no more.
 export function byEnd(one, other) {
-    const left = (sequence) => Number(sequence.remaining) === 0 ? 0 : sequence.exhausted_in_seconds ?? Infinity;
+    const left = (sequence) => Number(sequence.remaining) === 0 ? 0 : Math.min(sequence.exhausted_in_seconds ?? Infinity, HORIZON_SECONDS);
     const [first, second] = [one, other].map(left);
     return one.retired - other.retired
         || !urgency(one) - !urgency(other)

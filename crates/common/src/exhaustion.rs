@@ -1,0 +1,126 @@
+//! The rules for how close a sequence is to exhaustion, shared by the node and `highwater top`.
+//!
+//! The status page's `summary.js` and `tables.js` and the Prometheus alerts have the same thresholds.
+
+use std::cmp::Reverse;
+
+use crate::sequence::TimeLayout;
+use crate::wire::SequenceStatusBody;
+
+const DAY_SECONDS: u64 = 24 * 60 * 60;
+const NEAR_RATIO: f64 = 0.8;
+const NEAR_SECONDS: u64 = 30 * DAY_SECONDS;
+const CRITICAL_RATIO: f64 = 0.95;
+const CRITICAL_SECONDS: u64 = DAY_SECONDS;
+
+/// The time to exhaustion from which an estimate says nothing useful.
+pub const HORIZON_SECONDS: u64 = 100 * 365 * DAY_SECONDS;
+
+/// The measurements that show how close a sequence is to exhaustion.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Outlook {
+    /// Whether no id is left.
+    pub is_exhausted: bool,
+    /// The fraction of all ids that is used, from 0 to 1.
+    pub used_ratio: f64,
+    /// The time until exhaustion at the current rate. `None` if the rate is zero or unknown.
+    pub exhausted_in_seconds: Option<u64>,
+    /// The lead of a time-based sequence's mark over the clock.
+    pub ahead_ms: Option<u64>,
+}
+
+/// A sort key. The sequence that is closest to exhaustion has the highest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Urgency {
+    /// Comes first, so that a nearly full idle sequence is not hidden behind active ones that will
+    /// last for years.
+    is_near: bool,
+    seconds_left: Reverse<u64>,
+    /// The bits of a float that is not negative have the order of its value.
+    used_ratio_bits: u64,
+}
+
+impl Outlook {
+    /// Returns the outlook of a sequence in a response.
+    #[must_use]
+    pub fn of(sequence: &SequenceStatusBody) -> Self {
+        Self {
+            is_exhausted: sequence.next.is_none(),
+            used_ratio: sequence.used_ratio,
+            exhausted_in_seconds: sequence.exhausted_in_seconds,
+            ahead_ms: sequence.ahead_ms,
+        }
+    }
+
+    /// Returns the used ratio as a measure of risk. A sequence that follows the clock has none: its
+    /// end date is exact, and it can be nearly full years before that date.
+    #[must_use]
+    pub fn risk_ratio(self) -> f64 {
+        match self.ahead_ms {
+            Some(..TimeLayout::AHEAD_MS) => 0.0,
+            _ => self.used_ratio,
+        }
+    }
+
+    /// Returns whether the sequence needs an operator's attention.
+    #[must_use]
+    pub fn is_near(self) -> bool {
+        NEAR_RATIO <= self.risk_ratio() || self.seconds_left() < NEAR_SECONDS
+    }
+
+    /// Returns whether the sequence needs an operator immediately.
+    #[must_use]
+    pub fn is_critical(self) -> bool {
+        CRITICAL_RATIO <= self.risk_ratio() || self.seconds_left() < CRITICAL_SECONDS
+    }
+
+    /// Returns the key that ranks the sequence among others.
+    #[must_use]
+    pub fn urgency(self) -> Urgency {
+        Urgency {
+            is_near: self.is_near(),
+            seconds_left: Reverse(self.seconds_left()),
+            used_ratio_bits: self.used_ratio.to_bits(),
+        }
+    }
+
+    /// Returns the time to exhaustion, up to the horizon. An idle sequence is at the horizon.
+    fn seconds_left(self) -> u64 {
+        if self.is_exhausted {
+            return 0;
+        }
+        let estimate = self.exhausted_in_seconds.unwrap_or(HORIZON_SECONDS);
+        estimate.min(HORIZON_SECONDS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn counter(used_ratio: f64, days_left: Option<u64>) -> Outlook {
+        Outlook {
+            is_exhausted: 1.0 <= used_ratio,
+            used_ratio,
+            exhausted_in_seconds: days_left.map(|days| days * DAY_SECONDS),
+            ahead_ms: None,
+        }
+    }
+
+    #[test]
+    fn ranks_near_exhaustion_first_then_by_time_left_then_by_usage() {
+        let ranked = [
+            counter(1.0, None),
+            counter(0.1, Some(29)),
+            counter(0.8, None),
+            counter(0.1, Some(30)),
+            counter(0.74, None),
+            counter(0.2, Some(200 * 365)),
+            counter(0.1, None),
+        ];
+
+        assert!(ranked.is_sorted_by(|one, next| next.urgency() < one.urgency()));
+        let near = ranked.map(Outlook::is_near);
+        assert_eq!(near, [true, true, true, false, false, false, false]);
+    }
+}
