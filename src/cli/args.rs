@@ -1,7 +1,7 @@
 //! Arguments and value parsers shared by several subcommands.
 
 use std::future::Future;
-use std::num::NonZeroU32;
+use std::num::{NonZeroU32, ParseIntError};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use highwater_client::{Client, ClientBuilder, ClientError, Consistency, ListQuer
 use highwater_common::sequence::{RangeCount, RangeError, SequenceName};
 
 use super::error::{CliError, Exit};
-use super::output::{Output, note_retry};
+use super::output::{Output, note_retry, quote};
 use super::pin::ClusterPin;
 use super::settings::closest;
 
@@ -72,7 +72,7 @@ impl ClientSecurityArgs {
             .into_iter()
             .filter_map(|(name, file)| Some((name, file.as_ref()?.display())));
         files
-            .map(|(name, file)| format!(" {name} {file}"))
+            .map(|(name, file)| format!(" {name} {}", quote(&file.to_string())))
             .collect()
     }
 }
@@ -116,6 +116,16 @@ impl Connect {
     /// Works like [`Connect::unpinned_client`], but the client does not report its retries.
     pub(super) fn quiet_unpinned_client(&self) -> Result<Client, CliError> {
         self.nodes.unpinned_client(self.timeout)
+    }
+
+    /// Formats the options that select the cluster as command-line arguments, so that a suggested
+    /// command cannot change another cluster.
+    pub(super) fn arguments(&self) -> String {
+        let urls = quote(&self.nodes.urls.join(","));
+        let trust = self.nodes.trust.arguments();
+        let pin = self.pin().cluster_id.as_deref();
+        let pin = pin.map(|id| format!(" --cluster-id {}", quote(id)));
+        format!(" --url {urls}{trust}{}", pin.unwrap_or_default())
     }
 
     pub(super) fn pin(&self) -> &ClusterPin {
@@ -242,6 +252,24 @@ pub(super) fn parse_duration(text: &str) -> Result<Duration, DurationError> {
 )]
 pub(super) struct DurationError {
     text: String,
+}
+
+/// Parses a number that replaces a current value. It rejects `+N`, which a user would mean as an
+/// increase.
+pub(super) fn parse_absolute(text: &str) -> Result<u64, AbsoluteError> {
+    if text.starts_with('+') {
+        return Err(AbsoluteError::Relative);
+    }
+    Ok(text.parse()?)
+}
+
+/// An invalid new value.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum AbsoluteError {
+    #[error("this is the new value, not an increase: add the current value, and omit the + sign")]
+    Relative,
+    #[error(transparent)]
+    Number(#[from] ParseIntError),
 }
 
 /// Parses the number of values to lease.

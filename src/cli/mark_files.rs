@@ -21,13 +21,15 @@ Formats (detected from the content):
                              photos,5000
   JSON array                 [{\"sequence\":\"photos\",\"at_least\":5000}]
   JSON Lines                 {\"sequence\":\"photos\",\"at_least\":5000}
+  Highwater's own list       highwater sequence export
   Plain SQL dump             pg_dump, pg_dumpall, mysqldump or mariadb-dump
   SELECT * of a table        Leaf, TinyId, Hibernate, Vitess, pg_sequences or
                              information_schema.tables
 
 A table can be CSV or TSV from a spreadsheet, or the output of psql, mysql,
 sqlite3 or sqlcmd. The optional columns are start, increment, max_value, column,
-cache and max_lease, as in `sequence create`. Numbers are exact up to 2^64 - 1.
+cache, max_lease and time, as in `sequence create`. Numbers are exact up to
+2^64 - 1. With the word unused as at_least, an entry has only settings.
 
 Limits: 1,000,000 entries per command. A dump can have any size. Other files can
 have 256 MiB, 4,000,000 lines, and 64 KiB per line or JSON object. See

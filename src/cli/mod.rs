@@ -125,7 +125,7 @@ enum CliCommand {
         #[command(flatten)]
         log: LogLevelArg,
     },
-    /// Create, inspect, change, import and retire sequences
+    /// Create, inspect, change, import, export and retire sequences
     Sequence(sequence::Args),
     /// Prepare a cluster, show its status, transfer leadership or finish a restore
     Cluster(cluster::Args),

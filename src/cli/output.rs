@@ -94,6 +94,11 @@ impl Output {
         write_stdout(|stdout| writeln!(stdout, "{}", json(value)?))
     }
 
+    /// Prints a part of a result that is too large to build in memory, in either format.
+    pub(super) fn fragment(&self, text: &str) -> Result<PipeState, CliError> {
+        write_stdout(|stdout| stdout.write_all(text.as_bytes()))
+    }
+
     /// Prints each item on its own line, as text or JSON.
     pub(super) fn lines<L: Display + Serialize>(
         &self,

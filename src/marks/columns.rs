@@ -17,6 +17,8 @@ pub(super) enum Field {
     ColumnType,
     Cache,
     MaxLease,
+    Time,
+    State,
     /// Only in the table of another system.
     Schema,
     /// Only in the table of another system.
@@ -32,7 +34,7 @@ struct Spellings {
 }
 
 impl Field {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 10] = [
         Self::Sequence,
         Self::AtLeast,
         Self::Start,
@@ -41,6 +43,8 @@ impl Field {
         Self::ColumnType,
         Self::Cache,
         Self::MaxLease,
+        Self::Time,
+        Self::State,
     ];
 
     pub(super) fn name(self) -> &'static str {
@@ -57,6 +61,8 @@ impl Field {
             Self::ColumnType => ("column", "column", &["columntype", "datatype"]),
             Self::Cache => ("cache", "cache", &["cachesize"]),
             Self::MaxLease => ("max_lease", "maxlease", &[]),
+            Self::Time => ("time", "time", &[]),
+            Self::State => ("state", "state", &[]),
             Self::Schema => ("schema", "schema", &[]),
             Self::Cycle => ("cycle", "cycle", &[]),
         };
@@ -77,6 +83,10 @@ impl Field {
         let spellings = self.spellings();
         if spellings.synonyms.contains(&key) {
             return true;
+        }
+        // Many unrelated columns resemble these short words, such as `stage` and `ctime`.
+        if matches!(self, Self::Time | Self::State) {
+            return false;
         }
         // This is another setting, although it is only 2 edits from `maxvalue`.
         if key == "minvalue" {

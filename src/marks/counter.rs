@@ -236,6 +236,9 @@ impl Counter {
             body: import_body(&sequence, mark, values, max_value)?,
             sequence,
             origin,
+            is_unused: false,
+            time: None,
+            state: None,
             warnings,
         })
     }

@@ -1,12 +1,12 @@
 //! Validates the values of one table row or JSON object.
 
-use highwater_common::sequence::{IdForm, RangeCount, SequenceName, Settings, source};
+use highwater_common::sequence::{IdForm, RangeCount, SequenceName, Settings, TimeLayout, source};
 use highwater_common::wire::{ColumnType, ImportBody, Number};
 
-use super::Origin;
 use super::columns::{Column, Field};
 use super::number::{self, Reading};
 use super::report::{Excerpt, Problem, Warning};
+use super::{Origin, SequenceState, UNUSED};
 
 /// The ways in which databases and data tools write a missing value.
 const NULLS: [&str; 10] = [
@@ -28,6 +28,9 @@ pub(super) struct Entry {
     pub(super) sequence: SequenceName,
     pub(super) body: ImportBody,
     pub(super) origin: Origin,
+    pub(super) is_unused: bool,
+    pub(super) time: Option<TimeLayout>,
+    pub(super) state: Option<SequenceState>,
     pub(super) warnings: Vec<Warning>,
 }
 
@@ -50,13 +53,22 @@ pub(super) fn parse(cells: &[Cell<'_>]) -> Result<Entry, Problem> {
     let given = |field| cell(field).filter(|cell| !is_null(cell.text));
     let sequence = name(cell(Field::Sequence).map_or("", |cell| cell.text))?;
     let mut warnings = Vec::new();
+    let time = given(Field::Time).map(|cell| layout(cell.text, &sequence, &mut warnings));
+    let time = time.transpose()?.flatten();
+    let state = given(Field::State).and_then(|cell| state(cell.text, &mut warnings));
+    let is_unused = given(Field::AtLeast).is_some_and(|cell| cell.text == UNUSED);
     let mut number = |field| {
         let parsed = given(field).map(|cell| parse_number(cell, sequence.as_str(), &mut warnings));
         parsed.transpose()
     };
+    let at_least = if is_unused {
+        0_u64.into()
+    } else {
+        number(Field::AtLeast)?.ok_or_else(|| no_mark(&sequence))?
+    };
     let mut body = ImportBody {
         sequence: sequence.to_string(),
-        at_least: number(Field::AtLeast)?.ok_or_else(|| no_mark(&sequence))?,
+        at_least,
         start: number(Field::Start)?,
         increment: number(Field::Increment)?,
         max_value: number(Field::MaxValue)?,
@@ -69,6 +81,10 @@ pub(super) fn parse(cells: &[Cell<'_>]) -> Result<Entry, Problem> {
         let limit = limit.map_err(|error| invalid_settings(&sequence, &error))?;
         body.max_value = Some(limit.into());
     }
+    // The sequence is imported as a counter first, which has another default.
+    if let Some(layout) = time {
+        body.max_value = body.max_value.or(Some(layout.default_max_value().into()));
+    }
     let settings = settings(&sequence, &body)?;
     let mark = body.at_least.get().unwrap_or(u64::MAX);
     if number::may_be_rounded(mark) {
@@ -76,7 +92,7 @@ pub(super) fn parse(cells: &[Cell<'_>]) -> Result<Entry, Problem> {
     }
     // A counter that was never used is one increment below its start.
     let start = settings.start();
-    if mark.saturating_add(settings.increment().get()) < start {
+    if !is_unused && mark.saturating_add(settings.increment().get()) < start {
         warnings.push(Warning::BelowStart(sequence.clone(), mark, start));
     }
     if ["Total", "TOTAL", "Totals", "Sum", "SUM"].contains(&sequence.as_str()) {
@@ -85,12 +101,55 @@ pub(super) fn parse(cells: &[Cell<'_>]) -> Result<Entry, Problem> {
     if is_null(sequence.as_str()) {
         warnings.push(Warning::NullName(sequence.clone()));
     }
+    // These warnings are about misplaced and lost cells, which an export cannot have.
+    if state.is_some() {
+        warnings.retain(|it| !matches!(it, Warning::BelowStart(..) | Warning::NullName(_)));
+    }
     Ok(Entry {
         sequence,
         body,
         origin: Origin::List,
+        is_unused,
+        time,
+        state,
         warnings,
     })
+}
+
+/// Parses a time layout, as text or as the API's JSON object. Ignores a value that may be a
+/// timestamp, because a list can have an unrelated column with this name.
+fn layout(
+    text: &str,
+    sequence: &SequenceName,
+    warnings: &mut Vec<Warning>,
+) -> Result<Option<TimeLayout>, Problem> {
+    // `12:15` is a time of day, although it has the form of a layout. `0:22` is a layout.
+    let is_since_ms =
+        |digits: &str| number::is_digits(digits) && (2 < digits.len() || digits == "0");
+    let has_since_ms = text
+        .split_once(':')
+        .is_some_and(|(before, _)| is_since_ms(before));
+    let is_word = text.chars().all(char::is_alphabetic);
+    if !has_since_ms && !is_word && !text.starts_with('{') {
+        warnings.push(Warning::IgnoredColumn(Field::Time.name().to_owned()));
+        return Ok(None);
+    }
+    let parsed = text.parse::<TimeLayout>();
+    let parsed = parsed.or_else(|error| serde_json::from_str(text).or(Err(error)));
+    parsed.map(Some).map_err(|error| {
+        let why = format!("time of {sequence} is {}: {error}", Excerpt(text));
+        Problem::new(why, "correct the layout, or leave it empty for a counter")
+    })
+}
+
+/// Parses a state. Ignores any other value, because a list can have an unrelated column with this name.
+fn state(text: &str, warnings: &mut Vec<Warning>) -> Option<SequenceState> {
+    let states = [SequenceState::Active, SequenceState::Retired];
+    let state = states.into_iter().find(|state| state.name() == text);
+    if state.is_none() {
+        warnings.push(Warning::IgnoredColumn(Field::State.name().to_owned()));
+    }
+    state
 }
 
 pub(super) fn column_type(text: &str, sequence: &str) -> Result<ColumnType, Problem> {

@@ -26,8 +26,8 @@ mod tests;
 use std::fmt;
 use std::sync::Arc;
 
-use highwater_common::sequence::{SequenceName, Settings, source};
-use highwater_common::wire::ImportBody;
+use highwater_common::sequence::{SequenceName, Settings, TimeLayout, source};
+use highwater_common::wire::{ImportBody, SequenceBody};
 
 use self::counter::{Counter, Unusable};
 use self::entry::{Cell, Entry};
@@ -41,6 +41,10 @@ const ENTRIES_MAX: usize = 1_000_000;
 const LINES_MAX: usize = 4_000_000;
 /// Maximum size of a table row or a JSON object.
 const LINE_BYTES_MAX: usize = 64 * 1024;
+
+/// The value of `at_least` for a sequence without a mark. A missing value is an error instead,
+/// because a failed export can cause it.
+pub(crate) const UNUSED: &str = "unused";
 
 /// A file name and line number, such as `marks.csv:7`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,9 +66,43 @@ pub(crate) struct Mark {
     pub(crate) sequence: SequenceName,
     pub(crate) body: ImportBody,
     pub(crate) origin: Origin,
+    /// Whether the entry has no mark. `body` then has the mark 0.
+    pub(crate) is_unused: bool,
+    pub(crate) time: Option<TimeLayout>,
+    /// Present in an export of Highwater.
+    pub(crate) state: Option<SequenceState>,
+}
+
+/// Whether a sequence grants ids.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SequenceState {
+    Active,
+    Retired,
+}
+
+impl SequenceState {
+    pub(crate) fn of(sequence: &SequenceBody) -> Self {
+        if sequence.retired {
+            Self::Retired
+        } else {
+            Self::Active
+        }
+    }
+
+    /// Returns the value of the column `state`.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Active => "active",
+            Self::Retired => "retired",
+        }
+    }
 }
 
 impl Mark {
+    pub(crate) fn is_retired(&self) -> bool {
+        self.state == Some(SequenceState::Retired)
+    }
+
     /// Returns the mark. Validation guarantees that it fits in 64 bits.
     pub(crate) fn at_least(&self) -> u64 {
         self.body.at_least.get().unwrap_or(u64::MAX)
@@ -73,7 +111,7 @@ impl Mark {
     /// Returns whether the sequence continues with the value that its source would return next.
     pub(crate) fn follows_source(&self) -> bool {
         match self.origin {
-            Origin::List => false,
+            Origin::List => self.state.is_some(),
             Origin::Counter => self.body.increment.is_some(),
             Origin::LastValue => true,
         }
@@ -238,7 +276,11 @@ impl List<'_> {
             return self.report.abort(line, too_many_entries());
         }
         for warning in entry.warnings {
-            self.report.warn(line, warning);
+            if matches!(warning, Warning::IgnoredColumn(_)) {
+                self.report.warn_once(line, warning);
+            } else {
+                self.report.warn(line, warning);
+            }
         }
         self.marks.push(Mark {
             location: Location {
@@ -248,6 +290,9 @@ impl List<'_> {
             sequence: entry.sequence,
             body: entry.body,
             origin: entry.origin,
+            is_unused: entry.is_unused,
+            time: entry.time,
+            state: entry.state,
         });
     }
 }

@@ -4,6 +4,8 @@ use std::str::FromStr;
 
 use highwater_common::sequence::{NameError, SequenceName};
 
+use crate::cli::args::{AbsoluteError, parse_absolute};
+
 /// The minimum high-water mark of a sequence after the restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Floor {
@@ -17,6 +19,11 @@ pub(super) enum FloorError {
     /// The separator is missing, or the value is not a number.
     #[error("expected NAME=VALUE with an integer from 0 to 2^64 - 1, such as photos=5000")]
     Form,
+    /// The value has a plus sign.
+    #[error(
+        "a floor is the highest leased id, not an increase: omit the + sign, or use --advance-by"
+    )]
+    Relative,
     /// The sequence name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
@@ -27,7 +34,10 @@ impl FromStr for Floor {
 
     fn from_str(text: &str) -> Result<Self, FloorError> {
         let (name, value) = text.split_once('=').ok_or(FloorError::Form)?;
-        let value = value.trim().parse().ok().ok_or(FloorError::Form)?;
+        let value = parse_absolute(value.trim()).map_err(|error| match error {
+            AbsoluteError::Relative => FloorError::Relative,
+            AbsoluteError::Number(_) => FloorError::Form,
+        })?;
         let name = name.trim().parse()?;
         Ok(Self { name, value })
     }
@@ -54,6 +64,7 @@ mod tests {
             "photos",
             "photos=",
             "photos=-1",
+            "photos=+1000",
             "photos=1e3",
             "=17",
             "photos,17",

@@ -7,7 +7,7 @@ use highwater_common::wire::SequenceBody;
 use super::blocks::{self, Values};
 use super::tables::describe_advance;
 use super::{Change, confirmation};
-use crate::cli::args::block_on;
+use crate::cli::args::{block_on, parse_absolute};
 use crate::cli::diagnostic::Diagnostic;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
@@ -17,6 +17,7 @@ pub(super) struct Args {
     #[command(flatten)]
     change: Change,
     /// New high-water mark; only higher ids are granted afterward
+    #[arg(value_parser = parse_absolute)]
     to: u64,
     /// Do not ask for confirmation
     #[arg(long)]

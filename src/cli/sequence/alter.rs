@@ -6,7 +6,7 @@ use highwater_common::sequence::TimeLayout;
 use highwater_common::wire::{AlterBody, ColumnType, Number, SequenceStatusBody, hint};
 
 use super::{Change, column, confirmation};
-use crate::cli::args::block_on;
+use crate::cli::args::{block_on, parse_absolute};
 use crate::cli::diagnostic::Diagnostic;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
@@ -27,17 +27,17 @@ pub(super) struct Args {
 #[group(required = true, multiple = true)]
 struct Alterations {
     /// Highest id that may be granted; must be at or above the high-water mark
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = parse_absolute)]
     max_value: Option<u64>,
     /// Limit the ids to the SQL type of the column that stores them, such as smallint, integer,
     /// bigint or "int unsigned"; js means 2^53 - 1
     #[arg(long, value_name = "TYPE")]
     column: Option<ColumnType>,
     /// Number of ids that the leader reserves per commit; with 0, every grant is committed
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = parse_absolute)]
     cache: Option<u64>,
     /// Maximum number of ids in one lease
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = parse_absolute)]
     max_lease: Option<u64>,
     /// Make the ids follow the clock from now on: js, snowflake, tso or SINCE_MS:SHIFT. The skipped ids
     /// can never be granted

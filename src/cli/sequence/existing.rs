@@ -43,13 +43,17 @@ pub(super) async fn read(client: &Client, marks: &[Mark]) -> Result<Existing, Cl
         let Some(last) = page.next else {
             break;
         };
-        unread.retain(|name| last < **name);
+        unread = unread.split_off(&last);
+        unread.remove(&last);
     }
     Ok(existing)
 }
 
 /// Returns whether the sequence's high-water mark covers the entry's mark.
 pub(super) fn is_covered(mark: &Mark, found: &SequenceBody) -> bool {
+    if mark.is_unused {
+        return true;
+    }
     if let Some(high) = found.high {
         return high.get().is_some_and(|high| mark.at_least() <= high);
     }

@@ -8,22 +8,23 @@ use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Instant;
 
-use highwater_client::{ChangeStatus, Changes, Client, ClientError, Run};
+use highwater_client::{ChangeStatus, Client, ClientError, Run};
 use highwater_common::clock;
 use highwater_common::sequence::IMPORT_PARTS_MAX;
-use highwater_common::wire::{ImportBody, ImportResult, ImportedBody, SequenceStatusBody};
+use highwater_common::wire::{ImportResult, ImportedBody, SequenceStatusBody};
 use serde::Serialize;
 
 use super::super::args::{Connect, block_on};
-use super::super::diagnostic::hints;
 use super::super::error::{CliError, Exit, problem_exit};
 use super::super::mark_files::{Dumps, FORMATS, PROGRESS_INTERVAL, read};
 use super::super::output::{Format, Output};
 use super::DRY_RUN_NOTE;
 use super::blocks::{self, Values};
+use super::entries::{Destination, combine};
 use super::existing::{self, Existing, is_covered, value};
 use super::margin::{self, Margin, NamedSize, Sizes};
-use super::targets::{resolve, without_settings};
+use super::shards::Interleaved;
+use super::targets::resolve;
 use crate::cli::humanize::short_duration;
 use crate::marks::{Mark, Origin};
 
@@ -33,6 +34,7 @@ Examples:
   highwater sequence import odd.csv even.csv --dry-run
   pg_dump shop | highwater sequence import -
   highwater sequence import marks.csv --margin 1000000
+  highwater sequence import shard1.sql shard2.sql --merge-shards
 
 Stop the old counter before you export its marks, or leave it a --margin.
 MAX(id) can be below an id that was already handed out; docs/guide/migrate.md
@@ -75,6 +77,9 @@ pub(super) struct Args {
         requires = "margin"
     )]
     margin_for: Vec<NamedSize>,
+    /// Continue with increment 1 if counters with one name have different remainders
+    #[arg(long)]
+    merge_shards: bool,
     /// Show the result and the names that would be created, without changing anything
     #[arg(long)]
     dry_run: bool,
@@ -87,7 +92,10 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
         Some(_) => Dumps::Rejected,
         None => Dumps::Accepted,
     };
-    let marks = read(&args.files, &args.skip, dumps, output)?;
+    let mut marks = read(&args.files, &args.skip, dumps, output)?;
+    if args.merge_shards {
+        Interleaved::find(&marks).merge(&mut marks)?;
+    }
     let sizes = match args.margin {
         Some(default) => Some(Sizes::new(default, &args.margin_for, &marks)?),
         None => None,
@@ -104,7 +112,14 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
         results,
         status,
         margins,
-    } = block_on(apply(&client, marks, sizes.as_ref(), run, output))??;
+    } = block_on(apply(
+        &client,
+        &args.connect,
+        marks,
+        sizes.as_ref(),
+        run,
+        output,
+    ))??;
     if run == Run::Dry {
         output.note(DRY_RUN_NOTE);
         list_new_names(&results, output);
@@ -138,6 +153,7 @@ struct Outcome {
 /// Fits the entries to the sequences that exist, imports them, and prints the warnings.
 async fn apply(
     client: &Client,
+    connect: &Connect,
     marks: Vec<Mark>,
     margin_sizes: Option<&Sizes>,
     run: Run,
@@ -145,6 +161,9 @@ async fn apply(
 ) -> Result<Outcome, CliError> {
     let first = marks.first().cloned();
     let read_error = |error| import_error(first.as_slice(), run, 0, Box::new(error));
+
+    // Fitting an entry to a sequence drops its remainder, so this comes first.
+    let interleaved = Interleaved::find(&marks);
 
     // `x` and `public.x` are one counter.
     let mut marks = resolve(client, marks, output).await.map_err(read_error)?;
@@ -160,7 +179,13 @@ async fn apply(
         None => Vec::new(),
     };
 
-    let (status, results) = import(client.changes(run), run, &marks, output).await?;
+    let destination = Destination {
+        client,
+        connect,
+        run,
+        existing: &existing,
+    };
+    let (status, results) = import(destination, &marks, output).await?;
 
     let mut overlapping = Vec::new();
     for (mark, imported) in marks.iter().zip(&results) {
@@ -173,21 +198,13 @@ async fn apply(
         }
     }
     blocks::note(overlapping, output);
+    interleaved.warn(&marks, client, connect, run, output).await;
     Ok(Outcome {
         marks,
         results,
         status,
         margins,
     })
-}
-
-/// Returns the status of two requests together.
-fn combine(earlier: ChangeStatus, later: ChangeStatus) -> ChangeStatus {
-    if earlier == ChangeStatus::Uncertain || later == ChangeStatus::NotNeeded {
-        earlier
-    } else {
-        later
-    }
 }
 
 /// Lists the names that a dry run would create, so that a row such as `Total` stands out. They go
@@ -244,7 +261,13 @@ fn merge_new_names(marks: &mut [Mark], existing: &Existing) {
             continue;
         };
         first.body.at_least = highest;
-        for Mark { body, .. } in others {
+        // Entries without a mark are sent separately, and one could revive what another has retired.
+        first.is_unused &= others.is_empty();
+        for Mark {
+            body, is_unused, ..
+        } in others
+        {
+            *is_unused = false;
             body.at_least = highest;
             body.start = body.start.or(first.body.start);
             body.increment = body.increment.or(first.body.increment);
@@ -257,7 +280,7 @@ fn merge_new_names(marks: &mut [Mark], existing: &Existing) {
 /// sequence before the import, if it existed.
 fn overlaps(mark: &Mark, imported: &ImportedBody, before: Option<&SequenceStatusBody>) -> bool {
     // The line has set no mark.
-    if imported.high.is_none() {
+    if mark.is_unused || imported.high.is_none() {
         return false;
     }
     // The next block is the one that the source would have handed out.
@@ -281,7 +304,7 @@ fn warning(
     let name = &mark.sequence;
     let at_least = mark.body.at_least;
     // The sequence did not need this line.
-    if before.is_some_and(|before| is_covered(mark, before)) {
+    if mark.is_unused || before.is_some_and(|before| is_covered(mark, before)) {
         return None;
     }
     // The line was rejected, and its mark was not raised either. Even a missing or retired
@@ -307,8 +330,7 @@ fn warning(
 /// Imports the list in chunks of one commit each. Prints rejected lines immediately, because a
 /// later chunk may fail.
 async fn import(
-    changes: Changes<'_>,
-    run: Run,
+    destination: Destination<'_>,
     marks: &[Mark],
     output: &Output,
 ) -> Result<(ChangeStatus, Vec<ImportedBody>), CliError> {
@@ -316,59 +338,29 @@ async fn import(
     let mut results = Vec::with_capacity(marks.len());
     let mut last_progress = Instant::now();
     for part in marks.chunks(IMPORT_PARTS_MAX) {
-        let bodies: Vec<ImportBody> = part.iter().map(|mark| mark.body.clone()).collect();
-        let response = changes.import_with_status(&bodies).await;
-        let failed = |part, error| import_error(part, run, results.len(), Box::new(error));
-        let (change, mut response) = response.map_err(|error| failed(part, error))?;
-        status = combine(status, change);
-        for (mark, answer) in part.iter().zip(&mut response) {
-            let raised = raise_despite_settings(changes, mark, answer).await;
-            let raised = raised.map_err(|error| failed(std::slice::from_ref(mark), error))?;
-            status = combine(status, raised);
-            if let Some(problem) = &answer.problem {
+        let response = destination.send(part).await;
+        let failed = |error| import_error(part, destination.run, results.len(), Box::new(error));
+        for (mark, sent) in part.iter().zip(response.map_err(failed)?) {
+            status = combine(status, sent.status);
+            if let Some(problem) = &sent.imported.problem {
                 let Mark {
                     location, sequence, ..
                 } = mark;
                 let detail = &problem.detail;
                 let code = &problem.code;
                 output.note(format_args!("{location}: {sequence}: {detail} ({code})"));
-                let hint = hints::with_name(hints::for_import(problem), sequence);
-                if !hint.is_empty() {
-                    output.note(format_args!("  hint: {hint}"));
-                }
             }
+            if let Some(hint) = sent.hint(mark) {
+                output.note(format_args!("  hint: {hint}"));
+            }
+            results.push(sent.imported);
         }
-        results.extend(response);
         if output.is_interactive() && PROGRESS_INTERVAL < last_progress.elapsed() {
             output.note(format_args!("{} of {}", results.len(), marks.len()));
             last_progress = Instant::now();
         }
     }
     Ok((status, results))
-}
-
-/// Imports only the mark of a line that was rejected for its settings, because the sequence would
-/// otherwise keep granting the old counter's ids. The line stays rejected.
-async fn raise_despite_settings(
-    changes: Changes<'_>,
-    mark: &Mark,
-    line: &mut ImportedBody,
-) -> Result<ChangeStatus, ClientError> {
-    let Some(problem) = &line.problem else {
-        return Ok(ChangeStatus::NotNeeded);
-    };
-    // Any other rejection, such as that of a retired sequence, does not depend on the settings.
-    if problem.code != "sequence_exists" {
-        return Ok(ChangeStatus::NotNeeded);
-    }
-    let body = without_settings(&mark.sequence, mark.body.at_least);
-    let (status, entries) = changes.import_with_status(&[body]).await?;
-    for raised in entries {
-        line.changed = raised.changed;
-        line.previous = raised.previous;
-        line.high = raised.high;
-    }
-    Ok(status)
 }
 
 /// Builds the error for a failed chunk. It names the line that the cluster rejected, or else the

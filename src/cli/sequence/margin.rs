@@ -55,7 +55,7 @@ pub(super) struct Sizes {
 }
 
 impl Sizes {
-    /// Combines `--margin` and `--margin-for`. The last size for a name takes precedence.
+    /// Combines `--margin` and `--margin-for`.
     pub(super) fn new(
         default: NonZeroU64,
         exceptions: &[NamedSize],
@@ -69,7 +69,12 @@ impl Sizes {
                 let text = format!("--margin-for names {sequence}, which is not in the import");
                 return Err(CliError::usage(&text));
             }
-            named.insert(name, *size);
+            if let Some(other) = named.insert(name, *size).filter(|other| other != size) {
+                let text = format!(
+                    "--margin-for gives {sequence} two margins, {other} and {size}; keep one"
+                );
+                return Err(CliError::usage(&text));
+            }
         }
         Ok(Self { default, named })
     }
@@ -127,7 +132,7 @@ struct Rejection<'a> {
 
 impl Rejection<'_> {
     /// Builds the error for this entry. `all` has every rejected entry of the import.
-    fn error(&self, all: &[Self]) -> CliError {
+    fn error(&self, all: &[Self], sizes: &Sizes) -> CliError {
         let name = &self.mark.sequence;
         let what = Diagnostic::new(format!(
             "{}: {name} cannot leave the ids up to {} unused; nothing was imported",
@@ -140,9 +145,15 @@ impl Rejection<'_> {
             }
             Reason::TooLarge { max_value, .. } => {
                 let why = format!("that is over half of the ids left up to max_value {max_value}");
+                let has_own = |it: &Self| sizes.named.contains_key(&unqualified(&it.mark.sequence));
+                let replace = if all.iter().any(has_own) {
+                    ", in place of any earlier margin for the same name"
+                } else {
+                    ""
+                };
                 what.because(why).hint(format!(
                     "if a smaller margin covers the rollout, add --margin-for {} (the most that \
-                     fits) or less; see docs/reference/import.md#margins",
+                     fits) or less{replace}; see docs/reference/import.md#margins",
                     largest_sizes(all)
                 ))
             }
@@ -167,11 +178,13 @@ fn largest_sizes(rejections: &[Rejection<'_>]) -> String {
     for rejection in rejections {
         if let Reason::TooLarge { size_max, .. } = rejection.reason {
             // Several files can list a name, each with its own `max_value`.
-            let size = sizes.entry(&rejection.mark.sequence).or_insert(size_max);
+            let name = &rejection.mark.sequence;
+            let (_, size) = sizes.entry(unqualified(name)).or_insert((name, size_max));
             *size = size_max.min(*size);
         }
     }
-    let hinted = sizes.iter().take(HINTED_MARGINS);
+    let hinted = BTreeMap::from_iter(sizes.into_values());
+    let hinted = hinted.iter().take(HINTED_MARGINS);
     let hinted: Vec<_> = hinted.map(|(name, n)| format!("{name}={n}")).collect();
     hinted.join(",")
 }
@@ -199,7 +212,7 @@ pub(super) fn reserve(
         }
     }
     match rejections.first() {
-        Some(first) => Err(first.error(&rejections)),
+        Some(first) => Err(first.error(&rejections, sizes)),
         None => Ok(margins),
     }
 }
@@ -209,6 +222,7 @@ fn start_at(start: Number, mark: &mut Mark) -> Margin {
     let margin = Margin::below(start, mark);
     mark.body.start = Some(start);
     mark.body.at_least = margin.limit;
+    mark.is_unused = false;
     margin
 }
 

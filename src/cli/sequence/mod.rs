@@ -1,4 +1,5 @@
-//! `highwater sequence`: create, show, list, alter, advance, retire, purge, import, check, time.
+//! `highwater sequence`: create, show, list, alter, advance, retire, purge, import, export, check,
+//! time.
 
 mod advance;
 mod alter;
@@ -6,10 +7,14 @@ mod blocks;
 mod check;
 mod column;
 pub(super) mod confirmation;
+mod conflict;
+mod entries;
 mod existing;
+mod export;
 mod import;
 mod margin;
 mod purge;
+mod shards;
 mod tables;
 mod targets;
 pub(super) mod time;
@@ -138,6 +143,8 @@ enum SequenceCommand {
     Purge(purge::Args),
     /// Create or advance sequences from a list of marks
     Import(import::Args),
+    /// Print the settings and marks of sequences as a list for import
+    Export(export::Args),
     /// Check that no id in a list is above its sequence's high-water mark
     Check(check::Args),
     /// Print the time at which an id of a time-based sequence was leased
@@ -232,6 +239,7 @@ pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
         SequenceCommand::Retire(args) => retire(&args, output)?,
         SequenceCommand::Purge(args) => purge::run(&args, output)?,
         SequenceCommand::Import(args) => return import::run(&args, output),
+        SequenceCommand::Export(args) => export::run(&args, output)?,
         SequenceCommand::Check(args) => return check::run(&args, output),
         SequenceCommand::Time(args) => time::run(&args, output)?,
     }
@@ -251,9 +259,23 @@ fn create(args: &Create, output: &Output) -> Result<(), CliError> {
     let Change { sequence, .. } = &args.change;
     let client = args.change.connect.client()?;
     let changes = client.changes(args.change.run()).with_time(args.time);
-    let (change, created) = args
-        .change
-        .with_context(block_on(changes.create(sequence, &settings))?)?;
+    let created = block_on(async {
+        let mut created = changes.create(sequence, &settings).await;
+        if let Err(ClientError::Refused { problem }) = &mut created
+            && problem.code == "sequence_exists"
+            && let Ok(found) = client
+                .reads(Consistency::Linearizable)
+                .status(sequence)
+                .await
+        {
+            let differences = conflict::in_create(&settings, args.time, &found);
+            if !differences.is_empty() {
+                problem.detail = conflict::describe(&differences);
+            }
+        }
+        created
+    });
+    let (change, created) = args.change.with_context(created?)?;
     let text = match change {
         ChangeStatus::Made => format!("{sequence} created"),
         ChangeStatus::NotNeeded => format!("{sequence} already exists with these settings"),
@@ -277,6 +299,32 @@ fn first_block_overlaps(created: &SequenceBody) -> bool {
     let below_start = if skips_values { start - 1 } else { 0 };
     let high = created.high.and_then(Number::get).unwrap_or(0);
     blocks::Values::of(created, created.high).overlap(high.max(below_start))
+}
+
+/// Returns the `sequence` subcommand `words` for the cluster of `connect`.
+fn shell_command(words: &str, connect: &Connect) -> String {
+    format!("highwater sequence {words}{}", connect.arguments())
+}
+
+/// Returns the command that creates a sequence with these settings.
+fn create_command(
+    name: &SequenceName,
+    settings: &CreateBody,
+    time: Option<TimeLayout>,
+    connect: &Connect,
+) -> String {
+    let numbers = [
+        ("start", settings.start),
+        ("increment", settings.increment),
+        ("max-value", settings.max_value),
+        ("cache", settings.cache),
+        ("max-lease", settings.max_lease),
+    ];
+    let flags = numbers
+        .into_iter()
+        .filter_map(|(flag, number)| Some(format!(" --{flag} {}", number?)));
+    let flags = String::from_iter(flags.chain(time.map(|layout| format!(" --time {layout}"))));
+    shell_command(&format!("create {name}{flags}"), connect)
 }
 
 /// Joins the names for a note.

@@ -68,6 +68,11 @@ pub(super) async fn resolve(
     let mut counters = read_counters(client, &marks).await?;
     let mut resolved = Vec::with_capacity(marks.len());
     for mark in marks {
+        // An export has an entry for each name, and both may exist with their own marks and states.
+        if mark.state.is_some() {
+            resolved.push(mark);
+            continue;
+        }
         // The name needs no decision, so the entry is sent as it is written.
         let Some(targets) = counters.get_mut(&unqualified(&mark.sequence)) else {
             resolved.push(mark);
@@ -107,6 +112,7 @@ fn redirect(mut mark: Mark, target: &SequenceName, spelling: Spelling, output: &
         Spelling::Additional => {
             // The settings describe the sequence that the entry names.
             mark.body = without_settings(target, mark.body.at_least);
+            mark.time = None;
             "also applies"
         }
         Spelling::Substitute => {
@@ -153,7 +159,8 @@ async fn adapt(
     if source_start % increment != value(found.start) % increment {
         output.note(format_args!(
             "{}: warning: {} exists with start {}, so its ids are not in step with the source's; \
-             check that no other counter uses them",
+             check that no other counter uses them, or see \
+             docs/reference/import.md#interleaved-shards",
             mark.location, mark.sequence, found.start
         ));
     }
@@ -222,6 +229,10 @@ async fn read_qualified(client: &Client) -> Result<Counters, ClientError> {
 /// Returns whether an entry depends on the existence of its unqualified name. `qualified` has the
 /// sequences whose names start with `public.`.
 fn needs_decision(mark: &Mark, qualified: &Counters) -> bool {
+    // The entry of an export applies only to its own name.
+    if mark.state.is_some() {
+        return false;
+    }
     let name = unqualified(&mark.sequence);
     // The entry names `public.x`, and `x` may exist.
     if name != mark.sequence {

@@ -9,23 +9,24 @@ use tempfile::TempDir;
 
 use super::lists::backup;
 use crate::support::cli::{CliOutput, highwater, highwater_with_stdin};
+use crate::support::examples::run;
 use crate::support::node::{Node, serve_args, wait_until_ready, with_args};
 use crate::support::protocols::{Server, address};
 use crate::support::redis::Wire;
 
-struct Fixture {
-    url: String,
+pub(super) struct Fixture {
+    pub(super) url: String,
     _node: Node,
     _directory: TempDir,
 }
 
 impl Fixture {
-    async fn start() -> Self {
+    pub(super) async fn start() -> Self {
         Self::start_after(async |_| {}).await
     }
 
     /// Starts a node on a data directory that `prepare` may create.
-    async fn start_after(prepare: impl AsyncFnOnce(&Path)) -> Self {
+    pub(super) async fn start_after(prepare: impl AsyncFnOnce(&Path)) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let data_dir = directory.path().join("node");
         prepare(&data_dir).await;
@@ -37,14 +38,14 @@ impl Fixture {
     }
 
     #[track_caller]
-    fn run(&self, words: &str, input: &str, exit: i32) -> CliOutput {
+    pub(super) fn run(&self, words: &str, input: &str, exit: i32) -> CliOutput {
         let words: Vec<&str> = words.split(' ').chain(["--url", &self.url]).collect();
         let output = highwater_with_stdin(&words, input);
         assert_eq!(output.exit, exit, "{}{}", output.out, output.err);
         output
     }
 
-    fn next(&self, name: &str) -> u64 {
+    pub(super) fn next(&self, name: &str) -> u64 {
         self.run(&format!("next {name}"), "", 0)
             .out
             .trim()
@@ -164,8 +165,13 @@ async fn hints_for_narrow_columns_lead_to_the_largest_margins_that_fit() {
         node.run("sequence show wide", "", 3);
         command = format!("{command} {flag}");
     }
-    for larger in ["last=10000", "p=16001", "sparse=16384"] {
-        node.run(&format!("{command} --margin-for {larger}"), marks, 2);
+    for (largest, larger) in [
+        ("=9999", "=10000"),
+        ("=16000", "=16001"),
+        ("=16383", "=16384"),
+    ] {
+        let error = node.run(&command.replace(largest, larger), marks, 2).err;
+        assert!(error.contains("in place of any earlier margin"), "{error}");
     }
     for _ in 0..2 {
         node.run(&command, marks, 0);
@@ -184,6 +190,14 @@ async fn invalid_margin_for_one_sequence_imports_nothing() {
         ("--margin-for p=10", "--margin <N>"),
         ("--margin 100 --margin-for typo=10", "not in the import"),
         ("--margin 100 --margin-for p=0", "a margin of 1 or more"),
+        (
+            "--margin 100 --margin-for p=5 --margin-for p=6",
+            "two margins, 5 and 6",
+        ),
+        (
+            "--margin 100 --margin-for p=5,public.p=6",
+            "two margins, 5 and 6",
+        ),
         ("--margin 100 --margin-for p", "a margin of 1 or more"),
     ] {
         let output = node.run(&format!("sequence import - {flags}"), &list(50), 2);
@@ -191,6 +205,116 @@ async fn invalid_margin_for_one_sequence_imports_nothing() {
     }
 
     node.run("sequence show p", "", 3);
+    node.run(
+        "sequence import - --margin 100 --margin-for p=5,p=5",
+        &list(50),
+        0,
+    );
+}
+
+#[tokio::test]
+async fn new_value_with_a_plus_sign_is_rejected() {
+    let node = Fixture::start().await;
+    node.run("sequence create p", "", 0);
+
+    for command in [
+        "advance p",
+        "alter p --max-value",
+        "alter p --cache",
+        "alter p --max-lease",
+    ] {
+        let error = node.run(&format!("sequence {command} +1000"), "", 2).err;
+        assert!(error.contains("not an increase"), "{error}");
+    }
+
+    assert_eq!(node.run("lease p +2", "", 0).out, "1 2\n");
+}
+
+#[tokio::test]
+async fn list_shows_100_percent_only_for_an_exhausted_sequence() {
+    let node = Fixture::start().await;
+    let marks = "sequence,at_least,max_value\np,999990,1000000\nq,5,5";
+    node.run("sequence import -", marks, 0);
+
+    assert!(
+        node.run("sequence list --prefix p", "", 0)
+            .out
+            .contains(" 99.99 %")
+    );
+    assert!(
+        node.run("sequence list --prefix q", "", 0)
+            .out
+            .contains(" 100.00 %")
+    );
+}
+
+/// Writes one dump for each last value of `orders`, whose increment is 4, and returns their paths.
+/// Each also has `blocks`, with the same remainder in all.
+fn shard_dumps(directory: &Path, last_values: &[u64]) -> String {
+    let paths = last_values.iter().map(|last| {
+        let path = directory.join(format!("{last}.sql"));
+        let dump = format!(
+            "CREATE SEQUENCE public.orders AS integer INCREMENT BY 4;\n\
+             SELECT pg_catalog.setval('public.orders', {last}, true);\n\
+             CREATE SEQUENCE public.blocks INCREMENT BY 50;\n\
+             SELECT pg_catalog.setval('public.blocks', 51, true);\n"
+        );
+        std::fs::write(&path, dump).unwrap();
+        path.display().to_string()
+    });
+    Vec::from_iter(paths).join(" ")
+}
+
+#[tokio::test]
+async fn hint_for_interleaved_shards_leads_to_consecutive_ids() {
+    for first_run in ["", " --dry-run"] {
+        let node = Fixture::start().await;
+        let directory = tempfile::tempdir().unwrap();
+        let import = format!(
+            "sequence import {}",
+            shard_dumps(directory.path(), &[101, 902, 103, 104])
+        );
+
+        let warning = node.run(&format!("{import}{first_run}"), "", 0).err;
+
+        assert_eq!(
+            warning.matches("has interleaved shards").count(),
+            1,
+            "{warning}"
+        );
+        if let Some(command) = warning.split('`').nth(1) {
+            run(directory.path(), "", command);
+        }
+        let (_, flag) = warning.split_once("repeat the import with ").unwrap();
+        let flag = flag.lines().next().unwrap();
+        let merged = node.run(&format!("{import} {flag}"), "", 0);
+        assert!(!merged.err.contains("interleaved"), "{}", merged.err);
+        assert_eq!(node.run("next orders 4", "", 0).out, "906\n907\n908\n909\n");
+        assert_eq!(node.next("blocks"), 101);
+        assert!(
+            node.run("sequence show orders", "", 0)
+                .out
+                .contains("2147483647")
+        );
+    }
+}
+
+#[tokio::test]
+async fn shards_with_one_remainder_are_not_interleaved() {
+    for (last_values, next) in [(&[101][..], 105), (&[101, 905], 909)] {
+        let node = Fixture::start().await;
+        let directory = tempfile::tempdir().unwrap();
+        let import = format!(
+            "sequence import {}",
+            shard_dumps(directory.path(), last_values)
+        );
+
+        node.run(&format!("{import} --merge-shards"), "", 2);
+        let notes = node.run(&import, "", 0).err;
+
+        assert!(!notes.contains("interleaved"), "{notes}");
+        assert_eq!(node.next("orders"), next);
+    }
 }
 
 #[tokio::test]

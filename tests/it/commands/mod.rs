@@ -5,6 +5,7 @@ mod basics;
 mod bench;
 mod configuration;
 mod durable_files;
+mod exports;
 mod first_mistakes;
 mod golden;
 mod health;

@@ -175,7 +175,8 @@ async fn marks_only_advance_and_rejections_name_their_line() {
             at(8)
         ),
         format!(
-            "{}: odd: the sequence already exists with different settings (sequence_exists)",
+            "{}: odd: the sequence already exists with different settings: start is 1 in the \
+             cluster, not 2 (sequence_exists)",
             at(3)
         ),
         format!("{}: gone: the sequence is retired (retired)", at(5)),

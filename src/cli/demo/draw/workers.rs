@@ -1,5 +1,7 @@
 //! The worker section of the demo screen: each worker's latest grant, in as many columns as fit.
 
+use std::time::Duration;
+
 use highwater_harness::demo_view::WorkerView;
 use ratatui::style::{Color, Style};
 use ratatui::text::{Line, Span};
