@@ -18,6 +18,13 @@ const FIX: &str = r#"write each entry as {"sequence":"photos","at_least":5000}"#
 /// Maximum number of ignored keys that are remembered, so that each causes only one warning.
 const IGNORED_KEYS_MAX: usize = 100;
 
+/// The keys of an object and their meaning. Most objects have the keys of the previous one, and
+/// identifying them costs more than reading the values.
+struct Header {
+    keys: Vec<String>,
+    columns: Vec<Column>,
+}
+
 pub(super) fn read_array(text: &str, list: &mut List<'_>) {
     // Counting first allocates nothing, whatever the length of the array.
     let count = serde_json::from_str::<Vec<IgnoredAny>>(text).map(|all| all.len());
@@ -43,6 +50,7 @@ fn read<'a>(
     let mut line = 1;
     let mut counted = 0;
     let mut ignored = BTreeSet::new();
+    let mut last_header = None;
     for element in elements {
         let element = match element {
             Ok(element) => element.get(),
@@ -52,7 +60,7 @@ fn read<'a>(
         let passed = text.get(counted..offset).unwrap_or_default();
         line += passed.matches('\n').count();
         counted = offset;
-        if let Err(problem) = object(line, element, list, &mut ignored) {
+        if let Err(problem) = object(line, element, list, &mut ignored, &mut last_header) {
             list.report.reject(line, problem);
         }
         if list.report.is_aborted() {
@@ -66,6 +74,7 @@ fn object(
     text: &str,
     list: &mut List<'_>,
     ignored: &mut BTreeSet<String>,
+    last_header: &mut Option<Header>,
 ) -> Result<(), Problem> {
     if LINE_BYTES_MAX < text.len() {
         return Err(too_long("entry"));
@@ -74,8 +83,16 @@ fn object(
     let (keys, values) = members.map_err(|_not_a_map| {
         Problem::new(format!("{} is not a JSON object", Excerpt(text)), FIX)
     })?;
-    let (system, columns) = if columns::is_header(&keys) {
-        (None, columns::identify(&keys, list.purpose)?)
+    let same_header = last_header.as_ref().filter(|header| header.keys == keys);
+    let (system, columns) = if let Some(header) = same_header {
+        (None, header.columns.clone())
+    } else if columns::is_header(&keys) {
+        let columns = columns::identify(&keys, list.purpose)?;
+        *last_header = Some(Header {
+            keys,
+            columns: columns.clone(),
+        });
+        (None, columns)
     } else if list.purpose == Purpose::Marks
         && let Some((system, columns)) = systems::identify(&keys)?
     {

@@ -3,6 +3,8 @@
 use serde_json::Value;
 
 use super::imports::Fixture;
+use super::lists::backup;
+use crate::support::cli::highwater;
 use crate::support::examples::run;
 
 impl Fixture {
@@ -113,6 +115,32 @@ async fn import_changes_the_state_of_no_sequence_that_exists() {
     new.run("next stopped", "", 4);
     follow_hint(&errors);
     new.run("sequence import - --skip stopped", &old.export(), 0);
+}
+
+#[tokio::test]
+async fn mark_that_a_restore_raised_above_the_maximum_is_kept() {
+    let old = Fixture::start_after(async |data_dir| {
+        let backup = backup(data_dir.parent().unwrap()).await;
+        let target = format!("--data-dir={}", data_dir.display());
+        let advance = "--advance-by=9007199254740991";
+        let restored = highwater(&[
+            "restore",
+            &backup,
+            &target,
+            advance,
+            "--old-cluster-is-stopped",
+        ]);
+        assert_eq!(restored.exit, 0, "{}", restored.err);
+    })
+    .await;
+    let new = Fixture::start().await;
+
+    let export = old.run("sequence export", "", 0);
+    new.run("sequence import -", &export.out, 0);
+
+    assert!(export.err.contains("photos is exhausted"), "{}", export.err);
+    assert_eq!(new.show("photos")["high"], old.show("photos")["high"]);
+    new.run("next photos", "", 5);
 }
 
 #[tokio::test]
