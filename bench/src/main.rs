@@ -30,6 +30,7 @@ mod process;
 mod report;
 mod rounds;
 mod sequences;
+mod shards;
 mod sizing;
 mod usage;
 
@@ -114,6 +115,7 @@ async fn measure(part: Part, bench: &mut Bench<'_>) -> Result<(), BenchError> {
         Part::Sizing => sizing::run(bench).await,
         Part::Fairness => fairness::run(bench).await,
         Part::Clients => clients::run(bench).await,
+        Part::Shards => shards::run(bench).await,
         Part::Sequences => sequences::run(bench).await,
     }
 }

@@ -38,6 +38,8 @@ pub(crate) enum Setup {
     Secured,
     /// The secured configuration with the grant log.
     Production,
+    /// The secured configuration with the PostgreSQL listener.
+    Shards,
     /// With the listeners of all protocols.
     Protocols,
     /// With this round trip between the nodes.
@@ -121,7 +123,7 @@ impl Highwater {
             worker: None,
             options: &[],
         };
-        if let Setup::Secured | Setup::Production = setup {
+        if let Setup::Secured | Setup::Production | Setup::Shards = setup {
             let data = Vec::from_iter((0..NODES).map(|node| cluster.data(node)));
             let admin = production::prepare(&cluster.program, &cluster.directory, &data)?;
             cluster.admin = Some(admin);
@@ -160,6 +162,11 @@ impl Highwater {
     pub(crate) fn urls_from(&self, node: usize) -> Vec<String> {
         let addresses = self.addresses_from(node).into_iter();
         addresses.map(|api| format!("http://{api}")).collect()
+    }
+
+    /// Returns the SQL that connects a PostgreSQL server to the listeners of this secured cluster.
+    pub(crate) fn foreign_server(&self) -> Result<String, BenchError> {
+        production::foreign_server(&self.directory, &self.nodes.map(|node| node.postgres))
     }
 
     /// Starts an agent for the nodes at `urls`, and waits until it is ready.
@@ -343,9 +350,11 @@ impl Peer for Highwater {
             let log = self.directory.join(format!("grants-{id}"));
             command.arg("--grant-log").arg(log);
         }
+        if let Setup::Protocols | Setup::Shards = self.setup {
+            command.args(["--postgres-listen", &own.postgres.to_string()]);
+        }
         if let Setup::Protocols = self.setup {
             command.args(["--redis-listen", &own.redis.to_string()]);
-            command.args(["--postgres-listen", &own.postgres.to_string()]);
             command.args(["--mysql-listen", &own.mysql.to_string()]);
             command.args(["--leaf-listen", &own.leaf.to_string()]);
             command.args(["--tinyid-listen", &own.tinyid.to_string()]);
@@ -391,7 +400,7 @@ impl Peer for Highwater {
     fn offers(&self, leader: usize) -> Vec<Offer> {
         match self.setup {
             Setup::Http | Setup::Production => self.spread_offers(leader),
-            Setup::Previous | Setup::Secured => vec![self.main_offer(leader)],
+            Setup::Previous | Setup::Secured | Setup::Shards => vec![self.main_offer(leader)],
             Setup::Protocols => self.protocol_offers(leader),
             Setup::Delayed(round_trip) => {
                 let mut offers = self.single_node_offers(leader);

@@ -5,7 +5,7 @@ mod handler;
 mod highwater;
 mod listeners;
 mod mariadb;
-mod postgres;
+pub(crate) mod postgres;
 mod production;
 mod redis;
 mod tsoracle;
@@ -171,10 +171,7 @@ pub(crate) fn create(bench: &mut Bench<'_>, system: System) -> Result<Box<dyn Pe
         }
         System::Etcd => Box::new(etcd::Etcd::new(prepare(bench, "etcd", "etcd")?)?),
         System::Redis => Box::new(redis(bench, Durability::Fsync)?),
-        System::Postgres => {
-            let directory = prepare(bench, "PostgreSQL", postgres::programs().join("postgres"))?;
-            Box::new(postgres::Postgres::new(directory)?)
-        }
+        System::Postgres => Box::new(postgres(bench)?),
         System::Mariadb => {
             // This directory is usually only on root's `PATH`.
             let directory = prepare(bench, "MariaDB", "/usr/sbin/mariadbd")?;
@@ -191,6 +188,12 @@ pub(crate) fn highwater(bench: &mut Bench<'_>, setup: Setup) -> Result<Highwater
     };
     let directory = prepare(bench, "Highwater", binary)?;
     Highwater::new(binary.clone(), setup, directory)
+}
+
+/// Creates a PostgreSQL server with a new data directory, and records its version.
+pub(crate) fn postgres(bench: &mut Bench<'_>) -> Result<postgres::Postgres, BenchError> {
+    let directory = prepare(bench, "PostgreSQL", postgres::programs().join("postgres"))?;
+    postgres::Postgres::new(directory)
 }
 
 /// Creates a Redis server with a new data directory, and records its version.

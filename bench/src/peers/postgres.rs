@@ -23,7 +23,7 @@ const SCHEMA: &str = "CREATE SEQUENCE IF NOT EXISTS tickets; \
 const UPDATE: &str = "UPDATE counter SET high = high + 1 WHERE id = 1 RETURNING high";
 
 /// Returns Debian's binary directory for the newest installed version.
-pub(super) fn programs() -> PathBuf {
+pub(crate) fn programs() -> PathBuf {
     let versions = std::fs::read_dir("/usr/lib/postgresql")
         .into_iter()
         .flatten()
@@ -32,7 +32,7 @@ pub(super) fn programs() -> PathBuf {
     newest.map_or_else(PathBuf::new, |newest| newest.join("bin"))
 }
 
-pub(super) struct Postgres {
+pub(crate) struct Postgres {
     /// The directory for the server's log.
     directory: PathBuf,
     data: PathBuf,
@@ -54,6 +54,10 @@ impl Postgres {
             directory,
             data,
         })
+    }
+
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.address
     }
 }
 

@@ -14,6 +14,7 @@ use crate::process;
 pub(super) const CONFIG: &str = "etc/highwater/node.toml";
 const CA: &str = "etc/highwater/ca.crt";
 const ADMIN_TOKEN: &str = "etc/highwater/admin.token";
+const WORKER_TOKEN: &str = "worker.token";
 
 /// Installs the output of `cluster prepare` in `directory`, and initializes the data directories.
 /// All nodes are on one host, so they share its files. Returns the admin's credentials.
@@ -48,7 +49,7 @@ pub(super) fn create_token(
     api: SocketAddr,
 ) -> Result<Credentials, BenchError> {
     let ca = directory.join(CA);
-    let token = directory.join("worker.token");
+    let token = directory.join(WORKER_TOKEN);
     let mut create = Command::new(program);
     create.args(["token", "create", "worker", &format!("--url=https://{api}")]);
     create.args([SEQUENCE, CACHED_SEQUENCE].map(|name| format!("--scope=lease:{name}")));
@@ -56,4 +57,28 @@ pub(super) fn create_token(
     create.arg("--ca-cert").arg(&ca).arg("--out").arg(&token);
     process::run("token create", &mut create)?;
     Credentials::read(&ca, &token)
+}
+
+/// Returns the SQL that defines the foreign server `highwater` with the workers' token.
+pub(super) fn foreign_server(
+    directory: &Path,
+    listeners: &[SocketAddr],
+) -> Result<String, BenchError> {
+    // PostgreSQL runs as another user, who cannot read the nodes' directory.
+    let ca = directory.with_extension("crt");
+    let text = fs::read(directory.join(CA)).map_err(BenchError::file(CA, "read"))?;
+    fs::write(&ca, text).map_err(BenchError::file(&ca, "write"))?;
+    let token = directory.join(WORKER_TOKEN);
+    let token = fs::read_to_string(&token).map_err(BenchError::file(&token, "read"))?;
+    let hosts = Vec::from_iter(listeners.iter().map(|address| address.ip().to_string()));
+    let ports = Vec::from_iter(listeners.iter().map(|address| address.port().to_string()));
+    Ok(format!(
+        "CREATE SERVER highwater FOREIGN DATA WRAPPER dblink_fdw OPTIONS (
+             host '{}', port '{}', dbname 'ids', sslmode 'verify-full', sslrootcert '{}');
+         CREATE USER MAPPING FOR PUBLIC SERVER highwater OPTIONS (user 'bench', password '{}')",
+        hosts.join(","),
+        ports.join(","),
+        ca.display(),
+        token.trim(),
+    ))
 }

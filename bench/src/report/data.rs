@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::fairness::Fairness;
+use super::shards::Inserts;
 use super::sizing::Sizing;
 
 /// The number of workers in loads that have only one concurrency.
@@ -38,11 +39,12 @@ pub(crate) enum Part {
     Sizing,
     Fairness,
     Clients,
+    Shards,
     Sequences,
 }
 
 impl Part {
-    pub(crate) const ALL: [Self; 10] = [
+    pub(crate) const ALL: [Self; 11] = [
         Self::Load,
         Self::Configurations,
         Self::Protocols,
@@ -52,6 +54,7 @@ impl Part {
         Self::Sizing,
         Self::Fairness,
         Self::Clients,
+        Self::Shards,
         Self::Sequences,
     ];
 
@@ -67,6 +70,7 @@ impl Part {
             Self::Sizing => "sizing",
             Self::Fairness => "fairness",
             Self::Clients => "clients",
+            Self::Shards => "shards",
             Self::Sequences => "sequences",
         }
     }
@@ -242,6 +246,7 @@ pub(crate) enum Sample {
     Memory(Memory),
     Sizing(Sizing),
     Fairness(Fairness),
+    Inserts(Inserts),
     /// The resident memory of an idle node, as the highest among the nodes.
     Idle {
         subject: Subject,

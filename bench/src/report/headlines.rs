@@ -4,7 +4,7 @@ use super::availability::outage;
 use super::data::{Caller, Failure, IdSource, Part, Run, Subject, WORKERS, Work};
 use super::figures::{count, number, p50_ms, rate};
 use super::markdown::{row, table};
-use super::{clients, ratios};
+use super::{clients, ratios, shards};
 
 /// Returns the table, with one row per figure that was measured.
 pub(crate) fn headlines(run: &Run) -> String {
@@ -20,6 +20,10 @@ pub(crate) fn headlines(run: &Run) -> String {
         ("Lease latency with 1 client", latency(run)),
         ("Redis protocol with 64 clients", redis(run)),
         ("Ids from a client's buffer, on 1 thread", buffer(run)),
+        (
+            "PostgreSQL inserts with the column default",
+            run.parts.get(&Part::Shards).and_then(shards::headline),
+        ),
         (
             "Failover after the leader crashes",
             failover(run, Failure::Crash),
@@ -43,7 +47,9 @@ fn throughput(run: &Run) -> Option<String> {
     let etcd = Work::plain(Subject::EtcdPut, WORKERS);
     let leases = number(results.spread(own, rate)?.median);
     let ratio = number(results.ratio(own, etcd, rate)?.median);
-    Some(format!("{leases} leases per second, {ratio} × etcd"))
+    let mut versions = results.about.versions.iter();
+    let etcd = versions.find(|version| version.starts_with("etcd "))?;
+    Some(format!("{leases} leases per second, {ratio} × {etcd}"))
 }
 
 fn production(run: &Run) -> Option<String> {

@@ -11,6 +11,7 @@ mod plot;
 mod ratios;
 mod resources;
 mod scale;
+pub(crate) mod shards;
 pub(crate) mod sizing;
 mod tables;
 mod throughput;

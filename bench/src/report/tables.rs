@@ -6,12 +6,12 @@ use std::fmt::Write as _;
 use super::data::{About, Part, Results, Run, Sample};
 use super::figures::{Spread, count};
 use super::markdown::{cell, row, table};
-use super::{availability, clients, fairness, ratios, resources, sizing, throughput};
+use super::{availability, clients, fairness, ratios, resources, shards, sizing, throughput};
 
 /// A heading, the part that it reports on, and the function that generates its content.
 type Section = (&'static str, Part, fn(&Results) -> String);
 
-const SECTIONS: [Section; 14] = [
+const SECTIONS: [Section; 15] = [
     ("Comparison", Part::Load, ratios::comparison),
     (
         "Production configuration",
@@ -37,6 +37,7 @@ const SECTIONS: [Section; 14] = [
     ("Cost per grant", Part::Load, resources::costs),
     ("Many sequences", Part::Sequences, throughput::sequences),
     ("Clients", Part::Clients, clients::clients),
+    ("Column default", Part::Shards, shards::shards),
     ("Hardware limits", Part::Load, resources::limits),
 ];
 
@@ -127,6 +128,7 @@ fn parts(run: &Run) -> String {
             Sample::Load(load) => Some(load.round),
             Sample::IdRate(rate) => Some(rate.round),
             Sample::Fairness(sample) => Some(sample.round),
+            Sample::Inserts(sample) => Some(sample.round),
             _ => None,
         });
         let rounds = rounds.max();
