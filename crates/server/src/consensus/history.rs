@@ -37,14 +37,15 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::handle::{Leader, RaftHandle};
-use super::peer::comparison::{
-    self, CommitPoint, Comparer, Comparison, HistoryConflict, NodeHistory, Verdict,
-};
+use super::peer::comparison::{self, Comparer};
 use super::peer::handler::Snapshot;
-use super::peer::handshake::{self, HandshakeError, PeerHello, PeerRefusal, Purpose};
+use super::peer::handshake::{self, HandshakeError};
 use super::peer::log_throttle::LogThrottle;
-use super::peer::messages::ReadIndexReply;
-use super::peer::rollback_guard::{BootInfo, RejectedByPeer};
+use super::peer::messages::{
+    BootInfo, CommitPoint, Comparison, HistoryConflict, NodeHistory, PeerHello, PeerRefusal,
+    Purpose, ReadIndexReply, Verdict,
+};
+use super::peer::rollback_guard::RejectedByPeer;
 use super::read::Reads;
 use crate::host;
 #[cfg(test)]

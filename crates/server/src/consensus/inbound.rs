@@ -28,12 +28,13 @@ use super::history::HistoryCheck;
 use super::leadership::LeaderTransfer;
 use super::membership::MembershipManager;
 use super::monitor::Monitor;
-use super::peer::comparison::{CommitPoint, Comparer as _, Comparison};
+use super::peer::comparison::Comparer as _;
 use super::peer::crashes::InboundConnection;
 use super::peer::handler::{ForwardedBatch, PeerService, Snapshot};
-use super::peer::handshake::{PeerIdentity, PeerRefusal};
-use super::peer::messages::{Call, ClusterView, NodeStatus, ReadIndexReply, Reply};
-use super::peer::rollback_guard::BootInfo;
+use super::peer::messages::{
+    BootInfo, Call, ClusterView, CommitPoint, Comparison, NodeStatus, PeerIdentity, PeerRefusal,
+    ReadIndexReply, Reply,
+};
 use super::read::Reads;
 #[cfg(test)]
 use crate::injected_bugs::Bug;

@@ -82,19 +82,19 @@ pub(crate) use membership::MemberError;
 pub(crate) use membership::restore_gate::{Gate, RestoreQuorum, RestoreWait};
 pub(crate) use monitor::divergence::DivergenceError;
 pub(crate) use monitor::progress::Progress;
-pub(crate) use peer::comparison::HistoryConflict;
 pub(crate) use peer::foreign_dials::{ForeignDials, redial_time};
 pub(crate) use peer::handler::ForwardedBatch;
 pub(crate) use peer::listener::Listener;
 pub(crate) use peer::log_throttle::LogThrottle;
 pub(crate) use peer::messages::{
-    CachedLease, CachedReply, Call, ClusterView, ForwardReply, LeaderTransferRefusal, MemberChange,
-    MemberChangeOutcome, MemberRefusal, MemberView, Reply, ValueUse,
+    BootInfo, CachedLease, CachedReply, Call, ClusterView, DurablePosition, ForwardReply,
+    HistoryConflict, LeaderTransferRefusal, MemberChange, MemberChangeOutcome, MemberRefusal,
+    MemberView, Reply, ValueUse,
 };
 #[cfg(test)]
 pub(crate) use peer::messages::{CachedReplies, LevelRefusal};
 pub(crate) use peer::pool::{CallError, LocalNode, Peers};
-pub(crate) use peer::rollback_guard::{BootInfo, DurablePosition, RejectedByPeer};
+pub(crate) use peer::rollback_guard::RejectedByPeer;
 pub(crate) use pipeline::{Pipeline, Step};
 pub(crate) use proposer::Proposer;
 pub(crate) use read::ReadError;

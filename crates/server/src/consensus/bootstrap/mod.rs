@@ -31,7 +31,8 @@ use tracing::debug;
 
 use self::initial_members::InitialMembers;
 use super::handle::RaftHandle;
-use super::peer::probe::{Probe, ProbeError, ProbeReply, probe};
+use super::peer::messages::{Probe, ProbeReply};
+use super::peer::probe::{ProbeError, probe};
 use crate::security::PeerAuth;
 use crate::store::{DataDir, FormationRecord, Identity, StoreError};
 use crate::types::{Address, ClusterId, Incarnation, Member, NodeId};

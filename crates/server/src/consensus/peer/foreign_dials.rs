@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::frame::Limits;
-use super::handshake::PeerHello;
+use super::messages::PeerHello;
 use crate::config::Timing;
 use crate::store::{ForeignDial, Identity};
 

@@ -9,8 +9,8 @@ use serde::de::DeserializeOwned;
 
 use super::append::{Append, AppendReply};
 use super::frame::{FRAME_BYTES_MAX, untag};
-use super::handshake::{HELLO_BYTES_MAX, HELLO_REPLY_BYTES_MAX, Hello, HelloReply};
-use super::messages::{Call, Reply};
+use super::handshake::{HELLO_BYTES_MAX, HELLO_REPLY_BYTES_MAX};
+use super::messages::{Call, Hello, HelloReply, Reply};
 use crate::codec;
 use crate::table::Batch;
 use crate::types::BATCH_BYTES_MAX;

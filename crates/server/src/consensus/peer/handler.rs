@@ -14,11 +14,11 @@ use openraft::raft::{
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::comparison::{CommitPoint, Comparison, Verdict};
 use super::crashes::InboundConnection;
-use super::handshake::{PeerIdentity, PeerRefusal};
-use super::messages::{Call, ClusterView, ForwardReply, NodeStatus, ReadIndexReply, Reply};
-use super::rollback_guard::BootInfo;
+use super::messages::{
+    BootInfo, Call, ClusterView, CommitPoint, Comparison, ForwardReply, NodeStatus, PeerIdentity,
+    PeerRefusal, ReadIndexReply, Reply, Verdict,
+};
 use crate::store::{SnapshotFile, SnapshotInbox};
 use crate::telemetry::trace::Span;
 use crate::types::{

@@ -5,23 +5,21 @@
 //! anything is decoded. Only this prefix has the same layout in every version.
 
 use std::io;
-use std::net::SocketAddr;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use tokio::time::timeout;
 
-use super::comparison::{CommitPoint, Comparison, HistoryConflict};
 use super::frame::{Connection, Limits};
-use super::listener::CONNECTIONS_MAX;
-use super::messages::PROTOCOL_VERSION;
-use super::probe::{Probe, ProbeReply};
-use super::rollback_guard::{BootInfo, DurablePosition};
+use super::messages::{
+    BootInfo, Hello, HelloReply, HistoryConflict, PROTOCOL_VERSION, PeerHello, PeerIdentity,
+    PeerRefusal,
+};
 use crate::codec::{self, DecodeError};
 use crate::host::Socket;
 use crate::security::{PeerAuth, PeerAuthError};
 use crate::store::Identity;
-use crate::types::{Address, ClusterId, Incarnation, NodeId};
+use crate::types::{Address, Incarnation, NodeId};
 
 /// Maximum size of the first frame to a listener. It limits the memory that an unidentified client
 /// can use. A larger one closes the connection.
@@ -33,177 +31,6 @@ pub(crate) const HELLO_BYTES_MAX: usize = 4 * 1024;
 pub(crate) const HELLO_REPLY_BYTES_MAX: usize = 64 * 1024;
 
 const MAGIC: [u8; 8] = *b"highwatr";
-
-/// A node id and the incarnation of its data directory.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct PeerIdentity {
-    pub(crate) node: NodeId,
-    pub(crate) incarnation: Incarnation,
-}
-
-/// The kind of traffic that a connection carries.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Purpose {
-    /// Calls and their replies, in any order.
-    Calls,
-    /// The leader's appends, in order.
-    Append,
-    /// One snapshot.
-    Snapshot,
-}
-
-/// The handshake request of a cluster member.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct PeerHello {
-    pub(crate) purpose: Purpose,
-    pub(crate) cluster: ClusterId,
-    pub(crate) from: PeerIdentity,
-    pub(crate) to: PeerIdentity,
-    /// The caller's process id and its durable position at startup.
-    pub(crate) boot_info: BootInfo,
-}
-
-/// The first frame that a listener receives.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Hello {
-    /// A connection request from a member of the same cluster.
-    Peer(PeerHello),
-    /// A bootstrap probe, which does not require the sender to be in a cluster.
-    Probe(Probe),
-    /// A request to compare committed histories, with the caller's history.
-    Compare(PeerHello, CommitPoint),
-}
-
-/// The listener's reply to a [`Hello`].
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) enum HelloReply {
-    /// The connection is accepted. Carries the listener's own [`BootInfo`].
-    Accepted(BootInfo),
-    /// The connection is rejected and will close.
-    Refused(PeerRefusal),
-    /// The reply to a probe. The connection will close.
-    Probed(ProbeReply),
-    /// The reply to a comparison. The connection will close.
-    Compared(Comparison),
-}
-
-/// The reason why a node rejects a peer connection. Messages are worded for the rejected node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub(crate) enum PeerRefusal {
-    /// The nodes use different protocol versions.
-    #[error(
-        "peer protocol mismatch (remote {remote}, local {local}): run the same version of \
-         highwater on both nodes"
-    )]
-    OtherVersion {
-        /// The rejecting node's version.
-        remote: u16,
-        /// The rejected node's version.
-        local: u16,
-    },
-    /// The listener has not adopted a formation record yet.
-    #[error("the peer is not part of a cluster yet")]
-    NotFormed,
-    /// Raft is not running yet, or the listener has not yet found the caller at its address.
-    #[error("the peer is still starting, or has not reached this node at its address yet")]
-    Starting,
-    /// The nodes belong to different clusters.
-    #[error("cluster id mismatch (remote {remote}, local {local}): check the peer addresses")]
-    OtherCluster {
-        /// The rejecting node's cluster.
-        remote: ClusterId,
-        /// The rejected node's cluster.
-        local: ClusterId,
-    },
-    /// A different node listens at this address.
-    #[error(
-        "expected node {requested} at this address, but found node {remote}: check the peer \
-         addresses"
-    )]
-    OtherNode {
-        /// The rejecting node.
-        remote: NodeId,
-        /// The node that the caller tried to reach.
-        requested: NodeId,
-    },
-    /// The caller has the same node id as the listener.
-    #[error(
-        "the peer is also node {node}: two nodes have the same id, or a peer address points to \
-         the node itself"
-    )]
-    SameNode {
-        /// The id of both nodes.
-        node: NodeId,
-    },
-    /// A node's data directory is not the one that its cluster has on record, so its votes are
-    /// lost.
-    #[error(
-        "node {node} is on record with data directory incarnation {known}, not {given}: a node \
-         that lost its data cannot rejoin under the same id"
-    )]
-    OtherIncarnation {
-        /// The node whose incarnation differs.
-        node: NodeId,
-        /// The incarnation that the rejecting node has on record.
-        known: Incarnation,
-        /// The incarnation that the rejected node sent.
-        given: Incarnation,
-    },
-    /// The listener has reached its connection limit.
-    #[error(
-        "the peer has reached its limit of {CONNECTIONS_MAX} peer connections: check what is \
-         holding them open"
-    )]
-    TooManyConnections,
-    /// A node's data directory lacks a vote or entries that the node acknowledged. It is an older
-    /// copy, or two copies exist.
-    #[error(
-        "node {node} is using an older copy of its data directory: it previously acknowledged \
-         {promised}"
-    )]
-    RolledBack {
-        /// The node that was rolled back.
-        node: NodeId,
-        /// The position that the node had acknowledged to the rejecting node.
-        promised: DurablePosition,
-    },
-    /// The node has been removed from the cluster.
-    #[error("node {node} was removed from the cluster, and its id cannot be reused")]
-    Removed {
-        /// The removed node.
-        node: NodeId,
-    },
-    /// Another process with the same node id is already connected.
-    #[error(
-        "node {node} is already running at {running}: the process at {given} uses the same data \
-         directory or a copy of it"
-    )]
-    DuplicateProcess {
-        /// The duplicated node id.
-        node: NodeId,
-        /// The address of the process that is already connected.
-        running: SocketAddr,
-        /// The address of the rejected process.
-        given: SocketAddr,
-    },
-}
-
-impl PeerRefusal {
-    /// Returns the refusal as seen from the other end of the connection.
-    pub(super) fn reversed(self) -> Self {
-        match self {
-            Self::OtherVersion { remote, local } => Self::OtherVersion {
-                remote: local,
-                local: remote,
-            },
-            Self::OtherCluster { remote, local } => Self::OtherCluster {
-                remote: local,
-                local: remote,
-            },
-            same => same,
-        }
-    }
-}
 
 /// The failure of a handshake.
 #[derive(Debug, thiserror::Error)]

@@ -18,9 +18,10 @@ use super::channel::Channel;
 use super::comparison::Comparer;
 use super::crashes::CrashDetector;
 use super::frame::{Connection, Limits};
-use super::handshake::{self, HandshakeError, PeerHello, PeerRefusal, Purpose};
+use super::handshake::{self, HandshakeError};
+use super::messages::{BootInfo, PeerHello, PeerRefusal, Purpose};
 use super::occupant::Occupant;
-use super::rollback_guard::{BootInfo, RollbackGuard};
+use super::rollback_guard::RollbackGuard;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
 use crate::security::PeerAuth;

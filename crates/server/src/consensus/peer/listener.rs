@@ -25,11 +25,11 @@ use tracing::{debug, error, warn};
 use super::foreign_dials::ForeignDials;
 use super::frame::{Connection, Limits};
 use super::handler::PeerService;
-use super::handshake::{
-    self, HELLO_BYTES_MAX, HandshakeError, Hello, HelloReply, PeerHello, PeerRefusal, Purpose,
-};
+use super::handshake::{self, HELLO_BYTES_MAX, HandshakeError};
 use super::log_throttle::LogThrottle;
-use super::probe::{Probe, ProbeReply};
+use super::messages::{
+    CONNECTIONS_MAX, Hello, HelloReply, PeerHello, PeerRefusal, Probe, ProbeReply, Purpose,
+};
 use super::{append, rpc_server, snapshot_transfer};
 use crate::config::Timing;
 use crate::host::{Socket, SocketListener};
@@ -39,10 +39,6 @@ use crate::tasks::Tasks;
 use crate::telemetry::audit::{Audit, Event};
 use crate::types::NodeId;
 
-/// Maximum number of accepted peer connections. Further ones are rejected. Each peer needs at most
-/// 4, plus any dead connections that have not been detected yet.
-/// Test: `connection_beyond_the_limit_is_rejected`.
-pub(crate) const CONNECTIONS_MAX: usize = 128;
 /// Maximum number of unfinished handshakes. A new one evicts the oldest. A handshake also times out
 /// after 8 election timeouts (at least 1 s).
 /// Tests: `idle_connections_do_not_block_peers`, `incomplete_handshake_times_out`.

@@ -1,6 +1,7 @@
 //! The peer protocol: connections between nodes and the messages that they carry.
 //!
-//! - Wire format: `frame`, `handshake`, `probe`, `comparison` and `messages`.
+//! - Wire format: `frame` and `messages`. A connection starts with a `handshake`, a `probe` or a
+//!   `comparison`.
 //! - Outbound: `pool` keeps one `link` per peer, which reconnects its `channel`. `raft_network`
 //!   adapts them to openraft. `occupant` records which process a link found at its address.
 //!   `latest_members` keeps the pool from dialing replaced addresses.

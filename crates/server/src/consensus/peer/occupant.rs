@@ -16,7 +16,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::handshake::{HandshakeError, PeerRefusal};
+use super::handshake::HandshakeError;
+use super::messages::PeerRefusal;
 use crate::types::NodeId;
 
 /// How long every dial must find the member absent before its address is vacant. A copy cannot take

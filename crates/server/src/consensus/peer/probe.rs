@@ -4,40 +4,13 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::handshake::{self, HandshakeError, Hello, HelloReply, PeerRefusal};
+use super::handshake::{self, HandshakeError};
+use super::messages::{Hello, HelloReply, PeerRefusal, Probe, ProbeReply};
 use crate::host::Socket;
 use crate::security::PeerAuth;
-use crate::store::FormationRecord;
-use crate::types::{Address, Incarnation, NodeId};
-
-/// A request for a node's identity and formation record.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Probe {
-    /// The sender.
-    pub(crate) from: NodeId,
-    /// The node that is expected to reply.
-    pub(crate) to: NodeId,
-    /// The sender's incarnation.
-    pub(crate) incarnation: Incarnation,
-    /// The hash of the member list in the sender's cluster file.
-    pub(crate) file_hash: [u8; 32],
-}
-
-/// The identity and formation record of the probed node.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct ProbeReply {
-    /// The replying node.
-    pub(crate) node: NodeId,
-    /// The replying node's incarnation.
-    pub(crate) incarnation: Incarnation,
-    /// The hash of the member list in the replying node's cluster file.
-    pub(crate) file_hash: [u8; 32],
-    /// The formation record that the replying node has adopted, if any.
-    pub(crate) record: Option<FormationRecord>,
-}
+use crate::types::{Address, NodeId};
 
 /// The failure of a probe.
 #[derive(Debug, thiserror::Error)]

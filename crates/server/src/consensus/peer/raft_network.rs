@@ -26,9 +26,8 @@ use tokio::time::{Instant, timeout};
 
 use super::append::{self, Append, Heartbeats, LagLimit, StreamItem, StreamProgress};
 use super::handler::Snapshot;
-use super::handshake::{PeerIdentity, Purpose};
 use super::link::{Link, Retry};
-use super::messages::{Call, Reply};
+use super::messages::{Call, PeerIdentity, Purpose, Reply};
 use super::pool::{CallError, Peers};
 use super::snapshot_transfer;
 use crate::store::SnapshotFile;

@@ -26,9 +26,7 @@
 //! | The grant log shows a lost grant | `consensus::grant_check` |
 //! | A copy cannot act as a member that is at its address | `occupant` |
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -36,80 +34,23 @@ use std::time::Duration;
 use highwater_common::sync::IgnorePoison as _;
 use openraft::errors::{RPCError, Unreachable};
 use openraft::raft::AppendError;
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{debug, error};
 
 use super::append::StreamItem;
 use super::frame::Limits;
-use super::handshake::{PeerHello, PeerIdentity, PeerRefusal};
-use crate::formats::{LeadershipFormat, LogIdFormat};
+use super::messages::{BootInfo, DurablePosition, PeerHello, PeerIdentity, PeerRefusal};
+use crate::formats::LeadershipFormat;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
 use crate::store::RECOVERY_ADVICE;
 use crate::types::{Incarnation, LogId, NodeId, TypeConfig, Vote};
 
-/// A vote and a last log id that a data directory has made durable.
-///
-/// In both fields, `None` is lower than any value.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DurablePosition {
-    /// The leadership that the node last voted for.
-    vote: Option<LeadershipFormat>,
-    /// The last log entry.
-    last: Option<LogIdFormat>,
-}
-
-impl DurablePosition {
-    /// Creates a position from a vote and the log's last entry.
-    pub(crate) fn new(vote: Option<Vote>, last: Option<LogId>) -> Self {
-        Self {
-            vote: vote.map(|vote| (*vote.leader_id()).into()),
-            last: last.map(Into::into),
-        }
-    }
-
-    /// Returns whether a directory that acknowledged `promised` can be at this position without a
-    /// rollback.
-    fn covers(self, promised: Self) -> bool {
-        match self.vote.cmp(&promised.vote) {
-            // A durable vote never falls.
-            Ordering::Less => false,
-            // Under the same vote, acknowledged entries are never removed.
-            Ordering::Equal => promised.last <= self.last,
-            // A newer leader may have truncated entries, so a shorter log proves nothing.
-            Ordering::Greater => true,
-        }
-    }
-}
-
-impl fmt::Display for DurablePosition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.vote {
-            Some(vote) => write!(f, "vote {vote}")?,
-            None => f.write_str("no vote")?,
-        }
-        match self.last {
-            Some(last) => write!(f, ", entries up to {last}", last = LogId::from(last)),
-            None => f.write_str(", no entries"),
-        }
-    }
-}
-
 /// The number of silence timeouts for which a peer must keep rejecting this process as a duplicate
 /// before it exits. By then every connection to a dead predecessor has timed out.
 /// Test: `duplicate_rejection_is_fatal_only_after_the_grace_period`.
 const DUPLICATE_SILENCE_TIMEOUTS: u32 = 4;
-
-/// A process's id and its durable position at startup.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct BootInfo {
-    /// A number that differs for each process.
-    pub(crate) process: u64,
-    /// The position of the data directory at startup.
-    pub(crate) position: DurablePosition,
-}
 
 /// The record of what each peer has acknowledged, and of the peers' rejections of this process.
 /// Clones share it.
@@ -532,7 +473,7 @@ mod tests {
 
     use super::*;
     use crate::config::Timing;
-    use crate::consensus::peer::handshake::Purpose;
+    use crate::consensus::peer::messages::Purpose;
     use crate::consensus::tests::{fixed, id, incarnation, log_id, vote};
 
     fn conflict(index: u64) -> StreamItem {

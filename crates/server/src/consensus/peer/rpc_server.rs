@@ -22,8 +22,7 @@ use super::frame::{
     Connection, FRAME_BYTES_MAX, FrameReader, IN_FLIGHT_MAX, Limits, PING, ping, tagged, untag,
 };
 use super::handler::{ForwardedBatch, PeerService};
-use super::handshake::PeerIdentity;
-use super::messages::{Call, ForwardReply, ReadIndexReply, Reply};
+use super::messages::{Call, ForwardReply, PeerIdentity, ReadIndexReply, Reply};
 use crate::telemetry::trace::Span;
 use crate::types::NodeId;
 use crate::{codec, host};

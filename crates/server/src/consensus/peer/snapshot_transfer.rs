@@ -21,7 +21,8 @@ use tracing::{info, warn};
 
 use super::frame::{Connection, FRAME_BYTES_MAX, FrameReader, FrameWriter, Limits};
 use super::handler::{PeerService, Snapshot};
-use super::handshake::{self, HandshakeError, PeerHello, PeerIdentity};
+use super::handshake::{self, HandshakeError};
+use super::messages::{PeerHello, PeerIdentity};
 use crate::codec;
 use crate::formats::{LogIdFormat, StoredMembershipFormat, VoteFormat};
 use crate::security::PeerAuth;

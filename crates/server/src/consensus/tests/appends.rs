@@ -7,7 +7,8 @@ use openraft::network::{RPCOption, RaftNetworkFactory as _, RaftNetworkV2};
 use super::*;
 use crate::consensus::peer::append::{Append, AppendReply};
 use crate::consensus::peer::frame::{FRAME_BYTES_MAX, PING, tagged, untag};
-use crate::consensus::peer::handshake::{self, Purpose};
+use crate::consensus::peer::handshake;
+use crate::consensus::peer::messages::Purpose;
 use crate::consensus::peer::raft_network::PeerClient;
 use crate::types::{Entry, Payload, Proposal};
 

@@ -8,8 +8,8 @@ use tokio::time::timeout;
 use super::*;
 use crate::consensus::peer::append::{self, Append};
 use crate::consensus::peer::frame::{IN_FLIGHT_MAX, tagged};
-use crate::consensus::peer::handshake::{HELLO_REPLY_BYTES_MAX, PeerHello};
-use crate::consensus::peer::messages::Call;
+use crate::consensus::peer::handshake::HELLO_REPLY_BYTES_MAX;
+use crate::consensus::peer::messages::{Call, PeerHello};
 use crate::consensus::peer::{channel, rpc_server, snapshot_transfer};
 use crate::types::{Entry, Payload, Proposal, SnapshotMeta};
 

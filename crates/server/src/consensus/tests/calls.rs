@@ -7,8 +7,8 @@ use openraft::raft::TransferLeaderError;
 
 use super::*;
 use crate::consensus::peer::frame::{FRAME_BYTES_MAX, IN_FLIGHT_MAX, Limits, ping, tagged, untag};
-use crate::consensus::peer::handshake::{self, Purpose};
-use crate::consensus::peer::messages::{Call, ForwardReply, Reply, TransferLeaderReply};
+use crate::consensus::peer::handshake;
+use crate::consensus::peer::messages::{Call, ForwardReply, Purpose, Reply, TransferLeaderReply};
 use crate::consensus::peer::pool::CallError;
 
 const READ: Call = Call::ReadIndex { left_ms: 60_000 };

@@ -3,8 +3,9 @@
 use futures::future::BoxFuture;
 
 use super::*;
-use crate::consensus::peer::comparison::{Comparer, HistoryConflict};
-use crate::consensus::peer::handshake::{HandshakeError, PeerHello};
+use crate::consensus::peer::comparison::Comparer;
+use crate::consensus::peer::handshake::HandshakeError;
+use crate::consensus::peer::messages::{HistoryConflict, PeerHello};
 
 /// A comparer that finds no conflict with `process`, and counts its calls.
 struct Counter {

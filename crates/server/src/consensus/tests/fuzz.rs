@@ -7,8 +7,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::*;
-use crate::consensus::peer::handshake::{self, Purpose};
-use crate::consensus::peer::messages::{Call, PROTOCOL_VERSION, Reply};
+use crate::consensus::peer::handshake;
+use crate::consensus::peer::messages::{Call, PROTOCOL_VERSION, Purpose, Reply};
 use crate::host::{ReadStream, Socket, WriteStream};
 
 /// Sends the bytes, closes the write side, and returns all that the node sends until it closes too.

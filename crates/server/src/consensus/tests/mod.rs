@@ -43,14 +43,14 @@ use tokio::time::Instant;
 use super::ForeignDials;
 use super::peer::frame::{Connection, Limits};
 use super::peer::handler::{ForwardedBatch, PeerService, Snapshot};
-use super::peer::handshake::{self, HELLO_BYTES_MAX, Hello, HelloReply, Purpose};
+use super::peer::handshake::{self, HELLO_BYTES_MAX};
 use super::peer::link::{Link, PeerChecks};
 use super::peer::listener::Listener;
 use super::peer::messages::{
-    Call, ClusterView, LeaderTransferReply, LogStatus, NodeStatus, ReadIndexReply, Reply,
+    BootInfo, Call, ClusterView, Hello, HelloReply, LeaderTransferReply, LogStatus, NodeStatus,
+    Purpose, ReadIndexReply, Reply,
 };
 use super::peer::pool::{LocalNode, Peers};
-use super::peer::rollback_guard::BootInfo;
 use crate::config::{Exposure, Timing};
 use crate::formats::LogIdFormat;
 use crate::security::PeerAuth;

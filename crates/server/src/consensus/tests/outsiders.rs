@@ -5,10 +5,11 @@ use openraft::ChangeMembers;
 
 use super::stored::{StoredNode, cluster, sequence, stored_leader};
 use super::*;
-use crate::consensus::peer::comparison::{
-    self, CommitPoint, Comparison, HistoryConflict, NodeHistory, Verdict,
+use crate::consensus::peer::comparison;
+use crate::consensus::peer::handshake::HandshakeError;
+use crate::consensus::peer::messages::{
+    CommitPoint, Comparison, HistoryConflict, NodeHistory, PeerRefusal, Verdict,
 };
-use crate::consensus::peer::handshake::{HandshakeError, PeerRefusal};
 use crate::consensus::{RejectedByPeer, Retention};
 
 /// Dials `node` as node `from`, with a conflicting history and a later membership.

@@ -5,12 +5,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::*;
-use crate::consensus::peer::handshake::{
-    self, HandshakeError, HelloReply, PeerHello, PeerIdentity, PeerRefusal, Purpose,
+use crate::consensus::peer::handshake::{self, HandshakeError};
+use crate::consensus::peer::listener::HANDSHAKES_MAX;
+use crate::consensus::peer::messages::{
+    CONNECTIONS_MAX, Call, HelloReply, PeerHello, PeerIdentity, PeerRefusal, Probe, ProbeReply,
+    Purpose, Reply, VoteCall,
 };
-use crate::consensus::peer::listener::{CONNECTIONS_MAX, HANDSHAKES_MAX};
-use crate::consensus::peer::messages::{Call, Reply, VoteCall};
-use crate::consensus::peer::probe::{Probe, ProbeError, ProbeReply, probe};
+use crate::consensus::peer::probe::{ProbeError, probe};
 
 fn hello() -> PeerHello {
     PeerHello {

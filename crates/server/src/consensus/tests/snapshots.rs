@@ -10,7 +10,8 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
 use super::*;
-use crate::consensus::peer::handshake::{self, Purpose};
+use crate::consensus::peer::handshake;
+use crate::consensus::peer::messages::Purpose;
 use crate::consensus::peer::raft_network::PeerClient;
 use crate::consensus::peer::snapshot_transfer::{self, SnapshotHeader};
 use crate::types::{SnapshotMeta, StoredMembership};

@@ -14,16 +14,12 @@ use serde::de::DeserializeOwned;
 use super::*;
 use crate::codec;
 use crate::consensus::peer::append::{Append, AppendReply};
-use crate::consensus::peer::handshake::{
-    Hello, HelloReply, PeerHello, PeerIdentity, PeerRefusal, Purpose,
-};
 use crate::consensus::peer::messages::{
-    CachedLease, CachedReplies, CachedReply, Call, ForwardReply, LeaderTransferRefusal,
-    LeaderTransferReply, LevelRefusal, LevelReply, MemberReply, PROTOCOL_VERSION, PositionsReply,
-    Reply, ValueUse,
+    CachedLease, CachedReplies, CachedReply, Call, DurablePosition, ForwardReply, Hello,
+    HelloReply, LeaderTransferRefusal, LeaderTransferReply, LevelRefusal, LevelReply, MemberReply,
+    PROTOCOL_VERSION, PeerHello, PeerIdentity, PeerRefusal, PositionsReply, Probe, ProbeReply,
+    Purpose, Reply, ValueUse,
 };
-use crate::consensus::peer::probe::{Probe, ProbeReply};
-use crate::consensus::peer::rollback_guard::DurablePosition;
 use crate::consensus::peer::snapshot_transfer::{SnapshotHeader, SnapshotReply};
 use crate::consensus::{ClusterView, MemberChange, MemberChangeOutcome, MemberRefusal, MemberView};
 use crate::table::{
@@ -112,7 +108,9 @@ fn handshake_encoding_is_stable() {
 
 #[test]
 fn comparison_encoding_is_stable() {
-    use crate::consensus::peer::comparison::*;
+    use crate::consensus::peer::messages::{
+        CommitPoint, Comparison, HistoryConflict, NodeHistory, Verdict,
+    };
     let last = Some(log_id(2, 1, 90).into());
     let commit_point = CommitPoint {
         last,

@@ -17,9 +17,9 @@ use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::time::Instant;
 
 use super::super::channel::Channel;
-use super::super::handshake::PeerIdentity;
 use super::super::rollback_guard::RollbackGuard;
 use super::{Append, STREAM_IN_FLIGHT_MAX, StreamItem, receive};
+use crate::consensus::peer::messages::PeerIdentity;
 use crate::types::TypeConfig;
 
 /// The age of a heartbeat after which its reply is ignored.

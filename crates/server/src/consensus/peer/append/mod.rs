@@ -37,7 +37,7 @@ use super::frame::{
     Connection, FRAME_BYTES_MAX, FrameReader, IN_FLIGHT_MAX, Limits, PING, ping, tagged, untag,
 };
 use super::handler::PeerService;
-use super::handshake::PeerIdentity;
+use super::messages::PeerIdentity;
 use crate::codec;
 use crate::formats::{EntryFormat, LogIdFormat, MembershipFormatError, VoteFormat};
 use crate::types::{Entry, LogId, TypeConfig, Vote};

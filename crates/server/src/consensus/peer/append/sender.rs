@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::{Append, AppendReply, STREAM_IN_FLIGHT_MAX};
 use crate::consensus::peer::channel::{Channel, PendingReply, SendError};
-use crate::consensus::peer::handshake::PeerIdentity;
+use crate::consensus::peer::messages::PeerIdentity;
 use crate::consensus::peer::rollback_guard::RollbackGuard;
 use crate::types::{Entry, TypeConfig};
 

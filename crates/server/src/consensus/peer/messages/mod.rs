@@ -1,10 +1,11 @@
-//! The RPC messages that peers exchange after the handshake.
+//! The messages that peers exchange: the handshake in `hello`, and the calls that follow it.
 //!
 //! Highwater defines its own wire types because openraft's change between versions and the codec is
 //! positional. Any change to the order or type of a field or variant in this folder is a new
 //! protocol version. Appends are a stream, not calls, and are defined in the `append` module.
 
 mod cached;
+mod hello;
 mod leader;
 mod membership;
 mod status;
@@ -17,6 +18,11 @@ use openraft::raft::{
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::cached::{CachedLease, CachedReplies, CachedReply, PositionsReply, ValueUse};
+pub(crate) use self::hello::{
+    BootInfo, CONNECTIONS_MAX, CommitPoint, Comparison, DurablePosition, Hello, HelloReply,
+    HistoryConflict, NodeHistory, PeerHello, PeerIdentity, PeerRefusal, Probe, ProbeReply, Purpose,
+    Verdict,
+};
 pub(crate) use self::leader::{
     LeaderReply, LeaderTransferRefusal, LeaderTransferReply, LevelRefusal, LevelReply, MemberReply,
 };
