@@ -45,7 +45,7 @@ use super::peer::messages::{
     BootInfo, CommitPoint, Comparison, HistoryConflict, NodeHistory, PeerHello, PeerRefusal,
     Purpose, ReadIndexReply, Verdict,
 };
-use super::peer::rollback_guard::RejectedByPeer;
+use super::peer::rejection::RejectedByPeer;
 use super::read::Reads;
 use crate::host;
 #[cfg(test)]
@@ -422,8 +422,8 @@ impl HistoryCheck {
 
     fn exit_as_outgrown(&self, reported_by: NodeId, at: SocketAddr) {
         let node = self.handle.node();
-        let rollback_guard = self.handle.peers().rollback_guard();
-        rollback_guard.reject(RejectedByPeer::Outgrown {
+        let rejections = self.handle.peers().rejections();
+        rejections.reject(RejectedByPeer::Outgrown {
             node,
             reported_by,
             at,

@@ -94,7 +94,7 @@ pub(crate) use peer::messages::{
 #[cfg(test)]
 pub(crate) use peer::messages::{CachedReplies, LevelRefusal};
 pub(crate) use peer::pool::{CallError, LocalNode, Peers};
-pub(crate) use peer::rollback_guard::RejectedByPeer;
+pub(crate) use peer::rejection::RejectedByPeer;
 pub(crate) use pipeline::{Pipeline, Step};
 pub(crate) use proposer::Proposer;
 pub(crate) use read::ReadError;

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::MembershipManager;
 use super::plan::FormerVoters;
 use crate::consensus::handle::Leader;
-use crate::consensus::peer::rollback_guard::RejectedByPeer;
+use crate::consensus::peer::rejection::RejectedByPeer;
 
 /// Interval at which the leader checks for admitted nodes and for an unfinished membership change.
 pub(super) const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
@@ -89,7 +89,7 @@ impl MembershipManager {
             }
         };
         tokio::select! {
-            disowned = self.handle.peers().rollback_guard().wait_for_rejection() => disowned,
+            disowned = self.handle.peers().rejections().wait_for_rejection() => disowned,
             () = removed => RejectedByPeer::Removed { node, reported_by: node },
         }
     }

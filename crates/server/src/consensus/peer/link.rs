@@ -21,6 +21,7 @@ use super::frame::{Connection, Limits};
 use super::handshake::{self, HandshakeError};
 use super::messages::{BootInfo, PeerHello, PeerRefusal, Purpose};
 use super::occupant::Occupant;
+use super::rejection::Rejections;
 use super::rollback_guard::RollbackGuard;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
@@ -51,6 +52,7 @@ pub(crate) struct Link {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PeerChecks {
     pub(super) rollback_guard: RollbackGuard,
+    pub(super) rejections: Rejections,
     pub(super) crashes: CrashDetector,
     /// Set once Raft is built. The reference is weak because the comparer owns the links.
     pub(super) comparer: Arc<OnceLock<Weak<dyn Comparer>>>,
@@ -269,7 +271,7 @@ impl Reconnector {
             .await
             .map_err(|_elapsed| HandshakeError::TimedOut)??;
         let peer = self.hello.to.node;
-        self.checks.rollback_guard.record_acceptance(peer);
+        self.checks.rejections.record_acceptance(peer);
         if !self.is_permanent() {
             self.compare_if_new(boot_info.process).await?;
         }
@@ -404,13 +406,13 @@ impl Reconnector {
         None
     }
 
-    /// Passes a refusal to the rollback guard, and logs the failure if it differs from the previous
-    /// one. Returns its message.
+    /// Records a refusal, and logs the failure if it differs from the previous one. Returns its
+    /// message.
     fn report(&mut self, error: &HandshakeError) -> String {
         let reason = error.to_string();
         if let HandshakeError::Refused(refusal) = error {
             self.checks
-                .rollback_guard
+                .rejections
                 .record_refusal(&self.hello, *refusal, self.limits);
         }
         if self.reported.as_ref() == Some(&reason) || !self.is_permanent() {

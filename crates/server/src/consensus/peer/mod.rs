@@ -4,7 +4,8 @@
 //!   `comparison`.
 //! - Outbound: `pool` keeps one `link` per peer, which reconnects its `channel`. `raft_network`
 //!   adapts them to openraft. `occupant` records which process a link found at its address.
-//!   `latest_members` keeps the pool from dialing replaced addresses.
+//!   `latest_members` keeps the pool from dialing replaced addresses. `rejection` decides whether a
+//!   peer's rejection makes this process exit.
 //! - Inbound: `listener` accepts connections, and `rpc_server` passes calls to the trait in
 //!   `handler`. `foreign_dials` records connections from other clusters.
 //! - Both directions: `append` replicates the log, and `snapshot_transfer` copies snapshots.
@@ -35,6 +36,7 @@ pub(super) mod occupant;
 pub(super) mod pool;
 pub(super) mod probe;
 pub(super) mod raft_network;
+pub(super) mod rejection;
 pub(super) mod rollback_guard;
 pub(super) mod rpc_server;
 pub(super) mod snapshot_transfer;

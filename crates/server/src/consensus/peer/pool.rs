@@ -19,6 +19,7 @@ use super::link::{Link, PeerChecks};
 use super::messages::{BootInfo, Call, PeerHello, PeerIdentity, Probe, Purpose, Reply};
 use super::probe::probe;
 use super::raft_network::Network;
+use super::rejection::Rejections;
 use super::rollback_guard::RollbackGuard;
 use crate::config::{Exposure, Timing};
 use crate::security::PeerAuth;
@@ -284,6 +285,11 @@ impl Peers {
     /// Returns the record of what each peer has acknowledged.
     pub(crate) fn rollback_guard(&self) -> &RollbackGuard {
         &self.shared.checks.rollback_guard
+    }
+
+    /// Returns the record of the peers' rejections of this process.
+    pub(crate) fn rejections(&self) -> &Rejections {
+        &self.shared.checks.rejections
     }
 
     /// Returns the record of the peers whose process has exited.

@@ -37,8 +37,8 @@ async fn dial_with_another_history(
 }
 
 fn rejection(node: &StoredNode) -> Option<RejectedByPeer> {
-    let rollback_guard = node.consensus.handle.peers().rollback_guard();
-    rollback_guard.wait_for_rejection().now_or_never()
+    let rejections = node.consensus.handle.peers().rejections();
+    rejections.wait_for_rejection().now_or_never()
 }
 
 async fn remove_learner(leader: &StoredNode, learner: u64) {
