@@ -16,7 +16,7 @@ use axum::body::Body;
 use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
 use axum::http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue};
+use axum::http::{HeaderMap, HeaderValue, Method};
 use bytes::Bytes;
 use futures::pending;
 use highwater_common::sequence::SequenceName;
@@ -72,9 +72,14 @@ pub(super) async fn routed_name(parts: &mut Parts) -> Result<SequenceName, ApiEr
     }
 }
 
+/// Returns true if the request is a single lease that can be recognized without the router.
+pub(super) fn is_lease(request: &Request) -> bool {
+    request.method() == Method::POST && lease_path_sequence(request.uri().path()).is_some()
+}
+
 /// Returns the sequence name if `path` is a lease path whose name is valid without
 /// percent-decoding.
-pub(super) fn lease_path_sequence(path: &str) -> Option<SequenceName> {
+fn lease_path_sequence(path: &str) -> Option<SequenceName> {
     let name = path.strip_prefix("/v1/sequences/")?;
     name.strip_suffix("/leases")?.parse().ok()
 }
@@ -347,6 +352,28 @@ fn root_cause(error: &dyn Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_leases_with_plain_names_bypass_the_router() {
+        let passes = |method: &str, path: &str| {
+            let request = Request::builder().method(method).uri(path);
+            is_lease(&request.body(Body::empty()).unwrap())
+        };
+
+        assert!(passes("POST", "/v1/sequences/a:b/leases?count=2"));
+        assert!(!passes("GET", "/v1/sequences/a/leases"));
+        for rest in [
+            "leases",
+            "/leases",
+            "a/b/leases",
+            "a%3Ab/leases",
+            "../leases",
+            "a/leases/",
+            "a/advance",
+        ] {
+            assert!(!passes("POST", &format!("/v1/sequences/{rest}")), "{rest}");
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn missing_body_times_out_after_ten_seconds() {

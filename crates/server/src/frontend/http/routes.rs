@@ -11,12 +11,10 @@
 use axum::Router;
 use axum::extract::Request;
 use axum::handler::Handler;
-use axum::http::Method;
 use axum::response::Response;
 use axum::routing::{MethodFilter, MethodRouter, on};
 
 use super::error::ApiError;
-use super::extract::lease_path_sequence;
 use super::guard::Guarded;
 use super::handlers::{
     backup, cluster, events, import, leases, members, metrics, reads, restore, sequences, tokens,
@@ -111,11 +109,6 @@ pub(super) fn all() -> [Route; 36] {
     ]
 }
 
-/// Returns true if the request is a single lease that can be recognized without the router.
-pub(super) fn is_lease(request: &Request) -> bool {
-    request.method() == Method::POST && lease_path_sequence(request.uri().path()).is_some()
-}
-
 impl Api {
     /// Serves a request that `is_lease` accepts, with the same guard as its route. This avoids the
     /// router's cloning and boxing.
@@ -147,34 +140,5 @@ impl Api {
             .fallback(Guarded::new(Permission::Token, unknown_path))
             .method_not_allowed_fallback(Guarded::new(Permission::Token, method_not_allowed))
             .with_state(self)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use axum::body::Body;
-
-    use super::*;
-
-    #[test]
-    fn only_leases_with_plain_names_bypass_the_router() {
-        let passes = |method: &str, path: &str| {
-            let request = Request::builder().method(method).uri(path);
-            is_lease(&request.body(Body::empty()).unwrap())
-        };
-
-        assert!(passes("POST", "/v1/sequences/a:b/leases?count=2"));
-        assert!(!passes("GET", "/v1/sequences/a/leases"));
-        for rest in [
-            "leases",
-            "/leases",
-            "a/b/leases",
-            "a%3Ab/leases",
-            "../leases",
-            "a/leases/",
-            "a/advance",
-        ] {
-            assert!(!passes("POST", &format!("/v1/sequences/{rest}")), "{rest}");
-        }
     }
 }
