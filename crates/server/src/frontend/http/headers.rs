@@ -1,4 +1,4 @@
-//! The request id and idempotency headers (draft-ietf-httpapi-idempotency-key-header).
+//! The request id, dry run and idempotency headers (draft-ietf-httpapi-idempotency-key-header).
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use axum::response::Response;
@@ -11,6 +11,8 @@ use crate::service::Execution;
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static(KEY_HEADER);
 /// The response header that marks a replayed response.
 const REPLAYED: HeaderName = HeaderName::from_static(REPLAYED_HEADER);
+/// The response header that marks a dry run.
+pub(super) const DRY_RUN_HEADER: HeaderName = HeaderName::from_static("highwater-dry-run");
 const REQUEST_ID_HEADER: HeaderName = HeaderName::from_static("x-request-id");
 /// Maximum length of a request id. A longer one is ignored.
 /// Test: `client_request_id_is_echoed_unless_too_long`.

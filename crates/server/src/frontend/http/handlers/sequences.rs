@@ -2,7 +2,7 @@
 //! `POST /v1/purges` removes sequences. Each supports a dry run.
 
 use axum::Json;
-use axum::http::{HeaderName, HeaderValue, StatusCode};
+use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use highwater_common::sequence::{RangeCount, Settings, TimeLayout};
 use highwater_common::wire::{
@@ -13,13 +13,10 @@ use serde::{Deserialize, Serialize};
 use super::reads::describe;
 use crate::frontend::http::error::ApiError;
 use crate::frontend::http::extract::{Name, NoBody, Timeout, WriteOptions, WriteRequest};
-use crate::frontend::http::headers::mark_replayed;
+use crate::frontend::http::headers::{DRY_RUN_HEADER, mark_replayed};
 use crate::frontend::http::json::Object;
 use crate::service::{Advance, Alter, DryRun};
 use crate::table::Changes;
-
-/// The response header that marks a dry run.
-pub(crate) const DRY_RUN_HEADER: HeaderName = HeaderName::from_static("highwater-dry-run");
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use crate::frontend::http::guard::CallerName;
-use crate::frontend::http::handlers::sequences::DRY_RUN_HEADER;
+use crate::frontend::http::headers::DRY_RUN_HEADER;
 use crate::frontend::net::error_log::redacted_text;
 use crate::telemetry::audit::{Audit, Event, RequestRecord};
 
