@@ -19,8 +19,8 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::attempt::{ATTEMPT_TIME_MIN, Attempt, UNAUTHENTICATED};
 use crate::error::{ClientError, Setback, SetbackReason};
+use crate::failed_attempts::{AttemptTime, FailedAttempts, is_timeout};
 use crate::hedging::InFlight;
-use crate::history::{AttemptHistory, AttemptTime, is_timeout};
 use crate::nodes::{Candidate, Rotation};
 use crate::request::{Effect, Request};
 use crate::response::{AttemptOutcome, ChangeStatus, SuccessResponse};
@@ -45,7 +45,7 @@ struct Call<'a> {
     awaited: Option<Candidate<'a>>,
     /// The time before which the client's retry limiter allows no attempt.
     paced_until: Instant,
-    history: AttemptHistory,
+    failed_attempts: FailedAttempts,
     /// Once there is one, no further attempt starts.
     no_change: Option<NoChange<'a>>,
 }
@@ -96,7 +96,7 @@ impl Client {
             attempts: 0,
             awaited: None,
             paced_until: began,
-            history: AttemptHistory::default(),
+            failed_attempts: FailedAttempts::default(),
             no_change: None,
         };
         call.run(facts).await
@@ -184,7 +184,7 @@ impl<'a> Call<'a> {
     /// Returns whether an attempt without a result may have changed the cluster.
     fn may_have_changed(&self) -> bool {
         self.request.effect != Effect::None
-            && (self.history.has_unknown() || !self.in_flight.is_empty())
+            && (self.failed_attempts.has_unknown() || !self.in_flight.is_empty())
     }
 
     /// Returns the time of the next attempt, or `None` if the call may not start one.
@@ -273,7 +273,7 @@ impl<'a> Call<'a> {
         let shared = self.client.shared();
         shared.resolver.rotate(silent.url.host());
         let timeout = silent.setback(SetbackReason::Elapsed);
-        shared.report_retry(self.history.cause().or(Some(&timeout)));
+        shared.report_retry(self.failed_attempts.cause().or(Some(&timeout)));
     }
 
     /// Returns the result of the call if the attempt decides it.
@@ -314,7 +314,7 @@ impl<'a> Call<'a> {
                 retry_after,
             } => {
                 let setback = candidate.setback(reason);
-                self.history.record(setback, finished.time);
+                self.failed_attempts.record(setback, finished.time);
                 self.back_off(candidate, retry_after);
                 None
             }
@@ -323,7 +323,7 @@ impl<'a> Call<'a> {
                 retry_after,
             } => {
                 let setback = candidate.setback(reason);
-                self.history.record_unknown(setback, finished.time);
+                self.failed_attempts.record_unknown(setback, finished.time);
                 self.back_off(candidate, retry_after);
                 None
             }
@@ -380,7 +380,7 @@ impl<'a> Call<'a> {
         self.rotation.record_failure(candidate, retry_after);
         self.paced_until = shared.retries.reserve(Instant::now());
         if self.next_start().is_some() {
-            shared.report_retry(self.history.cause());
+            shared.report_retry(self.failed_attempts.cause());
         }
     }
 
@@ -405,11 +405,11 @@ impl<'a> Call<'a> {
 
     fn timeout_error(&self) -> ClientError {
         if self.request.effect != Effect::None
-            && let Some(cause) = self.history.unknown_cause()
+            && let Some(cause) = self.failed_attempts.unknown_cause()
         {
             return self.unknown_outcome(Box::new(cause.clone()));
         }
-        let last = match self.history.cause() {
+        let last = match self.failed_attempts.cause() {
             Some(cause) => Box::new(cause.clone()),
             None => self.rotation.next().setback(SetbackReason::Elapsed),
         };

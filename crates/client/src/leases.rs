@@ -10,7 +10,7 @@ use highwater_common::sequence::{RangeCount, SequenceName};
 use highwater_common::wire::{GrantsBody, LeaseBody, LeasePartBody, ProblemCode, ProblemFacts};
 use reqwest::Method;
 
-use crate::history::LastErrorResponse;
+use crate::failed_attempts::LastErrorResponse;
 use crate::request::{Effect, Request};
 use crate::{Client, ClientError, DEADLINE_MAX, DEADLINE_MIN, FenceReason, Grant, IdempotencyKey};
 

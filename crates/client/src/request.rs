@@ -8,7 +8,7 @@ use reqwest::Method;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::history::LastErrorResponse;
+use crate::failed_attempts::LastErrorResponse;
 use crate::nodes::Candidate;
 use crate::response::SuccessResponse;
 use crate::{IdempotencyKey, to_json};

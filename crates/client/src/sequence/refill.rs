@@ -24,7 +24,7 @@ use super::buffer::Piece;
 use super::size::{RangePlan, Sizer};
 use super::supply::{Supply, Waiter};
 use super::{NextError, telemetry};
-use crate::history::is_error_response;
+use crate::failed_attempts::is_error_response;
 use crate::retries::with_jitter;
 use crate::{ClientError, FenceReason, Grant, Setback, SetbackReason};
 

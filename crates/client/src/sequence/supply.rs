@@ -19,7 +19,7 @@ use super::aged::{AgedBuffer, Demand};
 use super::buffer::{Allocation, Buffer, Cursor, Empty, Piece};
 use super::size::RangePlan;
 use super::{NextError, telemetry};
-use crate::history::LastErrorResponse;
+use crate::failed_attempts::LastErrorResponse;
 use crate::{Client, ClientError};
 
 /// The buffered ids and waiters of one handle.

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 
 use self::stub::{Reply, Stub, http_reply, member_of, read_request};
 use super::*;
-use crate::history::LastErrorResponse;
+use crate::failed_attempts::LastErrorResponse;
 use crate::request::{Effect, Request};
 
 fn granted() -> Reply {

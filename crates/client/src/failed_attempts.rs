@@ -18,7 +18,7 @@ pub(crate) enum AttemptTime {
 
 /// The failed attempts of one call.
 #[derive(Debug, Default)]
-pub(crate) struct AttemptHistory {
+pub(crate) struct FailedAttempts {
     /// The failure that best explains why the call has not succeeded.
     cause: Option<Box<Setback>>,
     /// Whether `cause` is a node's response to an attempt that had enough time.
@@ -27,7 +27,7 @@ pub(crate) struct AttemptHistory {
     unknown: Option<Box<Setback>>,
 }
 
-impl AttemptHistory {
+impl FailedAttempts {
     pub(crate) fn cause(&self) -> Option<&Setback> {
         self.cause.as_deref()
     }
@@ -157,24 +157,27 @@ mod tests {
     #[test]
     fn timeout_does_not_replace_an_earlier_cause() {
         let bad_gateway = failure(SetbackReason::Foreign { status: 502 });
-        let mut history = AttemptHistory::default();
+        let mut failed_attempts = FailedAttempts::default();
 
-        history.record_unknown(bad_gateway.clone(), Enough);
-        history.record_unknown(failure(SetbackReason::Elapsed), Enough);
+        failed_attempts.record_unknown(bad_gateway.clone(), Enough);
+        failed_attempts.record_unknown(failure(SetbackReason::Elapsed), Enough);
 
-        assert_eq!(history.cause(), Some(&*bad_gateway));
-        assert_eq!(history.unknown_cause(), history.cause());
+        assert_eq!(failed_attempts.cause(), Some(&*bad_gateway));
+        assert_eq!(failed_attempts.unknown_cause(), failed_attempts.cause());
     }
 
     #[test]
     fn unknown_outcome_carries_the_error_response_of_another_attempt() {
-        let mut history = AttemptHistory::default();
+        let mut failed_attempts = FailedAttempts::default();
 
-        history.record(response("disk_full"), Enough);
-        assert_eq!(history.unknown_cause(), None);
-        history.record_unknown(failure(SetbackReason::Elapsed), Enough);
+        failed_attempts.record(response("disk_full"), Enough);
+        assert_eq!(failed_attempts.unknown_cause(), None);
+        failed_attempts.record_unknown(failure(SetbackReason::Elapsed), Enough);
 
-        assert_eq!(history.unknown_cause(), Some(&*response("disk_full")));
+        assert_eq!(
+            failed_attempts.unknown_cause(),
+            Some(&*response("disk_full"))
+        );
     }
 
     #[test]
@@ -197,13 +200,17 @@ mod tests {
             ([Enough, NearDeadline, NearDeadline], "first"),
             ([NearDeadline; 3], "third"),
         ] {
-            let mut history = AttemptHistory::default();
+            let mut failed_attempts = FailedAttempts::default();
 
             for (code, time) in ["first", "second", "third"].into_iter().zip(times) {
-                history.record(response(code), time);
+                failed_attempts.record(response(code), time);
             }
 
-            assert_eq!(history.cause(), Some(&*response(reported)), "{times:?}");
+            assert_eq!(
+                failed_attempts.cause(),
+                Some(&*response(reported)),
+                "{times:?}"
+            );
         }
     }
 }
