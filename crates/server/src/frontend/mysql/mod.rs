@@ -19,6 +19,7 @@ mod statement;
 #[cfg(test)]
 mod tests;
 mod ticket_table;
+mod type_code;
 mod value;
 mod variables;
 

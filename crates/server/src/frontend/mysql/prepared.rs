@@ -8,6 +8,7 @@ use super::error::{Error, TOO_MANY_STATEMENTS, UNKNOWN_STATEMENT};
 use super::packet::Reader;
 use super::reply::Description;
 use super::statement::Statement;
+use super::type_code;
 use super::value::Value;
 use crate::frontend::session::Failure;
 use crate::frontend::sql::{Dialect, Token, Tokens};
@@ -18,6 +19,8 @@ const STATEMENTS_MAX: usize = 512;
 /// Maximum total size of the text of one connection's prepared statements.
 /// Test: `prepared_statements_are_limited_in_number_and_size`.
 const STATEMENT_BYTES_MAX: usize = 64 * 1024;
+/// The bit that marks an integer as unsigned, in the byte after a parameter's type code.
+const UNSIGNED_FLAG: u8 = 0x80;
 
 #[derive(Debug, Default)]
 pub(super) struct PreparedStatements {
@@ -157,32 +160,42 @@ fn parameters(reader: &mut Reader<'_>, count: usize, types: &mut Vec<u8>) -> Opt
 
 fn parameter(reader: &mut Reader<'_>, [code, flags]: [u8; 2]) -> Option<Value> {
     let width = match code {
-        0x01 => 1,
-        0x02 => 2,
-        0x03 | 0x09 => 4,
-        0x08 => 8,
+        type_code::TINY => 1,
+        type_code::SHORT => 2,
+        type_code::LONG | type_code::INT24 => 4,
+        type_code::LONGLONG => 8,
         // JavaScript clients send every number as a `DOUBLE`. A whole one prints as an integer.
-        0x04 => {
+        type_code::FLOAT => {
             return Some(Value::Decimal(
                 f32::from_le_bytes(reader.array()?).to_string(),
             ));
         }
-        0x05 => {
+        type_code::DOUBLE => {
             return Some(Value::Decimal(
                 f64::from_le_bytes(reader.array()?).to_string(),
             ));
         }
-        0x06 => return Some(Value::Null),
-        // `TIMESTAMP`, `DATE` and `DATETIME`. Some drivers send every date as a `DATETIME`.
-        0x07 | 0x0a | 0x0c => return date(reader.string()?).map(Value::Text),
-        0x00 | 0xf6 => return text(reader).map(Value::Decimal),
-        // Strings and blobs.
-        0x0f | 0xf5 | 0xf7..=0xfe => return text(reader).map(Value::Text),
+        type_code::NULL => return Some(Value::Null),
+        // Some drivers send every date as a `DATETIME`.
+        type_code::TIMESTAMP | type_code::DATE | type_code::DATETIME => {
+            return date(reader.string()?).map(Value::Text);
+        }
+        type_code::DECIMAL | type_code::NEWDECIMAL => return text(reader).map(Value::Decimal),
+        type_code::VARCHAR
+        | type_code::JSON
+        | type_code::ENUM
+        | type_code::SET
+        | type_code::TINY_BLOB
+        | type_code::MEDIUM_BLOB
+        | type_code::LONG_BLOB
+        | type_code::BLOB
+        | type_code::VAR_STRING
+        | type_code::STRING => return text(reader).map(Value::Text),
         _ => return None,
     };
     let number = i128::from(reader.unsigned(width)?);
     let modulus = 1 << (8 * width);
-    let is_negative = flags & 0x80 == 0 && modulus <= 2 * number;
+    let is_negative = flags & UNSIGNED_FLAG == 0 && modulus <= 2 * number;
     Some(Value::Integer(if is_negative {
         number - modulus
     } else {

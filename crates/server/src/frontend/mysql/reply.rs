@@ -1,6 +1,7 @@
 //! Encodes results.
 
 use super::packet::{put_integer, put_string};
+use super::type_code;
 use super::value::Value;
 
 /// The flags of the server's status.
@@ -34,9 +35,9 @@ impl Column {
     fn encode(&self) -> Vec<u8> {
         const BINARY: u8 = 63;
         let (collation, width, code, flags): (u8, u32, u8, u8) = match self.kind {
-            ColumnType::Signed => (BINARY, 20, 0x08, 0x80),
-            ColumnType::Unsigned => (BINARY, 21, 0x08, 0xa0),
-            ColumnType::Text => (UTF8MB4, 1024, 0xfd, 0),
+            ColumnType::Signed => (BINARY, 20, type_code::LONGLONG, 0x80),
+            ColumnType::Unsigned => (BINARY, 21, type_code::LONGLONG, 0xa0),
+            ColumnType::Text => (UTF8MB4, 1024, type_code::VAR_STRING, 0),
         };
         let mut payload = Vec::new();
         // The catalog, database, table, original table, name and original name.
