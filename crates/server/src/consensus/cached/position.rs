@@ -16,12 +16,9 @@ use super::sequence_windows::ReservationResult;
 use super::windows::PositionResult;
 use super::{WindowCache, wait_for_result};
 use crate::consensus::handle::{Leader, left_ms};
-use crate::consensus::peer::messages::{Call, PositionsReply, Reply};
+use crate::consensus::peer::messages::{Call, Capability, PositionsReply, Reply};
 use crate::consensus::read::ReadError;
 use crate::types::{Leadership, Member, NodeId};
-
-/// The releases that close the connection if they receive [`Call::Positions`].
-const RELEASES_WITHOUT_CALL: [&str; 5] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
 
 /// The reason why positions are unknown. The query has granted and skipped nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -116,7 +113,7 @@ impl WindowCache {
             return Some(known.reports_positions);
         }
         let status = self.handle.status_of(id, member, deadline).await?;
-        let reports_positions = !RELEASES_WITHOUT_CALL.contains(&status.version.as_str());
+        let reports_positions = status.supports(Capability::Positions);
         *self.leader_support.lock().ignore_poison() = Some(LeaderSupport {
             leadership,
             reports_positions,

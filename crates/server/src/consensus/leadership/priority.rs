@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{LeaderTransfer, check_successor};
 use crate::consensus::handle::Leader;
-use crate::consensus::peer::messages::{Call, Reply};
+use crate::consensus::peer::messages::{Call, Capability, Reply};
 use crate::types::{LogId, Member, NodeId};
 
 /// The interval between polls, and the timeout of each.
@@ -22,8 +22,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const STABLE_POLLS: u32 = 3;
 /// The pause after a failed transfer, because each attempt briefly holds back proposals.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
-/// The release that closes the connection if it receives [`Call::LeaderPriority`].
-const RELEASE_WITHOUT_PRIORITIES: &str = "0.1.0";
 
 impl LeaderTransfer {
     /// Returns this node's leader priority.
@@ -117,7 +115,7 @@ impl LeaderTransfer {
         if status.applied.map(LogId::from) < applied {
             return None;
         }
-        if status.version == RELEASE_WITHOUT_PRIORITIES {
+        if !status.supports(Capability::LeaderPriority) {
             return None;
         }
         match self

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::Monitor;
 use crate::consensus::handle::Leader;
-use crate::consensus::peer::messages::{Call, Reply};
+use crate::consensus::peer::messages::{Call, Capability, Reply};
 use crate::types::{Member, NodeId, OtherSentinel, SentinelAddresses};
 
 /// How long the replies are used before the peers are queried again.
@@ -22,8 +22,6 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// addresses that it last received.
 /// Test: `clients_leave_a_frozen_node`.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
-/// The releases that close the connection if they receive [`Call::Sentinel`].
-const RELEASES_WITHOUT_CALL: [&str; 2] = ["0.1.0", "0.2.0"];
 
 /// The Sentinel addresses of this node and of its peers.
 #[derive(Debug, Default)]
@@ -89,7 +87,7 @@ impl Monitor {
     ) -> Option<Option<SentinelAddresses>> {
         let deadline = Instant::now() + REFRESH_TIMEOUT + 2 * self.handle.round_trip();
         let status = self.handle.status_of(id, member, deadline).await?;
-        if RELEASES_WITHOUT_CALL.contains(&status.version.as_str()) {
+        if !status.supports(Capability::Sentinel) {
             return Some(None);
         }
         match self.handle.call(id, member, Call::Sentinel, deadline).await {

@@ -26,8 +26,7 @@ pub(crate) enum MemberChange {
         /// The new addresses, and the incarnation that identifies the node.
         member: Member,
     },
-    /// Makes a learner a voter if all voters are available. Never sent to releases 0.1.0 and 0.2.0,
-    /// which cannot decode it.
+    /// Makes a learner a voter if all voters are available. Requires `Capability::AutoPromote`.
     AutoPromote { node: NodeId },
 }
 

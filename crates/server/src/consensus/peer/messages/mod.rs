@@ -5,6 +5,7 @@
 //! protocol version. Appends are a stream, not calls, and are defined in the `append` module.
 
 mod cached;
+mod capability;
 mod hello;
 mod leader;
 mod membership;
@@ -18,6 +19,7 @@ use openraft::raft::{
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::cached::{CachedLease, CachedReplies, CachedReply, PositionsReply, ValueUse};
+pub(crate) use self::capability::Capability;
 pub(crate) use self::hello::{
     BootInfo, CONNECTIONS_MAX, CommitPoint, Comparison, DurablePosition, Hello, HelloReply,
     HistoryConflict, NodeHistory, PeerHello, PeerIdentity, PeerRefusal, Probe, ProbeReply, Purpose,
@@ -104,15 +106,13 @@ pub(crate) enum Call {
     },
     /// Requests the latest leadership that the peer has seen or voted for.
     LatestLeadership,
-    /// Requests the peer's leader priority. Never sent to release 0.1.0, which cannot decode it.
+    /// Requests the peer's leader priority. Requires [`Capability::LeaderPriority`].
     LeaderPriority,
-    /// Requests the peer's Redis and Sentinel addresses. Never sent to releases 0.1.0 and 0.2.0,
-    /// which cannot decode it.
+    /// Requests the peer's Redis and Sentinel addresses. Requires [`Capability::Sentinel`].
     Sentinel,
     /// Requests the peer's wall clock. Sent only from [`FeatureLevel::TIME`] on.
     Clock,
-    /// Asks the leader for the positions of cached sequences. Never sent to releases 0.1.0 to
-    /// 0.5.0, which cannot decode it.
+    /// Asks the leader for the positions of cached sequences. Requires [`Capability::Positions`].
     Positions {
         sequences: Vec<SequenceName>,
         /// Milliseconds until the caller's deadline.

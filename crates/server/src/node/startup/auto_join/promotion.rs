@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::consensus::{
-    ClusterView, Consensus, LogThrottle, MemberChange, MemberError, MemberRefusal,
+    Capability, ClusterView, Consensus, LogThrottle, MemberChange, MemberError, MemberRefusal,
 };
 use crate::node::startup::join::{Joiner, REQUEST_TIMEOUT, RETRY_INTERVAL};
 use crate::service::NotReady;
@@ -24,8 +24,6 @@ use crate::types::{NodeId, StoredMembership};
 
 /// The pause between steps.
 const STEP_INTERVAL: Duration = Duration::from_millis(100);
-/// The releases that close the connection if they receive [`MemberChange::AutoPromote`].
-const RELEASES_WITHOUT_AUTO_PROMOTE: [&str; 2] = ["0.1.0", "0.2.0"];
 
 /// The stages that an `--auto-join` process has reached. Clones share them.
 #[derive(Debug, Clone)]
@@ -212,7 +210,7 @@ fn promotion(node: NodeId, view: &ClusterView) -> Result<MemberChange, Obstacle>
     // Any voter may be the leader when the request arrives.
     let voters = view.members.values().filter(|member| member.votes);
     let mut statuses = voters.filter_map(|voter| voter.status.as_ref());
-    if statuses.any(|status| RELEASES_WITHOUT_AUTO_PROMOTE.contains(&status.version.as_str())) {
+    if statuses.any(|status| !status.supports(Capability::AutoPromote)) {
         return Ok(MemberChange::Promote { node });
     }
     Ok(MemberChange::AutoPromote { node })
