@@ -5,9 +5,7 @@
 //! leader knows which, so every other node asks it with `Call::Positions`. The argument is in
 //! "The position of a sequence" in `docs/internals/cached-sequences.md`.
 
-use std::pin::pin;
-
-use futures::future::{Either, select, try_join_all};
+use futures::future::try_join_all;
 use highwater_common::sequence::SequenceName;
 use highwater_common::sync::IgnorePoison as _;
 use tokio::time::{Instant, timeout_at};
@@ -48,26 +46,18 @@ impl WindowCache {
     ) -> Result<Vec<Option<u64>>, PositionError> {
         let permit = self.reads.acquire_permit(deadline).await;
         let _permit = permit.map_err(PositionError::Read)?;
-        let mut changes = self.handle.changes();
-        while Instant::now() < deadline {
-            let leader = self.handle.leader();
-            let reply = pin!(self.positions_from(&leader, names, deadline));
-            // A deposed leader may never reply.
-            let superseded = pin!(self.handle.wait_for_other_leader(&leader));
-            if let Ok(Either::Left((reply, _))) =
-                timeout_at(deadline, select(reply, superseded)).await
-            {
-                match reply? {
-                    PositionsReply::Known(positions) if positions.len() == names.len() => {
-                        return Ok(positions);
-                    }
-                    PositionsReply::DiskFull => return Err(PositionError::DiskFull),
-                    PositionsReply::Known(_) | PositionsReply::Unconfirmed => {}
+        let query = |leader| async move {
+            match self.positions_from(&leader, names, deadline).await {
+                Ok(PositionsReply::Known(positions)) if positions.len() == names.len() => {
+                    Some(Ok(positions))
                 }
+                Ok(PositionsReply::Known(_) | PositionsReply::Unconfirmed) => None,
+                Ok(PositionsReply::DiskFull) => Some(Err(PositionError::DiskFull)),
+                Err(error) => Some(Err(error)),
             }
-            self.handle.wait_for_change(&mut changes).await;
-        }
-        Err(PositionError::Read(ReadError::NoLeader))
+        };
+        let result = self.reads.query_leader(deadline, query).await;
+        result.map_err(PositionError::Read)?
     }
 
     async fn positions_from(

@@ -26,22 +26,37 @@ impl Reads {
             return Ok(());
         }
         let _permit = self.acquire_permit(deadline).await?;
+        let query = |leader| async move {
+            match self.read_index_from(&leader, deadline).await {
+                ReadIndexReply::Confirmed { read } => Some(LogId::from(read)),
+                ReadIndexReply::NotLeader { .. } | ReadIndexReply::Unconfirmed => None,
+            }
+        };
+        let read = self.query_leader(deadline, query).await?;
+        // The leader has a quorum, so another node can serve the read without waiting.
+        if self.handle.is_blocked_by_disk() && self.handle.tables().applied() < Some(read) {
+            return Err(ReadError::DiskStuck);
+        }
+        self.await_applied(read.index(), deadline).await
+    }
+
+    /// Runs `query` for the current leader, and retries it until it returns a result or the
+    /// deadline passes.
+    pub(in crate::consensus) async fn query_leader<T, F: Future<Output = Option<T>>>(
+        &self,
+        deadline: Instant,
+        query: impl Fn(Leader) -> F,
+    ) -> Result<T, ReadError> {
         let mut changes = self.handle.changes();
         while Instant::now() < deadline {
             let leader = self.handle.leader();
-            let read_index = pin!(self.read_index_from(&leader, deadline));
+            let result = pin!(query(leader.clone()));
+            // A deposed leader may never reply.
             let superseded = pin!(self.handle.wait_for_other_leader(&leader));
-            // On a timeout the loop condition ends the retries. After a leader change the next
-            // iteration asks the new leader.
-            if let Ok(Either::Left((ReadIndexReply::Confirmed { read }, _))) =
-                timeout_at(deadline, select(read_index, superseded)).await
+            if let Ok(Either::Left((Some(result), _))) =
+                timeout_at(deadline, select(result, superseded)).await
             {
-                let read = LogId::from(read);
-                // The leader has a quorum, so another node can serve the read without waiting.
-                if self.handle.is_blocked_by_disk() && self.handle.tables().applied() < Some(read) {
-                    return Err(ReadError::DiskStuck);
-                }
-                return self.await_applied(read.index(), deadline).await;
+                return Ok(result);
             }
             self.handle.wait_for_change(&mut changes).await;
         }
