@@ -8,14 +8,16 @@
 use futures::future::try_join_all;
 use highwater_common::sequence::SequenceName;
 use highwater_common::sync::IgnorePoison as _;
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::sequence_windows::ReservationResult;
-use super::windows::PositionResult;
+use super::windows::Windows;
 use super::{WindowCache, wait_for_result};
 use crate::consensus::handle::{Leader, left_ms};
 use crate::consensus::peer::messages::{Call, Capability, PositionsReply, Reply};
 use crate::consensus::read::ReadError;
+use crate::table::Table;
 use crate::types::{Leadership, Member, NodeId};
 
 /// The reason why positions are unknown. The query has granted and skipped nothing.
@@ -34,6 +36,18 @@ pub(crate) enum PositionError {
 pub(super) struct LeaderSupport {
     leadership: Leadership,
     reports_positions: bool,
+}
+
+/// The result of one attempt to find the position of a sequence.
+#[derive(Debug)]
+pub(super) enum PositionResult {
+    /// The position, or `None` if every value of the sequence is still free.
+    Known(Option<u64>),
+    /// The position depends on an entry in flight. The receiver yields a result or closes when the
+    /// caller should retry.
+    Wait(watch::Receiver<ReservationResult>),
+    /// A later leadership owns the windows.
+    NotOwner,
 }
 
 impl WindowCache {
@@ -166,5 +180,38 @@ impl WindowCache {
             self.requested.notify_one();
         }
         result
+    }
+}
+
+impl Windows {
+    /// Finds the position of a sequence. `table` must end with an entry of the leadership `owner`.
+    pub(super) fn position(
+        &mut self,
+        owner: Leadership,
+        sequence: &SequenceName,
+        table: &Table,
+    ) -> PositionResult {
+        if !self.claim(owner) {
+            return PositionResult::NotOwner;
+        }
+        if let Some(sequence_windows) = self.sequence_windows(sequence) {
+            // The command in flight may end these windows (rule 2).
+            if let Some(paused) = &sequence_windows.paused {
+                return PositionResult::Wait(paused.subscribe());
+            }
+            if sequence_windows.current.is_some() {
+                return PositionResult::Known(sequence_windows.last_taken());
+            }
+            // The mark may already include the window that is about to open.
+            if let Some(pending) = &sequence_windows.pending {
+                return PositionResult::Wait(pending.result.subscribe());
+            }
+        }
+        if !table.has_window(sequence) {
+            return PositionResult::Known(table.get(sequence).and_then(|found| found.high));
+        }
+        // A deposed leader can take values from its window for a command, and the log grants them
+        // for as long as the table records that window (rule 6).
+        PositionResult::Wait(self.end_recorded_window(sequence))
     }
 }

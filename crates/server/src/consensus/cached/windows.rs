@@ -53,18 +53,6 @@ pub(super) enum TakeResult {
     NotOwner,
 }
 
-/// The result of one attempt to find the position of a sequence.
-#[derive(Debug)]
-pub(super) enum PositionResult {
-    /// The position, or `None` if every value of the sequence is still free.
-    Known(Option<u64>),
-    /// The position depends on an entry in flight. The receiver yields a result or closes when the
-    /// caller should retry.
-    Wait(watch::Receiver<ReservationResult>),
-    /// A later leadership owns the windows.
-    NotOwner,
-}
-
 /// A reservation to be proposed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ReservationRequest {
@@ -159,7 +147,7 @@ impl Windows {
     }
 
     /// Makes `owner` the owning leadership. Returns false if a later one owns the windows.
-    fn claim(&mut self, owner: Leadership) -> bool {
+    pub(super) fn claim(&mut self, owner: Leadership) -> bool {
         // Only the leadership that reserved a window takes values from it (rule 1).
         if self.owner.is_some_and(|current| owner < current) {
             return false;
@@ -171,34 +159,12 @@ impl Windows {
         true
     }
 
-    /// Finds the position of a sequence. `table` must end with an entry of the leadership `owner`.
-    pub(super) fn position(
+    /// Requests an entry that ends the window that the table records, and reserves no new one. The
+    /// sequence must have no pending reservation.
+    pub(super) fn end_recorded_window(
         &mut self,
-        owner: Leadership,
         sequence: &SequenceName,
-        table: &Table,
-    ) -> PositionResult {
-        if !self.claim(owner) {
-            return PositionResult::NotOwner;
-        }
-        if let Some(sequence_windows) = self.sequence_windows(sequence) {
-            // The command in flight may end these windows (rule 2).
-            if let Some(paused) = &sequence_windows.paused {
-                return PositionResult::Wait(paused.subscribe());
-            }
-            if sequence_windows.current.is_some() {
-                return PositionResult::Known(sequence_windows.last_taken());
-            }
-            // The mark may already include the window that is about to open.
-            if let Some(pending) = &sequence_windows.pending {
-                return PositionResult::Wait(pending.result.subscribe());
-            }
-        }
-        if !table.has_window(sequence) {
-            return PositionResult::Known(table.get(sequence).and_then(|found| found.high));
-        }
-        // A deposed leader can take values from its window for a command, and the log grants them
-        // for as long as the table records that window (rule 6).
+    ) -> watch::Receiver<ReservationResult> {
         let pending = self.requests.add(sequence, None);
         let result = pending.result.subscribe();
         if self.sequence_windows(sequence).is_none() {
@@ -207,7 +173,7 @@ impl Windows {
         if let Some(sequence_windows) = self.sequence_windows_mut(sequence) {
             sequence_windows.pending = Some(pending);
         }
-        PositionResult::Wait(result)
+        result
     }
 
     /// Pauses the windows that these commands could close, and returns whether any are paused.
@@ -367,7 +333,7 @@ impl Windows {
         self.older.remove(sequence);
     }
 
-    fn sequence_windows(&self, sequence: &SequenceName) -> Option<&SequenceWindows> {
+    pub(super) fn sequence_windows(&self, sequence: &SequenceName) -> Option<&SequenceWindows> {
         let recent = self.active.get(sequence);
         recent.or_else(|| self.older.get(sequence))
     }
@@ -536,6 +502,7 @@ mod tests {
     use openraft::vote::RaftLeaderId as _;
 
     use super::*;
+    use crate::consensus::cached::position::PositionResult;
     use crate::consensus::cached::sequence_windows::values_from;
     use crate::table::{Changes, GrantParts, RequestKey, Reservation};
 
