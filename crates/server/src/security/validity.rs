@@ -1,11 +1,15 @@
 //! Reads the expiry time from a DER certificate. rustls checks that time but does not expose it.
 
 use highwater_common::trust;
+use yasna::models::{GeneralizedTime, UTCTime};
+use yasna::tags::{TAG_GENERALIZEDTIME, TAG_SEQUENCE, TAG_SET, TAG_UTCTIME};
+use yasna::{ASN1Result, BERReader, BERReaderSeq, Tag, TagClass};
 
 /// The tag of the optional version field, which precedes a certificate's other fields.
-const VERSION: u8 = 0xa0;
-const UTC_TIME: u8 = 0x17;
-const GENERALIZED_TIME: u8 = 0x18;
+const VERSION: Tag = Tag {
+    tag_class: TagClass::ContextSpecific,
+    tag_number: 0,
+};
 
 /// Returns the certificate's `notAfter` time in Unix seconds, or `None` if the bytes are not a
 /// certificate (RFC 5280 §4.1).
@@ -38,83 +42,75 @@ struct Fields<'a> {
     expires: i64,
 }
 
+/// Reads a certificate up to its subject. It accepts BER, because verifying the certificate is the
+/// job of rustls and of the clients.
 fn parse(certificate: &[u8]) -> Option<Fields<'_>> {
-    let (_, certificate) = Der(certificate).next()?;
-    let (_, fields) = Der(certificate).next()?;
-    let mut fields = Der(fields);
-    let (first, _) = fields.next()?;
-    if first == VERSION {
-        let _serial = fields.next()?;
+    let mut fields = None;
+    // The result is ignored, because yasna reports the unread rest as an error.
+    let _unread = yasna::parse_ber(certificate, |reader| {
+        reader.read_sequence(|certificate| {
+            certificate.next().read_sequence(|signed| {
+                fields = read_fields(signed);
+                Ok(())
+            })
+        })
+    });
+    fields
+}
+
+fn read_fields<'a>(signed: &mut BERReaderSeq<'a, '_>) -> Option<Fields<'a>> {
+    if signed.next().lookahead_tag().ok()? == VERSION {
+        let _version = read_encoded(signed.next()).ok()?;
     }
-    let _signature = fields.next()?;
-    let (_, issuer) = fields.next()?;
-    let (_, validity) = fields.next()?;
-    let mut validity = Der(validity);
-    let _not_before = validity.next()?;
-    let (tag, not_after) = validity.next()?;
-    let (_, subject) = fields.next()?;
+    let _serial = read_encoded(signed.next()).ok()?;
+    let _signature = read_encoded(signed.next()).ok()?;
+    let issuer = read_encoded(signed.next()).ok()?;
+    let (tag, not_after) = signed.next().read_sequence(read_not_after).ok()?;
+    let subject = read_encoded(signed.next()).ok()?;
     Some(Fields {
         issuer,
         subject,
-        expires: seconds(tag, not_after)?,
+        expires: seconds(tag, &not_after)?,
     })
 }
 
-/// A reader of consecutive tag-length-value items (X.690, DER).
-struct Der<'a>(&'a [u8]);
+fn read_not_after(validity: &mut BERReaderSeq<'_, '_>) -> ASN1Result<(Tag, Vec<u8>)> {
+    let _not_before = read_encoded(validity.next())?;
+    let tag = validity.next().lookahead_tag()?;
+    let text = validity
+        .next()
+        .read_tagged_implicit(tag, |time| time.read_bytes())?;
+    Ok((tag, text))
+}
 
-impl<'a> Der<'a> {
-    fn next(&mut self) -> Option<(u8, &'a [u8])> {
-        let ([tag, length], rest) = self.0.split_first_chunk::<2>()?;
-        let (length, rest) = match length {
-            0..=0x7f => (usize::from(*length), rest),
-            0x81 => {
-                let (length, rest) = rest.split_first()?;
-                (usize::from(*length), rest)
+/// Returns the encoding of the next value. yasna's `read_der` would panic on a length near 2^64.
+fn read_encoded<'a>(reader: BERReader<'a, '_>) -> ASN1Result<&'a [u8]> {
+    let tag = reader.lookahead_tag()?;
+    let has_parts =
+        [TAG_SEQUENCE, TAG_SET].contains(&tag) || tag.tag_class == TagClass::ContextSpecific;
+    let ((), encoded) = reader.read_with_buffer(|reader| {
+        reader.read_tagged_implicit(tag, |value| {
+            if has_parts {
+                value.read_sequence_of(|part| read_encoded(part).map(drop))
+            } else {
+                value.read_bytes().map(drop)
             }
-            0x82 => {
-                let (length, rest) = rest.split_first_chunk::<2>()?;
-                (usize::from(u16::from_be_bytes(*length)), rest)
-            }
-            _ => return None,
-        };
-        let (value, rest) = rest.split_at_checked(length)?;
-        self.0 = rest;
-        Some((*tag, value))
-    }
+        })
+    })?;
+    Ok(encoded)
 }
 
 /// Parses `YYMMDDhhmmssZ` or `YYYYMMDDhhmmssZ`, depending on the tag, into Unix seconds.
-fn seconds(tag: u8, text: &[u8]) -> Option<i64> {
-    let mut digits = text.strip_suffix(b"Z")?.iter();
-    let mut two_digits = || {
-        let digit = |byte: &u8| byte.is_ascii_digit().then(|| i64::from(byte - b'0'));
-        Some(digit(digits.next()?)? * 10 + digit(digits.next()?)?)
-    };
-    let year = match tag {
-        UTC_TIME => match two_digits()? {
-            year @ 0..50 => 2000 + year,
-            year => 1900 + year,
-        },
-        GENERALIZED_TIME => two_digits()? * 100 + two_digits()?,
-        _ => return None,
-    };
-    let month = two_digits()?;
-    let day = two_digits()?;
-    let hour = two_digits()?;
-    let minute = two_digits()?;
-    let second = two_digits()?;
-    Some(((days(year, month, day) * 24 + hour) * 60 + minute) * 60 + second)
-}
-
-/// Returns the number of days since 1970-01-01. Years are counted from March, so that a leap day is
-/// the last day of its year.
-fn days(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    let leap_days = year / 4 - year / 100 + year / 400;
-    // 719,468 is the number of days from 0000-03-01 to 1970-01-01.
-    year * 365 + leap_days + day_of_year - 719_468
+fn seconds(tag: Tag, text: &[u8]) -> Option<i64> {
+    // RFC 5280 allows no other time zone, and yasna panics if one leads past the year 9999.
+    if !text.ends_with(b"Z") {
+        return None;
+    }
+    match tag {
+        TAG_UTCTIME => Some(UTCTime::parse(text)?.datetime().unix_timestamp()),
+        TAG_GENERALIZEDTIME => Some(GeneralizedTime::parse(text)?.datetime().unix_timestamp()),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -143,7 +139,7 @@ mod tests {
         ] {
             assert_eq!(expiry(&certificate_until(year)), Some(not_after), "{year}");
         }
-        assert_eq!(seconds(UTC_TIME, b"240229235959Z"), Some(1_709_251_199));
+        assert_eq!(seconds(TAG_UTCTIME, b"240229235959Z"), Some(1_709_251_199));
     }
 
     #[test]
@@ -152,6 +148,23 @@ mod tests {
         let whole = (0..certificate.len()).find(|length| expiry(&certificate[..*length]).is_some());
 
         assert_eq!(whole, None);
+    }
+
+    #[test]
+    fn bytes_after_a_certificate_are_ignored() {
+        let mut certificate = certificate_until(2040);
+        certificate.extend_from_slice(&[0; 3]);
+
+        assert_eq!(expiry(&certificate), Some(2_208_988_800));
+    }
+
+    #[test]
+    fn overflowing_length_or_year_is_rejected_without_a_panic() {
+        let serial_with_largest_length =
+            [&[0x30, 12, 0x30, 10, 0x02, 0x88][..], &[0xff; 8]].concat();
+
+        assert_eq!(expiry(&serial_with_largest_length), None);
+        assert_eq!(seconds(TAG_GENERALIZEDTIME, b"99991231235959-0100"), None);
     }
 
     proptest! {
