@@ -2,10 +2,21 @@
 
 use highwater_common::sequence::{RangeCount, SequenceName, Settings};
 
-use super::stored::{cluster, stored_leader};
+use super::stored::{StoredNode, cluster, stored_leader};
 use super::*;
 use crate::consensus::{CachedLease, CachedReply, ForwardReply, Retention, ValueUse};
 use crate::table::{BatchResult, Command, EntryId, GrantPart, Outcome, Refusal};
+
+/// Creates a sequence with windows of 10 values.
+async fn cached_sequence(leader: &StoredNode) -> SequenceName {
+    let sequence: SequenceName = "s".parse().unwrap();
+    let create = Command::Create {
+        sequence: sequence.clone(),
+        settings: Settings::default().with_cache(10),
+    };
+    assert!(leader.propose(vec![create]).await);
+    sequence
+}
 
 // A deposed leader can learn a reservation's outcome after its successor has raised `max_value`.
 #[tokio::test(flavor = "multi_thread")]
@@ -13,12 +24,7 @@ async fn outdated_rejection_of_a_reservation_does_not_reject_the_lease() {
     let cluster = cluster(1);
     let nodes = cluster.start(Retention::default()).await;
     let leader = stored_leader(&nodes).await;
-    let sequence: SequenceName = "s".parse().unwrap();
-    let create = Command::Create {
-        sequence: sequence.clone(),
-        settings: Settings::default().with_cache(10),
-    };
-    assert!(leader.propose(vec![create]).await);
+    let sequence = cached_sequence(leader).await;
     let (intercept, mut reservations) = mpsc::channel(1);
     let tasks = Tasks::default();
     tasks.spawn(Arc::clone(&leader.consensus.cached).reserve_windows(intercept));
@@ -64,16 +70,12 @@ async fn position_ends_a_window_that_the_leader_does_not_hold() {
     let cluster = cluster(1);
     let nodes = cluster.start(Retention::default()).await;
     let leader = stored_leader(&nodes).await;
-    let sequence: SequenceName = "s".parse().unwrap();
-    let create = Command::Create {
-        sequence: sequence.clone(),
-        settings: Settings::default().with_cache(10),
-    };
+    let sequence = cached_sequence(leader).await;
     let reserve = Command::Reserve {
         sequence: sequence.clone(),
         count: RangeCount::ONE,
     };
-    assert!(leader.propose(vec![create, reserve]).await);
+    assert!(leader.propose(vec![reserve]).await);
     let cached = &leader.consensus.cached;
     let tasks = Tasks::default();
     tasks.spawn(Arc::clone(cached).reserve_windows(leader.proposals.clone()));
