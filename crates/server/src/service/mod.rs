@@ -56,6 +56,7 @@ mod submit;
 mod tokens;
 
 use std::net::SocketAddr;
+use std::sync::Mutex;
 
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -82,7 +83,7 @@ use self::ranking::Rankings;
 use self::spellings::FallbackLog;
 use crate::batcher;
 use crate::config::{AutoCreate, Protocol};
-use crate::consensus::Consensus;
+use crate::consensus::{Consensus, LogThrottle};
 use crate::store::RateTracker;
 use crate::telemetry::audit::GrantLog;
 use crate::telemetry::metrics::Metrics;
@@ -164,6 +165,8 @@ pub(crate) struct Service {
     names: NameGate,
     /// Warns about counter rows that use a fallback name.
     fallback_log: FallbackLog,
+    /// The choices of names that [`Service::resolve`] has logged recently.
+    logged_choices: Mutex<LogThrottle>,
     /// Cancelled when shutdown begins.
     stopping: CancellationToken,
     /// Whether the table again holds everything that this node may have served before its restart
@@ -190,6 +193,7 @@ impl Service {
             auto_create: components.auto_create,
             names: NameGate::default(),
             fallback_log: FallbackLog::default(),
+            logged_choices: Mutex::default(),
             stopping: components.stopping,
             recovered: components.recovered,
         }

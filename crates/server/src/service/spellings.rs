@@ -18,6 +18,9 @@ mod lookalike;
 use std::collections::BTreeSet;
 
 use highwater_common::sequence::{Range, SequenceName, source};
+use highwater_common::sync::IgnorePoison as _;
+use tokio::time::Instant;
+use tracing::Level;
 
 pub(crate) use self::conflict::NameConflict;
 pub(super) use self::fallback_log::FallbackLog;
@@ -284,18 +287,42 @@ impl Service {
         }
         // Only a table that has all committed entries may start a counter or reject the request.
         let table = Box::pin(self.table_for_write(context.deadline)).await?;
-        let (choice, conflict) = spellings.choose(&table, has_rule);
-        reject(context, &choice, conflict)?;
+        let (choice, mut conflict) = spellings.choose(&table, has_rule);
         let may_create = match creation {
             Creation::Never => false,
             Creation::ByRule => has_rule(&choice.name),
             Creation::Always => true,
         };
-        if may_create {
-            let conflict = lookalike::conflict(&table, context.protocol, spellings, &choice.name);
-            reject(context, &choice, conflict)?;
+        if conflict.is_none() && may_create {
+            conflict = lookalike::conflict(&table, context.protocol, spellings, &choice.name);
         }
+        if tracing::enabled!(Level::DEBUG) && self.is_log_due(spellings, &choice, conflict.as_ref())
+        {
+            tracing::debug!(
+                ?spellings,
+                sequence = %choice.name,
+                exists = table.get(&choice.name).is_some(),
+                may_create,
+                floor = ?choice.floor,
+                is_provisional = choice.is_provisional,
+                ?conflict,
+                "chose the sequence of a counter"
+            );
+        }
+        reject(context, &choice, conflict)?;
         Ok(choice)
+    }
+
+    /// Returns whether to log a choice. Every request for a missing or conflicting name repeats it.
+    fn is_log_due(
+        &self,
+        spellings: &Spellings,
+        choice: &Choice,
+        conflict: Option<&NameConflict>,
+    ) -> bool {
+        let key = format!("{} {} {}", spellings.own(), choice.name, conflict.is_some());
+        let mut logged = self.logged_choices.lock().ignore_poison();
+        logged.is_due(&key, Instant::now())
     }
 
     /// Returns the counter's sequence according to this node's table, which may be stale.
