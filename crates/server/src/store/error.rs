@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::db::record::RecordError;
 use super::disk::frame::FrameError;
-use super::snapshot::format::SnapshotError;
+use super::snapshot::error::SnapshotError;
 use crate::host::advice_for;
 use crate::table::UnsupportedLevel;
 use crate::types::{LogId, NodeId};

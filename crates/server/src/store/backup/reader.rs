@@ -10,7 +10,8 @@ use highwater_common::sequence::SequenceName;
 
 use super::{Backup, HeaderFormat, MAGIC, MarkGrowth, PIECE_GROWTH_ENTRIES_MAX};
 use crate::store::disk::digest::HashingStream;
-use crate::store::snapshot::format::{self, SnapshotError, read_piece};
+use crate::store::snapshot::error::SnapshotError;
+use crate::store::snapshot::format::{self, read_piece};
 
 /// The length of the trailing checksum.
 pub(crate) const CHECKSUM_BYTES: usize = 32;

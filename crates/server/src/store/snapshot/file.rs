@@ -17,7 +17,8 @@ use bytes::{Bytes, BytesMut};
 use highwater_common::platform::node::evict_from_cache;
 use serde::{Deserialize, Serialize};
 
-use super::format::{self, SnapshotError, State};
+use super::error::SnapshotError;
+use super::format::{self, State};
 use crate::formats::LogIdFormat;
 use crate::host;
 use crate::store::disk::digest::Digest;

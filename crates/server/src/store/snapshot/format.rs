@@ -24,13 +24,13 @@ use highwater_common::sequence::{SequenceName, TokenName};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::error::SnapshotError;
 use super::header::{self, HeaderFormat, HeaderWithoutLevel, NodesFormat, TokensFormat};
-use crate::codec::{self, DecodeError};
-use crate::formats::MembershipFormatError;
+use crate::codec;
 use crate::store::disk::digest::{Digest, HashingStream};
 use crate::table::{
     FeatureLevel, NameShare, Origin, RestoreStep, Sequence, Session, SessionId, StoredReply,
-    StoredResult, Table, Token, UnsupportedLevel, Window,
+    StoredResult, Table, Token, Window,
 };
 use crate::types::SnapshotMeta;
 
@@ -65,51 +65,6 @@ const ANSWER_BYTES_MAX: usize = 256 * 1024;
 /// transfer is rejected.
 /// Test: `oversized_incoming_snapshot_is_rejected_and_removed`.
 pub(crate) const SNAPSHOT_BYTES_MAX: u64 = 1 << 34;
-
-/// An error reading a snapshot.
-#[derive(Debug, thiserror::Error)]
-pub enum SnapshotError {
-    /// The file cannot be read.
-    #[error("read failed")]
-    Read(#[source] io::Error),
-    /// The file is not a snapshot, or has an unsupported version.
-    #[error("unknown format")]
-    Format,
-    /// The snapshot is at a feature level that this binary does not support.
-    #[error(transparent)]
-    Level(#[from] UnsupportedLevel),
-    /// A piece exceeds its size limit.
-    #[error("a chunk of {length} bytes exceeds the limit of {limit}")]
-    TooLong {
-        /// The piece's length prefix.
-        length: usize,
-        /// The maximum length.
-        limit: usize,
-    },
-    /// A header or piece that does not decode.
-    #[error("cannot decode the content")]
-    Content(#[source] DecodeError),
-    /// The membership is invalid.
-    #[error("invalid membership")]
-    Membership(#[source] MembershipFormatError),
-    /// The content is shorter or longer than the header declares.
-    #[error("the length does not match the header")]
-    Length,
-    /// The number of sequences differs from the header's count.
-    #[error("found {found} sequences, expected {expected}")]
-    Count {
-        /// The number read.
-        found: u64,
-        /// The number in the header.
-        expected: u64,
-    },
-    /// The checksum differs from the one in the superblock.
-    #[error("checksum mismatch")]
-    Checksum,
-    /// The last log id differs from the one in the snapshot's name.
-    #[error("the last log entry does not match the file name")]
-    LogIdMismatch,
-}
 
 /// The complete state of a state machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

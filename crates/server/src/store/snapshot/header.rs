@@ -11,7 +11,8 @@ use std::io::{self, Read, Write};
 
 use serde::{Deserialize, Serialize};
 
-use super::format::{SnapshotError, read_required, write_piece};
+use super::error::SnapshotError;
+use super::format::{read_required, write_piece};
 use super::legacy;
 use crate::formats::{LogIdFormat, StoredMembershipFormat};
 use crate::table::{FeatureLevel, KnownNode, Table, TableHeader};

@@ -5,7 +5,8 @@ use std::io::Read;
 
 use serde::Deserialize;
 
-use super::format::{SnapshotError, read_required};
+use super::error::SnapshotError;
+use super::format::read_required;
 use super::header::{HEADER_BYTES_MAX, HeaderWithoutLevel, NodesFormat, TableFormat};
 use crate::formats::{LogIdFormat, StoredMembershipFormat};
 use crate::store::state_machine::node_infos;

@@ -7,6 +7,7 @@
 //! `file` manages the snapshot files, and `receiver` accepts one from the leader. `format` and
 //! `header` define the bytes, and `legacy` reads versions 1 to 3.
 
+pub(super) mod error;
 pub(super) mod file;
 pub(super) mod format;
 mod header;

@@ -10,8 +10,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::error::SnapshotError;
 use super::file::{SnapshotDirectory, SnapshotFile, TemporaryFile};
-use super::format::{self, SNAPSHOT_BYTES_MAX, SnapshotError};
+use super::format::{self, SNAPSHOT_BYTES_MAX};
 use crate::host;
 use crate::store::disk::digest::Digest;
 use crate::store::failure::FailureSender;

@@ -9,7 +9,7 @@ use openraft::vote::RaftLeaderId;
 use crate::store::StoreError;
 use crate::store::disk::frame::FrameError;
 use crate::store::error::or_none;
-use crate::store::snapshot::format::SnapshotError;
+use crate::store::snapshot::error::SnapshotError;
 use crate::table::{FeatureLevel, UnsupportedLevel};
 use crate::types::{Leadership, LogId, NodeId};
 
