@@ -7,6 +7,7 @@
 //! A new layout is written only once the cluster is at the feature level that introduced it,
 //! because until then a node may be downgraded.
 
+use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 
 use serde::{Deserialize, Serialize};
@@ -15,8 +16,8 @@ use super::error::SnapshotError;
 use super::format::{read_required, write_piece};
 use super::legacy;
 use crate::formats::{LogIdFormat, StoredMembershipFormat};
-use crate::table::{FeatureLevel, KnownNode, Table, TableHeader};
-use crate::types::SnapshotMeta;
+use crate::table::{FeatureLevel, KnownNode, NodeInfo, Table, TableHeader};
+use crate::types::{Membership, SnapshotMeta};
 
 /// The last byte is the format version. This version is written only for a table with a purged
 /// range.
@@ -208,4 +209,12 @@ fn read_magic(file: &mut impl Read) -> Result<[u8; MAGIC.len()], SnapshotError> 
     let mut magic = [0; MAGIC.len()];
     file.read_exact(&mut magic).map_err(SnapshotError::Read)?;
     Ok(magic)
+}
+
+/// Converts a membership's nodes to the table's representation.
+pub(crate) fn node_infos(membership: &Membership) -> BTreeMap<u64, NodeInfo> {
+    let nodes = membership.nodes();
+    nodes
+        .map(|(id, member)| (id.get(), member.into()))
+        .collect()
 }

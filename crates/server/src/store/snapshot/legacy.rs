@@ -7,9 +7,8 @@ use serde::Deserialize;
 
 use super::error::SnapshotError;
 use super::format::read_required;
-use super::header::{HEADER_BYTES_MAX, HeaderWithoutLevel, NodesFormat, TableFormat};
+use super::header::{HEADER_BYTES_MAX, HeaderWithoutLevel, NodesFormat, TableFormat, node_infos};
 use crate::formats::{LogIdFormat, StoredMembershipFormat};
-use crate::store::state_machine::node_infos;
 use crate::table::Table;
 use crate::types::StoredMembership;
 

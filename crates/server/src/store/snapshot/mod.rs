@@ -10,7 +10,7 @@
 pub(super) mod error;
 pub(super) mod file;
 pub(super) mod format;
-mod header;
+pub(super) mod header;
 mod legacy;
 pub(super) mod receiver;
 

@@ -12,9 +12,9 @@ use highwater_common::sequence::SequenceName;
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 
-use super::node_infos;
 use crate::codec;
 use crate::store::snapshot::format::State;
+use crate::store::snapshot::header::node_infos;
 use crate::table::{Batch, Command, EntryId, EntryOutcome, NameRange, Position, Table};
 use crate::types::{BATCH_BYTES_MAX, Entry, LogId, Membership, Proposal, StoredMembership};
 

@@ -10,7 +10,7 @@
 pub(super) mod apply;
 pub(super) mod usage_rate;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
@@ -34,8 +34,8 @@ use super::snapshot::{SnapshotBuilder, SnapshotManager, to_raft_snapshot};
 use crate::host;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
-use crate::table::{EntryOutcome, FeatureLevel, NodeInfo, StateHash, Table, TokenId, Tokens};
-use crate::types::{Entry, LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::table::{EntryOutcome, FeatureLevel, StateHash, Table, TokenId, Tokens};
+use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
 /// The state hash is recorded at every log index divisible by this, so all nodes record the same
 /// indices.
@@ -257,14 +257,6 @@ impl StateMachine {
             Ok(applied)
         })
     }
-}
-
-/// Converts a membership's nodes to the table's representation.
-pub(super) fn node_infos(membership: &Membership) -> BTreeMap<u64, NodeInfo> {
-    let nodes = membership.nodes();
-    nodes
-        .map(|(id, member)| (id.get(), member.into()))
-        .collect()
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {

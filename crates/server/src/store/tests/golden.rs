@@ -16,7 +16,7 @@ use crate::store::disk::identity::{self, StoreState};
 use crate::store::log::journal::JournalPosition;
 use crate::store::log::superblock::{self, HardState, Owner};
 use crate::store::snapshot::format::{self, State};
-use crate::store::state_machine::node_infos;
+use crate::store::snapshot::header::node_infos;
 use crate::store::{FormationRecord, Identity};
 use crate::table::testing::{at as at_entry, batch};
 use crate::table::{
