@@ -51,7 +51,7 @@ pub use backup::estimates::LowEstimates;
 pub use backup::raise::{Evidence, RaisePolicy};
 pub use backup::restore::{RestoreError, RestoreSummary, restore};
 pub use backup::salvage::salvage;
-pub use backup::{Backup, BackupError, MarkGrowth};
+pub use backup::{Backup, BackupError};
 #[cfg(test)]
 pub(crate) use db::memory::MemoryDisk;
 pub(crate) use directory_watch::{DirectoryLost, DirectoryWatch};
@@ -74,6 +74,7 @@ pub(crate) use log::size::{LogSize, LogSpan};
 pub(crate) use snapshot::file::testing;
 pub(crate) use snapshot::file::{SnapshotFile, SnapshotReader};
 pub(crate) use snapshot::receiver::SnapshotInbox;
+pub use state_machine::usage_rate::MarkGrowth;
 pub(crate) use state_machine::usage_rate::{RateTracker, Rates};
 pub(crate) use state_machine::{StateMachine, TableReader};
 #[cfg(test)]

@@ -193,8 +193,8 @@ mod tests {
 
     use highwater_common::sequence::RangeCount;
 
-    use super::super::MarkGrowth;
     use super::*;
+    use crate::store::state_machine::usage_rate::MarkGrowth;
     use crate::types::ClusterId;
 
     fn name(text: &str) -> SequenceName {

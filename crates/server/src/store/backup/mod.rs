@@ -14,18 +14,17 @@ mod reader;
 pub(super) mod restore;
 pub(super) mod salvage;
 
-use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 pub use reader::BackupError;
 #[cfg(any(fuzzing, test))]
 pub(super) use reader::CHECKSUM_BYTES;
 
-use highwater_common::sequence::SequenceName;
 use serde::{Deserialize, Serialize};
 
 use super::disk::digest::HashingStream;
 use super::snapshot::format::{self, State, write_piece, write_pieces};
+use super::state_machine::usage_rate::MarkGrowth;
 use crate::table::Table;
 use crate::types::{ClusterId, LogId, SnapshotMeta};
 
@@ -34,15 +33,6 @@ const MAGIC: &[u8; 8] = b"HWbkup\0\x01";
 /// The maximum number of growth entries in one piece.
 /// Test: `growth_piece_with_longest_names_round_trips`.
 const PIECE_GROWTH_ENTRIES_MAX: usize = 256;
-
-/// The growth of the high-water marks during an interval before the backup.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct MarkGrowth {
-    /// The length of the interval, or 0 if the growth is unknown.
-    pub window_ms: u64,
-    /// The growth of each sequence. Sequences that did not grow are omitted.
-    pub by_name: BTreeMap<SequenceName, u64>,
-}
 
 /// A point-in-time copy of a cluster's sequences.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,10 +8,11 @@ use std::path::{Path, PathBuf};
 
 use highwater_common::sequence::SequenceName;
 
-use super::{Backup, HeaderFormat, MAGIC, MarkGrowth, PIECE_GROWTH_ENTRIES_MAX};
+use super::{Backup, HeaderFormat, MAGIC, PIECE_GROWTH_ENTRIES_MAX};
 use crate::store::disk::digest::HashingStream;
 use crate::store::snapshot::error::SnapshotError;
 use crate::store::snapshot::format::{self, read_piece};
+use crate::store::state_machine::usage_rate::MarkGrowth;
 
 /// The length of the trailing checksum.
 pub(crate) const CHECKSUM_BYTES: usize = 32;

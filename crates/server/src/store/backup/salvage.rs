@@ -14,7 +14,7 @@ use std::time::SystemTime;
 use openraft::entry::RaftEntry;
 use tokio::sync::oneshot;
 
-use super::{Backup, MarkGrowth};
+use super::Backup;
 use crate::store::DATABASE_NAME;
 use crate::store::disk::frame::FrameError;
 use crate::store::disk::{directory, identity};
@@ -24,6 +24,7 @@ use crate::store::io_hook::IoHook;
 use crate::store::recovery::{self, Paths, StorePresence, VerifiedStore};
 use crate::store::snapshot::format::State;
 use crate::store::state_machine::apply::DecodedEntry;
+use crate::store::state_machine::usage_rate::MarkGrowth;
 use crate::table::FeatureLevel;
 use crate::types::ClusterId;
 

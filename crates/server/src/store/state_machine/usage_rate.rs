@@ -9,6 +9,7 @@
 //! Keeping a clone of the table instead would force the state
 //! machine to copy every part that it changes, and both copies would stay in memory.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
@@ -22,7 +23,6 @@ use tokio::time::{Instant, sleep};
 
 use super::TableReader;
 use crate::host;
-use crate::store::backup::MarkGrowth;
 use crate::table::{NameMap, NameRange, Sequence, Table};
 
 /// The sampling interval. Rates are measured against the second-newest sample, so they cover the
@@ -45,6 +45,15 @@ const SPIKES_MAX: usize = 16;
 
 /// The shortest measurement window. One lease in a very short time does not give a meaningful rate.
 const WINDOW_MIN: Duration = Duration::from_secs(1);
+
+/// The growth of the high-water marks during an interval before the backup.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct MarkGrowth {
+    /// The length of the interval, or 0 if the growth is unknown.
+    pub window_ms: u64,
+    /// The growth of each sequence. Sequences that did not grow are omitted.
+    pub by_name: BTreeMap<SequenceName, u64>,
+}
 
 /// A tracker that samples high-water marks to compute usage rates. Clones share the samples.
 #[derive(Debug, Clone)]

@@ -7,8 +7,9 @@ use std::path::Path;
 use openraft::storage::{RaftLogStorage, RaftStateMachine};
 
 use super::fixture::*;
-use crate::store::backup::{Backup, MarkGrowth};
+use crate::store::backup::Backup;
 use crate::store::error::error_chain;
+use crate::store::state_machine::usage_rate::MarkGrowth;
 use crate::store::{
     DataDir, InspectError, RaisePolicy, RestoreError, RestoreSummary, Store, restore, salvage,
 };

@@ -9,8 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::fixture::*;
 use crate::store::Store;
-use crate::store::backup::MarkGrowth;
-use crate::store::state_machine::usage_rate::{INTERVAL, RateTracker};
+use crate::store::state_machine::usage_rate::{INTERVAL, MarkGrowth, RateTracker};
 use crate::table::{Command, ImportPart, NamedSettings};
 
 /// Applies an advance of sequence `s`.
