@@ -4,7 +4,6 @@
 use std::io;
 
 use super::health::{IoGuard, IoTimer};
-use crate::store::log::superblock::HardState;
 
 /// A disk operation that the store is about to perform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,22 +76,10 @@ impl IoHook {
         }
     }
 
-    /// Returns the hard state that startup must verify. With the check disabled, only the snapshot
-    /// name remains, because it is stored nowhere else.
+    /// Returns whether startup checks the database against the superblock.
     #[cfg(test)]
-    pub(crate) fn state_to_verify(&self, hard_state: HardState) -> HardState {
-        match self.superblock_check {
-            SuperblockCheck::Enabled => hard_state,
-            SuperblockCheck::Disabled => HardState {
-                snapshot: hard_state.snapshot,
-                ..HardState::default()
-            },
-        }
-    }
-
-    #[cfg(not(test))]
-    pub(crate) fn state_to_verify(&self, hard_state: HardState) -> HardState {
-        hard_state
+    pub(crate) fn superblock_check(&self) -> SuperblockCheck {
+        self.superblock_check
     }
 
     /// Runs the test callback before an operation, and returns any error that it injects.

@@ -21,6 +21,8 @@ use super::disk::durable_file;
 use super::disk::identity::{DataDir, Identity, StoreState};
 use super::error::{StoreError, or_none};
 use super::io_hook::IoHook;
+#[cfg(test)]
+use super::io_hook::SuperblockCheck;
 use super::log::cache::{LogCache, SharedLog, next_index};
 use super::log::superblock::{self, HardState, Owner, Superblock, SuperblockContents};
 use super::snapshot::file::{SnapshotDirectory, SnapshotFile};
@@ -276,7 +278,9 @@ pub(super) fn check(
 ) -> Result<VerifiedStore, StoreError> {
     let mut slot = superblock::read(&paths.superblock)?;
     superblock::check_owner(&paths.superblock, slot.owner, owner)?;
-    let persisted = io_hook.state_to_verify(slot.hard_state);
+    let persisted = slot.hard_state;
+    #[cfg(test)]
+    let persisted = state_to_verify(persisted, io_hook.superblock_check());
     tracing::debug!(
         vote = persisted.vote.map(tracing::field::display),
         last = %or_none(persisted.last),
@@ -318,6 +322,19 @@ pub(super) fn check(
         snapshot,
         state,
     })
+}
+
+/// Returns the hard state that startup must verify. With the check disabled, only the snapshot name
+/// remains, because it is stored nowhere else.
+#[cfg(test)]
+fn state_to_verify(hard_state: HardState, check: SuperblockCheck) -> HardState {
+    match check {
+        SuperblockCheck::Enabled => hard_state,
+        SuperblockCheck::Disabled => HardState {
+            snapshot: hard_state.snapshot,
+            ..HardState::default()
+        },
+    }
 }
 
 /// Reads the log above the purge marker, and verifies that each record is intact and links to its
