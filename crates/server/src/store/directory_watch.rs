@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::disk::identity;
 use crate::host;
-use crate::store::snapshot::CurrentSnapshot;
+use crate::store::snapshot::current::CurrentSnapshot;
 use crate::store::{DATABASE_NAME, RECOVERY_ADVICE, SNAPSHOTS_NAME, SUPERBLOCK_NAME};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

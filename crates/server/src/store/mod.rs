@@ -90,7 +90,8 @@ use self::failure::FailureSender;
 use self::io_hook::IoHook;
 use self::log::writer::Writer;
 use self::probe::DiskProbe;
-use self::snapshot::{CurrentSnapshot, SnapshotManager};
+use self::snapshot::SnapshotManager;
+use self::snapshot::current::CurrentSnapshot;
 use crate::table::FeatureLevel;
 use crate::types::{LogId, Vote};
 

@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use std::time::SystemTime;
 
 use super::cache::{SharedLog, next_index};
-use crate::store::snapshot::CurrentSnapshot;
+use crate::store::snapshot::current::CurrentSnapshot;
 use crate::types::LogId;
 
 /// The sizes of consecutive records as prefix sums, so that the size of any range is one

@@ -7,6 +7,7 @@
 //! `file` manages the snapshot files, and `receiver` accepts one from the leader. `format` and
 //! `header` define the bytes, and `legacy` reads versions 1 to 3.
 
+pub(super) mod current;
 pub(super) mod error;
 pub(super) mod file;
 pub(super) mod format;
@@ -15,20 +16,20 @@ mod legacy;
 pub(super) mod receiver;
 
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use highwater_common::sync::IgnorePoison as _;
 use openraft::RaftSnapshotBuilder;
 use openraft::storage::Snapshot;
 use openraft::type_config::alias::SnapshotOf;
 use tokio::sync::{mpsc, oneshot};
 
+use self::current::CurrentSnapshot;
 use self::file::{SnapshotDirectory, SnapshotFile};
 use self::format::State;
 use super::failure::FailureSender;
 use super::log::writer::WriterCommand;
 use crate::host;
-use crate::types::{LogId, TypeConfig};
+use crate::types::TypeConfig;
 
 /// A builder that writes a point-in-time state to a file while the state machine keeps applying
 /// entries.
@@ -75,7 +76,7 @@ impl SnapshotManager {
         Self {
             directory,
             queue,
-            current: CurrentSnapshot(Arc::new(Mutex::new(current))),
+            current: CurrentSnapshot::new(current),
             replace_lock: Arc::default(),
             failures,
         }
@@ -116,35 +117,13 @@ impl SnapshotManager {
             .await
             .map_err(|_closed| writer_stopped())?;
         reply.await.map_err(|_closed| writer_stopped())??;
-        let before = self.current.0.lock().ignore_poison().replace(file.clone());
+        let before = self.current.replace(file.clone());
         if let Some(before) = before {
             before.release();
             // Dropping the last handle deletes the file, which takes milliseconds if it is large.
             host::blocking(move || drop(before)).await?;
         }
         Ok(file)
-    }
-}
-
-/// A shared handle to the snapshot that the superblock currently references.
-#[derive(Debug, Clone)]
-pub(crate) struct CurrentSnapshot(Arc<Mutex<Option<SnapshotFile>>>);
-
-impl CurrentSnapshot {
-    /// Returns the snapshot's last log id.
-    pub(super) fn last(&self) -> Option<LogId> {
-        let file = self.0.lock().ignore_poison();
-        file.as_ref().and_then(|file| file.name().last())
-    }
-
-    /// Returns the snapshot's size in bytes, or 0 if there is none.
-    pub(super) fn length(&self) -> u64 {
-        let file = self.0.lock().ignore_poison();
-        file.as_ref().map_or(0, SnapshotFile::length)
-    }
-
-    pub(super) fn file(&self) -> Option<SnapshotFile> {
-        self.0.lock().ignore_poison().clone()
     }
 }
 
