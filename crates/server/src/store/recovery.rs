@@ -18,6 +18,7 @@ use tokio::sync::oneshot;
 
 use super::db::{Database, MetaKey};
 use super::disk::durable_file;
+use super::disk::frame::FrameError;
 use super::disk::identity::{DataDir, Identity, StoreState};
 use super::error::{StoreError, or_none};
 use super::io_hook::IoHook;
@@ -334,6 +335,33 @@ fn state_to_verify(hard_state: HardState, check: SuperblockCheck) -> HardState {
             snapshot: hard_state.snapshot,
             ..HardState::default()
         },
+    }
+}
+
+/// Returns the snapshot's state with every later log entry applied.
+pub(super) fn apply_log(checked: VerifiedStore) -> Result<State, StoreError> {
+    let mut state = checked.state;
+    let first = state
+        .meta
+        .last_log_id
+        .map_or(0, |last| last.index().saturating_add(1));
+    for found in checked.database.records(first..) {
+        let (_, record) = found?;
+        let index = record.entry.index();
+        DecodedEntry::try_from(record.entry)
+            .and_then(|entry| state.apply(entry))
+            .map_err(|error| apply_error(index, &error))?;
+        FeatureLevel::LATEST.check(state.table.header().level)?;
+    }
+    Ok(state)
+}
+
+fn apply_error(index: u64, error: &io::Error) -> StoreError {
+    let reason = error.to_string();
+    let source = FrameError::Invalid { reason };
+    StoreError::RecordCorrupt {
+        index,
+        cause: source,
     }
 }
 

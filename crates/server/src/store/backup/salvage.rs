@@ -7,23 +7,19 @@
 //! The directory must pass the startup check first, and is not modified.
 
 use std::fs;
-use std::io;
 use std::path::Path;
 use std::time::SystemTime;
 
-use openraft::entry::RaftEntry;
 use tokio::sync::oneshot;
 
 use super::Backup;
 use crate::store::DATABASE_NAME;
-use crate::store::disk::frame::FrameError;
 use crate::store::disk::{directory, identity};
 use crate::store::error::StoreError;
 use crate::store::inspect::{InspectError, with_private_database};
 use crate::store::io_hook::IoHook;
-use crate::store::recovery::{self, Paths, StorePresence, VerifiedStore};
+use crate::store::recovery::{self, Paths, StorePresence, apply_log};
 use crate::store::snapshot::format::State;
-use crate::store::state_machine::apply::DecodedEntry;
 use crate::store::state_machine::usage_rate::MarkGrowth;
 use crate::table::FeatureLevel;
 use crate::types::ClusterId;
@@ -59,24 +55,6 @@ pub fn salvage(path: &Path) -> Result<Backup, InspectError> {
     Ok(to_backup(owner.cluster, taken_ms, state))
 }
 
-/// Returns the snapshot's state with every later log entry applied.
-pub(in crate::store) fn apply_log(checked: VerifiedStore) -> Result<State, StoreError> {
-    let mut state = checked.state;
-    let first = state
-        .meta
-        .last_log_id
-        .map_or(0, |last| last.index().saturating_add(1));
-    for found in checked.database.records(first..) {
-        let (_, record) = found?;
-        let index = record.entry.index();
-        DecodedEntry::try_from(record.entry)
-            .and_then(|entry| state.apply(entry))
-            .map_err(|error| apply_error(index, &error))?;
-        FeatureLevel::LATEST.check(state.table.header().level)?;
-    }
-    Ok(state)
-}
-
 fn to_backup(cluster: ClusterId, taken_ms: u64, state: State) -> Backup {
     Backup {
         cluster,
@@ -92,15 +70,6 @@ fn no_store_error(path: &Path) -> InspectError {
     InspectError::NotDataDirectory {
         path: path.to_path_buf(),
         what: "it has never stored any data",
-    }
-}
-
-fn apply_error(index: u64, error: &io::Error) -> StoreError {
-    let reason = error.to_string();
-    let source = FrameError::Invalid { reason };
-    StoreError::RecordCorrupt {
-        index,
-        cause: source,
     }
 }
 

@@ -22,13 +22,12 @@ use self::report::{
     identity_view, marks, superblock_view, table_view, vote_view,
 };
 use super::DATABASE_NAME;
-use super::backup::salvage::apply_log;
 use super::db::{Database, MetaKey};
 use super::disk::{directory, identity};
 use super::error::{StoreError, error_chain};
 use super::io_hook::IoHook;
 use super::log::superblock::{self, SuperblockContents};
-use super::recovery::{self, Paths, StorePresence};
+use super::recovery::{self, Paths, StorePresence, apply_log};
 use super::snapshot::file::{COMPLETE_EXTENSION, SnapshotFile};
 use super::snapshot::format::{self, State};
 use crate::formats::{LogIdFormat, VoteFormat};
