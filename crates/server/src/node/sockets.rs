@@ -10,6 +10,7 @@ use serde::Serialize;
 use super::ServerError;
 use crate::config::{Config, Exposure, ListenerKind, Protocol};
 use crate::consensus::MemberAddresses;
+use crate::store::READY_NAME;
 use crate::types::{Address, NodeId};
 
 /// The bound sockets of a node.
@@ -142,7 +143,7 @@ impl Sockets {
     /// Writes `ready.json`, from which scripts and tests learn the addresses of a node configured
     /// with port 0.
     pub(super) fn write_ready_file(&self, dir: &Path, node: NodeId) -> Result<(), ServerError> {
-        let path = dir.join("ready.json");
+        let path = dir.join(READY_NAME);
         let failed = |cause| ServerError::Ready {
             path: path.clone(),
             cause,

@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::disk::identity;
+use super::disk::names::{DATABASE_NAME, IDENTITY_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME};
 use crate::host;
+use crate::store::RECOVERY_ADVICE;
 use crate::store::snapshot::current::CurrentSnapshot;
-use crate::store::{DATABASE_NAME, RECOVERY_ADVICE, SNAPSHOTS_NAME, SUPERBLOCK_NAME};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -93,7 +93,7 @@ impl DirectoryWatch {
         let snapshots = directory.join(SNAPSHOTS_NAME);
         let expected = vec![
             record(directory.to_path_buf(), Fingerprint::inode)?,
-            record(directory.join(identity::FILE_NAME), Fingerprint::content)?,
+            record(directory.join(IDENTITY_NAME), Fingerprint::content)?,
             record(directory.join(SUPERBLOCK_NAME), Fingerprint::inode)?,
             record(database.join("db"), Fingerprint::inode)?,
             record(database.join("conf"), Fingerprint::exists)?,

@@ -57,6 +57,7 @@ pub(crate) use db::memory::MemoryDisk;
 pub(crate) use directory_watch::{DirectoryLost, DirectoryWatch};
 pub(crate) use disk::bootstrap_state::{BootstrapState, ForeignDial};
 pub(crate) use disk::identity::{DataDir, FormationRecord, Identity, StoreState};
+pub(crate) use disk::names::READY_NAME;
 pub use disk::reset::{reset, was_reset};
 pub(crate) use disk::space::DiskSpace;
 pub(crate) use error::{CONFLICT_ADVICE, RECOVERY_ADVICE, StoreError};
@@ -94,10 +95,6 @@ use self::snapshot::SnapshotManager;
 use self::snapshot::current::CurrentSnapshot;
 use crate::table::FeatureLevel;
 use crate::types::{LogId, Vote};
-
-const SUPERBLOCK_NAME: &str = "superblock";
-const DATABASE_NAME: &str = "sled";
-const SNAPSHOTS_NAME: &str = "snapshots";
 
 /// The components of an open store, for openraft and the rest of the node.
 #[derive(Debug)]

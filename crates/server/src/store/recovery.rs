@@ -20,6 +20,7 @@ use super::db::{Database, MetaKey};
 use super::disk::durable_file;
 use super::disk::frame::FrameError;
 use super::disk::identity::{DataDir, Identity, StoreState};
+use super::disk::names::{DATABASE_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME};
 use super::error::{StoreError, or_none};
 use super::io_hook::IoHook;
 #[cfg(test)]
@@ -29,7 +30,6 @@ use super::log::superblock::{self, HardState, Owner, Superblock, SuperblockConte
 use super::snapshot::file::{SnapshotDirectory, SnapshotFile};
 use super::snapshot::format::State;
 use super::state_machine::apply::DecodedEntry;
-use super::{DATABASE_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME};
 use crate::formats::{LogIdFormat, VoteFormat};
 #[cfg(test)]
 use crate::injected_bugs::Bug;

@@ -21,8 +21,9 @@ use crate::formats::{LogIdFormat, VoteFormat};
 use crate::store::BootstrapState;
 use crate::store::db::{Database, MetaKey, WriteBatch};
 use crate::store::disk::identity::{self, DataDir, FormationRecord, Identity, StoreState};
+use crate::store::disk::names::{IDENTITY_NAME, REMOVED_NAME};
 use crate::store::disk::reset::{latest_started_copy, was_reset};
-use crate::store::disk::{directory, durable_file, removal};
+use crate::store::disk::{directory, durable_file};
 use crate::store::error::StoreError;
 use crate::store::io_hook::IoHook;
 use crate::store::log::superblock::{HardState, Owner, Superblock};
@@ -123,7 +124,7 @@ pub fn restore(
     create_store(&Paths::of(path), owner, backup.last, &table, &members)?;
     BootstrapState::Restored { backup_epoch }.write(path)?;
 
-    let file = path.join(identity::FILE_NAME);
+    let file = path.join(IDENTITY_NAME);
     let identity = Identity {
         incarnation,
         formation: Some(FormationRecord {
@@ -152,14 +153,14 @@ fn clear_if_empty(path: &Path) -> Result<(), RestoreError> {
     let is_vacant = DataDir::is_vacant(path);
     for entry in fs::read_dir(path).map_err(unreadable)? {
         let name = entry.map_err(unreadable)?.file_name();
-        let is_unused = is_vacant && (name == identity::FILE_NAME || was_reset(path));
-        if name != LOST_AND_FOUND && name != removal::COPY_NAME && !is_unused {
+        let is_unused = is_vacant && (name == IDENTITY_NAME || was_reset(path));
+        if name != LOST_AND_FOUND && name != REMOVED_NAME && !is_unused {
             return Err(RestoreError::NotEmpty {
                 path: path.to_path_buf(),
             });
         }
     }
-    let file = path.join(identity::FILE_NAME);
+    let file = path.join(IDENTITY_NAME);
     if file.exists() {
         fs::remove_file(&file)
             .and_then(|()| durable_file::sync_directory(path))

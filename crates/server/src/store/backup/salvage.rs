@@ -13,7 +13,7 @@ use std::time::SystemTime;
 use tokio::sync::oneshot;
 
 use super::Backup;
-use crate::store::DATABASE_NAME;
+use crate::store::disk::names::DATABASE_NAME;
 use crate::store::disk::{directory, identity};
 use crate::store::error::StoreError;
 use crate::store::inspect::{InspectError, with_private_database};

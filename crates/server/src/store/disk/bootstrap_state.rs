@@ -10,12 +10,12 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::identity::{self, DataDir};
+use super::names::BOOTSTRAP_NAME;
 use super::{durable_file, frame, reset};
 use crate::codec;
 use crate::store::error::StoreError;
 use crate::types::{ClusterId, NodeId};
 
-pub(super) const FILE_NAME: &str = "bootstrap";
 /// The last byte is the format version.
 const MAGIC: &[u8] = b"HWboots\x01";
 /// Larger than the encoding of any state. A larger file is corrupt.
@@ -62,7 +62,7 @@ impl BootstrapState {
     /// Reads the state of a directory. A corrupt file is an error, because most states forbid
     /// grants.
     pub(super) fn read(directory: &Path) -> Result<Option<Self>, StoreError> {
-        let file = directory.join(FILE_NAME);
+        let file = directory.join(BOOTSTRAP_NAME);
         match fs::read(&file) {
             Ok(bytes) => decode(&bytes)
                 .map(Some)
@@ -74,7 +74,7 @@ impl BootstrapState {
 
     /// Durably stores the state in a locked data directory.
     pub(crate) fn write(self, directory: &Path) -> Result<(), StoreError> {
-        let file = directory.join(FILE_NAME);
+        let file = directory.join(BOOTSTRAP_NAME);
         durable_file::replace(&file, &frame::seal(MAGIC, &codec::encode(&self)))
             .map_err(StoreError::io("write", &file))
     }
@@ -87,7 +87,7 @@ impl DataDir {
             .is_ok_and(|found| found.is_none_or(|(identity, _)| identity.formation.is_none()));
         has_no_cluster
             && !identity::has_store(path)
-            && !path.join(FILE_NAME).exists()
+            && !path.join(BOOTSTRAP_NAME).exists()
             && reset::check_not_set_aside(path).is_ok()
     }
 
@@ -100,7 +100,7 @@ impl DataDir {
         &self,
         state: Option<BootstrapState>,
     ) -> Result<(), StoreError> {
-        let file = self.path().join(FILE_NAME);
+        let file = self.path().join(BOOTSTRAP_NAME);
         match state {
             Some(state) => return state.write(self.path()),
             None => fs::remove_file(&file).and_then(|()| durable_file::sync_directory(self.path())),
@@ -133,7 +133,7 @@ mod tests {
             assert_eq!(dir.bootstrap_state().unwrap(), state);
         }
         for corrupt in [Vec::new(), frame::seal(MAGIC, &[0; BYTES_MAX + 1])] {
-            fs::write(directory.path().join(FILE_NAME), corrupt).unwrap();
+            fs::write(directory.path().join(BOOTSTRAP_NAME), corrupt).unwrap();
             let state = dir.bootstrap_state();
             assert!(matches!(state, Err(StoreError::BootstrapCorrupt { .. })));
         }

@@ -6,14 +6,13 @@ use std::path::Path;
 
 use super::durable_file;
 use super::identity::DataDir;
+use super::names::CONFLICT_NAME;
 use crate::store::error::StoreError;
-
-pub(super) const FILE_NAME: &str = "history-conflict";
 
 impl DataDir {
     /// Durably records a history conflict. The description is only for the operator.
     pub(crate) fn record_conflict(&self, description: &str) -> Result<(), StoreError> {
-        let file = self.path().join(FILE_NAME);
+        let file = self.path().join(CONFLICT_NAME);
         durable_file::replace(&file, format!("{description}\n").as_bytes())
             .map_err(StoreError::io("write", &file))
     }
@@ -21,7 +20,7 @@ impl DataDir {
 
 /// Fails if the data directory records a history conflict.
 pub(crate) fn check_none(directory: &Path) -> Result<(), StoreError> {
-    let path = directory.join(FILE_NAME);
+    let path = directory.join(CONFLICT_NAME);
     if path.try_exists().map_err(StoreError::io("read", &path))? {
         let text = fs::read_to_string(&path).unwrap_or_else(|error| error.to_string());
         // The advice follows the first semicolon, and may be that of an earlier release.

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use rustix::fs::{Access, access};
 
 use super::durable_file;
+use super::names::{DATABASE_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME};
 use crate::store::error::StoreError;
-use crate::store::{DATABASE_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME};
 
 /// How long to wait for the lock. A process that is exiting or only inspecting the directory
 /// releases it within this time. After it, the node refuses to start.

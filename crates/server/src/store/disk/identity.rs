@@ -18,13 +18,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde::{Deserialize, Serialize};
 
 use super::frame::{self, FrameError};
+use super::names::{
+    DATABASE_NAME, IDENTITY_NAME, RESET_IDENTITY_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME,
+};
 use super::{directory, durable_file, reset};
 use crate::codec;
 use crate::store::error::StoreError;
-use crate::store::{DATABASE_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME};
 use crate::types::{ClusterId, Incarnation, Member, NodeId};
 
-pub(crate) const FILE_NAME: &str = "identity";
 /// The last byte is the format version.
 const MAGIC: &[u8] = b"HWident\x01";
 /// Enough for a few hundred members with the longest host names. A larger file is treated as
@@ -163,7 +164,7 @@ impl DataDir {
     }
 
     fn write(&self, identity: &Identity, store: StoreState) -> Result<(), StoreError> {
-        let file = self.path.join(FILE_NAME);
+        let file = self.path.join(IDENTITY_NAME);
         let bytes = encode(identity, store);
         durable_file::replace(&file, &bytes).map_err(StoreError::io("write", &file))
     }
@@ -174,8 +175,8 @@ impl DataDir {
 ///
 /// Fails if the file is unreadable or corrupt, or is missing although a store exists.
 pub(crate) fn read(path: &Path) -> Result<Option<(Identity, StoreState)>, StoreError> {
-    let set_aside = Some(path.join(reset::IDENTITY_NAME)).filter(|file| file.exists());
-    let file = set_aside.unwrap_or_else(|| path.join(FILE_NAME));
+    let set_aside = Some(path.join(RESET_IDENTITY_NAME)).filter(|file| file.exists());
+    let file = set_aside.unwrap_or_else(|| path.join(IDENTITY_NAME));
     let bytes = match fs::read(&file) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -210,7 +211,7 @@ pub(crate) fn has_store(path: &Path) -> bool {
 
 /// Generates and durably writes the identity of a new directory.
 fn create(path: &Path) -> Result<(Identity, StoreState), StoreError> {
-    let file = path.join(FILE_NAME);
+    let file = path.join(IDENTITY_NAME);
     let identity = Identity {
         incarnation: Incarnation::generate(),
         formation: None,

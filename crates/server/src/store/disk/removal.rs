@@ -8,47 +8,42 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use super::identity::{self, DataDir};
-use super::space::BALLAST_NAME;
-use super::{bootstrap_state, directory, durable_file};
+use super::identity::DataDir;
+use super::names::{
+    BALLAST_NAME, BOOTSTRAP_NAME, DATABASE_NAME, IDENTITY_NAME, READY_NAME, REMOVED_NAME,
+    REMOVED_PENDING_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME,
+};
+use super::{directory, durable_file};
 use crate::store::error::StoreError;
-use crate::store::{DATABASE_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME};
-
-/// The subdirectory with the data from before the latest removal.
-pub(crate) const COPY_NAME: &str = "removed";
-/// The name of that subdirectory until it is complete.
-pub(super) const PENDING_NAME: &str = "removed.new";
-/// The file that a node writes before it serves.
-pub(super) const READY_NAME: &str = "ready.json";
 
 /// The identity comes last: until it has moved, the directory cannot be taken for an empty one.
 const MOVED: [&str; 6] = [
     READY_NAME,
-    bootstrap_state::FILE_NAME,
+    BOOTSTRAP_NAME,
     SUPERBLOCK_NAME,
     DATABASE_NAME,
     SNAPSHOTS_NAME,
-    identity::FILE_NAME,
+    IDENTITY_NAME,
 ];
 
 impl DataDir {
     /// Durably records that this directory's node was removed from its cluster.
     pub(crate) fn mark_removed(&self) -> Result<(), StoreError> {
-        let pending = self.path().join(PENDING_NAME);
+        let pending = self.path().join(REMOVED_PENDING_NAME);
         durable_file::create_directory(&pending).map_err(StoreError::io("write", &pending))
     }
 
     /// Returns whether the directory holds the data of a removed node.
     pub(crate) fn has_removed_copy(&self) -> bool {
-        self.path().join(COPY_NAME).exists()
+        self.path().join(REMOVED_NAME).exists()
     }
 
     /// Creates the directory if needed, and moves its data aside if it is marked as removed. Fails
     /// if the directory is in use or not writable.
     pub(crate) fn set_aside_if_removed(path: &Path) -> Result<(), StoreError> {
         let _lock = directory::create_and_lock(path)?;
-        let pending = path.join(PENDING_NAME);
-        let copy = path.join(COPY_NAME);
+        let pending = path.join(REMOVED_PENDING_NAME);
+        let copy = path.join(REMOVED_NAME);
         if pending.is_dir() {
             move_aside(path, &pending, &copy).map_err(StoreError::io("write", &pending))?;
             tracing::info!(path = %copy.display(), "moved the data of the removed node aside");
@@ -60,7 +55,7 @@ impl DataDir {
 fn move_aside(path: &Path, pending: &Path, copy: &Path) -> io::Result<()> {
     ignore_missing(fs::remove_dir_all(copy))?;
     // Once the identity has moved, any file with one of these names belongs to a later node.
-    if !pending.join(identity::FILE_NAME).try_exists()? {
+    if !pending.join(IDENTITY_NAME).try_exists()? {
         move_files(path, pending, &[])?;
     }
     durable_file::publish(pending, copy)
@@ -102,12 +97,12 @@ mod tests {
                 }
             }
             for name in &MOVED[..moved] {
-                fs::rename(path.join(name), path.join(PENDING_NAME).join(name)).unwrap();
+                fs::rename(path.join(name), path.join(REMOVED_PENDING_NAME).join(name)).unwrap();
             }
 
             DataDir::set_aside_if_removed(path).unwrap();
 
-            let copy = path.join(COPY_NAME);
+            let copy = path.join(REMOVED_NAME);
             for name in MOVED {
                 assert!(copy.join(name).exists(), "{name}");
             }

@@ -11,16 +11,13 @@ use std::path::{Path, PathBuf};
 
 use super::bootstrap_state::BootstrapState;
 use super::identity::{self, DataDir};
-use super::removal::{self, ignore_missing, move_files};
-use super::{conflict, directory, durable_file};
+use super::names::{
+    CONFLICT_NAME, IDENTITY_NAME, READY_NAME, REMOVED_NAME, REMOVED_PENDING_NAME,
+    RESET_IDENTITY_NAME, RESET_NAME, RESET_PENDING_NAME,
+};
+use super::removal::{ignore_missing, move_files};
+use super::{directory, durable_file};
 use crate::store::error::StoreError;
-
-/// The subdirectory with the data from before each reset.
-const COPIES_NAME: &str = "reset";
-/// The name of a copy until it is complete.
-const PENDING_NAME: &str = "reset/new";
-/// The name of the identity file in a copy.
-pub(super) const IDENTITY_NAME: &str = "identity.reset";
 
 /// Sets aside the data in a directory, which is created if needed. Returns the latest copy that
 /// holds a store, which may come from an earlier reset.
@@ -34,29 +31,32 @@ pub fn reset(path: &Path) -> Result<Option<PathBuf>, StoreError> {
 /// Returns whether the directory was ever reset.
 #[must_use]
 pub fn was_reset(path: &Path) -> bool {
-    path.join(COPIES_NAME).is_dir()
+    path.join(RESET_NAME).is_dir()
 }
 
 /// Fails if the directory is a copy that was set aside, or its reset was interrupted.
 pub(crate) fn check_not_set_aside(path: &Path) -> Result<(), StoreError> {
-    if path.join(IDENTITY_NAME).exists() || path.join(PENDING_NAME).exists() {
+    if path.join(RESET_IDENTITY_NAME).exists() || path.join(RESET_PENDING_NAME).exists() {
         return Err(StoreError::SetAside { path: path.into() });
     }
     Ok(())
 }
 
 fn set_aside(path: &Path) -> io::Result<Option<PathBuf>> {
-    let copies = path.join(COPIES_NAME);
-    let pending = path.join(PENDING_NAME);
+    let copies = path.join(RESET_NAME);
+    let pending = path.join(RESET_PENDING_NAME);
     if !DataDir::is_vacant(path) {
-        let identity = path.join(identity::FILE_NAME);
-        ignore_missing(durable_file::publish(&identity, &path.join(IDENTITY_NAME)))?;
+        let identity = path.join(IDENTITY_NAME);
+        ignore_missing(durable_file::publish(
+            &identity,
+            &path.join(RESET_IDENTITY_NAME),
+        ))?;
         durable_file::create_directory(&pending)?;
         let more = [
-            conflict::FILE_NAME,
-            removal::COPY_NAME,
-            removal::PENDING_NAME,
-            IDENTITY_NAME,
+            CONFLICT_NAME,
+            REMOVED_NAME,
+            REMOVED_PENDING_NAME,
+            RESET_IDENTITY_NAME,
         ];
         move_files(path, &pending, &more)?;
         let last = copy_numbers(&copies)?.pop().unwrap_or(0);
@@ -70,14 +70,13 @@ fn set_aside(path: &Path) -> io::Result<Option<PathBuf>> {
 pub(crate) fn latest_started_copy(path: &Path) -> Option<PathBuf> {
     let has_served = |copy: &Path| {
         let state = BootstrapState::read(copy).ok().flatten();
-        copy.join(removal::READY_NAME).exists()
-            && !state.is_some_and(BootstrapState::is_unused_restore)
+        copy.join(READY_NAME).exists() && !state.is_some_and(BootstrapState::is_unused_restore)
     };
     latest_copy(path, has_served).ok()?
 }
 
 fn latest_copy(path: &Path, is_wanted: fn(&Path) -> bool) -> io::Result<Option<PathBuf>> {
-    let copies = path.join(COPIES_NAME);
+    let copies = path.join(RESET_NAME);
     let numbers = copy_numbers(&copies)?.into_iter();
     let mut paths = numbers.map(|number| copies.join(number.to_string()));
     Ok(paths.rfind(|copy| is_wanted(copy)))
@@ -96,13 +95,13 @@ fn copy_numbers(copies: &Path) -> io::Result<Vec<u64>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::SUPERBLOCK_NAME;
+    use crate::store::disk::names::SUPERBLOCK_NAME;
 
-    const FILES: [&str; 3] = [SUPERBLOCK_NAME, conflict::FILE_NAME, IDENTITY_NAME];
+    const FILES: [&str; 3] = [SUPERBLOCK_NAME, CONFLICT_NAME, RESET_IDENTITY_NAME];
 
     fn fill(path: &Path, text: &str) {
         drop(DataDir::open(path).unwrap());
-        for name in [SUPERBLOCK_NAME, conflict::FILE_NAME] {
+        for name in [SUPERBLOCK_NAME, CONFLICT_NAME] {
             fs::write(path.join(name), text).unwrap();
         }
     }
@@ -130,7 +129,7 @@ mod tests {
                 fs::read_to_string(copy.join(SUPERBLOCK_NAME)).unwrap(),
                 text
             );
-            assert!(!copy.join(identity::FILE_NAME).exists());
+            assert!(!copy.join(IDENTITY_NAME).exists());
             assert_set_aside(&copy);
         }
     }
@@ -141,10 +140,10 @@ mod tests {
             let directory = tempfile::tempdir().unwrap();
             let path = directory.path();
             fill(path, "");
-            fs::rename(path.join(identity::FILE_NAME), path.join(IDENTITY_NAME)).unwrap();
+            fs::rename(path.join(IDENTITY_NAME), path.join(RESET_IDENTITY_NAME)).unwrap();
             for name in &FILES[..moved] {
-                fs::create_dir_all(path.join(PENDING_NAME)).unwrap();
-                fs::rename(path.join(name), path.join(PENDING_NAME).join(name)).unwrap();
+                fs::create_dir_all(path.join(RESET_PENDING_NAME)).unwrap();
+                fs::rename(path.join(name), path.join(RESET_PENDING_NAME).join(name)).unwrap();
             }
             assert_set_aside(path);
 

@@ -17,9 +17,9 @@ use highwater_common::platform::node::{allocate, available_bytes};
 use rand::RngCore;
 
 use super::identity::DataDir;
+use super::names::BALLAST_NAME;
 use crate::store::error::StoreError;
 
-pub(super) const BALLAST_NAME: &str = "ballast";
 /// Two sled segments. This covers several startups and elections, or one startup and a few seconds
 /// of appends.
 const BALLAST_BYTES: u64 = 16 * 1024 * 1024;

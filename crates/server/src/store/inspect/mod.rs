@@ -21,8 +21,8 @@ use self::report::{
     Inspection, LogView, MarkView, SnapshotView, UnreadablePart, Verdict, entry, file_name,
     identity_view, marks, superblock_view, table_view, vote_view,
 };
-use super::DATABASE_NAME;
 use super::db::{Database, MetaKey};
+use super::disk::names::{DATABASE_NAME, IDENTITY_NAME};
 use super::disk::{directory, identity};
 use super::error::{StoreError, error_chain};
 use super::io_hook::IoHook;
@@ -105,7 +105,7 @@ fn check_is_data_directory(path: &Path) -> Result<(), InspectError> {
     }
     let mut entries = fs::read_dir(path).map_err(StoreError::io("read", path))?;
     let is_empty = entries.next().is_none();
-    if is_empty || identity::has_store(path) || path.join(identity::FILE_NAME).exists() {
+    if is_empty || identity::has_store(path) || path.join(IDENTITY_NAME).exists() {
         return Ok(());
     }
     not_data_directory("it contains only unrelated files")
