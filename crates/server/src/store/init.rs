@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use super::disk::bootstrap_state::BootstrapState;
-use super::disk::identity::{self, DataDir, Identity};
+use super::disk::data_dir::DataDir;
+use super::disk::identity::{self, Identity};
 use crate::store::error::StoreError;
 use crate::store::recovery;
 use crate::types::ClusterId;

@@ -17,9 +17,10 @@ use openraft::entry::RaftEntry;
 use tokio::sync::oneshot;
 
 use super::db::{Database, MetaKey};
+use super::disk::data_dir::DataDir;
 use super::disk::durable_file;
 use super::disk::frame::FrameError;
-use super::disk::identity::{DataDir, Identity, StoreState};
+use super::disk::identity::{Identity, StoreState};
 use super::disk::names::{DATABASE_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME};
 use super::error::{StoreError, or_none};
 use super::io_hook::IoHook;

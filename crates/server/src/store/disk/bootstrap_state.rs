@@ -9,9 +9,9 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::identity::{self, DataDir};
+use super::data_dir::DataDir;
 use super::names::BOOTSTRAP_NAME;
-use super::{durable_file, frame, reset};
+use super::{directory, durable_file, frame, identity};
 use crate::codec;
 use crate::store::error::StoreError;
 use crate::types::{ClusterId, NodeId};
@@ -88,7 +88,7 @@ impl DataDir {
         has_no_cluster
             && !identity::has_store(path)
             && !path.join(BOOTSTRAP_NAME).exists()
-            && reset::check_not_set_aside(path).is_ok()
+            && directory::check_not_set_aside(path).is_ok()
     }
 
     pub(crate) fn bootstrap_state(&self) -> Result<Option<BootstrapState>, StoreError> {

@@ -4,8 +4,8 @@
 use std::fs;
 use std::path::Path;
 
+use super::data_dir::DataDir;
 use super::durable_file;
-use super::identity::DataDir;
 use super::names::CONFLICT_NAME;
 use crate::store::error::StoreError;
 

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use rustix::fs::{Access, access};
 
 use super::durable_file;
-use super::names::{DATABASE_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME};
+use super::names::{
+    DATABASE_NAME, RESET_IDENTITY_NAME, RESET_PENDING_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME,
+};
 use crate::store::error::StoreError;
 
 /// How long to wait for the lock. A process that is exiting or only inspecting the directory
@@ -41,6 +43,14 @@ pub(crate) fn check_unused(path: &Path) -> Result<(), StoreError> {
     open(path)?
         .try_lock_shared()
         .map_err(|error| lock_error(path, error))
+}
+
+/// Fails if the directory is a copy that was set aside, or its reset was interrupted.
+pub(crate) fn check_not_set_aside(path: &Path) -> Result<(), StoreError> {
+    if path.join(RESET_IDENTITY_NAME).exists() || path.join(RESET_PENDING_NAME).exists() {
+        return Err(StoreError::SetAside { path: path.into() });
+    }
+    Ok(())
 }
 
 fn open(path: &Path) -> Result<File, StoreError> {

@@ -9,19 +9,17 @@
 //!   never existed.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use super::durable_file;
 use super::frame::{self, FrameError};
 use super::names::{
     DATABASE_NAME, IDENTITY_NAME, RESET_IDENTITY_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME,
 };
-use super::{directory, durable_file, reset};
 use crate::codec;
 use crate::store::error::StoreError;
 use crate::types::{ClusterId, Incarnation, Member, NodeId};
@@ -70,106 +68,6 @@ pub(crate) enum StoreState {
     Created,
 }
 
-/// A data directory, locked for as long as this value or a clone of it lives.
-#[derive(Debug, Clone)]
-pub(crate) struct DataDir {
-    path: PathBuf,
-    identity: Identity,
-    store_created: Arc<AtomicBool>,
-    /// Holds the lock.
-    _lock: Arc<File>,
-}
-
-impl DataDir {
-    /// Opens and locks a data directory, creating it and its identity if needed. Fails if the
-    /// identity file is corrupt, or is missing although a store exists.
-    pub(crate) fn open(path: &Path) -> Result<Self, StoreError> {
-        let lock = directory::create_and_lock(path)?;
-        reset::check_not_set_aside(path)?;
-        let (identity, store) = match read(path)? {
-            Some(found) => found,
-            None => create(path)?,
-        };
-        Ok(Self {
-            path: path.to_path_buf(),
-            identity,
-            store_created: Arc::new(AtomicBool::new(store == StoreState::Created)),
-            _lock: Arc::new(lock),
-        })
-    }
-
-    /// Returns whether [`DataDir::open`] would create a new identity at this path.
-    pub(crate) fn is_new(path: &Path) -> bool {
-        matches!(read(path), Ok(None))
-    }
-
-    pub(crate) fn identity(&self) -> &Identity {
-        &self.identity
-    }
-
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// Durably makes this directory a member of a cluster. Adopting the same record again has no
-    /// effect.
-    ///
-    /// Fails if a different record was already adopted, or if the record lists this node with
-    /// another incarnation.
-    pub(crate) fn adopt(&mut self, record: FormationRecord) -> Result<(), StoreError> {
-        if let Some(adopted) = &self.identity.formation {
-            if *adopted == record {
-                return Ok(());
-            }
-            return Err(StoreError::AlreadyInCluster {
-                node: adopted.node,
-                cluster: adopted.cluster.to_string(),
-            });
-        }
-        let own_incarnation = self.identity.incarnation;
-        if record
-            .members
-            .get(&record.node)
-            .is_some_and(|member| member.incarnation != own_incarnation)
-        {
-            return Err(StoreError::IncarnationMismatch {
-                node: record.node,
-                path: self.path.clone(),
-            });
-        }
-        let adopted = Identity {
-            incarnation: own_incarnation,
-            formation: Some(record),
-        };
-        self.write(&adopted, self.store_state())?;
-        self.identity = adopted;
-        Ok(())
-    }
-
-    /// Returns whether a store was ever created here.
-    pub(crate) fn store_state(&self) -> StoreState {
-        if self.store_created.load(Ordering::Acquire) {
-            StoreState::Created
-        } else {
-            StoreState::NeverCreated
-        }
-    }
-
-    /// Durably records that a store exists. From now on the node refuses to start if the store is
-    /// missing.
-    pub(crate) fn mark_store_created(&self) -> Result<(), StoreError> {
-        self.write(&self.identity, StoreState::Created)?;
-        self.store_created.store(true, Ordering::Release);
-        Ok(())
-    }
-
-    fn write(&self, identity: &Identity, store: StoreState) -> Result<(), StoreError> {
-        let file = self.path.join(IDENTITY_NAME);
-        let bytes = encode(identity, store);
-        durable_file::replace(&file, &bytes).map_err(StoreError::io("write", &file))
-    }
-}
-
 /// Reads a directory's identity and store state, even if it was set aside. Returns `None` if the
 /// directory has no identity yet.
 ///
@@ -210,15 +108,20 @@ pub(crate) fn has_store(path: &Path) -> bool {
 }
 
 /// Generates and durably writes the identity of a new directory.
-fn create(path: &Path) -> Result<(Identity, StoreState), StoreError> {
-    let file = path.join(IDENTITY_NAME);
+pub(super) fn create(path: &Path) -> Result<(Identity, StoreState), StoreError> {
     let identity = Identity {
         incarnation: Incarnation::generate(),
         formation: None,
     };
-    durable_file::replace(&file, &encode(&identity, StoreState::NeverCreated))
-        .map_err(StoreError::io("write", &file))?;
+    write(path, &identity, StoreState::NeverCreated)?;
     Ok((identity, StoreState::NeverCreated))
+}
+
+/// Durably replaces a directory's identity file.
+pub(super) fn write(path: &Path, identity: &Identity, store: StoreState) -> Result<(), StoreError> {
+    let file = path.join(IDENTITY_NAME);
+    let bytes = encode(identity, store);
+    durable_file::replace(&file, &bytes).map_err(StoreError::io("write", &file))
 }
 
 pub(crate) fn encode(identity: &Identity, store: StoreState) -> Vec<u8> {

@@ -3,6 +3,7 @@
 
 pub(super) mod bootstrap_state;
 pub(super) mod conflict;
+pub(super) mod data_dir;
 pub(super) mod digest;
 pub(super) mod directory;
 pub(super) mod durable_file;

@@ -8,7 +8,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use super::identity::DataDir;
+use super::data_dir::DataDir;
 use super::names::{
     BALLAST_NAME, BOOTSTRAP_NAME, DATABASE_NAME, IDENTITY_NAME, READY_NAME, REMOVED_NAME,
     REMOVED_PENDING_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME,

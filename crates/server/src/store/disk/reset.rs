@@ -10,13 +10,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::bootstrap_state::BootstrapState;
-use super::identity::{self, DataDir};
+use super::data_dir::DataDir;
 use super::names::{
     CONFLICT_NAME, IDENTITY_NAME, READY_NAME, REMOVED_NAME, REMOVED_PENDING_NAME,
     RESET_IDENTITY_NAME, RESET_NAME, RESET_PENDING_NAME,
 };
 use super::removal::{ignore_missing, move_files};
-use super::{directory, durable_file};
+use super::{directory, durable_file, identity};
 use crate::store::error::StoreError;
 
 /// Sets aside the data in a directory, which is created if needed. Returns the latest copy that
@@ -32,14 +32,6 @@ pub fn reset(path: &Path) -> Result<Option<PathBuf>, StoreError> {
 #[must_use]
 pub fn was_reset(path: &Path) -> bool {
     path.join(RESET_NAME).is_dir()
-}
-
-/// Fails if the directory is a copy that was set aside, or its reset was interrupted.
-pub(crate) fn check_not_set_aside(path: &Path) -> Result<(), StoreError> {
-    if path.join(RESET_IDENTITY_NAME).exists() || path.join(RESET_PENDING_NAME).exists() {
-        return Err(StoreError::SetAside { path: path.into() });
-    }
-    Ok(())
 }
 
 fn set_aside(path: &Path) -> io::Result<Option<PathBuf>> {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use highwater_common::platform::node::{allocate, available_bytes};
 use rand::RngCore;
 
-use super::identity::DataDir;
+use super::data_dir::DataDir;
 use super::names::BALLAST_NAME;
 use crate::store::error::StoreError;
 

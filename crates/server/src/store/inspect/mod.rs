@@ -147,7 +147,7 @@ fn run_startup_check(
     paths: &Paths,
     parts: &Arc<Mutex<Parts>>,
 ) -> Result<(), StoreError> {
-    super::disk::reset::check_not_set_aside(path)?;
+    directory::check_not_set_aside(path)?;
     let Some((identity, state)) = identity::read(path)? else {
         return Ok(());
     };
