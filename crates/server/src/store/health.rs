@@ -1,21 +1,20 @@
 //! Tracks the health of a running node's disk: healthy, below the free-space threshold, or stuck.
 //!
-//! The writer marks the start and end of each disk operation on an `IoTimer`. Reading the timer
-//! never waits for that operation, so other threads can detect a hung disk while the writer is
-//! blocked. While the writer is idle, `probe` writes in its place.
+//! The writer marks the start and end of each disk operation on an `IoTimer`.
+//! While the writer is idle, `probe` writes in its place.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use highwater_common::sync::IgnorePoison as _;
 use highwater_common::wire::MemberDisk;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::disk::space::DiskSpace;
+use super::io_timer::IoTimer;
 use crate::store::db::Database;
 use crate::telemetry::events::{Event, Events};
 use crate::telemetry::metrics::Timings;
@@ -107,7 +106,7 @@ impl Disk {
 
     /// Returns the duration of the writer's latest completed operation.
     pub(crate) fn last_write_time(&self) -> Duration {
-        self.inner.timer.0.timer_state.lock().ignore_poison().latest
+        self.inner.timer.latest()
     }
 
     /// Starts recording the duration of disk operations in `syncs`.
@@ -132,8 +131,7 @@ impl Disk {
 
     /// Returns whether the writer has had no operation in progress for this long.
     pub(super) fn is_idle_for(&self, time: Duration) -> bool {
-        let timer_state = self.inner.timer.0.timer_state.lock().ignore_poison();
-        timer_state.since.is_none() && timer_state.ended.is_none_or(|at| time <= at.elapsed())
+        self.inner.timer.is_idle_for(time)
     }
 
     /// Writes and fsyncs a page that holds no data. Blocks on the disk.
@@ -163,81 +161,6 @@ pub(super) struct OverdueProbe<'a>(&'a AtomicBool);
 impl Drop for OverdueProbe<'_> {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Relaxed);
-    }
-}
-
-/// A timer for the writer's disk operations. Clones share the same state.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct IoTimer(Arc<TimerInner>);
-
-#[derive(Debug, Default)]
-struct TimerInner {
-    timer_state: Mutex<TimerState>,
-    /// The metric for operation durations, once one is registered.
-    syncs: OnceLock<Timings>,
-}
-
-#[derive(Debug, Default)]
-struct TimerState {
-    /// The start of the pending operation, if any.
-    since: Option<Instant>,
-    /// The longest operation since the last `take_longest`.
-    longest: Duration,
-    /// The duration of the latest completed operation.
-    latest: Duration,
-    /// The end of the latest completed operation.
-    ended: Option<Instant>,
-}
-
-impl IoTimer {
-    /// Marks the start of a disk operation, unless one is pending. Dropping the guard marks its end.
-    pub(super) fn start(&self) -> IoGuard<'_> {
-        let mut timer_state = self.0.timer_state.lock().ignore_poison();
-        timer_state.since.get_or_insert_with(Instant::now);
-        IoGuard(self)
-    }
-
-    /// Starts recording the duration of disk operations in `syncs`.
-    pub(super) fn measure(&self, syncs: Timings) {
-        // If a metric is already registered, keep it.
-        self.0.syncs.set(syncs).ok();
-    }
-
-    fn is_pending_for(&self, limit: Duration) -> bool {
-        self.elapsed().is_some_and(|elapsed| limit <= elapsed)
-    }
-
-    /// Returns how long the current operation has been pending, if there is one.
-    fn elapsed(&self) -> Option<Duration> {
-        let timer_state = self.0.timer_state.lock().ignore_poison();
-        timer_state.since.map(|since| since.elapsed())
-    }
-
-    /// Returns and resets the longest operation time since the previous call.
-    fn take_longest(&self) -> Duration {
-        std::mem::take(&mut self.0.timer_state.lock().ignore_poison().longest)
-    }
-}
-
-/// A guard that times one disk operation until it is dropped.
-#[must_use = "the operation is timed until this guard is dropped"]
-pub(crate) struct IoGuard<'a>(&'a IoTimer);
-
-impl Drop for IoGuard<'_> {
-    fn drop(&mut self) {
-        let mut timer_state = self.0.0.timer_state.lock().ignore_poison();
-        let Some(since) = timer_state.since.take() else {
-            return;
-        };
-        let now = Instant::now();
-        let took = now - since;
-        timer_state.ended = Some(now);
-        timer_state.longest = timer_state.longest.max(took);
-        timer_state.latest = took;
-        drop(timer_state);
-        if let Some(syncs) = self.0.0.syncs.get() {
-            syncs.record(took);
-        }
     }
 }
 
@@ -370,36 +293,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timer_tracks_pending_operation() {
-        let timer = IoTimer::default();
-        assert!(
-            !timer.is_pending_for(Duration::ZERO),
-            "no operation has started"
-        );
-
-        let io_guard = timer.start();
-        assert!(timer.is_pending_for(Duration::ZERO));
-        assert!(!timer.is_pending_for(Duration::from_secs(600)));
-
-        drop(io_guard);
-        assert!(
-            !timer.is_pending_for(Duration::ZERO),
-            "the operation has completed"
-        );
-    }
-
-    #[test]
     fn slow_disk_report_has_longest_time_and_is_rate_limited() {
         let timer = IoTimer::default();
         let space = DiskSpace::at(tempfile::tempdir().unwrap().path()).unwrap();
         let disk = Disk::new(space, 0, timer.clone());
         let mut watch = DiskWatch::new(disk, Weak::new());
-        let takes = |seconds| {
-            let io_guard = timer.start();
-            timer.0.timer_state.lock().ignore_poison().since =
-                Instant::now().checked_sub(Duration::from_secs(seconds));
-            drop(io_guard);
-        };
+        let takes = |seconds| timer.simulate(Duration::from_secs(seconds));
 
         takes(0);
         assert_eq!(watch.take_slow_report(), None);

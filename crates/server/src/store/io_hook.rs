@@ -3,7 +3,7 @@
 
 use std::io;
 
-use super::health::{IoGuard, IoTimer};
+use super::io_timer::{IoGuard, IoTimer};
 
 /// A disk operation that the store is about to perform.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -17,7 +17,7 @@
 //! - `disk`: the data directory, its identity file, durable file operations and free space.
 //! - `health` and `directory_watch`: detection of a slow or full disk, and of a lost directory.
 //! - `init`: the preparation of an empty data directory.
-//! - `io_hook`: the timing of disk operations, and the faults that tests inject into them.
+//! - `io_timer` and `io_hook`: the timing of disk operations, and the faults that tests inject.
 //! - `db`: the sled database and the log record format.
 //! - `snapshot`: building, receiving and encoding the snapshots that replace a purged log.
 //! - `backup`: backups, restoring one as a new cluster, and salvaging one from a stopped node.
@@ -38,6 +38,7 @@ mod health;
 mod init;
 mod inspect;
 mod io_hook;
+mod io_timer;
 mod log;
 mod probe;
 mod recovery;
@@ -63,12 +64,13 @@ pub use disk::reset::{reset, was_reset};
 pub(crate) use disk::space::DiskSpace;
 pub(crate) use error::{CONFLICT_ADVICE, RECOVERY_ADVICE, StoreError};
 pub(crate) use failure::{FailureReceiver, StoreFailure};
-pub(crate) use health::{Disk, DiskState, DiskWatch, IoTimer};
+pub(crate) use health::{Disk, DiskState, DiskWatch};
 pub use init::{InitError, init};
 pub use inspect::report::{EntryView, Inspection, MarkView, Verdict, VoteView};
 pub use inspect::{InspectError, inspect};
 #[cfg(test)]
 pub(crate) use io_hook::IoHook;
+pub(crate) use io_timer::IoTimer;
 pub(crate) use log::LogStore;
 pub(crate) use log::digests::LogDigests;
 pub(crate) use log::size::{LogSize, LogSpan};

@@ -311,7 +311,7 @@ impl Database {
     /// Waits for the simulated disk's next fsync. The caller holds the guard while it writes, so
     /// that the wait and the write are timed as one disk operation.
     #[cfg(test)]
-    pub(super) async fn wait_for_sync(&self) -> super::health::IoGuard<'_> {
+    pub(super) async fn wait_for_sync(&self) -> super::io_timer::IoGuard<'_> {
         let io_guard = self.io_hook.start_io();
         self.backend.wait_for_sync().await;
         io_guard
