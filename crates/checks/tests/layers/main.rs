@@ -69,6 +69,26 @@ inbound       | consensus::inbound                          | below peer handle 
 above         | consensus batcher service frontend node offline fuzzing | below peer handle forward retention bootstrap election read history cached monitor leadership feature_level membership clock proposer inbound
 ";
 
+/// The layers inside `store`, lowest first. `below` and `above` are the rest of the server crate.
+const STORE: &str = "
+below         | codec config cross_site formats host injected_bugs panic_guard security table tasks telemetry types |
+bytes         | store::disk::digest store::disk::frame store::db::record store::snapshot::error | below
+error         | store::error store::failure          | below bytes
+disk          | store::disk                          | below bytes error
+io_hook       | store::io_hook store::io_timer       | below
+db            | store::db                            | below bytes error disk io_hook
+health        | store::health store::probe           | below error disk io_hook db
+snapshot_file | store::snapshot::current store::snapshot::file store::snapshot::format store::snapshot::header store::snapshot::legacy | below bytes error disk
+watch         | store::directory_watch               | below error disk snapshot_file
+log           | store::log                           | below bytes error disk io_hook db snapshot_file
+snapshot      | store::snapshot                      | below bytes error snapshot_file log
+state_machine | store::state_machine                 | below error snapshot_file log snapshot
+recovery      | store::recovery store::init          | below bytes error disk io_hook db snapshot_file log state_machine
+inspect       | store::inspect                       | below error disk io_hook db snapshot_file log recovery
+backup        | store::backup                        | below bytes error disk io_hook db snapshot_file log state_machine recovery inspect
+above         | store consensus batcher service frontend node offline fuzzing | below bytes error disk io_hook db health snapshot_file watch log snapshot state_machine recovery inspect backup
+";
+
 /// The layers of the root package, lowest first.
 const ROOT: &str = "
 history                | ::highwater_history                |
@@ -198,6 +218,11 @@ fn server_modules_import_only_allowed_layers() {
 #[test]
 fn consensus_modules_import_only_allowed_layers() {
     assert_obeys(CONSENSUS, "crates/server/src/");
+}
+
+#[test]
+fn store_modules_import_only_allowed_layers() {
+    assert_obeys(STORE, "crates/server/src/");
 }
 
 #[test]

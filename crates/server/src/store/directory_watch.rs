@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::disk::names::{DATABASE_NAME, IDENTITY_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME};
 use crate::host;
-use crate::store::RECOVERY_ADVICE;
+use crate::store::error::RECOVERY_ADVICE;
 use crate::store::snapshot::current::CurrentSnapshot;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

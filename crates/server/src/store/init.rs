@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use super::disk::bootstrap_state::BootstrapState;
 use super::disk::data_dir::DataDir;
 use super::disk::identity::{self, Identity};
+use super::disk::reset::was_reset;
 use crate::store::error::StoreError;
 use crate::store::recovery;
 use crate::types::ClusterId;
@@ -39,7 +40,7 @@ pub fn init(path: &Path) -> Result<(), InitError> {
     if let Some(error) = membership_error(path, dir.identity()) {
         return Err(error);
     }
-    if super::was_reset(path) {
+    if was_reset(path) {
         return Err(StoreError::WasReset { path: path.into() }.into());
     }
     Ok(dir.set_bootstrap_state(Some(BootstrapState::Allowed))?)

@@ -24,7 +24,8 @@
 //! - `inspect`: read-only examination of a stopped node's directory.
 //! - `error` and `failure`: errors at startup, and fatal errors at run time.
 //!
-//! Nothing here depends on the network or HTTP.
+//! The `layers` test in `crates/checks` lists what each module may import. Nothing here depends on
+//! the network or HTTP.
 
 mod backup;
 mod db;

@@ -1,5 +1,5 @@
 //! The data directory and the disk below it: locking, identity, durable files and free space.
-//! This is the lowest layer of the store.
+//! `names` lists the directory's files.
 
 pub(super) mod bootstrap_state;
 pub(super) mod conflict;
