@@ -85,7 +85,7 @@ mod tests {
                 target(bytes);
             }
 
-            assert!(3 <= inputs.len(), "{name}");
+            assert!(inputs.len() >= 3, "{name}");
         }
     }
 

@@ -35,7 +35,7 @@ pub(crate) async fn round_trip(bench: &mut Bench<'_>) -> Result<(), BenchError> 
 /// Returns whether `offer` is measured with this number of workers. A single worker uses neither
 /// pipelines nor the PostgreSQL protocol.
 fn applies(offer: &Offer, workers: usize) -> bool {
-    1 < workers || (offer.leases == 1 && !uses_postgres_protocol(offer.subject))
+    workers > 1 || (offer.leases == 1 && !uses_postgres_protocol(offer.subject))
 }
 
 fn uses_postgres_protocol(subject: Subject) -> bool {

@@ -256,10 +256,10 @@ async fn read<T: Send + 'static>(
 fn line(load: &Load) -> String {
     let work = load.work;
     let mut title = work.subject.title().to_owned();
-    if 1 < work.leases {
+    if work.leases > 1 {
         title.push_str(&format!(", {} leases", work.leases));
     }
-    if 1 < work.sequences {
+    if work.sequences > 1 {
         title.push_str(&format!(", {} sequences", work.sequences));
     }
     if work.follower {

@@ -53,7 +53,7 @@ async fn measure(
 
     let begun = Instant::now();
     let mut grants = 0;
-    if let Some(batch) = peer.offers(leader).iter().find(|offer| 1 < offer.leases) {
+    if let Some(batch) = peer.offers(leader).iter().find(|offer| offer.leases > 1) {
         // Short loads limit the number of grants that the checker holds in memory.
         while grants < bench.plan.grants && begun.elapsed() < BATCH_TIME_MAX {
             let time = Duration::from_secs(1);

@@ -178,7 +178,7 @@ async fn ready(State(handles): State<Arc<Handles>>) -> Response {
     let cluster_status = timeout(READY_TIMEOUT, handles.client().cluster()).await;
     let has_leader = matches!(cluster_status, Ok(Ok(cluster)) if cluster.leader.is_some());
     let remaining = handles.remaining();
-    let has_values = !remaining.is_empty() && remaining.iter().all(|(_, left)| 0 < *left);
+    let has_values = !remaining.is_empty() && remaining.iter().all(|(_, left)| *left > 0);
     let body = ReadyBody {
         ready: has_leader || has_values,
         cluster_reachable: has_leader,

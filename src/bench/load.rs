@@ -207,7 +207,7 @@ impl Run {
         };
         let seconds = counted_from.elapsed().max(time_min).as_secs_f64();
         let per_second = |count: u64| {
-            if 0.0 < seconds {
+            if seconds > 0.0 {
                 rounded(count as f64 / seconds)
             } else {
                 0.0

@@ -100,7 +100,7 @@ impl LoadReport {
             latency("p99_9", |latency| latency.p99_9),
         ];
         let known =
-            |(_, numerator, denominator): &(_, f64, f64)| 0.0 < *numerator && 0.0 < *denominator;
+            |(_, numerator, denominator): &(_, f64, f64)| *numerator > 0.0 && *denominator > 0.0;
         let ratios = figures.into_iter().filter(known);
         let differs = [
             ("count", self.count != baseline.count),

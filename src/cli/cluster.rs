@@ -168,7 +168,7 @@ fn restore_text(restore: &RestoreBody) -> String {
             "restore pending: new sequences are advanced by {skipped} until you run highwater cluster finish-restore\n"
         );
     }
-    if 0 < restore.unused_floors {
+    if restore.unused_floors > 0 {
         let floors = restore.unused_floors;
         text.push_str(&format!(
             "restore floors whose sequence does not exist yet: {floors}\n"

@@ -60,7 +60,7 @@ impl Diagnostic {
     /// Builds the diagnostic for a failed request to the cluster.
     fn from_client_error(error: &ClientError) -> Self {
         let mut why = error.why();
-        if let Some(problem) = error.problem().filter(|problem| 500 <= problem.status) {
+        if let Some(problem) = error.problem().filter(|problem| problem.status >= 500) {
             why = format!("{why} (request id {})", problem.request_id);
         }
         Self {

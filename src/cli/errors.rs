@@ -128,7 +128,7 @@ mod tests {
     fn error_docs_fit_in_80_columns() {
         let lines = error_docs().flat_map(|doc| doc.section.lines());
 
-        let wide: Vec<&str> = lines.filter(|line| 80 < line.chars().count()).collect();
+        let wide: Vec<&str> = lines.filter(|line| line.chars().count() > 80).collect();
 
         assert_eq!(wide, [""; 0]);
     }

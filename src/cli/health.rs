@@ -135,7 +135,7 @@ pub(super) fn quorum_loss(members: &[MemberBody]) -> Option<String> {
     let voters = Voters::of(members);
     let count = voters.count();
     // A node that has not yet received the membership lists no voters.
-    (0 < count && !voters.has_quorum()).then(|| {
+    (count > 0 && !voters.has_quorum()).then(|| {
         let available = voters.available().count();
         let needed = voters.quorum();
         format!("quorum lost: {available} of {count} voters available, and a quorum needs {needed}")

@@ -23,7 +23,7 @@ pub(super) fn used_percent(sequence: &SequenceBody) -> String {
 pub(super) fn short_duration(seconds: u64) -> String {
     let units = [("d", DAY), ("h", HOUR), ("m", MINUTE)];
     let rounded = units.map(|(unit, length)| (seconds.saturating_add(length / 2) / length, unit));
-    match rounded.into_iter().find(|(count, _)| 2 <= *count) {
+    match rounded.into_iter().find(|(count, _)| *count >= 2) {
         Some((count, unit)) => format!("{count}{unit}"),
         None => format!("{seconds}s"),
     }
@@ -50,11 +50,11 @@ pub(super) fn precise_duration(seconds: u64) -> String {
     let days = seconds / DAY;
     let hours = seconds % DAY / HOUR;
     let minutes = seconds % HOUR / MINUTE;
-    if 0 < days {
+    if days > 0 {
         format!("{days} d {hours} h")
-    } else if 0 < hours {
+    } else if hours > 0 {
         format!("{hours} h {minutes} min")
-    } else if 0 < minutes {
+    } else if minutes > 0 {
         format!("{minutes} min {} s", seconds % MINUTE)
     } else {
         format!("{seconds} s")

@@ -156,7 +156,7 @@ fn parts(inspection: &Inspection) -> Table {
             "snapshot table",
             format!("{sequences} sequences, epoch {epoch}"),
         ));
-        if 0 < table.purged_ranges {
+        if table.purged_ranges > 0 {
             rows.push(("purged ranges", table.purged_ranges.to_string()));
         }
     }

@@ -138,7 +138,7 @@ impl<R: Read> Read for Progress<'_, R> {
         self.bytes = self.bytes.saturating_add(count);
         if PROGRESS_INTERVAL < self.shown.elapsed() {
             self.shown = Instant::now();
-            let total = (0 < self.size).then(|| format!(" of {}", self.size >> 20));
+            let total = (self.size > 0).then(|| format!(" of {}", self.size >> 20));
             let name = self.name;
             let read = self.bytes >> 20;
             let total = total.unwrap_or_default();

@@ -348,7 +348,7 @@ fn table(tokens: &[TokenBody]) -> Table {
     let head = Table::new().row(["NAME", "SCOPES", "EXPIRES", "LAST USED"]);
     tokens.iter().fold(head, |table, token| {
         let expires = token.expires_at.map(|at| match at.checked_sub(now) {
-            Some(left) if 0 < left => format!("in {}", short_duration(left)),
+            Some(left) if left > 0 => format!("in {}", short_duration(left)),
             _ => "expired".to_owned(),
         });
         let used = token

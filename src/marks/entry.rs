@@ -125,7 +125,7 @@ fn layout(
 ) -> Result<Option<TimeLayout>, Problem> {
     // `12:15` is a time of day, although it has the form of a layout. `0:22` is a layout.
     let is_since_ms =
-        |digits: &str| number::is_digits(digits) && (2 < digits.len() || digits == "0");
+        |digits: &str| number::is_digits(digits) && (digits.len() > 2 || digits == "0");
     let has_since_ms = text
         .split_once(':')
         .is_some_and(|(before, _)| is_since_ms(before));

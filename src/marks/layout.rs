@@ -121,7 +121,7 @@ pub(super) fn check_width(columns: &[Column], text: &str, cells: &[String]) -> R
     let is_short = columns.iter().skip(cells.len()).any(is_named);
     let is_stray = |(at, cell): (usize, &String)| match columns.get(at) {
         Some(Column::Unnamed) => {
-            0 < at && cell.contains(|character: char| character.is_ascii_digit())
+            at > 0 && cell.contains(|character: char| character.is_ascii_digit())
         }
         Some(_) => false,
         None => !cell.is_empty(),

@@ -231,7 +231,7 @@ impl Report {
             let mut fixes = Vec::new();
             for (reason, group) in &self.unusable {
                 let names = group.names.join(", ");
-                let more = if 0 < group.more { ", and more" } else { "" };
+                let more = if group.more > 0 { ", and more" } else { "" };
                 reasons.push(format!("{reason}: {names}{more}"));
                 fixes.push(reason.fix());
             }
@@ -247,14 +247,14 @@ impl Report {
             .collect();
         for (doubt, group) in self.doubts {
             let mut names = group.names.join(", ");
-            if 0 < group.more {
+            if group.more > 0 {
                 names.push_str(&format!(", and {} more", group.more));
             }
             lines.push(format!("{file}:{}: warning: {doubt}: {names}", group.line));
         }
         let counts = self.counts.iter();
         let omitted: usize = counts.map(|(_, n)| n.saturating_sub(WARNINGS_MAX)).sum();
-        if 0 < omitted {
+        if omitted > 0 {
             lines.push(format!("{file}: similar warnings not shown: {omitted}"));
         }
         Ok(lines)

@@ -90,7 +90,7 @@ impl Table<'_, '_> {
                 let names = SEPARATORS
                     .map(split)
                     .into_iter()
-                    .find(|names| 1 < names.len());
+                    .find(|names| names.len() > 1);
                 let names = names.unwrap_or_else(|| vec![first.clone()]);
                 return Err((*line, columns::unknown_header(first, &names)));
             }
@@ -199,7 +199,7 @@ impl Table<'_, '_> {
         }
         let unquoted = text.replace('"', "");
         let rows = (unquoted.lines()).filter(|row| self.has_name(row) && self.could_be_entry(row));
-        1 < rows.count()
+        rows.count() > 1
     }
 
     /// Reads one record below the header.

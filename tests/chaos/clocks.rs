@@ -128,7 +128,7 @@ impl SkewedCluster {
             assert!(Instant::now() < deadline, "{error}");
         }
         drop(reader);
-        assert!(0 < self.load.finish(None).await.gaps);
+        assert!(self.load.finish(None).await.gaps > 0);
         self.fixture.wait_for_convergence().await;
     }
 }
@@ -199,7 +199,7 @@ async fn jump_is_logged_only_if_a_majority_of_the_clocks_jumps() {
         nodes.clock(node).set((-YEAR_SECONDS).into()).unwrap();
     }
     for warning in [JUMP_WARNING, "sequence is ahead of cluster time"] {
-        wait_until(warning, async || 0 < count(warning)).await;
+        wait_until(warning, async || count(warning) > 0).await;
     }
     assert!(count(JUMP_WARNING) <= 3, "each node logs the jump once");
 }

@@ -63,8 +63,8 @@ fn guarantees_hold_while_leaders_are_killed() {
         ]
     );
     assert_eq!(summary["verdict"], "holds");
-    assert!(0 < count(summary, "grants"), "{summary}");
-    assert!(0 < count(summary, "leader_kills"), "{summary}");
+    assert!(count(summary, "grants") > 0, "{summary}");
+    assert!(count(summary, "leader_kills") > 0, "{summary}");
     let reported = std::fs::read_to_string(history).unwrap();
     for kind in [
         r#""sequence":"demo","#,
@@ -91,7 +91,7 @@ fn guarantees_hold_when_two_of_five_nodes_are_killed() {
     assert_eq!(ended.exit, Some(0), "{}", ended.stderr);
     assert_eq!(ended.summary["verdict"], "holds");
     assert!(
-        0 < count(&ended.summary, "leader_kills"),
+        count(&ended.summary, "leader_kills") > 0,
         "{}",
         ended.summary
     );

@@ -96,7 +96,7 @@ fn guarantees_hold_under_all_fault_kinds() {
             (kind, fault["happened"].as_u64().unwrap())
         });
         let happened: BTreeMap<&str, u64> = happened.collect();
-        assert!(happened.values().all(|times| 0 < *times), "{happened:?}");
+        assert!(happened.values().all(|times| *times > 0), "{happened:?}");
         for kind in [
             "kill-all",
             "apart",
@@ -112,7 +112,7 @@ fn guarantees_hold_under_all_fault_kinds() {
         assert_eq!(summary["left_out"][0]["kind"], "ring");
         assert_eq!(summary["left_out"].as_array().unwrap().len(), 1);
         let count = |what: &str| summary[what].as_u64().unwrap();
-        assert!(0 < count("grants") && 0 < count("kills") && 0 < count("refused"));
+        assert!(count("grants") > 0 && count("kills") > 0 && count("refused") > 0);
         assert_eq!(summary.get("protocols"), None);
     }
 }
@@ -131,7 +131,7 @@ fn all_protocols_share_sequences_in_order_while_leaders_are_killed() {
     assert_eq!(summary["verdict"], "holds");
     assert_eq!(summary["overlaps"], 0);
     assert_eq!(summary["order_violations"], 0);
-    assert!(0 < summary["kills"].as_u64().unwrap());
+    assert!(summary["kills"].as_u64().unwrap() > 0);
     let repeat = summary["repeat"].as_str().unwrap();
     assert!(repeat.ends_with(" --protocols all"), "{repeat}");
     let lines = read_history(BufReader::new(File::open(history).unwrap()));
@@ -143,7 +143,7 @@ fn all_protocols_share_sequences_in_order_while_leaders_are_killed() {
         .split_first()
         .unwrap();
     assert_eq!(http["protocol"], "http");
-    assert!(0 < http["grants"].as_u64().unwrap());
+    assert!(http["grants"].as_u64().unwrap() > 0);
     let names = ["redis", "mysql", "postgres", "leaf", "tinyid"];
     assert_eq!(others.len(), names.len());
     for (tally, name) in others.iter().zip(names) {
@@ -196,7 +196,7 @@ async fn target_mode_checks_external_cluster_and_cleans_up() {
 
         assert_eq!(ended.exit, Some(0));
         assert_eq!(ended.summary["verdict"], "holds");
-        assert!(0 < ended.summary["grants"].as_u64().unwrap());
+        assert!(ended.summary["grants"].as_u64().unwrap() > 0);
     }
     let listed = fixture.client().list_sequences(&ListQuery::default()).await;
     let listed = listed.unwrap().sequences;

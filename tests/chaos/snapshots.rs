@@ -172,7 +172,7 @@ impl SnapshotFiles {
     /// complete one.
     fn unfinished(&self, percent: u64) -> impl Iterator<Item = PathBuf> {
         let whole = self.whole().into_values().max().unwrap_or(0);
-        let enough = move |bytes| 0 < bytes && whole * percent / 100 <= bytes;
+        let enough = move |bytes| bytes > 0 && whole * percent / 100 <= bytes;
         let files = self.with_extension("new").into_iter();
         files.filter_map(move |(path, bytes)| enough(bytes).then_some(path))
     }

@@ -117,7 +117,7 @@ impl Omission {
             Self::Slots => is("superblock"),
             Self::Configuration => is("sled/conf"),
             Self::FirstOpening => is_of_sled && opens && phase.lives <= 1,
-            Self::LaterOpenings => is_of_sled && opens && 1 < phase.lives,
+            Self::LaterOpenings => is_of_sled && opens && phase.lives > 1,
             Self::Root => name.is_empty(),
             Self::DataDirectory => name == DATA,
             Self::SnapshotDirectory => is("snapshots"),

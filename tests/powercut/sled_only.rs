@@ -335,7 +335,7 @@ impl Store {
             let mark = self.marks.get(key.to_be_bytes())?;
             marks_end = marks_end.min(mark.map_or(key, |mark| number(&mark) + MARKS));
         }
-        if 0 < records.end {
+        if records.end > 0 {
             let cold = self.cold.iter().collect::<sled::Result<Vec<_>>>()?;
             assert_eq!(cold.len() as u64, COLD, "cold keys");
         }

@@ -282,7 +282,7 @@ pub(crate) struct Writer {
 impl Writer {
     pub(crate) async fn wait_until_running(&self) {
         wait_until("the writer has an id", async || {
-            0 < self.ids.as_file().metadata().unwrap().len()
+            self.ids.as_file().metadata().unwrap().len() > 0
         })
         .await;
     }

@@ -31,7 +31,7 @@ impl RecordedLoad {
         last.read_finally().await.unwrap();
         drop(last);
         let report = self.finish(None).await;
-        assert!(0 < report.grants);
+        assert!(report.grants > 0);
         report
     }
 }

@@ -28,7 +28,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Wire<S> {
     pub(crate) async fn reply(&mut self) -> String {
         let mut parts = Vec::new();
         let mut missing = 1;
-        while 0 < missing {
+        while missing > 0 {
             let mut line = String::new();
             let read = timeout(WAIT_TIMEOUT, self.0.read_line(&mut line)).await;
             read.expect("a reply must arrive").unwrap();

@@ -77,7 +77,7 @@ impl Peer for Redis {
     fn start(&self, node: usize) -> Result<Server, BenchError> {
         let mut command = process::command("redis-server", User::Own);
         let mut port = self.address.port().to_string();
-        if 0 < node {
+        if node > 0 {
             command.args(["--replicaof", "127.0.0.1", &port]);
             port = process::free_address()?.port().to_string();
         }

@@ -142,9 +142,9 @@ pub(crate) fn p99_ms(load: &Load) -> f64 {
 /// Formats a number for display: `12,345`, `123`, `12.3`, `1.23`, `0.012`.
 pub(crate) fn number(value: f64) -> String {
     let digits = match value.abs() {
-        large if 100.0 <= large => 0,
-        large if 10.0 <= large => 1,
-        middle if 0.1 <= middle => 2,
+        large if large >= 100.0 => 0,
+        large if large >= 10.0 => 1,
+        middle if middle >= 0.1 => 2,
         0.0 => 0,
         _ => 3,
     };
@@ -162,7 +162,7 @@ pub(crate) fn count(count: u64) -> String {
 fn grouped(digits: &str) -> String {
     let mut grouped = String::new();
     for (at, digit) in digits.chars().enumerate() {
-        if 0 < at && (digits.len() - at).is_multiple_of(3) {
+        if at > 0 && (digits.len() - at).is_multiple_of(3) {
             grouped.push(',');
         }
         grouped.push(digit);

@@ -105,12 +105,12 @@ fn lines(run: &Results) -> Vec<Line> {
             let rate = run.spread(Work::plain(subject, workers), |load| load.grants_per_second);
             let column = f64::from(u32::try_from(workers).ok()?);
             // A rate of 0 has no logarithm.
-            let rate = rate.map(|rate| rate.median).filter(|rate| 1.0 <= *rate)?;
+            let rate = rate.map(|rate| rate.median).filter(|rate| *rate >= 1.0)?;
             Some((column, rate))
         };
         let points: Vec<_> = workers.into_iter().filter_map(point).collect();
         // A line needs at least two points.
-        if 1 < points.len() {
+        if points.len() > 1 {
             lines.push(Line {
                 subject,
                 colour,

@@ -67,7 +67,7 @@ pub(super) fn sequences(results: &Results) -> String {
         "Memory of all 3 nodes, MiB",
     ])];
     let one = Work::plain(Subject::Highwater, WORKERS);
-    for work in works(results, |work| 1 < work.sequences) {
+    for work in works(results, |work| work.sequences > 1) {
         let background = if work.saving {
             "all nodes build a snapshot"
         } else {

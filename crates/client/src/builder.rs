@@ -173,7 +173,7 @@ impl ClientBuilder {
             ca_file => Security::tls(ca_file.as_deref())?,
         };
         let uses_network = matches!(self.transport, Transport::Network);
-        let check = if uses_network && (1 < count || self.cluster_id.is_some()) {
+        let check = if uses_network && (count > 1 || self.cluster_id.is_some()) {
             ClusterCheck::enabled()
         } else {
             ClusterCheck::disabled()

@@ -331,7 +331,7 @@ pub(crate) struct Candidate<'a> {
 impl Candidate<'_> {
     /// Returns whether an attempt of this call has already failed at the node.
     pub(crate) fn is_retry(&self) -> bool {
-        0 < self.failures
+        self.failures > 0
     }
 
     pub(crate) fn setback(&self, reason: SetbackReason) -> Box<Setback> {

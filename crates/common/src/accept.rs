@@ -25,7 +25,7 @@ pub fn prefers(headers: &HeaderMap, other: &str, default: &str) -> bool {
     let first = ranges(headers).next();
     let is_first = first.is_some_and(|range| range.name.eq_ignore_ascii_case(other));
     default_weight < other_weight
-        || (is_first && 0.0 < other_weight && default_weight <= other_weight)
+        || (is_first && other_weight > 0.0 && default_weight <= other_weight)
 }
 
 /// One entry of the header. Parameters other than the weight are ignored.

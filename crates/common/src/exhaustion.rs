@@ -100,7 +100,7 @@ mod tests {
 
     fn counter(used_ratio: f64, days_left: Option<u64>) -> Outlook {
         Outlook {
-            is_exhausted: 1.0 <= used_ratio,
+            is_exhausted: used_ratio >= 1.0,
             used_ratio,
             exhausted_in_seconds: days_left.map(|days| days * DAY_SECONDS),
             ahead_ms: None,

@@ -161,7 +161,7 @@ mod tests {
                 let request_count = Arc::clone(&counted);
                 links.spawn(async move {
                     let mut chunk = [0; 1024];
-                    while 0 < stream.read(&mut chunk).await.unwrap_or(0) {
+                    while stream.read(&mut chunk).await.unwrap_or(0) > 0 {
                         let number = request_count.fetch_add(1, Ordering::Relaxed) + 1;
                         let text = format!("HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n{number}");
                         drop(stream.write_all(text.as_bytes()).await);

@@ -199,7 +199,7 @@ impl Worker {
         Ok(Mark {
             high: body.high.and_then(Number::get),
             start: body.start.get(),
-            cached: 0 < body.cache || body.time.is_some(),
+            cached: body.cache > 0 || body.time.is_some(),
         })
     }
 

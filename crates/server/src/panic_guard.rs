@@ -49,7 +49,7 @@ fn is_guarded() -> bool {
             .name()
             .is_some_and(|name| name.starts_with(SLED_THREADS))
     };
-    0 < THREAD_GUARDS.get() || (0 < GUARDS.load(Ordering::SeqCst) && is_sled_thread())
+    THREAD_GUARDS.get() > 0 || (GUARDS.load(Ordering::SeqCst) > 0 && is_sled_thread())
 }
 
 /// Runs `work` and turns a panic into an error. Covers the calling thread and, if the hook is

@@ -43,7 +43,7 @@ pub(super) fn text(result: &RunResult<Summary>) -> String {
             ("unexplained gaps", report.gaps_unexplained),
         ]);
     }
-    if 0 < report.gaps_undecided {
+    if report.gaps_undecided > 0 {
         counts.push(("undecided gaps", report.gaps_undecided));
     }
     let table = counts

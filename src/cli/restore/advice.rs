@@ -67,7 +67,7 @@ impl Advice {
         let mut window_seconds = None;
         let mut rates_from = None;
         let mut parts = estimator.backups.iter().zip(&backups.summaries);
-        if let Some((part, summary)) = parts.find(|(part, _)| 0 < part.growth.window_ms) {
+        if let Some((part, summary)) = parts.find(|(part, _)| part.growth.window_ms > 0) {
             window_seconds = Some(part.growth.window_ms / 1_000);
             if lacks_rates {
                 rates_from = Some(summary.source.clone());

@@ -141,7 +141,7 @@ pub(super) struct Args {
 
 pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
     let inputs = args.floor_files.iter().chain(&args.files);
-    if 1 < inputs.filter(|path| *path == Path::new("-")).count() {
+    if inputs.filter(|path| *path == Path::new("-")).count() > 1 {
         return Err(CliError::usage(
             "two inputs cannot both come from standard input; name a file for the backup or --floors",
         ));

@@ -69,7 +69,7 @@ impl Screen {
             && io::stderr().is_terminal()
             && std::env::var_os("TERM").is_some_and(|name| name != "dumb");
         // Some terminals report a size of zero.
-        let has_size = || size().is_ok_and(|(width, height)| 0 < width && 0 < height);
+        let has_size = || size().is_ok_and(|(width, height)| width > 0 && height > 0);
         if !is_terminal || !has_size() {
             return None;
         }

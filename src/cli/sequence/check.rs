@@ -174,7 +174,7 @@ fn warn_of_covered_ids(marks: &[Mark], existing: &Existing, output: &Output) {
             continue;
         }
         // A cache can grant any id from `start` up to the mark.
-        if 0 < found.cache && value(found.start) <= mark.at_least() {
+        if found.cache > 0 && value(found.start) <= mark.at_least() {
             cached.insert(&mark.sequence);
         }
         // A sequence that follows its source hands out the blocks that the source would have.

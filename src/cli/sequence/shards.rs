@@ -30,7 +30,7 @@ impl Interleaved {
         let mut first_remainders = BTreeMap::new();
         let mut increments = BTreeMap::new();
         for mark in marks {
-            let Some(increment) = mark.body.increment.map(value).filter(|step| 1 < *step) else {
+            let Some(increment) = mark.body.increment.map(value).filter(|step| *step > 1) else {
                 continue;
             };
             // A mark need not be one of the counter's values, so only a start shows the remainder.

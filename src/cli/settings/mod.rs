@@ -195,7 +195,7 @@ pub(super) fn closest<'a>(
     candidates: impl Iterator<Item = &'a str>,
 ) -> Option<&'a str> {
     let scored = candidates.map(|candidate| (strsim::jaro_winkler(name, candidate), candidate));
-    let similar = scored.filter(|(score, _)| 0.85 <= *score);
+    let similar = scored.filter(|(score, _)| *score >= 0.85);
     let (_, best) = similar.max_by(|(left, _), (right, _)| left.total_cmp(right))?;
     Some(best)
 }

@@ -225,7 +225,7 @@ impl<'a> Scanner<'a> {
             self.pass(|byte| !byte.is_ascii_digit(), 0);
         } else if self.eat("/*") {
             let mut depth = 1_usize;
-            while 0 < depth && self.pass(|byte| matches!(byte, b'*' | b'/'), 0).is_some() {
+            while depth > 0 && self.pass(|byte| matches!(byte, b'*' | b'/'), 0).is_some() {
                 if self.eat("*/") {
                     depth -= 1;
                 } else if !is_mysql && self.eat("/*") {
@@ -234,7 +234,7 @@ impl<'a> Scanner<'a> {
                     self.consume(1, 0);
                 }
             }
-            self.is_truncated |= 0 < depth;
+            self.is_truncated |= depth > 0;
         } else {
             return false;
         }

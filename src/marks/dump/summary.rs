@@ -161,7 +161,7 @@ fn state(object: &Object, counter: &Counter, context: Context) -> State {
 /// Classifies an object for which the dump has no position.
 fn state_without_position(object: &Object, counter: &Counter, context: Context) -> State {
     // Stored ids miss the deleted rows, but a restore needs only a lower bound.
-    if context.purpose == Purpose::Floors && 0 < counter.stored {
+    if context.purpose == Purpose::Floors && counter.stored > 0 {
         return State::OnlyStoredIds;
     }
     match object.kind {

@@ -328,7 +328,7 @@ async fn memory_disk_and_log_level_off_and_every_value_is_granted_once() {
     wait_for_convergence(&client, WAIT_TIMEOUT).await;
     check_resource_usage(&samples);
     for node in 0..3 {
-        assert!(0 < snapshots(&samples, node), "too short for a snapshot");
+        assert!(snapshots(&samples, node) > 0, "too short for a snapshot");
     }
     if let Some(limit) = setting::<f64>("SOAK_RESTART_SECONDS_MAX") {
         let took = restart.as_secs_f64();

@@ -241,10 +241,10 @@ async fn upgrade_and_roll_back(old_options: &[&str]) {
                 wait_until_leader_is(&admin, leader).await;
                 let name = format!("{direction}-{node}-{}", rand::random::<u32>());
                 send_level_2_commands(&admin, &name).await;
-                if 4 <= level {
+                if level >= 4 {
                     send_level_4_commands(&admin, &name).await;
                 }
-                if 5 <= level {
+                if level >= 5 {
                     send_level_5_commands(&admin, &name).await;
                 }
             }
@@ -261,5 +261,5 @@ async fn upgrade_and_roll_back(old_options: &[&str]) {
 
     let report = run.finish(GapRule::Allowed).await.unwrap();
     assert_eq!(report.verdict(), Verdict::Holds, "{report:#?}");
-    assert!(0 < report.replays);
+    assert!(report.replays > 0);
 }

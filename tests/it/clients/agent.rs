@@ -363,7 +363,7 @@ async fn long_timeout_parameter_outlasts_the_deadline() {
             agent.post("p/next", "", &[]),
             agent.post("p/leases", "", &[])
         );
-        assert!(503 <= next.status && 503 <= lease.status);
+        assert!(next.status >= 503 && lease.status >= 503);
         cluster.start_all().unwrap();
     };
 

@@ -224,7 +224,7 @@ fn child_that_closes_or_drops_a_handle_leaves_the_parents_ids_alone() {
     child.wait_for_ids();
     let ids = photos.blocking().next_ids(150).unwrap();
     assert_eq!(ids, (2..=151).collect::<Vec<_>>());
-    assert!(151 < dropped.unwrap().blocking().next_id().unwrap());
+    assert!(dropped.unwrap().blocking().next_id().unwrap() > 151);
 }
 
 #[test]

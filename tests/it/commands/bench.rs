@@ -71,7 +71,7 @@ async fn closed_and_open_loop_runs_report_verified_results() {
         );
         let wrong = ["duplicates", "order_violations", "fenced", "unsent"];
         assert!(wrong.iter().all(|count| run[count] == 0), "{run}");
-        assert!(0 < run["grants"].as_u64().unwrap(), "{run}");
+        assert!(run["grants"].as_u64().unwrap() > 0, "{run}");
         let latency = &run["latency_us"];
         let rising = ["p50", "p90", "p99", "p99_9", "max"].map(|name| latency[name].as_u64());
         assert!(rising.is_sorted() && rising[0] > Some(0), "{run}");
@@ -151,7 +151,7 @@ async fn buffered_runs_report_verified_results() {
         assert_eq!(run["grants"], run["ids"]);
         taken += run["ids"].as_u64().unwrap() + run["unused"].as_u64().unwrap();
     }
-    assert!(0 < taken && taken * 3 <= parse_results(&shown)["high"].as_u64().unwrap() + 2);
+    assert!(taken > 0 && taken * 3 <= parse_results(&shown)["high"].as_u64().unwrap() + 2);
     assert_eq!(both.exit, 2, "{}", both.err);
 }
 
@@ -193,7 +193,7 @@ async fn compare_reports_ratios_and_fails_below_threshold() {
     assert_eq!(json.exit, 0, "{compared}");
     let ratios = compared["ratios"].as_object().unwrap();
     assert!(
-        ratios.values().all(|ratio| 1.0 < ratio.as_f64().unwrap()),
+        ratios.values().all(|ratio| ratio.as_f64().unwrap() > 1.0),
         "{compared}"
     );
     assert_eq!(ratios.len(), 6);
@@ -333,7 +333,7 @@ fn detects_out_of_order_grant() {
     assert_eq!(output.exit, 10, "{}", output.out);
     let run = parse_results(&output);
     assert_eq!(run["duplicates"], 0);
-    assert!(0 < run["order_violations"].as_u64().unwrap(), "{run}");
+    assert!(run["order_violations"].as_u64().unwrap() > 0, "{run}");
 }
 
 const STALL: Duration = Duration::from_millis(500);
@@ -388,9 +388,9 @@ fn open_loop_avoids_coordinated_omission() {
     // On a busy machine the run ends before every request is sent.
     let counted = open["grants"].as_u64().unwrap() + open["unsent"].as_u64().unwrap();
     assert_eq!(counted, 200, "no request is omitted: {open}");
-    assert!(97 <= open["late"].as_u64().unwrap(), "{open}");
+    assert!(open["late"].as_u64().unwrap() >= 97, "{open}");
     // 10% of the requests were due in the first 100 ms of the stall.
-    assert!(390_000 <= micros(&open, "p90"), "{open}");
+    assert!(micros(&open, "p90") >= 390_000, "{open}");
     assert_eq!(closed["late"], 0, "{closed}");
 }
 
@@ -473,7 +473,7 @@ fn grants_are_counted_despite_warmup_backlog() {
     let run = parse_results(&output);
     let count = |name: &str| run[name].as_u64().unwrap();
     assert_eq!((count("unsent"), count("late")), (20_000, 20_000), "{run}");
-    assert!(0 < count("grants"), "{run}");
+    assert!(count("grants") > 0, "{run}");
 }
 
 #[tokio::test]
@@ -521,7 +521,7 @@ async fn interrupted_run_reports_partial_results() {
     assert_eq!(ended.status.code(), Some(0));
     let run: Value = serde_json::from_slice(&ended.stdout).unwrap();
     assert_eq!(run["verdict"], "holds");
-    assert!(0 < run["grants"].as_u64().unwrap(), "{run}");
+    assert!(run["grants"].as_u64().unwrap() > 0, "{run}");
 }
 
 #[test]

@@ -76,7 +76,7 @@ fn help_matches_golden_has_examples_and_fits_80_columns() {
         );
     }
 
-    assert!(20 < files.len(), "too few subcommands found: {files:?}");
+    assert!(files.len() > 20, "too few subcommands found: {files:?}");
     let there = fs::read_dir(folder("help")).unwrap();
     let there = there.map(|entry| entry.unwrap().file_name().into_string().unwrap());
     let there: BTreeSet<String> = there.collect();

@@ -471,6 +471,6 @@ async fn error_log_has_request_ids_but_no_secrets_and_is_rate_limited() {
     let suppressed: usize = suppressed
         .map(|(_, count)| count.parse::<usize>().unwrap())
         .sum();
-    assert!(0 < suppressed, "{log}");
+    assert!(suppressed > 0, "{log}");
     assert_eq!(logged + suppressed, FLOOD, "{log}");
 }

@@ -128,7 +128,7 @@ fn no_block_reads_a_variable_that_it_neither_sets_nor_guards() {
         }
     }
 
-    assert!(100 < count, "found only {count} blocks");
+    assert!(count > 100, "found only {count} blocks");
     assert!(found.is_empty(), "{found:#?}");
 }
 

@@ -219,7 +219,7 @@ fn verifying_page_examples_print_documented_output() {
         "Verify a history",
     ));
 
-    assert!(6 <= console_examples.len(), "the page has its examples");
+    assert!(console_examples.len() >= 6, "the page has its examples");
     for (command, output) in console_examples {
         assert_prints(directory.path(), "", &command, &output);
     }

@@ -118,7 +118,7 @@ async fn moving_sequence_under_load_keeps_uniqueness_and_order() {
         }
         wait_until("the mark is above 20", async || {
             let shown = send("GET", &sequence, "", &[]).await;
-            shown.json()["high"].as_u64().is_some_and(|high| 20 < high)
+            shown.json()["high"].as_u64().is_some_and(|high| high > 20)
         })
         .await;
 

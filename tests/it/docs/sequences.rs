@@ -25,7 +25,7 @@ async fn examples_print_documented_output() {
         .unwrap();
     let examples = console_examples(page);
 
-    assert!(10 <= examples.len(), "the page has its examples");
+    assert!(examples.len() >= 10, "the page has its examples");
     for (command, output) in examples {
         assert_prints(directory.path(), &url, &command, &output);
     }

@@ -142,7 +142,7 @@ async fn advance_into_window_closes_it() {
 
     let (first, _) = lease(&url, 1).await;
     assert!(
-        500 < first,
+        first > 500,
         "expected an id above 500 after the advance, got {first}"
     );
 }
@@ -329,7 +329,7 @@ async fn a_leader_without_a_quorum_grants_nothing_from_its_window() {
     cluster.start(&others).unwrap();
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     let (first, _) = lease(&url, 1).await;
-    assert!(10 < first);
+    assert!(first > 10);
 }
 
 #[tokio::test]

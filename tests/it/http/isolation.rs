@@ -176,7 +176,7 @@ async fn advance_and_import_below_the_free_values_keep_the_window() {
         .send(requests[0].0, r#"{"to":500}"#, "")
         .await;
     assert_eq!(advance.status, 200);
-    assert!(500 < cluster.follower.next("").await, "I2");
+    assert!(cluster.follower.next("").await > 500, "I2");
 }
 
 #[tokio::test]

@@ -31,7 +31,7 @@ fn alerts_and_dashboard_use_only_documented_metrics() {
 
     for (name, text) in [("alerts", ALERTS), ("dashboard", DASHBOARD)] {
         let asked = metrics(text);
-        assert!(10 < asked.len(), "{name}: {asked:?}");
+        assert!(asked.len() > 10, "{name}: {asked:?}");
         let unknown: Vec<_> = asked.difference(&exported).collect();
         assert!(unknown.is_empty(), "{name}: {unknown:?}");
     }

@@ -186,7 +186,7 @@ async fn requests_are_counted_on_receiving_node() {
     wait_for_line(&url, "highwater_sequence_remaining{sequence=\"p\"} 15").await;
     let forwarded = metric_value(&url, "highwater_batches_forwarded_total").await - before;
     assert!(
-        5 <= forwarded,
+        forwarded >= 5,
         "expected one batch per request: {forwarded}"
     );
     let near = send("GET", &format!("{url}/v1/sequences?near_end=true"), "", &[]).await;

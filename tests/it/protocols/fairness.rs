@@ -25,7 +25,7 @@ async fn node_quota_counts_each_pipelined_command() {
 
     assert_eq!(redis.line(), ":1");
     let rejected = (1..200).filter(|_| redis.line().ends_with("(quota, not applied)"));
-    assert!(100 < rejected.count());
+    assert!(rejected.count() > 100);
 }
 
 #[tokio::test]

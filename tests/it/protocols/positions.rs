@@ -216,7 +216,7 @@ async fn setval_skips_a_cached_value_whose_block_has_the_used_id() {
 
         sequence.set(protocol, 2).await;
 
-        assert!(2 < sequence.next().await - 49, "{protocol}");
+        assert!(sequence.next().await - 49 > 2, "{protocol}");
     }
 }
 

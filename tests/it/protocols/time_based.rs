@@ -207,10 +207,10 @@ async fn sequence_that_is_ahead_grants_as_a_counter_and_reports_its_lead() {
 
     assert_eq!(lease(&server, "s", 1).await, tomorrow + 1);
     assert!(
-        80_000_000
-            < get(&server, "sequences/s").await["ahead_ms"]
-                .as_u64()
-                .unwrap()
+        get(&server, "sequences/s").await["ahead_ms"]
+            .as_u64()
+            .unwrap()
+            > 80_000_000
     );
     let metrics = send("GET", &format!("{}/metrics", url(&server)), "", &[])
         .await

@@ -491,7 +491,7 @@ async fn nodes_wait_after_losing_a_majority_until_a_backup_is_restored() {
 
     assert_eq!(restored.exit, 0, "{}", restored.err);
     assert_eq!(pods.wait_for_voters(3).await[0], 1);
-    assert!(100 < pods.lease(1).await);
+    assert!(pods.lease(1).await > 100);
 }
 
 #[test]
@@ -567,7 +567,7 @@ async fn old_nodes_exit_when_they_return_after_a_restore() {
         let log = pods.take(pod).wait_until_failed().await;
         assert!(log.contains("runs the restored cluster"), "{log}");
     }
-    assert!(100 < pods.lease(2).await);
+    assert!(pods.lease(2).await > 100);
 }
 
 // The Helm chart lists 3 pods even if it runs 5, so two restores could each gain an unlisted pod.

@@ -27,7 +27,7 @@ async fn serve_fixed_response(listener: TcpListener, bytes: Vec<u8>) {
 
 async fn respond(mut stream: TcpStream, bytes: Vec<u8>) -> io::Result<()> {
     let mut read = [0; 4096];
-    while 0 < stream.read(&mut read).await? {
+    while stream.read(&mut read).await? > 0 {
         stream.write_all(&bytes).await?;
     }
     Ok(())

@@ -257,7 +257,7 @@ impl Load {
             ended.unwrap();
         }
         let leases = self.leases.load(Ordering::Relaxed);
-        assert!(20 < leases, "{leases}");
+        assert!(leases > 20, "{leases}");
         assert_eq!(fixture.lease(1).await, leases + 1);
     }
 }
@@ -333,7 +333,7 @@ async fn unauthenticated_peer_changes_neither_term_nor_state() {
         arguments.extend(shown.iter().map(Into::into));
         let stranger = Node::start(&log, arguments);
         wait_until("both peers reject the impostor", async || {
-            2 <= stranger.log().matches("peer unreachable").count()
+            stranger.log().matches("peer unreachable").count() >= 2
         })
         .await;
         stranger.kill().await;

@@ -802,7 +802,7 @@ async fn rotation_under_load_causes_no_client_errors() {
     stop.send(true).unwrap();
 
     let leases = workers.join_all().await;
-    assert!(leases.iter().all(|leases| 10 < *leases), "{leases:?}");
+    assert!(leases.iter().all(|leases| *leases > 10), "{leases:?}");
 }
 
 async fn wait_until_rejected(guarded: &AuthCluster, token: &str) {
@@ -890,7 +890,7 @@ async fn security_page_token_examples_print_documented_output() {
     assert_eq!(made.status, 201, "{}", made.text);
 
     assert!(
-        4 <= printing.len(),
+        printing.len() >= 4,
         "the page must have at least 4 more commands"
     );
     for (command, output) in printing {

@@ -410,10 +410,10 @@ async fn restore_suggests_advance_from_usage_rate_in_backup() {
     wait_until(
         "the suggested advance grows with the backup's age",
         async || {
-            1_000_000
-                < restore_preview(&file)["sequences"][0]["suggested_advance"]
-                    .as_u64()
-                    .unwrap()
+            restore_preview(&file)["sequences"][0]["suggested_advance"]
+                .as_u64()
+                .unwrap()
+                > 1_000_000
         },
     )
     .await;

@@ -101,7 +101,7 @@ async fn quorum_fsyncs_before_each_grant_is_acknowledged() {
         };
         let synced = nodes.iter().filter(within).count();
         assert!(
-            2 <= synced,
+            synced >= 2,
             "I3: only {synced} nodes synced between {sent} and {received}"
         );
     }

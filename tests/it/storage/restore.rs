@@ -206,7 +206,7 @@ async fn client_fences_repeated_ids_old_epoch_and_other_cluster() {
     assert_eq!(next.first(), 14);
     assert_ne!(next.cluster(), known.cluster());
     let seen = next.epoch();
-    assert!(1_700_000_000 < seen, "{seen}");
+    assert!(seen > 1_700_000_000, "{seen}");
     assert!(node.terminate().await.success());
 
     // The old cluster comes back.

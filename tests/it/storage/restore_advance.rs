@@ -226,7 +226,7 @@ async fn import_closes_a_window_that_holds_ids_below_its_margin() {
     }
 
     let next = [lease("small").await, lease("large").await];
-    assert!(next.iter().all(|next| 1_900 < *next), "{next:?}");
+    assert!(next.iter().all(|next| *next > 1_900), "{next:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -211,7 +211,7 @@ async fn restore_advances_and_warns_about_a_time_based_sequence_only_if_it_is_ah
     let suggested = serde_json::from_str::<Value>(&suggested.out).unwrap();
     let too_far = serde_json::from_str::<Value>(&too_far.out).unwrap();
     let advances = column(&preview, "suggested_advance");
-    assert_eq!(advances.map(|advance| 0 < advance), [true, true, false]);
+    assert_eq!(advances.map(|advance| advance > 0), [true, true, false]);
     assert_eq!(advances[0], HOUR_OF_IDS);
     let high = column(&suggested, "high");
     let next = column(&suggested, "next");

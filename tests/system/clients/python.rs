@@ -98,7 +98,7 @@ async fn python_threads_survive_leader_kills_without_duplicates_or_gaps() {
         .parse()
         .unwrap();
     assert!(workers.wait().await.unwrap().success());
-    assert!(100 < taken, "{taken} ids");
+    assert!(taken > 100, "{taken} ids");
 }
 
 /// Runs the named Python integration tests, which start their own nodes.

@@ -51,7 +51,7 @@ fn follow(page: &str) {
         .unwrap();
     }
     let commands = commands(page);
-    assert!(5 <= commands.len(), "the page has its commands");
+    assert!(commands.len() >= 5, "the page has its commands");
     let steps = commands.iter().map(|Example { command, .. }| {
         format!("{command}\nstatus=$?; echo \"{SEPARATOR}$status\"; (exit $status)\n")
     });

@@ -231,7 +231,7 @@ async fn lose_all_nodes(prometheus: &Prometheus, mut cluster: LocalCluster) {
     wait_until_firing(prometheus, &up(2), "five", &critical).await;
     for _ in 0..60 {
         let url = format!("{url}/v1/sequences/p/leases?timeout=10ms");
-        assert!(500 < send("POST", &url, "", &[]).await.status);
+        assert!(send("POST", &url, "", &[]).await.status > 500);
     }
     prometheus.wait_for(&firing("five", "RequestsFail")).await;
 

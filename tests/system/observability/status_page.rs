@@ -213,9 +213,10 @@ async fn charts_show_load_from_before_the_page_opened() {
         send("POST", &leases, "", &[]).await;
         let body = send("GET", &history, "", &[]).await.json();
         let samples = body["samples"].as_array().unwrap().iter();
-        3 <= samples
+        samples
             .filter(|sample| sample["p50_ms"].is_number())
             .count()
+            >= 3
     })
     .await;
 
@@ -235,7 +236,7 @@ async fn charts_show_load_from_before_the_page_opened() {
         "the latency chart starts with the recorded samples",
         async || {
             let plotted = page.run(latencies).await.as_u64();
-            plotted.is_some_and(|plotted| 3 <= plotted)
+            plotted.is_some_and(|plotted| plotted >= 3)
         },
     )
     .await;

@@ -103,7 +103,7 @@ impl AgedBuffer {
             self.expire(demand.began);
         }
         let missing_before = demand.missing;
-        while 0 < demand.missing
+        while demand.missing > 0
             && let Some(piece) = self.take(demand.missing)
         {
             demand.missing -= piece.count;

@@ -103,7 +103,7 @@ impl Slot {
     #[inline]
     fn remainder(&self, used: u64) -> Option<Piece> {
         let count = self.count.load(Ordering::Acquire).checked_sub(used)?;
-        let count = u32::try_from(count).ok().filter(|count| 0 < *count)?;
+        let count = u32::try_from(count).ok().filter(|count| *count > 0)?;
         let increment = self.increment.load(Ordering::Acquire);
         let first = self.first.load(Ordering::Acquire);
         Some(Piece {

@@ -64,7 +64,7 @@ impl Handle {
     }
 
     pub(super) async fn next_ids(&self, count: u32) -> Result<Vec<u64>, NextError> {
-        if self.supply.has_max_age() && 0 < count {
+        if self.supply.has_max_age() && count > 0 {
             let pieces = self.supply.take_in_order(count).await?;
             return Ok(pieces.into_iter().flat_map(ids_of).collect());
         }
@@ -72,7 +72,7 @@ impl Handle {
         let buffered = self.supply.remaining().min(count.into());
         let mut ids = Vec::with_capacity(buffered.try_into().unwrap_or_default());
         let mut missing = count;
-        while 0 < missing {
+        while missing > 0 {
             let piece = match self.supply.take(missing) {
                 Some(piece) => piece,
                 None => self.supply.wait(missing).await?,

@@ -192,7 +192,7 @@ impl Refill {
             let leased =
                 client.lease_for_refill(&sequence, count, self.highest, &mut facts, last_error);
             let error = match leased.await {
-                Err(error) if 0 < tries_left => error,
+                Err(error) if tries_left > 0 => error,
                 done => return done,
             };
             if error.outcome() == ProblemOutcome::Unknown {
@@ -241,7 +241,7 @@ impl Refill {
         }
         let left = match state.remaining.get().unwrap_or(u64::MAX) {
             // The last ids of a cached sequence are reserved, and do not count as remaining.
-            0 if 0 < state.cache => count / 2,
+            0 if state.cache > 0 => count / 2,
             left => u32::try_from(left).unwrap_or(u32::MAX),
         };
         Ok(left.min(state.max_lease).min(count))

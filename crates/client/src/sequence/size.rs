@@ -181,7 +181,7 @@ impl Sizer {
     /// Returns false if a range that no caller waits for would probably expire unused.
     pub(super) fn should_prefetch(&self) -> bool {
         match self.usable_time.zip(self.rate) {
-            Some((usable_time, rate)) => 0 < used_in(usable_time, rate),
+            Some((usable_time, rate)) => used_in(usable_time, rate) > 0,
             None => true,
         }
     }

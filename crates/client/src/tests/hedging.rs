@@ -25,7 +25,7 @@ async fn first_attempt_has_the_whole_deadline_and_its_late_reply_is_used() {
 
     lease(&patient_client(&stub)).await.unwrap();
 
-    assert!(30_000 < timeout_ms(&stub.requests()[0]));
+    assert!(timeout_ms(&stub.requests()[0]) > 30_000);
 }
 
 #[tokio::test]

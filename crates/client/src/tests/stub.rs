@@ -73,7 +73,7 @@ pub(super) fn member_of(cluster: &str, epoch: u64) -> Reply {
 
 /// Takes the next reply. The last one repeats.
 fn next_reply(replies: &mut VecDeque<Reply>) -> Reply {
-    if 1 < replies.len() {
+    if replies.len() > 1 {
         replies.pop_front().unwrap()
     } else {
         replies[0].clone()

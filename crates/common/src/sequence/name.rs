@@ -176,7 +176,7 @@ fn check(text: &str) -> Result<(), NameError> {
     }
     let invalid = text.char_indices().find(|&(at, found)| {
         let is_valid =
-            found.is_ascii_alphanumeric() || (0 < at && matches!(found, '.' | '_' | ':' | '-'));
+            found.is_ascii_alphanumeric() || (at > 0 && matches!(found, '.' | '_' | ':' | '-'));
         !is_valid
     });
     match invalid {

@@ -91,7 +91,7 @@ fn pick_file(directory: &Path, rng: &mut StdRng) -> io::Result<PathBuf> {
             let path = entry?.path();
             if path.is_dir() {
                 open.push(path);
-            } else if 0 < path.metadata()?.len()
+            } else if path.metadata()?.len() > 0
                 && !STATELESS_FILES.iter().any(|name| path.ends_with(name))
             {
                 found.push(path);

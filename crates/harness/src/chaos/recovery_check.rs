@@ -187,7 +187,7 @@ pub(super) async fn wait_for_convergence(
         let indexes: BTreeSet<_> = members.iter().map(|member| member.applied_index).collect();
         if indexes.len() == 1 && !indexes.contains(&None) {
             let hashes = members.iter().map(|member| &member.state_hash);
-            if 1 < hashes.collect::<BTreeSet<_>>().len() {
+            if hashes.collect::<BTreeSet<_>>().len() > 1 {
                 let text = format!("replicas diverged after applying the same log: {members:?}");
                 findings.push(Finding::new("I8", text));
             }

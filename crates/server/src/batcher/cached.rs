@@ -404,7 +404,7 @@ mod tests {
             panic!("{replies:?}");
         };
         assert!(
-            1 < grant.range.first(),
+            grant.range.first() > 1,
             "I2: a discarded value was reissued: {grant:?}"
         );
         let lost = consensus

@@ -115,7 +115,7 @@ impl Config {
                 .chain(self.protocols.listen.values())
         };
         let is_taken = |address: &&Address| {
-            address.port() != 0 && 1 < all().filter(|other| other == address).count()
+            address.port() != 0 && all().filter(|other| other == address).count() > 1
         };
         match all().find(is_taken) {
             Some(address) => Err(ConfigError::DuplicateAddress {

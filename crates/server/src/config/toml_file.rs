@@ -180,7 +180,7 @@ fn explain_value(key: &str, value: &str) -> String {
             "unexpected text after the value of {key}; write one setting per line, and start a \
              comment with #"
         ),
-        None if 100 < value.len() || value.contains(['"', '\'', '\\']) => {
+        None if value.len() > 100 || value.contains(['"', '\'', '\\']) => {
             format!("the value of {key} needs quotes; put it in single quotes")
         }
         None => format!("the value of {key} needs quotes; write {key} = \"{value}\""),

@@ -69,7 +69,7 @@ impl Consensus {
         let node = self.node();
         let sequence = grant.sequence.clone();
         let last = grant.last;
-        if grant.is_verified || 1 < lost.len() {
+        if grant.is_verified || lost.len() > 1 {
             self.history.halt(&HistoryConflict::LostGrant {
                 node,
                 sequence,

@@ -128,7 +128,7 @@ impl LatencyTracker {
         let last_of_quorum = samples.values().filter(|sample| sample.is_voter).count() / 2;
         links.sort_unstable();
         state.quorum_round_trip = links.get(last_of_quorum).copied().unwrap_or_default();
-        if 1 < samples.len() {
+        if samples.len() > 1 {
             state.warn_once(slowest);
         }
         let members = state.members.iter();

@@ -47,7 +47,7 @@ pub(crate) enum Step<W, R> {
 impl<F: Future> Pipeline<F> {
     /// Creates a pipeline that keeps up to `fast_link_limit` rounds in flight on a fast link.
     pub(crate) fn new(fast_link_limit: usize) -> Self {
-        debug_assert!(0 < fast_link_limit, "no round could ever start");
+        debug_assert!(fast_link_limit > 0, "no round could ever start");
         Self {
             rounds: FuturesUnordered::new(),
             fast_link_limit,

@@ -127,7 +127,7 @@ impl SnapshotTrigger {
             let after_applied = self.log_size.above(applied);
             let bytes = after_snapshot.bytes.saturating_sub(after_applied.bytes);
             let multiples = bytes.checked_div(limit).unwrap_or(0);
-            if 0 < multiples && requested != Some((snapshot, multiples)) {
+            if multiples > 0 && requested != Some((snapshot, multiples)) {
                 // This has no effect if a snapshot is already being built. The check runs again
                 // once that snapshot is current.
                 if self.handle.raft().trigger().snapshot().await.is_err() {

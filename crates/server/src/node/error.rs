@@ -441,7 +441,7 @@ mod tests {
         let quotes: Vec<&str> = in_blocks.chain(in_rows).collect();
 
         let messages = messages();
-        assert!(20 < quotes.len(), "{quotes:?}");
+        assert!(quotes.len() > 20, "{quotes:?}");
         let (advice, _link) = RECOVERY_ADVICE.split_once("; see ").unwrap();
         assert!(page.contains(advice));
         for quote in quotes {

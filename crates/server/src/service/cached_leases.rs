@@ -271,7 +271,7 @@ impl Service {
         claims: &mut [Claim],
     ) -> Result<(), ServiceError> {
         for claim in claims {
-            if !claim.is_open() || 0 < claim.tries_left {
+            if !claim.is_open() || claim.tries_left > 0 {
                 continue;
             }
             let name = &claim.total.sequence;

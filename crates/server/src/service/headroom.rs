@@ -78,7 +78,7 @@ impl Headroom {
         let remaining = settings.remaining_above(position);
         let increment = float(settings.increment().get().into());
         let ids_per_second = rate.filter(|_| time.is_none()).map(|rate| rate / increment);
-        let moving = ids_per_second.filter(|rate| 0.0 < *rate);
+        let moving = ids_per_second.filter(|rate| *rate > 0.0);
         Self {
             high: *high,
             next: settings.next_above(position),

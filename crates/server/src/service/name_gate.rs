@@ -137,7 +137,7 @@ pub(super) fn uncounted_names(table: &Table, command: &Command) -> usize {
             ..
         } if table.header().level < FeatureLevel::NEW_NAMES => {
             let names = table.missing_names(parts);
-            let is_limited = 0 < names && table.non_admin_token(*token).is_some();
+            let is_limited = names > 0 && table.non_admin_token(*token).is_some();
             if is_limited { names } else { 0 }
         }
         _ => 0,

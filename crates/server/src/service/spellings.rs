@@ -225,7 +225,7 @@ impl Row {
         }
         // The row may have used any of several fallbacks, so it needs a sequence that is past all.
         let active: BTreeSet<_> = names.iter().filter(|name| is_active(table, name)).collect();
-        if 1 < active.len() {
+        if active.len() > 1 {
             return Some(&self.unpadded);
         }
         None
@@ -407,7 +407,7 @@ fn position(table: &Table, name: &SequenceName) -> Option<u64> {
         return table.restore_steps().floor(name);
     };
     let below_start = found.settings.start().checked_sub(1);
-    found.high.max(below_start.filter(|&below| 0 < below))
+    found.high.max(below_start.filter(|&below| below > 0))
 }
 
 /// Returns the spellings of `name`, in any letter case, with which a known name starts.

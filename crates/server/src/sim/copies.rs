@@ -218,7 +218,7 @@ impl Site {
             .filter(|(_, node)| node.history.halt_reason().is_some());
         let halted = halted.count() as u64;
         let running = running.len() as u64;
-        if 0 < halted {
+        if halted > 0 {
             check!(self, halted == running, "only some nodes halted");
             KINDS[1]
         } else if intact.is_empty() {

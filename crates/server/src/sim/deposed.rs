@@ -142,7 +142,7 @@ fn lease_at_a_deposed_leader_is_above_an_acknowledged_advance_or_import() {
             let granted = cluster.request_deposed(&deposed, lease, body, key);
 
             let first = granted.pointer(pointer).and_then(Value::as_u64).unwrap();
-            assert!(500 < first, "I2: {lease} got {first} after {raise}");
+            assert!(first > 500, "I2: {lease} got {first} after {raise}");
         }
     });
 }

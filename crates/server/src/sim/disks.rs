@@ -49,7 +49,7 @@ impl MachineDisk {
                 return Ok(());
             }
             cut_in.store(left.saturating_sub(1), Ordering::Relaxed);
-            if 0 < left {
+            if left > 0 {
                 return Ok(());
             }
             Err(io::Error::other(POWER_CUT_MESSAGE))

@@ -161,7 +161,7 @@ impl Observer {
             ..
         } = &mut *seen;
         for (node, consensus) in running.iter() {
-            *has_pipelined |= 0 < consensus.metrics().raft.count_pipelined();
+            *has_pipelined |= consensus.metrics().raft.count_pipelined() > 0;
             let (table, last) = consensus.tables().table_at();
             let index = last.map(|last| last.index());
             applied.extend(index.map(|index| AppliedState {

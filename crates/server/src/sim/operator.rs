@@ -38,7 +38,7 @@ impl Operator {
         self.minority.run(Instant::now() + self.timeout).await?;
         let deadline = Instant::now() + self.timeout;
         // Wait for the workers to stop, so that the final reads cover all their grants.
-        while 0 < self.worker.at_work.get() {
+        while self.worker.at_work.get() > 0 {
             wait_ms(POLL_INTERVAL_MS).await;
         }
         let nodes = self.worker.intact_nodes().into_iter();

@@ -235,7 +235,7 @@ pub(super) fn tally(ended: &[SeedResult]) {
     let pipelined = ended.iter().filter(|ended| ended.stats.has_pipelined);
     let pipelined = pipelined.count();
     println!("{pipelined} seeds had several entries in flight");
-    let is_covered = ended.len() < SEEDS_OF_ALL_NETWORKS || 0 < pipelined;
+    let is_covered = ended.len() < SEEDS_OF_ALL_NETWORKS || pipelined > 0;
     assert!(is_covered, "no seed had several entries in flight");
     let are_few = ended.len() < SEEDS_OF_ALL_KINDS;
     assert!(

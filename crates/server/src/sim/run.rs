@@ -216,7 +216,7 @@ impl Simulation {
             if tick.is_multiple_of(SAMPLE_TICKS) {
                 self.board.sample_nodes(now);
             }
-            let is_due = tick.is_multiple_of(SYMPTOM_TICKS) && 0 < tick && now <= LENGTH;
+            let is_due = tick.is_multiple_of(SYMPTOM_TICKS) && tick > 0 && now <= LENGTH;
             if is_due && bugs::has_shown_symptom(&self.board.seen()) {
                 return Err("the run stopped at the symptom of the injected bug".to_owned());
             }

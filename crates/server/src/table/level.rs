@@ -76,13 +76,13 @@ impl Command {
     pub(crate) fn required_level(&self) -> FeatureLevel {
         match self {
             Self::Reserve { .. } | Self::GrantFromWindows { .. } => FeatureLevel::CACHES,
-            Self::Create { settings, .. } if 0 < settings.cache() => FeatureLevel::CACHES,
+            Self::Create { settings, .. } if settings.cache() > 0 => FeatureLevel::CACHES,
             Self::Alter { changes, .. } if Some(0) < changes.cache => FeatureLevel::CACHES,
-            Self::Import { parts } if parts.iter().any(|part| 0 < part.settings.cache()) => {
+            Self::Import { parts } if parts.iter().any(|part| part.settings.cache() > 0) => {
                 FeatureLevel::CACHES
             }
             Self::GrantAll { create, .. } | Self::GrantAllKeyed { create, .. }
-                if create.is_some_and(|settings| 0 < settings.cache()) =>
+                if create.is_some_and(|settings| settings.cache() > 0) =>
             {
                 FeatureLevel::CACHES
             }

@@ -331,7 +331,7 @@ fn disabling_colours_keeps_the_same_text() {
             .count()
     };
 
-    assert!(0 < colours(Colours::Enabled));
+    assert!(colours(Colours::Enabled) > 0);
     assert_eq!(colours(Colours::Disabled), 0);
     let coloured = render((80, 24), &view(), InputState::default(), Colours::Enabled);
     let plain = render((80, 24), &view(), InputState::default(), Colours::Disabled);

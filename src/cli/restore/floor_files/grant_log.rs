@@ -52,13 +52,13 @@ impl GrantLog {
             (self.corrupt_lines, "corrupt lines that were skipped"),
             (self.missing, "requests that were not logged"),
         ] {
-            if 0 < count {
+            if count > 0 {
                 output.note(format_args!(
                     "{name}: warning: {what}: {count}; their ids may be above the floors"
                 ));
             }
         }
-        if 0 < self.unverified {
+        if self.unverified > 0 {
             output.note(format_args!(
                 "{name}: warning: lines without a checksum: {}; check that the floors are plausible",
                 self.unverified
@@ -79,10 +79,11 @@ impl GrantLog {
         let mut input = BufReader::new(input);
         let mut line = Vec::new();
         let mut summary = Self::default();
-        while 0 < input
+        while input
             .by_ref()
             .take(LINE_BYTES_MAX)
             .read_until(b'\n', &mut line)?
+            > 0
         {
             summary.add_line(String::from_utf8_lossy(&line).trim());
             line.clear();
@@ -158,7 +159,7 @@ mod tests {
 
             let summary = GrantLog::read(&line[..]).unwrap();
 
-            let warns = 0 < summary.torn_lines + summary.corrupt_lines;
+            let warns = summary.torn_lines + summary.corrupt_lines > 0;
             let is_skipped = summary.highest.is_empty() && warns;
             assert!(summary.highest == intact || is_skipped, "bit {bit}");
         }

@@ -222,7 +222,7 @@ async fn row_that_was_imported_under_an_equal_key_is_not_created_again() {
             "3",
         ] {
             match client.increment(key).await {
-                Ok(id) => assert!(50 < id, "{key} restarted at {id} with {options:?}"),
+                Ok(id) => assert!(id > 50, "{key} restarted at {id} with {options:?}"),
                 Err(error) => assert!(error.contains("was not created"), "{error}"),
             }
         }

@@ -87,6 +87,6 @@ async fn documented_merge_keeps_pooled_blocks_above_the_ids_of_both_sequences() 
 
     let first = nextval(&mut wire, "public.items_seq").await.unwrap();
     let second = nextval(&mut wire, "items_seq").await.unwrap();
-    assert!(5000 <= first - 50, "{first}");
+    assert!(first - 50 >= 5000, "{first}");
     assert_eq!(second, first + 50);
 }

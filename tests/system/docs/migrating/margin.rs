@@ -323,7 +323,7 @@ async fn smallserial_gets_the_hinted_margin_and_neither_repeats_nor_overflows() 
     let error = recipe.shell("highwater next tags_id_seq").await;
     assert!(error.unwrap_err().contains("exhausted"));
     recipe.check_margin().await.unwrap();
-    assert!(1_000_000 < recipe.next("orders_id_seq").await);
+    assert!(recipe.next("orders_id_seq").await > 1_000_000);
     server.stop_postgres().await;
 }
 

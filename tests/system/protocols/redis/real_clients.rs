@@ -71,5 +71,5 @@ async fn redis_cli_and_redis_benchmark_lease() {
 
     // The benchmark may send a few more commands than it counts.
     let leased: u64 = cli("GET counter:__rand_int__").await.parse().unwrap();
-    assert!(4_000 <= leased, "{leased}");
+    assert!(leased >= 4_000, "{leased}");
 }

@@ -9,7 +9,7 @@ fn tests_named(page: &str) -> Vec<&str> {
     let quoted = page.split('`').skip(1).step_by(2);
     let names = quoted.map(|quoted| quoted.rsplit("::").next().unwrap_or(quoted));
     let is_test_name = |name: &&str| {
-        3 < name.matches('_').count() && name.chars().all(|c| c == '_' || c.is_alphanumeric())
+        name.matches('_').count() > 3 && name.chars().all(|c| c == '_' || c.is_alphanumeric())
     };
     names
         .filter(is_test_name)
@@ -24,7 +24,7 @@ fn tests_named_on_testing_page_exist() {
 
     let named = tests_named(&page);
 
-    assert!(5 < named.len(), "{named:?}");
+    assert!(named.len() > 5, "{named:?}");
     for name in named {
         let function = format!("fn {name}(");
         assert!(

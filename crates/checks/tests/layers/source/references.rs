@@ -70,7 +70,7 @@ impl Scanner {
                 (TokenTree::Ident(_), _) => {
                     let (tree, after) = read_path(rest, &[]);
                     // A single word is a local name, or was recorded where it was imported.
-                    for written in tree.into_iter().filter(|written| 1 < written.path.len()) {
+                    for written in tree.into_iter().filter(|written| written.path.len() > 1) {
                         self.resolve(&written, module);
                     }
                     after

@@ -19,7 +19,7 @@ fn format_thousands(number: u64) -> String {
     let digits = number.to_string();
     let places = digits.len();
     let separated = digits.chars().enumerate().map(|(place, digit)| {
-        let comma = 0 < place && (places - place).is_multiple_of(3);
+        let comma = place > 0 && (places - place).is_multiple_of(3);
         format!("{}{digit}", if comma { "," } else { "" })
     });
     separated.collect()

@@ -37,7 +37,7 @@ async fn unexpired_ids_are_served_prefetched_discarded_and_returned() {
 
     wait_until("ids arrive", || photos.try_next_id() == Some(1)).await;
     assert!(photos.next_ids(89).await.unwrap().into_iter().eq(2..=90));
-    wait_until("the refill arrives", || 10 < photos.remaining()).await;
+    wait_until("the refill arrives", || photos.remaining() > 10).await;
 
     assert_eq!(bounds(&photos.discard())[0], (91, 100));
     // No id was used since the last refill, so the next range may hold only one.
@@ -109,5 +109,5 @@ async fn fenced_prefetch_reaches_a_caller_of_a_handle_with_max_age() {
         matches!(error, NextError::Client(ClientError::Fenced { .. })),
         "{error}"
     );
-    assert!(105 < photos.next_ids(1).await.unwrap()[0]);
+    assert!(photos.next_ids(1).await.unwrap()[0] > 105);
 }

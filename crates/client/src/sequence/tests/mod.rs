@@ -330,7 +330,7 @@ fn blocking_handle_works_without_a_runtime() {
     assert!(blocking.next_ids(300).unwrap().into_iter().eq(2..=301));
     assert_eq!(blocking.ids().next().unwrap().unwrap(), 302);
     let ten = blocking.lease(RangeCount::constant(10)).unwrap();
-    assert!(302 < ten.first());
+    assert!(ten.first() > 302);
     assert!(!blocking.close().is_empty());
     assert!(blocking.ids().next().is_none());
 }
@@ -422,7 +422,7 @@ async fn outage_does_not_shrink_ranges() {
     photos.next_id().await.unwrap();
 
     // The size has doubled from 100 to at least 800.
-    assert!(800 <= photos.remaining(), "{}", photos.remaining());
+    assert!(photos.remaining() >= 800, "{}", photos.remaining());
 }
 
 #[tokio::test]
@@ -459,7 +459,7 @@ async fn discard_drops_both_buffered_ranges() {
 
     assert_eq!(bounds(&dropped), [(10, 10), (11, 20)]);
     assert_eq!(photos.remaining(), 0);
-    assert!(20 < photos.next_id().await.unwrap());
+    assert!(photos.next_id().await.unwrap() > 20);
 }
 
 #[tokio::test]
@@ -501,8 +501,8 @@ async fn advance_drops_the_buffers_of_all_handles_to_that_sequence() {
 
     client.advance(handles[0].name(), 5_000).await.unwrap();
 
-    assert!(5_000 < handles[0].next_id().await.unwrap());
-    assert!(5_000 < handles[1].next_id().await.unwrap());
+    assert!(handles[0].next_id().await.unwrap() > 5_000);
+    assert!(handles[1].next_id().await.unwrap() > 5_000);
     assert_eq!(handles[2].next_id().await.unwrap(), 2);
 }
 

@@ -293,7 +293,7 @@ impl SequenceWindows {
         // A next window already exists if a lease did not fit into it.
         let replaced = slot.replace(window);
         let lost = replaced.map_or(0, |window| window.free());
-        if 0 < lost {
+        if lost > 0 {
             tracing::debug!(%sequence, lost, "unused window ended because a later one replaces it");
         }
         metrics.lost(Loss::Remainder, lost);

@@ -413,7 +413,7 @@ impl Windows {
         let closed = active.chain(mem::take(&mut self.older).into_values());
         let lost = self.record_loss(Loss::Leadership, closed);
         if let Some(leadership) = self.owner
-            && 0 < sequences
+            && sequences > 0
         {
             tracing::debug!(%leadership, sequences, lost, "windows ended with their leadership");
         }

@@ -44,7 +44,7 @@ impl MembershipManager {
         let Some(membership) = self.handle.applied_membership() else {
             return;
         };
-        let is_joint = 1 < membership.membership().get_joint_config().len();
+        let is_joint = membership.membership().get_joint_config().len() > 1;
         let mut admitted = self.handle.admitted_nodes();
         admitted.retain(|id, _| membership.get_node(id).is_none());
         // A node of release 0.1.0 admits a wildcard unchecked.

@@ -37,7 +37,7 @@ impl QuorumStall {
         let polls = self.0.swap(0, Ordering::Relaxed);
         if STALLED_POLLS <= polls {
             tracing::info!("stalled disks no longer block the quorum");
-        } else if 0 < polls {
+        } else if polls > 0 {
             tracing::debug!(polls, "quorum stall ended before it affected readiness");
         }
     }

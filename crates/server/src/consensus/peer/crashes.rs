@@ -101,9 +101,9 @@ impl Drop for InboundConnection {
         let peer = self.peer;
         self.detector.update(peer, |state| {
             let open = state.inbound.remove(&peer).unwrap_or(0);
-            debug_assert!(0 < open, "a connection is counted until it closes");
+            debug_assert!(open > 0, "a connection is counted until it closes");
             // A peer without connections has no entry.
-            if 1 < open {
+            if open > 1 {
                 state.inbound.insert(peer, open - 1);
             }
         });

@@ -240,7 +240,7 @@ async fn receive_and_install<S: PeerService>(
         .await
         .map_err(ReceiveError::Inbox)?;
     let mut left = header.length;
-    while 0 < left {
+    while left > 0 {
         let chunk = next_frame(connection).await?;
         let size = chunk.len().try_into().unwrap_or(u64::MAX);
         left = left.checked_sub(size).ok_or(ReceiveError::TooLong {

@@ -251,5 +251,5 @@ async fn server_stops_reading_from_a_peer_that_reads_no_replies() {
         assert!(sent < MORE_THAN_SOCKETS_HOLD, "the server keeps reading");
     }
 
-    assert!(64 < sent);
+    assert!(sent > 64);
 }

@@ -186,7 +186,7 @@ impl Increment {
                 vec![format!("{table}:{number}"), table.clone()]
             }
             // One character would be a stub.
-            (Value::Decimal(written) | Value::Text(written), Err(_)) if 1 < written.len() => {
+            (Value::Decimal(written) | Value::Text(written), Err(_)) if written.len() > 1 => {
                 vec![own.clone(), format!("{table}:{text}"), folded, text]
             }
             _ => {
@@ -223,7 +223,7 @@ impl Increment {
 fn inserted_row(cursor: &mut Cursor<'_>) -> Result<Vec<(String, Operand)>, Unsupported> {
     let columns = parenthesized(cursor, Cursor::identifier).ok_or(Unsupported::NoColumnList)?;
     // The order of several key columns would be one more way to spell a name.
-    if 2 < columns.len() {
+    if columns.len() > 2 {
         return Err(Unsupported::SeveralColumns);
     }
     if !cursor.eat_any(&["values", "value"]) {

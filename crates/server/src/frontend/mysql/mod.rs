@@ -204,7 +204,7 @@ impl Client {
                 .map_err(Error::from)?;
             self.session.check().map_err(Error::from)?;
             self.send_ok();
-        } else if 1 < remaining && !self.allows_multiple_statements {
+        } else if remaining > 1 && !self.allows_multiple_statements {
             let hint = "send one at a time, or enable multiple statements in the client";
             return Err(Error::syntax("the query has several statements", hint).into());
         }

@@ -144,7 +144,7 @@ fn skip_value(cursor: &mut Cursor<'_>) -> Option<()> {
         if Operand::parse(cursor).is_none() {
             cursor.identifier()?;
         }
-        while 0 < depth && cursor.eat(")") {
+        while depth > 0 && cursor.eat(")") {
             depth -= 1;
         }
         if depth == 0 {

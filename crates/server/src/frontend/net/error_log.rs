@@ -44,9 +44,9 @@ impl ErrorLog {
         let counts = mem::take(&mut *self.counts.lock().ignore_poison());
         for (name, (code, count)) in counts {
             let suppressed = count.saturating_sub(LINES_PER_CODE_MAX);
-            if 0 < suppressed && is_warning(code) {
+            if suppressed > 0 && is_warning(code) {
                 warn!(code = name, suppressed, "error log lines suppressed");
-            } else if 0 < suppressed {
+            } else if suppressed > 0 {
                 info!(code = name, suppressed, "error log lines suppressed");
             }
         }

@@ -154,7 +154,7 @@ impl Backend {
         for column in &select.columns {
             let cell = self.cell(&column.expression, parameters).await?;
             match &cell {
-                Cell::Next(name) if 0 < remaining => {
+                Cell::Next(name) if remaining > 0 => {
                     *counts.entry(name.clone()).or_default() += u64::from(remaining);
                 }
                 // Fail before the lease, unless an earlier column defines the value.
@@ -168,7 +168,7 @@ impl Backend {
             }
             cells.push(cell);
         }
-        if counts.is_empty() && 1 < remaining {
+        if counts.is_empty() && remaining > 1 {
             let detail = "a series without nextval is not supported";
             return Err(Error::new("0A000", detail, "select nextval of a sequence"));
         }

@@ -53,7 +53,7 @@ impl<'a> Request<'a> {
 
     /// Returns the first word. An empty line or array has none.
     pub(super) fn name(&self) -> Option<&'a [u8]> {
-        self.words.first().copied().filter(|_| 0 < self.count)
+        self.words.first().copied().filter(|_| self.count > 0)
     }
 
     /// Returns the words after the first, or `None` if there are too many.

@@ -86,7 +86,7 @@ impl ClientSession {
         skip_permission: Permission,
     ) -> Result<Option<u64>, Failure> {
         // Released programs rely on success for any value from `start` if there is a cache.
-        let may_be_cached = 0 < found.settings.cache() && found.settings.start() <= to;
+        let may_be_cached = found.settings.cache() > 0 && found.settings.start() <= to;
         // A window may still hold ids up to `to`, which must be skipped.
         if may_be_cached && !found.retired && Some(to) <= found.high {
             self.skip_cached(name, to, skip_permission).await?;

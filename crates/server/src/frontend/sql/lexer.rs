@@ -142,7 +142,7 @@ impl<'a> Lexer<'a> {
 
     fn skip_comment(&mut self) -> Option<()> {
         let mut depth = 1;
-        while 0 < depth {
+        while depth > 0 {
             if self.eat("*/") {
                 depth -= 1;
             } else if self.dialect == Dialect::Postgres && self.eat("/*") {

@@ -293,7 +293,7 @@ impl ServiceHandle {
             Some(tables) => tables.started_with_pending_token && self.service().is_err(),
             None => self.store == StoreState::Created,
         };
-        if tables.is_some_and(|tables| 0 < tables.token_changes()) {
+        if tables.is_some_and(|tables| tables.token_changes() > 0) {
             return Ok(true);
         }
         // Serving now could admit a client without a token to a cluster that requires one.

@@ -187,7 +187,7 @@ fn read_part(input: impl BufRead, bytes: &mut Vec<u8>, bytes_max: u64) -> Result
     let mut hasher = blake3::Hasher::new();
     let mut hashed = 0;
     while Backup::has_signature(bytes)
-        && 0 < input.read_until(delimiter, bytes).map_err(Fault::Read)?
+        && input.read_until(delimiter, bytes).map_err(Fault::Read)? > 0
     {
         if let Some(part) = bytes.strip_suffix(&SIGNATURE)
             && let Some((body, checksum)) = part.split_last_chunk::<CHECKSUM_BYTES>()

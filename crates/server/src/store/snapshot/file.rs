@@ -143,7 +143,7 @@ impl SnapshotFile {
 
     /// Returns whether a transfer is in progress.
     pub(crate) fn is_being_sent(&self) -> bool {
-        0 < self.inner.transfers.load(Ordering::Acquire)
+        self.inner.transfers.load(Ordering::Acquire) > 0
     }
 
     pub(crate) fn name(&self) -> SnapshotName {

@@ -91,7 +91,7 @@ type AnswerFormat = (u64, StoredResult);
 pub(crate) fn write(state: &State, file: impl Write) -> io::Result<Digest> {
     let mut file = io::BufWriter::with_capacity(BUFFER_BYTES, HashingStream::new(file));
     let tokens = state.table.tokens();
-    let has_purges = 0 < state.table.purged_ranges().len();
+    let has_purges = state.table.purged_ranges().len() > 0;
     let header = HeaderFormat {
         has_purges,
         level: state.table.header().level,

@@ -100,7 +100,7 @@ impl SkippedValues {
     /// Records an entry that raised the mark from `before` without granting values.
     pub(super) fn add(&mut self, name: SequenceName, sequence: &Sequence, before: Option<u64>) {
         let distance = rise(sequence, before);
-        if 0 < distance {
+        if distance > 0 {
             match self.0.get_mut(&name) {
                 Some(skipped) => *skipped = skipped.saturating_add(distance),
                 None => self.0.push(name, distance),
@@ -192,7 +192,7 @@ impl RateTracker {
         let mut then = rates.baseline.marks_in_order();
         let net_growth = |(name, sequence): (&SequenceName, Sequence)| {
             let rise = rates.rise(name, &sequence, then(name));
-            (0 < rise).then(|| (name.clone(), rise))
+            (rise > 0).then(|| (name.clone(), rise))
         };
         MarkGrowth {
             window_ms: u64::try_from(rates.window.as_millis()).unwrap_or(u64::MAX),

@@ -261,7 +261,7 @@ async fn verdict_matches_startup_for_bit_flips() {
             refused += u32::from(found.verdict == Verdict::Refused);
         }
     }
-    assert!(10 < refused, "{refused}");
+    assert!(refused > 10, "{refused}");
 }
 
 #[tokio::test]

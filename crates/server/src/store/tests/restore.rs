@@ -77,7 +77,7 @@ async fn restore_creates_single_node_cluster_with_raised_marks() {
     assert_eq!((table.sessions().len(), table.keys().len()), (0, 0));
     let epoch = table.header().epoch;
     assert!(
-        1_700_000_000 < epoch,
+        epoch > 1_700_000_000,
         "the epoch must be the Unix time in seconds: {epoch}"
     );
     // The state looks as if node 1 had won one more term and committed its membership.
@@ -199,7 +199,7 @@ async fn salvage_applies_uncommitted_entries() {
     assert_eq!(backup.growth, MarkGrowth::default());
     let written = fs::metadata(guard.path().join("superblock")).unwrap();
     let written = written.modified().unwrap().elapsed().unwrap();
-    assert!(0 < backup.taken_ms && written.as_secs() < 60);
+    assert!(backup.taken_ms > 0 && written.as_secs() < 60);
     for file in ["superblock", "sled/db", "identity"] {
         let read = |path: &Path| fs::read(path.join(file)).unwrap();
         assert_eq!(read(guard.path()), read(before.path()), "{file}");

@@ -94,7 +94,7 @@ async fn loss_of_last_acknowledged_record_is_detected() {
     append_grants(&mut store, 1, BEFORE..BEFORE + 1).await;
     close(store).await;
     let places = changed_range(before.path(), after.path());
-    assert!(50 < places.len(), "{places:?}");
+    assert!(places.len() > 50, "{places:?}");
 
     let mut refused = 0;
     for place in cuts(places.clone()) {
@@ -111,7 +111,7 @@ async fn loss_of_last_acknowledged_record_is_detected() {
         }
     }
 
-    assert!(50 < refused, "{refused} of {places:?}");
+    assert!(refused > 50, "{refused} of {places:?}");
 }
 
 #[tokio::test]
@@ -134,7 +134,7 @@ async fn torn_checkpoint_is_recovered_from_journal() {
     disk.release();
     truncating.await.unwrap();
     let places = changed_range(before.path(), after.path());
-    assert!(50 < places.len(), "{places:?}");
+    assert!(places.len() > 50, "{places:?}");
 
     for place in cuts(places.start..places.end + 1).step_by(7) {
         let copy = cut(after.path(), place);

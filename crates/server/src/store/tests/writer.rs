@@ -284,9 +284,9 @@ async fn appends_interleave_with_purge_removals() {
         IoStep::Group { operations: 1 },
         "the purge marker"
     );
-    assert!(300 < removals(&steps[3..]), "a part of the removal");
+    assert!(removals(&steps[3..]) > 300, "a part of the removal");
     assert_eq!(steps[4], IoStep::Group { operations: 1 }, "the append");
-    assert!(300 < removals(&steps[5..]), "the next part");
+    assert!(removals(&steps[5..]) > 300, "the next part");
 }
 
 #[tokio::test]

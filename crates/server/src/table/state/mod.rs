@@ -197,7 +197,7 @@ impl Table {
 
     /// Returns whether any active sequence is time-based.
     pub(crate) fn needs_clock(&self) -> bool {
-        0 < self.time_based
+        self.time_based > 0
     }
 
     /// Iterates over all sequences in name order.

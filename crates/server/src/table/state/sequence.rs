@@ -52,7 +52,7 @@ impl Sequence {
 
     /// Returns whether the sequence has a cache and is not retired.
     pub(crate) fn is_cached(&self) -> bool {
-        0 < self.settings.cache() && !self.retired
+        self.settings.cache() > 0 && !self.retired
     }
 
     /// Returns whether the sequence has a time layout and is not retired.

@@ -108,7 +108,7 @@ pub(super) fn check_settings(time: Option<TimeLayout>, settings: &Settings) -> R
         return Ok(());
     };
     let limit = layout.max_lease_limit(settings.increment());
-    if 0 < settings.cache() {
+    if settings.cache() > 0 {
         Err(TimeRefusal::Cached.into())
     } else if limit == 0 {
         Err(TimeRefusal::IncrementTooLarge.into())

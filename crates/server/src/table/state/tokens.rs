@@ -317,10 +317,10 @@ impl Tokens {
     fn set_changes(&mut self, changes: u64, sum: &mut PartsSum) {
         // A count of 0 is not hashed, so the hash of a cluster that never had tokens is unchanged
         // from feature level 1.
-        if 0 < self.changes {
+        if self.changes > 0 {
             sum.remove(Part::TokenChanges(self.changes));
         }
-        if 0 < changes {
+        if changes > 0 {
             sum.add(Part::TokenChanges(changes));
         }
         self.changes = changes;

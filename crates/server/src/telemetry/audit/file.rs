@@ -67,7 +67,7 @@ impl RotatingFile {
             // Another program may have truncated the file, as logrotate's `copytruncate` does.
             self.bytes = self.file.metadata()?.len();
         }
-        if 0 < self.bytes && self.bytes_max < self.bytes + length {
+        if self.bytes > 0 && self.bytes_max < self.bytes + length {
             self.rotate()?;
         }
         self.may_have_partial_line = true;

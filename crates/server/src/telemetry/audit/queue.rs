@@ -171,7 +171,7 @@ impl<T: LogRecord> Writer<T> {
             {
                 tracing::error!(%error, log = T::NAME, "cannot reopen log; keeping the open file");
             }
-            if 0 < chunk.records {
+            if chunk.records > 0 {
                 self.write(chunk.records);
             }
             for waiter in chunk.waiters {
@@ -226,7 +226,7 @@ impl<T: LogRecord> Writer<T> {
 
     /// Appends `text` to the file, after a line that reports any missing lines and refusals.
     fn append(&mut self, lines: u64, refusals: u64) -> io::Result<()> {
-        if 0 < lines + refusals {
+        if lines + refusals > 0 {
             let mut gap = Vec::new();
             T::write_gap(&mut gap, SystemTime::now(), lines, refusals)?;
             self.text.splice(..0, gap);

@@ -92,7 +92,7 @@ impl Counts {
             .iter()
             .zip(UPPER_BOUNDS.iter().chain(UPPER_BOUNDS.last()))
         {
-            if 0 < *count && wanted <= below + count {
+            if *count > 0 && wanted <= below + count {
                 return Some(start + (end - start) * (wanted - below) / count);
             }
             below += count;

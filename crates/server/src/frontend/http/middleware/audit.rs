@@ -110,7 +110,7 @@ fn redacted(value: Value) -> Value {
         Value::String(text) => redacted_text(&text).into(),
         Value::Array(entries) => {
             let more = entries.len().saturating_sub(ENTRIES_MAX);
-            let more = (0 < more).then(|| format!("and {more} more").into());
+            let more = (more > 0).then(|| format!("and {more} more").into());
             let entries = entries.into_iter().take(ENTRIES_MAX).map(redacted);
             entries.chain(more).collect()
         }

@@ -258,7 +258,7 @@ fn sampled_span<B>(request: &Request<B>) -> Option<(Span, String)> {
 /// host. HTTP/1.0 may omit the header (RFC 9112 §3.2).
 fn check_single_host<B>(request: &Request<B>) -> Result<(), ApiError> {
     let count = request.headers().get_all(HOST).iter().count();
-    if 1 < count || (count == 0 && request.version() == Version::HTTP_11) {
+    if count > 1 || (count == 0 && request.version() == Version::HTTP_11) {
         return Err(ApiError::Hosts { count });
     }
     Ok(())

@@ -164,7 +164,7 @@ async fn truncated_database_causes_no_silent_loss() {
         }
     }
 
-    assert!(10 < refused, "{refused}");
+    assert!(refused > 10, "{refused}");
 }
 
 // sled opens the truncated file from its own snapshot, and detects the corruption only when the

@@ -127,7 +127,7 @@ fn random_file(directory: &Path, kind: CorruptionKind, random: &mut StdRng) -> P
             if path.is_dir() {
                 open.push(path.clone());
             }
-            let has_bytes = path.is_file() && 0 < path.metadata().unwrap().len();
+            let has_bytes = path.is_file() && path.metadata().unwrap().len() > 0;
             if has_bytes || kind == CorruptionKind::Deleted {
                 found.push(path.strip_prefix(directory).unwrap().to_owned());
             }

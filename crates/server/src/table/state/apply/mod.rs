@@ -492,7 +492,7 @@ impl<'table> EntryApplier<'table> {
             0
         };
         let mut charge = None;
-        if 0 < names
+        if names > 0
             && let Some(token) = self.table.non_admin_token(token)
         {
             charge = Some((token.clone(), self.table.charged_share(token, names)?));
