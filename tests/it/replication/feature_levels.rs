@@ -12,7 +12,7 @@ use crate::support::cluster::{
     HttpResponse, WAIT_TIMEOUT, bootstrap, create_sequence, program, send, three_nodes,
     wait_for_convergence, wait_for_node_exit,
 };
-use crate::support::examples::{assert_prints, read_section};
+use crate::support::examples::assert_prints;
 use crate::support::manual::read_page;
 use crate::support::node::{
     Node, cluster_file, form_at_level_1, highwater_command, member_args, run_to_exit, serve_args,
@@ -412,12 +412,6 @@ async fn upgrading_page_examples_print_documented_output() {
         wait_until_ready(data_dir).await;
     }
     let page = read_page("docs/operate/upgrade.md");
-    // The tests of the MySQL listener run this section, whose examples need its counters.
-    let counter_rows = read_section(
-        "docs/operate/upgrade.md",
-        "Counter rows with fallback names",
-    );
-    let page = page.replace(counter_rows, "");
     let page = page.replace("cluster.toml", file.to_str().unwrap());
 
     run_page(&page, path, &urls.join(","), &mut nodes).await;

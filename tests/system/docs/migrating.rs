@@ -411,11 +411,12 @@ async fn each_documented_key_expression_continues_the_rows_that_the_application_
     let directory = tempfile::tempdir().unwrap();
     let server = maria_db(directory.path(), "billing").await;
     let section = sections().remove(TENANTS).unwrap();
-    let rows: Vec<_> = section
-        .lines()
-        .filter(|line| line.starts_with("| `"))
-        .collect();
-    assert!(rows.iter().any(|row| row.contains("DECIMAL")), "{section}");
+    let (_, table) = read_page("docs/reference/mysql.md")
+        .split_once("| Column | The application sends |")
+        .unwrap();
+    let rows = table.lines().skip(2).take_while(|row| !row.is_empty());
+    let rows: Vec<_> = rows.collect();
+    assert!(rows.iter().any(|row| row.contains("DECIMAL")), "{table}");
 
     for row in rows {
         let spans: Vec<_> = row.split('`').skip(1).step_by(2).collect();

@@ -88,10 +88,7 @@ async fn documented_separation_continues_a_row_above_all_its_ids_with_its_limit(
     }
 
     let url = format!("http://{}", server.address("api"));
-    let section = read_section(
-        "docs/operate/upgrade.md",
-        "Counter rows with fallback names",
-    );
+    let section = read_section("docs/reference/mysql.md", "Counter rows");
     for (command, output) in console_examples(section) {
         assert_prints(&server.path(""), &url, &command, &output);
     }
@@ -308,7 +305,7 @@ async fn similar_key_works_once_it_is_created_as_documented() {
     let update = |key| format!("UPDATE orders SET n = LAST_INSERT_ID(n + 1) WHERE shop = {key}");
     client.insert_id(&update("'007'")).await.unwrap_err();
 
-    let names = read_section("docs/guide/protocols.md", "Names");
+    let names = read_section("docs/guide/protocols.md", "Name errors");
     let (similar, _) = names.split_once("### Name conflicts").unwrap();
     let url = format!("http://{}", server.address("api"));
     for (command, output) in console_examples(similar) {

@@ -78,7 +78,7 @@ async fn documented_merge_keeps_pooled_blocks_above_the_ids_of_both_sequences() 
     let conflict = nextval(&mut wire, "public.items_seq").await;
     assert_eq!(conflict, Err(INVALID_NAME.to_owned()));
 
-    let names = read_section("docs/guide/protocols.md", "Names");
+    let names = read_section("docs/guide/protocols.md", "Name errors");
     let (_, conflicts) = names.split_once("### Name conflicts").unwrap();
     let url = format!("http://{}", server.address("api"));
     for (command, output) in console_examples(conflicts) {

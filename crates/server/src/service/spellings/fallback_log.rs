@@ -35,7 +35,7 @@ impl FallbackLog {
                 row = own,
                 sequence = %used,
                 hint = "if the row had a counter that was not imported, its ids may repeat; see \
-                        docs/operate/upgrade.md#counter-rows-with-fallback-names",
+                        docs/reference/mysql.md#fallback-names",
                 "a counter row has no sequence of its own, and takes its ids from a fallback"
             );
         }
