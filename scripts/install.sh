@@ -170,9 +170,20 @@ install_bench_packages() {
     fi
     install_debian "${wanted[@]}"
     if [[ $tsoracle == missing ]]; then
-        cargo install tsoracle --version 2.3.3 --locked --no-default-features --features openraft --root "$peers"
+        install_tsoracle "$PWD/$peers"
     fi
 }
+
+# install_tsoracle DIRECTORY: builds tsoracle. With micromamba it links a prebuilt RocksDB, because
+# compiling that takes half an hour.
+install_tsoracle() (
+    if command -v micromamba >/dev/null; then
+        micromamba create --yes --quiet --prefix "$1/rocksdb" --channel conda-forge 'rocksdb=10.9.1=*default'
+        export ROCKSDB_LIB_DIR=$1/rocksdb/lib
+        export CARGO_ENCODED_RUSTFLAGS=-Clink-arg=-Wl,-rpath,$ROCKSDB_LIB_DIR
+    fi
+    cargo install tsoracle --version 2.3.3 --locked --no-default-features --features openraft --root "$1"
+)
 
 # install_debian PACKAGE…: installs the packages as root. For another user, it prints the command
 # and fails.
