@@ -80,6 +80,8 @@ impl Peer for Postgres {
             "-c",
             "unix_socket_directories=",
         ]);
+        // dblink looks for client certificates in the home directory, so it must be accessible.
+        command.env("HOME", &self.data);
         Server::start("postgres", &self.directory, command)
     }
 
