@@ -71,8 +71,8 @@ pub(crate) enum BenchError {
         caller: Caller,
         source: serde_json::Error,
     },
-    #[error("pgbench printed no rate: {report}")]
-    NoRate { report: String },
+    #[error("pgbench wrote no valid log of its transactions")]
+    NoTransactions,
     #[error("{path} lacks the `generated from benchmarks.json` begin and end markers")]
     MissingMarkers { path: PathBuf },
     #[error("the binary of the previous release is missing; pass --previous")]

@@ -24,16 +24,21 @@ pub(crate) struct Inserts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Workload {
+    /// On a connection that has inserted one row.
     Bulk,
+    BulkOnNewConnection,
     SingleRows,
 }
 
 impl Workload {
-    pub(crate) const ALL: [Self; 2] = [Self::Bulk, Self::SingleRows];
+    pub(crate) const ALL: [Self; 3] = [Self::Bulk, Self::BulkOnNewConnection, Self::SingleRows];
 
     fn title(self) -> String {
         match self {
             Self::Bulk => format!("Time for one `INSERT` of {} rows, ms", count(BULK_ROWS)),
+            Self::BulkOnNewConnection => {
+                "The same as a connection's first statement, ms".to_owned()
+            }
             Self::SingleRows => format!("Single-row transactions/s, {CONNECTIONS} connections"),
         }
     }
@@ -41,7 +46,7 @@ impl Workload {
     /// Converts transactions per second to the unit of the title.
     fn figure(self, rate: f64) -> f64 {
         match self {
-            Self::Bulk => 1000.0 / rate,
+            Self::Bulk | Self::BulkOnNewConnection => 1000.0 / rate,
             Self::SingleRows => rate,
         }
     }
@@ -88,6 +93,6 @@ pub(super) fn shards(results: &Results) -> String {
         ]);
     }
     let caption = "A PostgreSQL table has a primary key and one text column. Its ids come from a `bigserial`, or from\n\
-        the [column default for shards](../guide/shards.md) over TLS. Each measurement starts with new connections.";
+        the [column default for shards](../guide/shards.md) over TLS. A connection's first statement also connects to a node.";
     captioned(caption, &rows)
 }
