@@ -28,8 +28,8 @@ Formats (detected from the content):
 
 A table can be CSV or TSV from a spreadsheet, or the output of psql, mysql,
 sqlite3 or sqlcmd. The optional columns are start, increment, max_value, column,
-cache, max_lease and time, as in `sequence create`. Numbers are exact up to
-2^64 - 1. With the word unused as at_least, an entry has only settings.
+cache, max_lease and time_layout, as in `sequence create`. Numbers are exact up
+to 2^64 - 1. With the word unused as at_least, an entry has only settings.
 
 Limits: 1,000,000 entries per command. A dump can have any size. Other files can
 have 256 MiB, 4,000,000 lines, and 64 KiB per line or JSON object. See

@@ -61,8 +61,9 @@ impl Field {
             Self::ColumnType => ("column", "column", &["columntype", "datatype"]),
             Self::Cache => ("cache", "cache", &["cachesize"]),
             Self::MaxLease => ("max_lease", "maxlease", &[]),
-            Self::Time => ("time", "time", &[]),
-            Self::State => ("state", "state", &[]),
+            // Many lists have an unrelated column `time` or `state`, which is ignored.
+            Self::Time => ("time_layout", "timelayout", &[]),
+            Self::State => ("highwater_state", "highwaterstate", &[]),
             Self::Schema => ("schema", "schema", &[]),
             Self::Cycle => ("cycle", "cycle", &[]),
         };
@@ -83,10 +84,6 @@ impl Field {
         let spellings = self.spellings();
         if spellings.synonyms.contains(&key) {
             return true;
-        }
-        // Many unrelated columns resemble these short words, such as `stage` and `ctime`.
-        if matches!(self, Self::Time | Self::State) {
-            return false;
         }
         // This is another setting, although it is only 2 edits from `maxvalue`.
         if key == "minvalue" {

@@ -53,9 +53,10 @@ pub(super) fn parse(cells: &[Cell<'_>]) -> Result<Entry, Problem> {
     let given = |field| cell(field).filter(|cell| !is_null(cell.text));
     let sequence = name(cell(Field::Sequence).map_or("", |cell| cell.text))?;
     let mut warnings = Vec::new();
-    let time = given(Field::Time).map(|cell| layout(cell.text, &sequence, &mut warnings));
-    let time = time.transpose()?.flatten();
-    let state = given(Field::State).and_then(|cell| state(cell.text, &mut warnings));
+    let time = given(Field::Time).map(|cell| layout(cell.text, &sequence));
+    let time = time.transpose()?;
+    let state = given(Field::State).map(|cell| state(cell.text, &sequence));
+    let state = state.transpose()?;
     let is_unused = given(Field::AtLeast).is_some_and(|cell| cell.text == UNUSED);
     let mut number = |field| {
         let parsed = given(field).map(|cell| parse_number(cell, sequence.as_str(), &mut warnings));
@@ -116,40 +117,20 @@ pub(super) fn parse(cells: &[Cell<'_>]) -> Result<Entry, Problem> {
     })
 }
 
-/// Parses a time layout, as text or as the API's JSON object. Ignores a value that may be a
-/// timestamp, because a list can have an unrelated column with this name.
-fn layout(
-    text: &str,
-    sequence: &SequenceName,
-    warnings: &mut Vec<Warning>,
-) -> Result<Option<TimeLayout>, Problem> {
-    // `12:15` is a time of day, although it has the form of a layout. `0:22` is a layout.
-    let is_since_ms =
-        |digits: &str| number::is_digits(digits) && (digits.len() > 2 || digits == "0");
-    let has_since_ms = text
-        .split_once(':')
-        .is_some_and(|(before, _)| is_since_ms(before));
-    let is_word = text.chars().all(char::is_alphabetic);
-    if !has_since_ms && !is_word && !text.starts_with('{') {
-        warnings.push(Warning::IgnoredColumn(Field::Time.name().to_owned()));
-        return Ok(None);
-    }
-    let parsed = text.parse::<TimeLayout>();
-    let parsed = parsed.or_else(|error| serde_json::from_str(text).or(Err(error)));
-    parsed.map(Some).map_err(|error| {
-        let why = format!("time of {sequence} is {}: {error}", Excerpt(text));
+fn layout(text: &str, sequence: &SequenceName) -> Result<TimeLayout, Problem> {
+    text.parse().map_err(|error| {
+        let why = format!("time_layout of {sequence} is {}: {error}", Excerpt(text));
         Problem::new(why, "correct the layout, or leave it empty for a counter")
     })
 }
 
-/// Parses a state. Ignores any other value, because a list can have an unrelated column with this name.
-fn state(text: &str, warnings: &mut Vec<Warning>) -> Option<SequenceState> {
+fn state(text: &str, sequence: &SequenceName) -> Result<SequenceState, Problem> {
     let states = [SequenceState::Active, SequenceState::Retired];
     let state = states.into_iter().find(|state| state.name() == text);
-    if state.is_none() {
-        warnings.push(Warning::IgnoredColumn(Field::State.name().to_owned()));
-    }
-    state
+    state.ok_or_else(|| {
+        let why = format!("highwater_state of {sequence} is {}", Excerpt(text));
+        Problem::new(why, "write active or retired")
+    })
 }
 
 pub(super) fn column_type(text: &str, sequence: &str) -> Result<ColumnType, Problem> {

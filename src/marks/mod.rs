@@ -89,7 +89,7 @@ impl SequenceState {
         }
     }
 
-    /// Returns the value of the column `state`.
+    /// Returns the value of the column `highwater_state`.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Active => "active",
@@ -276,11 +276,7 @@ impl List<'_> {
             return self.report.abort(line, too_many_entries());
         }
         for warning in entry.warnings {
-            if matches!(warning, Warning::IgnoredColumn(_)) {
-                self.report.warn_once(line, warning);
-            } else {
-                self.report.warn(line, warning);
-            }
+            self.report.warn(line, warning);
         }
         self.marks.push(Mark {
             location: Location {

@@ -62,8 +62,8 @@ struct Entry<'a> {
     cache: u64,
     max_lease: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
-    time: Option<String>,
-    state: &'static str,
+    time_layout: Option<String>,
+    highwater_state: &'static str,
 }
 
 #[derive(Debug, Serialize)]
@@ -139,7 +139,7 @@ impl Printer<'_> {
         for found in page {
             let mut entry = self.entry(found);
             if args.is_move {
-                entry.state = SequenceState::Active.name();
+                entry.highwater_state = SequenceState::Active.name();
             }
             let line = serde_json::to_string(&entry).map_err(|error| CliError::Output {
                 source: error.into(),
@@ -172,8 +172,8 @@ impl Printer<'_> {
             max_value,
             cache: found.cache,
             max_lease: found.max_lease,
-            time: found.time.map(|layout| layout.to_string()),
-            state: SequenceState::of(found).name(),
+            time_layout: found.time.map(|layout| layout.to_string()),
+            highwater_state: SequenceState::of(found).name(),
         }
     }
 

@@ -177,7 +177,7 @@ async fn hint_for_a_sequence_ahead_of_the_clock_keeps_its_layout_and_mark() {
 #[tokio::test]
 async fn file_of_settings_is_repeatable_and_names_each_conflict() {
     let node = Fixture::start().await;
-    let file = "sequence,at_least,start,cache,time\np,unused,1000,50,\nevents,unused,,,js";
+    let file = "sequence,at_least,start,cache,time_layout\np,unused,1000,50,\nevents,unused,,,js";
     assert_eq!(node.run("sequence import -", file, 0).err, "");
     assert_eq!(node.next("p"), 1_000);
 
@@ -205,17 +205,17 @@ async fn file_of_settings_is_repeatable_and_names_each_conflict() {
 }
 
 #[tokio::test]
-async fn unrelated_time_and_state_columns_are_ignored_but_a_wrong_layout_is_not() {
+async fn unrelated_time_and_state_columns_are_ignored_but_a_wrong_layout_or_state_is_not() {
     let node = Fixture::start().await;
-    let list = |time| format!("sequence,at_least,time,state\np,5,{time},Ohio");
 
-    for time in ["jss", "1420070400000:23"] {
-        node.run("sequence import -", &list(time), 2);
+    for (column, value) in [("time_layout", "jss"), ("highwater_state", "Retired")] {
+        let list = format!("sequence,at_least,{column}\np,5,{value}");
+        let error = node.run("sequence import -", &list, 2).err;
+        assert!(error.contains(&format!("{column} of p is")), "{error}");
     }
-    for time in ["2026-03-01 09:30:00", "12:15", "1798128139"] {
-        let warnings = node.run("sequence import -", &list(time), 0).err;
-        assert_eq!(warnings.matches("is ignored").count(), 2, "{warnings}");
-    }
+    let list = "sequence,at_least,time,state\np,5,never,retired";
+    let warnings = node.run("sequence import -", list, 0).err;
 
+    assert_eq!(warnings.matches("is ignored").count(), 2, "{warnings}");
     assert_eq!(node.next("p"), 6);
 }
