@@ -41,7 +41,7 @@ const WRITES: [&str; 23] = [
 ];
 
 /// The commands that only read, with their exit codes.
-const READS: [(&str, i32); 14] = [
+const READS: [(&str, i32); 15] = [
     ("status", 0),
     ("cluster status --check", 0),
     ("cluster status --can-stop 1", 8),
@@ -49,6 +49,7 @@ const READS: [(&str, i32); 14] = [
     ("member list", 0),
     ("backup latest.backup --force", 0),
     ("sequence list", 0),
+    ("sequence export", 0),
     ("sequence show orders", 0),
     ("sequence show missing", 3),
     ("sequence time events 1", 0),
