@@ -38,7 +38,7 @@ fn commands(page: &str) -> Vec<Example> {
     commands
 }
 
-fn follow(page: &str) {
+fn follow(page: &str, variables: &[(&str, &str)]) {
     let directory = tempfile::tempdir().unwrap();
     let home = directory.path().join("home");
     let log = directory.path().join("log");
@@ -66,9 +66,7 @@ fn follow(page: &str) {
         .env_clear()
         .env("PATH", path)
         .envs([STABLE_LEADER])
-        // Without these, scripts/cluster would build a binary and keep its data in the checkout.
-        .env("HIGHWATER_BIN", env!("CARGO_BIN_EXE_highwater"))
-        .env("HIGHWATER_DATA", home.join("highwater-data/cluster"))
+        .envs(variables.iter().copied())
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .current_dir(&home)
         .stdin(Stdio::null())
@@ -102,13 +100,18 @@ fn follow(page: &str) {
 #[test]
 fn readme_works_from_top_to_bottom() {
     if enter_private_network() {
-        follow(read_page("README.md"));
+        // Without these, scripts/cluster would build a binary and keep its data in the checkout.
+        let variables = [
+            ("HIGHWATER_BIN", env!("CARGO_BIN_EXE_highwater")),
+            ("HIGHWATER_DATA", "highwater-data/cluster"),
+        ];
+        follow(read_page("README.md"), &variables);
     }
 }
 
 #[test]
 fn getting_started_works_from_top_to_bottom() {
     if enter_private_network() {
-        follow(read_page("docs/guide/getting-started.md"));
+        follow(read_page("docs/guide/getting-started.md"), &[]);
     }
 }
