@@ -66,8 +66,8 @@ def start_shard(case, cluster, token):
     return shard
 
 
-def value(connection, sql, *parameters):
-    return connection.execute(sql, parameters or None).fetchone()[0]
+def value(connection, sql):
+    return connection.execute(sql).fetchone()[0]
 
 
 def take(connection, name, count=1):

@@ -83,8 +83,8 @@ class Guide(Case):
         shard.run("CREATE ROLE app LOGIN; GRANT CREATE ON SCHEMA public TO app")
         return shard
 
-    def create_tables(self, column="bigserial", more=""):
-        for shard in self.shards:
+    def create_tables(self, columns=("bigserial", "bigserial"), more=""):
+        for shard, column in zip(self.shards, columns):
             with shard.connect("app") as app:
                 app.execute(f"CREATE TABLE photos (id {column} PRIMARY KEY); CREATE TABLE albums (id serial); {more}")
 
@@ -128,10 +128,8 @@ class Guide(Case):
 
 
 class Conversion(Guide):
-    def assert_converts_under_load(self, first, second):
-        for shard, column in zip(self.shards, (first, second)):
-            with shard.connect("app") as app:
-                app.execute(f"CREATE TABLE photos (id {column} PRIMARY KEY); CREATE TABLE albums (id serial)")
+    def assert_converts_under_load(self, *columns):
+        self.create_tables(columns)
         stop = threading.Event()
         ids = [[], []]
 
