@@ -109,7 +109,7 @@ impl HttpConnection {
     }
 
     async fn fill(&mut self) -> Result<(), Fault> {
-        if RESPONSE_BYTES_MAX < self.buffer.len() {
+        if self.buffer.len() > RESPONSE_BYTES_MAX {
             return Err(Fault::lost("response too large"));
         }
         match self.stream.read_buf(&mut self.buffer).await? {

@@ -213,7 +213,7 @@ impl Cluster {
         let point = |keys| (u64_to_f64(keys), largest_mib(&self.servers, resident_bytes));
         let mut points = vec![point(self.keys)];
         while self.keys < total {
-            if KEY_TIME_MAX < Duration::from_nanos(workers.now_ns()) {
+            if Duration::from_nanos(workers.now_ns()) > KEY_TIME_MAX {
                 return Err(BenchError::TooFewKeys { keys: self.keys });
             }
             sleep(KEY_INTERVAL).await;

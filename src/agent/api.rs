@@ -63,7 +63,7 @@ async fn next(
     let request = IdRequest::parse(&mut parts, body).await?;
     let name = request.sequence;
     let count = request.count.get();
-    if IDS_MAX < count {
+    if count > IDS_MAX {
         return Err(count_too_large(count.into()));
     }
     let handle = handles.get_or_open(&name)?;

@@ -64,7 +64,7 @@ impl Handles {
             entry.last_used = last_used;
             return Ok(Arc::clone(&entry.handle));
         }
-        if HANDLES_MAX <= open.len() {
+        if open.len() >= HANDLES_MAX {
             let idle = open.iter().filter(|(_, entry)| entry.is_idle());
             let oldest = idle.min_by_key(|(_, entry)| entry.last_used);
             let oldest = oldest.ok_or(RequestError::TooManySequences)?.0.clone();

@@ -104,7 +104,7 @@ impl Tally {
         }
         self.fenced += u64::from(matches!(response, Err(ClientError::Fenced { .. })));
         if self.counted_from <= due {
-            self.late += u64::from(LATE_AFTER < sent_at.duration_since(due));
+            self.late += u64::from(sent_at.duration_since(due) > LATE_AFTER);
             if response.is_ok() {
                 self.record_latency(latency);
             }

@@ -199,7 +199,7 @@ impl PipedBackup {
 
 impl Write for PipedBackup {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if PIPED_BYTES_MAX < self.0.len().saturating_add(bytes.len()) {
+        if self.0.len().saturating_add(bytes.len()) > PIPED_BYTES_MAX {
             let limit = PIPED_BYTES_MAX >> 20;
             let reason =
                 format!("the backup exceeds the limit of {limit} MiB for a pipe; use a file");

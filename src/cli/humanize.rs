@@ -38,7 +38,7 @@ pub(super) fn duration_in_words(seconds: u64) -> String {
         ("minutes", MINUTE),
     ];
     match units.into_iter().find(|(_, size)| 2 * size <= seconds) {
-        _ if HORIZON_SECONDS <= seconds => "100+ years".to_owned(),
+        _ if seconds >= HORIZON_SECONDS => "100+ years".to_owned(),
         Some((unit, size)) => format!("{} {unit}", seconds / size),
         None if seconds == 1 => "1 second".to_owned(),
         None => format!("{seconds} seconds"),

@@ -136,7 +136,7 @@ impl<R: Read> Read for Progress<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.source.read(buffer)?;
         self.bytes = self.bytes.saturating_add(count);
-        if PROGRESS_INTERVAL < self.shown.elapsed() {
+        if self.shown.elapsed() > PROGRESS_INTERVAL {
             self.shown = Instant::now();
             let total = (self.size > 0).then(|| format!(" of {}", self.size >> 20));
             let name = self.name;

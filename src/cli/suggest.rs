@@ -109,7 +109,7 @@ fn names(command: &Command) -> impl Iterator<Item = &str> {
 /// would turn `stop` into `top` and `restart` into `restore`.
 fn distance(word: &str, name: &str) -> Option<usize> {
     let edits = strsim::osa_distance(word, name);
-    let is_abbreviation = ABBREVIATION_CHARS_MIN <= word.len() && name.starts_with(word);
+    let is_abbreviation = word.len() >= ABBREVIATION_CHARS_MIN && name.starts_with(word);
     let is_typo = word.chars().next() == name.chars().next() && edits <= (word.len() / 4).max(1);
     (is_abbreviation || is_typo).then_some(edits)
 }

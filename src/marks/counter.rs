@@ -219,7 +219,7 @@ impl Counter {
         }
 
         let mut warnings = Vec::new();
-        if MAX_VALUE_DEFAULT < max_value {
+        if max_value > MAX_VALUE_DEFAULT {
             warnings.push(Warning::Wide(sequence.clone()));
         }
         if is_null(&self.name) {

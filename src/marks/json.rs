@@ -76,7 +76,7 @@ fn object(
     ignored: &mut BTreeSet<String>,
     last_header: &mut Option<Header>,
 ) -> Result<(), Problem> {
-    if LINE_BYTES_MAX < text.len() {
+    if text.len() > LINE_BYTES_MAX {
         return Err(too_long("entry"));
     }
     let members = Deserializer::from_str(text).deserialize_map(Members);

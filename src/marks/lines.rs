@@ -46,7 +46,7 @@ impl<'a> Records<'a> {
     }
 
     fn record(&mut self, first: &'a str) -> Result<Cow<'a, str>, Problem> {
-        if LINE_BYTES_MAX < first.len() {
+        if first.len() > LINE_BYTES_MAX {
             return Err(too_long("line"));
         }
         let mut record = Cow::Borrowed(first);

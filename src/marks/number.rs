@@ -113,7 +113,7 @@ fn integer(digits: &str) -> Result<u64, NumberError> {
 
 /// Accepts a value that was written as a floating-point number only if that type holds it exactly.
 fn from_float(value: u64) -> Result<Reading, NumberError> {
-    if NUMBER_SAFE_MAX < value {
+    if value > NUMBER_SAFE_MAX {
         return Err(NumberError::DigitsDropped);
     }
     Ok(Reading::Exact(value))

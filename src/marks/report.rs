@@ -166,7 +166,7 @@ impl Report {
     pub(super) fn reject(&mut self, line: usize, problem: Problem) {
         self.first_error.get_or_insert((line, problem));
         self.errors += 1;
-        self.is_aborted |= ERRORS_MAX <= self.errors;
+        self.is_aborted |= self.errors >= ERRORS_MAX;
     }
 
     /// Records an error after which the rest of the file is not read.
@@ -206,7 +206,7 @@ impl Report {
         let kind = discriminant(&warning);
         if let Some((_, count)) = self.counts.iter_mut().find(|(other, _)| *other == kind) {
             *count += 1;
-            if WARNINGS_MAX < *count {
+            if *count > WARNINGS_MAX {
                 return;
             }
         } else {

@@ -86,7 +86,7 @@ async fn handles_return_unique_increasing_ids_across_leader_kills() {
         next = (next + kill_interval).max(Instant::now());
     }
     stop.cancel();
-    let has_grown = GROWN_AFTER < started.elapsed();
+    let has_grown = started.elapsed() > GROWN_AFTER;
 
     let mut all = Vec::new();
     let mut growing = 0;

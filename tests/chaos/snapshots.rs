@@ -189,7 +189,7 @@ impl SnapshotFiles {
         self.wait_until(|files| {
             let begun = |path| *seen.entry(path).or_insert_with(Instant::now);
             let mut since = files.unfinished(0).map(begun);
-            since.any(|since| ARRIVING_MIN < since.elapsed())
+            since.any(|since| since.elapsed() > ARRIVING_MIN)
         })
         .await;
         self.wait_until_unfinished(percent).await;

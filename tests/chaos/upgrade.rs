@@ -113,7 +113,7 @@ async fn new_feature_is_rejected_until_all_nodes_are_upgraded() {
     }
     let (in_use, known) = levels(&urls[0]).await;
     eprintln!("feature levels after: {in_use} in use, {known:?}");
-    assert!(IMPORTS <= in_use && known.iter().all(|level| in_use <= *level));
+    assert!(in_use >= IMPORTS && known.iter().all(|level| in_use <= *level));
     // Once the feature is in use, a rolled-back node refuses to start.
     restart_with(&mut fixture, 3, older(), BEFORE_IMPORTS).await;
     let died = fixture.cluster.all_ready(WAIT_TIMEOUT).await.unwrap_err();

@@ -437,7 +437,7 @@ impl Worker {
 
     /// Removes the oldest records, one group at a time, until the size limit is met.
     fn remove(&mut self) {
-        while KEPT_BYTES < self.kept {
+        while self.kept > KEPT_BYTES {
             let mut log = sled::Batch::default();
             let mut bytes = 0;
             while bytes == 0 || bytes + size(self.broken, self.there.start) <= GROUP_BYTES {

@@ -160,7 +160,7 @@ impl ClientBuilder {
             return Err(BuildError::Deadline { deadline });
         }
         let count = self.nodes.len();
-        if NODES_MAX < count {
+        if count > NODES_MAX {
             return Err(BuildError::TooManyNodes { count });
         }
         let urls = self

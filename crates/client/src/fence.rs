@@ -318,7 +318,7 @@ impl FenceState {
             Some(known) => known,
             None => {
                 let known = self.older.remove(sequence).unwrap_or_default();
-                if REMEMBERED_MAX / 2 <= self.recent.len() {
+                if self.recent.len() >= REMEMBERED_MAX / 2 {
                     self.older = mem::take(&mut self.recent);
                 }
                 self.recent.entry(sequence.clone()).or_insert(known)

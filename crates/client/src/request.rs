@@ -211,6 +211,6 @@ impl Request {
 
     fn shrinkable_count(&self) -> Option<RangeCount> {
         let count = self.refill.as_ref()?.count;
-        (RangeCount::ONE < count).then_some(count)
+        (count > RangeCount::ONE).then_some(count)
     }
 }

@@ -65,13 +65,13 @@ impl Outlook {
     /// Returns whether the sequence needs an operator's attention.
     #[must_use]
     pub fn is_near(self) -> bool {
-        NEAR_RATIO <= self.risk_ratio() || self.seconds_left() < NEAR_SECONDS
+        self.risk_ratio() >= NEAR_RATIO || self.seconds_left() < NEAR_SECONDS
     }
 
     /// Returns whether the sequence needs an operator immediately.
     #[must_use]
     pub fn is_critical(self) -> bool {
-        CRITICAL_RATIO <= self.risk_ratio() || self.seconds_left() < CRITICAL_SECONDS
+        self.risk_ratio() >= CRITICAL_RATIO || self.seconds_left() < CRITICAL_SECONDS
     }
 
     /// Returns the key that ranks the sequence among others.

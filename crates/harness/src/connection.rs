@@ -108,7 +108,7 @@ impl Connection {
     }
 
     async fn read_more(&mut self) -> io::Result<()> {
-        if RESPONSE_BYTES_MAX < self.received.len() {
+        if self.received.len() > RESPONSE_BYTES_MAX {
             return Err(io::Error::other("the response is too long"));
         }
         if self.stream.read_buf(&mut self.received).await? == 0 {

@@ -87,7 +87,7 @@ impl Checker {
                 })?
             {
                 evaluator.add(entry, &line).map_err(spill_error)?;
-                if SEQUENCES_MAX < evaluator.sequence_count() {
+                if evaluator.sequence_count() > SEQUENCES_MAX {
                     return Err(too_many_sequences(name, number));
                 }
                 entry += 1;

@@ -94,7 +94,7 @@ impl<R: BufRead> LineReader<R> {
         if read == 0 {
             return Ok(None);
         }
-        if LINE_BYTES_MAX < u64::try_from(read).unwrap_or(u64::MAX) {
+        if u64::try_from(read).unwrap_or(u64::MAX) > LINE_BYTES_MAX {
             return Err(ReadError::TooLong { number });
         }
         self.number = number;

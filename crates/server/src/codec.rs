@@ -45,7 +45,7 @@ pub(crate) fn encoded_len<T: Serialize>(value: &T) -> usize {
 pub(crate) fn decode<T: DeserializeOwned, const LIMIT: usize>(
     bytes: &[u8],
 ) -> Result<T, DecodeError> {
-    if LIMIT < bytes.len() {
+    if bytes.len() > LIMIT {
         return Err(DecodeError::TooLong {
             length: bytes.len(),
             limit: LIMIT,

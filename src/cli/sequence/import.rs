@@ -355,7 +355,7 @@ async fn import(
             }
             results.push(sent.imported);
         }
-        if output.is_interactive() && PROGRESS_INTERVAL < last_progress.elapsed() {
+        if output.is_interactive() && last_progress.elapsed() > PROGRESS_INTERVAL {
             output.note(format_args!("{} of {}", results.len(), marks.len()));
             last_progress = Instant::now();
         }

@@ -149,7 +149,7 @@ fn role(member: &MemberBody, colours: Colours) -> (&'static str, Style) {
 }
 
 fn disk(member: &MemberBody) -> &'static str {
-    let is_slow = member.sync_ms.is_some_and(|ms| SYNC_SLOW_MS <= ms);
+    let is_slow = member.sync_ms.is_some_and(|ms| ms >= SYNC_SLOW_MS);
     match member.disk {
         None => "-",
         Some(MemberDisk::Fit) if is_slow => "slow",

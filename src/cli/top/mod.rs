@@ -149,7 +149,7 @@ impl Poller {
             ranked => return ranked,
         }
         let (near_end, since) = &mut self.near_end;
-        if since.is_none_or(|since| NEAR_END_INTERVAL <= since.elapsed()) {
+        if since.is_none_or(|since| since.elapsed() >= NEAR_END_INTERVAL) {
             let query = ListQuery {
                 near_end: true,
                 ..page

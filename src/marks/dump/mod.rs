@@ -292,7 +292,7 @@ impl Dump<'_, '_> {
                 return Some(());
             } else if !self.list.report.is_aborted() {
                 // The scanner may have cut off a line of this length.
-                if TEXT_BYTES_MAX - 1 <= text.len() {
+                if text.len() >= TEXT_BYTES_MAX - 1 {
                     return None;
                 }
                 self.row(

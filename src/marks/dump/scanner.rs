@@ -269,7 +269,7 @@ impl<'a> Scanner<'a> {
         let mut tag = vec![b'$'];
         tag.extend(ahead.take_while(|byte| is_word(**byte) && **byte != b'$'));
         let is_closed = self.ahead().get(tag.len() - 1) == Some(&b'$');
-        if !is_closed || tag.get(1).is_some_and(u8::is_ascii_digit) || LOOKAHEAD_BYTES <= tag.len()
+        if !is_closed || tag.get(1).is_some_and(u8::is_ascii_digit) || tag.len() >= LOOKAHEAD_BYTES
         {
             return;
         }

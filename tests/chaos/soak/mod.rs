@@ -191,7 +191,7 @@ fn check_resource_usage(samples: &[Sample]) {
                 most <= limit,
                 "{what} of node {node}: {most}, limit {limit}"
             );
-            if LEVEL_SNAPSHOTS_MIN <= snapshots(samples, node - 1) {
+            if snapshots(samples, node - 1) >= LEVEL_SNAPSHOTS_MIN {
                 levels_off(&format!("{what} of node {node}"), &values).unwrap();
             }
         }

@@ -59,7 +59,7 @@ fn help_matches_golden_has_examples_and_fits_80_columns() {
 
         assert_eq!((exit, err.as_str()), (0, ""), "{verb:?}");
         assert!(out.contains("\nExamples:\n  "), "{verb:?} has no examples");
-        let wide = out.lines().find(|line| COLUMNS < line.chars().count());
+        let wide = out.lines().find(|line| line.chars().count() > COLUMNS);
         assert_eq!(wide, None, "{verb:?}");
         let name = if verb.is_empty() {
             "highwater".to_owned()

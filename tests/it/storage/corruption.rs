@@ -159,7 +159,7 @@ async fn corrupt_directory_starts_without_loss_or_is_rejected() {
             drop(scratch);
             (corruption, after, fate)
         });
-        while CONCURRENT_STARTS <= starting.len()
+        while starting.len() >= CONCURRENT_STARTS
             || (number + 1 == corruption_count(CORRUPTIONS) && !starting.is_empty())
         {
             let (corruption, after, fate) = starting.join_next().await.unwrap().unwrap();

@@ -27,7 +27,7 @@ fn assert_new_ids(library: &str, output: &str) {
     let mut ids = BTreeSet::new();
     for line in output.lines() {
         let id: u64 = line.parse().unwrap_or_else(|_| panic!("{library}: {line}"));
-        assert!(LAST_OLD_ID < id, "{library} reused the old id {id}");
+        assert!(id > LAST_OLD_ID, "{library} reused the old id {id}");
         assert!(ids.insert(id), "{library} returned {id} twice");
     }
     assert_eq!(ids.len(), WORKERS * IDS_PER_WORKER, "{library}");

@@ -171,7 +171,7 @@ fn check(text: &str) -> Result<(), NameError> {
     if text.is_empty() {
         return Err(NameError::Empty);
     }
-    if NAME_LENGTH_MAX < text.len() {
+    if text.len() > NAME_LENGTH_MAX {
         return Err(NameError::TooLong { length: text.len() });
     }
     let invalid = text.char_indices().find(|&(at, found)| {

@@ -133,7 +133,7 @@ impl Nemesis {
     async fn kill(&mut self, next: Instant, nodes: &mut Nodes<'_>) -> Result<(), HarnessError> {
         let Some(leader) = nodes.leader().await else {
             let since = *self.leaderless_since.get_or_insert_with(Instant::now);
-            if LEADER_TIMEOUT < since.elapsed() {
+            if since.elapsed() > LEADER_TIMEOUT {
                 return Err(HarnessError::NoLeader {
                     within: LEADER_TIMEOUT,
                     logs: nodes.cluster.directory().to_owned(),

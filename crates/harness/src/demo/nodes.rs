@@ -237,7 +237,7 @@ impl<'a> Nodes<'a> {
                     if self.cluster.poll_exit(id)?.is_some() {
                         self.set_state(id, NodeState::StoppedByUser);
                         self.reporter.log(format_args!("node {id} exited"));
-                    } else if STOP_TIMEOUT < since.elapsed() {
+                    } else if since.elapsed() > STOP_TIMEOUT {
                         self.cluster.kill(&[id]).await?;
                         self.set_state(id, NodeState::KilledByUser);
                         self.reporter.log(format_args!(
@@ -253,7 +253,7 @@ impl<'a> Nodes<'a> {
                     } else if running < quorum(self.size) {
                         // Without a quorum the node cannot become ready, so reset its timeout.
                         self.set_state(id, NodeState::Starting);
-                    } else if READY_TIMEOUT < since.elapsed() {
+                    } else if since.elapsed() > READY_TIMEOUT {
                         return Err(self.cluster.not_ready(id, READY_TIMEOUT));
                     }
                 }

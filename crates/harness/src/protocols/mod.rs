@@ -152,7 +152,7 @@ async fn connect(address: SocketAddr) -> io::Result<Stream> {
 
 /// Reads the body of a message whose header announced `length` bytes.
 async fn read_body(stream: &mut Stream, length: u32) -> io::Result<Vec<u8>> {
-    if MESSAGE_BYTES_MAX < length {
+    if length > MESSAGE_BYTES_MAX {
         return Err(unexpected(format!("a message of {length} bytes")));
     }
     let mut body = vec![0; usize::try_from(length).map_err(io::Error::other)?];

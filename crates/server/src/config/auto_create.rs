@@ -54,7 +54,7 @@ pub enum AutoCreateError {
 impl AutoCreate {
     /// Fails if there are too many rules, or two for one prefix.
     pub fn new(mut rules: Vec<AutoCreateRule>) -> Result<Self, AutoCreateError> {
-        if AUTO_CREATE_RULES_MAX < rules.len() {
+        if rules.len() > AUTO_CREATE_RULES_MAX {
             return Err(AutoCreateError::TooMany(rules.len()));
         }
         let mut seen = BTreeSet::new();

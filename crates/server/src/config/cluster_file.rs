@@ -27,7 +27,7 @@ impl ClusterFile {
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
         let (name, nodes) =
             sections(&Document::new(text)).map_err(|reason| ConfigError::Syntax { reason })?;
-        if nodes.is_empty() || NODES_MAX < nodes.len() {
+        if nodes.is_empty() || nodes.len() > NODES_MAX {
             return Err(ConfigError::NodeCount { found: nodes.len() });
         }
         let mut members = BTreeMap::new();

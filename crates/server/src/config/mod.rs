@@ -197,7 +197,7 @@ impl Config {
     /// Sets the quota rules. Fails if there are too many.
     pub fn set_quotas(&mut self, quotas: Vec<QuotaRule>) -> Result<(), ConfigError> {
         let found = quotas.len();
-        if QUOTA_RULES_MAX < found {
+        if found > QUOTA_RULES_MAX {
             return Err(ConfigError::TooManyQuotas { found });
         }
         self.quotas = quotas;

@@ -24,7 +24,7 @@ pub struct FreeSpaceThreshold {
 impl FreeSpaceThreshold {
     /// Creates a threshold of `mib` MiB. 0 disables it. Fails above `DISK_FREE_MIB_MAX`.
     pub fn from_mib(mib: u64) -> Result<Self, ConfigError> {
-        if DISK_FREE_MIB_MAX < mib {
+        if mib > DISK_FREE_MIB_MAX {
             return Err(ConfigError::FreeSpaceThreshold { mib });
         }
         Ok(Self { bytes: mib << 20 })

@@ -64,7 +64,7 @@ impl Timing {
     pub fn with_election_timeout_ms(self, millis: u64) -> Result<Self, ConfigError> {
         let election = Duration::from_millis(millis);
         let shortest = self.heartbeat * 2;
-        if election < shortest || LONGEST_ELECTION_MS < millis {
+        if election < shortest || millis > LONGEST_ELECTION_MS {
             let shortest = shortest.as_millis();
             return Err(ConfigError::ElectionTimeout { millis, shortest });
         }

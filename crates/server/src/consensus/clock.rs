@@ -62,7 +62,7 @@ impl Reading {
         let age = self.received.elapsed();
         let age_ms = age.as_millis().try_into().unwrap_or(u64::MAX);
         match self.unix_ms {
-            _ if READING_AGE_MAX <= age => VoterTime::Pending,
+            _ if age >= READING_AGE_MAX => VoterTime::Pending,
             None => VoterTime::Unreachable,
             Some(unix_ms) => VoterTime::UnixMs(unix_ms.saturating_add(age_ms)),
         }

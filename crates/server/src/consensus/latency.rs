@@ -107,11 +107,11 @@ impl LatencyTracker {
         for (id, sample) in samples {
             let member = state.members.entry(*id).or_default();
             member.unanswered = sample.round_trip.map_or(member.unanswered + 1, |_| 0);
-            if SILENT_QUERIES <= member.unanswered {
+            if member.unanswered >= SILENT_QUERIES {
                 *member = Member::default();
             }
             member.round_trips.extend(sample.round_trip);
-            if LINK_SAMPLES < member.round_trips.len() {
+            if member.round_trips.len() > LINK_SAMPLES {
                 member.round_trips.pop_front();
             }
             member.link_round_trip = member.round_trips.iter().min().copied();

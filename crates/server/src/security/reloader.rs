@@ -138,7 +138,7 @@ impl WatchedFiles {
 
     fn warn_of_expiry(&mut self, expires: i64, now: i64) {
         let days = (expires - now).div_euclid(DAY);
-        if WARNING_DAYS <= days || self.last_warning_days == Some(days) {
+        if days >= WARNING_DAYS || self.last_warning_days == Some(days) {
             return;
         }
         self.last_warning_days = Some(days);

@@ -62,7 +62,7 @@ impl Secrets {
     pub(super) fn parse(text: &[u8]) -> Option<Self> {
         let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
         let lines: Vec<&[u8]> = lines.filter(|line| !without_bom(line).is_empty()).collect();
-        let are_long_enough = lines.iter().all(|line| SECRET_BYTES_MIN <= line.len());
+        let are_long_enough = lines.iter().all(|line| line.len() >= SECRET_BYTES_MIN);
         if !are_long_enough || !(1..=SECRETS_MAX).contains(&lines.len()) {
             return None;
         }

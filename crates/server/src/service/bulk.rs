@@ -53,7 +53,7 @@ impl Leases {
             Self::Separate(count) => (count, 4),
         };
         let count = u32::try_from(count).unwrap_or(u32::MAX);
-        (SMALL_LEASES_MAX < count).then(|| count.saturating_mul(weight).min(BULK_LEASES_MAX))
+        (count > SMALL_LEASES_MAX).then(|| count.saturating_mul(weight).min(BULK_LEASES_MAX))
     }
 }
 

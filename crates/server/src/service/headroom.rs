@@ -317,9 +317,9 @@ fn largest_new_lead<'a>(
         let sequence = table.get(name).filter(|sequence| !sequence.retired)?;
         Some(sequence.time?.lead_ms(sequence.high, now_ms))
     };
-    warned.retain(|name| lead(name).is_some_and(|lead_ms| TimeLayout::AHEAD_MS <= lead_ms));
+    warned.retain(|name| lead(name).is_some_and(|lead_ms| lead_ms >= TimeLayout::AHEAD_MS));
     let added = overview.reported.keys().filter_map(|name| {
-        let lead_ms = lead(name).filter(|lead_ms| CLOCK_WARNING_MS <= *lead_ms)?;
+        let lead_ms = lead(name).filter(|lead_ms| *lead_ms >= CLOCK_WARNING_MS)?;
         warned.insert(name.clone()).then_some((lead_ms, name))
     });
     added.max()

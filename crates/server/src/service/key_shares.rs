@@ -132,7 +132,7 @@ impl KeyShares {
         let pending = state.in_flight + state.unknown.total(second, UNKNOWN_SECONDS) + ranges;
         // The token's own count also limits it on a node whose table lags.
         let load = (state.stored(table) + pending * members).max(own);
-        if SHARED_MAX < load && WORKERS_MAX < load + own * members {
+        if load > SHARED_MAX && load + own * members > WORKERS_MAX {
             return None;
         }
         state.in_flight += ranges;

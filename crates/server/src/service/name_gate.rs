@@ -72,7 +72,7 @@ impl NameGate {
         }
         // Nothing panics while the lock is held.
         let mut last = self.last_raise.lock().ignore_poison();
-        let due = last.is_none_or(|last| RAISE_INTERVAL <= last.elapsed());
+        let due = last.is_none_or(|last| last.elapsed() >= RAISE_INTERVAL);
         if due {
             *last = Some(Instant::now());
         }

@@ -29,7 +29,7 @@ impl Service {
         } = context;
         let needed = command.required_level();
         // Every version supports level 1 commands, including leases, so they skip the check.
-        if FeatureLevel::FIRST < needed {
+        if needed > FeatureLevel::FIRST {
             Box::pin(self.raise_level(needed, deadline)).await?;
         }
         // Attaching the token needs no level check: creating the token already raised the level.

@@ -66,7 +66,7 @@ impl Service {
         }
         let command = Command::Token(change);
         // A rejected request must not raise the level beyond that of other tokens.
-        if FeatureLevel::TOKENS < command.required_level()
+        if command.required_level() > FeatureLevel::TOKENS
             && let Outcome::Refused(refusal) =
                 self.dry_run(&self.read_latest(context).await?, &command)
         {

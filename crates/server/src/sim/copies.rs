@@ -478,7 +478,7 @@ impl Drop for Site {
 async fn lease(host: u64, grants: Rc<RefCell<Vec<Grant>>>, load: Rc<Load>) {
     let client = workers::client([host].into_iter());
     let sequence = SEQUENCE.parse().unwrap();
-    let side = if COPY < host {
+    let side = if host > COPY {
         Side::Copy
     } else {
         Side::Original

@@ -239,7 +239,7 @@ impl Simulation {
                 lasting.push((*step, node));
                 self.count_overlaps(&lasting);
             }
-            if LENGTH <= now && lasting.is_empty() && !self.stop.replace(true) {
+            if now >= LENGTH && lasting.is_empty() && !self.stop.replace(true) {
                 self.heal_all();
             }
             self.probing.set(self.delay.is_some());
@@ -248,7 +248,7 @@ impl Simulation {
             }
             match self.sim.step() {
                 Ok(true) => return Ok(()),
-                Ok(false) if RUN_TIME_MAX < now => {
+                Ok(false) if now > RUN_TIME_MAX => {
                     return Err("the workers did not finish in time".to_owned());
                 }
                 Ok(false) => {}

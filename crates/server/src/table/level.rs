@@ -47,7 +47,7 @@ impl FeatureLevel {
 
     /// Returns the level with this number, or `None` for 0.
     pub(crate) fn from_number(number: u32) -> Option<Self> {
-        Some(Self(number)).filter(|level| Self::FIRST <= *level)
+        Some(Self(number)).filter(|level| *level >= Self::FIRST)
     }
 
     /// Returns the level with this number if this binary supports it.

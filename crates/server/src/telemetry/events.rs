@@ -144,7 +144,7 @@ impl Events {
     pub(crate) fn publish(&self, event: Event) {
         let at = SystemTime::now();
         self.buffer.send_modify(|buffer| {
-            if EVENTS_MAX <= buffer.newest.len() {
+            if buffer.newest.len() >= EVENTS_MAX {
                 buffer.newest.pop_front();
                 buffer.evicted += 1;
             }

@@ -41,7 +41,7 @@ fn cell(worker: &WorkerView, colours: Colours) -> Span<'static> {
         None => ("-".to_owned(), String::new(), Style::new()),
         Some(last) => {
             let range = format_range(last.first, last.last);
-            if STALE_AGE <= last.age {
+            if last.age >= STALE_AGE {
                 let age = format!("{} ago", short_duration(last.age.as_secs()));
                 (range, age, colours.style(Color::Yellow))
             } else {

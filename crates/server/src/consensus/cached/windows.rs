@@ -424,7 +424,7 @@ impl Windows {
     /// Adds a sequence to `active`. If `active` is full, first evicts `older` and moves `active`
     /// there.
     fn insert(&mut self, sequence: &SequenceName, sequence_windows: SequenceWindows) {
-        if CACHED_SEQUENCES_MAX / 2 <= self.active.len() {
+        if self.active.len() >= CACHED_SEQUENCES_MAX / 2 {
             let unused = mem::replace(&mut self.older, mem::take(&mut self.active));
             let sequences = unused.len();
             let lost = self.record_loss(Loss::Unused, unused.into_values());

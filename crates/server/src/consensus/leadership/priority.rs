@@ -66,7 +66,7 @@ impl LeaderTransfer {
                     "found healthy voters with a higher leader priority"
                 );
             }
-            let stable = passed.iter().filter(|(_, polls)| STABLE_POLLS <= **polls);
+            let stable = passed.iter().filter(|(_, polls)| **polls >= STABLE_POLLS);
             let Some(peer) = stable.map(|(id, _)| *id).max_by_key(|id| preferred.get(id)) else {
                 continue;
             };

@@ -35,7 +35,7 @@ impl QuorumStall {
 
     fn end(&self) {
         let polls = self.0.swap(0, Ordering::Relaxed);
-        if STALLED_POLLS <= polls {
+        if polls >= STALLED_POLLS {
             tracing::info!("stalled disks no longer block the quorum");
         } else if polls > 0 {
             tracing::debug!(polls, "quorum stall ended before it affected readiness");
@@ -43,7 +43,7 @@ impl QuorumStall {
     }
 
     fn is_lasting(&self) -> bool {
-        STALLED_POLLS <= self.0.load(Ordering::Relaxed)
+        self.0.load(Ordering::Relaxed) >= STALLED_POLLS
     }
 }
 

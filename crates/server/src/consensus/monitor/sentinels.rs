@@ -52,7 +52,7 @@ impl Monitor {
     pub(crate) async fn other_sentinels(&self) -> Vec<OtherSentinel> {
         let mut replies = self.sentinels.others.lock().await;
         let age = replies.refreshed.map(|at| at.elapsed());
-        if age.is_none_or(|age| REFRESH_INTERVAL <= age) {
+        if age.is_none_or(|age| age >= REFRESH_INTERVAL) {
             let membership = self.handle.membership();
             let peers = membership.nodes();
             let peers = peers.filter(|(id, _)| **id != self.handle.node() && !self.is_down(**id));

@@ -34,7 +34,7 @@ impl Monitor {
         let mut check = self.tls_check.lock().await;
         if check
             .refreshed
-            .is_none_or(|at| REFRESH_INTERVAL <= at.elapsed())
+            .is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL)
         {
             let membership = self.handle.membership();
             let previous = &check.failures;

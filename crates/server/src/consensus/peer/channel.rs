@@ -242,7 +242,7 @@ impl Waiters {
     fn register(&self, id: u64) -> Result<oneshot::Receiver<Bytes>, SendError> {
         let mut senders = self.lock();
         let senders = senders.as_mut().ok_or(SendError::Closed)?;
-        if IN_FLIGHT_MAX <= senders.len() {
+        if senders.len() >= IN_FLIGHT_MAX {
             return Err(SendError::Busy);
         }
         let (sender, receiver) = oneshot::channel();

@@ -145,7 +145,7 @@ pub(crate) struct FrameTooLong {
 /// Encodes a message as a frame, prefixed with the id that its reply will carry.
 pub(crate) fn tagged<T: Serialize>(id: u64, message: &T) -> Result<Bytes, FrameTooLong> {
     let frame = codec::encode(&(id, message));
-    if FRAME_BYTES_MAX < frame.len() {
+    if frame.len() > FRAME_BYTES_MAX {
         return Err(FrameTooLong {
             length: frame.len(),
         });

@@ -21,7 +21,7 @@ impl LogThrottle {
     /// Returns whether to log a line with this key now, and records it if so.
     pub(crate) fn is_due(&mut self, key: &str, now: Instant) -> bool {
         self.key.retain(|(_, at)| now < *at + REPEAT_INTERVAL);
-        if LINES_MAX <= self.key.len() || self.key.iter().any(|(logged, _)| logged == key) {
+        if self.key.len() >= LINES_MAX || self.key.iter().any(|(logged, _)| logged == key) {
             return false;
         }
         self.key.push((key.to_owned(), now));

@@ -94,12 +94,12 @@ impl Occupant {
     /// Returns whether the member seems to have moved away from the address.
     pub(super) fn is_vacant(&self) -> bool {
         // The address refuses connections, or something other than the member replies there.
-        if self.absent_for().is_some_and(|time| VACANCY_DELAY <= time) {
+        if self.absent_for().is_some_and(|time| time >= VACANCY_DELAY) {
             return true;
         }
         // The member is paused or unreachable, or its machine is gone.
         self.silent_for()
-            .is_some_and(|time| SILENT_VACANCY_DELAY <= time)
+            .is_some_and(|time| time >= SILENT_VACANCY_DELAY)
     }
 
     fn absent_for(&self) -> Option<Duration> {

@@ -115,7 +115,7 @@ async fn slow_peer_applies_backpressure_to_senders() {
     }
 
     // Besides the queued frames, the two sockets and the writer buffer some.
-    assert!(channel::QUEUE_MAX <= waiting.len());
+    assert!(waiting.len() >= channel::QUEUE_MAX);
     assert!(waiting.len() < channel::QUEUE_MAX + 16, "{}", waiting.len());
 }
 

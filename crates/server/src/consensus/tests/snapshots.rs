@@ -52,7 +52,7 @@ async fn content(snapshot: &Snapshot) -> Vec<u8> {
     let length = snapshot.snapshot.length().try_into().unwrap();
     let mut file = snapshot.snapshot.open().await.unwrap();
     let content = file.next(length).await.unwrap().to_vec();
-    assert!(BYTES_MIN <= content.len());
+    assert!(content.len() >= BYTES_MIN);
     content
 }
 

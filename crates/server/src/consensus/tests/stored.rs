@@ -511,7 +511,7 @@ async fn proposer_queue_and_entry_size_are_bounded() {
     let count = BATCH_BYTES_MAX / 2 / codec::encode(&grant).len();
     let commands = batch(vec![grant; count.min(BATCH_COMMANDS_MAX)]);
     let encoded: bytes::Bytes = codec::encode(&commands).into();
-    assert!(2 * encoded.len() < PROPOSAL_BYTES_MAX && PROPOSAL_BYTES_MAX < 3 * encoded.len());
+    assert!(2 * encoded.len() < PROPOSAL_BYTES_MAX && 3 * encoded.len() > PROPOSAL_BYTES_MAX);
     let before = nodes[0].log_size.above(None);
     cluster.slots[0].disk.hang();
 

@@ -296,7 +296,7 @@ pub(super) async fn read(headers: &HeaderMap, body: Body) -> Result<Bytes, ApiEr
     let declared = headers
         .get(CONTENT_LENGTH)
         .and_then(|value| value.to_str().ok()?.parse().ok());
-    if declared.is_some_and(|length: usize| BODY_BYTES_MAX < length) {
+    if declared.is_some_and(|length: usize| length > BODY_BYTES_MAX) {
         return Err(ApiError::BodyTooLarge {
             limit: BODY_BYTES_MAX,
         });

@@ -248,7 +248,7 @@ mod tests {
         let sent = wait_for_close(&mut stream).await;
 
         assert_eq!(sent, 0);
-        assert!(FIRST_HEAD_TIMEOUT <= started.elapsed());
+        assert!(started.elapsed() >= FIRST_HEAD_TIMEOUT);
         assert!(started.elapsed() < HEAD_TIMEOUT);
     }
 
@@ -277,7 +277,7 @@ mod tests {
         let sent = wait_for_close(&mut stream).await;
 
         assert_eq!(sent, 0);
-        assert!(HEAD_TIMEOUT <= started.elapsed());
+        assert!(started.elapsed() >= HEAD_TIMEOUT);
     }
 
     #[tokio::test]
@@ -414,7 +414,7 @@ mod tests {
         tokio::time::pause();
         wait_for_close(&mut stream).await;
 
-        assert!(BODY_TIMEOUT <= started.elapsed());
+        assert!(started.elapsed() >= BODY_TIMEOUT);
     }
 
     #[tokio::test]
@@ -492,7 +492,7 @@ mod tests {
 
             assert_eq!(wait_for_close(&mut stream).await, 0);
 
-            assert!(HANDSHAKE_TIMEOUT <= started.elapsed());
+            assert!(started.elapsed() >= HANDSHAKE_TIMEOUT);
             assert!(started.elapsed() < HEAD_TIMEOUT);
         }
     }

@@ -43,7 +43,7 @@ impl Channel {
         self.connection.fill(HEADER_BYTES).await?;
         let (size, sequence) = header(self.connection.input()).ok_or_else(Error::malformed)?;
         self.sequence = sequence.wrapping_add(1);
-        if COMMAND_BYTES_MAX < size {
+        if size > COMMAND_BYTES_MAX {
             let detail =
                 format!("the packet has {size} bytes, and the limit is {COMMAND_BYTES_MAX}");
             let hint = "send a shorter statement";

@@ -221,7 +221,7 @@ impl State {
                 let id = ids.next();
                 self.last_values.retain(|(other, _)| other != name);
                 self.last_values.extend(id.map(|id| (name.clone(), id)));
-                if LAST_VALUES_MAX < self.last_values.len() {
+                if self.last_values.len() > LAST_VALUES_MAX {
                     self.last_values.pop_front();
                 }
                 id

@@ -176,7 +176,7 @@ impl ConnectionPermit {
     /// Counts an HTTP request, and delays it if the client pipelines many (RFC 9112 §9.3.2). The
     /// rate is too low for a protocol in which pipelining is normal, such as Redis.
     pub(crate) async fn throttle_pipelined(&self) {
-        if PIPELINED_MAX <= self.pipelined.fetch_add(1, Ordering::Relaxed) {
+        if self.pipelined.fetch_add(1, Ordering::Relaxed) >= PIPELINED_MAX {
             let _head = self.shared.throttle.lock().await;
             sleep(PIPELINED_INTERVAL).await;
         }

@@ -72,7 +72,7 @@ pub(crate) fn is_warning(code: ProblemCode) -> bool {
 pub(crate) fn redacted_text(text: &str) -> String {
     let (text, is_truncated) = match text.split_once(TOKEN_PREFIX) {
         Some((before, _)) => (before, true),
-        None => (text, TEXT_CHARS_MAX < text.chars().count()),
+        None => (text, text.chars().count() > TEXT_CHARS_MAX),
     };
     let mut redacted_text: String = text.chars().take(TEXT_CHARS_MAX).collect();
     if is_truncated {

@@ -35,7 +35,7 @@ pub(super) struct Prepared {
 impl Prepared {
     /// Parses a statement. `None` is the empty statement.
     pub(super) fn new(cursor: Option<Cursor<'_>>, mut types: Vec<Oid>) -> Result<Self, Error> {
-        if PARAMETERS_MAX < types.len() {
+        if types.len() > PARAMETERS_MAX {
             let detail = format!("the statement has more than {PARAMETERS_MAX} parameters");
             return Err(Error::new("54000", detail, "use fewer"));
         }
@@ -151,8 +151,8 @@ impl Backend {
                 .sum::<usize>()
         };
         if !name.is_empty()
-            && (STATEMENTS_MAX <= self.statements.len()
-                || STATEMENT_BYTES_MAX < used() + prepared.size)
+            && (self.statements.len() >= STATEMENTS_MAX
+                || used() + prepared.size > STATEMENT_BYTES_MAX)
         {
             let detail = format!(
                 "a connection can prepare {STATEMENTS_MAX} statements of {STATEMENT_BYTES_MAX} \
@@ -173,7 +173,7 @@ impl Backend {
             let detail = format!("portal {} already exists", quoted(bind.portal));
             return Err(Error::new("42P03", detail, "close it first"));
         }
-        if !bind.portal.is_empty() && PORTALS_MAX <= self.portals.len() {
+        if !bind.portal.is_empty() && self.portals.len() >= PORTALS_MAX {
             let detail = format!("a connection can have {PORTALS_MAX} open portals");
             return Err(Error::new("54000", detail, "close some"));
         }

@@ -35,7 +35,7 @@ pub(super) struct CurrentValues {
 
 impl CurrentValues {
     fn set(&mut self, name: &SequenceName, value: i64) {
-        if CURRENT_VALUES_MAX <= self.values.len() && !self.values.contains_key(name) {
+        if self.values.len() >= CURRENT_VALUES_MAX && !self.values.contains_key(name) {
             self.values.pop_first();
         }
         self.values.insert(name.clone(), value);
@@ -217,7 +217,7 @@ impl Backend {
     /// Returns the rows of `information_schema.sequences`. Without a schema, Hibernate uses them all.
     async fn all_sequences(&self) -> Result<Rows, Error> {
         let sequences = self.session.list(LISTED_SEQUENCES_MAX + 1).await?;
-        if LISTED_SEQUENCES_MAX < sequences.len() {
+        if sequences.len() > LISTED_SEQUENCES_MAX {
             let detail = format!("the token can read more than {LISTED_SEQUENCES_MAX} sequences");
             return Err(Error::new("54000", detail, "use a token with fewer scopes"));
         }

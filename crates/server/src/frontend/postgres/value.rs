@@ -67,7 +67,7 @@ pub(super) enum Value {
 
 impl Value {
     pub(super) fn decode(bytes: Option<&[u8]>, oid: Oid, format: Format) -> Result<Self, Error> {
-        if bytes.is_some_and(|bytes| PARAMETER_BYTES_MAX < bytes.len()) {
+        if bytes.is_some_and(|bytes| bytes.len() > PARAMETER_BYTES_MAX) {
             let detail = format!("a parameter exceeds {PARAMETER_BYTES_MAX} bytes");
             return Err(Error::new("54000", detail, "send a shorter value"));
         }

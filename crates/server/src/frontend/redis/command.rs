@@ -282,7 +282,7 @@ fn sentinel_command(keyword: &[u8], arguments: &[&[u8]]) -> Result<Option<Comman
 }
 
 fn label(word: &[u8]) -> Result<Vec<u8>, Error> {
-    if LABEL_BYTES_MAX < word.len() {
+    if word.len() > LABEL_BYTES_MAX {
         let detail = format!("a service name or channel can have at most {LABEL_BYTES_MAX} bytes");
         return Err(Error::invalid(detail, "use a shorter one"));
     }

@@ -44,7 +44,7 @@ impl<'a> Request<'a> {
         };
         match parsed {
             Ok(()) => Ok(request),
-            Err(NoRequest::Incomplete(needed)) if COMMAND_BYTES_MAX < needed => {
+            Err(NoRequest::Incomplete(needed)) if needed > COMMAND_BYTES_MAX => {
                 Err(NoRequest::TooLarge)
             }
             Err(other) => Err(other),
@@ -99,7 +99,7 @@ impl<'a> Request<'a> {
         }
         let mut scanned = rest.iter().take(LENGTH_BYTES + 2);
         let Some(end) = scanned.position(|&byte| byte == b'\n') else {
-            let is_too_long = LENGTH_BYTES + 2 <= rest.len();
+            let is_too_long = rest.len() >= LENGTH_BYTES + 2;
             return Err(if is_too_long { invalid } else { incomplete });
         };
         self.bytes += end + 2;

@@ -150,7 +150,7 @@ fn load(script: &[u8]) -> Result<(Vec<u8>, Shape), Error> {
         .flat_map(|byte| format!("{byte:02x}").into_bytes());
     let hash: Vec<u8> = digits.collect();
     let mut scripts = SCRIPTS.lock().ignore_poison();
-    if SCRIPTS_MAX <= scripts.len() && !scripts.contains_key(&hash) {
+    if scripts.len() >= SCRIPTS_MAX && !scripts.contains_key(&hash) {
         scripts.pop_first();
     }
     scripts.insert(hash.clone(), shape);
@@ -185,7 +185,7 @@ pub(super) fn check_no_failed_script(
         .ignore_poison()
         .get(&slot(session, name))
         .copied();
-    if failed.is_none_or(|failed| SET_BLOCKED_FOR < failed.elapsed()) {
+    if failed.is_none_or(|failed| failed.elapsed() > SET_BLOCKED_FOR) {
         return Ok(());
     }
     Err(Failure::new(

@@ -128,7 +128,7 @@ impl Sentinel {
     }
 
     fn subscribe(&mut self, topic: Topic, names: Vec<Vec<u8>>) -> Result<Reply, Error> {
-        if SUBSCRIPTIONS_MAX < self.subscriptions.len() + names.len() {
+        if self.subscriptions.len() + names.len() > SUBSCRIPTIONS_MAX {
             let detail = format!("a connection can have at most {SUBSCRIPTIONS_MAX} subscriptions");
             return Err(Error::invalid(detail, "subscribe only to +switch-master"));
         }

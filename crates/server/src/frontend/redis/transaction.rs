@@ -36,7 +36,7 @@ impl Transaction {
         command: Command,
     ) -> Result<Reply, Error> {
         let is_lease = matches!(command, Command::Lease(_));
-        if QUEUED_MAX <= self.queued.len() || is_lease && GRANT_PARTS_MAX <= self.leases.len() {
+        if self.queued.len() >= QUEUED_MAX || is_lease && self.leases.len() >= GRANT_PARTS_MAX {
             let detail = format!(
                 "a transaction can have at most {GRANT_PARTS_MAX} leases and {QUEUED_MAX} commands"
             );

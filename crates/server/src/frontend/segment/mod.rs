@@ -146,7 +146,7 @@ async fn read_body(body: WatchedBody<Incoming>) -> Result<Bytes, Failure> {
             "send only the route's parameters",
         )
     };
-    if COMMAND_BYTES_MAX < usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX) {
+    if usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX) > COMMAND_BYTES_MAX {
         return Err(too_large());
     }
     let read = Limited::new(body, COMMAND_BYTES_MAX).collect();
@@ -227,7 +227,7 @@ mod tests {
         let received = read_until_closed("GET /tinyid/id/nextId HTTP/1.1\r\nhost:").await;
 
         assert_eq!(received, "");
-        assert!(HEAD_TIMEOUT <= started.elapsed());
+        assert!(started.elapsed() >= HEAD_TIMEOUT);
     }
 
     #[tokio::test(start_paused = true)]

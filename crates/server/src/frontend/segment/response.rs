@@ -102,7 +102,7 @@ fn id_list(
     let around = u64::try_from(before.len() + after.len()).unwrap_or_default();
     let length = around + digits + (count - 1);
     let chunks = stream::iter(0..count.div_ceil(IDS_PER_CHUNK)).then(move |chunk| async move {
-        if IDS_PER_CHUNK < count {
+        if count > IDS_PER_CHUNK {
             bulk::turn(bulk::SLICE_ITEMS_MAX).await;
         }
         let end = count.min((chunk + 1) * IDS_PER_CHUNK);

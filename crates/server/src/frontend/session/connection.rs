@@ -162,12 +162,12 @@ impl Connection {
         if needed <= self.input.len() {
             return Ok(());
         }
-        if COMMAND_BYTES_MAX < needed {
+        if needed > COMMAND_BYTES_MAX {
             return Err(io::ErrorKind::InvalidData.into());
         }
         self.flush().await?;
         self.busy = None;
-        if IDLE_OUTPUT_BYTES < self.output.capacity() {
+        if self.output.capacity() > IDLE_OUTPUT_BYTES {
             self.output = Vec::new();
         }
         if self.input.is_empty() {
@@ -239,7 +239,7 @@ impl Connection {
     /// Counts items of work, and waits for a turn once they fill a slice.
     pub(crate) async fn pace(&mut self, items: usize) {
         self.items += items;
-        if SLICE_ITEMS_MAX <= self.items {
+        if self.items >= SLICE_ITEMS_MAX {
             bulk::turn(mem::take(&mut self.items)).await;
         }
     }

@@ -91,7 +91,7 @@ fn same_after_truncation(table: &Table, name: &SequenceName) -> Option<SequenceN
             return Some(short);
         }
         // The operator may have imported the name in full, as another client sends it.
-        if POSTGRES_IDENTIFIER_BYTES <= object.len()
+        if object.len() >= POSTGRES_IDENTIFIER_BYTES
             && let Some((long, _)) = table.page(Some(&short), None).next()
         {
             return Some(long.clone());

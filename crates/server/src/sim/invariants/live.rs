@@ -13,7 +13,7 @@ pub(super) fn violations(CheckedRun { run, .. }: &CheckedRun<'_>) -> Vec<String>
         .into_iter()
         .collect();
     if let Some(outcome) = &run.seen.minority
-        && PAUSE_MAX < outcome.longest_pause
+        && outcome.longest_pause > PAUSE_MAX
     {
         violations.push(format!(
             "I10: a connected majority with working disks granted nothing for {PAUSE_MAX:?}: {:?}",

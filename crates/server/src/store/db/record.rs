@@ -60,7 +60,7 @@ pub(crate) fn encode(entry: &Entry, previous: Option<LogId>) -> Result<Vec<u8>, 
             payload: (&entry.payload).into(),
         }),
     );
-    if RECORD_BYTES_MAX < bytes.len() {
+    if bytes.len() > RECORD_BYTES_MAX {
         return Err(TooLarge {
             length: bytes.len(),
         });

@@ -133,7 +133,7 @@ struct SpaceShortage {
 /// Returns whether the ballast's full size is allocated on disk.
 fn is_fully_allocated(path: &Path) -> bool {
     // `blocks` counts 512-byte units, whatever the file system's block size.
-    fs::metadata(path).is_ok_and(|found| BALLAST_BYTES <= found.blocks().saturating_mul(512))
+    fs::metadata(path).is_ok_and(|found| found.blocks().saturating_mul(512) >= BALLAST_BYTES)
 }
 
 fn fill(path: &Path) -> io::Result<()> {

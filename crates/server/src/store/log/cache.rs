@@ -258,7 +258,7 @@ impl LogCache {
     }
 
     fn evict(&mut self) {
-        while TAIL_BYTES_MAX < self.tail_bytes && self.tail_start() < self.checkpointed {
+        while self.tail_bytes > TAIL_BYTES_MAX && self.tail_start() < self.checkpointed {
             let Some(cached) = self.tail.pop_front() else {
                 break;
             };

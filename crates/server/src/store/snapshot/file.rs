@@ -329,7 +329,7 @@ impl<R: FnMut(Duration)> Write for ThrottledWriter<'_, R> {
         let written = self.file.write(bytes)?;
         self.end += written as u64;
         let burst = NonZeroU64::new(self.end - self.begin);
-        if let Some(burst) = burst.filter(|burst| BURST_BYTES <= burst.get()) {
+        if let Some(burst) = burst.filter(|burst| burst.get() >= BURST_BYTES) {
             // On Linux this starts writeback without waiting for it. An fsync would block, and
             // would delay the log's fsyncs too, so the build syncs only at the end.
             evict_from_cache(self.file, self.begin, Some(burst)).ok();

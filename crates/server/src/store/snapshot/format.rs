@@ -372,7 +372,7 @@ pub(crate) fn read_piece<T: DeserializeOwned, const LIMIT: usize>(
         .try_into()
         .map_err(|_short| SnapshotError::Read(io::ErrorKind::UnexpectedEof.into()))?;
     let length = usize::try_from(u32::from_le_bytes(length)).unwrap_or(usize::MAX);
-    if LIMIT < length {
+    if length > LIMIT {
         return Err(SnapshotError::TooLong {
             length,
             limit: LIMIT,
@@ -507,7 +507,7 @@ mod tests {
         };
         let in_one = (1..).find(|count| {
             let bytes = codec::encode(&sent(1, 0..count + 1)).len();
-            BATCH_BYTES_MAX < bytes
+            bytes > BATCH_BYTES_MAX
         });
         let in_one = in_one.unwrap();
 

@@ -136,7 +136,7 @@ impl HeaderFormat {
 
     /// Returns whether restore steps and name shares follow the tokens.
     pub(super) fn has_name_rules(&self) -> bool {
-        FeatureLevel::NEW_NAMES <= self.level
+        self.level >= FeatureLevel::NEW_NAMES
     }
 
     pub(super) fn table(&self) -> TableHeader {

@@ -88,7 +88,7 @@ impl IncomingSnapshot {
     /// error.
     pub(crate) async fn write(&mut self, bytes: Bytes) -> io::Result<()> {
         self.length = self.length.saturating_add(bytes.len() as u64);
-        if SNAPSHOT_BYTES_MAX < self.length {
+        if self.length > SNAPSHOT_BYTES_MAX {
             return Err(invalid(format!(
                 "a snapshot of {} bytes exceeds the limit of {SNAPSHOT_BYTES_MAX}",
                 self.length

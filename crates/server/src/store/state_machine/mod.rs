@@ -143,7 +143,7 @@ impl TableReader {
 
     fn record_state_hash(&self, index: u64, hash: StateHash) {
         let mut state_hashes = self.state_hashes.lock().ignore_poison();
-        if STATE_HASHES_MAX <= state_hashes.len() {
+        if state_hashes.len() >= STATE_HASHES_MAX {
             state_hashes.pop_front();
         }
         state_hashes.push_back((index, hash));

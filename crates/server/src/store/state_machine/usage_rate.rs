@@ -208,7 +208,7 @@ impl RateTracker {
         let installs = *self.tables.installs.borrow();
         let then = self.samples.lock().ignore_poison().oldest(installs)?;
         let window = then.at.elapsed();
-        (WINDOW_MIN <= window).then(|| Rates {
+        (window >= WINDOW_MIN).then(|| Rates {
             baseline: then,
             skipped: self.tables.skipped_values(),
             window,
@@ -305,8 +305,8 @@ fn sample(at: Instant, table: &Table, skipped: &SkippedValues, last: Option<Samp
         let granted = net_growth.saturating_sub(then.net_growth) / sequence.settings.increment();
         let now = float(granted) / elapsed.as_secs_f64();
         let mean = f64::from(then.mean);
-        if MEAN_TIME_MIN <= age
-            && SPIKE_VALUES_MIN <= granted
+        if age >= MEAN_TIME_MIN
+            && granted >= SPIKE_VALUES_MIN
             && mean * SPIKE_FACTOR < now
             && spikes.len() < SPIKES_MAX
         {

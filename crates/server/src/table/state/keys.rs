@@ -122,7 +122,7 @@ impl Keys {
     pub(super) fn check_capacity(&self, grants: usize, now_ms: u64) -> Result<(), Refusal> {
         let mut left = self.grants + grants;
         let mut oldest = self.iter();
-        while GRANTS_MAX < left
+        while left > GRANTS_MAX
             && let Some(stored) = oldest.next()
         {
             if stored.age_ms(now_ms) < RETENTION_MIN_MS {
@@ -155,7 +155,7 @@ impl Keys {
             reply,
         };
         self.push(stored, sum);
-        while GRANTS_MAX < self.grants && self.remove_oldest(RETENTION_MIN_MS, at_ms, sum) {}
+        while self.grants > GRANTS_MAX && self.remove_oldest(RETENTION_MIN_MS, at_ms, sum) {}
     }
 
     /// Appends a stored reply from a snapshot. Skips one that is out of order or repeats an id, which the

@@ -101,7 +101,7 @@ impl Nodes {
             // A member's addresses change only through the membership.
             Some((id, KnownNode { member: true, .. })) => return Ok(*id),
             Some((id, _)) => *id,
-            None if NODES_MAX <= self.by_id.len() => {
+            None if self.by_id.len() >= NODES_MAX => {
                 return Err(Refusal::TooManyNodes {
                     limit: NODES_MAX as u64,
                 });

@@ -102,7 +102,7 @@ impl Table {
         let before = rest.next().unwrap_or_else(|| names.before.clone());
         drop(rest);
         let from = names.from.clone();
-        if PURGED_RANGES_MAX <= self.purged.len() && self.touching(&from, &before).is_none() {
+        if self.purged.len() >= PURGED_RANGES_MAX && self.touching(&from, &before).is_none() {
             let limit = PURGED_RANGES_MAX as u64;
             return Err(Refusal::TooManyPurgedRanges { limit });
         }

@@ -71,7 +71,7 @@ impl Sequence {
                 return Err(TimeRefusal::StartsInFuture.into());
             }
             changed.check_lifetime(Some(now))?;
-            if BRAKE_MS <= layout.lead_ms(self.high.max(Some(self.settings.start())), now) {
+            if layout.lead_ms(self.high.max(Some(self.settings.start())), now) >= BRAKE_MS {
                 let current = layout.floor(now);
                 return Err(TimeRefusal::Ahead { current }.into());
             }

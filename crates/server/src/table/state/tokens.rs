@@ -211,7 +211,7 @@ impl Tokens {
                     };
                 }
                 self.check_secret_unused(*hash)?;
-                if TOKENS_MAX <= self.len() {
+                if self.len() >= TOKENS_MAX {
                     return Err(Refusal::TooManyTokens {
                         limit: TOKENS_MAX as u64,
                     });

@@ -206,7 +206,7 @@ impl<T: LogRecord> Writer<T> {
                 }
                 Entry::Flush(waiter) => chunk.waiters.push(waiter),
             }
-            if CHUNK_BYTES <= self.text.len() {
+            if self.text.len() >= CHUNK_BYTES {
                 chunk.is_full = true;
                 break;
             }

@@ -73,7 +73,7 @@ impl LoadSampler {
             let sample = self.sample();
             let mut samples = self.samples.lock().ignore_poison();
             samples.push_back(sample);
-            if SAMPLES < samples.len() {
+            if samples.len() > SAMPLES {
                 samples.pop_front();
             }
         }

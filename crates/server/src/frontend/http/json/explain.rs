@@ -110,7 +110,7 @@ pub(super) fn unknown_name(noun: &str, message: &str) -> Option<String> {
 }
 
 fn most_similar<'a>(name: &str, valid_names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    if SUGGESTION_BYTES_MAX < name.len() {
+    if name.len() > SUGGESTION_BYTES_MAX {
         return None;
     }
     let name = name.to_ascii_lowercase();

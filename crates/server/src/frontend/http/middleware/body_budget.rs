@@ -120,5 +120,5 @@ fn charged_bytes(body: &impl HttpBody) -> Option<u32> {
         .min(BODY_BYTES_MAX);
     u32::try_from(bytes)
         .ok()
-        .filter(|_| SMALL_BODY_BYTES_MAX < bytes)
+        .filter(|_| bytes > SMALL_BODY_BYTES_MAX)
 }

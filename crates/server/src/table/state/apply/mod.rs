@@ -485,7 +485,7 @@ impl<'table> EntryApplier<'table> {
         self.table.tokens.check(token)?;
         // Below this level, older versions apply the same command without counting, and all
         // replicas must agree (determinism, I8).
-        let is_counted = create.is_some() && FeatureLevel::NEW_NAMES <= self.table.header.level;
+        let is_counted = create.is_some() && self.table.header.level >= FeatureLevel::NEW_NAMES;
         let names = if is_counted {
             self.table.missing_names(parts)
         } else {
