@@ -47,8 +47,9 @@ async fn column_defaults_of_two_shards_share_a_sequence_across_a_cut_connection(
         postgres(directory.path(), "two"),
         Server::start_secure(&[])
     );
-    server.cli("sequence create photos").await;
-    let token = server.create_token("shard", "--scope lease:photos").await;
+    // The guide imports the sequence under this name.
+    server.cli("sequence create photos_id_seq").await;
+    let token = server.create_token("shard", "--scope lease:*").await;
     let ca = directory.path().join("ca.crt");
     fs::copy(server.path("ca.crt"), &ca).unwrap();
     fs::set_permissions(&ca, Permissions::from_mode(0o644)).unwrap();
