@@ -60,6 +60,24 @@ async fn assert_serves(site: &Site, load: &RecordedLoad, worker: &str) {
     );
 }
 
+/// Returns the page's line for `node.toml` that enables the PostgreSQL listener.
+fn postgres_listener(page: &str) -> String {
+    let mut spans = page.split('`');
+    let setting = spans.find(|span| span.starts_with("postgres_listen"));
+    format!("{}\n", setting.unwrap())
+}
+
+/// Leases one id at each node with libpq, a token and a verified certificate, as a shard does.
+fn assert_postgres_listeners_work(site: &Site) {
+    site.sh("~/production/cli sequence create likes
+        ~/production/cli token create shards --scope 'lease:*' --out shards.token");
+    let ids = site.sh(r#"for h in 10.0.0.{1,2,3}; do
+            PGPASSWORD=$(cat shards.token) psql -XAtc "SELECT nextval('likes')" \
+                "host=$h port=5432 sslmode=verify-full sslrootcert=$HOME/production/ca.crt"
+        done"#);
+    assert_eq!(ids, "1\n2\n3\n");
+}
+
 /// Returns the command that pins a shell to the running cluster.
 fn export_pin(site: &Site) -> String {
     let status = site.sh("~/production/cli status");
@@ -257,6 +275,7 @@ async fn cluster_with_tls_proxies_and_grant_logs_grows_and_shrinks() {
     let settings = [
         block(page, "## Run under systemd", "toml"),
         block(read_page(PROXIES), PROXY, "toml"),
+        &postgres_listener(page),
     ]
     .concat();
     site.on(
@@ -266,6 +285,7 @@ async fn cluster_with_tls_proxies_and_grant_logs_grows_and_shrinks() {
     site.on(&[2, 3], "systemctl restart highwater");
     site.follow(page, "### Renew the certificates");
     site.sh("~/production/cli wait --ready --members 3");
+    assert_postgres_listeners_work(&site);
 
     site.sh(PROXY_CERTIFICATE);
     assert_proxy_works(&site, "nginx", "/etc/nginx/sites-enabled/highwater");
