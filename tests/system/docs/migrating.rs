@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::{env, fs};
 
+use serde_json::Value;
 use tempfile::TempDir;
 use tokio::process::Command;
 
 use crate::support::cluster::rounds;
 use crate::support::databases::{Database, Redis, Writer, maria_db, postgres};
-use crate::support::examples::{console_examples, matches};
+use crate::support::examples::{console_examples, matches, read_section};
 use crate::support::manual::read_page;
 use crate::support::node::{Node, run_to_exit, serve_args, wait_until_ready, with_args};
 use crate::support::protocols::address;
@@ -154,6 +155,25 @@ impl Recipe {
     async fn next(&self, sequence: &str) -> u64 {
         let id = self.shell(&format!("highwater next {sequence}")).await;
         id.unwrap().trim().parse().unwrap()
+    }
+
+    /// Returns a number from `sequence show`.
+    async fn show(&self, sequence: &str, field: &str) -> u64 {
+        let command = format!("highwater sequence show {sequence} --json");
+        let shown: Value = serde_json::from_str(&self.shell(&command).await.unwrap()).unwrap();
+        shown[field].to_string().trim_matches('"').parse().unwrap()
+    }
+
+    /// Retires the sequence, and returns the page's statement for an old counter with this increment.
+    async fn rollback(&self, source: &str, sequence: &str, increment: u64) -> String {
+        let retire = format!("highwater sequence retire {sequence}");
+        self.shell(&retire).await.unwrap();
+        let section = read_section("docs/reference/import.md", "Roll back");
+        assert!(section.contains("plus the old counter's increment"));
+        let next = self.show(sequence, "next").await + increment;
+        let (_, row) = section.split_once(&format!("| {source} | `")).unwrap();
+        let (statement, _) = row.split_once('`').unwrap();
+        statement.replace("NEXT", &next.to_string())
     }
 
     async fn assert_nothing_imported(&self) {
@@ -366,10 +386,27 @@ impl MariaDbSource {
                 .await;
         }
     }
+
+    /// Migrates, leases ids, and runs the row `source` of the table of rollbacks. `first_new_id`
+    /// queries the lowest id that the old counter then hands out.
+    async fn assert_rollback_is_safe(&self, server: &Database, source: &str, first_new_id: &str) {
+        server.recreate(self.database, self.schema).await;
+        let recipe = Recipe::start(self.heading, &mysql(&[&server.socket])).await;
+        recipe.cut_over().await.unwrap();
+        let lease = format!("highwater lease {} 1000", self.sequence);
+        recipe.shell(&lease).await.unwrap();
+        let granted = recipe.next(self.sequence).await;
+
+        let statement = recipe.rollback(source, self.sequence, 1).await;
+        server.run(self.database, &statement).await;
+
+        let id = server.session(self.database).id(first_new_id).await;
+        assert!(id > granted, "{id} is not above Highwater's {granted}");
+    }
 }
 
 #[tokio::test]
-async fn auto_increment_recipe_covers_deleted_and_rolled_back_rows() {
+async fn auto_increment_recipe_covers_deleted_rows_and_can_be_rolled_back() {
     let directory = tempfile::tempdir().unwrap();
     let server = maria_db(directory.path(), "blog").await;
     let source = MariaDbSource {
@@ -386,6 +423,9 @@ async fn auto_increment_recipe_covers_deleted_and_rolled_back_rows() {
 
     server
         .run("blog", "INSERT INTO comments VALUES (4000000000)")
+        .await;
+    source
+        .assert_rollback_is_safe(&server, "`AUTO_INCREMENT` column", source.take)
         .await;
 }
 
@@ -471,8 +511,9 @@ async fn leaf_recipe_is_safe() {
 }
 
 #[tokio::test]
-async fn tiny_id_recipe_is_safe() {
+async fn tiny_id_recipe_and_its_rollback_are_safe() {
     let directory = tempfile::tempdir().unwrap();
+    let server = maria_db(directory.path(), "tinyid").await;
     let source = MariaDbSource {
         heading: TINY_ID,
         database: "tinyid",
@@ -492,8 +533,10 @@ async fn tiny_id_recipe_is_safe() {
         stop_error: "ERROR 1146",
     };
 
+    source.assert_safe(&server).await;
+    let first_new_id = "SELECT max_id FROM tiny_id_info WHERE biz_type = 'test'";
     source
-        .assert_safe(&maria_db(directory.path(), "tinyid").await)
+        .assert_rollback_is_safe(&server, TINY_ID, first_new_id)
         .await;
 }
 

@@ -3,14 +3,11 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 
-use serde_json::Value;
-
 use super::{
     MARGIN, MARGIN_REFERENCE, Recipe, SEQUENCE_STOPPED, TAKE_TICKET, address, maria_db, mysql,
     postgres, psql, redis_cli, sections,
 };
 use crate::support::databases::{Database, Redis};
-use crate::support::examples::read_section;
 use crate::support::node::wait_until;
 
 /// Starts the recipe for a source. Every command gets the definitions that precede the export.
@@ -58,25 +55,6 @@ impl Recipe {
     async fn id(&self, command: &str) -> u64 {
         let id = self.shell(command).await.expect(command);
         id.trim().parse().expect(&id)
-    }
-
-    /// Returns a number from `sequence show`.
-    async fn show(&self, sequence: &str, field: &str) -> u64 {
-        let command = format!("highwater sequence show {sequence} --json");
-        let shown: Value = serde_json::from_str(&self.shell(&command).await.unwrap()).unwrap();
-        shown[field].to_string().trim_matches('"').parse().unwrap()
-    }
-
-    /// Retires the sequence, and returns the page's statement for an old counter with this increment.
-    async fn rollback(&self, source: &str, sequence: &str, increment: u64) -> String {
-        let retire = format!("highwater sequence retire {sequence}");
-        self.shell(&retire).await.unwrap();
-        let section = read_section("docs/reference/import.md", "Roll back");
-        assert!(section.contains("plus the old counter's increment"));
-        let next = self.show(sequence, "next").await + increment;
-        let (_, row) = section.split_once(&format!("| {source} | `")).unwrap();
-        let (statement, _) = row.split_once('`').unwrap();
-        statement.replace("NEXT", &next.to_string())
     }
 }
 
