@@ -40,7 +40,7 @@ Examples:
   highwater token create worker-7 --scope 'lease:photos*' --out worker-7.token
   highwater token create grafana --scope read --expires-in 90d
   highwater token create nightly --scope backup
-  highwater token create alice --scope admin
+  highwater token create operator --scope admin
   highwater token create web --scope lease:visits --ids-per-second 1000
 
 Scopes: read (everything except backups and tokens), lease:NAME, lease:PREFIX*,
