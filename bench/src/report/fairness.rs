@@ -110,11 +110,16 @@ pub(super) fn fairness(results: &Results) -> String {
         let spread = |figure: fn(&Fairness) -> f64| Spread::of(all().map(figure));
         let total = |figure: fn(&Fairness) -> u64| count(all().map(figure).sum());
         if let Some(rate) = spread(|sample| sample.ids_per_second) {
+            // The page gives each figure once.
+            let rate = match background {
+                Background::Ordinary => "See [Throughput](#throughput)".to_owned(),
+                _ => number(rate.median),
+            };
             rows.push(vec![
                 background.title().to_owned(),
                 background.workers().to_string(),
                 count(background.ids().into()),
-                number(rate.median),
+                rate,
                 cell(spread(|sample| sample.p99_us / 1000.0)),
                 cell(Spread::of(all().filter_map(ratio))),
                 cell(spread(|sample| sample.max_us / 1000.0)),

@@ -18,8 +18,11 @@ impl Spread {
     pub(crate) fn of(values: impl IntoIterator<Item = f64>) -> Option<Self> {
         let mut values: Vec<f64> = values.into_iter().collect();
         values.sort_by(f64::total_cmp);
+        // With an odd number of values, these are the same value.
+        let lower_middle = values.get(values.len().checked_sub(1)? / 2)?;
+        let upper_middle = values.get(values.len() / 2)?;
         Some(Self {
-            median: quantile(&values, 50)?,
+            median: lower_middle.midpoint(*upper_middle),
             min: *values.first()?,
             max: *values.last()?,
         })
@@ -36,12 +39,6 @@ impl Spread {
             format!("{median} ({min}..{max})")
         }
     }
-}
-
-/// Returns the nearest-rank percentile of `sorted`.
-pub(crate) fn quantile(sorted: &[f64], percent: usize) -> Option<f64> {
-    let rank = (sorted.len() * percent).div_ceil(100);
-    sorted.get(rank.saturating_sub(1)).copied()
 }
 
 impl Results {
@@ -225,13 +222,10 @@ mod tests {
     }
 
     #[test]
-    fn quantile_uses_nearest_rank() {
-        let values: Vec<f64> = (1..=20).map(f64::from).collect();
+    fn median_of_even_count_is_between_the_middle_values() {
+        let spread = Spread::of([9.0, 1.0, 4.0, 2.0]).unwrap();
 
-        assert_eq!(quantile(&values, 50), Some(10.0));
-        assert_eq!(quantile(&values, 95), Some(19.0));
-        assert_eq!(quantile(&values[..1], 99), Some(1.0));
-        assert_eq!(quantile(&[], 50), None);
+        assert_eq!(spread.written(number), "3.00 (1.00..9.00)");
     }
 
     #[test]

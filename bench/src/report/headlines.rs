@@ -57,7 +57,7 @@ fn production(run: &Run) -> Option<String> {
     let own = Work::plain(Subject::Production, WORKERS);
     let plain = Work::plain(Subject::Highwater, WORKERS);
     let ratio = number(results.ratio(own, plain, rate)?.median);
-    Some(format!("{ratio} × that throughput"))
+    Some(format!("{ratio} × the throughput without them"))
 }
 
 fn latency(run: &Run) -> Option<String> {

@@ -70,7 +70,7 @@ pub(super) fn headline(results: &Results) -> Option<String> {
     let single = number(ratio(results, Workload::SingleRows)?.median);
     let bulk = number(ratio(results, Workload::Bulk)?.median);
     Some(format!(
-        "{single} × the single-row throughput of a local sequence, {bulk} × its time for a bulk insert"
+        "{single} × the single-row throughput of a local sequence. A bulk insert takes {bulk} × as long."
     ))
 }
 
