@@ -64,7 +64,7 @@ export function refused({ problem, hint }: Failure, path = ""): Refused {
   const sequence = problem?.code === "unknown_sequence" && /^\/v1\/sequences\/([^/?]+)/.exec(path)?.[1];
   if (sequence) {
     const command = `highwater sequence create ${sequence}`;
-    hint = `check the name; if the sequence has never existed, create it with \`${command}\``;
+    hint = `check the name; only if it has never issued ids, here or in another system, run \`${command}\``;
   }
   return new Refused(`${problem?.detail ?? problem?.code}; ${hint}`, problem);
 }

@@ -82,7 +82,7 @@ class Router:
         elif problem.get("code") == "unknown_sequence" and path.startswith("/v1/sequences/"):
             name = path.split("/")[3]
             command = f"highwater sequence create {name}"
-            hint = f"check the name; if the sequence has never existed, create it with `{command}`"
+            hint = f"check the name; only if it has never issued ids, here or in another system, run `{command}`"
             if self._client._fence.highest(name) is not None:  # creating it again would repeat a counter's ids
                 hint = f"it existed before, so creating it again could repeat ids; {_constants.FENCED_HINT}"
         return Refused(f"{problem.get('detail')}; {hint}" if hint else str(problem.get("detail")), problem)
