@@ -23,6 +23,7 @@ use super::blocks::{self, Values};
 use super::entries::{Destination, combine};
 use super::existing::{self, Existing, is_covered, value};
 use super::margin::{self, Margin, NamedSize, Sizes};
+use super::same_names;
 use super::shards::Interleaved;
 use super::targets::resolve;
 use crate::cli::humanize::short_duration;
@@ -77,6 +78,9 @@ pub(super) struct Args {
         requires = "margin"
     )]
     margin_for: Vec<NamedSize>,
+    /// Import nothing unless every file lists the same sequences, as shards must
+    #[arg(long)]
+    same_names: bool,
     /// Continue with increment 1 if counters with one name have different remainders
     #[arg(long)]
     merge_shards: bool,
@@ -93,6 +97,9 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
         None => Dumps::Accepted,
     };
     let mut marks = read(&args.files, &args.skip, dumps, output)?;
+    if args.same_names {
+        same_names::check(&marks)?;
+    }
     if args.merge_shards {
         Interleaved::find(&marks).merge(&mut marks)?;
     }

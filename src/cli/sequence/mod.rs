@@ -14,6 +14,7 @@ mod export;
 mod import;
 mod margin;
 mod purge;
+mod same_names;
 mod shards;
 mod tables;
 mod targets;

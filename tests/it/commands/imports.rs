@@ -318,6 +318,28 @@ async fn shards_with_one_remainder_are_not_interleaved() {
 }
 
 #[tokio::test]
+async fn same_names_rejects_a_missing_name_but_not_another_order_or_spelling() {
+    let node = Fixture::start().await;
+    let directory = tempfile::tempdir().unwrap();
+    let first = directory.path().join("first.csv");
+    std::fs::write(&first, "sequence,at_least\nalbums,5\nphotos,7").unwrap();
+    let import = format!("sequence import --same-names {} -", first.display());
+
+    for (rows, missing) in [
+        ("albums,6", "photos is missing from standard input"),
+        ("albums,6\nphotos,9\nphotos1,9", "photos1 is missing from"),
+    ] {
+        let list = format!("sequence,at_least\n{rows}");
+        let errors = node.run(&import, &list, 2).err;
+        assert!(errors.contains(missing), "{errors}");
+        node.run("sequence show albums", "", 3);
+    }
+
+    node.run(&import, "sequence,at_least\npublic.photos,9\nalbums,6", 0);
+    assert_eq!([node.next("albums"), node.next("photos")], [7, 10]);
+}
+
+#[tokio::test]
 async fn partial_import_creates_no_sequence_below_a_listed_mark() {
     let node = Fixture::start().await;
     let rejected = "sequence,at_least,max_value\np,5,100\np,200,\nq,5,100\nq,50,999";
