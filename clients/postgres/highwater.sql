@@ -98,7 +98,7 @@ BEGIN
     IF NOT has_server_privilege('highwater', 'USAGE') THEN
         RAISE insufficient_privilege USING
             MESSAGE = format('role %I may not lease ids from Highwater', current_user),
-            HINT = format('Run GRANT USAGE ON FOREIGN SERVER highwater TO %I, and create a user mapping for the role.', current_user);
+            HINT = format('Run GRANT USAGE ON FOREIGN SERVER highwater TO %I;', current_user);
     END IF;
     LOOP
         BEGIN

@@ -7,7 +7,11 @@ SET lock_timeout = '2s'; -- Calls to nextval queue behind a waiting ALTER SEQUEN
 SELECT CASE WHEN "limit" IS NULL THEN format('DO $$BEGIN RAISE %L; END$$', 'margins.json has no limit for ' || sequence)
   WHEN "limit" < pg_sequence_last_value(source) THEN format('DO $$BEGIN RAISE %L USING HINT = %L; END$$',
     format('%s has passed its limit of %s, so Highwater would repeat its ids', source, "limit"),
-    'Do not move any writer to Highwater before you have advanced the sequence there.')
+    'Do not move any writer to Highwater before you have advanced the sequence there. '
+    'If one has already moved, stop this sequence''s writers now.')
   ELSE format('ALTER SEQUENCE %s MAXVALUE %s', source, least(old_max_value, "limit" + 1 - seqincrement)) END
 FROM highwater.plan JOIN pg_sequence ON seqrelid = source
-LEFT JOIN json_to_recordset(:'report'::json -> 'margins') AS m (sequence text, "limit" numeric) USING (sequence) \gexec
+LEFT JOIN ( -- The report repeats a limit for each file, and the operator may have raised it in only one place.
+  SELECT sequence, max("limit") AS "limit"
+  FROM json_to_recordset(:'report'::json -> 'margins') AS m (sequence text, "limit" numeric) GROUP BY sequence
+) AS limits USING (sequence) \gexec

@@ -6,6 +6,14 @@ BEGIN;
 SET LOCAL client_min_messages = warning;
 CREATE SCHEMA IF NOT EXISTS highwater;
 
+-- A second plan would lose the maximum that each sequence had before its stop or cap.
+DO $$
+BEGIN
+  IF to_regclass('highwater.plan') IS NOT NULL THEN
+    RAISE 'this database already has a plan' USING HINT = 'Continue with the next command.';
+  END IF;
+END $$;
+
 -- The numeric columns that own a sequence or use it in their default.
 CREATE VIEW highwater.columns AS
 SELECT source, attrelid::regclass AS relation, attname,
@@ -36,7 +44,9 @@ WHERE NOT EXISTS ( -- Skip a sequence if it or its table belongs to an extension
   SELECT FROM pg_depend e WHERE e.classid = 'pg_class'::regclass AND e.deptype = 'e' AND e.objid IN (
     SELECT seqrelid UNION ALL
     SELECT refobjid FROM pg_depend WHERE classid = e.classid AND objid = seqrelid AND refclassid = e.classid));
-ALTER TABLE highwater.plan ADD PRIMARY KEY (source), ADD UNIQUE (sequence);
+-- The generated names must differ. Afterward, the operator may give one name to the sequences of several shards.
+ALTER TABLE highwater.plan ADD PRIMARY KEY (source), ADD CONSTRAINT plan_sequence_key UNIQUE (sequence);
+ALTER TABLE highwater.plan DROP CONSTRAINT plan_sequence_key;
 
 -- A sequence that was not stopped, or whose stop was undone, has no mark here, so the import fails.
 CREATE VIEW highwater.final_marks AS
@@ -96,11 +106,13 @@ DECLARE
   capped CONSTANT text := (SELECT string_agg(source::text, ', ') FROM highwater.capped);
 BEGIN
   IF capped IS NOT NULL THEN
-    RAISE WARNING 'these sequences stay stopped or capped: %', capped;
+    RAISE WARNING 'these sequences stay stopped or capped: %', capped
+      USING HINT = 'Only if no writer has moved to Highwater, undo that with ' || (SELECT string_agg(undo, ' ') FROM highwater.capped);
   END IF;
   DROP VIEW highwater.columns, highwater.final_marks, highwater.counters, highwater.capped;
   DROP TABLE highwater.plan;
-  DROP PROCEDURE IF EXISTS highwater.read_marks, highwater.keep_tables, highwater.switch_defaults, highwater.drop_plan;
+  DROP ROUTINE IF EXISTS
+    highwater.read_marks, highwater.keep_tables, highwater.roles_without_access, highwater.switch_defaults, highwater.drop_plan;
   IF to_regproc('highwater.next_id') IS NULL THEN
     DROP SCHEMA highwater;
   END IF;

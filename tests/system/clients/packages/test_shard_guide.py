@@ -19,6 +19,8 @@ from tools import ROOT, run
 GUIDE = ROOT / "docs/guide/shards.md"
 PAGE = GUIDE.read_text()
 MARGIN = 1_000_000
+MERGE_SHARDS = ("--same-names", "--same-names --merge-shards")
+ANY_NOTICES = (r"NOTICE: .*", "…")
 LOCAL_MAXIMUMS = "SELECT max_value FROM pg_sequences WHERE schemaname = 'public'"
 # Creates the table if it is missing, saves a photo and two more in bulk, and prints their ids.
 DJANGO_APPLICATION = """
@@ -88,6 +90,11 @@ class Guide(Case):
             with shard.connect("app") as app:
                 app.execute(f"CREATE TABLE photos (id {column} PRIMARY KEY); CREATE TABLE albums (id serial); {more}")
 
+    def create_interleaved_tables(self, increment):
+        self.create_tables()
+        for number, shard in enumerate(self.shards, 1):
+            shard.run(f"ALTER SEQUENCE photos_id_seq INCREMENT {increment} RESTART {number}")
+
     def shell(self, command):
         variables = {
             "PATH": f"{self.home}:{programs()}:{os.environ['PATH']}",
@@ -98,9 +105,13 @@ class Guide(Case):
         output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
         return subprocess.run(["bash", "-c", command], cwd=self.home, env=variables, **output)
 
-    def follow(self, *steps, only=slice(None)):
-        """Runs the commands of these steps on each shard. Returns the output of the first that fails, if any."""
-        for command, documented in [command for step in steps for command in commands(step)][only]:
+    def follow(self, *steps, only=slice(None), edit=("", "")):
+        """Runs the commands of these steps on each shard. Returns the output of the first that fails, if any.
+
+        `edit` is a pattern and its replacement, for the commands and their documented output.
+        """
+        for example in [command for step in steps for command in commands(step)][only]:
+            command, documented = (re.sub(*edit, text) for text in example)
             is_per_shard = command.startswith("psql")
             for number, shard in enumerate(self.shards if is_per_shard else self.shards[:1], 1):
                 own = re.sub(r"shard1(?!\.csv)", shlex.quote(shard.address()), command)
@@ -128,6 +139,14 @@ class Guide(Case):
 
 
 class Conversion(Guide):
+    def return_to_local_sequences(self):
+        self.assertIsNone(self.follow("Return to local"))
+        mark = json.loads(self.node.cli("sequence", "show", "photos_id_seq", "--json"))["high"]
+        for number, shard in enumerate(self.shards, 1):
+            with shard.connect("app") as owner:
+                owner.execute(sql("Return to local").replace("2000001", str(mark + number)))
+        self.node.kill()
+
     def assert_converts_under_load(self, *columns):
         self.create_tables(columns)
         stop = threading.Event()
@@ -169,22 +188,108 @@ class Conversion(Guide):
         shared = save_photos()
         self.assert_shared(shared)
 
-        self.assertIsNone(self.follow("Return to local"))
-        mark = json.loads(self.node.cli("sequence", "show", "photos_id_seq", "--json"))["high"]
-        for number, shard in enumerate(self.shards, 1):
-            shard.run(sql("Return to local").replace("2000001", str(mark + number)))
-        self.node.kill()
+        self.return_to_local_sequences()
         self.assert_shared(shared + save_photos())
 
-    def test_interleaved_shards_continue_with_every_remainder(self):
-        self.create_tables()
-        for number, shard in enumerate(self.shards, 1):
-            shard.run(f"ALTER SEQUENCE photos_id_seq INCREMENT 2 RESTART {number}")
+    def test_partitions_accept_inserts_after_the_switch_and_after_the_return(self):
+        def insert_into_partitions():
+            return [shard.run("INSERT INTO part DEFAULT VALUES RETURNING id")[0][0] for shard in self.shards]
 
-        self.convert()
+        for shard in self.shards:
+            with shard.connect("app") as app:
+                app.execute("CREATE TABLE photos (id bigserial) PARTITION BY RANGE (id)")
+                app.execute("CREATE TABLE part PARTITION OF photos DEFAULT")
+
+        self.assertIsNone(self.follow(1, 2, 3, 4, 5, edit=ANY_NOTICES))
+        shared = insert_into_partitions()
+        self.return_to_local_sequences()
+
+        self.assert_shared(shared + insert_into_partitions())
+
+    def test_interleaved_shards_continue_with_every_remainder(self):
+        self.create_interleaved_tables(2)
+
+        self.assertIsNone(self.follow(1, 2, 3, 4, 5, edit=MERGE_SHARDS))
 
         first, second = self.insert()
         self.assertEqual(second, first + 1)
+
+    def assert_blocks_do_not_overlap(self):
+        ends = [shard.run("SELECT highwater.next_id('photos_id_seq')")[0][0] for shard in self.shards * 2]
+        self.assert_shared([id for end in ends for id in range(end - 49, end + 1)])
+
+    def test_sequence_of_blocks_keeps_its_increment(self):
+        self.create_tables(more="ALTER SEQUENCE photos_id_seq INCREMENT 50")
+
+        self.convert()
+
+        self.assert_blocks_do_not_overlap()
+
+    def test_blocks_with_different_remainders_are_imported_without_their_starts(self):
+        self.create_interleaved_tables(50)
+
+        self.assertIsNone(self.follow(1, 2, 3, 4, 5, edit=(" start,", "")))
+
+        self.assert_blocks_do_not_overlap()
+
+    def test_shards_in_the_schemas_of_one_database_share_a_sequence(self):
+        self.shards = self.shards[:1]
+        self.create_tables()
+        (shard,) = self.shards
+        shard.run("CREATE SCHEMA other; CREATE TABLE other.photos (id bigserial); SELECT setval('other.photos_id_seq', 70)")
+        self.assertIsNone(self.follow(1, 2, only=slice(3)))
+
+        shard.run("CALL highwater.keep_tables('photos', 'other.photos')")
+        shard.run(sql(2).replace("photos_id_seq1", "other.photos_id_seq"))
+        self.assertIsNone(self.follow(3, 4, edit=(" shard2.csv", "")))
+        shard.run("CALL highwater.switch_defaults(rehearse => false)")
+
+        ((other,),) = shard.run(INSERT.replace("photos", "other.photos"))
+        self.assert_shared([other, *self.insert()])
+
+    def test_switch_accepts_rows_with_ids_from_highwater(self):
+        self.create_tables()
+        self.assertIsNone(self.follow(1, 2, 3, 4))
+        for shard in self.shards:
+            with shard.connect() as operator, shard.connect("app") as app:
+                operator.execute("SELECT highwater.next_id('photos_id_seq') FROM generate_series(1, 20)")
+                app.execute("INSERT INTO photos VALUES (highwater.next_id('photos_id_seq'))")
+
+                operator.execute("CALL highwater.switch_defaults(rehearse => false)")
+
+        self.assert_shared(self.insert())
+
+    def test_backup_from_before_the_cap_is_converted_again(self):
+        self.create_tables()
+        self.insert()
+        self.assertIsNone(self.follow(1, 2, 3))
+        backup = self.home / "backup.sql"
+        run(programs() / "pg_dump", "-f", backup, self.shards[1].address())
+        self.assertIsNone(self.follow(4, 5))
+        first = self.shards[0]
+
+        self.shards = [self.start_shard()]
+        run(programs() / "psql", "-Xq", "-v", "ON_ERROR_STOP=1", "-f", backup, self.shards[0].address())
+        self.assertIsNone(self.follow(4, 5))
+
+        self.shards.append(first)
+        self.assert_shared(self.insert())
+
+    def test_renumbering_covers_two_references_in_one_row_and_a_reference_to_the_same_table(self):
+        more = """ALTER TABLE photos ADD original bigint REFERENCES photos;
+            CREATE TABLE likes (photo_id bigint REFERENCES photos, thumbnail bigint);
+            INSERT INTO photos (original) VALUES (NULL), (1); INSERT INTO likes VALUES (1, 2)"""
+        self.create_tables(more=more)
+        self.convert()
+        recipe = sql("Keys that already collide")
+        recipe = recipe.replace("SET photo_id =", "SET thumbnail = photo_key(thumbnail), photo_id =")
+        recipe = recipe.replace("SET id =", "SET original = photo_key(original), id =")
+
+        self.shards[1].run(recipe)
+
+        ((copy, original),) = self.shards[1].run("SELECT id, original FROM photos WHERE original IS NOT NULL")
+        self.assertEqual(self.shards[1].run("TABLE likes"), [(original, copy)])
+        self.assert_shared([original, copy, *self.insert()])
 
     def test_shard_from_migrations_joins_later_and_old_keys_can_be_renumbered(self):
         self.create_tables(more="CREATE TABLE likes (photo_id bigint REFERENCES photos)")
@@ -224,6 +329,82 @@ class Mistakes(Guide):
         self.apply_hint(error)
         self.assertIsNone(self.follow(2, 3, 4, 5, only=slice(1, None)))
         self.assert_shared(self.insert())
+
+    def test_rehearsal_rejects_a_role_that_inserts_through_views_but_not_one_that_only_reads(self):
+        self.create_tables(["bigint GENERATED BY DEFAULT AS IDENTITY"] * 2)
+        for shard in self.shards:
+            shard.run("""CREATE ROLE api LOGIN; CREATE ROLE analyst; CREATE ROLE reporter;
+                CREATE VIEW inner_view AS TABLE photos; CREATE VIEW outer_view AS TABLE inner_view;
+                GRANT INSERT, SELECT ON outer_view TO api;
+                CREATE VIEW totals AS SELECT count(*) FROM photos; GRANT ALL ON totals TO reporter;
+                CREATE VIEW own AS TABLE photos; ALTER VIEW own OWNER TO analyst; GRANT SELECT ON photos TO analyst""")
+
+        error = self.follow(1, 2)
+
+        self.assertIn("may not lease ids: api\n", error)
+        self.apply_hint(error)
+        self.assertIsNone(self.follow(2, 3, 4, 5, only=slice(1, None)))
+        with self.shards[0].connect("api") as api:
+            self.assert_shared([value(api, INSERT.replace("photos", "outer_view")), *self.insert()])
+
+    def test_connection_with_a_wrong_setting_changes_nothing(self):
+        self.create_tables()
+        self.assertIsNone(self.follow(1, only=slice(1)))
+        for file, cause in [(self.ca, "root certificate"), (self.home / "shards.token", "password")]:
+            moved = file.rename(self.home / "moved")
+            self.assertIn(cause, self.follow(1, only=slice(1, None)))
+            moved.rename(file)
+
+        self.assertIsNone(self.follow(1, 2, 3, 4, 5, only=slice(1, None)))
+        self.assert_shared(self.insert())
+
+    def test_import_rejects_a_sequence_with_another_name_on_one_shard(self):
+        self.create_tables()
+        self.shards[1].run("ALTER SEQUENCE photos_id_seq RENAME TO photos_id_seq1")
+        self.assertIsNone(self.follow(1, 2, edit=ANY_NOTICES))
+
+        self.assertIn("photos_id_seq is missing from shard2.csv", self.follow(3))
+
+        self.shards[1].run(sql(2))
+        self.shell("rm shard*.csv")
+        self.assertIsNone(self.follow(3, 4, 5))
+        self.assert_shared(self.insert())
+
+    def test_import_rejects_interleaved_shards_without_the_flag(self):
+        self.create_interleaved_tables(2)
+
+        error = self.follow(1, 2, 3)
+
+        fix = re.search(r"run `(.*)`, and repeat the import with --merge-shards", error)[1]
+        self.assertEqual(self.shell(fix).returncode, 0)
+        self.assertIsNone(self.follow(3, 4, 5, only=slice(1, None), edit=MERGE_SHARDS))
+        first, second = self.insert()
+        self.assertEqual(second, first + 1)
+
+    def test_plan_with_too_many_sequences_is_corrected_after_a_partial_switch(self):
+        self.create_tables(more="DROP TABLE albums; CREATE SEQUENCE tickets AS integer")
+        self.assertIsNone(self.follow(1, 2, only=slice(3)))
+        self.assertIsNone(self.follow(3, 4))
+        self.assertIn("no column takes its ids directly from tickets", self.follow(5))
+        self.assertIn("already has a plan", self.follow(2))
+
+        error = self.follow(2, only=slice(1, None))
+
+        self.assertIn("tickets is already capped", error)
+        self.apply_hint(error)
+        self.assertIsNone(self.follow(2, 5, only=slice(1, None), edit=ANY_NOTICES))
+        self.assertEqual(self.shards[0].run(LOCAL_MAXIMUMS), [(2**31 - 1,)])
+        self.assert_shared(self.insert())
+
+    def test_dropped_plan_prints_the_statements_that_remove_its_caps(self):
+        self.create_tables()
+        self.assertIsNone(self.follow(1, 2, 3, 4))
+        shard = self.shards[0]
+
+        output = self.shell(f"psql -Xq {shlex.quote(shard.address())} -c 'CALL highwater.drop_plan()'").stdout
+
+        shard.run(re.search(r"undo that with (.*;)", output)[1])
+        self.assertEqual(sorted(shard.run(LOCAL_MAXIMUMS)), [(2**31 - 1,), (2**63 - 1,)])
 
     def test_rehearsal_rejects_a_computed_default(self):
         self.create_tables(more="ALTER TABLE photos ALTER id SET DEFAULT nextval('photos_id_seq') * 10")
@@ -273,6 +454,25 @@ class Mistakes(Guide):
         margins.write_text(margins.read_text().replace('"limit":1000001', '"limit":6000000'))
         self.assertIsNone(self.follow(4, 5))
         self.assertGreater(min(self.insert()), 6_000_000)
+
+    def test_missed_shard_joins_after_another_has_switched(self):
+        self.create_tables()
+        self.assertIsNone(self.follow(1, 2, 3))
+        first, missed = self.shards
+        missed.run("SELECT setval('photos_id_seq', 1000010)")
+        self.shards = [first]
+        self.assertIsNone(self.follow(4, 5))
+        ids = [id for (id,) in first.run("INSERT INTO photos SELECT FROM generate_series(1, 100) RETURNING id")]
+        self.shards = [missed]
+
+        self.assertIn("stop this sequence's writers now", self.follow(4))
+
+        self.node.cli("sequence", "advance", "photos_id_seq", 6_000_000)
+        margins = self.home / "margins.json"
+        margins.write_text(margins.read_text().replace('"limit":1000001', '"limit":6000000', 1))
+        self.assertIsNone(self.follow(4, 5))
+        self.shards = [first, missed]
+        self.assert_shared(ids + self.insert())
 
     def test_switch_rejects_a_sequence_without_its_cap(self):
         self.create_tables()

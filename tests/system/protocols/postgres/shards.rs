@@ -67,6 +67,8 @@ async fn column_defaults_of_two_shards_share_a_sequence_across_a_cut_connection(
     let inserts = async {
         one.run("postgres", &format!("{schema}{sql}")).await;
         two.run("postgres", &format!("{schema}{sql}")).await;
+        // Forget the recipe's test connections.
+        links.lock().await.shutdown().await;
         let insert = "SET ROLE app; INSERT INTO photos (title) VALUES ('a') RETURNING id";
         let mut first = one.session("postgres");
         let mut second = two.session("postgres");
