@@ -169,11 +169,20 @@ BEGIN
     RETURN setval('highwater.last_id', held.first_id + (held.used - 1) * held.increment);
 END $$;
 
+-- Fails unless the current role can connect to a node. It takes no id.
+CREATE OR REPLACE PROCEDURE highwater.test_connection() LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM FROM dblink('highwater', 'SELECT 1') AS response (one integer);
+END $$;
+
 -- The dblink extension may have been installed in any schema.
 DO $$
-BEGIN
-    EXECUTE format('ALTER FUNCTION highwater.lease_range SET search_path = pg_catalog, %s, pg_temp',
+DECLARE
+    setting CONSTANT text := format('SET search_path = pg_catalog, %s, pg_temp',
         (SELECT extnamespace::regnamespace FROM pg_extension WHERE extname = 'dblink'));
+BEGIN
+    EXECUTE 'ALTER FUNCTION highwater.lease_range ' || setting;
+    EXECUTE 'ALTER PROCEDURE highwater.test_connection ' || setting;
 END $$;
 
 -- Only the foreign server's privileges and the user mappings decide who can lease. pg_dump needs SELECT.

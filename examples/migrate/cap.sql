@@ -4,7 +4,8 @@
 \set ON_ERROR_STOP on
 \set report `cat margins.json`
 SET lock_timeout = '2s'; -- Calls to nextval queue behind a waiting ALTER SEQUENCE.
-SELECT CASE WHEN "limit" IS NULL THEN format('DO $$BEGIN RAISE %L; END$$', 'margins.json has no limit for ' || sequence)
+SELECT CASE WHEN "limit" IS NULL THEN format('DO $$BEGIN RAISE %L USING HINT = %L; END$$',
+    'margins.json has no limit for ' || sequence, 'If it was imported under another name, set that name in highwater.plan.')
   WHEN "limit" < pg_sequence_last_value(source) THEN format('DO $$BEGIN RAISE %L USING HINT = %L; END$$',
     format('%s has passed its limit of %s, so Highwater would repeat its ids', source, "limit"),
     'Do not move any writer to Highwater before you have advanced the sequence there. '

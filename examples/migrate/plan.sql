@@ -63,10 +63,23 @@ CREATE VIEW highwater.capped AS
 SELECT source, format('ALTER SEQUENCE %s MAXVALUE %s;', source, old_max_value) AS undo
 FROM highwater.plan JOIN pg_sequence ON seqrelid = source WHERE seqmax < old_max_value ORDER BY sequence;
 
+-- Fails if a sequence was dropped. Its table may have been rebuilt with a sequence that the plan lacks.
+CREATE PROCEDURE highwater.check_plan() LANGUAGE plpgsql AS $$
+DECLARE
+  s record;
+BEGIN
+  FOR s IN SELECT * FROM highwater.plan WHERE source NOT IN (SELECT seqrelid FROM pg_sequence) ORDER BY sequence LOOP
+    RAISE 'the sequence for % was dropped after the plan was created', s.sequence
+      USING HINT = format('If its table was replaced, call highwater.drop_plan(), and create the plan again. '
+        'Otherwise run DELETE FROM highwater.plan WHERE source = %s::oid;', s.source::oid);
+  END LOOP;
+END $$;
+
 CREATE PROCEDURE highwater.read_marks(stop boolean) LANGUAGE plpgsql AS $$
 DECLARE
   s record; col record; latest numeric; stored numeric; mark numeric; unsupported text;
 BEGIN
+  CALL highwater.check_plan();
   SELECT string_agg(source::text, ', ' ORDER BY sequence) INTO unsupported
   FROM highwater.plan JOIN pg_sequence ON seqrelid = source JOIN pg_class c ON c.oid = source
   WHERE seqcycle OR seqincrement < 0 OR NOT pg_has_role(relowner, 'USAGE');
@@ -111,8 +124,8 @@ BEGIN
   END IF;
   DROP VIEW highwater.columns, highwater.final_marks, highwater.counters, highwater.capped;
   DROP TABLE highwater.plan;
-  DROP ROUTINE IF EXISTS
-    highwater.read_marks, highwater.keep_tables, highwater.roles_without_access, highwater.switch_defaults, highwater.drop_plan;
+  DROP ROUTINE IF EXISTS highwater.check_plan, highwater.read_marks, highwater.drop_plan,
+    highwater.keep_tables, highwater.missing_grants, highwater.switch_defaults;
   IF to_regproc('highwater.next_id') IS NULL THEN
     DROP SCHEMA highwater;
   END IF;

@@ -16,7 +16,7 @@ BEGIN
   IF missing IS NOT NULL THEN
     RAISE 'the plan has no sequence for these tables: %', missing
       USING HINT = 'Convert them after this plan. Or, if you have not run cap.sql yet, start again: '
-        'run CALL highwater.drop_plan(), and then plan.sql and switch.sql.';
+        'run CALL highwater.drop_plan(), and then switch.sql and plan.sql.';
   END IF;
   -- A capped sequence that is never switched would make its inserts fail much later.
   FOR s IN SELECT * FROM highwater.capped WHERE source <> ALL (kept) LOOP
@@ -26,10 +26,12 @@ BEGIN
   DELETE FROM highwater.plan WHERE source <> ALL (kept);
 END $$;
 
--- Returns the roles that can insert into a table, directly or through views, but may not lease ids.
-CREATE OR REPLACE FUNCTION highwater.roles_without_access(target regclass) RETURNS text LANGUAGE sql STABLE AS $$
+-- Returns the roles that can insert into a table, directly, in a partition or through views, but may not lease ids.
+-- Each row has one statement that the role needs.
+CREATE OR REPLACE FUNCTION highwater.missing_grants(target regclass) RETURNS TABLE (grantee text, statement text)
+LANGUAGE sql STABLE AS $$
   WITH RECURSIVE writable (relid) AS (
-    SELECT target::oid
+    (SELECT target::oid UNION SELECT relid::oid FROM pg_partition_tree(target))
     UNION
     SELECT v.oid FROM writable
     JOIN pg_depend ON (classid, refclassid, refobjid) = ('pg_rewrite'::regclass, 'pg_class'::regclass, relid)
@@ -38,9 +40,13 @@ CREATE OR REPLACE FUNCTION highwater.roles_without_access(target regclass) RETUR
     -- The bit 8 means that the view accepts INSERT. It inserts with its owner's privileges.
     WHERE pg_relation_is_updatable(v.oid, false) & 8 <> 0 AND has_any_column_privilege(v.relowner, relid, 'INSERT')
   )
-  SELECT string_agg(quote_ident(rolname), ', ' ORDER BY rolname) FROM pg_roles
-  WHERE rolname !~ '^pg_' AND NOT has_server_privilege(oid, 'highwater', 'USAGE')
-    AND EXISTS (SELECT FROM writable WHERE has_any_column_privilege(pg_roles.oid, relid, 'INSERT'))
+  SELECT quote_ident(rolname), format('GRANT USAGE ON %s TO %I;', object, rolname)
+  FROM pg_roles r, pg_extension, LATERAL (VALUES
+    ('FOREIGN SERVER highwater', has_server_privilege(r.oid, 'highwater', 'USAGE')),
+    ('SCHEMA ' || extnamespace::regnamespace, has_schema_privilege(r.oid, extnamespace, 'USAGE'))
+  ) AS needed (object, is_granted)
+  WHERE extname = 'dblink' AND rolname !~ '^pg_' AND NOT is_granted
+    AND EXISTS (SELECT FROM writable WHERE has_any_column_privilege(r.oid, relid, 'INSERT'))
 $$;
 
 -- Replaces the default of each column, and drops its sequence. Each sequence has a transaction of its own, which a rehearsal
@@ -48,8 +54,9 @@ $$;
 CREATE OR REPLACE PROCEDURE highwater.switch_defaults(rehearse boolean) LANGUAGE plpgsql AS $$
 DECLARE
   s record; col record; old_name text; first_id bigint; stored numeric; highest numeric; holder regclass;
-  roles text; switched integer;
+  roles text; grants text; switched integer;
 BEGIN
+  CALL highwater.check_plan();
   FOR s IN SELECT * FROM highwater.plan JOIN pg_sequence ON seqrelid = source ORDER BY sequence LOOP
     SET LOCAL lock_timeout = '2s'; -- Every query of a table queues behind a waiting ALTER TABLE.
     SET LOCAL row_security = off; -- Fail if a policy would hide rows.
@@ -78,23 +85,28 @@ BEGIN
     END IF;
 
     FOR col IN
-      SELECT relation, c.attname, a.attidentity <> '' AS is_identity FROM highwater.columns c
+      SELECT relation, c.attname, a.attidentity <> '' AS is_identity, relkind = 'p' AS is_partitioned
+      FROM highwater.columns c
+      JOIN pg_class t ON t.oid = relation
       JOIN pg_attribute a ON (a.attrelid, a.attname) = (relation, c.attname)
       LEFT JOIN pg_attrdef ON (adrelid, adnum) = (a.attrelid, a.attnum)
       WHERE source = s.source
         AND (a.attidentity <> '' OR pg_get_expr(adbin, adrelid) = format('nextval(%L::regclass)', old_name))
       ORDER BY relation
     LOOP
-      roles := highwater.roles_without_access(col.relation);
+      SELECT string_agg(DISTINCT grantee, ', '), string_agg(statement, ' ') INTO roles, grants
+      FROM highwater.missing_grants(col.relation);
       IF roles IS NOT NULL THEN
         RAISE 'these roles insert into %, but may not lease ids: %', col.relation, roles
-          USING HINT = format('Run GRANT USAGE ON FOREIGN SERVER highwater TO %s;', roles);
+          USING HINT = 'Run ' || grants;
       END IF;
 
       IF col.is_identity THEN
         EXECUTE format('ALTER TABLE %s ALTER %I DROP IDENTITY', col.relation, col.attname);
       END IF;
-      EXECUTE format('ALTER TABLE %s ALTER %I SET DEFAULT highwater.next_id(%L)', col.relation, col.attname, s.sequence);
+      -- Partitions share the keys of their table, but a table that inherits may have a sequence of its own.
+      EXECUTE format('ALTER TABLE %s %s ALTER %I SET DEFAULT highwater.next_id(%L)',
+        CASE WHEN NOT col.is_partitioned THEN 'ONLY' END, col.relation, col.attname, s.sequence);
       RAISE NOTICE '% %.% to the sequence %',
         CASE WHEN rehearse THEN 'would switch' ELSE 'switching' END, col.relation, col.attname, s.sequence;
       switched := switched + 1;

@@ -23,7 +23,7 @@ use super::blocks::{self, Values};
 use super::entries::{Destination, combine};
 use super::existing::{self, Existing, is_covered, value};
 use super::margin::{self, Margin, NamedSize, Sizes};
-use super::same_names;
+use super::same_sequences;
 use super::shards::Interleaved;
 use super::targets::resolve;
 use crate::cli::humanize::short_duration;
@@ -78,9 +78,10 @@ pub(super) struct Args {
         requires = "margin"
     )]
     margin_for: Vec<NamedSize>,
-    /// Import nothing unless every file lists the same sequences, as shards must
+    /// Import nothing unless every file lists the same sequences with the same increment, remainder
+    /// and maximum, as shards must
     #[arg(long)]
-    same_names: bool,
+    same_sequences: bool,
     /// Continue with increment 1 if counters with one name have different remainders
     #[arg(long)]
     merge_shards: bool,
@@ -97,11 +98,11 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
         None => Dumps::Accepted,
     };
     let mut marks = read(&args.files, &args.skip, dumps, output)?;
-    if args.same_names {
-        same_names::check(&marks)?;
-    }
     if args.merge_shards {
         Interleaved::find(&marks).merge(&mut marks)?;
+    }
+    if args.same_sequences {
+        same_sequences::check(&marks)?;
     }
     let sizes = match args.margin {
         Some(default) => Some(Sizes::new(default, &args.margin_for, &marks)?),

@@ -14,7 +14,7 @@ mod export;
 mod import;
 mod margin;
 mod purge;
-mod same_names;
+mod same_sequences;
 mod shards;
 mod tables;
 mod targets;

@@ -93,7 +93,10 @@ impl Interleaved {
                 "{location}: warning: {sequence} has interleaved shards, but a sequence with \
                  increment {increment} grants the ids of only one; see {SECTION}"
             ));
-            output.note(format_args!("  hint: to continue with increment 1, {fix}"));
+            output.note(format_args!(
+                "  hint: only if each value is one id, and not a block of ids, continue with \
+                 increment 1: {fix}"
+            ));
         }
     }
 }

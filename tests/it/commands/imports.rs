@@ -318,12 +318,12 @@ async fn shards_with_one_remainder_are_not_interleaved() {
 }
 
 #[tokio::test]
-async fn same_names_rejects_a_missing_name_but_not_another_order_or_spelling() {
+async fn same_sequences_rejects_a_missing_name_but_not_another_order_or_spelling() {
     let node = Fixture::start().await;
     let directory = tempfile::tempdir().unwrap();
     let first = directory.path().join("first.csv");
     std::fs::write(&first, "sequence,at_least\nalbums,5\nphotos,7").unwrap();
-    let import = format!("sequence import --same-names {} -", first.display());
+    let import = format!("sequence import --same-sequences {} -", first.display());
 
     for (rows, missing) in [
         ("albums,6", "photos is missing from standard input"),
@@ -337,6 +337,26 @@ async fn same_names_rejects_a_missing_name_but_not_another_order_or_spelling() {
 
     node.run(&import, "sequence,at_least\npublic.photos,9\nalbums,6", 0);
     assert_eq!([node.next("albums"), node.next("photos")], [7, 10]);
+}
+
+#[tokio::test]
+async fn same_sequences_rejects_other_settings_until_they_are_set_as_hinted() {
+    let node = Fixture::start().await;
+    let import = "sequence import --same-sequences -";
+    let list = |rows: &str| format!("sequence,at_least,start,increment,max_value\n{rows}");
+
+    for (rows, problem) in [
+        ("p,5,1,1,900\np,51,1,50,900", "another increment"),
+        ("p,5,1,50,900\np,51,1,50,800", "another max_value"),
+        ("p,5,1,50,900\np,52,2,50,900", "another remainder"),
+    ] {
+        let errors = node.run(import, &list(rows), 2).err;
+        assert!(errors.contains(problem), "{errors}");
+        node.run("sequence show p", "", 3);
+    }
+
+    node.run(import, &list("p,5,,50,800\np,52,,50,800"), 0);
+    assert_eq!([node.next("p"), node.next("p")], [101, 151]);
 }
 
 #[tokio::test]
