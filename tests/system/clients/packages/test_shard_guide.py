@@ -251,7 +251,9 @@ class Conversion(Guide):
         self.assert_shared([other, *self.insert()])
 
     def test_inheriting_tables_keep_their_own_sequence_or_follow_the_parent(self):
-        self.create_tables(more="CREATE TABLE drafts () INHERITS (photos); CREATE TABLE scans (id bigserial) INHERITS (photos)")
+        self.create_tables(
+            more="CREATE TABLE drafts () INHERITS (photos); CREATE TABLE scans (id bigserial) INHERITS (photos)"
+        )
 
         self.assertIsNone(self.follow(1, 2, 3, 4, 5, edit=ANY_NOTICES))
 
