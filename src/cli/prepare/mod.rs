@@ -145,8 +145,9 @@ dir=$(dirname -- "$0")
 export HIGHWATER_URL={urls}
 export HIGHWATER_CA_CERT="$dir/ca.crt"
 export HIGHWATER_TOKEN_FILE="$dir/admin.token"
-# Without a highwater on the PATH, use the binary that wrote this script.
-program=$(command -v highwater) || program={program}
+# Use the binary that wrote this script if the PATH has no highwater, or one that calls this script.
+[ -z "${{inside_cluster_cli-}}" ] && program=$(command -v highwater) || program={program}
+export inside_cluster_cli=1
 exec "$program" "$@"
 "#
         )

@@ -182,6 +182,22 @@ fn update_adds_a_host_and_keeps_the_credentials_and_settings() {
     }
 }
 
+#[tokio::test]
+async fn cli_script_works_behind_a_wrapper_named_highwater() {
+    let guard = tempfile::tempdir().unwrap();
+    assert_eq!(prepare(&guard.path().join("production"), "a b c").exit, 0);
+    // The shell writes the wrapper, because another thread's fork could keep it open for writing.
+    let script = r#"printf '#!/bin/sh\nexec production/cli "$@"\n' >highwater
+        chmod +x highwater && PATH=$PWD:$PATH exec highwater --version"#;
+    let mut shell = tokio::process::Command::from(isolated_command("sh"));
+    shell.args(["-c", script]).current_dir(guard.path());
+    shell.kill_on_drop(true);
+
+    let output = run_to_exit(shell).await;
+
+    assert!(output.stdout.starts_with(b"highwater "), "{output:?}");
+}
+
 #[test]
 fn update_rewrites_an_archive_under_another_spelling_of_its_host() {
     let guard = tempfile::tempdir().unwrap();
