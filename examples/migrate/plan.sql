@@ -10,7 +10,9 @@ CREATE SCHEMA IF NOT EXISTS highwater;
 DO $$
 BEGIN
   IF to_regclass('highwater.plan') IS NOT NULL THEN
-    RAISE 'this database already has a plan' USING HINT = 'Continue with the next command.';
+    RAISE 'this database already has a plan'
+      USING HINT = 'If no table or sequence has changed since it was created, continue with the next command. '
+        'Otherwise call highwater.drop_plan(), and repeat this command.';
   END IF;
 END $$;
 
@@ -70,7 +72,7 @@ DECLARE
 BEGIN
   FOR s IN SELECT * FROM highwater.plan WHERE source NOT IN (SELECT seqrelid FROM pg_sequence) ORDER BY sequence LOOP
     RAISE 'the sequence for % was dropped after the plan was created', s.sequence
-      USING HINT = format('If its table was replaced, call highwater.drop_plan(), and create the plan again. '
+      USING HINT = format('If its table was replaced, call highwater.drop_plan(), and repeat the commands that created the plan. '
         'Otherwise run DELETE FROM highwater.plan WHERE source = %s::oid;', s.source::oid);
   END LOOP;
 END $$;

@@ -97,8 +97,8 @@ BEGIN
       SELECT string_agg(DISTINCT grantee, ', '), string_agg(statement, ' ') INTO roles, grants
       FROM highwater.missing_grants(col.relation);
       IF roles IS NOT NULL THEN
-        RAISE 'these roles insert into %, but may not lease ids: %', col.relation, roles
-          USING HINT = 'Run ' || grants;
+        RAISE 'these roles can insert into % or its views, but may not lease ids: %', col.relation, roles
+          USING HINT = 'As the owner of each object, run ' || grants;
       END IF;
 
       IF col.is_identity THEN

@@ -16,8 +16,8 @@ use crate::marks::Mark;
 
 const NAME_HINT: &str = "list the counter in every file, under one name; see \
     docs/guide/shards.md#2-choose-the-tables";
-const SETTINGS_HINT: &str = "set the largest increment and the lowest max_value in every file; \
-    see docs/reference/import.md#the-postgresql-plan";
+const SETTINGS_HINT: &str = "set the largest increment and the lowest max_value in every file, \
+    or first widen the narrower column; see docs/reference/import.md#the-postgresql-plan";
 const REMAINDER_HINT: &str = "if the application stores each value as one id, add --merge-shards; \
     if it uses each value as a block of ids, as Hibernate does, omit start from the files instead";
 
