@@ -24,10 +24,30 @@ async fn guide_converts_running_shards() {
     assert_passes("test_shard_guide").await;
 }
 
+async fn assert_passes_on_the_newest_postgres(tests: &str) {
+    assert_passes_with(tests, &[("HIGHWATER_TEST_POSTGRES", NEWEST_POSTGRES)]).await;
+}
+
 #[tokio::test]
 #[ignore = "tests another PostgreSQL: run scripts/test-release"]
-async fn tests_pass_on_the_newest_postgres() {
-    for tests in ["test_postgres_default", "test_shards", "test_shard_guide"] {
-        assert_passes_with(tests, &[("HIGHWATER_TEST_POSTGRES", NEWEST_POSTGRES)]).await;
-    }
+async fn column_default_works_on_the_newest_postgres() {
+    assert_passes_on_the_newest_postgres("test_postgres_default").await;
+}
+
+#[tokio::test]
+#[ignore = "tests another PostgreSQL: run scripts/test-release"]
+async fn shards_repeat_no_id_on_the_newest_postgres() {
+    assert_passes_on_the_newest_postgres("test_shards").await;
+}
+
+#[tokio::test]
+#[ignore = "tests another PostgreSQL: run scripts/test-release"]
+async fn guide_converts_shards_on_the_newest_postgres() {
+    assert_passes_on_the_newest_postgres("test_shard_guide.Conversion").await;
+}
+
+#[tokio::test]
+#[ignore = "tests another PostgreSQL: run scripts/test-release"]
+async fn guide_survives_mistakes_on_the_newest_postgres() {
+    assert_passes_on_the_newest_postgres("test_shard_guide.Mistakes").await;
 }
