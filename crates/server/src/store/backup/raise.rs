@@ -96,17 +96,10 @@ pub enum RaiseError {
 impl RaisePolicy {
     /// Returns the table with raised marks, and with the steps that raise sequences created later.
     /// Fails if a sequence has neither a floor nor an advance.
-    ///
-    /// # Panics
-    /// Panics if a mark would fall, which would be a bug that breaks uniqueness (I1).
     pub fn apply(&self, table: &Table) -> Result<Table, RaiseError> {
         let mut raised = table.clone();
         for (name, sequence) in table.iter() {
             let high = self.raised_mark(name, &sequence)?;
-            assert!(
-                sequence.high <= high,
-                "I1: the high-water mark of {name} would decrease"
-            );
             raised.restore(name.clone(), Sequence { high, ..sequence });
         }
         self.add_steps(table, &mut raised);

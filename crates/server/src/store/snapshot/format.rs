@@ -216,11 +216,15 @@ fn read_sequences(
             return Err(SnapshotError::Count { found, expected });
         }
         for (name, sequence) in piece {
+            // A repeated name would replace a mark, possibly with a lower one.
+            if table.get(&name).is_some() {
+                return Err(SnapshotError::Count { found, expected });
+            }
             table.restore(name, sequence);
             found += 1;
         }
     }
-    if found != expected || count(table.len()) != expected {
+    if found != expected {
         return Err(SnapshotError::Count { found, expected });
     }
     Ok(())

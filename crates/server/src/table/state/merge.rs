@@ -77,7 +77,7 @@ impl Table {
             // Once the name exists, the restore steps of the newest table no longer apply to it.
             if newest.get(name).is_none() {
                 let steps = newest.restore_steps.for_name(name);
-                sequence.high = sequence.high.max(sequence.redo(steps, None, 0));
+                sequence.raise_to_floor(sequence.redo(steps, None, 0));
             }
             self.restore(name.clone(), sequence);
         }
@@ -93,7 +93,7 @@ impl Table {
                 steps.filter_map(|step| step.floor).max()
             };
             if let Some(mut sequence) = self.get(name) {
-                sequence.high = sequence.high.max(floor(other));
+                sequence.raise_to_floor(floor(other));
                 self.restore(name.clone(), sequence);
             } else if !self.is_purged(name) && floor(self) < floor(other) {
                 for step in other.restore_steps.for_name(name) {

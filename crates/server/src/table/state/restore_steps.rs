@@ -450,7 +450,7 @@ impl Sequence {
             let max_value = self.settings.max_value();
             return Err(Refusal::RestoreExhausts { high, max_value });
         }
-        self.high = Some(high);
+        self.raise_to_floor(Some(high));
         Ok(())
     }
 
@@ -465,7 +465,7 @@ impl Sequence {
     ) {
         if previous_max < self.settings.max_value() {
             let percentages = steps.iter().filter(|step| step.skip == Skip::Percent);
-            self.high = raise(percentages, self, self.high, now);
+            self.raise_to_floor(raise(percentages, self, self.high, now));
         }
     }
 }

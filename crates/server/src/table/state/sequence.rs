@@ -200,9 +200,7 @@ impl Sequence {
         let previous = self.high;
         // Raise the mark even if `to` is below `start`: the sequence may be re-created with a lower
         // `start`.
-        if self.high < Some(to) {
-            self.raise(to);
-        }
+        self.raise_to_floor(Some(to));
         Ok(Advance {
             previous,
             high: self.high,
@@ -259,6 +257,16 @@ impl Sequence {
         }
     }
 
+    /// Raises the mark to `floor` if it is lower. `None` is no floor.
+    pub(super) fn raise_to_floor(&mut self, floor: Option<u64>) {
+        if let Some(to) = floor
+            && self.high < floor
+        {
+            self.raise(to);
+        }
+    }
+
+    /// Raises the mark. No other code assigns it.
     fn raise(&mut self, to: u64) {
         assert!(
             self.high < Some(to),

@@ -116,6 +116,10 @@ impl Sequences {
 
     /// Runs `work` on the sequence and stores the result. Returns `None` if the sequence does not
     /// exist.
+    ///
+    /// # Panics
+    /// Panics if the mark would fall (uniqueness, I1). Every change of a stored sequence passes
+    /// here, whether it comes from the log, a restore or a merge of backups.
     pub(super) fn change<T>(
         &mut self,
         name: &SequenceName,
@@ -124,7 +128,14 @@ impl Sequences {
         let number = self.find(name)?;
         let row = self.rows.values.get_mut(number)?;
         let mut sequence = row.sequence();
+        let previous = sequence.high;
         let done = work(&mut sequence);
+        // `None`, which is no mark, is below every value.
+        assert!(
+            previous <= sequence.high,
+            "I1: the mark would fall from {previous:?} to {:?} in {name}",
+            sequence.high
+        );
         row.high = sequence.high.unwrap_or(0);
         row.last_grant_index = sequence.last_grant_index.unwrap_or(0);
         let definition = Definition::of(&sequence);
@@ -352,6 +363,16 @@ mod tests {
 
     fn name(number: u64) -> SequenceName {
         format!("s{number}").parse().unwrap()
+    }
+
+    #[test]
+    #[should_panic(expected = "I1: the mark would fall from Some(7) to Some(6)")]
+    fn storing_a_lower_mark_panics() {
+        let mut sequences = Sequences::default();
+        sequences.insert(name(1), at(7));
+        sequences.insert(name(1), at(7));
+
+        sequences.insert(name(1), at(6));
     }
 
     fn at(high: u64) -> Sequence {

@@ -43,7 +43,7 @@ struct PendingChange {
     name: SequenceName,
     /// The state before the first change, or `None` if the sequence is new.
     before: Option<Sequence>,
-    now: Sequence,
+    after: Sequence,
 }
 
 impl<'table> EntryApplier<'table> {
@@ -60,11 +60,15 @@ impl<'table> EntryApplier<'table> {
     /// Applies the pending change to the state hash and the set of cached names. Must be called at
     /// the end of the entry.
     pub(super) fn flush(&mut self) {
-        if let Some(PendingChange { name, before, now }) = self.pending.take()
-            && before.as_ref() != Some(&now)
+        if let Some(PendingChange {
+            name,
+            before,
+            after,
+        }) = self.pending.take()
+            && before.as_ref() != Some(&after)
         {
             self.table
-                .update_derived_state(&name, before.as_ref(), Some(&now));
+                .update_derived_state(&name, before.as_ref(), Some(&after));
         }
     }
 
@@ -361,7 +365,7 @@ impl<'table> EntryApplier<'table> {
                 let mut revived = found.clone();
                 revived.revive(*settings)?;
                 *found = revived.with_layout(time, now)?;
-                found.high = found.high.max(restored_high);
+                found.raise_to_floor(restored_high);
             } else if (found.settings, found.time) != (*settings, time) {
                 return Err(Refusal::SequenceExists);
             }
@@ -563,32 +567,31 @@ impl<'table> EntryApplier<'table> {
             let before = found.clone();
             work(found).map(|done| (done, before, found.clone()))
         });
-        let (done, before, now) = changed.ok_or_else(|| self.table.absence(name))??;
-        self.record_change(name, Some(before), now);
+        let (done, before, after) = changed.ok_or_else(|| self.table.absence(name))??;
+        self.record_change(name, Some(before), after);
         Ok(done)
     }
 
     fn put(&mut self, name: &SequenceName, sequence: Sequence) {
-        let now = sequence.clone();
+        let after = sequence.clone();
         let before = self.table.sequences.insert(name.clone(), sequence);
         if before.is_none() {
             self.table.clear_restore_steps(Some(name));
         }
-        self.record_change(name, before, now);
+        self.record_change(name, before, after);
     }
 
-    fn record_change(&mut self, name: &SequenceName, before: Option<Sequence>, now: Sequence) {
-        // Every change of a sequence passes here. `None`, which is no mark, is below every value.
-        debug_assert!(
-            before.as_ref().and_then(|before| before.high) <= now.high,
-            "I1: a command lowered the mark of {name}"
-        );
+    fn record_change(&mut self, name: &SequenceName, before: Option<Sequence>, after: Sequence) {
         match &mut self.pending {
-            Some(pending) if pending.name == *name => pending.now = now,
+            Some(pending) if pending.name == *name => pending.after = after,
             _ => {
                 self.flush();
                 let name = name.clone();
-                self.pending = Some(PendingChange { name, before, now });
+                self.pending = Some(PendingChange {
+                    name,
+                    before,
+                    after,
+                });
             }
         }
     }
