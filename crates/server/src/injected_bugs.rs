@@ -68,10 +68,14 @@ pub(crate) enum Bug {
     StalledLeaderKept,
     /// A node that has voted supports another election without waiting for the voters' disks.
     SlowElectionInterrupted,
+    /// A node that waits for an election does not measure its disk again.
+    DiskNotMeasured,
+    /// A leader reports the mark as the position while a deposed leader can still use its window.
+    DeposedLeaderIgnored,
 }
 
 impl Bug {
-    pub(crate) const ALL: [Self; 26] = [
+    pub(crate) const ALL: [Self; 28] = [
         Self::RangeEnd,
         Self::ReplyBeforeCommit,
         Self::BatchRenumbered,
@@ -98,6 +102,8 @@ impl Bug {
         Self::GrantWithoutClock,
         Self::StalledLeaderKept,
         Self::SlowElectionInterrupted,
+        Self::DiskNotMeasured,
+        Self::DeposedLeaderIgnored,
     ];
 
     /// Returns the name that selects this bug in the environment variable.

@@ -18,8 +18,10 @@
 //! and their replies: the candidate and then the voters store the vote, both store it again once the
 //! candidate has won, and the voters store its first entry. Until that entry is committed, a node
 //! starts or supports another election only after a silence of 4 times its own fsync. Fast disks lose
-//! no time, and a majority of them does not wait for a slow node. Likewise, a new leader allows its
-//! followers twice the duration of its election before it expects a quorum.
+//! no time, and a majority of them does not wait for a slow node. While a node waits, it measures
+//! its disk again, so one slow fsync or a pause of the process does not delay the next election.
+//! Likewise, a new leader allows its followers twice the duration of its election for the first
+//! commit before it expects a quorum.
 //!
 //! A leader without a quorum pauses its heartbeats, on and off, after about 1 s. A follower that it
 //! still reaches can then vote for another node. The leader itself votes only after openraft's
@@ -59,8 +61,7 @@ const DOUBLINGS: u32 = 4;
 /// The silence, in fsyncs, that a node tolerates during an election. The winner's first heartbeat
 /// follows 2 fsyncs after its vote request, and each of those may have to wait for an earlier write.
 const ELECTION_FSYNCS: u32 = 4;
-/// The longest fsync that an election allows for. A slower disk cannot serve a lease in time, and
-/// a disk that has just recovered must not delay the next election for as long as it hung.
+/// The longest fsync that an election allows for. A slower disk cannot serve a lease in time.
 /// Test: `election_time_follows_the_fsync_up_to_the_limit`.
 const FSYNC_TIME_MAX: Duration = COMMIT_STALL;
 
@@ -116,6 +117,12 @@ impl VoteState {
             .then(|| lease.saturating_sub(silence))
     }
 
+    /// Returns whether the leader for which this node last voted has committed an entry.
+    fn is_election_complete(&self) -> bool {
+        let committed_by = self.committed.as_ref().map(LogId::committed_leader_id);
+        committed_by == Some(self.vote.leader_id())
+    }
+
     /// Returns how much longer this node waits for the election in which it last voted. The wait
     /// ends with the winner's first commit.
     fn election_left(&self, fsync: Duration) -> Duration {
@@ -123,8 +130,7 @@ impl VoteState {
         if Bug::SlowElectionInterrupted.is_injected() {
             return Duration::ZERO;
         }
-        let committed_by = self.committed.as_ref().map(LogId::committed_leader_id);
-        if committed_by == Some(self.vote.leader_id()) {
+        if self.is_election_complete() {
             return Duration::ZERO;
         }
         (fsync.min(FSYNC_TIME_MAX) * ELECTION_FSYNCS).saturating_sub(self.silence)
@@ -241,6 +247,7 @@ impl Campaign {
         let now = Instant::now();
         let is_winner = |vote: Vote| state.is_leader && vote.leader_id() == state.vote.leader_id();
         *self = match *self {
+            _ if state.is_election_complete() => Self::None,
             // The voters needed this long for one fsync, and the first commit needs two more.
             Self::Running { vote, since } if is_winner(vote) => Self::Won {
                 quorum_due: now + (now - since).min(FSYNC_TIME_MAX * 2) * 2,
@@ -410,10 +417,15 @@ pub(super) async fn run_timer(handle: &RaftHandle) -> Result<(), Fatal<TypeConfi
             None => timer.remaining(timing, state.silence),
         };
         let election_left = state.election_left(handle.disk().last_write_time());
-        // Wake early, because the commit that ends the election does not wake this task.
-        wait = wait.max(election_left.min(timing.election_min()));
+        wait = wait.max(election_left);
         if state.is_leader || state.elects_itself(handle) {
             wait = timing.election_max();
+        } else if election_left > timing.election_min() {
+            // The disk may have recovered. A disk that is still slow delays no vote with this
+            // write, unless the other nodes are faster: it overlaps the wait for their fsyncs.
+            handle.disk().measure_if_idle_for(timing.election_min());
+            // Neither that write nor the commit that ends the election wakes this task.
+            wait = timing.heartbeat();
         } else if wait.is_zero() {
             log_pre_vote(&state, &timer);
             state.drop_lease(handle).await?;

@@ -270,6 +270,39 @@ fn slow_disks_elect_a_leader_in_one_term() {
     });
 }
 
+/// The highest id is the first candidate. It restarts during the voter's fsync, so nobody wins.
+#[test]
+#[ignore = "slow: run scripts/test-faults"]
+fn disk_that_has_recovered_does_not_delay_the_next_election() {
+    run_seeded(|| {
+        // The disk is slow for the vote alone, or also for the writes that measure it.
+        for slow_ms in [1_000, 8_000] {
+            let mut cluster = Cluster::start(3, name);
+            let followers: Vec<u64> = (1..=3).filter(|id| *id != cluster.leader()).collect();
+            let voter = followers[0];
+            let candidate = followers[1];
+            cluster.clients.are_idle.set(true);
+            cluster.run_ms(100);
+            cluster.kill_leader_with_fsyncs(&[5_000, 1]);
+            cluster.run_ms(500);
+            cluster.board.record_stopped(candidate);
+            cluster.kill(name(candidate));
+
+            cluster.run_ms(slow_ms - 500);
+            cluster.disk(voter).database.reset_sync_time_max();
+            cluster.restart(name(candidate));
+            cluster.clients.are_idle.set(false);
+
+            // The fsync in progress still takes its time.
+            let pending_ms = 5_000 - slow_ms % 5_000;
+            assert!(
+                cluster.grants_within_ms(pending_ms + 3_000),
+                "I10: fast disks granted nothing after {slow_ms} ms of slow fsyncs"
+            );
+        }
+    });
+}
+
 /// The slow node has the highest id in the first case, so it is the first candidate.
 #[test]
 #[ignore = "slow: run scripts/test-faults"]

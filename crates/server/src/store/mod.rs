@@ -71,7 +71,6 @@ pub use inspect::report::{EntryView, Inspection, MarkView, Verdict, VoteView};
 pub use inspect::{InspectError, inspect};
 #[cfg(test)]
 pub(crate) use io_hook::IoHook;
-pub(crate) use io_timer::IoTimer;
 pub(crate) use log::LogStore;
 pub(crate) use log::digests::LogDigests;
 pub(crate) use log::size::{LogSize, LogSpan};
@@ -93,6 +92,7 @@ use self::db::Database;
 use self::failure::FailureSender;
 #[cfg(not(test))]
 use self::io_hook::IoHook;
+use self::io_timer::IoTimer;
 use self::log::writer::Writer;
 use self::probe::DiskProbe;
 use self::snapshot::SnapshotManager;
@@ -242,7 +242,8 @@ impl Store {
     /// Returns a disk health handle with a free-space threshold in bytes, and the task that
     /// monitors the disk.
     pub(crate) fn disk(&self, space: DiskSpace, threshold: u64) -> (Disk, DiskWatch) {
-        let disk = Disk::new(space, threshold, self.io_timer.clone());
+        let writer = Some(self.log.writer());
+        let disk = Disk::new(space, threshold, self.io_timer.clone(), writer);
         let watch = DiskWatch::new(disk.clone(), Weak::clone(&self.database));
         (disk, watch)
     }

@@ -15,9 +15,7 @@ use super::*;
 use crate::codec;
 use crate::consensus::peer::messages::ForwardReply;
 use crate::consensus::{Consensus, Gate, Inbound, Leader, Proposer, Retention};
-use crate::store::{
-    self, DataDir, DiskSpace, IoHook, IoTimer, LogSize, LogSpan, Store, StoreClosed,
-};
+use crate::store::{DataDir, DiskSpace, IoHook, LogSize, LogSpan, Store, StoreClosed};
 use crate::table::testing::batch;
 use crate::table::{Command, FeatureLevel};
 use crate::telemetry::metrics::Metrics;
@@ -176,11 +174,7 @@ impl NodeSlot {
         let timing = stable_timing();
         let peers = Peers::new(local, timing, tasks.clone(), PeerAuth::default());
         let log_size = store.log_size.clone();
-        let disk = store::Disk::new(
-            DiskSpace::of(&dir).unwrap(),
-            self.free_bytes_min,
-            IoTimer::default(),
-        );
+        let (disk, _) = store.disk(DiskSpace::of(&dir).unwrap(), self.free_bytes_min);
         let parts = crate::consensus::StoreParts {
             log: store.log,
             machine: store.machine,

@@ -83,6 +83,11 @@ impl LogStore {
         }
     }
 
+    /// Returns a handle to the writer's queue that does not keep the writer running.
+    pub(super) fn writer(&self) -> mpsc::WeakSender<WriterCommand> {
+        self.queue.downgrade()
+    }
+
     /// Returns the free capacity of the writer's queue.
     #[cfg(test)]
     pub(super) fn queue_capacity(&self) -> usize {

@@ -64,6 +64,8 @@ pub(crate) enum WriterCommand {
         vote: Vote,
         done: Done,
     },
+    /// Writes the stored vote again, which changes nothing and shows how long a vote takes now.
+    RepeatVote,
     /// Written with the next group. It needs no fsync of its own, because it only speeds up
     /// startup.
     SaveCommitted {
@@ -104,7 +106,7 @@ impl WriterCommand {
             Self::SaveVote { done, .. }
             | Self::Truncate { done, .. }
             | Self::SetSnapshot { done, .. } => Some(Waiter::Done(done)),
-            Self::SaveCommitted { .. } | Self::Purge { .. } => None,
+            Self::RepeatVote | Self::SaveCommitted { .. } | Self::Purge { .. } => None,
         }
     }
 }
@@ -294,6 +296,10 @@ impl Writer {
                 self.current_waiter = Some(Waiter::Done(done));
                 self.save_vote(vote)
             }
+            WriterCommand::RepeatVote => match self.hard_state.vote {
+                Some(vote) => self.save_vote(vote),
+                None => Ok(()),
+            },
             WriterCommand::SaveCommitted { committed } => {
                 self.committed = Some(committed);
                 Ok(())
@@ -476,11 +482,11 @@ impl Writer {
         self.hard_state.last = last;
         #[cfg(test)]
         if Bug::TruncateNotSynced.is_injected() {
-            while self.remove(next_index(last).., End::Back)? == RemovalResult::Some {}
+            while self.remove(next_index(last).., End::Back)? == RemovalResult::Removed {}
             return Ok(());
         }
         self.write_both_slots()?;
-        while self.remove(next_index(last).., End::Back)? == RemovalResult::Some {}
+        while self.remove(next_index(last).., End::Back)? == RemovalResult::Removed {}
         Ok(())
     }
 
@@ -533,12 +539,12 @@ impl Writer {
             return Ok(RemovalResult::Nothing);
         }
         self.shared.database.commit(changes)?;
-        Ok(RemovalResult::Some)
+        Ok(RemovalResult::Removed)
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RemovalResult {
     Nothing,
-    Some,
+    Removed,
 }
