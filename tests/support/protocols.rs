@@ -103,7 +103,8 @@ impl Server {
         Self::start_in(directory, "http", &[&tokens[..], arguments].concat()).await
     }
 
-    async fn start_in(directory: TempDir, scheme: &'static str, more: &[&str]) -> Self {
+    /// Starts the process, and waits until it has published its ports.
+    async fn spawn_in(directory: TempDir, scheme: &'static str, more: &[&str]) -> Self {
         let data_dir = directory.path().join("data");
         let arguments = with_args(with_args(serve_args(&data_dir), &LISTEN), more);
         let mut command = highwater_command(arguments);
@@ -125,8 +126,13 @@ impl Server {
             data_dir.join("ready.json").exists()
         })
         .await;
+        server
+    }
+
+    async fn start_in(directory: TempDir, scheme: &'static str, more: &[&str]) -> Self {
+        let server = Self::spawn_in(directory, scheme, more).await;
         if scheme == "http" {
-            wait_until_ready(&data_dir).await;
+            wait_until_ready(&server.path("data")).await;
         } else {
             // The tests' HTTP client has no TLS. The CLI retries this read until the node has
             // recovered, which `wait --ready` does not wait for.
@@ -146,6 +152,15 @@ impl Server {
     pub(crate) async fn start_again(self, arguments: &[&str]) -> Self {
         fs::remove_file(self.path("data/ready.json")).unwrap();
         Self::start_in(self.directory, self.scheme, arguments).await
+    }
+
+    /// Starts a stopped node with a free-space threshold of 1 TiB, and waits until it serves reads.
+    pub(crate) async fn start_with_full_disk(self) -> Self {
+        fs::remove_file(self.path("data/ready.json")).unwrap();
+        let full = ["--disk-free-mib-min=1048576"];
+        let server = Self::spawn_in(self.directory, self.scheme, &full).await;
+        server.cli("sequence list").await;
+        server
     }
 
     /// Returns the path of a file in the node's working directory.

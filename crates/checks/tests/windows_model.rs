@@ -57,7 +57,8 @@ enum DisabledRule {
     NoFollowerCheck,
     /// The single peer confirms the leader even if it has seen a later leadership.
     StalePeerConfirms,
-    /// An advance completes without an entry although the log still accepts another leader's window.
+    /// An advance completes without an entry although a deposed leader can still use a window that
+    /// the log accepts.
     RecordedWindowIgnored,
 }
 
@@ -519,6 +520,8 @@ impl Cluster {
     /// Responds to an advance below the mark after a linearizable read at the leader.
     fn advance_without_entry(&self, state: &mut State, node: usize) -> Option<()> {
         let is_current = state.leads(node)? == state.leaderships;
+        // Each member has reported that it follows this leader.
+        let is_only_leader = (0..NODES).all(|other| other == node || state.leads(other).is_none());
         let node = &state.nodes[node];
         let to = self.advance.to();
         let (mark, recorded) = applied(&state.committed);
@@ -526,7 +529,9 @@ impl Cluster {
             Some(window) => to < window.free,
             None => {
                 node.reserving.is_none()
-                    && (recorded.is_none() || self.is(DisabledRule::RecordedWindowIgnored))
+                    && (recorded.is_none()
+                        || is_only_leader
+                        || self.is(DisabledRule::RecordedWindowIgnored))
             }
         };
         let is_no_op = is_current && node.log == state.committed && 0 < to && to <= mark;

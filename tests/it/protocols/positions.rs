@@ -121,6 +121,47 @@ async fn get_after_a_failover_returns_the_end_of_the_lost_window() {
     assert_eq!(sequence.value().await, 1_001);
 }
 
+// The dead leader cannot report that it has been deposed, so its windows must end in the log.
+#[tokio::test]
+async fn mget_after_a_failover_commits_once_for_all_keys() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    let data_dir = cluster.data_dir(leader % 3 + 1).unwrap().to_owned();
+    let names: Vec<String> = (0..20).map(|number| format!("s{number}")).collect();
+    for name in &names {
+        Cached::create(&data_dir, name.clone(), 1).await;
+    }
+    cluster.kill(&[leader]).await.unwrap();
+    cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    let mut wire = redis::Wire::connect(address(&data_dir, "redis")).await;
+    let last_grant_index = async || {
+        let url = format!("http://{}/v1/sequences/marker", address(&data_dir, "api"));
+        send("PUT", &url, "{}", &[]).await;
+        let grant = send("POST", &format!("{url}/leases"), "", &[]).await;
+        grant.json()["index"].as_u64().expect(&grant.text)
+    };
+    let first = last_grant_index().await;
+    let second = last_grant_index().await;
+
+    let reply = wire.call(&format!("MGET {} none", names.join(" "))).await;
+
+    assert_eq!(reply, format!("*21{} $-1", " $4 1000".repeat(20)));
+    assert_eq!(last_grant_index().await - second, second - first + 1);
+}
+
+#[tokio::test]
+async fn get_of_a_lost_window_succeeds_on_a_full_disk() {
+    let mut server = Server::start(&[]).await;
+    let data_dir = server.path("data");
+    let sequence = Cached::create(&data_dir, "s".to_owned(), 1).await;
+    server.stop().await;
+
+    let _server = server.start_with_full_disk().await;
+
+    assert_eq!(sequence.value().await, 1_000);
+}
+
 // The windows are so small that a reservation is nearly always in flight.
 #[tokio::test(flavor = "multi_thread")]
 async fn get_separates_earlier_ids_from_later_ones_under_load() {

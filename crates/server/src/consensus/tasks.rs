@@ -50,6 +50,7 @@ impl Consensus {
         tasks.spawn(async move { this.monitor.emit_peer_events(events).await });
         let this = self.clone();
         tasks.spawn(async move { this.membership.announce(plan).await });
+        tasks.spawn(Arc::clone(&self.cached).exclude_deposed_leaders());
     }
 
     /// Waits for a history conflict and records it in the data directory. The node keeps running,

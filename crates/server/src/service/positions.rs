@@ -7,7 +7,7 @@ use highwater_common::sequence::{RangeCount, SequenceName, Settings};
 use tokio::time::Instant;
 
 use super::error::unexpected_outcome;
-use super::{Consistency, Permission, RequestContext, Service, ServiceError};
+use super::{Permission, RequestContext, Service, ServiceError};
 use crate::batcher::SubmitError;
 use crate::consensus::{PositionError, ReadError};
 use crate::table::{GrantPart, Outcome};
@@ -21,47 +21,60 @@ pub(crate) struct Positioned {
 }
 
 impl Service {
-    /// Performs a linearizable read of a sequence's position. Requires the `read` scope or a lease
-    /// scope for the sequence.
-    pub(crate) async fn position(
+    /// Performs a linearizable read of each sequence's position, with one query of the leader.
+    /// Returns `None` for a name that was never created, or is purged. Requires the `read` scope or
+    /// a lease scope for each sequence.
+    pub(crate) async fn positions(
         &self,
         context: RequestContext<'_>,
-        name: SequenceName,
-    ) -> Result<Positioned, ServiceError> {
-        context
-            .caller
-            .check_sequence(Permission::ReadSequence, &name)?;
-        let names = [name.clone()];
-        let query = || self.consensus.cached.positions(&names, context.deadline);
-        // If this node already knows of the cache, the query shares the read's leadership check.
-        let early_query = self.consensus.tables().is_cached(&name).then(query);
-        let read = self.get(context, name.clone(), Consistency::Linearizable);
-        let early_query = OptionFuture::from(early_query).map(Ok);
-        let (read, early_reply) = try_join(read, early_query).await?;
-        let found = read.sequence;
-        let settings = found.settings;
-        // No window holds ids below this mark.
-        if !found.is_cached() || found.high.is_none() {
-            let position = found.high;
-            return Ok(Positioned { settings, position });
+        names: &[SequenceName],
+    ) -> Result<Vec<Option<Positioned>>, ServiceError> {
+        for name in names {
+            context
+                .caller
+                .check_sequence(Permission::ReadSequence, name)?;
         }
-        let reply = match early_reply {
-            Some(reply) => reply,
-            None => query().await,
-        };
-        let may_lease = context
-            .caller
-            .check_sequence(Permission::Lease, &name)
-            .is_ok();
-        let position = match reply {
-            Ok(mut positions) => positions.pop().flatten(),
-            // A token that only reads must not use up ids, so it gets the mark, as at that leader.
-            Err(PositionError::OlderLeader) if !may_lease => found.high,
-            Err(PositionError::OlderLeader) => self.skip_one_id(name, context.deadline).await?,
-            Err(PositionError::DiskFull) => return Err(SubmitError::DiskFull.into()),
-            Err(PositionError::Read(error)) => return Err(error.into()),
-        };
-        Ok(Positioned { settings, position })
+        let query = || self.consensus.cached.positions(names, context.deadline);
+        // If this node already knows of a cache, the query shares the read's leadership check.
+        let knows_cache = names
+            .iter()
+            .any(|name| self.consensus.tables().is_cached(name));
+        let early_query = OptionFuture::from(knows_cache.then(query)).map(Ok);
+        let (table, mut reply) = try_join(self.read_latest(context), early_query).await?;
+
+        let mut results = Vec::with_capacity(names.len());
+        for (index, name) in names.iter().enumerate() {
+            let Some(found) = table.get(name) else {
+                results.push(None);
+                continue;
+            };
+            // Only a window holds ids below the mark.
+            let may_have_window = found.is_cached() && found.high.is_some();
+            if may_have_window && reply.is_none() {
+                reply = Some(query().await);
+            }
+            let may_lease = || {
+                context
+                    .caller
+                    .check_sequence(Permission::Lease, name)
+                    .is_ok()
+            };
+            let position = match reply.as_ref().filter(|_| may_have_window) {
+                None => found.high,
+                Some(Ok(positions)) => positions.get(index).copied().flatten(),
+                // A token that only reads must not use up ids, so it gets the mark, as at that
+                // leader.
+                Some(Err(PositionError::OlderLeader)) if !may_lease() => found.high,
+                Some(Err(PositionError::OlderLeader)) => {
+                    self.skip_one_id(name.clone(), context.deadline).await?
+                }
+                Some(Err(PositionError::DiskFull)) => return Err(SubmitError::DiskFull.into()),
+                Some(Err(PositionError::Read(error))) => return Err(error.clone().into()),
+            };
+            let settings = found.settings;
+            results.push(Some(Positioned { settings, position }));
+        }
+        Ok(results)
     }
 
     /// Finds the position under a leader that cannot report it. Leases are ordered (I2), so the id

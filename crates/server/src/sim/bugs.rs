@@ -50,7 +50,7 @@ const FOUND_BY_SEED: [(Bug, Option<u64>, &str); 19] = [
 /// seed detects the others. A seed has no time-based sequence, and too few workers to fill a queue.
 /// It also rarely produces two leaders within one round trip, or a very brief partition of the
 /// leader.
-const FOUND_BY_TEST: [(Bug, &str, &str); 13] = [
+const FOUND_BY_TEST: [(Bug, &str, &str); 15] = [
     (
         Bug::BatchRenumbered,
         "sim::pipelining::leader_crash_with_several_entries_in_flight_applies_each_lease_once",
@@ -85,6 +85,16 @@ const FOUND_BY_TEST: [(Bug, &str, &str); 13] = [
         Bug::SlowElectionInterrupted,
         "sim::failover::slow_disks_elect_a_leader_in_one_term",
         "I10: the election was interrupted",
+    ),
+    (
+        Bug::DiskNotMeasured,
+        "sim::failover::disk_that_has_recovered_does_not_delay_the_next_election",
+        "I10: fast disks granted nothing",
+    ),
+    (
+        Bug::DeposedLeaderIgnored,
+        "sim::deposed::lease_at_a_deposed_leader_is_above_an_acknowledged_advance_or_import",
+        "I2: POST /v1/sequences/orders/leases got",
     ),
     (
         Bug::QueueUnbounded,

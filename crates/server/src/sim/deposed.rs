@@ -147,6 +147,35 @@ fn lease_at_a_deposed_leader_is_above_an_acknowledged_advance_or_import() {
     });
 }
 
+/// An advance below the mark needs the sequence's position, as Redis's `GET` does.
+#[test]
+#[ignore = "slow: run scripts/test-faults"]
+fn position_needs_no_write_once_the_deposed_leader_has_returned() {
+    run_seeded(|| {
+        let mut cluster = Cluster::start(3, name);
+        let old = cluster.leader();
+        cluster.request(old, "PUT /v1/sequences/orders", &json!({"cache": 1000}), "");
+        cluster.request(old, LEASES, &json!({}), "earlier");
+        let Deposed { successor, .. } = cluster.depose(old);
+        cluster.run_ms(3_000);
+        for other in (1..=3).filter(|id| *id != old) {
+            cluster.sim.release(name(old), name(other));
+        }
+        cluster.run_ms(3_000);
+        // A member that fails from now on makes no difference.
+        cluster.sim.hold(name(old), name(successor));
+
+        let advance = "POST /v1/sequences/orders/advance";
+        cluster.request(successor, advance, &json!({"to": 500}), "");
+
+        let table = cluster.board.consensus(successor).tables().table();
+        let orders = "orders".parse().unwrap();
+        assert!(table.has_window(&orders), "an entry has ended the window");
+        let granted = cluster.request(successor, LEASES, &json!({}), "later");
+        assert_eq!(granted["first"], 1_001);
+    });
+}
+
 #[test]
 #[ignore = "slow: run scripts/test-faults"]
 fn transfer_to_a_deposed_leader_succeeds_only_once_it_leads_again() {

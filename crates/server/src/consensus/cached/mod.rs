@@ -10,7 +10,8 @@
 //!
 //! [`WindowCache`] owns the windows. `windows` and `sequence_windows` keep track of their values,
 //! and `reserve` proposes new windows. The proposer pauses them while it commits an entry that
-//! could close them. `position` finds how far a sequence has granted within its windows.
+//! could close them. `position` finds how far a sequence has granted within its windows, and
+//! `deposed` whether the windows of an earlier leader still matter for that.
 //!
 //! Invariants:
 //!
@@ -21,6 +22,7 @@
 //!
 //! The full argument is in `docs/internals/cached-sequences.md`.
 
+mod deposed;
 mod position;
 mod reserve;
 mod sequence_windows;
@@ -61,6 +63,8 @@ pub(crate) struct WindowCache {
     requested: Notify,
     /// The latest result of `WindowCache::reports_positions`.
     leader_support: Mutex<Option<LeaderSupport>>,
+    /// The latest leadership of this node that every member is known to follow.
+    known_to_all: Mutex<Option<Leadership>>,
 }
 
 impl WindowCache {
@@ -72,6 +76,7 @@ impl WindowCache {
             windows: Mutex::new(windows),
             requested: Notify::new(),
             leader_support: Mutex::default(),
+            known_to_all: Mutex::default(),
         }
     }
 

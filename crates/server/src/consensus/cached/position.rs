@@ -11,6 +11,7 @@ use highwater_common::sync::IgnorePoison as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
+use super::deposed::DeposedLeader;
 use super::sequence_windows::ReservationResult;
 use super::windows::Windows;
 use super::{WindowCache, wait_for_result};
@@ -25,7 +26,7 @@ use crate::types::{Leadership, Member, NodeId};
 pub(crate) enum PositionError {
     /// The leader runs a release that cannot report positions.
     OlderLeader,
-    /// The window of an earlier leader must end first, and the disk is full.
+    /// The disk is full, so the window of an unreachable earlier leader cannot be ended.
     DiskFull,
     /// No leader replied in time.
     Read(ReadError),
@@ -136,9 +137,16 @@ impl WindowCache {
         let Some(owner) = self.reads.linearize_as_leader(deadline).await else {
             return PositionsReply::Unconfirmed;
         };
+        // Attempt all names at once, so that one entry ends all their recorded windows.
+        let attempts: Vec<PositionResult> = {
+            let mut windows = self.windows();
+            let attempt = |name| self.try_position(&mut windows, owner, name);
+            names.iter().map(attempt).collect()
+        };
         let positions = names
             .iter()
-            .map(|name| self.wait_for_position(owner, name, deadline));
+            .zip(attempts)
+            .map(|(name, attempt)| self.wait_for_position(owner, name, attempt, deadline));
         match try_join_all(positions).await {
             Ok(positions) => PositionsReply::Known(positions),
             Err(failure) => failure,
@@ -149,10 +157,11 @@ impl WindowCache {
         &self,
         owner: Leadership,
         name: &SequenceName,
+        mut attempt: PositionResult,
         deadline: Instant,
     ) -> Result<Option<u64>, PositionsReply> {
         loop {
-            let mut result = match self.try_position(owner, name) {
+            let mut result = match attempt {
                 PositionResult::Known(position) => return Ok(position),
                 PositionResult::Wait(result) => result,
                 PositionResult::NotOwner => return Err(PositionsReply::Unconfirmed),
@@ -162,20 +171,25 @@ impl WindowCache {
                 Ok(_) => {}
                 Err(_elapsed) => return Err(PositionsReply::Unconfirmed),
             }
+            attempt = self.try_position(&mut self.windows(), owner, name);
         }
     }
 
-    fn try_position(&self, owner: Leadership, name: &SequenceName) -> PositionResult {
+    fn try_position(
+        &self,
+        windows: &mut Windows,
+        owner: Leadership,
+        name: &SequenceName,
+    ) -> PositionResult {
         if self.handle.leadership() != Some(owner) {
             return PositionResult::NotOwner;
         }
-        let mut windows = self.windows();
         let (table, last) = self.handle.tables().table_at();
         // The mark may include the window of a later leader, whose free values are unknown here.
         if last.is_none_or(|last| *last.committed_leader_id() != owner) {
             return PositionResult::NotOwner;
         }
-        let result = windows.position(owner, name, &table);
+        let result = windows.position(owner, name, &table, self.deposed_leader(owner));
         if windows.has_requests() {
             self.requested.notify_one();
         }
@@ -190,6 +204,7 @@ impl Windows {
         owner: Leadership,
         sequence: &SequenceName,
         table: &Table,
+        deposed_leader: DeposedLeader,
     ) -> PositionResult {
         if !self.claim(owner) {
             return PositionResult::NotOwner;
@@ -207,11 +222,11 @@ impl Windows {
                 return PositionResult::Wait(pending.result.subscribe());
             }
         }
-        if !table.has_window(sequence) {
-            return PositionResult::Known(table.get(sequence).and_then(|found| found.high));
-        }
         // A deposed leader can take values from its window for a command, and the log grants them
         // for as long as the table records that window (rule 6).
-        PositionResult::Wait(self.end_recorded_window(sequence))
+        if table.has_window(sequence) && deposed_leader == DeposedLeader::Possible {
+            return PositionResult::Wait(self.end_recorded_window(sequence));
+        }
+        PositionResult::Known(table.get(sequence).and_then(|found| found.high))
     }
 }

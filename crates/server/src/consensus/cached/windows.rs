@@ -502,6 +502,7 @@ mod tests {
     use openraft::vote::RaftLeaderId as _;
 
     use super::*;
+    use crate::consensus::cached::deposed::DeposedLeader;
     use crate::consensus::cached::position::PositionResult;
     use crate::consensus::cached::sequence_windows::values_from;
     use crate::table::{Changes, GrantParts, RequestKey, Reservation};
@@ -625,8 +626,12 @@ mod tests {
         }
 
         fn position(&mut self) -> PositionResult {
-            self.windows
-                .position(leadership(1, 1), &name("p"), &Table::default())
+            self.windows.position(
+                leadership(1, 1),
+                &name("p"),
+                &Table::default(),
+                DeposedLeader::Possible,
+            )
         }
 
         #[track_caller]

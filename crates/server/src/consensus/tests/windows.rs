@@ -66,7 +66,7 @@ async fn outdated_rejection_of_a_reservation_does_not_reject_the_lease() {
 
 // A deposed leader could still take values from such a window for a command.
 #[tokio::test(flavor = "multi_thread")]
-async fn position_ends_a_window_that_the_leader_does_not_hold() {
+async fn position_ends_a_lost_window_until_deposed_leaders_are_excluded() {
     let cluster = cluster(1);
     let nodes = cluster.start(Retention::default()).await;
     let leader = stored_leader(&nodes).await;

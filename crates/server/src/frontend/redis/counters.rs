@@ -3,6 +3,8 @@
 //! The value of a counter is its position: every granted id is at or below it, and every later id
 //! is above it. Before the first lease it is one less than the sequence's start.
 
+use std::slice;
+
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::ProblemCode;
 
@@ -14,13 +16,10 @@ use crate::frontend::session::{ClientSession, Failure, Permission, Positioned, s
 async fn execute(session: &ClientSession, command: CounterCommand) -> Result<Reply, Failure> {
     let as_text = |value: Option<i128>| value.map_or(Reply::Null, Reply::text);
     Ok(match command {
-        CounterCommand::Get(key) => as_text(read(session, &key).await?),
+        CounterCommand::Get(key) => as_text(read(session, &[key]).await?.pop().flatten()),
         CounterCommand::GetMany(keys) => {
-            let mut values = Vec::with_capacity(keys.len());
-            for key in &keys {
-                values.push(as_text(read(session, key).await?));
-            }
-            Reply::Array(values)
+            let values = read(session, &keys).await?;
+            Reply::Array(values.into_iter().map(as_text).collect())
         }
         CounterCommand::Exists(keys) => {
             let mut count = 0;
@@ -92,7 +91,8 @@ pub(super) fn check_expiry(session: &ClientSession, name: &SequenceName) -> Resu
 
 /// Returns the value of a counter. A retired sequence keeps its value.
 async fn value(session: &ClientSession, name: &SequenceName) -> Result<Option<i128>, Failure> {
-    Ok(session.position(name).await?.map(value_of))
+    let mut positions = session.positions(slice::from_ref(name)).await?;
+    Ok(positions.pop().flatten().map(value_of))
 }
 
 fn value_of(found: Positioned) -> i128 {
@@ -101,11 +101,15 @@ fn value_of(found: Positioned) -> i128 {
     position.max(before_start)
 }
 
-async fn read(session: &ClientSession, key: &Key) -> Result<Option<i128>, Failure> {
-    match key {
-        Some(name) => value(session, name).await,
-        None => session.check().map(|()| None),
-    }
+/// Returns the value of each key. A key that is not a valid name is missing.
+async fn read(session: &ClientSession, keys: &[Key]) -> Result<Vec<Option<i128>>, Failure> {
+    let names: Vec<SequenceName> = keys.iter().flatten().cloned().collect();
+    let mut positions = session.positions(&names).await?.into_iter();
+    let values = keys.iter().map(|key| {
+        let found = key.as_ref().and_then(|_| positions.next()?);
+        found.map(value_of)
+    });
+    Ok(values.collect())
 }
 
 async fn exists(session: &ClientSession, key: &Key) -> Result<bool, Failure> {

@@ -148,15 +148,21 @@ impl ClientSession {
         unless_missing(read.map(|status| status.sequence))
     }
 
-    /// Reads a sequence like [`Self::get`], but returns its position. That is below the mark while
-    /// a window has free ids.
-    pub(crate) async fn position(
+    /// Reads sequences like [`Self::get`], but returns their positions. A position is below the mark
+    /// while a window has free ids.
+    pub(crate) async fn positions(
         &self,
-        name: &SequenceName,
-    ) -> Result<Option<Positioned>, Failure> {
+        names: &[SequenceName],
+    ) -> Result<Vec<Option<Positioned>>, Failure> {
         let request = self.request()?;
-        let name = request.resolve(name).await?;
-        unless_missing(Box::pin(request.service.position(request.context(), name)).await)
+        let mut resolved = Vec::with_capacity(names.len());
+        for name in names {
+            resolved.push(request.resolve(name).await?);
+        }
+        if resolved.is_empty() {
+            return Ok(Vec::new());
+        }
+        Ok(Box::pin(request.service.positions(request.context(), &resolved)).await?)
     }
 
     /// Reads a sequence like [`Self::get`], but treats a retired one as missing, as SQL does after
