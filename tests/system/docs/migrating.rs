@@ -22,6 +22,7 @@ const TICKETS: &str = "MySQL ticket table";
 const AUTO_INCREMENT: &str = "MySQL AUTO_INCREMENT column";
 const DUMP: &str = "Import a dump";
 const TENANTS: &str = "Counter rows per tenant";
+const SHORT_DECIMALS: &str = "Decimal keys without trailing zeros";
 const LEAF: &str = "Leaf";
 const TINY_ID: &str = "TinyId";
 const SNOWFLAKE: &str = "Snowflake generators";
@@ -75,7 +76,11 @@ impl Recipe {
         Self::from_text(sections().remove(heading).unwrap(), clients).await
     }
 
-    async fn from_text(mut text: String, clients: &str) -> Self {
+    async fn from_text(text: String, clients: &str) -> Self {
+        Self::with_flags(text, clients, &[]).await
+    }
+
+    async fn with_flags(mut text: String, clients: &str, node_flags: &[&str]) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/migrate");
         for link in text.split("](../../examples/migrate/").skip(1) {
@@ -85,6 +90,7 @@ impl Recipe {
         let data = directory.path().join("data");
         let flags = LISTENERS.map(|(listener, _)| format!("--{listener}-listen=127.0.0.1:0"));
         let mut arguments = with_args(serve_args(&data), &flags.each_ref().map(String::as_str));
+        arguments = with_args(arguments, node_flags);
         if let Some(option) = text.split('`').find(|span| span.starts_with("--leaf-")) {
             arguments = with_args(arguments, &option.split(' ').collect::<Vec<_>>());
         }
@@ -240,6 +246,7 @@ fn every_recipe_is_tested() {
         found,
         [
             TENANTS,
+            SHORT_DECIMALS,
             APPLICATION,
             DUMP,
             LEAF,
@@ -446,45 +453,113 @@ async fn tenant_recipe_is_safe() {
         .await;
 }
 
-#[tokio::test]
-async fn each_documented_key_expression_continues_the_rows_that_the_application_sends() {
-    let directory = tempfile::tempdir().unwrap();
-    let server = maria_db(directory.path(), "billing").await;
-    let section = sections().remove(TENANTS).unwrap();
+/// Returns each row of the manual's table of key expressions: the columns, the keys that the
+/// application sends, and the expression.
+fn key_expressions() -> Vec<(&'static str, Vec<&'static str>, &'static str)> {
     let (_, table) = read_page("docs/reference/mysql.md")
         .split_once("| Column | The application sends |")
         .unwrap();
     let rows = table.lines().skip(2).take_while(|row| !row.is_empty());
-    let rows: Vec<_> = rows.collect();
-    assert!(rows.iter().any(|row| row.contains("DECIMAL")), "{table}");
-
-    for row in rows {
+    let rows = rows.map(|row| {
         let spans: Vec<_> = row.split('`').skip(1).step_by(2).collect();
         let [columns, keys @ .., expression] = &spans[..] else {
             panic!("{row}");
         };
-        let mut schema = format!("CREATE TABLE orders ({columns}, last_id bigint)");
-        for key in keys {
-            // A joined key has one part for each column.
-            let values = key.replace(':', "', '");
-            schema += &format!("; INSERT INTO orders VALUES ({values}, 7)");
-        }
-        server.recreate("billing", &schema).await;
-        let text = section.replace("LOWER(RTRIM(shop))", expression);
-        let recipe = Recipe::from_text(text, &mysql(&[&server.socket])).await;
+        (*columns, keys.to_vec(), *expression)
+    });
+    rows.collect()
+}
 
-        recipe.rehearse().await.unwrap();
-        recipe.cut_over().await.unwrap();
+/// Creates a row at 7 for each key, and migrates the table with this expression. The recipe also
+/// has the commands of `more`, which have not run yet.
+async fn import_rows(
+    server: &Database,
+    columns: &str,
+    keys: &[&str],
+    expression: &str,
+    more: &str,
+) -> Recipe {
+    let mut schema = format!("CREATE TABLE orders ({columns}, last_id bigint)");
+    for key in keys {
+        // A joined key has one part for each column.
+        let values = key.replace(':', "', '");
+        schema += &format!("; INSERT INTO orders VALUES ({values}, 7)");
+    }
+    server.recreate("billing", &schema).await;
+    let section = sections().remove(TENANTS).unwrap();
+    let text = section.replace("LOWER(RTRIM(shop))", expression) + more;
+    let flags = ["--auto-create-prefix=orders:*", "--mysql-exact-rows=orders"];
+    let recipe = Recipe::with_flags(text, &mysql(&[&server.socket]), &flags).await;
+    recipe.rehearse().await.unwrap();
+    recipe.cut_over().await.unwrap();
+    recipe
+}
 
-        let port = address(&recipe.directory.path().join("data"), "mysql").port();
-        for key in keys {
-            let take = format!(
-                "mysql -h 127.0.0.1 -P {port} billing -BNe \"UPDATE orders \
-                 SET last_id = LAST_INSERT_ID(last_id + 1) WHERE k = {key}; SELECT LAST_INSERT_ID()\""
-            );
-            assert_eq!(recipe.shell(&take).await.as_deref(), Ok("8\n"), "{row}");
+/// Takes the next id of a row through the MySQL listener.
+async fn take_from_row(recipe: &Recipe, key: &str) -> Result<String, String> {
+    let port = address(&recipe.directory.path().join("data"), "mysql").port();
+    let take = format!(
+        "mysql -h 127.0.0.1 -P {port} billing -BNe \"UPDATE orders \
+         SET last_id = LAST_INSERT_ID(last_id + 1) WHERE k = {key}; SELECT LAST_INSERT_ID()\""
+    );
+    recipe.shell(&take).await
+}
+
+/// Asserts that `keys` continue their rows, and that the listener rejects the other spellings of
+/// the rows 1.5 and 20 of a `DECIMAL(5,2)` column.
+async fn assert_no_decimal_restarts(recipe: &Recipe, keys: &[&str]) {
+    for key in ["'1.5'", "'1.50'", "20", "'20'", "'20.0'", "'20.00'"] {
+        let taken = take_from_row(recipe, key).await;
+        let is_sent = |sent: &&str| sent.trim_matches('\'') == key.trim_matches('\'');
+        if keys.iter().any(is_sent) {
+            let id: u64 = taken.unwrap().trim().parse().unwrap();
+            assert!(id > 7, "{key} restarted at {id}");
+        } else {
+            let error = taken.expect_err(key);
+            let is_rejected = error.contains("was not created") || error.contains("retired");
+            assert!(is_rejected, "{key}: {error}");
         }
     }
+}
+
+#[tokio::test]
+async fn each_documented_key_expression_continues_the_rows_that_the_application_sends() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = maria_db(directory.path(), "billing").await;
+    let rows = key_expressions();
+    assert!(rows.iter().any(|(columns, ..)| columns.contains("DECIMAL")));
+
+    for (columns, keys, expression) in rows {
+        let recipe = import_rows(&server, columns, &keys, expression, "").await;
+
+        for key in &keys {
+            let taken = take_from_row(&recipe, key).await;
+            assert_eq!(taken.as_deref(), Ok("8\n"), "{expression}");
+        }
+        if columns.contains("DECIMAL") {
+            assert_no_decimal_restarts(&recipe, &keys).await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn recipe_for_decimal_keys_without_trailing_zeros_rejects_the_other_spellings() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = maria_db(directory.path(), "billing").await;
+    let mut rows = key_expressions().into_iter();
+    let decimal = rows.find(|(columns, ..)| columns.contains("DECIMAL"));
+    let (columns, _, expression) = decimal.unwrap();
+    let keys = ["'1.5'", "'20'", "'0'", "'2.25'"];
+    let section = sections().remove(SHORT_DECIMALS).unwrap();
+    let recipe = import_rows(&server, columns, &keys, expression, &section).await;
+
+    recipe.step(2).await.unwrap();
+
+    for key in keys {
+        let taken = take_from_row(&recipe, key).await;
+        assert_eq!(taken.as_deref(), Ok("8\n"), "{key}");
+    }
+    assert_no_decimal_restarts(&recipe, &keys).await;
 }
 
 #[tokio::test]

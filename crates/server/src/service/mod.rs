@@ -167,6 +167,8 @@ pub(crate) struct Service {
     fallback_log: FallbackLog,
     /// The choices of names that [`Service::resolve`] has logged recently.
     logged_choices: Mutex<LogThrottle>,
+    /// The new counter rows that [`Service::resolve`] has warned about recently.
+    logged_same_numbers: Mutex<LogThrottle>,
     /// Cancelled when shutdown begins.
     stopping: CancellationToken,
     /// Whether the table again holds everything that this node may have served before its restart
@@ -194,6 +196,7 @@ impl Service {
             names: NameGate::default(),
             fallback_log: FallbackLog::default(),
             logged_choices: Mutex::default(),
+            logged_same_numbers: Mutex::default(),
             stopping: components.stopping,
             recovered: components.recovered,
         }

@@ -310,7 +310,28 @@ impl Service {
             );
         }
         reject(context, &choice, conflict)?;
+        // The warning precedes the creation, which can commit although its request times out.
+        if may_create && let Spellings::Row(row) = spellings {
+            self.warn_of_same_number(&table, row, &choice.name);
+        }
         Ok(choice)
+    }
+
+    /// Warns if creating `name` may restart a counter that exists under another spelling of its key.
+    fn warn_of_same_number(&self, table: &Table, row: &Row, name: &SequenceName) {
+        let Some(other) = lookalike::with_same_number(table, row, name) else {
+            return;
+        };
+        let mut logged = self.logged_same_numbers.lock().ignore_poison();
+        if logged.is_due(row.own.as_str(), Instant::now()) {
+            tracing::warn!(
+                row = %row.own,
+                %other,
+                hint = "if the key column is numeric, they are one row and its ids may repeat; see \
+                        docs/reference/mysql.md#spelling-of-keys",
+                "creating a counter row although another row has the same number as its key"
+            );
+        }
     }
 
     /// Returns whether to log a choice. Every request for a missing or conflicting name repeats it.

@@ -9,6 +9,7 @@ use crate::support::examples::{assert_prints, console_examples, read_section, ru
 use crate::support::protocols::{Server, suggested_commands};
 
 const FALLBACK_WARNING: &str = "takes its ids from a fallback";
+const SAME_NUMBER_WARNING: &str = "has the same number as its key";
 
 async fn start(options: &[&str], marks: &str) -> (Server, Client) {
     let server = Server::start(&[&["--auto-create-prefix", "t:*"], options].concat()).await;
@@ -236,6 +237,59 @@ async fn quoted_keys_with_a_dot_are_distinct_rows() {
         }
         assert_eq!(client.increment("'1.1'").await, Ok(51));
     }
+}
+
+#[tokio::test]
+async fn node_warns_only_when_it_creates_a_row_with_the_number_of_another() {
+    let marks = "t:20,50 t:1.5,50 T:2.50,50 t:003.50,50 t:004.00,50 t:5.1,50 t:5.10,50 u:6,50";
+    let created = [
+        ("'20.00'", "t:20.00", "t:20"),
+        ("'1.50'", "t:1.50", "t:1.5"),
+        ("'2.500'", "t:2.500", "T:2.50"),
+        ("'3.50'", "t:3.50", "t:003.50"),
+        ("4", "t:4", "t:004.00"),
+    ];
+    for options in [&["--mysql-exact-rows", "t"][..], &[]] {
+        let (mut server, mut client) = start(options, marks).await;
+        server.cli("sequence create t:5.100").await;
+
+        // Rows that the operator has created, and numbers that no other row of the table has.
+        for key in ["'5.1'", "'5.10'", "'5.100'", "'6.0'", "'200.0'", "'1.05'"] {
+            client.increment(key).await.unwrap();
+        }
+        // A rejected key creates nothing.
+        client.increment("'2.5'").await.unwrap_err();
+        for (key, ..) in created {
+            assert_eq!(client.increment(key).await, Ok(1), "{key}");
+            assert_eq!(client.increment(key).await, Ok(2), "{key}");
+        }
+
+        server.stop().await;
+        let log = server.node.log();
+        let warnings = log.lines().filter(|it| it.contains(SAME_NUMBER_WARNING));
+        let warnings: Vec<_> = warnings.collect();
+        assert_eq!(warnings.len(), created.len(), "{log}");
+        for (warning, (_, row, other)) in warnings.iter().zip(created) {
+            let names = format!("row={row} other={other} ");
+            assert!(warning.contains("WARN"), "{warning}");
+            assert!(warning.contains(&names), "{warning}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn warnings_about_rows_with_the_same_number_are_throttled() {
+    const ROWS: usize = 40;
+    let marks: Vec<_> = (0..ROWS).map(|row| format!("t:{row},50")).collect();
+    let (mut server, mut client) = start(&["--mysql-exact-rows", "t"], &marks.join(" ")).await;
+
+    for row in 0..ROWS {
+        assert_eq!(client.increment(&format!("'{row}.0'")).await, Ok(1));
+    }
+
+    server.stop().await;
+    let warnings = server.node.log().matches(SAME_NUMBER_WARNING).count();
+    assert!((1..ROWS).contains(&warnings), "{warnings}");
 }
 
 #[tokio::test]

@@ -4,6 +4,9 @@
 //! one would restart the imported counter. Only the operator knows whether they are one counter, so
 //! the listener rejects the creation, and the HTTP API still allows it.
 //!
+//! Some keys cannot be rejected: `'1.10'` may be the row `1.1` of a `DECIMAL` column, but also a new
+//! row of a text column. The listener creates such a row, and logs a warning.
+//!
 //! The check looks up a bounded number of spellings, and only for a name that does not exist.
 
 mod row_key;
@@ -24,11 +27,7 @@ pub(super) fn conflict(
     counter: &Spellings,
     name: &SequenceName,
 ) -> Option<NameConflict> {
-    if is_known(table, name) {
-        return None;
-    }
-    // The state machine rejects a purged name with its own error.
-    if table.is_purged(name) {
+    if !is_new(table, name) {
         return None;
     }
     let (database, other) = match (protocol, counter) {
@@ -42,6 +41,31 @@ pub(super) fn conflict(
         other,
         database,
     })
+}
+
+/// Finds another row of the same table whose key is the same number, if `name` starts a new counter
+/// for this row.
+pub(super) fn with_same_number(
+    table: &Table,
+    row: &Row,
+    name: &SequenceName,
+) -> Option<SequenceName> {
+    if !is_new(table, name) {
+        return None;
+    }
+    let (table_name, key) = row.own.as_str().split_once(':')?;
+    find_row(table, table_name, |prefix| {
+        row_key::same_number(key, |start| {
+            let start = format!("{prefix}{start}").parse();
+            start.is_ok_and(|start| table.has_prefix(&start))
+        })
+    })
+}
+
+/// Returns whether the creation of this name would start a counter.
+fn is_new(table: &Table, name: &SequenceName) -> bool {
+    // The state machine rejects a purged name with its own error.
+    !is_known(table, name) && !table.is_purged(name)
 }
 
 /// Returns whether a sequence has this name, or had it before a restore.
@@ -66,9 +90,19 @@ fn with_equal_key(table: &Table, row: &Row) -> Option<SequenceName> {
     if keys.is_empty() {
         return None;
     }
+    find_row(table, table_name, |_| keys.clone())
+}
+
+/// Finds a known row of a MySQL table, whose name matches in any letter case. `keys` returns the
+/// keys to look up after a prefix such as `Orders:`.
+fn find_row(
+    table: &Table,
+    table_name: &str,
+    keys: impl Fn(&SequenceName) -> Vec<String>,
+) -> Option<SequenceName> {
     for prefix in in_any_case(table, &format!("{table_name}:").parse().ok()?) {
-        let mut rows = keys
-            .iter()
+        let mut rows = keys(&prefix)
+            .into_iter()
             .filter_map(|key| format!("{prefix}{key}").parse().ok());
         if let Some(other) = rows.find(|other| is_known(table, other)) {
             return Some(other);

@@ -42,6 +42,28 @@ pub(super) fn equal_keys(key: &str, key_type: KeyType) -> Vec<String> {
     keys
 }
 
+/// Returns the spellings of a key's number with any leading and trailing zeros. They may include the
+/// key itself. It skips the spellings whose integer part fails `starts_a_key`.
+pub(super) fn same_number(key: &str, starts_a_key: impl Fn(&str) -> bool) -> Vec<String> {
+    let Some(number) = Number::parse(key) else {
+        return Vec::new();
+    };
+    let fraction = number.fraction;
+    let integer_part = Number {
+        fraction: "",
+        ..number
+    };
+    let mut keys = Vec::new();
+    for whole in integer_part.as_integers().filter(|it| starts_a_key(it)) {
+        if fraction.is_empty() {
+            keys.push(whole.clone());
+        }
+        let scales = fraction.len().max(1)..=FRACTION_DIGITS;
+        keys.extend(scales.map(|scale| format!("{whole}.{fraction:0<scale$}")));
+    }
+    keys
+}
+
 /// A decimal number without its leading and trailing zeros.
 struct Number<'a> {
     sign: &'a str,
