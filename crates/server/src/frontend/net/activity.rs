@@ -8,6 +8,7 @@
 //! each time that it has polled the handler, so the flush reads ahead.
 
 use std::io;
+use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -17,6 +18,12 @@ use std::time::{Duration, Instant};
 use hyper::rt::{Sleep, Timer};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::CancellationToken;
+
+/// The most input that the check for a disconnect reads ahead. The rest stays in the socket until
+/// hyper has taken these bytes. The check can precede each of hyper's reads of a body, so this is
+/// the size of hyper's own first read.
+/// Test: `hedged_body_is_read_in_blocks_and_the_disconnect_after_it_is_noticed`.
+const READ_AHEAD_BYTES_MAX: usize = 8 * 1024;
 
 /// The observed state of one connection. As hyper's timer, it never expires.
 #[derive(Clone, Default)]
@@ -116,15 +123,15 @@ impl<S: AsyncRead + Unpin> ResumableStream<S> {
         if !self.unread.is_empty() {
             return;
         }
-        let mut byte = [0];
-        let mut input = ReadBuf::new(&mut byte);
+        let mut block = [MaybeUninit::uninit(); READ_AHEAD_BYTES_MAX];
+        let mut input = ReadBuf::uninit(&mut block);
         let read = Pin::new(&mut self.stream).poll_read(context, &mut input);
         if read.is_pending() {
             return;
         }
         if !input.filled().is_empty() {
             self.unread.extend(input.filled());
-            // hyper may be waiting for this byte.
+            // hyper may be waiting for these bytes.
             context.waker().wake_by_ref();
         } else if let Some(disconnected) = self.flags.disconnected.get() {
             disconnected.cancel();

@@ -261,3 +261,75 @@ impl<B: Body + Send + Unpin + 'static> UnreadBody<B> {
         response
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use tokio::io::{ReadBuf, join, sink};
+    use tokio::time::timeout;
+
+    use super::*;
+
+    const BODY_BYTES: usize = 60_000;
+    const HEDGED: &str = "highwater-hedged: false";
+
+    /// The input of a client that has sent a whole request and disconnected.
+    struct CountedInput<'a> {
+        rest: &'a [u8],
+        reads: &'a Cell<usize>,
+    }
+
+    impl AsyncRead for CountedInput<'_> {
+        fn poll_read(
+            mut self: Pin<&mut Self>,
+            context: &mut Context<'_>,
+            into: &mut ReadBuf<'_>,
+        ) -> Poll<io::Result<()>> {
+            self.reads.set(self.reads.get() + 1);
+            Pin::new(&mut self.rest).poll_read(context, into)
+        }
+    }
+
+    /// Serves one request with a large body, and returns the number of reads. The handler checks
+    /// the body, and then waits for the request's disconnect signal if it has one.
+    async fn reads_of_large_request(header: &str) -> usize {
+        let body: String = ('a'..='z').cycle().take(BODY_BYTES).collect();
+        let head = format!("POST / HTTP/1.1\r\n{header}\r\ncontent-length: {BODY_BYTES}\r\n\r\n");
+        let request = head + &body;
+        let reads = Cell::new(0);
+        let input = CountedInput {
+            rest: request.as_bytes(),
+            reads: &reads,
+        };
+        let has_responded = Cell::new(false);
+        let respond = async |request: Request<WatchedBody<Incoming>>| {
+            let disconnect = request.extensions().get::<Disconnect>().cloned();
+            assert_eq!(disconnect.is_some(), header == HEDGED);
+            let received = request.into_body().collect().await.unwrap();
+            assert!(received.to_bytes() == body);
+            if let Some(Disconnect(token)) = disconnect {
+                token.cancelled().await;
+            }
+            has_responded.set(true);
+            Response::default()
+        };
+        let closing = CancellationToken::new();
+
+        let served = serve_connection(None, join(input, sink()), &respond, &closing);
+        let served = timeout(BODY_TIMEOUT, served).await;
+
+        served.expect("the disconnect must be noticed").unwrap();
+        assert!(has_responded.get());
+        reads.get()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn hedged_body_is_read_in_blocks_and_the_disconnect_after_it_is_noticed() {
+        let plain = reads_of_large_request("accept: */*").await;
+
+        let hedged = reads_of_large_request(HEDGED).await;
+
+        assert!(hedged <= 3 * plain, "{hedged} reads instead of {plain}");
+    }
+}
