@@ -22,6 +22,7 @@ mod protocols;
 mod proxy;
 mod recorded_run;
 mod recorder;
+mod retries;
 mod runner;
 mod signals;
 #[expect(missing_docs, reason = "used only by the `highwater` command")]

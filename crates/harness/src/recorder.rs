@@ -11,6 +11,7 @@ use highwater_history::{LeaseOutcome, Line};
 use tokio::sync::mpsc;
 
 use crate::HarnessError;
+use crate::retries::Retries;
 
 /// Capacity of the queue of unwritten lines. Workers block when it is full.
 const QUEUE_LINES_MAX: usize = 1_024;
@@ -23,7 +24,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Returns the number of granted leases.
+    /// Returns the number of granted leases, excluding replays.
     pub fn grants(&self) -> u64 {
         self.grants.load(Ordering::Relaxed)
     }
@@ -79,17 +80,16 @@ impl Recorder {
         mut self,
         mut observe: impl FnMut(&Line),
     ) -> Result<(), HarnessError> {
+        let mut retries = Retries::default();
         while let Some(line) = self.lines.recv().await {
             observe(&line);
             let written = self.write(&line);
             written.map_err(HarnessError::file(&self.path, "write"))?;
-            let counter = match line.lease() {
-                Some(LeaseOutcome::Granted { .. }) => Some(&self.progress.grants),
-                Some(LeaseOutcome::Unknown) => Some(&self.progress.unknown),
-                Some(LeaseOutcome::NotApplied) | None => None,
-            };
-            if let Some(counter) = counter {
-                counter.fetch_add(1, Ordering::Relaxed);
+            if retries.observe(&line).is_some() {
+                self.progress.grants.fetch_add(1, Ordering::Relaxed);
+            }
+            if matches!(line.lease(), Some(LeaseOutcome::Unknown)) {
+                self.progress.unknown.fetch_add(1, Ordering::Relaxed);
             }
         }
         let flushed = self.file.flush();
@@ -163,5 +163,34 @@ mod tests {
             .collect();
         assert_eq!(read, sent);
         assert_eq!((progress.grants(), progress.unknown()), (2, 1));
+    }
+
+    #[tokio::test]
+    async fn progress_counts_each_grant_once_however_often_it_is_replayed() {
+        let directory = tempfile::tempdir().unwrap();
+        let (recorder, lines) = Recorder::create(&directory.path().join("history")).unwrap();
+        let progress = recorder.progress();
+        let unknown = || line(0, LeaseOutcome::Unknown);
+        for (worker, own_key, mut line) in [
+            ("w1", "a", granted(1)),
+            ("w2", "b", unknown()),
+            ("w1", "a", granted(1)),
+            // The first response for this key was lost, so this one is no replay.
+            ("w2", "b", granted(2)),
+            ("w2", "b", unknown()),
+            ("w2", "b", granted(2)),
+            ("w1", "c", granted(3)),
+        ] {
+            line.worker = worker.to_owned();
+            if let Operation::Lease { key, .. } = &mut line.operation {
+                *key = Some(own_key.to_owned());
+            }
+            lines.send(line).await.unwrap();
+        }
+        drop(lines);
+
+        recorder.run().await.unwrap();
+
+        assert_eq!((progress.grants(), progress.unknown()), (3, 2));
     }
 }

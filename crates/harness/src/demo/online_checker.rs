@@ -4,9 +4,9 @@
 //! not checked for ordering against every line recorded before it. The full checker runs at the
 //! end.
 
-use std::collections::BTreeMap;
+use highwater_history::{Line, RangeSet, ResponseLog};
 
-use highwater_history::{LeaseOutcome, Line, Operation, RangeSet, ResponseLog};
+use crate::retries::Retries;
 
 /// How long individual responses are kept for the ordering check. Longer than any request takes.
 const RETENTION_NS: u64 = 30_000_000_000;
@@ -16,8 +16,7 @@ const RETENTION_NS: u64 = 30_000_000_000;
 pub(super) struct OnlineChecker {
     granted: RangeSet,
     responses: ResponseLog,
-    /// Each worker's latest request with an idempotency key. A retry returns the same range.
-    keyed: BTreeMap<String, KeyedRequest>,
+    retries: Retries,
     /// Number of grants, counting each idempotency key once.
     pub(super) grants: u64,
     /// Number of grants that overlap another grant.
@@ -26,20 +25,12 @@ pub(super) struct OnlineChecker {
     pub(super) order_violations: u64,
 }
 
-#[derive(Debug)]
-struct KeyedRequest {
-    key: String,
-    /// Send time of the first attempt, because a retry may return the first attempt's grant.
-    sent_ns: u64,
-    granted: Option<(u64, u64)>,
-}
-
 impl Default for OnlineChecker {
     fn default() -> Self {
         Self {
             granted: RangeSet::default(),
             responses: ResponseLog::new(RETENTION_NS),
-            keyed: BTreeMap::new(),
+            retries: Retries::default(),
             grants: 0,
             duplicates: 0,
             order_violations: 0,
@@ -56,43 +47,22 @@ impl OnlineChecker {
 
     /// Checks one history line. Returns `true` if it holds a new grant and not a replay.
     pub(super) fn observe(&mut self, line: &Line) -> bool {
-        let Operation::Lease { key, outcome, .. } = &line.operation else {
+        let Some(grant) = self.retries.observe(line) else {
             return false;
         };
-        let range = match outcome {
-            LeaseOutcome::Granted { first, last, .. } => Some((*first, *last)),
-            LeaseOutcome::NotApplied | LeaseOutcome::Unknown => None,
-        };
-        let mut sent_ns = line.sent_ns;
-        if let Some(key) = key {
-            let keyed = self.keyed.get(&line.worker);
-            if let Some(keyed) = keyed.filter(|keyed| keyed.key == *key) {
-                if keyed.granted.is_some() && keyed.granted == range {
-                    return false;
-                }
-                sent_ns = keyed.sent_ns;
-            }
-            let keyed = KeyedRequest {
-                key: key.clone(),
-                sent_ns,
-                granted: range,
-            };
-            self.keyed.insert(line.worker.clone(), keyed);
-        }
-        if let Some((first, last)) = range {
-            self.grants += 1;
-            self.duplicates += u64::from(self.granted.insert(first..=last, 1).is_err());
-            let order = self.responses.floor_at(sent_ns).check(first);
-            self.order_violations += u64::from(order.is_err());
-            self.responses.record(line.received_ns, last);
-        }
-        range.is_some()
+        self.grants += 1;
+        self.duplicates += u64::from(self.granted.insert(grant.first..=grant.last, 1).is_err());
+        let order = self.responses.floor_at(grant.sent_ns).check(grant.first);
+        self.order_violations += u64::from(order.is_err());
+        self.responses.record(line.received_ns, grant.last);
+        true
     }
 }
 
 #[cfg(test)]
 mod tests {
     use highwater_common::sequence::RangeCount;
+    use highwater_history::{LeaseOutcome, Operation};
 
     use super::*;
 
