@@ -4,14 +4,12 @@
 use clap::Subcommand;
 use highwater_client::ChangeStatus;
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{
-    ClusterBody, FinishedRestoreBody, MemberBody, MemberRole, RestoreBody,
-};
+use highwater_common::wire::{ClusterBody, FinishedRestoreBody, MemberBody, RestoreBody};
 
 use super::args::{Connect, block_on};
 use super::can_stop::CanStop;
 use super::error::{CliError, Exit};
-use super::health::{Health, quorum_loss};
+use super::health::{Health, Role, quorum_loss};
 use super::output::{Output, Table, or_dash};
 use super::prepare;
 
@@ -293,19 +291,12 @@ pub(super) fn members_table(members: &[MemberBody]) -> Table {
 }
 
 fn row(member: &MemberBody, members: &[MemberBody]) -> [String; 8] {
-    let role = match member.role {
-        // One word, so that scripts can still split the row at spaces.
-        MemberRole::Leader if quorum_loss(members).is_some() => "leader/no-quorum",
-        MemberRole::Leader => "leader",
-        MemberRole::Follower => "follower",
-        MemberRole::Learner => "learner",
-    };
     let reachable = member
         .reachable
         .map(|reachable| if reachable { "yes" } else { "no" });
     [
         member.id.to_string(),
-        role.to_owned(),
+        Role::of(member, members).text().to_owned(),
         member.api.clone(),
         member.peer.clone(),
         or_dash(reachable),
@@ -317,6 +308,8 @@ fn row(member: &MemberBody, members: &[MemberBody]) -> [String; 8] {
 
 #[cfg(test)]
 mod tests {
+    use highwater_common::wire::MemberRole;
+
     use super::*;
 
     #[test]

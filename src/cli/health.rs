@@ -142,6 +142,38 @@ pub(super) fn quorum_loss(members: &[MemberBody]) -> Option<String> {
     })
 }
 
+/// The role that the commands show for a member. The status page has a copy of this rule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    Leader,
+    /// A node that still reports itself as leader, but cannot commit.
+    LeaderWithoutQuorum,
+    Follower,
+    Learner,
+}
+
+impl Role {
+    /// Returns the role of `member`, which is one of `members`.
+    pub(super) fn of(member: &MemberBody, members: &[MemberBody]) -> Self {
+        match member.role {
+            MemberRole::Leader if quorum_loss(members).is_some() => Self::LeaderWithoutQuorum,
+            MemberRole::Leader => Self::Leader,
+            MemberRole::Follower => Self::Follower,
+            MemberRole::Learner => Self::Learner,
+        }
+    }
+
+    /// Returns one word, so that scripts can split a row at spaces.
+    pub(super) fn text(self) -> &'static str {
+        match self {
+            Self::Leader => "leader",
+            Self::LeaderWithoutQuorum => "leader/no-quorum",
+            Self::Follower => "follower",
+            Self::Learner => "learner",
+        }
+    }
+}
+
 /// Returns the reason why the cluster cannot grant ids, if there is one.
 fn outage(cluster: &ClusterBody) -> Option<String> {
     if let Some(loss) = quorum_loss(&cluster.members) {

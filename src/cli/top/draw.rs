@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use highwater_common::exhaustion::Outlook;
-use highwater_common::wire::{ClusterBody, MemberBody, MemberDisk, MemberRole, SequenceStatusBody};
+use highwater_common::wire::{ClusterBody, MemberBody, MemberDisk, SequenceStatusBody};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};
@@ -12,6 +12,7 @@ use ratatui::widgets::{Paragraph, RenderDirection, Sparkline, Wrap};
 
 use super::summary::{self, SYNC_SLOW_MS};
 use super::{Dashboard, Load};
+use crate::cli::health::Role;
 use crate::cli::humanize::{duration_in_words, used_percent};
 use crate::cli::output::or_dash;
 use crate::cli::screen::Colours;
@@ -115,7 +116,7 @@ fn draw_members(
             let cells = [&id, "unknown", "-", "-", "-", "-", "-", &member.api];
             return (cells.map(str::to_owned), Style::new());
         }
-        let (role, style) = role(member, colours);
+        let (role, style) = role(member, &cluster.members, colours);
         let cells = [
             id,
             role.to_owned(),
@@ -139,13 +140,18 @@ fn draw_members(
     draw_section(frame, area, &title, lines);
 }
 
-fn role(member: &MemberBody, colours: Colours) -> (&'static str, Style) {
-    match member.role {
-        _ if member.reachable == Some(false) => ("unreachable", colours.style(Color::Red)),
-        MemberRole::Leader => ("leader", colours.style(Color::Green)),
-        MemberRole::Follower => ("follower", Style::new()),
-        MemberRole::Learner => ("learner", Style::new()),
+fn role(member: &MemberBody, members: &[MemberBody], colours: Colours) -> (&'static str, Style) {
+    // Unlike `status`, this table has no column for reachability.
+    if member.reachable == Some(false) {
+        return ("unreachable", colours.style(Color::Red));
     }
+    let role = Role::of(member, members);
+    let style = match role {
+        Role::Leader => colours.style(Color::Green),
+        Role::LeaderWithoutQuorum => colours.style(Color::Red),
+        Role::Follower | Role::Learner => Style::new(),
+    };
+    (role.text(), style)
 }
 
 fn disk(member: &MemberBody) -> &'static str {

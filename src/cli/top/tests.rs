@@ -3,6 +3,7 @@ use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 
 use super::*;
+use crate::cli::cluster::members_table;
 use crate::cli::screen::{Colours, fit};
 
 fn member(id: u64, role: MemberRole) -> MemberBody {
@@ -177,6 +178,31 @@ fn lost_quorum_is_reported_with_or_without_a_leader() {
 
         assert!(shown.contains(" Quorum lost: "), "{shown}");
         assert!(shown.contains("1 of 3. A quorum needs 2."), "{shown}");
+    }
+}
+
+#[test]
+fn roles_are_those_that_status_prints() {
+    type Fault = fn(&mut MemberBody);
+    let faults: [(Fault, &str); 4] = [
+        (|it| it.disk = Some(MemberDisk::Full), "leader"),
+        (|it| it.reachable = Some(false), "leader/no-quorum"),
+        (|it| it.disk = Some(MemberDisk::Stuck), "leader/no-quorum"),
+        (|it| it.lag = None, "leader/no-quorum"),
+    ];
+    for (fault, role) in faults {
+        let mut sample = sample();
+        fault(&mut sample.cluster.members[0]);
+        fault(&mut sample.cluster.members[2]);
+        let status = members_table(&sample.cluster.members).to_string();
+        let mut dashboard = Dashboard::default();
+        dashboard.add(sample);
+
+        let start = format!("2 {role} ");
+        for text in [status, shown(&dashboard)] {
+            let mut rows = text.lines().map(collapse_spaces);
+            assert!(rows.any(|row| row.starts_with(&start)), "{text}");
+        }
     }
 }
 

@@ -1,7 +1,9 @@
 //! Tests of the status page in a real browser, against a real cluster.
 
 use highwater::RangeCount;
-use serde_json::Value;
+use highwater_common::health::{LAG_MAX, Voters};
+use highwater_common::wire::MemberBody;
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use crate::support::browser::Page;
@@ -153,12 +155,63 @@ async fn page_reports_lost_quorum() {
 
 #[tokio::test]
 #[ignore = "needs Chromium: run scripts/test-release"]
+async fn page_marks_a_leader_without_a_quorum_as_status_does() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    let url = cluster.url(leader).unwrap();
+    let role = format!("#members tr:nth-child({leader}) .role");
+    let mut page = Page::open(&url).await;
+    page.wait_for(&role, |text| text == "Leader").await;
+    assert_page_counts_voters_as_the_node_does(&mut page, &url).await;
+
+    let followers = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    cluster.kill(&followers).await.unwrap();
+
+    page.wait_for(&role, |text| text == "Leader (no quorum)")
+        .await;
+}
+
+/// Compares the page's copy of the rule for available voters with the original, on each side of
+/// each threshold.
+async fn assert_page_counts_voters_as_the_node_does(page: &mut Page, url: &str) {
+    let status = send("GET", &format!("{url}/v1/cluster"), "", &[]).await;
+    for (field, value, retained) in [
+        ("reachable", json!(false), 9),
+        ("disk", json!("stuck"), 9),
+        ("disk", json!("full"), 9),
+        ("lag", Value::Null, 9),
+        ("lag", json!(9), 9),
+        ("lag", json!(10), 9),
+        ("lag", json!(LAG_MAX), 2 * LAG_MAX),
+        ("lag", json!(LAG_MAX + 1), 2 * LAG_MAX),
+    ] {
+        let mut body: Value = serde_json::from_str(&status.text).unwrap();
+        for member in body["members"].as_array_mut().unwrap() {
+            member["lag"] = json!(0);
+            member["log_entries"] = json!(retained);
+            if member["role"] == "follower" {
+                member[field] = value.clone();
+            }
+        }
+        let members: Vec<MemberBody> = serde_json::from_value(body["members"].clone()).unwrap();
+
+        let script = format!("import('/page/summary.js').then(it => it.health({body})[1])");
+        let is_lost = page.run(&script).await == "Quorum lost";
+
+        let has_quorum = Voters::of(&members).has_quorum();
+        assert_eq!(is_lost, !has_quorum, "{field}: {value}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs Chromium: run scripts/test-release"]
 async fn page_shows_exact_ids_and_every_column_at_any_width() {
     let directory = tempfile::tempdir().unwrap();
     let data_dir = directory.path().join("data");
     let _node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
     let url = wait_until_ready(&data_dir).await;
-    let import = serde_json::json!([{
+    let import = json!([{
         "sequence": "w".repeat(128),
         "at_least": "9223372036854775804",
         "max_value": "18446744073709551615",
@@ -249,8 +302,7 @@ async fn page_ranks_the_sequences_beyond_the_first_page() {
     let data_dir = directory.path().join("data");
     let _node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
     let url = wait_until_ready(&data_dir).await;
-    let entry =
-        |name, mark| serde_json::json!({"sequence": name, "at_least": mark, "max_value": 100});
+    let entry = |name, mark| json!({"sequence": name, "at_least": mark, "max_value": 100});
     let tenants = (0..1_100).map(|number| entry(format!("tenant-{number}"), 5));
     let entries = Vec::from_iter(tenants.chain([entry("users".to_owned(), 74)]));
     for chunk in entries.chunks(100) {

@@ -12,21 +12,44 @@ const CRITICALLY_FULL = 0.95;
 const NEAR_SECONDS = 30 * DAY;
 // The lead over the clock from which a time-based sequence grants as a counter.
 const AHEAD_MS = 2_000;
+// The highest lag of a member that has caught up, as in the node.
+const LAG_MAX = 5_000;
 
 // The table of sequences shows the full name.
 const shortened = (name) => name.length <= 32 ? name : `${name.slice(0, 20)}…${name.slice(-8)}`;
 const nodes = (members) => `${members.length === 1 ? "Node" : "Nodes"} ${members.map(({ id }) => id).join(", ")}`;
 
+// Returns why a member is unavailable, or "" if it is available. This is the rule of the node and the commands, in health.rs.
+function failure({ reachable, disk, lag }, members) {
+    if (reachable === false) {
+        return "silent";
+    }
+    if (disk === "stuck") {
+        return "stalled";
+    }
+    const leader = members.find(({ role }) => role === "leader");
+    if (!leader) {
+        return "";
+    }
+    // A member that lacks more entries than the leader's log holds needs a snapshot.
+    const limit = Math.min(LAG_MAX, leader.log_entries ?? Infinity);
+    return (lag ?? Infinity) > limit ? "behind" : "";
+}
+
 // A leader can keep its role after it loses its quorum, so this counts the voters.
-function voting({ members, tolerates_loss_of: spare }) {
+export function voting({ members }) {
     const voters = members.filter(({ role }) => role !== "learner");
-    const silent = voters.filter(({ reachable }) => reachable === false);
-    const stalled = voters.filter(({ disk }) => disk === "stuck");
+    const having = (kind) => voters.filter((voter) => failure(voter, members) === kind);
     const quorum = Math.floor(voters.length / 2) + 1;
-    const writing = voters.length - silent.length - stalled.length;
-    // The node also leaves out the voters that are catching up.
-    const isCatchingUp = spare !== null && spare < writing - quorum;
-    return { voters, silent, stalled, quorum, isCatchingUp, isLost: writing < quorum };
+    return {
+        voters,
+        quorum,
+        silent: having("silent"),
+        stalled: having("stalled"),
+        isCatchingUp: having("behind").length > 0,
+        // A node that has not yet received the membership lists no voters.
+        isLost: voters.length > 0 && having("").length < quorum,
+    };
 }
 
 // Returns the reason why the cluster cannot grant ids, or "" if it can.
@@ -34,7 +57,10 @@ export function outage(cluster) {
     if (cluster.restore_wait) {
         return `Leases fail: ${cluster.restore_wait}.`;
     }
-    const { voters, silent, stalled, quorum, isLost } = voting(cluster);
+    const { voters, silent, stalled, quorum, isCatchingUp, isLost } = voting(cluster);
+    if (isLost && isCatchingUp) {
+        return `Quorum lost: a voter is still catching up. Leases wait until ${quorum} of ${voters.length} voters are available.`;
+    }
     if (isLost && 0 < stalled.length) {
         return `Quorum lost: ${silent.length + stalled.length} of ${voters.length} voters have a stalled disk or are unreachable. `
             + `Leases fail until ${quorum} voters can write.`;

@@ -1,6 +1,6 @@
 // The tables and the list of events. What did not change is not written again, so that a selected text stays selected.
 
-import { followsClock, happened, isSlow, outage, urgency } from "./summary.js";
+import { followsClock, happened, isSlow, urgency, voting } from "./summary.js";
 import { count, duration, endDate, exact, layout, milliseconds, percent } from "./words.js";
 
 export const ROWS_MAX = 100;
@@ -84,8 +84,11 @@ function role({ role, reachable }, cluster) {
     if (reachable === false) {
         return { text: "Unreachable", kind: "role", state: "bad" };
     }
-    const text = outage(cluster) && role !== "learner" ? "Voter" : ROLES[role];
-    return { text, kind: text === ROLES.leader ? "role leads" : "role" };
+    // The commands print this role as "leader/no-quorum".
+    if (role === "leader" && voting(cluster).isLost) {
+        return { text: "Leader (no quorum)", kind: "role", state: "bad" };
+    }
+    return { text: ROLES[role], kind: role === "leader" ? "role leads" : "role" };
 }
 
 function disk(member) {
