@@ -77,10 +77,10 @@ error         | store::error store::failure          | below bytes
 disk          | store::disk                          | below bytes error
 io_hook       | store::io_hook store::io_timer       | below
 db            | store::db                            | below bytes error disk io_hook
-health        | store::health store::probe           | below error disk io_hook db
 snapshot_file | store::snapshot::current store::snapshot::file store::snapshot::format store::snapshot::header store::snapshot::legacy | below bytes error disk
 watch         | store::directory_watch               | below error disk snapshot_file
 log           | store::log                           | below bytes error disk io_hook db snapshot_file
+health        | store::health store::probe           | below error disk io_hook db log
 snapshot      | store::snapshot                      | below bytes error snapshot_file log
 state_machine | store::state_machine                 | below error snapshot_file log snapshot
 recovery      | store::recovery store::init          | below bytes error disk io_hook db snapshot_file log state_machine
