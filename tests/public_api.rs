@@ -1,4 +1,4 @@
-//! The public Rust API of releases 0.1.0 to 0.5.0. If this file stops compiling, so do programs
+//! The public Rust API of releases 0.1.0 to 0.6.0. If this file stops compiling, so do programs
 //! written against them.
 //!
 //! Add to it, but do not change or remove a line. A new variant of an enum or a new field of a
@@ -33,12 +33,12 @@ use highwater::chaos::{
     Recorder, Worker, compile_faults, disk_use, monotonic_ns,
 };
 use highwater::client::{
-    BlockingSequence, BuildError, Changes, Client, ClientBuilder, ClientError, Consistency,
-    Created, DEADLINE_MAX, DEADLINE_MIN, Download, FakeCluster, FakeFault, FenceReason, Grant,
-    IDEMPOTENCY_KEY_BYTES_MAX as CLIENT_KEY_BYTES_MAX, IdempotencyKey as ClientKey,
-    IdempotencyKeyError as ClientKeyError, Ids, ListQuery, Members, NODES_MAX, NextError, NodeUrl,
-    OpenError, Reads, Run, Sequence, SequenceBuilder, Setback, SetbackReason, Spread, Tokens,
-    TrustError,
+    BlockingSequence, BuildError, ChangeStatus, Changes, Client, ClientBuilder, ClientError,
+    Consistency, Created, DEADLINE_MAX, DEADLINE_MIN, Download, FakeCluster, FakeFault,
+    FenceReason, Grant, IDEMPOTENCY_KEY_BYTES_MAX as CLIENT_KEY_BYTES_MAX,
+    IdempotencyKey as ClientKey, IdempotencyKeyError as ClientKeyError, Ids, ListQuery,
+    MemberChange, Members, NODES_MAX, NextError, NodeUrl, OpenError, Reads, Run, Sequence,
+    SequenceBuilder, Setback, SetbackReason, Spread, Tokens, TrustError,
 };
 #[cfg(fuzzing)]
 use highwater::fuzzing::{
@@ -810,4 +810,32 @@ functions! {
     SequenceBuilder::sizes(SequenceBuilder<'_>, RangeInclusive<u32>) -> SequenceBuilder<'_>;
     SequenceBuilder::max_age(SequenceBuilder<'_>, Duration) -> SequenceBuilder<'_>;
     SequenceBuilder::open(SequenceBuilder<'_>) -> Result<Sequence, OpenError>;
+}
+
+// Added in release 0.6.0
+
+traits! {
+    ChangeStatus: Debug, Copy, Eq, Send, Sync;
+    MemberChange: Debug, Copy, Eq, Send, Sync;
+}
+
+enums! {
+    ChangeStatus { Made, NotNeeded, Uncertain }
+}
+
+// `MemberChange` is not exhaustive, so it may gain variants.
+const _: fn(u64, u64) -> MemberChange = |node, with| MemberChange::Replace { node, with };
+
+functions! {
+    ChangeStatus::is_made(ChangeStatus) -> bool;
+    MemberChange::Promote(u64) -> MemberChange;
+    MemberChange::Demote(u64) -> MemberChange;
+    MemberChange::Remove(u64) -> MemberChange;
+}
+
+functions_returning! {
+    output_of:
+    Changes::create(Changes<'_>, &SequenceName, &CreateBody) -> Result<(ChangeStatus, SequenceStatusBody), ClientError>;
+    Changes::import_with_status(Changes<'_>, &[ImportBody]) -> Result<(ChangeStatus, Vec<ImportedBody>), ClientError>;
+    Members::apply(Members<'_>, MemberChange) -> Result<ChangeStatus, ClientError>;
 }

@@ -1,9 +1,9 @@
-"""Adds a release to the compatibility tests: its stored data in VERSION/, and its new lines in interface.txt.
+"""Adds a release to the compatibility tests: its stored data and SQL scripts in VERSION/, and its new lines in interface.txt.
 
     python3 tests/compat/add_release.py BINARY clients
 
-The binary and the clients must be those of the release. Each line of interface.txt starts with the first release that
-listed it. No line is ever changed or removed.
+The binary must be that of the release, and the clients must be in its source tree. Each line of interface.txt starts
+with the first release that listed it. No line is ever changed or removed.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from list_interface import list_interface
 COMPAT = Path(__file__).parent
 INTERFACE = COMPAT / "interface.txt"
 PRIVATE_NETWORK = ["unshare", "--user", "--map-root-user", "--net"]
+SQL_SCRIPTS = ["clients/postgres/*.sql", "examples/migrate/*.sql"]
 
 
 def add_facts(release: str, facts: set[str]) -> None:
@@ -28,6 +29,15 @@ def add_facts(release: str, facts: set[str]) -> None:
         earlier, _, fact = line.partition(" ")
         first_releases[fact] = earlier
     INTERFACE.write_text("".join(f"{first_releases[fact]} {fact}\n" for fact in sorted(first_releases)))
+
+
+def copy_sql_scripts(source: Path, target: Path) -> None:
+    """Copies the scripts with their paths in the source tree."""
+    for pattern in SQL_SCRIPTS:
+        for script in source.glob(pattern):
+            copy = target / script.relative_to(source)
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(script, copy)
 
 
 def main(binary: Path, clients: Path) -> None:
@@ -40,6 +50,7 @@ def main(binary: Path, clients: Path) -> None:
         archives = Path(scratch) / release
         archives.mkdir()
         subprocess.run([*PRIVATE_NETWORK, sys.executable, COMPAT / "write_fixtures.py", binary, archives], check=True)
+        copy_sql_scripts(clients.resolve().parent, archives / "sql")
         shutil.move(archives, COMPAT / release)
     add_facts(release, facts)
 

@@ -55,6 +55,9 @@ FILES = {
     "counter.csv": "sequence,at_least\ncounter,50\n",
     "overrun.csv": "sequence,at_least\ncounter,151\n",
     "smallserial.csv": "sequence,at_least,max_value\nsmallserial,50,32767\n",
+    "odd.csv": "sequence,at_least,start,increment\nsharded,51,1,2\n",
+    "even.csv": "sequence,at_least,start,increment\nsharded,60,2,2\n",
+    "settings.csv": "sequence,at_least,cache,time_layout\ndeclared,unused,10,\ndeclared-js,unused,,js\n",
     "empty.grants": "",
     "leaf.csv": "biz_tag,max_id\nleaf,50\n",
     "dump.sql": "CREATE SEQUENCE public.dumped;\nSELECT pg_catalog.setval('public.dumped', 5, true);\nCREATE SEQUENCE c CYCLE;\n",
@@ -108,6 +111,10 @@ sequence import smallserial.csv --margin 100 --margin-for missing=1; sequence ch
 restore later --data-dir logged --floors grants empty.grants --advance-suggested --dry-run
 restore later --data-dir logged --floors grants empty.grants --advance-suggested --old-cluster-is-stopped
 init --data-dir node-1; errors Fenced; errors ErrFenced; errors UnknownOutcome
+sequence import odd.csv counter.csv --same-sequences
+sequence import odd.csv even.csv --same-sequences --merge-shards --margin 100; sequence import counter.csv --merge-shards
+sequence import settings.csv; sequence export p --move; sequence export missing
+lease p --cluster-id 11111111111111111111111111111111; sequence show p --cluster-id 11111111111111111111111111111111
 wait; lease p --timeout 1ms; lease p --ca-cert bad.csv
 errors exhausted; errors nonsense; nonsense; member remove 2; member add --timeout 1s
 serve --heartbeat-ms 5; serve --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --data-dir node-1
@@ -146,6 +153,7 @@ REQUESTS: list[tuple[str, str, Any]] = [
     ("PUT", "/v1/sequences/limited", None),
     ("POST", "/v1/sequences/limited/leases?count=2", None),
     ("POST", "/v1/cluster/force-quorum", None),
+    ("GET", "/v1/sequences?order=exhaustion&prefix=missing", None),
 ]
 AGENT_REQUESTS: list[tuple[str, str, Any]] = [
     ("POST", "/v1/sequences/p/next?count=2", None),
@@ -330,6 +338,16 @@ def restore_from_archive(highwater: Highwater) -> Facts:
     yield from run_command(highwater, f"restore backups.tar --data-dir untarred {options}")
 
 
+def exports(highwater: Highwater) -> Facts:
+    """Lists the values in exports of sequences that COMMANDS creates, because an earlier release may import them."""
+    for arguments in ("--prefix declared", "q sharded", "q --move"):
+        for entry in highwater.json(f"sequence export {arguments}"):
+            subject = f"run highwater sequence export {arguments}: {entry['sequence']}"
+            for name, value in entry.items():
+                is_from_clock = name == "at_least" and "time_layout" in entry
+                yield f"{subject}.{name}" + ("" if is_from_clock else f" = {json.dumps(value)}")
+
+
 def add_prepared_host(highwater: Highwater) -> Facts:
     """Adds a host to the cluster that COMMANDS prepares. The update needs the node.toml of an existing host."""
     prepared = highwater.directory / "prepared"
@@ -378,6 +396,7 @@ def running_node(highwater: Highwater) -> Facts:
         yield from agent(highwater)
         for command in items(COMMANDS):
             yield from run_command(highwater, command)
+        yield from exports(highwater)
         yield from restore_from_archive(highwater)
         yield from add_prepared_host(highwater)
         with highwater.open("GET", f"{url}/v1/events", None, {}) as events:

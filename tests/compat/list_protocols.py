@@ -46,6 +46,7 @@ EVAL local\te=redis.call('exists',KEYS[1])if\te==1\tthen\treturn\tredis.call('in
 EVAL return\tredis.call('exists',KEYS[1])<1\tand\tredis.call('setex',KEYS[1],ARGV[2],ARGV[1]) 1 day:9 5 9
 INCR twin; INCR public.twin
 INCR cached_redis; SET cached_redis 50; SET cached_redis 1
+INCRBY cached_redis 2; GET cached_redis; MGET cached_redis; INCRBY cached_redis 0
 ~HELLO 3; GET missing; INCR r; QUIT
 """
 SENTINEL = """
@@ -78,6 +79,8 @@ CREATE SEQUENCE `exact:north` START 70; UPDATE exact SET n = LAST_INSERT_ID(n + 
 SELECT NEXTVAL(cached_mysql); SELECT SETVAL(cached_mysql, 50); SELECT SETVAL(cached_mysql, 1)
 SET SQL_SAFE_UPDATES=1,SQL_SELECT_LIMIT=1000,MAX_JOIN_SIZE=1000000
 UPDATE day SET n = LAST_INSERT_ID(n + 1) WHERE shop = 42; UPDATE day SET n = LAST_INSERT_ID(n + 1) WHERE created = '20260309'
+UPDATE day SET n = LAST_INSERT_ID(n + 1) WHERE version = '1.1'; UPDATE day SET n = LAST_INSERT_ID(n + 1) WHERE version = '1.10'
+CREATE SEQUENCE `day:2.50`; UPDATE day SET n = LAST_INSERT_ID(n + 1) WHERE price = '2.5'
 """
 POSTGRES = """
 SELECT lastval(); CREATE SEQUENCE ps AS bigint START 5 INCREMENT 2 MINVALUE 1 MAXVALUE 1000 CACHE 1; CREATE SEQUENCE ps

@@ -208,6 +208,22 @@ def write_margins(highwater: Highwater) -> dict[str, Any]:
         return node.state() | {"check": highwater.json("sequence check --margin counters.csv")}
 
 
+def write_exports(highwater: Highwater) -> dict[str, Any]:
+    """Writes an export of every kind of sequence, and one of a move. Returns the state of a node that imports both."""
+    node = Cluster(highwater)
+    with node.running_alone("--data-dir exported"):
+        node.write_all_kinds("all", None)
+        node.write_level_2("all", None)
+        node.run("sequence create all-js --time js", "sequence create all-custom --time 1420070400000:20 --increment 3")
+        node.run("lease all-js 3", "lease all-custom 2", "sequence create public.all-cached --start 5000")
+        (highwater.directory / "export.json").write_text(highwater.run("sequence export").stdout)
+        node.run("sequence create moved --start 3 --increment 10", "lease moved 4", "sequence retire moved")
+        (highwater.directory / "moved.json").write_text(highwater.run("sequence export moved --move").stdout)
+    with node.running_alone("--data-dir imported"):
+        node.run("sequence import export.json", "sequence import moved.json")
+        return node.state()
+
+
 def write_waiting_restore(highwater: Highwater, archive: Path) -> None:
     """Writes three restores for the first of three hosts. The next id of `photos` is 1101 in each.
 
@@ -290,6 +306,7 @@ def main(binary: Path, output: Path) -> None:
         expected["rows"] = write_counter_rows(Highwater(binary, directory))
         write_grant_log(Highwater(binary, directory))
         expected["margins"] = write_margins(Highwater(binary, directory))
+        expected["exports"] = write_exports(Highwater(binary, directory))
         (directory / "waiting").mkdir()
         write_waiting_restore(Highwater(binary, directory / "waiting"), output / "waiting-restore.tar.xz")
         (directory / "in-place").mkdir()
@@ -297,6 +314,7 @@ def main(binary: Path, output: Path) -> None:
         (directory / "expected.json").write_text(json.dumps(expected, indent=1))
         write_archive(output / "counter-rows.tar.xz", directory, "rows")
         write_archive(output / "margins.tar.xz", directory, "margins", "counters.csv")
+        write_archive(output / "exports.tar.xz", directory, "export.json", "moved.json")
         write_archive(output / "grant-log.tar.xz", directory, "grants", "intact", "rolled-back", "halted")
         write_archive(output / "data-dirs.tar.xz", directory, "node-?", "cluster.toml")
         write_archive(output / "single-node.tar.xz", directory, "single", "pending", "initialized")

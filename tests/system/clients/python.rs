@@ -102,7 +102,7 @@ async fn python_threads_survive_leader_kills_without_duplicates_or_gaps() {
 }
 
 /// Runs the named Python integration tests, which start their own nodes.
-pub(super) async fn assert_passes(tests: &str) {
+pub(crate) async fn assert_passes(tests: &str) {
     assert_passes_with(tests, &[]).await;
 }
 

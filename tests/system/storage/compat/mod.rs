@@ -13,6 +13,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use self::fixture::{Fixture, assert_fields, list, text};
+use crate::clients::python::assert_passes;
 use crate::support::cli::{highwater, highwater_with_stdin};
 use crate::support::cluster::send;
 use crate::support::namespaces::enter_private_network;
@@ -41,7 +42,7 @@ fn releases_since(first: &str) -> Vec<String> {
 }
 
 /// Node 1 has a snapshot of the release's second newest version, and nodes 2 and 3 of the newest:
-/// 4 and 5 for 0.1.0, 6 and 7 for 0.2.0 to 0.5.0. All have later entries in sled, and the last
+/// 4 and 5 for 0.1.0, 6 and 7 for 0.2.0 to 0.6.0. All have later entries in sled, and the last
 /// ones only in the journal. The nodes dial their recorded addresses, so the test runs in a private
 /// network.
 #[tokio::test]
@@ -333,6 +334,26 @@ async fn margins_keep_their_limits_and_leases_continue_above_them() {
     }
 }
 
+/// `export.json` has every kind of sequence. `moved.json` has a retired one that continues here.
+#[tokio::test]
+async fn exports_import_with_their_settings_marks_and_states() {
+    // Earlier releases have no exports.
+    for release in releases_since("0.6.0") {
+        let fixture = Fixture::unpack(&release, &["exports", "files"]);
+        let expected = &fixture.expected["exports"];
+        let (_node, url) = fixture.start_node("imported", &[]).await;
+
+        for file in ["export.json", "moved.json"] {
+            let import = ["sequence", "import", &fixture.argument(file)];
+            let imported = highwater(&[&import[..], &["--url", &url, "--timeout", "60s"]].concat());
+            assert_eq!(imported.exit, 0, "{file}: {}", imported.err);
+        }
+
+        fixture.assert_state(&url, expected).await;
+        fixture.assert_leases_continue(&url, expected).await;
+    }
+}
+
 /// The cluster file lists three hosts. `unstarted` has never run, and `node-1` was killed while it
 /// waited. `node-2` was reset, and has not started since.
 #[tokio::test]
@@ -409,6 +430,16 @@ fn history_verifies_with_the_same_report() {
         let report = serde_json::from_str(&verified.out).unwrap();
         assert_fields(&report, &fixture.expected["history"]);
     }
+}
+
+#[tokio::test]
+async fn column_default_keeps_working_before_and_after_the_current_script() {
+    assert_passes("test_released_sql.ColumnDefault").await;
+}
+
+#[tokio::test]
+async fn sql_scripts_keep_their_names_steps_and_errors() {
+    assert_passes("test_released_sql.Scripts").await;
 }
 
 #[test]
