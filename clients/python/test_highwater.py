@@ -636,7 +636,7 @@ class Leases(Case):
 
         for given, learned in (("one.example:7101", []), ("127.0.0.1:7100", elsewhere)):
             client = self.client(given)
-            with mock.patch.object(client, "_call", return_value=answer):
+            with mock.patch.object(client._discovery, "call", return_value=answer):
                 run_blocking(client._discovery.refresh())
 
             expected = [given, *learned, "10.0.0.2:7101", "two.example:7101"]

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Generic, NoReturn, Optional, TypeVar, cast
 
-from . import MAY_PASS, Grant, HighwaterError, Refused, Unavailable, UnknownOutcome, _constants
+from . import Grant, HighwaterError, Refused, Unavailable, UnknownOutcome, _constants
 from ._addresses import parse_nodes
 from ._base_sequence import BaseSequence, public_name
 from ._credentials import Token, TrustStore
@@ -20,7 +20,6 @@ from ._discovery import Discovery
 from ._fence import Fence
 from ._fork import ForkDetector
 from ._http import HttpTransport
-from ._log import flush_deferred
 from ._max_age import parse_max_age
 from ._protocol import Failure, Refill, Request, Response, parse_grant, sequence_path
 from ._resolver import Resolver
@@ -81,8 +80,7 @@ class BaseClient(Generic[Handle]):
         self.deadline = deadline
         self._bounds = Bounds(range_min, range_max).validated()
         self._max_age = parse_max_age(max_age)
-        self._router = Router(self, listed, Token(token, token_file))
-        self._discovery = Discovery(self, listed)
+        credentials = Token(token, token_file)
         self._sequences: dict[str, Handle] = {}
         self._shared_supplies: dict[str, Supply] = {}  # of the handles that `sequence` returns, also on a copy
         self._fence = Fence(cluster_id, self._shared_supplies)
@@ -94,8 +92,19 @@ class BaseClient(Generic[Handle]):
             trust.context()  # reports an unusable file now
         self._scheduler = self._scheduler_type()
         resolver = Resolver(self._scheduler, lambda: self._router.nodes)
-        self._transport: Transport = HttpTransport(self._scheduler, trust, resolver)
-        self._fork = ForkDetector(self._after_fork)
+        transport = HttpTransport(self._scheduler, trust, resolver)
+        self._fork = ForkDetector()
+        self._router: Router = Router(listed, credentials, transport, self._scheduler, self._fence, self._fork)
+        self._discovery = Discovery(
+            listed,
+            self._router,
+            self._scheduler,
+            self._fence,
+            self._fork,
+            call_seconds=lambda: self.deadline,
+            drop_buffers=lambda: self._drop_buffers(None),
+        )
+        self._fork.watch(self._after_fork)
 
     def __repr__(self) -> str:
         pinned = f" cluster_id={self._fence.pinned!r}" if self._fence.pinned else ""
@@ -115,6 +124,14 @@ class BaseClient(Generic[Handle]):
     @property
     def _lock(self) -> threading.Lock:
         return self._fork.lock
+
+    @property
+    def _transport(self) -> Transport:
+        return self._router.transport
+
+    @_transport.setter
+    def _transport(self, transport: Transport) -> None:
+        self._router.transport = transport
 
     def sequence(
         self,
@@ -255,7 +272,7 @@ class BaseClient(Generic[Handle]):
         path = sequence_path(sequence)
 
         async def choose_key(until: float) -> str | None:
-            await self._prepare_call(Deadline(until))
+            await self._discovery.prepare_call(Deadline(until))
             # With a key, a node before release 0.6.0 would skip the rest of the cached window.
             return None if await self._has_cached_up_to(path, to) else _random_key()
 
@@ -315,21 +332,7 @@ class BaseClient(Generic[Handle]):
     async def _call(self, request: Request, until: float | None = None, failures: list[Failure] | None = None) -> Response:
         deadline = Deadline(self._until(None) if until is None else until)
         request = request._replace(connect_timeout_max=self.deadline / 4)
-        await self._prepare_call(deadline)
-        try:
-            response = await self._router.call(request, deadline, [] if failures is None else failures)
-        except MAY_PASS:
-            if self._router.skipped:  # a skipped node may be the only one that can serve now
-                self._discovery.refresh_if_due()
-            raise
-        self._discovery.refresh_if_due()
-        return response
-
-    async def _prepare_call(self, deadline: Deadline) -> None:
-        flush_deferred()
-        self._fork.check()
-        if not self._discovery.is_checked:
-            await self._discovery.check(deadline)
+        return await self._discovery.call(request, deadline, [] if failures is None else failures)
 
     def _after_fork(self) -> None:
         """Abandons the parent's ids and connections, and every lock that one of its threads may have held."""

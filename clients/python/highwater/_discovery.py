@@ -4,20 +4,21 @@ from __future__ import annotations
 
 import itertools
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from . import Fenced, _constants
+from . import MAY_PASS, Fenced, _constants
 from ._addresses import Endpoint, parse_node, scope
-from ._log import log
+from ._fence import Fence
+from ._fork import ForkDetector
+from ._hedging import run_call
+from ._log import flush_deferred, log
 from ._probe import POLL_SECONDS, STATUS_PATH, Probe
 from ._protocol import Failure, Request, Response, Result, explain
-from ._runtime import Attempt, now, seconds_until
+from ._router import Router
+from ._runtime import Attempt, Scheduler, now, seconds_until
 from ._timing import Deadline, backoff, jitter
-
-if TYPE_CHECKING:
-    from ._base_client import BaseClient
 
 
 class _Survey:
@@ -67,10 +68,24 @@ class _Survey:
 
 
 class Discovery:
-    """Maintains the router's node list. The client's lock guards the changes."""
+    """Maintains the router's node list. The lock of `fork` guards the changes."""
 
-    def __init__(self, client: BaseClient[Any], listed: list[str]) -> None:
-        self._client = client
+    def __init__(
+        self,
+        listed: list[str],
+        router: Router,
+        scheduler: Scheduler,
+        fence: Fence,
+        fork: ForkDetector,
+        call_seconds: Callable[[], float],
+        drop_buffers: Callable[[], object],
+    ) -> None:
+        self._router = router
+        self._scheduler = scheduler
+        self._fence = fence
+        self._fork = fork
+        self._call_seconds = call_seconds  # returns the client's deadline, which the application may change
+        self._drop_buffers = drop_buffers
         self.listed = listed
         self.is_checked = False  # whether the node list has passed its check
         self._is_confirmed = False  # whether enough nodes responded to make that result final
@@ -82,19 +97,37 @@ class Discovery:
     def after_fork(self) -> None:
         self._probes = {}
 
+    async def prepare_call(self, deadline: Deadline) -> None:
+        """Checks the node list, unless it has already passed."""
+        flush_deferred()
+        self._fork.check()
+        if not self.is_checked:
+            await self.check(deadline)
+
+    async def call(self, request: Request, deadline: Deadline, failures: list[Failure]) -> Response:
+        """Sends a request to checked nodes, and then refreshes the node list if that is due."""
+        await self.prepare_call(deadline)
+        try:
+            response = await run_call(self._router, request, deadline, failures)
+        except MAY_PASS:
+            if self._router.skipped:  # a skipped node may be the only one that can serve now
+                self._refresh_if_due()
+            raise
+        self._refresh_if_due()
+        return response
+
     async def check(self, deadline: Deadline, in_background: bool = False) -> None:
         """Raises `Fenced` unless all listed nodes that respond belong to one acceptable cluster."""
-        client = self._client
         try:
             survey = await self._survey(deadline)
             source = next(iter(survey.clusters), None)
             if source:
-                client._fence.bind(source, *survey.clusters[source])
+                self._fence.bind(source, *survey.clusters[source])
         except Fenced:
             # This revokes an earlier or concurrent check. All buffered ids of a pinned client are from its cluster.
-            if self.is_checked and not client._fence.pinned:
+            if self.is_checked and not self._fence.pinned:
                 self.is_checked = False  # every call now repeats the check and raises its error
-                client._drop_buffers(None)
+                self._drop_buffers()
             raise
         has_members = source is not None and await self._add_members(survey.accepted[source], in_background)
         self._accept(survey)
@@ -103,11 +136,11 @@ class Discovery:
         elif has_members:
             self.refresh_after = now() + _constants.MEMBERS_INTERVAL
 
-    def refresh_if_due(self) -> None:
+    def _refresh_if_due(self) -> None:
         if self.refresh_after < now():
             self.refresh_after = now() + _constants.MEMBERS_INTERVAL
             with suppress(RuntimeError):  # no thread can be started
-                task = self._client._scheduler.create_task(self.refresh)
+                task = self._scheduler.create_task(self.refresh)
                 task.start("highwater-members")
                 task.join_before_fork()
 
@@ -115,10 +148,11 @@ class Discovery:
         """Updates the member list, or repeats an inconclusive check. A failure leaves the node list unchanged."""
         try:
             if self.is_checked and not self._is_confirmed:
-                await self.check(Deadline(now() + self._client.deadline), in_background=True)
+                await self.check(Deadline(now() + self._call_seconds()), in_background=True)
                 return
-            status = (await self._client._call(Request("GET", STATUS_PATH))).body
-            fence = self._client._fence
+            request = Request("GET", STATUS_PATH, connect_timeout_max=self._call_seconds() / 4)
+            status = (await self.call(request, Deadline(now() + self._call_seconds()), [])).body
+            fence = self._fence
             if _is_waiting_restore(status, fence.pinned):
                 return
             if not (_names_cluster(status) and fence.rejection_reason(status["epoch"], status["cluster"])):
@@ -132,7 +166,7 @@ class Discovery:
             raise
 
     async def _survey(self, deadline: Deadline) -> _Survey:
-        survey = _Survey(self.listed, self._client._fence.pinned)
+        survey = _Survey(self.listed, self._fence.pinned)
         try:
             self._surveys.add(survey)
             await self._run_rounds(survey, deadline)
@@ -146,7 +180,7 @@ class Discovery:
         """Probes the listed nodes until the result is conclusive or further waiting is unlikely to help."""
         if deadline.is_too_late(now(), is_retry=False):
             raise Failure("the deadline expired before the nodes were checked", hint="raise the deadline").to_error()
-        router = self._client._router
+        router = self._router
         wait_until = now() + min((deadline.until - now()) / 2, _constants.CHECK_WAIT_MAX)
         pending = survey.listed
         causes: list[Failure] = []
@@ -170,7 +204,7 @@ class Discovery:
             causes += (busy or survey.failed).values()
             if deadline.is_too_late(resume):
                 raise explain(causes).to_error()
-            await self._client._scheduler.sleep(max(resume - now(), 0.0))
+            await self._scheduler.sleep(max(resume - now(), 0.0))
             pending = list(retried)
 
     def _require_one_cluster(self, survey: _Survey) -> None:
@@ -184,12 +218,12 @@ class Discovery:
             raise Fenced(f"the nodes belong to different clusters: {found}; {_constants.FENCED_HINT}")
         if len(survey.foreign) == len(survey.listed):
             node = survey.listed[0]
-            self._client._fence.bind(node, survey.foreign[node]["epoch"], survey.foreign[node]["cluster"])  # raises
+            self._fence.bind(node, survey.foreign[node]["epoch"], survey.foreign[node]["cluster"])  # raises
 
     def _accept(self, survey: _Survey) -> None:
-        router = self._client._router
+        router = self._router
         skipped = survey.skipped
-        with self._client._lock:
+        with self._fork.lock:
             newly_skipped = skipped.keys() - router.skipped
             self._mismatch = {}
             router.nodes = sorted(router.nodes, key=lambda node: node in survey.listed and node not in survey.accepted)
@@ -230,13 +264,14 @@ class Discovery:
 
     async def _start_probe(self, node: str, deadline: Deadline) -> Probe:
         """Returns a probe of the node's cluster status. Concurrent callers share it."""
-        client = self._client
-        client._fork.check()
-        with client._lock:
+        self._fork.check()
+        with self._fork.lock:
             probe = self._probes.get(node)
             if probe is not None and probe.task.can_be_awaited() and not probe.task.is_over:
                 return probe
-            probe = self._probes[node] = Probe(client, node, deadline, lambda: bool(self._surveys))
+            connect_timeout_max = self._call_seconds() / 4
+            probe = Probe(self._router, self._scheduler, node, deadline, connect_timeout_max, lambda: bool(self._surveys))
+            self._probes[node] = probe
         try:
             probe.task.start("highwater-probe")
         except RuntimeError:  # no thread can be started
@@ -248,7 +283,7 @@ class Discovery:
 
         Returns False if only a request could verify that address, and `may_verify` does not allow the delay.
         """
-        router = self._client._router
+        router = self._router
         try:
             members = self._usable_members(status)
         except (ValueError, LookupError, TypeError):  # the status is malformed
@@ -256,11 +291,11 @@ class Discovery:
         for member, node in members:
             if "node" in status and member == status["node"] and node not in router.nodes:
                 # The request carries no token, because the address may belong to another server.
-                attempt = Attempt(node, Request("GET", "/livez"), None, now() + self._client.deadline)
+                attempt = Attempt(node, Request("GET", "/livez"), None, now() + self._call_seconds())
                 if not may_verify or (await router.send(attempt)).status != 200:
                     return may_verify
         known = self.listed + [node for _, node in members]
-        with self._client._lock:
+        with self._fork.lock:
             kept = [node for node in router.nodes if node in known]
             router.nodes = list(dict.fromkeys(kept + known))[: _constants.NODES_MAX]
         return True

@@ -14,17 +14,20 @@ _MADV_WIPEONFORK = 18  # Linux 4.14 and later; the mmap module does not define i
 
 
 class ForkDetector:
-    """Calls `reset` once in each forked child."""
+    """Calls the function that `watch` received once in each forked child."""
 
-    def __init__(self, reset: Callable[[], None]) -> None:
+    def __init__(self) -> None:
         #: `marker[0]` is 0 in a child until `reset` has finished, and 1 otherwise.
         self.marker = _wipe_on_fork_page() or _PidMarker()
         self.marker[0] = 1
         #: The client's lock. It is kept here so that the client's copies also use the new one after a fork.
         self.lock = threading.Lock()
-        self._reset = reset
         self._pid = os.getpid()
         self._locks: dict[int, threading.Lock] = {}
+
+    def watch(self, reset: Callable[[], None]) -> None:
+        """Starts the detection. Another thread may fork immediately, so all that `reset` uses must exist."""
+        self._reset = reset
         detectors.add(self)
 
     def check(self) -> None:

@@ -9,17 +9,31 @@ from __future__ import annotations
 import logging
 import math
 from collections import Counter
-from typing import TYPE_CHECKING
 
+from . import UnknownOutcome
 from ._log import log
-from ._protocol import Failure, Request, Result, explain, quota_limit
+from ._protocol import Failure, Request, Response, Result, explain, quota_limit
+from ._router import Router
 from ._runtime import Attempt, now
 from ._timing import Deadline, backoff, give_up_time, jitter
 
-if TYPE_CHECKING:
-    from ._router import Router
-
 _UNTRIED = 0.0
+
+
+async def run_call(router: Router, request: Request, deadline: Deadline, failures: list[Failure]) -> Response:
+    """Returns the response or raises the call's error. It appends each attempt that does not succeed to `failures`."""
+    nodes = [node for node in router.nodes if node not in router.skipped] or router.nodes
+    call = HedgedCall(router, request, nodes, deadline, failures)
+    result = await call.run()
+    if isinstance(result, Response):
+        router.prefer(call.winner)
+        return result
+    if result.unknown and request.method != "GET":
+        text = f"the request may have been applied: {result.text}; {request.retry_hint}"
+        raise UnknownOutcome(text, result.problem)
+    if result.final:
+        raise router.rejection(result.problem, request.path)
+    raise result.to_error()
 
 
 class HedgedCall:

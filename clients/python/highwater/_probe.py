@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
 
 from . import _constants
 from ._hedging import HedgedCall
 from ._protocol import Failure, Request, Result, explain, timed_out
-from ._runtime import Attempt, Interrupted, now
+from ._router import Router
+from ._runtime import Attempt, Interrupted, Scheduler, now
 from ._timing import Deadline
-
-if TYPE_CHECKING:
-    from ._base_client import BaseClient
 
 STATUS_PATH = "/v1/cluster"
 POLL_SECONDS = 0.05
@@ -25,13 +22,21 @@ class Probe(HedgedCall):
     It hedges like any call, because the URL may be a proxy with a frozen node. It leaves retries to the check.
     """
 
-    def __init__(self, client: BaseClient[Any], node: str, deadline: Deadline, is_needed: Callable[[], bool]) -> None:
+    def __init__(
+        self,
+        router: Router,
+        scheduler: Scheduler,
+        node: str,
+        deadline: Deadline,
+        connect_timeout_max: float,
+        is_needed: Callable[[], bool],
+    ) -> None:
         request = Request("GET", STATUS_PATH, node_timeout_max=_constants.CHECK_SURVEY_MAX)
-        request = request._replace(connect_timeout_max=client.deadline / 4)
-        super().__init__(client._router, request, [node], deadline, [])
+        request = request._replace(connect_timeout_max=connect_timeout_max)
+        super().__init__(router, request, [node], deadline, [])
         self._node = node
         self._is_needed = is_needed
-        self.task = client._scheduler.create_task(self.run)
+        self.task = scheduler.create_task(self.run)
 
     async def run_inline(self) -> None:
         """Runs the probe in the caller's thread. It gets half of the time left, because the others must wait."""
