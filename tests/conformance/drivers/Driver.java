@@ -73,9 +73,14 @@ public final class Driver {
         var builder = HighwaterClient.builder().nodes(urls).tokenFile(Path.of(tokenFile)).deadline(deadline);
         String clusterId = field(request, "cluster_id");
         client = (clusterId == null ? builder : builder.clusterId(clusterId)).build();
-        String name = field(request, "sequence");
-        handle = field(request, "max_age_ms") == null ? client.sequence(name)
-                : client.sequence(name, Duration.ofMillis(number(request, "max_age_ms")));
+        Sequence.Builder settings = client.sequenceBuilder(field(request, "sequence"));
+        if (field(request, "max_age_ms") != null) {
+            settings.maxAge(Duration.ofMillis(number(request, "max_age_ms")));
+        }
+        if (field(request, "reserve_ms") != null) {
+            settings.reserve(Duration.ofMillis(number(request, "reserve_ms")));
+        }
+        handle = settings.build();
         cliOptions = List.of("--url", urls, "--token-file", tokenFile, "--timeout", deadline.toMillis() + "ms");
     }
 

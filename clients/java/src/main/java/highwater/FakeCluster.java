@@ -120,8 +120,9 @@ public final class FakeCluster {
         long remaining = Math.min((settings.maxValue - settings.start) / settings.increment - granted,
                 Long.MAX_VALUE - 1) + 1;
         if (method.equals("GET")) {
+            String time = settings.time.isEmpty() ? "" : ",\"time\":\"" + settings.time + "\"";
             return new Response(200, Map.of(), "{\"max_lease\":" + settings.maxLease + ",\"cache\":" + settings.cache
-                    + ",\"remaining\":" + remaining + "}");
+                    + ",\"remaining\":" + remaining + time + "}");
         }
         long count = body.saturated("count");
         String request = name + " " + count;

@@ -9,6 +9,7 @@ import java.util.Locale;
 import java.util.Map;
 import java.util.Objects;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.Executor;
 import java.util.function.LongSupplier;
 import javax.net.ssl.SSLContext;
 
@@ -17,10 +18,13 @@ import javax.net.ssl.SSLContext;
  * call. A call that fails throws a {@link HighwaterException}.
  */
 public final class HighwaterClient implements AutoCloseable {
+    final LongSupplier clock;
     private final long deadline;
     private final Bounds bounds;
     private final MaxAge maxAge;
-    private final LongSupplier clock;
+    /** The default reserve in nanoseconds, or 0. */
+    private final long reserve;
+    private final Executor refillThreads;
     private final Nodes nodes;
     private final Sender sender;
     private final Fence fence;
@@ -32,7 +36,14 @@ public final class HighwaterClient implements AutoCloseable {
         deadline = builder.timing.deadline();
         bounds = builder.bounds;
         maxAge = builder.maxAge;
+        if (builder.reserve != null && builder.reserve > 0 && maxAge.isLimited()) {
+            throw new IllegalArgumentException("set either reserve or maxAge, not both: a reserve keeps ids longer;"
+                    + " to use each for some sequences, set maxAge on their handles instead of the client");
+        }
+        reserve = builder.reserve != null ? builder.reserve
+                : Arguments.reserveVariable(builder.environment.getOrDefault("HIGHWATER_RESERVE", ""));
         clock = builder.clock;
+        refillThreads = builder.refillThreads;
         String url = builder.environment.getOrDefault("HIGHWATER_URL", "http://127.0.0.1:7101");
         nodes = new Nodes(builder.urls == null ? List.of(url) : builder.urls);
         boolean hasToken = builder.token != null || builder.tokenFile != null;
@@ -64,7 +75,7 @@ public final class HighwaterClient implements AutoCloseable {
      * @throws IllegalStateException if the handle is already open with a longer {@code maxAge} than the client's
      */
     public Sequence sequence(String name) {
-        return handle(name, null, null);
+        return handle(name, null, null, null);
     }
 
     /**
@@ -73,7 +84,7 @@ public final class HighwaterClient implements AutoCloseable {
      * @throws IllegalStateException if the handle is already open with another limit or without one
      */
     public Sequence sequence(String name, Duration maxAge) {
-        return handle(name, null, MaxAge.of(maxAge, clock));
+        return sequenceBuilder(name).maxAge(maxAge).build();
     }
 
     /**
@@ -82,7 +93,7 @@ public final class HighwaterClient implements AutoCloseable {
      * @throws IllegalStateException if the handle is already open with other bounds or a longer {@code maxAge}
      */
     public Sequence sequence(String name, int rangeMin, int rangeMax) {
-        return handle(name, new Bounds(rangeMin, rangeMax), null);
+        return sequenceBuilder(name).rangeSize(rangeMin, rangeMax).build();
     }
 
     /**
@@ -91,7 +102,12 @@ public final class HighwaterClient implements AutoCloseable {
      * @throws IllegalStateException if the handle is already open with other settings
      */
     public Sequence sequence(String name, int rangeMin, int rangeMax, Duration maxAge) {
-        return handle(name, new Bounds(rangeMin, rangeMax), MaxAge.of(maxAge, clock));
+        return sequenceBuilder(name).rangeSize(rangeMin, rangeMax).maxAge(maxAge).build();
+    }
+
+    /** Returns a builder for a sequence's handle with its own settings, such as a reserve. */
+    public Sequence.Builder sequenceBuilder(String name) {
+        return new Sequence.Builder(this, name);
     }
 
     /** Leases exactly {@code count} ids from the cluster, bypassing the buffer. */
@@ -162,22 +178,33 @@ public final class HighwaterClient implements AutoCloseable {
     }
 
     /** Returns the open handle or a new one. A null setting selects the client's default. */
-    private Sequence handle(String name, Bounds sizes, MaxAge age) {
+    Sequence handle(String name, Bounds sizes, MaxAge age, Long ownReserve) {
+        MaxAge ageInEffect = age == null ? maxAge : age;
+        if (ownReserve != null && ownReserve > 0 && ageInEffect.isLimited()) {
+            throw new IllegalArgumentException(name + " cannot have both a reserve and a maxAge: remove the reserve,"
+                    + " or remove maxAge from the " + (age == null ? "client" : "handle"));
+        }
         Sequence open = handles.get(Objects.requireNonNull(name, "sequence name"));
-        Sequence handle = open != null ? open : open(name, sizes == null ? bounds : sizes, age == null ? maxAge : age);
+        Sequence handle = open != null ? open : open(name, sizes == null ? bounds : sizes, ageInEffect,
+                ownReserve == null ? reserve : ownReserve);
         if (sizes != null && !handle.supply.bounds.equals(sizes)) {
             throw new IllegalStateException(name + " is already open with other range sizes: close it first");
         }
         if (age == null ? handle.supply.maxAge.nanos() > maxAge.nanos() : !handle.supply.maxAge.equals(age)) {
             throw new IllegalStateException(name + " is already open with another maxAge: pass the same one each time");
         }
+        if (ownReserve != null && handle.supply.reserve.duration != ownReserve) {
+            throw new IllegalStateException(name + " is already open with another reserve: close it first");
+        }
         return handle;
     }
 
-    private synchronized Sequence open(String name, Bounds sizes, MaxAge age) {
+    private synchronized Sequence open(String name, Bounds sizes, MaxAge age, long outage) {
         checkOpen();
-        return handles.computeIfAbsent(Arguments.name(name),
-                absent -> new Sequence(this, new Supply(name, sizes, age, leases, deadline)));
+        // A limit on the age of ids overrides an inherited reserve.
+        var kept = new Reserve(age.isLimited() ? 0 : outage);
+        return handles.computeIfAbsent(Arguments.name(name), absent ->
+                new Sequence(this, new Supply(name, sizes, age, kept, leases, deadline, clock, refillThreads)));
     }
 
     private Grant checkedLease(String name, int count, String key) {
@@ -207,8 +234,10 @@ public final class HighwaterClient implements AutoCloseable {
 
     /** Configures a client. An invalid setting throws {@link IllegalArgumentException}, at the latest in build. */
     public static final class Builder {
-        /** The clock for the age of ids, which tests replace. */
+        /** The clock for the age of ids, the rate and the pause between refills, which tests replace. */
         LongSupplier clock = Background::nanos;
+        /** Tests replace the threads, so that they can wait for a refill to end. */
+        Executor refillThreads = Background.THREADS;
         /** Tests replace the hedge delay. */
         Timing timing = Timing.of(5_000);
         private final Map<String, String> environment;
@@ -216,6 +245,7 @@ public final class HighwaterClient implements AutoCloseable {
         private List<String> urls;
         private Bounds bounds = Bounds.DEFAULT;
         private MaxAge maxAge = MaxAge.UNLIMITED;
+        private Long reserve;
         private String token;
         private Path tokenFile;
         private Path caFile;
@@ -263,6 +293,16 @@ public final class HighwaterClient implements AutoCloseable {
          */
         public Builder maxAge(Duration maxAge) {
             this.maxAge = MaxAge.of(maxAge, clock);
+            return this;
+        }
+
+        /**
+         * Sets the length of the outage that each handle covers at its recent rate. The default is
+         * {@code HIGHWATER_RESERVE}, and then 2 s, which is also the effect of any shorter value. A restart turns the
+         * reserve into a gap. It cannot be combined with {@link #maxAge}, and a handle's own limit overrides it.
+         */
+        public Builder reserve(Duration reserve) {
+            this.reserve = Arguments.reserve(reserve);
             return this;
         }
 

@@ -106,11 +106,6 @@ final class IdBuffer {
         return used;
     }
 
-    /** Returns whether another range follows the first one. */
-    boolean hasSpare() {
-        return ranges.size() > 1;
-    }
-
     private long next() {
         return ranges.element().grant.first() + position * ranges.element().grant.increment();
     }

@@ -27,6 +27,11 @@ record Json(Map<String, Object> fields) {
         return fields.get(name) instanceof String text ? text : "";
     }
 
+    /** Returns whether the field is present and not null. */
+    boolean has(String name) {
+        return fields.get(name) != null;
+    }
+
     boolean isTrue(String name) {
         return Boolean.TRUE.equals(fields.get(name));
     }

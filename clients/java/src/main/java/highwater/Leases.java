@@ -25,6 +25,9 @@ final class Leases {
     private static final Pattern RATE = Pattern.compile("(\\d{1,18}) (?:values|ids) (?:a|per) second");
     private static final Pattern LEASE_MAX = Pattern.compile("at most (\\d{1,18})");
 
+    /** A top-up differs from a range in one rule: it gives up if a rate quota allows its size but is used up. */
+    private enum Purpose { RANGE, TOP_UP }
+
     private final Caller caller;
     private final Fence fence;
     private final Topology topology;
@@ -57,19 +60,43 @@ final class Leases {
         var call = new Call(request(name, wanted, null), until);
         call.isAbandoned = isAbandoned;
         call.onErrorResponse = onErrorResponse;
+        return leaseAtMost(call, name, wanted, Purpose.RANGE, onLimit);
+    }
+
+    /** Leases at most {@code wanted} ids for a reserve. It never competes with other workers for a rate quota. */
+    Grant topUp(String name, int wanted, long until, BooleanSupplier isAbandoned, IntConsumer onLimit) {
+        var call = new Call(request(name, wanted, null), until);
+        call.isAbandoned = isAbandoned;
+        return leaseAtMost(call, name, wanted, Purpose.TOP_UP, onLimit);
+    }
+
+    /** Reads the facts that limit a sequence's reserve from one node, without a quorum. */
+    Reserve.Reading read(String name, long until, BooleanSupplier isAbandoned) {
+        var call = new Call(new Request("GET", path(name) + "?consistency=local", "", null), until);
+        call.isAbandoned = isAbandoned;
+        return caller.call(call,
+                reply -> new Reserve.Reading(reply.body().integer("remaining"), reply.body().has("time")));
+    }
+
+    private Grant leaseAtMost(Call first, String name, int wanted, Purpose purpose, IntConsumer onLimit) {
+        Call call = first;
         // Each pass lowers the count, so the loop ends.
-        for (int count = wanted; count > 1; call = call.followUp(request(name, count, null))) {
-            allowShrinking(call, count);
+        for (int count = wanted;; call = call.followUp(request(name, count, null))) {
+            if (count > 1) {
+                allowShrinking(call, count);
+            }
+            if (purpose == Purpose.TOP_UP) {
+                call.yieldsTo = (problem, earlierFailures) -> rate(problem) > 0;
+            }
             try {
                 return lease(call, name, count, false);
             } catch (Refused | UnknownOutcome error) {
-                count = shrink(call, name, count, onLimit);
+                count = shrink(call, name, count, purpose, onLimit);
                 if (count == 0) {
                     throw error;
                 }
             }
         }
-        return lease(call, name, 1, false);
     }
 
     private Request request(String name, int count, String key) {
@@ -152,12 +179,16 @@ final class Leases {
     }
 
     /** Returns the count to request after a call for {@code count} ids failed, or 0 if none would succeed. */
-    private int shrink(Call failed, String name, int count, IntConsumer onLimit) {
-        if (failed.rejection() == null) {
+    private int shrink(Call failed, String name, int count, Purpose purpose, IntConsumer onLimit) {
+        if (count == 1 || failed.rejection() == null) {
             return 0;
         }
         Json problem = failed.rejection().body();
         if (!isAboutCount(problem)) {
+            return 0;
+        }
+        // The rest of the quota is left to the workers that need ids now.
+        if (purpose == Purpose.TOP_UP && count <= rate(problem)) {
             return 0;
         }
         if (problem.text("code").equals("quota")) {

@@ -11,7 +11,7 @@ final class Sender {
     /** The shortest timeout that a node accepts. */
     static final long NODE_TIMEOUT_MIN = 10;
 
-    /** A request of the HTTP API. The body may be empty, and the idempotency key may be null. */
+    /** A request of the HTTP API. The path may have a query, the body may be empty, and the key may be null. */
     record Request(String method, String path, String body, String key) {
         static final Request CLUSTER = new Request("GET", "/v1/cluster", "", null);
 
@@ -48,7 +48,8 @@ final class Sender {
         // The node's own error must arrive in time. It reports its cluster without waiting for its peers.
         long left = attempt.until - attempt.start;
         long timeout = request == Request.CLUSTER ? 50 : Math.max(left - Math.min(250, left / 5), NODE_TIMEOUT_MIN);
-        Reply reply = transmit(request, attempt, "?timeout=" + timeout + "ms", headers);
+        String separator = request.path().contains("?") ? "&" : "?";
+        Reply reply = transmit(request, attempt, separator + "timeout=" + timeout + "ms", headers);
         if (!reply.isUnauthenticated()) {
             return reply;
         }

@@ -1,5 +1,6 @@
 package highwater;
 
+import java.time.Duration;
 import java.util.function.LongSupplier;
 
 /**
@@ -66,5 +67,52 @@ public final class Sequence implements LongSupplier {
     @Override
     public String toString() {
         return "Sequence[" + name() + "]";
+    }
+
+    /**
+     * Configures a handle. An omitted setting comes from the client. An invalid setting throws
+     * {@link IllegalArgumentException}, at the latest in build.
+     */
+    public static final class Builder {
+        private final HighwaterClient client;
+        private final String name;
+        private Sizer.Bounds bounds;
+        private MaxAge maxAge;
+        private Long reserve;
+
+        Builder(HighwaterClient client, String name) {
+            this.client = client;
+            this.name = name;
+        }
+
+        /** Bounds the {@linkplain HighwaterClient.Builder#rangeSize size of buffered ranges}. */
+        public Builder rangeSize(int min, int max) {
+            this.bounds = new Sizer.Bounds(min, max);
+            return this;
+        }
+
+        /** Limits the {@linkplain HighwaterClient.Builder#maxAge age of ids}, which overrides the client's reserve. */
+        public Builder maxAge(Duration maxAge) {
+            this.maxAge = MaxAge.of(maxAge, client.clock);
+            return this;
+        }
+
+        /**
+         * Sets the {@linkplain HighwaterClient.Builder#reserve length of the outage to cover}. Zero turns the client's
+         * reserve off. A reserve cannot be combined with a {@code maxAge} of the handle or the client.
+         */
+        public Builder reserve(Duration reserve) {
+            this.reserve = Arguments.reserve(reserve);
+            return this;
+        }
+
+        /**
+         * Returns the client's handle for the sequence, and opens it if necessary.
+         *
+         * @throws IllegalStateException if the handle is already open with other settings
+         */
+        public Sequence build() {
+            return client.handle(name, bounds, maxAge, reserve);
+        }
     }
 }

@@ -84,6 +84,12 @@ final class Sizer {
         size = Math.min(size, count);
     }
 
+    /** Reduces a lease to the handle's maximum and the cluster's limit. */
+    synchronized int cap(long wanted) {
+        int count = (int) Math.min(wanted, bounds.max);
+        return Background.now() < limitExpires ? Math.min(count, limit) : count;
+    }
+
     /** Returns the number of buffered ids at which to refill after a range of {@code count} ids. */
     synchronized long lowWater(int count) {
         if (burstCount > 0 && count >= burstCount) {
@@ -103,8 +109,7 @@ final class Sizer {
     private int fit(long wanted) {
         // With a maximum age, the minimum size applies only as far as the target size allows.
         int floor = maxAge.isLimited() ? 1 : bounds.min;
-        int count = (int) Math.min(Math.max(wanted, floor), bounds.max);
-        return Background.now() < limitExpires ? Math.min(count, limit) : count;
+        return cap(Math.max(wanted, floor));
     }
 
     private double targetSize() {

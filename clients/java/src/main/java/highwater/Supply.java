@@ -5,13 +5,18 @@ import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import highwater.HighwaterException.Closed;
 import highwater.HighwaterException.Fenced;
+import highwater.HighwaterException.Refused;
 import highwater.HighwaterException.UnknownOutcome;
+import highwater.Reserve.Refill;
 import java.util.ArrayDeque;
+import java.util.ArrayList;
 import java.util.Queue;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Function;
+import java.util.function.LongSupplier;
 
 /**
  * Keeps one sequence's buffer filled, and serves waiting callers in the order of their arrival.
@@ -19,6 +24,9 @@ import java.util.function.Function;
  * <p>At most one refill is current. A discard replaces it, and the range of a replaced refill never enters the buffer.
  * A replaced refill starts no more attempts. Those in flight continue, so that the fence can detect repeated ids.
  * While any caller waits, a refill is in flight. All state changes run in {@link #update}, which never blocks on I/O.
+ *
+ * <p>A refill is a range of the usual size, or a read or a top-up for the {@link Reserve}. The last two start only if
+ * no caller waits, and a caller that arrives meanwhile gets a range afterwards.
  *
  * <p>A range is dropped only if it is too old for the first caller in the queue, so a batch keeps the ranges that were
  * leased for it. There are no timers: only calls start refills.
@@ -48,19 +56,25 @@ final class Supply {
     final String name;
     final Sizer.Bounds bounds;
     final MaxAge maxAge;
+    final Reserve reserve;
     final IdBuffer buffer;
     private final Leases leases;
     private final long deadline;
+    /** The time in nanoseconds. */
+    private final LongSupplier clock;
+    private final Executor threads;
     private final ReentrantLock lock = new ReentrantLock();
     private final Queue<Waiter> waiters = new ArrayDeque<>();
     private Sizer sizer;
-    private long lowWater;
+    /** The number of buffered ids, beyond the reserve's target, at which the next range is due. */
+    private long lead;
     /** When the current refill and that of the newest range started, on the clock of {@link #maxAge}. */
     private long refillSent;
     private long newestSent;
     /** The number of the current refill. Raising it abandons that refill. */
     private volatile long refills;
     private boolean isRefilling;
+    /** The end of the pause after a failed refill, on {@link #clock}. */
     private long refillAfter;
     /** The error of the last refill, if it failed. */
     private HighwaterException failure;
@@ -73,13 +87,17 @@ final class Supply {
     private Fenced unreported;
     private boolean closed;
 
-    Supply(String name, Sizer.Bounds bounds, MaxAge maxAge, Leases leases, long deadline) {
+    Supply(String name, Sizer.Bounds bounds, MaxAge maxAge, Reserve reserve, Leases leases, long deadline,
+            LongSupplier clock, Executor threads) {
         this.name = name;
         this.bounds = bounds;
         this.maxAge = maxAge;
+        this.reserve = reserve;
         this.buffer = new IdBuffer(maxAge);
         this.leases = leases;
         this.deadline = deadline;
+        this.clock = clock;
+        this.threads = threads;
         this.sizer = new Sizer(bounds, maxAge);
     }
 
@@ -126,14 +144,16 @@ final class Supply {
         });
     }
 
-    /** Changes the state under the lock. Afterwards, callers take ids without the lock until a refill is due. */
+    /** Changes the state under the lock. Afterwards, callers take ids without the lock until a decision is due. */
     private void update(Runnable change) {
         lock.lock();
         try {
             buffer.unshare();
             change.run();
             if (waiters.isEmpty()) {
-                buffer.share(isRefilling || buffer.hasSpare() ? Long.MAX_VALUE : buffer.size() - lowWater - 1,
+                long beforeRefill = isRefilling ? Long.MAX_VALUE : reserve.idsBeforeRefill(buffer.size(), lead);
+                long beforeCheck = reserve.nextCheck() - buffer.used() - 1;
+                buffer.share(Math.min(beforeRefill, beforeCheck),
                         isRefilling ? Long.MAX_VALUE : newestSent + maxAge.refillAge());
             }
         } finally {
@@ -143,6 +163,7 @@ final class Supply {
 
     private void reset() {
         buffer.clear();
+        reserve.reset();
         refills++;
         isRefilling = false;
         failure = null;
@@ -158,22 +179,26 @@ final class Supply {
     }
 
     private void refillIfDue() {
+        if (!waiters.isEmpty()) {
+            beginRefill(Refill.RANGE);
+            return;
+        }
         long age = maxAge.now() - newestSent;
-        boolean isDue = buffer.size() <= lowWater && !buffer.hasSpare() || age >= maxAge.refillAge();
+        Refill due = age >= maxAge.refillAge() ? Refill.RANGE : reserve.plan(buffer.size(), lead);
         // If the newest range has expired on arrival, a prefetched one would too.
         boolean wouldExpire = age >= maxAge.nanos() || sizer.isQuiet();
-        if (!waiters.isEmpty() || isDue && !wouldExpire && now() >= refillAfter) {
-            beginRefill();
+        if (due != Refill.NONE && !wouldExpire && clock.getAsLong() >= refillAfter) {
+            beginRefill(due);
         }
     }
 
     private void refillForWaiters() {
         if (!waiters.isEmpty()) {
-            beginRefill();
+            beginRefill(Refill.RANGE);
         }
     }
 
-    private void beginRefill() {
+    private void beginRefill(Refill kind) {
         if (isRefilling || closed) {
             return;
         }
@@ -181,32 +206,89 @@ final class Supply {
             report();
             return;
         }
-        // If a caller still waits, all buffered ids are reserved for its batch.
-        long used = buffer.used() + (waiters.isEmpty() ? 0 : buffer.size());
-        long missing = waiters.stream().mapToLong(waiter -> waiter.count).sum() - buffer.size();
-        int count = sizer.nextCount(maxAge.isLimited() ? maxAge.now() : Background.nanos(), used, missing);
         long number = ++refills;
         refillSent = maxAge.now();
         Sizer current = sizer;
         long until = now() + deadline - Math.min(deadline / 10, REFILL_MARGIN_MAX);
-        Background.THREADS.execute(() -> refill(number, count, until, current));
+        if (kind == Refill.READ) {
+            threads.execute(() -> read(number, until));
+        } else if (kind == Refill.TOP_UP) {
+            int count = sizer.cap(reserve.topUpCount(buffer.size(), lead));
+            threads.execute(() -> topUp(number, count, until, current));
+        } else {
+            int count = nextRangeSize();
+            threads.execute(() -> leaseRange(number, count, until, current));
+        }
         isRefilling = true;
     }
 
-    private void refill(long number, int count, long until, Sizer limits) {
-        HighwaterException error;
+    private int nextRangeSize() {
+        // If a caller still waits, all buffered ids belong to its batch.
+        long used = buffer.used() + (waiters.isEmpty() ? 0 : buffer.size());
+        long missing = waiters.stream().mapToLong(waiter -> waiter.count).sum() - buffer.size();
+        return sizer.nextCount(clock.getAsLong(), used, missing);
+    }
+
+    private void leaseRange(long number, int count, long until, Sizer limits) {
         try {
             Grant grant = leases.refill(name, count, until, () -> number != refills, limits::limit,
                     reply -> update(() -> noteErrorResponse(number, reply)));
-            update(() -> receive(number, grant));
-            return;
-        } catch (HighwaterException expected) {
-            error = expected;
-        } catch (RuntimeException | Error unexpected) {
-            // The handle would otherwise wait for this refill forever.
-            error = new UnknownOutcome("the refill failed: " + unexpected, null, unexpected);
+            finish(number, () -> receiveRange(number, grant));
+        } catch (RuntimeException | Error error) {
+            failLease(number, error);
         }
-        HighwaterException cause = error;
+    }
+
+    private void topUp(long number, int count, long until, Sizer limits) {
+        try {
+            Grant grant = leases.topUp(name, count, until, () -> number != refills, limits::limit);
+            finish(number, () -> receiveTopUp(number, grant));
+        } catch (Refused rejection) {
+            finish(number, () -> reserve.recordRejection(buffer.size(), rejection.getMessage()));
+        } catch (RuntimeException | Error error) {
+            failLease(number, error);
+        }
+    }
+
+    private void read(long number, long until) {
+        try {
+            Reserve.Reading reading = leases.read(name, until, () -> number != refills);
+            finish(number, () -> reserve.recordRead(reading));
+        } catch (RuntimeException | Error error) {
+            String reason = error instanceof HighwaterException ? error.getMessage() : error.toString();
+            finish(number, () -> reserve.recordFailedRead(reason));
+        }
+    }
+
+    /** Applies the result of a refill that has not failed, unless it was replaced, and continues with the callers. */
+    private void finish(long number, Runnable applyResult) {
+        var warnings = new ArrayList<String>();
+        update(() -> {
+            if (number != refills) {
+                return;
+            }
+            isRefilling = false;
+            // A discarded refill has repeated ids while this one was in flight.
+            if (unreported != null) {
+                report();
+                return;
+            }
+            applyResult.run();
+            warnings.addAll(reserve.takeWarnings());
+            if (!waiters.isEmpty()) {
+                serve(waiter -> null);
+                refillIfDue();
+            }
+        });
+        for (String warning : warnings) {
+            LOG.log(System.Logger.Level.WARNING, () -> "the reserve of " + name + " is limited" + warning);
+        }
+    }
+
+    private void failLease(long number, Throwable error) {
+        // An unexpected error must end the refill too, or the handle would wait for it forever.
+        HighwaterException cause = error instanceof HighwaterException expected ? expected
+                : new UnknownOutcome("the refill failed: " + error, null, error);
         var isUnnoticed = new AtomicBoolean();
         update(() -> {
             // A waiting caller receives this error or the result of another refill.
@@ -228,29 +310,26 @@ final class Supply {
         }
     }
 
-    private void receive(long number, Grant grant) {
-        if (number != refills) {
-            return;
+    private void receiveRange(long number, Grant grant) {
+        store(number, grant);
+        // A handle without a reserve prefetches no range while it has a spare one.
+        lead = Math.min(sizer.lowWater(grant.count()), grant.count());
+        if (maxAge.now() - refillSent >= maxAge.nanos()) {
+            sizer.forgetBursts();
         }
-        isRefilling = false;
-        // A discarded refill has repeated ids while this one was in flight.
-        if (unreported != null) {
-            report();
-            return;
-        }
+    }
+
+    private void receiveTopUp(long number, Grant grant) {
+        store(number, grant);
+        reserve.recordTopUp(buffer.size());
+    }
+
+    private void store(long number, Grant grant) {
         failure = null;
         errorResponse = null;
         refillAfter = 0;
         newestSent = refillSent;
         buffer.put(grant, number, refillSent);
-        lowWater = sizer.lowWater(grant.count());
-        if (maxAge.now() - refillSent >= maxAge.nanos()) {
-            sizer.forgetBursts();
-        }
-        if (!waiters.isEmpty()) {
-            serve(waiter -> null);
-            refillIfDue();
-        }
     }
 
     private void fail(long number, HighwaterException error) {
@@ -260,14 +339,19 @@ final class Supply {
             if (number != refills) {
                 buffer.clear();
             }
+            // The cluster is about to grant a reserve's ids again, so the error must not wait until they are used.
+            if (reserve.duration > 0) {
+                buffer.clear();
+            }
         }
         if (number != refills) {
             return;
         }
         isRefilling = false;
         failure = error;
-        refillAfter = now() + Background.withJitter(REFILL_PAUSE);
+        refillAfter = clock.getAsLong() + MILLISECONDS.toNanos(Background.withJitter(REFILL_PAUSE));
         sizer.skipMeasurement();
+        reserve.dropMeasurement();
         if (error.isRefusal("retired")) {
             buffer.clear();
         }
@@ -295,6 +379,9 @@ final class Supply {
             buffer.dropExpired(waiter.began, waiter.refillsBefore);
             if (waiter.count <= buffer.size()) {
                 waiter.ids = buffer.take(waiter.count);
+                if (buffer.used() >= reserve.nextCheck()) {
+                    reserve.check(clock.getAsLong(), buffer.used());
+                }
             } else if ((waiter.error = errorFor.apply(waiter)) == null) {
                 return;
             }

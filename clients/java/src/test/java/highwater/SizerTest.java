@@ -11,7 +11,7 @@ import org.junit.jupiter.api.Test;
 
 /** Replays the refills that all libraries must size alike. */
 class SizerTest {
-    private static final Path RECORD = Path.of(
+    static final Path RECORD = Path.of(
             System.getenv().getOrDefault("HIGHWATER_TEST_RANGE_SIZES", "../../tests/conformance/range_sizes.txt"));
 
     @Test
