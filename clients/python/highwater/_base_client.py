@@ -20,14 +20,14 @@ from ._discovery import Discovery
 from ._fence import Fence
 from ._fork import ForkDetector
 from ._http import HttpTransport
-from ._max_age import parse_max_age
+from ._max_age import ExpiringSupply, parse_max_age
 from ._protocol import Failure, Refill, Request, Response, parse_grant, sequence_path
 from ._resolver import Resolver
 from ._results import AdvanceResult, SequenceInfo
 from ._router import Router
 from ._runtime import Scheduler, Transport, now
 from ._sizing import Bounds
-from ._supply import Supply
+from ._supply import Source, Supply
 from ._timing import Deadline
 
 Handle = TypeVar("Handle", bound=BaseSequence)
@@ -172,16 +172,34 @@ class BaseClient(Generic[Handle]):
                 self._sequences[name] = handle
             return handle
 
-    def _release(self, handle: BaseSequence) -> bool:
+    def _create_source(self) -> Source:
+        """The source looks up each member when it is used, so a later replacement also reaches the open handles."""
+        return Source(
+            self._fork,
+            self._scheduler,
+            deadline=lambda: self.deadline,
+            lease=lambda *arguments: self._lease_range(*arguments),
+            show=lambda *arguments: self._show_limits(*arguments),
+        )
+
+    def _create_supply(self, name: str, bounds: Bounds, max_age: float | None) -> Supply:
+        """Returns a supply with a handle's settings, which override the client's."""
+        bounds = bounds.validated().with_defaults(self._bounds)
+        max_age = parse_max_age(max_age, self._max_age)
+        supply = (Supply if max_age == math.inf else ExpiringSupply)(name, bounds, max_age)
+        self._fork.check()
+        self._supplies[id(supply)] = supply
+        return supply
+
+    def _release(self, handle: object, supply: Supply) -> bool:
         """Detaches a closed handle, and returns whether to empty its buffer. A copy leaves the ids to other handles."""
         self._fork.check()
-        supply = handle._supply
         was_open = handle in supply.handles
         supply.handles.discard(handle)
         if supply.handles:
             return was_open and not self._is_copy
-        if self._shared_supplies.get(handle.name) is supply:
-            self._shared_supplies.pop(handle.name, None)
+        if self._shared_supplies.get(supply.name) is supply:
+            self._shared_supplies.pop(supply.name, None)
         return True
 
     def discard(self, name: str) -> list[range]:

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import math
 import operator
 from contextlib import suppress
-from typing import Any, NoReturn, Optional, TypeVar
+from typing import NoReturn, Optional, Protocol, TypeVar
 
-from . import _base_client, _constants
-from ._max_age import ExpiringSupply, parse_max_age
+from . import _constants
 from ._protocol import sequence_path
 from ._sizing import Bounds
-from ._supply import Supply
+from ._supply import Source, Supply
 
 _Handle = TypeVar("_Handle", bound="BaseSequence")
 
@@ -21,12 +19,24 @@ def public_name(item: object) -> str:
     return f"{type(item).__module__.removesuffix('._blocking')}.{type(item).__qualname__}"
 
 
+class Owner(Protocol):
+    """The client of a handle. The underscores keep these methods out of its public interface."""
+
+    def discard(self, name: str) -> list[range]: ...
+
+    def _create_source(self) -> Source: ...
+
+    def _create_supply(self, name: str, bounds: Bounds, max_age: float | None) -> Supply: ...
+
+    def _release(self, handle: object, supply: Supply) -> bool: ...
+
+
 class BaseSequence:
     """One client's access to a `Supply`."""
 
     def __init__(
         self,
-        client: _base_client.BaseClient[Any],
+        client: Owner,
         name: str,
         *,
         range_min: Optional[int] = None,
@@ -36,16 +46,13 @@ class BaseSequence:
         sequence_path(name)  # validates the name
         self.name = name
         self._client = client
-        self._fork_marker = client._fork.marker
+        self._source = client._create_source()
+        self._fork_marker = self._source.fork.marker
         self._closed = False
-        bounds = Bounds(range_min, range_max).validated().with_defaults(client._bounds)
-        max_age = parse_max_age(max_age, client._max_age)
-        self._supply: Supply = (Supply if max_age == math.inf else ExpiringSupply)(name, bounds, max_age)
-        client._fork.check()
-        client._supplies[id(self._supply)] = self._supply
+        self._supply = client._create_supply(name, Bounds(range_min, range_max), max_age)
 
     def __repr__(self) -> str:
-        self._client._fork.check()
+        self._source.fork.check()
         state = "closed" if self._closed else "buffered=0"
         with suppress(IndexError):  # another thread may empty the buffer, because this takes no lock
             state = state if self._closed else f"buffered={self._supply.buffer.left}"
@@ -66,7 +73,7 @@ class BaseSequence:
         With a `max_age` of 0, it never returns an id and starts no refill.
         """
         value = self._take_fast()
-        return self._supply.poll(self) if value is None else value
+        return self._supply.poll(self._source, self._is_closed) if value is None else value
 
     def discard(self) -> list[range]:
         """Drops the buffered ids and returns them. They become a gap, and so does a refill that is in flight.
@@ -76,6 +83,9 @@ class BaseSequence:
         """
         return self._client.discard(self.name)
 
+    def _is_closed(self) -> bool:
+        return self._closed
+
     def _take_fast(self) -> int | None:
         """Returns the next id if taking it needs no other work."""
         return self._supply.buffer.take_fast() if self._fork_marker[0] and not self._closed else None
@@ -84,8 +94,8 @@ class BaseSequence:
         count = operator.index(count)
         if not 1 <= count <= _constants.RANGE_MAX:
             raise ValueError(f"count {count} is out of range: use 1 to {_constants.RANGE_MAX}, or call lease()")
-        return await self._supply.take(self, count)
+        return await self._supply.take(self._source, count, self._is_closed)
 
     async def _close(self) -> list[range]:
         self._closed = True
-        return await self._supply.drain(self._client) if self._client._release(self) else []
+        return await self._supply.drain(self._source) if self._client._release(self, self._supply) else []

@@ -7,15 +7,11 @@ arrival, and only the first of them drops ranges, so later calls cannot starve o
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Any
 
 from ._buffer import Buffer
 from ._runtime import Instant, Task, instant, now
 from ._sizing import USABLE_AGE_PART
-from ._supply import Call, Supply
-
-if TYPE_CHECKING:
-    from ._base_client import BaseClient
+from ._supply import Call, Source, Supply
 
 
 def parse_max_age(max_age: float | None, default: float = math.inf) -> float:
@@ -92,7 +88,7 @@ class ExpiringSupply(Supply):
         reserved = min(demand, self.buffer.left)  # for the batch of a waiting caller
         return self._sizer.next_count(self.buffer.position - self._expired + reserved, max(demand - reserved, 1))
 
-    def _refill_ahead(self, client: BaseClient[Any], call: Call) -> Task[None] | None:
+    def _refill_ahead(self, source: Source, call: Call) -> Task[None] | None:
         if self._waiting or not self.max_age:
             return None
         # A prefetched range would expire unused. A poll that got no id still needs one, or it would never succeed.
@@ -100,6 +96,6 @@ class ExpiringSupply(Supply):
             return None
         is_old = now() >= self._renew_at
         if is_old and not (self._unreported or self._live_refill()):
-            return self._prefetch(client)
+            return self._prefetch(source)
         self.buffer.fast_until = min(self.buffer.next_expiry, math.inf if is_old else self._renew_at)
-        return super()._refill_ahead(client, call)
+        return super()._refill_ahead(source, call)

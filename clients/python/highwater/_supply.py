@@ -5,25 +5,35 @@ from __future__ import annotations
 import logging
 import os
 import weakref
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple
 
 from . import MAY_PASS, Closed, Fenced, Grant, HighwaterError, Refused, Unavailable, UnknownOutcome, _constants
 from ._buffer import Buffer, locked
 from ._cause import Cause
+from ._fork import ForkDetector
 from ._log import flush_deferred, in_handler, log
 from ._protocol import TIMEOUT_HINT, Refill, quota_limit
-from ._runtime import Instant, Interrupted, Task, instant, now
+from ._results import SequenceInfo
+from ._runtime import Instant, Interrupted, Scheduler, Task, instant, now
 from ._sizing import Bounds, Sizer
 from ._timing import jitter
-
-if TYPE_CHECKING:
-    from ._base_client import BaseClient
-    from ._base_sequence import BaseSequence
 
 # After this many ids, a call takes the slow path, which checks on the refill and yields to the event loop.
 _FAST_PATH_IDS_MAX = 512
 # A refill that begins within this many seconds of a warning fails silently. A log handler may have started it.
 _WARNING_INTERVAL = 10.0
+
+
+class Source(NamedTuple):
+    """The parts of a client that a supply uses. Each copy of a client has its own, and they share one supply."""
+
+    fork: ForkDetector
+    scheduler: Scheduler
+    deadline: Callable[[], float]  # returns the seconds that a call may take, which the application may change
+    # These take the sequence's name, and the seconds until they must end.
+    lease: Callable[[str, int, float, Refill], Awaitable[Grant]]
+    show: Callable[[str, float], Awaitable[SequenceInfo]]
 
 
 class _Step(NamedTuple):
@@ -42,9 +52,10 @@ class Call:
     began: Instant
     assigned: list[int]
 
-    def __init__(self, count: int, until: float) -> None:
+    def __init__(self, count: int, until: float, is_closed: Callable[[], bool]) -> None:
         self.count = count
         self.until = until
+        self.is_closed = is_closed  # returns True once the caller's handle is closed
 
     def leave(self) -> None:
         """Removes the call from its queue. It takes no lock, because the garbage collector may end a coroutine."""
@@ -66,7 +77,7 @@ class Supply:
         self.bounds = bounds
         self.max_age = max_age
         #: The open handles of a client and its copies.
-        self.handles: weakref.WeakSet[BaseSequence] = weakref.WeakSet()
+        self.handles: weakref.WeakSet[object] = weakref.WeakSet()
         self._warn_after = 0.0
         self.after_fork()
 
@@ -87,24 +98,24 @@ class Supply:
         self._failure_raised = False
         self._cause = Cause()
 
-    def poll(self, handle: BaseSequence) -> int | None:
+    def poll(self, source: Source, is_closed: Callable[[], bool]) -> int | None:
         """Returns a buffered id, or raises an error of the last refill that a retry would not fix."""
         flush_deferred()
-        step = self._run_step(handle, Call(1, 0.0), waits=False)
+        step = self._run_step(source, Call(1, 0.0, is_closed), waits=False)
         # With a `max_age` of 0, a poll starts no refill, so it would repeat an outdated error indefinitely.
         if step.failure and (self.max_age or step.failure is self._unreported):
             raise self._note_raised(step.failure).with_traceback(None)
         return step.taken[0] if step.taken else None
 
-    async def take(self, handle: BaseSequence, count: int) -> list[int]:
+    async def take(self, source: Source, count: int, is_closed: Callable[[], bool]) -> list[int]:
         flush_deferred()
         began = now()
-        call = Call(count, began + handle._client.deadline)
+        call = Call(count, began + source.deadline(), is_closed)
         error: BaseException | None = None
         try:
             while error is None:
                 waits = now() < call.until  # the last step takes ids that arrived as the deadline expired
-                step = self._run_step(handle, call, waits)
+                step = self._run_step(source, call, waits)
                 if step.taken:
                     return step.taken
                 if waits:
@@ -117,13 +128,13 @@ class Supply:
         flush_deferred()
         raise self._note_raised(self._cause.add_to(error, began))
 
-    async def drain(self, client: BaseClient[Any]) -> list[range]:
+    async def drain(self, source: Source) -> list[range]:
         """Empties the buffer and returns its ids, including those of a refill in flight."""
         refill = self._live_refill()
         if refill is not None:
-            await refill.wait(client.deadline)
+            await refill.wait(source.deadline())
         flush_deferred()
-        client._fork.check()
+        source.fork.check()
         return self.discard()
 
     def discard(self) -> list[range]:
@@ -153,13 +164,13 @@ class Supply:
             self._unreported = None
         return error
 
-    def _run_step(self, handle: BaseSequence, call: Call, waits: bool) -> _Step:
+    def _run_step(self, source: Source, call: Call, waits: bool) -> _Step:
         """Tries to take ids, and starts the refill that this creates."""
-        handle._client._fork.check()
+        source.fork.check()
         earlier = self._refill
         try:
-            step = self._step(handle, call, waits)
-            return step if step.created is None or self._start(handle._client, step.created) else _Step([])
+            step = self._step(source, call, waits)
+            return step if step.created is None or self._start(source, step.created) else _Step([])
         except BaseException:
             refill = self._refill
             if refill is not None and refill is not earlier:
@@ -167,18 +178,18 @@ class Supply:
             raise
 
     @locked
-    def _step(self, handle: BaseSequence, call: Call, waits: bool) -> _Step:
-        if handle._closed:
+    def _step(self, source: Source, call: Call, waits: bool) -> _Step:
+        if call.is_closed():
             raise Closed(f"sequence {self.name} is closed: call Client.sequence() for a new handle")
         taken = self._take(call, waits)
         if taken or not waits:
-            created = self._refill_ahead(handle._client, call)
+            created = self._refill_ahead(source, call)
             failure = self._unreported or self._failure
             return _Step(taken, created, failure=None if taken or isinstance(failure, MAY_PASS) else failure)
         if self._unreported:
             return _Step([], failure=self._unreported)
         joined = self._live_refill()
-        created = None if joined else self._create_refill(handle._client, call.count - self.buffer.left)
+        created = None if joined else self._create_refill(source, call.count - self.buffer.left)
         self._demand += call.count
         return _Step([], created, joined)
 
@@ -199,7 +210,7 @@ class Supply:
             return None
         return refill if refill.can_be_awaited() else None
 
-    def _refill_ahead(self, client: BaseClient[Any], call: Call) -> Task[None] | None:
+    def _refill_ahead(self, source: Source, call: Call) -> Task[None] | None:
         """Creates a refill if one is due, and opens the fast path until the next one may be. Requires the lock."""
         surplus = self.buffer.left - self._sizer.threshold
         if surplus > 0:
@@ -207,36 +218,36 @@ class Supply:
         elif self.buffer.has_spare_range or self._unreported or self._live_refill():
             self.buffer.open_cursor(_FAST_PATH_IDS_MAX)
         else:
-            return self._prefetch(client)
+            return self._prefetch(source)
         return None
 
-    def _prefetch(self, client: BaseClient[Any]) -> Task[None] | None:
-        is_allowed = now() >= self._refill_after and client._scheduler.is_available()
-        return self._create_refill(client, 0) if is_allowed else None
+    def _prefetch(self, source: Source) -> Task[None] | None:
+        is_allowed = now() >= self._refill_after and source.scheduler.is_available()
+        return self._create_refill(source, 0) if is_allowed else None
 
-    def _create_refill(self, client: BaseClient[Any], needed: int) -> Task[None]:
+    def _create_refill(self, source: Source, needed: int) -> Task[None]:
         """Requires the lock. The caller passes the result to `_start` after it has released the lock."""
         sizer = self._sizer
         began = now()
         count = self._lease_count(needed)
         expires = instant(self.max_age)
         # The refill gives up before its waiters do, so that they receive its error.
-        until = began + client.deadline - min(client.deadline / 10, 0.1)
+        until = began + source.deadline() - min(source.deadline() / 10, 0.1)
         link = Refill(lambda: refill.is_over, self._cause.record)
 
         async def run() -> None:
             try:
-                ids = (await self._lease_within_limits(client, link, count, until, sizer)).ids
+                ids = (await self._lease_within_limits(source, link, count, until, sizer)).ids
             except Exception as error:
-                self._fail(client, refill, error, began)
+                self._fail(source, refill, error, began)
                 return
-            client._fork.check()
+            source.fork.check()
             if self._record_grant(refill, ids, expires):
                 log(logging.DEBUG, "leased %d ids of %s: %d to %d", len(ids), self.name, ids[0], ids[-1])
 
-        refill: Task[None] = client._scheduler.create_task(run)
+        refill: Task[None] = source.scheduler.create_task(run)
         # `drain` reads both fields without the lock, so nothing is computed between the assignments.
-        refill_expires = began + client.deadline
+        refill_expires = began + source.deadline()
         self._refill = refill
         self._refill_expires = refill_expires
         self._demand = self._backlog = 0
@@ -244,14 +255,14 @@ class Supply:
             self._failure = None  # its cause may be gone, and this refill finds out
         return refill
 
-    def _start(self, client: BaseClient[Any], refill: Task[None]) -> bool:
+    def _start(self, source: Source, refill: Task[None]) -> bool:
         """Returns False in a child that another green thread forked meanwhile. The parent then owns the taken ids."""
         pid = os.getpid()
         try:
             refill.start(f"highwater-{self.name}")
         except RuntimeError as error:  # the interpreter is shutting down, or the process has too many threads
             text = f"cannot start the refill thread ({error}); use lease(), which needs no thread"
-            self._fail(client, refill, Unavailable(text), now())
+            self._fail(source, refill, Unavailable(text), now())
         refill.join_before_fork()
         return pid == os.getpid()
 
@@ -270,8 +281,8 @@ class Supply:
         self._cause.resolve()
         return True
 
-    def _fail(self, client: BaseClient[Any], refill: Task[None], error: Exception, began: float) -> None:
-        client._fork.check()
+    def _fail(self, source: Source, refill: Task[None], error: Exception, began: float) -> None:
+        source.fork.check()
         left = self._record_failure(refill, error)
         if left is None:
             return
@@ -302,13 +313,11 @@ class Supply:
             self.buffer.clear()
         return self.buffer.left
 
-    async def _lease_within_limits(
-        self, client: BaseClient[Any], refill: Refill, count: int, until: float, sizer: Sizer
-    ) -> Grant:
+    async def _lease_within_limits(self, source: Source, refill: Refill, count: int, until: float, sizer: Sizer) -> Grant:
         """Leases `count` ids, or as many as the quotas, `max_lease` and the rest of the sequence allow."""
         unknown: list[UnknownOutcome] = []
         try:
-            return await self._shrink_until_granted(client, refill, count, until, sizer, unknown)
+            return await self._shrink_until_granted(source, refill, count, until, sizer, unknown)
         except (Refused, Unavailable) as error:
             if not unknown:
                 raise
@@ -316,7 +325,7 @@ class Supply:
 
     async def _shrink_until_granted(
         self,
-        client: BaseClient[Any],
+        source: Source,
         refill: Refill,
         count: int,
         until: float,
@@ -326,14 +335,14 @@ class Supply:
         """Appends to `unknown` each rejected lease of which another attempt may have been applied."""
         while True:
             try:
-                return await client._lease_range(self.name, count, until - now(), refill)
+                return await source.lease(self.name, count, until - now(), refill)
             except (Refused, UnknownOutcome) as refused:
                 if isinstance(refused, UnknownOutcome):
                     if refused.problem.get("retryable", True):
                         raise
                     unknown.append(refused)
                 if refused.code in ("invalid_count", "exhausted"):
-                    info = await client._show_limits(self.name, until - now())
+                    info = await source.show(self.name, until - now())
                     if info["max_lease"] < count:
                         sizer.limit(info["max_lease"])
                     # The last ids of a cached sequence are reserved, so `remaining` does not include them.
