@@ -9,6 +9,13 @@ export interface Origin {
   readonly expires: number;
 }
 
+/** A range that follows the current one. A reserve may have thousands, so they form a linked list. */
+interface Queued {
+  readonly range: IdRange;
+  readonly origin: Origin;
+  next: Queued | undefined;
+}
+
 export class IdBuffer {
   /** The number of buffered ids. */
   size = 0;
@@ -19,15 +26,14 @@ export class IdBuffer {
   #increment = 1n;
   #leftInRange = 0;
   #origin: Origin = { number: 0, expires: Infinity };
-  #queued: { readonly range: IdRange; readonly origin: Origin }[] = [];
-
-  /** Whether another range follows the current one. */
-  get hasSpare(): boolean {
-    return this.#queued.length > 0;
-  }
+  #firstQueued: Queued | undefined;
+  #lastQueued: Queued | undefined;
 
   put(range: IdRange, origin: Origin): void {
-    this.#queued.push({ range, origin });
+    const queued = { range, origin, next: undefined };
+    if (this.#lastQueued) this.#lastQueued.next = queued;
+    else this.#firstQueued = queued;
+    this.#lastQueued = queued;
     this.size += range.count;
     if (this.#leftInRange === 0) this.#openNextRange();
   }
@@ -53,17 +59,23 @@ export class IdBuffer {
 
   /** Empties the buffer and returns its ranges. */
   drain(): IdRange[] {
-    const ranges = this.#queued.map(({ range }) => new IdRange(range.first, range.count, range.increment));
-    if (this.#leftInRange > 0) ranges.unshift(new IdRange(this.next, this.#leftInRange, this.#increment));
-    this.#queued = [];
+    const ranges = this.#leftInRange > 0 ? [new IdRange(this.next, this.#leftInRange, this.#increment)] : [];
+    for (let queued = this.#firstQueued; queued; queued = queued.next) {
+      const { first, count, increment } = queued.range;
+      ranges.push(new IdRange(first, count, increment));
+    }
+    this.#firstQueued = undefined;
+    this.#lastQueued = undefined;
     this.size = 0;
     this.#leftInRange = 0;
     return ranges;
   }
 
   #openNextRange(): void {
-    const queued = this.#queued.shift();
+    const queued = this.#firstQueued;
     if (!queued) return;
+    this.#firstQueued = queued.next;
+    if (!queued.next) this.#lastQueued = undefined;
     const { range, origin } = queued;
     this.#origin = origin;
     this.next = range.first;

@@ -27,6 +27,7 @@ import {
   ID_MAX,
   type Integer,
   type LeaseOptions,
+  parseReserve,
   type RangeOptions,
   type SequenceSettings,
   settingsBody,
@@ -41,7 +42,7 @@ import { Topology } from "./topology.js";
 import { TRANSPORT, type Transport } from "./transport.js";
 
 const DEFAULT_URL = "http://127.0.0.1:7101";
-const RANGE_OPTIONS = ["rangeMin", "rangeMax", "maxAgeMs"];
+const RANGE_OPTIONS = ["rangeMin", "rangeMax", "maxAgeMs", "reserveMs"];
 const CLIENT_OPTIONS = ["deadlineMs", "token", "tokenFile", "caFile", "clusterId", "onRefillError", ...RANGE_OPTIONS];
 
 type InternalOptions = ClientOptions & { [TRANSPORT]?: Transport };
@@ -89,7 +90,8 @@ export class Client {
       throw new TypeError("onRefillError must be a function");
     }
     this.#onRefillError = onRefillError;
-    this.#bounds = toBounds(options, DEFAULT_BOUNDS);
+    const reserveMs = parseReserve(fromEnvironment(options, "HIGHWATER_RESERVE") ?? "0");
+    this.#bounds = toBounds(options, { ...DEFAULT_BOUNDS, reserveMs });
     this.#fence = new Fence(clusterId === undefined ? undefined : checkClusterId(clusterId));
     this.#sender = createSender(nodes, options, deadlineMs);
     const topology = new Topology(nodes, this.#sender, this.#fence, deadlineMs, () => {
@@ -107,9 +109,12 @@ export class Client {
     if (options !== undefined) checkOptions(options, RANGE_OPTIONS);
     const bounds = toBounds(options ?? {}, open?.supply.bounds ?? this.#bounds);
     if (open) {
-      const { min, max, maxAgeMs } = open.supply.bounds;
+      const { min, max, maxAgeMs, reserveMs } = open.supply.bounds;
       if (maxAgeMs !== bounds.maxAgeMs) {
         throw new RangeError(`sequence ${name} is already open with maxAgeMs ${maxAgeMs}: close it first`);
+      }
+      if (maxAgeMs === Infinity && reserveMs !== bounds.reserveMs) {
+        throw new RangeError(`sequence ${name} is already open with reserveMs ${reserveMs}: close it first`);
       }
       if (min === bounds.min && max === bounds.max) return open.sequence;
       throw new RangeError(`sequence ${name} is already open with ranges of ${min} to ${max} ids: close it first`);

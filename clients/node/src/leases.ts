@@ -18,6 +18,8 @@ const ADVANCE_READ_SHARE = 0.1;
 const SIZE_CODES = new Set(["quota", "invalid_count", "exhausted"]);
 
 export interface Refill {
+  /** A top-up never waits for a rate quota, so that it does not compete with workers that need ids now. */
+  readonly kind: "range" | "topUp";
   readonly count: number;
   readonly until: number;
   readonly isAbandoned: () => boolean;
@@ -55,6 +57,12 @@ export class Leases {
   show(name: string, { until, signal, onProblem }: Limits): Promise<SequenceState> {
     const parse = ({ body }: Success) => toSequenceState(body);
     return this.#caller.call({ method: "GET", path: sequencePath(name), parse, signal, onProblem }, until);
+  }
+
+  /** Reads a sequence from one node's own state, which may be stale. */
+  showLocal(name: string, isAbandoned: () => boolean): Promise<SequenceState> {
+    const parse = ({ body }: Success) => toSequenceState(body);
+    return this.#caller.call({ method: "GET", path: sequencePath(name), isLocal: true, parse, isAbandoned });
   }
 
   /** Returns whether a short local read shows a cached sequence whose mark has reached `to`. A mark never falls. */
@@ -137,6 +145,7 @@ export class Leases {
     const { until, isAbandoned, onSend, onProblem } = refill;
     let { count } = refill;
     const yieldsTo = (problem: Problem, earlierFailures: number): boolean => {
+      if (refill.kind === "topUp" && quotaRate(problem) !== undefined) return true;
       if (count === 1) return false;
       if (!problem.retryable) return SIZE_CODES.has(problem.code);
       // A smaller lease is better than a wait if this one exceeds a second's quota, or if others used the quota first.
@@ -180,10 +189,10 @@ function quotaRate({ code, retryable, detail, ids_per_second }: Problem): number
   return ids_per_second ?? (match ? Number(match[1]) : undefined);
 }
 
-/** Returns the count to request after a quota rejected `count`. */
+/** Returns the count to request after a quota rejected `count`, or 0 if the refill ends. */
 function fitQuota(problem: Problem, count: number, refill: Refill): number {
   const rate = quotaRate(problem);
-  if (rate !== undefined && count <= rate) return Math.ceil(count / CONTENDED_DIVISOR);
+  if (rate !== undefined && count <= rate) return refill.kind === "topUp" ? 0 : Math.ceil(count / CONTENDED_DIVISOR);
   const reported = rate ?? problem.lease_max ?? Number(/at most (\d+)/.exec(String(problem.detail))?.[1]);
   const limit = reported > 0 && reported < count ? reported : Math.floor(count / 2);
   refill.onLimit(limit);

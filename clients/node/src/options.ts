@@ -16,6 +16,11 @@ export interface RangeOptions {
    * order across all workers. An outage that lasts longer reaches the caller. Default: `Infinity`.
    */
   maxAgeMs?: number | undefined;
+  /**
+   * The length of the outage that the buffer covers at its recent rate. Any value up to 2,000 selects the usual
+   * ranges alone. It cannot be combined with `maxAgeMs`. Default: `HIGHWATER_RESERVE`, or else 0.
+   */
+  reserveMs?: number | undefined;
 }
 
 export interface ClientOptions extends RangeOptions {
@@ -37,6 +42,8 @@ export interface FailedRefill {
   readonly sequence: string;
   /** The number of ids that are still buffered. */
   readonly buffered: number;
+  /** How long those ids last at the recent rate. Absent if no rate is known yet. */
+  readonly bufferedSeconds?: number;
 }
 
 /** The part of `AbortSignal` that the client uses. It needs the types of neither Node.js nor the DOM. */
@@ -81,6 +88,8 @@ export const CALL_OPTIONS = ["signal", "deadlineMs"];
 export const ID_MAX = 2n ** 64n - 1n;
 export const COUNT_MAX = 2 ** 32 - 1;
 
+const UNITS_MS: Record<string, number> = { ms: 1, s: 1_000, m: 60_000, h: 3_600_000, d: 86_400_000 };
+
 /** The JSON field and the range of each integer setting. */
 const SETTINGS = [
   ["start", "start", 0, ID_MAX],
@@ -120,6 +129,22 @@ export function checkMaxAge(value: unknown): number {
   if (typeof value !== "number") throw new TypeError(`maxAgeMs must be a number, not ${inspect(value)}`);
   if (!(value >= 0)) throw new RangeError(`maxAgeMs ${value} is out of range: use 0 or more`);
   return value;
+}
+
+export function checkReserve(value: unknown): number {
+  if (typeof value !== "number") throw new TypeError(`reserveMs must be a number, not ${inspect(value)}`);
+  if (value >= 0 && value < Infinity) return value;
+  throw new RangeError(`reserveMs ${value} is out of range: use a finite number of 0 or more`);
+}
+
+/** Returns the milliseconds in a value of `HIGHWATER_RESERVE`. */
+export function parseReserve(text: string): number {
+  if (text === "0") return 0;
+  const [, digits, unit = ""] = /^(\d+)(ms|s|m|h|d)$/.exec(text) ?? [];
+  const reserveMs = Number(digits) * (UNITS_MS[unit] ?? NaN);
+  if (Number.isFinite(reserveMs)) return reserveMs;
+  const hint = "use a whole number with the unit ms, s, m, h or d, such as 15m";
+  throw new RangeError(`HIGHWATER_RESERVE ${inspect(text)} is not a valid duration: ${hint}`);
 }
 
 /** Validates the values of a call's options, and throws the signal's reason if it is already aborted. */

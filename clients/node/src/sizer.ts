@@ -2,7 +2,8 @@
 
 import { Bursts } from "./bursts.js";
 import { uptime } from "./clock.js";
-import { checkCount, checkMaxAge, type RangeOptions } from "./options.js";
+import { checkCount, checkMaxAge, checkReserve, type RangeOptions } from "./options.js";
+import { DEFAULT_RESERVE_MS } from "./reserve.js";
 
 const RANGE_DURATION_MS = 10_000;
 /** A range is sized for this fraction of `maxAgeMs`. The rest is the time to lease the next one. */
@@ -17,22 +18,28 @@ export interface Bounds {
   readonly min: number;
   readonly max: number;
   readonly maxAgeMs: number;
+  /** The requested reserve. An inherited one has no effect if `maxAgeMs` is finite. */
+  readonly reserveMs: number;
 }
 
-export const DEFAULT_BOUNDS: Bounds = { min: 10, max: 1_000_000, maxAgeMs: Infinity };
+export const DEFAULT_BOUNDS: Bounds = { min: 10, max: 1_000_000, maxAgeMs: Infinity, reserveMs: 0 };
 
 /** Returns the bounds that `options` select. An omitted bound gives way to an explicit one. */
-export function toBounds({ rangeMin, rangeMax, maxAgeMs }: RangeOptions, defaults: Bounds): Bounds {
+export function toBounds(options: RangeOptions, defaults: Bounds): Bounds {
+  const { rangeMin, rangeMax } = options;
   const explicitMax = rangeMax === undefined ? undefined : checkCount("rangeMax", rangeMax);
   const explicitMin = rangeMin === undefined ? undefined : checkCount("rangeMin", rangeMin);
   const min = explicitMin ?? Math.min(defaults.min, explicitMax ?? Infinity);
   const max = explicitMax ?? Math.max(defaults.max, min);
   if (min > max) throw new RangeError(`rangeMin ${min} is above rangeMax ${max}`);
-  return { min, max, maxAgeMs: maxAgeMs === undefined ? defaults.maxAgeMs : checkMaxAge(maxAgeMs) };
-}
-
-function clamp(value: number, min: number, max: number): number {
-  return Math.min(Math.max(value, min), max);
+  const maxAgeMs = options.maxAgeMs === undefined ? defaults.maxAgeMs : checkMaxAge(options.maxAgeMs);
+  if (options.reserveMs === undefined) return { min, max, maxAgeMs, reserveMs: defaults.reserveMs };
+  const reserveMs = checkReserve(options.reserveMs);
+  if (reserveMs > DEFAULT_RESERVE_MS && maxAgeMs !== Infinity) {
+    const conflict = `reserveMs ${reserveMs} keeps ids for an outage, but maxAgeMs ${maxAgeMs} drops them`;
+    throw new RangeError(`${conflict}: remove one, or give this handle maxAgeMs: Infinity`);
+  }
+  return { min, max, maxAgeMs, reserveMs };
 }
 
 export class Sizer {
@@ -54,6 +61,11 @@ export class Sizer {
     this.#usableMs = bounds.maxAgeMs * USABLE_AGE_FRACTION;
     this.#size = Math.max(FIRST_SIZE, bounds.min);
     this.bursts = new Bursts(bounds.maxAgeMs, this.#usableMs);
+  }
+
+  /** The rate of the last measurement, if there was one. */
+  get idsPerSecond(): number | undefined {
+    return this.#idsPerMs === undefined ? undefined : this.#idsPerMs * 1_000;
   }
 
   /** Whether calls are so rare that a range would expire before the next one. */
@@ -96,9 +108,14 @@ export class Sizer {
   }
 
   #fit(count: number): number {
-    const limit = uptime() < this.#limit.expires ? this.#limit.count : Infinity;
     const min = this.#usableMs === Infinity ? this.#bounds.min : 1;
-    return Math.min(clamp(count, min, this.#bounds.max), limit);
+    return this.cap(Math.max(count, min));
+  }
+
+  /** Reduces `count` to the handle's maximum and the cluster's limit. */
+  cap(count: number): number {
+    const limit = uptime() < this.#limit.expires ? this.#limit.count : Infinity;
+    return Math.min(count, this.#bounds.max, limit);
   }
 
   /** Records that the cluster allows at most `count` ids in one lease. */

@@ -1,7 +1,8 @@
 // Keeps one sequence's buffer filled, and serves waiting callers in the order of their arrival.
 //
 // At most one refill is current. A discard replaces it, and the range of a replaced refill never enters the buffer.
-// While any caller waits, a refill is in flight.
+// While any caller waits, a refill is in flight. A refill is a range of the usual size, or one of the reserve's two
+// steps: a read of the sequence, or a top-up.
 //
 // With `maxAgeMs`, only the first caller in line drops expired ranges. A later caller therefore cannot starve a batch
 // that needs several leases.
@@ -12,8 +13,9 @@ import { IdBuffer } from "./buffer.js";
 import { keepAlive, now, uptime, withJitter } from "./clock.js";
 import { Closed, Fenced, HighwaterError, isTransient, Refused, RepeatedIds, Unavailable } from "./errors.js";
 import { LastProblem } from "./last-problem.js";
-import type { Leases } from "./leases.js";
+import type { Leases, Refill } from "./leases.js";
 import type { CallOptions, ClientOptions } from "./options.js";
+import { type Cause, describeLimit, type RefillKind, Reserve } from "./reserve.js";
 import type { IdRange } from "./results.js";
 import { type Bounds, Sizer, USABLE_AGE_FRACTION } from "./sizer.js";
 import { TIMEOUT_HINT } from "./transport.js";
@@ -34,8 +36,12 @@ export class Supply {
   readonly #waiters: Waiters;
   readonly #limitsAge: boolean;
   readonly #lastProblem = new LastProblem();
+  readonly #reserve: Reserve;
+  /** The limits of the reserve that have been logged. */
+  readonly #warned = new Set<Cause>();
   #sizer: Sizer;
-  #lowWater = 0;
+  /** The number of buffered ids at which callers need the next range. It is at most the size of the last one. */
+  #lead = 0;
   /** The uptime when the latest call began. It stays 0 without `maxAgeMs`, so that a call reads no clock. */
   #latestCall = 0;
   /** The uptime from which a call begins a refill, because the newest range is about to expire. */
@@ -67,6 +73,7 @@ export class Supply {
       onLeave: () => this.#settle(() => undefined),
     });
     this.#sizer = new Sizer(bounds);
+    this.#reserve = new Reserve(this.#limitsAge ? 0 : bounds.reserveMs);
   }
 
   get closed(): boolean {
@@ -84,14 +91,20 @@ export class Supply {
 
   /** Begins a refill if the buffer is low or about to expire, unless the new range would expire unused. */
   refillIfLow(): void {
-    const isLow = this.buffer.size <= this.#lowWater && !this.buffer.hasSpare;
-    const isDue = isLow || (this.#limitsAge && this.#latestCall >= this.#renewAt);
-    if (isDue && !this.#sizer.isQuiet) this.#prefetch();
+    this.#measure();
+    const isExpiring = this.#limitsAge && this.#latestCall >= this.#renewAt;
+    const kind = isExpiring ? "range" : this.#reserve.plan(this.buffer.size, this.#lead);
+    if (kind !== undefined && !this.#sizer.isQuiet) this.#prefetch(kind);
+  }
+
+  /** Measures the rate for the reserve after a call has taken its ids. Most calls read no clock. */
+  #measure(): void {
+    if (this.buffer.used >= this.#reserve.nextCheck) this.#reserve.check(uptime(), this.buffer.used);
   }
 
   /** Begins a refill for later calls, unless one is in flight or has just failed. */
-  #prefetch(): void {
-    if (!this.#refill && this.bounds.maxAgeMs > 0 && uptime() >= this.#refillAfter) this.#beginRefill();
+  #prefetch(kind: RefillKind): void {
+    if (!this.#refill && this.bounds.maxAgeMs > 0 && uptime() >= this.#refillAfter) this.#beginRefill(kind);
   }
 
   /** Runs `take` for the call that `admit` has just declined, when it is its turn and the buffer has `count` ids. */
@@ -116,7 +129,7 @@ export class Supply {
     this.checkOpen();
     if (this.#unreported) throw this.#takeUnreported();
     const failure = isTransient(this.#failure) || this.#refill ? undefined : this.#failure;
-    this.#prefetch();
+    this.#prefetch("range");
     if (failure) throw failure;
   }
 
@@ -132,6 +145,7 @@ export class Supply {
     this.#refill = undefined;
     // Start small again, or frequent discards would double the range each time.
     this.#sizer = new Sizer(this.bounds);
+    this.#reserve.discard();
     this.forgetFailure();
     if (this.#waiters.first) this.#beginRefill();
     return unused;
@@ -165,29 +179,70 @@ export class Supply {
     this.#settle(() => this.#takeUnreported() ?? error);
   }
 
-  #beginRefill(): void {
+  #beginRefill(kind: RefillKind = "range"): void {
     if (this.#unreported) return this.#report(this.#unreported);
-    if (this.bounds.maxAgeMs > 0) return this.#lease();
+    if (kind === "read") return this.#read();
+    if (this.bounds.maxAgeMs > 0) return this.#lease(kind);
     // A call cannot use an earlier lease, so let the calls of this turn queue up and share one.
     const refillsBefore = this.#refills;
     this.#refill = Promise.resolve().then(() => {
       if (refillsBefore !== this.#refills) return;
       this.#refill = undefined;
-      if (this.#waiters.first) this.#lease();
+      if (this.#waiters.first) this.#lease("range");
     });
   }
 
-  #lease(): void {
+  /** Reads the sequence to set the reserve's target. A failure causes no pause, and reaches no caller. */
+  #read(): void {
+    const number = ++this.#refills;
+    const isAbandoned = () => this.#closed || number !== this.#refills;
+    this.#refill = this.#leases.showLocal(this.name, isAbandoned).then(
+      ({ remaining, time }) => {
+        if (isAbandoned()) return;
+        this.#warn(this.#reserve.recordRead({ remaining, isTimeBased: time !== undefined }));
+        this.#endWithoutIds();
+        // If calls are rare, each one ends a measurement and begins a read, so none would begin the top-up.
+        this.refillIfLow();
+      },
+      (error: unknown) => {
+        if (isAbandoned()) return;
+        this.#warn(this.#reserve.recordFailedRead(), error);
+        this.#endWithoutIds();
+      },
+    );
+  }
+
+  /** Ends a read or a rejected top-up, and leases a range for the callers that arrived during it. */
+  #endWithoutIds(): void {
+    this.#refill = undefined;
+    if (this.#waiters.first) this.#beginRefill();
+  }
+
+  /** Logs each cause that limits the reserve once. */
+  #warn(cause: Cause | undefined, error?: unknown): void {
+    if (cause === undefined || this.#warned.has(cause) || this.#closed) return;
+    this.#warned.add(cause);
+    process.emitWarning(describeLimit(this.name, cause, this.#reserve.target, error), "HighwaterWarning");
+  }
+
+  #nextCount(kind: Refill["kind"], time: number): number {
+    const { size } = this.buffer;
+    if (kind === "topUp") return this.#sizer.cap(this.#reserve.topUpCount(size, this.#lead));
+    // If a caller still waits, all buffered ids are reserved for its batch.
+    const used = this.buffer.used + (this.#waiters.first ? size : 0);
+    return this.#sizer.nextCount(time, used, this.#waiters.demand - size);
+  }
+
+  #lease(kind: Refill["kind"]): void {
     const number = ++this.#refills;
     // Unlike the clock for deadlines, the uptime includes stalls of the event loop.
     const sent = uptime();
     const sizer = this.#sizer;
     const isCurrent = () => number === this.#refills;
-    // If a caller still waits, all buffered ids are reserved for its batch.
-    const used = this.buffer.used + (this.#waiters.first ? this.buffer.size : 0);
     const timeMs = Math.max(this.#deadlineMs, this.#waiters.latestDeadline - now());
     const lease = this.#leases.refill(this.name, {
-      count: sizer.nextCount(sent, used, this.#waiters.demand - this.buffer.size),
+      kind,
+      count: this.#nextCount(kind, sent),
       until: now() + timeMs - Math.min(timeMs / 10, REFILL_LEAD_MS),
       isAbandoned: () => this.#closed || !isCurrent(),
       onSend: () => (this.#sentRefill = number),
@@ -195,11 +250,12 @@ export class Supply {
       onLimit: (count) => sizer.limit(count),
     });
     this.#refill = lease.then(
-      (grant) => (isCurrent() ? this.#receive(grant, sent) : undefined),
+      (grant) => (isCurrent() ? this.#receive(kind, grant, sent) : undefined),
       (error: unknown) => {
         if (error instanceof RepeatedIds) this.#unreported = error;
         if (isCurrent()) {
-          this.#fail(error);
+          if (kind === "topUp" && error instanceof Refused) this.#endRejectedTopUp(error);
+          else this.#fail(error);
         } else if (error instanceof RepeatedIds) {
           // A later refill may have passed the fence only because this one raised the mark.
           this.buffer.drain();
@@ -209,7 +265,7 @@ export class Supply {
     );
   }
 
-  #receive(range: IdRange, sent: number): void {
+  #receive(kind: Refill["kind"], range: IdRange, sent: number): void {
     // A discarded refill has repeated ids while this one was in flight.
     if (this.#unreported) return this.#report(this.#unreported);
     const hadWaiters = this.#waiters.first !== undefined;
@@ -219,7 +275,8 @@ export class Supply {
     const hasExpired = uptime() >= expires;
     if (hasExpired) this.#sizer.bursts.forget();
     this.buffer.put(range, { number: this.#refills, expires });
-    this.#lowWater = this.#sizer.lowWater(range.count);
+    if (kind === "topUp") this.#warn(this.#reserve.recordTopUp(this.buffer.size));
+    else this.#lead = Math.min(this.#sizer.lowWater(range.count), range.count);
     this.#renewAt = sent + this.bounds.maxAgeMs * USABLE_AGE_FRACTION;
     this.#settle(() => undefined);
     if (this.#waiters.first) this.#beginRefill();
@@ -227,14 +284,22 @@ export class Supply {
     else if (hadWaiters && !hasExpired) this.refillIfLow();
   }
 
+  #endRejectedTopUp(error: Refused): void {
+    this.#warn(this.#reserve.recordRejection(this.buffer.size), error);
+    this.#endWithoutIds();
+  }
+
   #fail(error: unknown): void {
     this.#refill = undefined;
     this.#failure = error;
     this.#refillAfter = uptime() + withJitter(REFILL_PAUSE_MS);
     this.#sizer.skipMeasurement();
+    this.#reserve.skipMeasurement();
     // The error may come from the check of the node list, whose responses the refill does not see.
     if (error instanceof HighwaterError && error.problem) this.#lastProblem.record(error.problem);
     if (error instanceof Refused && error.code === "retired") this.buffer.drain();
+    // The cluster is about to grant the reserve again, so the error must not wait until it is used.
+    if (error instanceof RepeatedIds && this.#reserve.isEnabled) this.buffer.drain();
     // A caller that arrived during this refill gets another one, because the error may predate its call.
     const receivesError = (waiter: Waiter) => waiter.refillsBefore < this.#refills || error instanceof Fenced;
     const { first } = this.#waiters;
@@ -250,7 +315,9 @@ export class Supply {
     const onError = this.#onError;
     if (!onError || this.#closed) return;
     if (!this.#waiters.first) this.buffer.dropExpired(uptime(), this.#refills);
-    const refill = { sequence: this.name, buffered: this.buffer.size };
+    const buffered = this.buffer.size;
+    const idsPerSecond = this.#reserve.idsPerSecond ?? this.#sizer.idsPerSecond;
+    const refill = { sequence: this.name, buffered, ...(idsPerSecond ? { bufferedSeconds: buffered / idsPerSecond } : {}) };
     Promise.resolve()
       .then(() => onError(error as Error, refill))
       .catch((thrown: unknown) => process.emitWarning(`onRefillError failed: ${inspect(thrown)}`, "HighwaterWarning"));
@@ -281,6 +348,7 @@ export class Supply {
       } catch (takeError) {
         waiter.reject(takeError);
       }
+      if (canServe) this.#measure();
     }
   }
 }

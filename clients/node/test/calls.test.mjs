@@ -169,7 +169,8 @@ test("a failed background refill is reported while ids are left", async () => {
   await photos.nextIds(85);
   await waitUntil(() => reports.length > 0);
 
-  assert.deepEqual(reports, [["exhausted", { sequence: "photos", buffered: 15 }]]);
+  const { bufferedSeconds } = reports[0][1];
+  assert.deepEqual(reports, [["exhausted", { sequence: "photos", buffered: 15, bufferedSeconds }]]);
   // This caller receives the error itself.
   await assert.rejects(photos.nextIds(16), { code: "exhausted" });
   await nextTurn();

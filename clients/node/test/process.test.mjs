@@ -8,7 +8,7 @@ import { test } from "node:test";
 
 import * as imported from "highwater-client";
 
-import { connect, disconnect, runScript, startNode, startProxy } from "./support.mjs";
+import { connect, disconnect, runScript, serve, startNode, startProxy } from "./support.mjs";
 
 const OPEN = `const client = new Client(undefined, { deadlineMs: 60_000 }), photos = client.sequence("photos");`;
 
@@ -47,6 +47,36 @@ test("a process that does not close its client", async (t) => {
     await t.test(`exits during the node check while the cluster ${name}`, async (subtest) => {
       assert.equal(await run(subtest, fault, () => true, `photos.tryNextId(); ${linger}`), "done");
     });
+  }
+
+  for (const [name, fault] of [
+    ["is down", disconnect],
+    ["hangs", () => true],
+  ]) {
+    for (const [step, isFaulty] of [
+      ["read", ({ url }) => url.includes("photos?")],
+      ["top-up", (_request, leases) => leases.length > 1],
+    ]) {
+      await t.test(`exits during the reserve's ${step} while the cluster ${name}`, async (subtest) => {
+        const proxy = await startProxy(subtest, node.url);
+        let release;
+        const hasBegun = new Promise((resolve) => (release = resolve));
+        const gate = await serve(subtest, (_request, response) => hasBegun.then(() => response.end()));
+        proxy.intercept = (request, response) => isFaulty(request, proxy.leases) && (release(), fault(request, response));
+        // The request to the gate keeps the script alive until the step is under way.
+        const source = `
+          await photos.nextId();
+          const realNow = performance.now.bind(performance);
+          performance.now = () => realNow() + 15_000;
+          await photos.nextId();
+          (await import("node:http")).get("${gate}", { agent: false }, (response) => {
+            response.resume();
+            console.log("done");
+          });`;
+
+        assert.equal(await runScript(OPEN + source, { HIGHWATER_URL: proxy.url, HIGHWATER_RESERVE: "1h" }), "done");
+      });
+    }
   }
 
   await t.test("stays alive for a call that joins a background refill", async (subtest) => {

@@ -21,7 +21,7 @@ const PROGRAM = process.env.HIGHWATER_TEST_PROGRAM ?? "highwater";
 const DIES_WITH_TEST = process.platform === "linux" ? ["setpriv", "--pdeathsig", "KILL"] : [];
 const run = promisify(execFile);
 
-for (const name of ["URL", "TOKEN_FILE", "CA_CERT", "CLUSTER_ID"]) delete process.env[`HIGHWATER_${name}`];
+for (const name of ["URL", "TOKEN_FILE", "CA_CERT", "CLUSTER_ID", "RESERVE"]) delete process.env[`HIGHWATER_${name}`];
 
 const root = mkdtempSync(join(tmpdir(), "highwater-node-"));
 process.on("exit", () => rmSync(root, { recursive: true, force: true }));

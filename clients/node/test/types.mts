@@ -5,7 +5,7 @@ import { FakeCluster } from "highwater-client/testing";
 
 export async function use(): Promise<bigint[] | Outcome> {
   const client: Client = new FakeCluster().client({ deadlineMs: 100 });
-  const photos: Sequence = client.sequence("photos", { rangeMax: 50 });
+  const photos: Sequence = client.sequence("photos", { rangeMax: 50, reserveMs: 900_000 });
   // @ts-expect-error: ids are bigints
   const rounded: number = await photos.nextId();
   // @ts-expect-error: the option is deadlineMs

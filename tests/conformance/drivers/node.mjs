@@ -26,10 +26,13 @@ async function take(calls, batch) {
 }
 
 const operations = {
-  open({ urls, sequence, deadline_ms: deadlineMs, token_file: tokenFile, cluster_id: clusterId, max_age_ms: maxAgeMs }) {
+  open({ urls, sequence, deadline_ms: deadlineMs, token_file: tokenFile, cluster_id: clusterId, ...settings }) {
     client = new Client(urls, { deadlineMs, tokenFile, clusterId: clusterId ?? undefined });
     name = sequence;
-    handle = client.sequence(name, { maxAgeMs: maxAgeMs ?? undefined });
+    handle = client.sequence(name, {
+      maxAgeMs: settings.max_age_ms ?? undefined,
+      reserveMs: settings.reserve_ms ?? undefined,
+    });
   },
   async next({ calls, batch, callers }) {
     const results = await Promise.all(Array.from({ length: callers }, () => take(calls, batch)));
