@@ -13,7 +13,7 @@ from highwater._runtime import Task, run_blocking
 from highwater.testing import FakeCluster
 from test_highwater import PATIENCE
 
-MODULES = ("_buffer", "_base_sequence", "_blocking", "_bursts", "_max_age", "_sizing", "_supply")
+MODULES = ("_buffer", "_base_sequence", "_blocking", "_bursts", "_max_age", "_sizing", "_source", "_supply")
 TRACED = {os.path.join(os.path.dirname(highwater.__file__), f"{name}.py") for name in MODULES}
 START = 1000
 INCREMENT = 3

@@ -22,12 +22,14 @@ from ._fork import ForkDetector
 from ._http import HttpTransport
 from ._max_age import ExpiringSupply, parse_max_age
 from ._protocol import Failure, Refill, Request, Response, parse_grant, sequence_path
+from ._reserve_setting import client_reserve, handle_reserve, parse_reserve
 from ._resolver import Resolver
 from ._results import AdvanceResult, SequenceInfo
 from ._router import Router
 from ._runtime import Scheduler, Transport, now
 from ._sizing import Bounds
-from ._supply import Source, Supply
+from ._source import Source
+from ._supply import Supply
 from ._timing import Deadline
 
 Handle = TypeVar("Handle", bound=BaseSequence)
@@ -55,6 +57,7 @@ class BaseClient(Generic[Handle]):
         range_min: Optional[int] = None,
         range_max: Optional[int] = None,
         max_age: Optional[float] = None,
+        reserve: Optional[float] = None,
     ) -> None:
         """Creates a client without connecting. Its first call raises `Fenced` if `nodes` spans several clusters.
 
@@ -72,6 +75,8 @@ class BaseClient(Generic[Handle]):
             range_max: The largest range that a sequence handle leases. The default is 1,000,000.
             max_age: A handle returns only ids whose lease was sent at most this many seconds before the call began.
                 With 0, ids are strictly ordered across all workers. The default is no limit.
+            reserve: A handle buffers enough ids for an outage of this many seconds at its recent rate, unless it has a
+                `max_age`. The default is HIGHWATER_RESERVE, such as 15m, or 2 seconds.
         """
         listed = parse_nodes(nodes)
         if not _constants.DEADLINE_MIN <= deadline <= _constants.DEADLINE_MAX:
@@ -80,6 +85,7 @@ class BaseClient(Generic[Handle]):
         self.deadline = deadline
         self._bounds = Bounds(range_min, range_max).validated()
         self._max_age = parse_max_age(max_age)
+        self._reserve = client_reserve(reserve, self._max_age)
         credentials = Token(token, token_file)
         self._sequences: dict[str, Handle] = {}
         self._shared_supplies: dict[str, Supply] = {}  # of the handles that `sequence` returns, also on a copy
@@ -140,19 +146,23 @@ class BaseClient(Generic[Handle]):
         range_min: Optional[int] = None,
         range_max: Optional[int] = None,
         max_age: Optional[float] = None,
+        reserve: Optional[float] = None,
     ) -> Handle:
         """Returns the handle that buffers the sequence's ids. It is the same one for each call until it is closed.
 
-        The options override the client's, and `max_age=math.inf` removes its age limit. They raise `ValueError` if the
-        handle is already open with other values.
+        The options override the client's: `max_age=math.inf` removes its age limit, and `reserve=0` its reserve. They
+        raise `ValueError` if the handle is already open with other values.
         """
         self._fork.check()
         handle = self._sequences.get(name)
         if handle is None or handle._closed:
-            handle = self._open(name, range_min, range_max, max_age)
+            handle = self._open(name, Bounds(range_min, range_max), max_age, reserve)
         if max_age is not None and parse_max_age(max_age) != handle._supply.max_age:
             found = f"sequence {name} is already open with max_age={handle._supply.max_age}"
             raise ValueError(f"{found}: pass the same max_age in every call, or close the handle first")
+        if reserve is not None and parse_reserve(reserve) != handle._supply.reserve_seconds:
+            found = f"sequence {name} is already open with reserve={handle._supply.reserve_seconds}"
+            raise ValueError(f"{found}: pass the same reserve or none, or close the handle first")
         if range_min is not None or range_max is not None:
             Bounds(range_min, range_max).validated()
             smallest, largest = handle._supply.bounds.resolve()
@@ -161,12 +171,12 @@ class BaseClient(Generic[Handle]):
                 raise ValueError(f"{found}: pass the same bounds or none, or close the handle first")
         return handle
 
-    def _open(self, name: str, range_min: int | None, range_max: int | None, max_age: float | None) -> Handle:
+    def _open(self, name: str, bounds: Bounds, max_age: float | None, reserve: float | None) -> Handle:
         """Creates the handle, unless another thread has just done so."""
         with self._lock:
             handle = self._sequences.get(name)
             if handle is None or handle._closed:
-                handle = self._handle_type(self, name, range_min=range_min, range_max=range_max, max_age=max_age)
+                handle = self._handle_type(self, name, **bounds._asdict(), max_age=max_age, reserve=reserve)
                 handle._supply = self._shared_supplies.setdefault(name, handle._supply)
                 handle._supply.handles.add(handle)
                 self._sequences[name] = handle
@@ -180,13 +190,15 @@ class BaseClient(Generic[Handle]):
             deadline=lambda: self.deadline,
             lease=lambda *arguments: self._lease_range(*arguments),
             show=lambda *arguments: self._show_limits(*arguments),
+            show_local=lambda *arguments: self._show_local(*arguments),
         )
 
-    def _create_supply(self, name: str, bounds: Bounds, max_age: float | None) -> Supply:
+    def _create_supply(self, name: str, bounds: Bounds, max_age: float | None, reserve: float | None) -> Supply:
         """Returns a supply with a handle's settings, which override the client's."""
         bounds = bounds.validated().with_defaults(self._bounds)
         max_age = parse_max_age(max_age, self._max_age)
-        supply = (Supply if max_age == math.inf else ExpiringSupply)(name, bounds, max_age)
+        reserve = handle_reserve(reserve, max_age, self._reserve)
+        supply = (Supply if max_age == math.inf else ExpiringSupply)(name, bounds, max_age, reserve)
         self._fork.check()
         self._supplies[id(supply)] = supply
         return supply
@@ -282,6 +294,14 @@ class BaseClient(Generic[Handle]):
     async def _show_limits(self, sequence: str, deadline: float) -> SequenceInfo:
         """Looks up the sequence for a refill that was too large."""
         return await self._show(sequence, deadline)
+
+    async def _show_local(self, sequence: str, deadline: float, refill: Refill) -> SequenceInfo:
+        """Looks up the sequence for a reserve. Any node can respond, also without a quorum."""
+        request = Request("GET", sequence_path(sequence), refill=refill, is_local=True)
+        response = await self._call(request, self._until(deadline))
+        if not isinstance(response.body.get("remaining"), int):
+            raise Unavailable(f"the response does not describe a sequence: {response.body}")
+        return cast(SequenceInfo, response.body)
 
     async def _create_sequence(self, sequence: str, settings: Mapping[str, int | str]) -> SequenceInfo:
         return cast(SequenceInfo, await self._change(sequence, Request("PUT", sequence_path(sequence), settings)))

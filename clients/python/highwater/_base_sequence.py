@@ -9,7 +9,8 @@ from typing import NoReturn, Optional, Protocol, TypeVar
 from . import _constants
 from ._protocol import sequence_path
 from ._sizing import Bounds
-from ._supply import Source, Supply
+from ._source import Source
+from ._supply import Supply
 
 _Handle = TypeVar("_Handle", bound="BaseSequence")
 
@@ -26,7 +27,7 @@ class Owner(Protocol):
 
     def _create_source(self) -> Source: ...
 
-    def _create_supply(self, name: str, bounds: Bounds, max_age: float | None) -> Supply: ...
+    def _create_supply(self, name: str, bounds: Bounds, max_age: float | None, reserve: float | None) -> Supply: ...
 
     def _release(self, handle: object, supply: Supply) -> bool: ...
 
@@ -42,6 +43,7 @@ class BaseSequence:
         range_min: Optional[int] = None,
         range_max: Optional[int] = None,
         max_age: Optional[float] = None,
+        reserve: Optional[float] = None,
     ) -> None:
         sequence_path(name)  # validates the name
         self.name = name
@@ -49,7 +51,7 @@ class BaseSequence:
         self._source = client._create_source()
         self._fork_marker = self._source.fork.marker
         self._closed = False
-        self._supply = client._create_supply(name, Bounds(range_min, range_max), max_age)
+        self._supply = client._create_supply(name, Bounds(range_min, range_max), max_age, reserve)
 
     def __repr__(self) -> str:
         self._source.fork.check()

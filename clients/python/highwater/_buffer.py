@@ -73,11 +73,6 @@ class Buffer:
         return start + len(ids) - self.position
 
     @property
-    def has_spare_range(self) -> bool:
-        """Whether another range follows the one in use."""
-        return bool(self._ranges) and self._ranges[-1].start > self.position
-
-    @property
     def next_expiry(self) -> float:
         """The time at which the oldest range expires, or 0 if there is none."""
         if not self._ranges:

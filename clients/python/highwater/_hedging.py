@@ -145,7 +145,7 @@ class HedgedCall:
         if request.refill and failure.problem:
             request.refill.report(failure.problem)
         log(logging.DEBUG, "%s %s failed: %s", request.method, request.path, failure.text)
-        if self._should_shrink(failure):
+        if self._is_too_large(failure):
             return failure._replace(final=True)
         if failure.is_unauthenticated and self._router.token.reload(attempt.token):
             self._not_before[attempt.node] = _UNTRIED
@@ -157,8 +157,8 @@ class HedgedCall:
             self._rejection = failure
         return None
 
-    def _should_shrink(self, failure: Failure) -> bool:
-        """Whether this is a refill that should continue with a smaller lease immediately."""
+    def _is_too_large(self, failure: Failure) -> bool:
+        """Whether this is a refill that should immediately continue with a smaller lease, or give up."""
         request = self._request
         if request.refill is None or request.body is None:
             return False
@@ -167,7 +167,8 @@ class HedgedCall:
         count: int = request.body["count"]
         if failure.final and failure.problem["code"] in ("invalid_count", "exhausted"):
             return count > 1
-        if not quota_limit(failure.problem, count):
+        gives_up = failure.problem.get("code") == "quota" and not request.refill.waits_for_quota
+        if not (gives_up or quota_limit(failure.problem, count)):
             return False
         # Another attempt may have used up a rate quota, and only this call can still receive its grant.
         return failure.final or not (self._in_flight or self._may_be_applied())

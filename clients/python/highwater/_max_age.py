@@ -9,9 +9,11 @@ from __future__ import annotations
 import math
 
 from ._buffer import Buffer
+from ._reserve import Kind, Plan
 from ._runtime import Instant, Task, instant, now
 from ._sizing import USABLE_AGE_PART
-from ._supply import Call, Source, Supply
+from ._source import Source
+from ._supply import Call, Supply
 
 
 def parse_max_age(max_age: float | None, default: float = math.inf) -> float:
@@ -96,6 +98,6 @@ class ExpiringSupply(Supply):
             return None
         is_old = now() >= self._renew_at
         if is_old and not (self._unreported or self._live_refill()):
-            return self._prefetch(source)
+            return self._prefetch(source, Plan(Kind.RANGE))
         self.buffer.fast_until = min(self.buffer.next_expiry, math.inf if is_old else self._renew_at)
         return super()._refill_ahead(source, call)

@@ -20,10 +20,11 @@ _QUOTA_RATE = re.compile(r"(\d+) (?:values|ids) (?:a|per) second")
 
 
 class Refill(NamedTuple):
-    """Connects a lease to the buffer that it fills."""
+    """Connects a request to the buffer that it serves."""
 
     is_abandoned: Callable[[], bool]  # returns True once the refill is discarded, which ends the retries
     report: Callable[[Mapping[str, Any]], None]  # receives each error response
+    waits_for_quota: bool = True  # whether a lease is retried until a rate quota allows it
 
 
 class Request(NamedTuple):

@@ -64,7 +64,13 @@ class Sizer:
         self.bursts = Bursts(max_age, self._usable_age)
         self._burst_count = 0  # the ids that complete the current burst, or 0 if the rate decides
         self._limit = (0, 0.0)  # the largest lease that the cluster allows, and when that knowledge expires
-        self.threshold = 0  # a refill starts when no more than this many ids are left
+        self._granted = 0  # the size of the last range
+        self.threshold = 0  # the ids that last until the next range arrives
+
+    @property
+    def lead(self) -> int:
+        """The number of ids left at which a prefetch starts. It never starts before the last range is in use."""
+        return min(self.threshold, self._granted)
 
     @property
     def is_quiet(self) -> bool:
@@ -84,7 +90,11 @@ class Sizer:
         self._size = min(max(self._size, smallest if self._usable_age == math.inf else 1), largest)
         self.bursts.record_refill(moment, used, missing)
         self._cover_burst(self.bursts.expected(used))
-        count = min(max(self._size, self._burst_count, missing) if self._usable_age else missing, largest)
+        return self.within_limits(max(self._size, self._burst_count, missing) if self._usable_age else missing)
+
+    def within_limits(self, count: int) -> int:
+        """Reduces `count` to the handle's maximum and the cluster's limit."""
+        count = min(count, self._bounds.resolve()[1])
         limit, expires = self._limit
         return min(count, limit) if now() < expires else count
 
@@ -102,6 +112,7 @@ class Sizer:
 
     def record(self, granted: int) -> None:
         """Sets the threshold for a range of `granted` ids."""
+        self._granted = granted
         self._size = min(self._size, granted)
         if 0 < self._burst_count <= granted:
             self.threshold = 0

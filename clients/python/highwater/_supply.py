@@ -6,34 +6,26 @@ import logging
 import os
 import weakref
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import NamedTuple
 
-from . import MAY_PASS, Closed, Fenced, Grant, HighwaterError, Refused, Unavailable, UnknownOutcome, _constants
+from . import MAY_PASS, Closed, Fenced, HighwaterError, Refused, Unavailable, _constants
 from ._buffer import Buffer, locked
 from ._cause import Cause
-from ._fork import ForkDetector
 from ._log import flush_deferred, in_handler, log
-from ._protocol import TIMEOUT_HINT, Refill, quota_limit
+from ._protocol import TIMEOUT_HINT, Refill
+from ._reserve import Kind, Plan, Reserve
+from ._reserve_log import Limit, ReserveLog, Shortfall
 from ._results import SequenceInfo
-from ._runtime import Instant, Interrupted, Scheduler, Task, instant, now
+from ._runtime import Instant, Interrupted, Task, instant, must_bypass_patch, now
 from ._sizing import Bounds, Sizer
+from ._source import Source, lease_within_limits
 from ._timing import jitter
 
 # After this many ids, a call takes the slow path, which checks on the refill and yields to the event loop.
 _FAST_PATH_IDS_MAX = 512
 # A refill that begins within this many seconds of a warning fails silently. A log handler may have started it.
 _WARNING_INTERVAL = 10.0
-
-
-class Source(NamedTuple):
-    """The parts of a client that a supply uses. Each copy of a client has its own, and they share one supply."""
-
-    fork: ForkDetector
-    scheduler: Scheduler
-    deadline: Callable[[], float]  # returns the seconds that a call may take, which the application may change
-    # These take the sequence's name, and the seconds until they must end.
-    lease: Callable[[str, int, float, Refill], Awaitable[Grant]]
-    show: Callable[[str, float], Awaitable[SequenceInfo]]
 
 
 class _Step(NamedTuple):
@@ -66,19 +58,23 @@ class Call:
 class Supply:
     """Serves ids from a buffer, which one background task at a time refills.
 
+    A refill leases a range of the usual size. With a reserve, it may instead read the sequence or lease a top-up.
+
     Ids leave the buffer only under the lock, and a coroutine never suspends between taking ids and returning them.
     A cancelled caller therefore loses no ids.
     """
 
     _buffer_type = Buffer
 
-    def __init__(self, name: str, bounds: Bounds, max_age: float) -> None:
+    def __init__(self, name: str, bounds: Bounds, max_age: float, reserve_seconds: float) -> None:
         self.name = name
         self.bounds = bounds
         self.max_age = max_age
+        self.reserve_seconds = reserve_seconds
         #: The open handles of a client and its copies.
         self.handles: weakref.WeakSet[object] = weakref.WeakSet()
         self._warn_after = 0.0
+        self._reserve_log = ReserveLog(name)
         self.after_fork()
 
     def after_fork(self) -> None:
@@ -90,7 +86,9 @@ class Supply:
 
     def _reset_refills(self) -> None:
         self._sizer = Sizer(self.bounds, self.max_age)
+        self._reserve = Reserve(self.reserve_seconds)
         self._refill: Task[None] | None = None
+        self._last_read: Task[None] | None = None
         self._refill_expires = self._refill_after = 0.0
         self._demand = 0  # the ids that callers of the current refill wait for
         self._backlog = 0  # the part of the demand that the last refill did not cover
@@ -131,7 +129,7 @@ class Supply:
     async def drain(self, source: Source) -> list[range]:
         """Empties the buffer and returns its ids, including those of a refill in flight."""
         refill = self._live_refill()
-        if refill is not None:
+        if refill is not None and refill is not self._last_read:  # a read brings no ids
             await refill.wait(source.deadline())
         flush_deferred()
         source.fork.check()
@@ -182,6 +180,8 @@ class Supply:
         if call.is_closed():
             raise Closed(f"sequence {self.name} is closed: call Client.sequence() for a new handle")
         taken = self._take(call, waits)
+        if taken and self.buffer.position >= self._reserve.next_check:
+            self._reserve.check(now(), self.buffer.position)
         if taken or not waits:
             created = self._refill_ahead(source, call)
             failure = self._unreported or self._failure
@@ -189,7 +189,7 @@ class Supply:
         if self._unreported:
             return _Step([], failure=self._unreported)
         joined = self._live_refill()
-        created = None if joined else self._create_refill(source, call.count - self.buffer.left)
+        created = None if joined else self._create_range(source, call.count - self.buffer.left)
         self._demand += call.count
         return _Step([], created, joined)
 
@@ -212,38 +212,52 @@ class Supply:
 
     def _refill_ahead(self, source: Source, call: Call) -> Task[None] | None:
         """Creates a refill if one is due, and opens the fast path until the next one may be. Requires the lock."""
-        surplus = self.buffer.left - self._sizer.threshold
-        if surplus > 0:
-            self.buffer.open_cursor(min(surplus - 1, _FAST_PATH_IDS_MAX))
-        elif self.buffer.has_spare_range or self._unreported or self._live_refill():
-            self.buffer.open_cursor(_FAST_PATH_IDS_MAX)
+        left = self.buffer.left
+        lead = self._sizer.lead
+        plan = self._reserve.plan(left, lead)
+        if plan.kind is Kind.NONE:
+            self._open_fast_path(left - self._reserve.target - lead - 1)
+        elif self._unreported or self._live_refill():
+            self._open_fast_path(_FAST_PATH_IDS_MAX)
         else:
-            return self._prefetch(source)
+            return self._prefetch(source, plan)
         return None
 
-    def _prefetch(self, source: Source) -> Task[None] | None:
-        is_allowed = now() >= self._refill_after and source.scheduler.is_available()
-        return self._create_refill(source, 0) if is_allowed else None
+    def _open_fast_path(self, count: int) -> None:
+        """Opens it for up to `count` ids, but not for the id at which the reserve's next check is due."""
+        before_check = self._reserve.next_check - self.buffer.position - 1
+        self.buffer.open_cursor(int(min(count, before_check, _FAST_PATH_IDS_MAX)))
 
-    def _create_refill(self, source: Source, needed: int) -> Task[None]:
-        """Requires the lock. The caller passes the result to `_start` after it has released the lock."""
-        sizer = self._sizer
-        began = now()
+    def _prefetch(self, source: Source, plan: Plan) -> Task[None] | None:
+        if now() < self._refill_after or not source.scheduler.is_available():
+            return None
+        if plan.kind is Kind.READ:
+            self._last_read = self._create_refill(source, partial(self._read_sequence, source))
+            return self._last_read
+        if plan.kind is Kind.TOP_UP:
+            count = self._sizer.within_limits(plan.missing)
+            return self._create_refill(source, partial(self._lease_top_up, source, self._sizer, count))
+        return self._create_range(source, 0)
+
+    def _create_range(self, source: Source, needed: int) -> Task[None]:
         count = self._lease_count(needed)
-        expires = instant(self.max_age)
+        work = partial(self._lease_range, source, self._sizer, count, instant(self.max_age), self._cause)
+        return self._create_refill(source, work)
+
+    def _create_refill(self, source: Source, work: Callable[[Task[None], float], Awaitable[None]]) -> Task[None]:
+        """Requires the lock. The caller passes the result to `_start` after it has released the lock.
+
+        `work` receives its own task, and the time at which it must end.
+        """
+        began = now()
         # The refill gives up before its waiters do, so that they receive its error.
         until = began + source.deadline() - min(source.deadline() / 10, 0.1)
-        link = Refill(lambda: refill.is_over, self._cause.record)
 
         async def run() -> None:
             try:
-                ids = (await self._lease_within_limits(source, link, count, until, sizer)).ids
+                await work(refill, until)
             except Exception as error:
                 self._fail(source, refill, error, began)
-                return
-            source.fork.check()
-            if self._record_grant(refill, ids, expires):
-                log(logging.DEBUG, "leased %d ids of %s: %d to %d", len(ids), self.name, ids[0], ids[-1])
 
         refill: Task[None] = source.scheduler.create_task(run)
         # `drain` reads both fields without the lock, so nothing is computed between the assignments.
@@ -266,8 +280,23 @@ class Supply:
         refill.join_before_fork()
         return pid == os.getpid()
 
+    async def _lease_range(
+        self, source: Source, sizer: Sizer, count: int, expires: Instant, cause: Cause, refill: Task[None], until: float
+    ) -> None:
+        link = Refill(lambda: refill.is_over, cause.record)
+        ids = (await lease_within_limits(source, self.name, link, count, until, sizer)).ids
+        source.fork.check()
+        if self._record_range(refill, ids, expires):
+            log(logging.DEBUG, "leased %d ids of %s: %d to %d", len(ids), self.name, ids[0], ids[-1])
+
     @locked
-    def _record_grant(self, refill: Task[None], ids: range, expires: Instant) -> bool:
+    def _record_range(self, refill: Task[None], ids: range, expires: Instant) -> bool:
+        if not self._accept_grant(refill, ids, expires):
+            return False
+        self._sizer.record(len(ids))
+        return True
+
+    def _accept_grant(self, refill: Task[None], ids: range, expires: Instant) -> bool:
         """Returns False if the refill was discarded, replaced, or inherited from the parent process."""
         if self._refill is not refill:
             return False
@@ -275,11 +304,90 @@ class Supply:
             self._refill = None
             return False
         self._add(ids, expires)
-        self._sizer.record(len(ids))
         self._backlog = self._demand - self.buffer.left
         self._refill = self._failure = None
         self._cause.resolve()
+        if self._reserve.target:
+            self._refill_after = 0.0  # the reserve returns as soon as the cluster does
         return True
+
+    async def _lease_top_up(self, source: Source, sizer: Sizer, count: int, refill: Task[None], until: float) -> None:
+        # A top-up must not compete for a quota with workers that need ids now.
+        link = Refill(lambda: refill.is_over, _hide_from_callers, waits_for_quota=False)
+        try:
+            ids = (await lease_within_limits(source, self.name, link, count, until, sizer)).ids
+        except Refused as error:
+            source.fork.check()
+            self._reserve_log.report(self._record_rejected_top_up(refill), error)
+            return
+        source.fork.check()
+        self._reserve_log.report(self._record_top_up(refill, ids))
+        log(logging.DEBUG, "leased %d ids for the reserve of %s: %d to %d", len(ids), self.name, ids[0], ids[-1])
+
+    @locked
+    def _record_top_up(self, refill: Task[None], ids: range) -> Shortfall | None:
+        if not self._accept_grant(refill, ids, instant(self.max_age)):
+            return None
+        before = self._reserve.target
+        self._reserve.record_top_up(self.buffer.left)
+        return self._shortfall(Limit.SMALL_LEASES) if self._reserve.target < before else None
+
+    @locked
+    def _record_rejected_top_up(self, refill: Task[None]) -> Shortfall | None:
+        if not self._end_without_ids(refill):
+            return None
+        self._reserve.record_rejection(self.buffer.left)
+        return self._shortfall(Limit.REJECTED)
+
+    async def _read_sequence(self, source: Source, refill: Task[None], until: float) -> None:
+        link = Refill(lambda: refill.is_over, _hide_from_callers)
+        try:
+            info = await source.show_local(self.name, until - now(), link)
+        except HighwaterError as error:
+            source.fork.check()
+            self._reserve_log.report(self._record_failed_read(refill), error)
+        else:
+            source.fork.check()
+            self._reserve_log.report(self._record_read(refill, info))
+        source.fork.check()  # a log handler may have forked
+        top_up = None if must_bypass_patch() else self._top_up_after_read(source)
+        if top_up is not None:
+            self._start(source, top_up)
+
+    @locked
+    def _top_up_after_read(self, source: Source) -> Task[None] | None:
+        """Creates a top-up without a call. If calls are rare, each ends a measurement and would start only a read."""
+        if self._refill or self._demand or self._unreported:
+            return None
+        plan = self._reserve.plan(self.buffer.left, self._sizer.lead)
+        return self._prefetch(source, plan) if plan.kind is Kind.TOP_UP else None
+
+    @locked
+    def _record_read(self, refill: Task[None], info: SequenceInfo) -> Shortfall | None:
+        if not self._end_without_ids(refill):
+            return None
+        is_time_based = info.get("time") is not None
+        self._reserve.record_read(info["remaining"], is_time_based)
+        return self._shortfall(Limit.TIME_BASED if is_time_based else Limit.FEW_REMAINING)
+
+    @locked
+    def _record_failed_read(self, refill: Task[None]) -> Shortfall | None:
+        if not self._end_without_ids(refill):
+            return None
+        self._reserve.record_failed_read()
+        return None if self._reserve.has_read else self._shortfall(Limit.UNREADABLE)
+
+    def _end_without_ids(self, refill: Task[None]) -> bool:
+        """Lets the next call plan another refill. Returns False if this one is no longer the current one."""
+        if self._refill is not refill:
+            return False
+        self._refill = None
+        self.buffer.close_cursor()
+        return True
+
+    def _shortfall(self, limit: Limit) -> Shortfall | None:
+        reserve = self._reserve
+        return Shortfall(limit, reserve.target) if reserve.target < reserve.wanted else None
 
     def _fail(self, source: Source, refill: Task[None], error: Exception, began: float) -> None:
         source.fork.check()
@@ -297,66 +405,28 @@ class Supply:
         """Returns the number of buffered ids, or None if the refill is no longer the current one."""
         if isinstance(error, Fenced) and error._repeats_ids:
             self._unreported = error
-            if self._refill is not refill:
-                self.buffer.clear()  # a later refill may have passed the fence only because this one raised the mark
-        if self._refill is not refill:
+            # A later refill may have passed the fence only because this one raised the mark.
+            is_overtaken = self._refill is not refill
+            # The cluster is about to grant the ids of a reserve again, so the error must not wait until they are used.
+            if is_overtaken or self.reserve_seconds:
+                self.buffer.clear()
+                self._reserve.record_failure()  # the dropped ids are not demand
+        if not self._end_without_ids(refill):
             return None
         self._refill_after = now() + jitter(_constants.REFILL_PAUSE)
         self._sizer.skip_measurement()
+        self._reserve.record_failure()
         self._failure = error
         self._failure_raised = False
-        self._refill = None
-        self.buffer.close_cursor()
         if isinstance(error, HighwaterError) and error.problem:
             self._cause.record(error.problem)  # it may come from the node list check, which reports to no refill
         if isinstance(error, HighwaterError) and error.code == "retired":
             self.buffer.clear()
         return self.buffer.left
 
-    async def _lease_within_limits(self, source: Source, refill: Refill, count: int, until: float, sizer: Sizer) -> Grant:
-        """Leases `count` ids, or as many as the quotas, `max_lease` and the rest of the sequence allow."""
-        unknown: list[UnknownOutcome] = []
-        try:
-            return await self._shrink_until_granted(source, refill, count, until, sizer, unknown)
-        except (Refused, Unavailable) as error:
-            if not unknown:
-                raise
-            raise UnknownOutcome(str(unknown[-1]), error.problem or unknown[-1].problem) from error
 
-    async def _shrink_until_granted(
-        self,
-        source: Source,
-        refill: Refill,
-        count: int,
-        until: float,
-        sizer: Sizer,
-        unknown: list[UnknownOutcome],
-    ) -> Grant:
-        """Appends to `unknown` each rejected lease of which another attempt may have been applied."""
-        while True:
-            try:
-                return await source.lease(self.name, count, until - now(), refill)
-            except (Refused, UnknownOutcome) as refused:
-                if isinstance(refused, UnknownOutcome):
-                    if refused.problem.get("retryable", True):
-                        raise
-                    unknown.append(refused)
-                if refused.code in ("invalid_count", "exhausted"):
-                    info = await source.show(self.name, until - now())
-                    if info["max_lease"] < count:
-                        sizer.limit(info["max_lease"])
-                    # The last ids of a cached sequence are reserved, so `remaining` does not include them.
-                    left = info["remaining"] or (count // 2 if info["cache"] else 0)
-                    allowed = min(info["max_lease"], left)
-                    # If the count fits now, the sequence changed after the rejection. Halving ends the loop.
-                    count = allowed if allowed < count else count // 2
-                else:
-                    count = quota_limit(refused.problem, count)
-                    if count:
-                        sizer.limit(count)
-                if not count:
-                    raise
-                log(logging.INFO, "reducing the range of %s to %d ids (%s)", self.name, count, refused.code)
+def _hide_from_callers(_problem: object) -> None:
+    """Drops an error response to a read or a top-up, which does not explain why a caller got no ids."""
 
 
 async def _wait_for_refill(step: _Step, until: float) -> BaseException | None:

@@ -44,6 +44,7 @@ _TYPES: dict[str, tuple[tuple[type, ...], str]] = {
     "RANGE_MIN": ((int,), "an integer"),
     "RANGE_MAX": ((int,), "an integer"),
     "MAX_AGE": ((int, float), "a number of seconds"),
+    "RESERVE": ((int, float), "a number of seconds"),
     "CLIENT": ((Client,), "a highwater.Client"),
 }
 # Holds at most one client. `setdefault` needs no lock, which a fork could copy while it is held.

@@ -75,6 +75,8 @@ class FakeCluster:
         connection: dict[str, Any] = {"nodes": "http://fake.invalid", "token": "unused", "token_file": None}
         if options.get("cluster_id") is None:
             connection["cluster_id"] = self.cluster_id  # overrides HIGHWATER_CLUSTER_ID
+        if options.get("reserve") is None:
+            connection["reserve"] = 0  # overrides HIGHWATER_RESERVE
         client = client_type(**{**options, **connection})
         client._transport = _FakeTransport(self, client._scheduler)
         return client

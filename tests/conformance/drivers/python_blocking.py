@@ -5,11 +5,12 @@ from shared import describe_library_error, in_child, in_threads, merge, serve
 
 
 class Driver:
-    def open(self, urls, sequence, deadline_ms, token_file, cluster_id, max_age_ms=None):
+    def open(self, urls, sequence, deadline_ms, token_file, cluster_id, max_age_ms=None, reserve_ms=None):
         self.client = highwater.Client(urls, deadline=deadline_ms / 1000, token_file=token_file, cluster_id=cluster_id)
         max_age = None if max_age_ms is None else max_age_ms / 1000
+        reserve = None if reserve_ms is None else reserve_ms / 1000
         self.name = sequence
-        self.handle = self.client.sequence(sequence, max_age=max_age)
+        self.handle = self.client.sequence(sequence, max_age=max_age, reserve=reserve)
 
     def take(self, calls, batch):
         ids = []

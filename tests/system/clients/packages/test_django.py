@@ -251,6 +251,11 @@ class Configuration(test.TestCase, Case):
             ids = [Album.objects.create().id, node.admin.lease("albums").first, Album.objects.create().id]
             self.assertEqual((ids, get_client().close()), ([8, 9, 10], {"albums": []}))
 
+    def test_reserve_setting_overrides_the_variable(self):
+        for setting, seconds in (({}, 60), ({"RESERVE": 900}, 900)):
+            with mock.patch.dict(os.environ, HIGHWATER_RESERVE="1m"), self.settings(HIGHWATER=setting):
+                self.assertEqual(get_client().sequence("albums")._supply.reserve_seconds, seconds)
+
     def test_fake_cluster_replaces_the_client_during_an_override(self):
         for start in (1000, 2000):
             client = FakeCluster().client()
@@ -267,6 +272,8 @@ class Configuration(test.TestCase, Case):
             ({"URL": "http://127.0.0.1:1"}, "E001", "unknown key 'URL': use NODES, DEADLINE"),
             ({"DEADLINE": "5"}, "E001", "['DEADLINE'] must be a number of seconds, not str"),
             ({"NODES": "127.0.0.1:1", "MAX_AGE": -1}, "W001", "max_age -1 is out of range"),
+            ({"RESERVE": "15m"}, "E001", "['RESERVE'] must be a number of seconds, not str"),
+            ({"NODES": "127.0.0.1:1", "RESERVE": 900, "MAX_AGE": 1}, "W001", "both reserve and max_age"),
             ({"NODES": [7101]}, "E001", "each a string"),
             ({"CLIENT": FakeCluster()}, "E001", "must be a highwater.Client, not FakeCluster"),
             ({"CLIENT": client, "DEADLINE": 1}, "E001", "has CLIENT and other keys"),
