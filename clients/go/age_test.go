@@ -81,7 +81,7 @@ func TestConcurrentCallersWithMaxAgeRepeatNoID(t *testing.T) {
 }
 
 func TestRangeIsSizedForMaxAge(t *testing.T) {
-	s := newSizer(bounds{10, 1000, time.Second})
+	s := newSizer(bounds{min: 10, max: 1000, maxAge: time.Second})
 	now := time.Now()
 	s.next(now, 0, 0)
 	equal(t, s.next(now.Add(time.Second/2), 50, 0), 80)

@@ -26,6 +26,8 @@ type Client struct {
 	onRefillError func(sequence string, err error)
 	fence         *fence
 	caller        *caller
+	// now is the clock for rates, limits and pauses, which tests replace. Ages use the real clock.
+	now func() time.Time
 	// stop ends the lifetime of all background work.
 	stop     context.CancelFunc
 	discards atomic.Uint64
@@ -36,7 +38,11 @@ type Client struct {
 
 // New validates the configuration and returns a client, which connects on its first call.
 func New(config Config) (*Client, error) {
-	client, err := newClient(config.withEnvironment(), newHTTPTransport)
+	config, err := config.withEnvironment()
+	if err != nil {
+		return nil, err
+	}
+	client, err := newClient(config, newHTTPTransport)
 	return client, public(err)
 }
 
@@ -50,8 +56,9 @@ func newClient(config Config, newTransport func(Config) (transport, *Error)) (*C
 		return nil, err
 	}
 	config.URLs = nodes.configured
-	c := &Client{timeout: config.Timeout, onRefillError: config.OnRefillError, handles: map[string]*Sequence{}}
-	if c.bounds, err = defaultBounds.with(SequenceOptions{config.RangeMin, config.RangeMax, config.MaxAge}); err != nil {
+	c := &Client{timeout: config.Timeout, onRefillError: config.OnRefillError, now: time.Now, handles: map[string]*Sequence{}}
+	defaults := SequenceOptions{RangeMin: config.RangeMin, RangeMax: config.RangeMax, MaxAge: config.MaxAge, Reserve: config.Reserve}
+	if c.bounds, err = defaultBounds.with(defaults); err != nil {
 		return nil, err
 	}
 	s := sender{hedgeDelayMax: hedgeDelayMax, rejectionGrace: rejectionGrace, outage: new(atomic.Pointer[failure])}
@@ -86,7 +93,7 @@ func (c *Client) SequenceSized(name string, rangeMin, rangeMax int) (*Sequence, 
 func (c *Client) SequenceWith(name string, options SequenceOptions) (*Sequence, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.caller.sender.lifetime.Err() != nil {
+	if !c.isLive() {
 		return nil, clientClosed()
 	}
 	if open := c.handles[name]; open != nil {
@@ -94,6 +101,8 @@ func (c *Client) SequenceWith(name string, options SequenceOptions) (*Sequence, 
 			return nil, err
 		} else if wanted.maxAge != open.bounds.maxAge {
 			return nil, newError(ErrInvalid, "sequence %s is already open with another MaxAge; close it first", name)
+		} else if wanted.reserve != open.bounds.reserve {
+			return nil, newError(ErrInvalid, "sequence %s is already open with another Reserve; close it first", name)
 		} else if wanted != open.bounds {
 			const format = "sequence %s is already open with ranges of %d to %d ids; close it first"
 			return nil, newError(ErrInvalid, format, name, open.bounds.min, open.bounds.max)
@@ -107,7 +116,7 @@ func (c *Client) SequenceWith(name string, options SequenceOptions) (*Sequence, 
 	if err != nil {
 		return nil, err
 	}
-	c.handles[name] = &Sequence{client: c, name: name, bounds: wanted, sizer: newSizer(wanted)}
+	c.handles[name] = &Sequence{client: c, name: name, bounds: wanted, sizer: newSizer(wanted), reserve: newReserve(wanted.reserve)}
 	return c.handles[name], nil
 }
 
@@ -196,6 +205,8 @@ func (c *Client) Close() error {
 	c.caller.sender.transport.disconnect()
 	return nil
 }
+
+func (c *Client) isLive() bool { return c.caller.sender.lifetime.Err() == nil }
 
 func (c *Client) dropAll() {
 	for _, handle := range c.openHandles() {

@@ -23,7 +23,12 @@ var (
 	namePattern      = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._:-]{0,127}$`)
 	keyPattern       = regexp.MustCompile(`^[!-~]([ -~]{0,253}[!-~])?$`)
 	clusterIDPattern = regexp.MustCompile(`^[0-9a-fA-F]{32}$`)
+	durationPattern  = regexp.MustCompile(`^([0-9]+)(ms|s|m|h|d)$`)
 )
+
+var durationUnits = map[string]time.Duration{
+	"ms": time.Millisecond, "s": time.Second, "m": time.Minute, "h": time.Hour, "d": 24 * time.Hour,
+}
 
 // Config configures a [Client]. Every field is optional.
 type Config struct {
@@ -57,21 +62,30 @@ type Config struct {
 	// began. With 0, ids are in strict order across all workers. An outage that lasts longer reaches
 	// the caller. Set it with [Age]. The default is no limit.
 	MaxAge *time.Duration
+	// Reserve is the length of the outage that a handle covers from its buffer, at its recent rate.
+	// The buffered ids become a gap when the process exits. It cannot be combined with MaxAge, but a
+	// handle's MaxAge overrides it. Set it with [Outage]. The default is HIGHWATER_RESERVE, or else
+	// 2 s, which is also the effect of any shorter value.
+	Reserve *time.Duration
 }
 
 // SequenceOptions overrides fields of [Config] for one handle. Every field is optional.
 type SequenceOptions struct {
 	RangeMin, RangeMax int
 	MaxAge             *time.Duration
+	Reserve            *time.Duration
 }
 
 // Age returns a value for [Config.MaxAge] or [SequenceOptions.MaxAge].
 func Age(limit time.Duration) *time.Duration { return &limit }
 
+// Outage returns a value for [Config.Reserve] or [SequenceOptions.Reserve].
+func Outage(length time.Duration) *time.Duration { return &length }
+
 func (c Config) hasRootCAs() bool { return c.TLSConfig != nil && c.TLSConfig.RootCAs != nil }
 
 // withEnvironment fills the unset fields from the environment variables.
-func (c Config) withEnvironment() Config {
+func (c Config) withEnvironment() (Config, *Error) {
 	if len(c.URLs) == 0 {
 		list, isSet := os.LookupEnv("HIGHWATER_URL")
 		if !isSet {
@@ -88,7 +102,29 @@ func (c Config) withEnvironment() Config {
 	if c.ClusterID == "" {
 		c.ClusterID = os.Getenv("HIGHWATER_CLUSTER_ID")
 	}
-	return c
+	if text := os.Getenv("HIGHWATER_RESERVE"); c.Reserve == nil && text != "" {
+		length, ok := parseDuration(text)
+		if !ok {
+			const hint = "use a whole number with the unit ms, s, m, h or d, such as 15m, or 0"
+			return c, newError(ErrInvalid, "HIGHWATER_RESERVE %q is not a valid duration; %s", text, hint)
+		}
+		// MaxAge overrides the variable, which applies to every program in the environment.
+		if c.MaxAge == nil {
+			c.Reserve = &length
+		}
+	}
+	return c, nil
+}
+
+// parseDuration parses the format that all clients share, which is not that of time.ParseDuration.
+func parseDuration(text string) (time.Duration, bool) {
+	match := durationPattern.FindStringSubmatch(text)
+	if match == nil {
+		return 0, text == "0"
+	}
+	count, err := strconv.ParseInt(match[1], 10, 64)
+	unit := durationUnits[match[2]]
+	return time.Duration(count) * unit, err == nil && time.Duration(count) <= math.MaxInt64/unit
 }
 
 // checked validates the fields that name no node and no file, and applies their defaults.

@@ -68,6 +68,8 @@ type fakeSequence struct {
 	// Remaining is the number of ids from next on. It is 1 too low if they are all 2^64 integers.
 	Remaining number `json:"remaining"`
 	next      number
+	// Layout is Time as a node reports it, or nil for a counter.
+	Layout map[string]uint64 `json:"time,omitempty"`
 }
 
 // skipToClock skips the ids of a time-based sequence that lie in the past.
@@ -179,6 +181,9 @@ func (f *FakeCluster) create(name string, body []byte) response {
 	}
 	steps := (s.MaxValue - s.Start) / s.Increment
 	f.sequences[name] = &fakeSequence{fakeSettings: s, Remaining: greater(steps, steps+1), next: s.Start}
+	if s.Time.shift > 0 {
+		f.sequences[name].Layout = map[string]uint64{"since_ms": s.Time.sinceMS, "shift": s.Time.shift}
+	}
 	return fakeResponse(http.StatusCreated, f.sequences[name])
 }
 

@@ -113,10 +113,10 @@ func parseGrant(text []byte) (Grant, bool) {
 
 // leaseUpTo leases count ids, or fewer if a limit, a quota or the end of the sequence requires it.
 // It also returns the largest lease that the cluster allows, or 0 if it met no such limit.
-func (c *Client) leaseUpTo(ctx context.Context, name string, count uint64, rules call) (Grant, uint64, *Error) {
+func (c *Client) leaseUpTo(ctx context.Context, name string, count uint64, kind refillKind, rules call) (Grant, uint64, *Error) {
 	isUnknown := false
 	rules.onUnknown = func() { isUnknown = true }
-	grant, limit, err := c.shrinkUntilGranted(ctx, name, count, rules)
+	grant, limit, err := c.shrinkUntilGranted(ctx, name, count, kind, rules)
 	if err != nil && isUnknown && (err.kind == ErrRefused || err.kind == ErrUnavailable) {
 		unknown := *err
 		unknown.kind = ErrUnknownOutcome
@@ -125,8 +125,12 @@ func (c *Client) leaseUpTo(ctx context.Context, name string, count uint64, rules
 	return grant, limit, err
 }
 
-func (c *Client) shrinkUntilGranted(ctx context.Context, name string, count uint64, rules call) (Grant, uint64, *Error) {
+func (c *Client) shrinkUntilGranted(ctx context.Context, name string, count uint64, kind refillKind, rules call) (Grant, uint64, *Error) {
 	rules.yieldsTo = func(p *problem, earlierFailures int) bool {
+		// A top-up must not compete for a rate quota with workers that need ids now.
+		if kind == topUp && quotaRate(p) != 0 {
+			return true
+		}
 		if count == 1 {
 			return false
 		}
@@ -144,9 +148,11 @@ func (c *Client) shrinkUntilGranted(ctx context.Context, name string, count uint
 		if err == nil || err.kind != ErrRefused || count == 1 {
 			return grant, limit, err
 		}
-		// Each case lowers the count, so the loop ends.
+		// Each case returns or lowers the count, so the loop ends.
 		rate := quotaRate(err.problem)
 		switch {
+		case rate >= count && kind == topUp:
+			return Grant{}, limit, err
 		case rate >= count:
 			count = (count + contendedDivisor - 1) / contendedDivisor
 		case err.Code == "quota":
@@ -182,25 +188,50 @@ func below(count, reported uint64) uint64 {
 // headroom returns a sequence's max_lease and its remaining ids, after it rejected count ids.
 func (c *Client) headroom(ctx context.Context, name string, count uint64, onProblem func(*failure)) (uint64, uint64, *Error) {
 	show := request{method: http.MethodGet, path: sequencePath(name)}
-	received, err := c.caller.call(ctx, call{request: show, onProblem: onProblem})
+	state, err := c.read(ctx, call{request: show, onProblem: onProblem})
+	// The last ids of a cached sequence are reserved, and do not count as remaining.
+	if state.remaining == 0 && state.isCached {
+		state.remaining = count / 2
+	}
+	return state.maxLease, state.remaining, err
+}
+
+// sequenceState is the part of a sequence that limits leases and the reserve.
+type sequenceState struct {
+	maxLease, remaining   uint64
+	isCached, isTimeBased bool
+}
+
+// readLocally reads a sequence without a quorum, so the result may be stale.
+func (c *Client) readLocally(ctx context.Context, name string, isAbandoned func() bool) (sequenceState, *Error) {
+	show := request{method: http.MethodGet, path: sequencePath(name), isLocal: true}
+	return c.read(ctx, call{request: show, isAbandoned: isAbandoned})
+}
+
+func (c *Client) read(ctx context.Context, show call) (sequenceState, *Error) {
+	received, err := c.caller.call(ctx, show)
 	if err != nil {
-		return 0, 0, err
+		return sequenceState{}, err
 	}
 	var state struct {
 		MaxLease number `json:"max_lease"`
 		Cache    number
+		Time     any
 		// A sequence from 0 to 2^64 - 1 has more ids than a uint64 can count.
 		Remaining json.Number
 	}
 	if json.Unmarshal(received.body, &state) != nil || state.MaxLease == 0 {
-		return 0, 0, newError(ErrUnavailable, "a node returned an invalid sequence; check any proxy in between")
+		return sequenceState{}, newError(ErrUnavailable, "a node returned an invalid sequence; check any proxy in between")
 	}
-	remaining, _ := strconv.ParseUint(state.Remaining.String(), 10, 64) // An overflow gives the maximum.
-	// The last ids of a cached sequence are reserved, and do not count as remaining.
-	if remaining == 0 && state.Cache > 0 {
-		remaining = count / 2
-	}
-	return uint64(state.MaxLease), remaining, nil
+	remaining := parseRemaining(state.Remaining.String())
+	return sequenceState{
+		maxLease: uint64(state.MaxLease), remaining: remaining, isCached: state.Cache > 0, isTimeBased: state.Time != nil,
+	}, nil
+}
+
+func parseRemaining(digits string) uint64 {
+	remaining, _ := strconv.ParseUint(digits, 10, 64) // An overflow gives the maximum.
+	return remaining
 }
 
 // quotaRate returns the ids per second of the rate quota that caused a problem, or 0.

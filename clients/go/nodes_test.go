@@ -5,6 +5,7 @@
 package highwater
 
 import (
+	"context"
 	"encoding/json"
 	"math"
 	"os"
@@ -48,6 +49,22 @@ func clusterWithPhotos(t *testing.T) (string, string, func()) {
 	client := open(t, New, Config{URLs: []string{address}})
 	succeed(client.CreateSequence(background, "photos"))
 	return address, must(client.Lease(background, "photos", 1)).Cluster, kill
+}
+
+func TestLocalReadShowsTheRemainingIDsAndATimeLayout(t *testing.T) {
+	address, _, _ := clusterWithPhotos(t)
+	client := open(t, New, Config{URLs: []string{address}})
+	succeed(client.CreateSequence(background, "all", Start(0), MaxValue(math.MaxUint64)))
+	succeed(client.CreateSequence(background, "events", Time("js")))
+	read := func(name string) sequenceState {
+		ctx, cancel := context.WithTimeout(background, patience)
+		defer cancel()
+		state, err := client.readLocally(ctx, name, nil)
+		return must(state, public(err))
+	}
+	equal(t, read("photos"), sequenceState{maxLease: 1_000_000, remaining: 1<<53 - 2})
+	equal(t, read("all").remaining, math.MaxUint64)
+	equal(t, read("events").isTimeBased, true)
 }
 
 func TestTLSAndTokens(t *testing.T) {

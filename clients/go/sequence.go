@@ -25,10 +25,12 @@ type Sequence struct {
 	mu     sync.Mutex
 	buffer buffer
 	// waiters has a *waiter per blocked call, in order of arrival. demand is the sum of their counts.
-	waiters     list.List
-	demand      uint64
-	sizer       sizer
-	lowWater    uint64
+	waiters list.List
+	demand  uint64
+	sizer   sizer
+	reserve reserve
+	// lead is the number of buffered ids at which the next range is due, apart from the reserve.
+	lead        uint64
 	isRefilling bool
 	refillAfter time.Time
 	// failure is the error of the last refill, if it failed.
@@ -39,6 +41,9 @@ type Sequence struct {
 	// fence with ids that other workers hold.
 	unreported *Error
 	isClosed   bool
+	// loggedCauses has the causes that have limited the reserve. warning is not yet logged.
+	loggedCauses []string
+	warning      string
 }
 
 // Name returns the name of the sequence.

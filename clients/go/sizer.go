@@ -18,9 +18,11 @@ const (
 type bounds struct {
 	min, max uint64
 	maxAge   time.Duration
+	// reserve is 0 if the lead covers it, or if maxAge overrides it.
+	reserve time.Duration
 }
 
-var defaultBounds = bounds{10, 1_000_000, unlimitedAge}
+var defaultBounds = bounds{min: 10, max: 1_000_000, maxAge: unlimitedAge}
 
 // usableAge returns the age at which a range is renewed. The rest is the time for the next lease.
 func (b bounds) usableAge() time.Duration { return b.maxAge - b.maxAge/5 }
@@ -34,6 +36,18 @@ func (b bounds) with(options SequenceOptions) (bounds, *Error) {
 		if b.maxAge = *options.MaxAge; b.maxAge < 0 {
 			return b, newError(ErrInvalid, "MaxAge %v is negative; use 0 or more, or nil for no limit", b.maxAge)
 		}
+	}
+	if options.Reserve != nil {
+		if b.reserve = *options.Reserve; b.reserve < 0 {
+			return b, newError(ErrInvalid, "Reserve %v is negative; use 0 or more, or nil for the default", b.reserve)
+		}
+		if b.reserve > leadDuration && b.maxAge != unlimitedAge {
+			const hint = "remove one of them, or set MaxAge only on the handles that need it"
+			return b, newError(ErrInvalid, "Reserve keeps ids for an outage, but MaxAge drops old ids; %s", hint)
+		}
+	}
+	if b.reserve <= leadDuration || b.maxAge != unlimitedAge {
+		b.reserve = 0
 	}
 	low := options.RangeMin
 	high := options.RangeMax
@@ -123,10 +137,15 @@ func (s *sizer) isQuiet() bool {
 }
 
 func (s *sizer) fit(now time.Time, count uint64) uint64 {
-	count = clamp(count, 1, s.bounds.max)
 	if s.bounds.maxAge == unlimitedAge {
 		count = greater(count, s.bounds.min)
 	}
+	return s.limited(now, count)
+}
+
+// limited returns count within the handle's maximum and the cluster's limit.
+func (s *sizer) limited(now time.Time, count uint64) uint64 {
+	count = clamp(count, 1, s.bounds.max)
 	if now.Before(s.limitExpires) {
 		return lesser(count, s.limit)
 	}

@@ -37,14 +37,15 @@ func (s *Sequence) lock() {
 	s.buffer.closeLane()
 }
 
-// unlock opens the lane for the ids that callers can take before one of them must start a refill.
+// unlock opens the lane for the ids that callers can take before one of them must start a refill
+// or measure the rate.
 func (s *Sequence) unlock() {
-	switch size := s.buffer.size; {
-	case s.demand > 0 || size == 0:
-	case !s.mayRefill() || len(s.buffer.spans) > 1:
-		s.openLane(size)
-	case size > s.lowWater+1:
-		s.openLane(size - s.lowWater - 1)
+	count := lesser(s.buffer.size, s.reserve.idsBeforeCheck(s.buffer.used))
+	if s.mayRefill() {
+		count = lesser(count, s.reserve.idsBeforeRefill(s.buffer.size, s.lead))
+	}
+	if s.demand == 0 && count > 0 {
+		s.openLane(count)
 	}
 	s.mu.Unlock()
 }
@@ -108,6 +109,7 @@ func (s *Sequence) drop() {
 	s.abandonIDs()
 	// Start small again, or frequent discards would double the range each time.
 	s.sizer = newSizer(s.bounds)
+	s.reserve.discard()
 	s.forgetFailure()
 	s.refillForWaiters()
 }
@@ -125,14 +127,20 @@ func (s *Sequence) gatherAndRefill(refillsBefore uint64) {
 	}
 }
 
+// refillContext ends a refill before its callers time out, so that they receive its error.
+func (s *Sequence) refillContext() (context.Context, context.CancelFunc) {
+	margin := lesser(s.client.timeout/10, 100*time.Millisecond)
+	return context.WithTimeout(s.client.caller.sender.lifetime, s.client.timeout-margin)
+}
+
+func (s *Sequence) isReplaced(from origin) bool { return from.number != s.refills.Load() }
+
 // refill leases a range without the lock.
 func (s *Sequence) refill(from origin, count uint64) {
-	// A refill ends before its callers time out, so that they receive its error.
-	lead := lesser(s.client.timeout/10, 100*time.Millisecond)
-	ctx, cancel := context.WithTimeout(s.client.caller.sender.lifetime, s.client.timeout-lead)
+	ctx, cancel := s.refillContext()
 	defer cancel()
 	// A replaced refill stops retrying, but its response must still reach the fence.
-	isReplaced := func() bool { return from.number != s.refills.Load() }
+	isReplaced := func() bool { return s.isReplaced(from) }
 	onProblem := func(failed *failure) {
 		s.lock()
 		defer s.unlock()
@@ -140,20 +148,28 @@ func (s *Sequence) refill(from origin, count uint64) {
 			s.lastProblem.record(failed.toError(ErrUnavailable))
 		}
 	}
-	grant, limit, err := s.client.leaseUpTo(ctx, s.name, count, call{isAbandoned: isReplaced, onProblem: onProblem})
+	grant, limit, err := s.client.leaseUpTo(ctx, s.name, count, usualRange, call{isAbandoned: isReplaced, onProblem: onProblem})
+	s.endRefill(from, grant, limit, err)
+}
 
+// endRefill takes the lock, and applies the result of a usual range or the failure of a top-up.
+func (s *Sequence) endRefill(from origin, grant Grant, limit uint64, err *Error) {
 	s.lock()
 	if err != nil && err.repeatsIDs {
 		s.unreported = err
-		if isReplaced() {
+		if s.isReplaced(from) {
 			// A later refill may have passed the fence only because this one raised the mark.
 			s.buffer.clear()
 		}
+		if s.bounds.reserve > 0 {
+			// The cluster is about to grant these ids again, and the error must not wait until they are used.
+			s.buffer.clear()
+		}
 	}
-	isUnobserved := err != nil && s.demand == 0 && (!isReplaced() || err.repeatsIDs)
+	isUnobserved := err != nil && s.demand == 0 && (!s.isReplaced(from) || err.repeatsIDs)
 	// Client.Close cancels the refill, and then fails the waiting callers itself.
-	isLive := s.client.caller.sender.lifetime.Err() == nil
-	if isLive && !isReplaced() {
+	isLive := s.client.isLive()
+	if isLive && !s.isReplaced(from) {
 		s.finishRefill(from, grant, limit, err)
 	}
 	s.unlock()
@@ -186,15 +202,15 @@ func (s *Sequence) renewAt() time.Time {
 func (s *Sequence) finishRefill(from origin, grant Grant, limit uint64, err *Error) {
 	s.isRefilling = false
 	if limit != 0 {
-		s.sizer.setLimit(time.Now(), limit)
+		s.sizer.setLimit(s.client.now(), limit)
 	}
 	switch {
 	case s.unreported != nil:
-		s.sizer.skipMeasurement()
+		s.skipMeasurements()
 	case err != nil:
 		s.failure = err
-		s.refillAfter = time.Now().Add(withJitter(refillPause))
-		s.sizer.skipMeasurement()
+		s.refillAfter = s.client.now().Add(withJitter(refillPause))
+		s.skipMeasurements()
 		// The error may come from the check of the nodes, whose responses the refill does not see.
 		s.lastProblem.record(err)
 		if err.Code == "retired" {
@@ -211,7 +227,7 @@ func (s *Sequence) finishRefill(from origin, grant Grant, limit uint64, err *Err
 		hadWaiters := s.demand > 0
 		s.forgetFailure()
 		s.buffer.put(leasedSpan{span{grant.First, grant.Increment, grant.Count}, from})
-		s.lowWater = s.sizer.lowWater(grant.Count)
+		s.lead = lesser(s.sizer.lowWater(grant.Count), grant.Count)
 		hasExpired := time.Since(from.sent) >= s.bounds.maxAge
 		if hasExpired {
 			s.sizer.bursts.forget()
@@ -222,6 +238,11 @@ func (s *Sequence) finishRefill(from origin, grant Grant, limit uint64, err *Err
 		}
 	}
 	s.refillForWaiters()
+}
+
+func (s *Sequence) skipMeasurements() {
+	s.sizer.skipMeasurement()
+	s.reserve.skipMeasurement()
 }
 
 func (s *Sequence) abandonIDs() {
@@ -238,13 +259,27 @@ func (s *Sequence) forgetFailure() {
 
 func (s *Sequence) mayRefill() bool { return !s.isRefilling && s.unreported == nil }
 
-// refillIfLow begins a refill if the buffer is low or about to expire, unless the new range would
-// expire unused.
+// refillIfLow begins the refill that is due, or renews a buffer that is about to expire, unless the
+// new range would expire unused.
 func (s *Sequence) refillIfLow() {
-	isLow := s.buffer.size <= s.lowWater && len(s.buffer.spans) < 2
-	isDue := isLow || s.bounds.maxAge != unlimitedAge && time.Until(s.renewAt()) <= 0
-	if isDue && !s.sizer.isQuiet() && s.mayRefill() && !time.Now().Before(s.refillAfter) {
+	kind, count := s.reserve.plan(s.buffer.size, s.lead)
+	if kind == noRefill && s.bounds.maxAge != unlimitedAge && time.Until(s.renewAt()) <= 0 {
+		kind = usualRange
+	}
+	if kind == noRefill || s.sizer.isQuiet() || !s.mayRefill() {
+		return
+	}
+	now := s.client.now()
+	if now.Before(s.refillAfter) {
+		return
+	}
+	switch kind {
+	case usualRange:
 		s.beginRefill()
+	case sequenceRead:
+		go s.readSequence(s.newRefill())
+	case topUp:
+		go s.topUp(s.newRefill(), s.sizer.limited(now, count))
 	}
 }
 
@@ -272,9 +307,13 @@ func (s *Sequence) refillForWaiters() {
 func (s *Sequence) beginRefill() {
 	// If a caller waits, all buffered ids are reserved for its batch.
 	reserved := lesser(s.demand, s.buffer.size)
+	go s.refill(s.newRefill(), s.sizer.next(s.client.now(), s.buffer.used+reserved, s.demand-reserved))
+}
+
+// newRefill makes a new refill the current one.
+func (s *Sequence) newRefill() origin {
 	s.isRefilling = true
-	now := time.Now()
-	go s.refill(origin{s.refills.Add(1), now}, s.sizer.next(now, s.buffer.used+reserved, s.demand-reserved))
+	return origin{s.refills.Add(1), time.Now()}
 }
 
 // settle serves callers in order. One that lacks ids fails with the result of errorFor. If the
@@ -304,5 +343,9 @@ func (s *Sequence) takeBuffered(count, ceiling uint64) ([]span, *Error) {
 	if last := s.buffer.at(count - 1); last > ceiling {
 		return nil, newError(ErrOverflow, "id %d of %s is above 2^63 - 1; use NextUint64 or NextBatchUint64", last, s.name)
 	}
-	return s.buffer.take(count), nil
+	spans := s.buffer.take(count)
+	if s.buffer.used >= s.reserve.nextCheck {
+		s.reserve.check(s.client.now(), s.buffer.used)
+	}
+	return spans, nil
 }

@@ -19,7 +19,7 @@ const patience = 40 * time.Second
 var background = context.Background()
 
 func TestMain(m *testing.M) {
-	for _, name := range []string{"HIGHWATER_URL", "HIGHWATER_TOKEN_FILE", "HIGHWATER_CA_CERT", "HIGHWATER_CLUSTER_ID"} {
+	for _, name := range []string{"HIGHWATER_URL", "HIGHWATER_TOKEN_FILE", "HIGHWATER_CA_CERT", "HIGHWATER_CLUSTER_ID", "HIGHWATER_RESERVE"} {
 		os.Unsetenv(name)
 	}
 	os.Exit(m.Run())

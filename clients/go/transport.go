@@ -29,8 +29,10 @@ const (
 type request struct {
 	method string
 	path   string
-	body   []byte
-	key    string
+	// isLocal lets a node serve a read from its own state, without a quorum.
+	isLocal bool
+	body    []byte
+	key     string
 	// nodeTimeout limits the node's timeout, unless it is 0.
 	nodeTimeout time.Duration
 	// isHedged is whether another attempt of the same request is in flight.
@@ -128,6 +130,9 @@ func (t *httpTransport) send(ctx context.Context, node string, r request, secret
 
 func (t *httpTransport) exchange(ctx context.Context, node string, r request, secret string) (response, error) {
 	url := fmt.Sprintf("%s%s?timeout=%dms", node, r.path, nodeTimeout(r, timeLeft(ctx)).Milliseconds())
+	if r.isLocal {
+		url += "&consistency=local"
+	}
 	outgoing, err := http.NewRequestWithContext(ctx, r.method, url, nil)
 	if err != nil {
 		return response{}, err

@@ -30,6 +30,7 @@ type request struct {
 	URLs                         []string
 	DeadlineMs                   int    `json:"deadline_ms"`
 	MaxAgeMs                     *int   `json:"max_age_ms"`
+	ReserveMs                    *int   `json:"reserve_ms"`
 	TokenFile                    string `json:"token_file"`
 	ClusterID                    string `json:"cluster_id"`
 	Callers, Calls, Batch, Count int
@@ -51,6 +52,9 @@ func (d *driver) open(r request) (err error) {
 	var options highwater.SequenceOptions
 	if r.MaxAgeMs != nil {
 		options.MaxAge = highwater.Age(time.Duration(*r.MaxAgeMs) * time.Millisecond)
+	}
+	if r.ReserveMs != nil {
+		options.Reserve = highwater.Outage(time.Duration(*r.ReserveMs) * time.Millisecond)
 	}
 	if err == nil {
 		d.sequence, err = d.client.SequenceWith(r.Sequence, options)

@@ -1,0 +1,115 @@
+package highwater
+
+// This file sends the requests that only a reserve needs, and logs why a reserve is limited. A read
+// or a top-up is the handle's current refill, so a discard replaces it like any other.
+
+import (
+	"fmt"
+	"log"
+)
+
+// The causes that limit a reserve. Each is the format of the rest of its warning.
+const (
+	limitedByTime = ": a time-based sequence has no reserve, because its ids would carry an old time; " +
+		"set a minimum range size to cover an outage"
+	limitedByRemaining = " to %d ids, which is 0.01%% of those that remain; " +
+		"raise the sequence's max_value if its key allows that"
+	limitedBySmallLeases = " to %d ids for now, because leases are small; " +
+		"raise the sequence's max_lease, the quota or the handle's maximum"
+	limitedByRejection = " to %d ids for now, because the cluster rejected a lease: %v"
+	limitedByRead      = ", because the sequence cannot be read: %v"
+)
+
+// readSequence reads the sequence without the lock, and sets the target.
+func (s *Sequence) readSequence(from origin) {
+	ctx, cancel := s.refillContext()
+	defer cancel()
+	state, err := s.client.readLocally(ctx, s.name, func() bool { return s.isReplaced(from) })
+
+	s.lock()
+	defer s.unlockAndWarn()
+	if s.client.isLive() && !s.isReplaced(from) {
+		s.finishRead(state, err)
+	}
+}
+
+// topUp leases ids for the reserve without the lock.
+func (s *Sequence) topUp(from origin, count uint64) {
+	ctx, cancel := s.refillContext()
+	defer cancel()
+	grant, limit, err := s.client.leaseUpTo(ctx, s.name, count, topUp, call{isAbandoned: func() bool { return s.isReplaced(from) }})
+	if err != nil && err.kind != ErrRefused {
+		s.endRefill(from, grant, limit, err)
+		return
+	}
+
+	s.lock()
+	defer s.unlockAndWarn()
+	if s.client.isLive() && !s.isReplaced(from) {
+		s.finishTopUp(from, grant, limit, err)
+	}
+}
+
+// unlockAndWarn logs after it has released the lock, so that a slow log delays no caller.
+func (s *Sequence) unlockAndWarn() {
+	warning := s.warning
+	s.warning = ""
+	s.unlock()
+	if warning != "" {
+		log.Print(warning)
+	}
+}
+
+// The remaining methods require the lock.
+
+func (s *Sequence) finishRead(state sequenceState, err *Error) {
+	s.isRefilling = false
+	if err == nil {
+		s.reserve.recordRead(state.remaining, state.isTimeBased)
+	} else {
+		s.reserve.endRead()
+	}
+	switch {
+	case s.reserve.target == s.reserve.wanted:
+	case !s.reserve.hasRead:
+		s.warnOnce(limitedByRead, err)
+	case s.reserve.isTimeBased:
+		s.warnOnce(limitedByTime)
+	default:
+		s.warnOnce(limitedByRemaining, s.reserve.target)
+	}
+	s.refillForWaiters()
+}
+
+// finishTopUp ends a top-up that the cluster granted or rejected.
+func (s *Sequence) finishTopUp(from origin, grant Grant, limit uint64, rejection *Error) {
+	s.isRefilling = false
+	if limit != 0 {
+		s.sizer.setLimit(s.client.now(), limit)
+	}
+	switch {
+	case s.unreported != nil:
+		// This top-up may have passed the fence only because a replaced refill raised the mark.
+		s.skipMeasurements()
+	case rejection != nil:
+		if s.reserve.endTopUps(s.buffer.size) {
+			s.warnOnce(limitedByRejection, s.reserve.target, rejection)
+		}
+	default:
+		s.forgetFailure()
+		s.buffer.put(leasedSpan{span{grant.First, grant.Increment, grant.Count}, from})
+		if s.reserve.recordTopUp(s.buffer.size) {
+			s.warnOnce(limitedBySmallLeases, s.reserve.target)
+		}
+		s.settle(nil)
+	}
+	s.refillForWaiters()
+}
+
+// warnOnce prepares the warning for unlockAndWarn, unless the handle has logged its cause before.
+func (s *Sequence) warnOnce(cause string, arguments ...any) {
+	if !contains(s.loggedCauses, cause) {
+		s.loggedCauses = append(s.loggedCauses, cause)
+		s.warning = "the reserve of " + s.name + " is limited" + fmt.Sprintf(cause, arguments...)
+	}
+}
