@@ -252,8 +252,9 @@ class Configuration(test.TestCase, Case):
             self.assertEqual((ids, get_client().close()), ([8, 9, 10], {"albums": []}))
 
     def test_reserve_setting_overrides_the_variable(self):
+        variables = {"HIGHWATER_URL": "127.0.0.1:1", "HIGHWATER_RESERVE": "1m"}
         for setting, seconds in (({}, 60), ({"RESERVE": 900}, 900)):
-            with mock.patch.dict(os.environ, HIGHWATER_RESERVE="1m"), self.settings(HIGHWATER=setting):
+            with mock.patch.dict(os.environ, variables), self.settings(HIGHWATER=setting):
                 self.assertEqual(get_client().sequence("albums")._supply.reserve_seconds, seconds)
 
     def test_fake_cluster_replaces_the_client_during_an_override(self):
