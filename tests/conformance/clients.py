@@ -73,6 +73,10 @@ CLIENTS = {
 }
 
 
+class DriverExited(Exception):
+    pass
+
+
 class Driver:
     """A driver process, which the case's cleanup kills together with its children."""
 
@@ -97,7 +101,8 @@ class Driver:
             line = self.replies.get(timeout=PATIENCE)
         except queue.Empty:
             raise AssertionError(f"the driver did not reply to {op}") from None
-        assert line, "the driver exited"
+        if not line:
+            raise DriverExited
         return json.loads(line)
 
     def kill(self):

@@ -36,3 +36,13 @@ class Ledger:
         for other in self.leases:
             assert lease[-1] < other[0] or other[-1] < lease[0], f"{lease} overlaps {other}"
         self.leases[lease] = key
+
+    def unused(self):
+        """Returns the number of delivered ids that the handle has not returned."""
+        return sum(len(grant) for grant in set(self.delivered)) - len(self.ids)
+
+    def assert_shares_no_grant(self, other):
+        """Checks the delivered ranges of two clients, which include the ids that are still buffered."""
+        for ours in self.delivered:
+            for theirs in other.delivered:
+                assert ours[-1] < theirs[0] or theirs[-1] < ours[0], f"two clients got {ours} and {theirs}"

@@ -65,6 +65,7 @@ class Network:
         self.kill_leader = kill_leader
         self.fault = None
         self.leases = []  # the key of each request, whether or not it was forwarded
+        self.sequence_read = threading.Event()  # set by the first read of the sequence
         self.last_advance_key: str | None = None
         self.hedged = Counter()  # the values of the Highwater-Hedged header in leases
         self.lone: list[Arrival] = []  # the leases that were not hedges
@@ -198,6 +199,8 @@ class Handler(BaseHTTPRequestHandler):
         request = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         route = self.path.partition("?")[0].rpartition("/")[2]
         with network.lock:
+            if self.command == "GET" and "/v1/sequences/" in self.path:
+                network.sequence_read.set()
             if route == "advance":
                 network.last_advance_key = self.headers["Idempotency-Key"]
             if route == "leases":

@@ -42,13 +42,28 @@ class Scenario:
     deadline: str = "long"
     pinned: bool | str = False
     max_age_ms: int | None = None
+    reserve_ms: int | None = None
+    reserve_variable: str | None = None
     dns: str | None = None
+    only: str | None = None
+    workers: list = field(default_factory=list)
 
     def __post_init__(self):
         assert set(self.needs) <= CAPABILITIES, f"{self.name} needs an unknown capability"
+        assert self.only in (None, *CLIENTS), f"{self.name} names an unknown client"
 
     def __str__(self):
         return f"{self.file}.{self.name}"
+
+
+@dataclass
+class Worker(Scenario):
+    """A client that runs alongside the others of its scenario, one stage at a time."""
+
+    shares_sequence: bool = False
+    before: list = field(default_factory=list)
+    during: list = field(default_factory=list)
+    after: list = field(default_factory=list)
 
 
 class Case(ExitStack):
@@ -75,10 +90,19 @@ class ClusterWithTokens(Cluster):
         return cli(*arguments, *options)
 
 
-def load_scenarios():
+def load_workers(file, scenario, tables, capabilities):
+    for name, fields in tables.items():
+        for copy in range(fields.pop("copies", 1)):
+            worker = Worker(file, f"{scenario}_{name}{copy or ''}", steps=[], **fields)
+            if set(worker.needs) <= capabilities:
+                yield worker
+
+
+def load_scenarios(capabilities):
     for file in sorted(HERE.glob("scenarios/*.toml")):
         for name, fields in tomllib.loads(file.read_text()).items():
-            yield Scenario(file.stem, name, **fields)
+            workers = load_workers(file.stem, name, fields.pop("workers", {}), capabilities)
+            yield Scenario(file.stem, name, workers=list(workers), **fields)
 
 
 def passes(scenario, cluster, command):
@@ -93,8 +117,8 @@ def passes(scenario, cluster, command):
                 run.step(**step)
             run.finish()
         except Exception:
-            log = run.log.read_text() if run.log.exists() else ""
-            print(f"FAIL {scenario} at {place}\n{traceback.format_exc()}The driver's log:\n{log}", flush=True)
+            logs = "".join(f"The driver's log of {each.scenario}:\n{each.read_log()}" for each in [run, *run.workers])
+            print(f"FAIL {scenario} at {place}\n{traceback.format_exc()}{logs}", flush=True)
             return False
     print(f"ok   {scenario} ({time.monotonic() - started:.1f} s)", flush=True)
     return True
@@ -108,7 +132,8 @@ def main():
     arguments = parser.parse_args()
     part, parts = map(int, arguments.part.split("/"))
     client = CLIENTS[arguments.client]
-    scenarios = [scenario for scenario in load_scenarios() if arguments.filter in str(scenario)][part - 1 :: parts]
+    scenarios = [scenario for scenario in load_scenarios(client.capabilities) if arguments.filter in str(scenario)]
+    scenarios = scenarios[part - 1 :: parts]
     if not scenarios:
         parser.error(f"no scenario matches {arguments.filter!r}")
     results = []
@@ -118,6 +143,8 @@ def main():
         for scenario in scenarios:
             if missing := set(scenario.needs) - client.capabilities:
                 print(f"n/a  {scenario} needs {', '.join(sorted(missing))}")
+            elif scenario.only not in (None, arguments.client):
+                print(f"n/a  {scenario} runs only with {scenario.only}")
             else:
                 results.append(passes(scenario, shared_cluster(scenario.nodes, *scenario.serve), command))
     print(f"{arguments.client}: {sum(results)} of {len(results)} scenarios passed")

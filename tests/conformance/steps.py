@@ -2,14 +2,18 @@
 
 import http.client
 import json
+import math
+import re
 import shutil
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from functools import cached_property
 
+import demand
 import order
 import resolver
-from clients import Driver
+from clients import Driver, DriverExited
 from cluster import Member
 from ledger import Ledger
 from nodes import PATIENCE, cli, wait_until
@@ -20,6 +24,8 @@ OUTCOMES = {"refused": "not_applied", "unavailable": "not_applied", "unknown": "
 TIMEOUTS = ("unavailable", "unknown")
 # More than any scenario leaves in a buffer.
 DRAIN_CALLS = 1000
+# The lowest retry budget of any client, which also allows a burst of 1 second's worth.
+RETRIES_PER_SECOND = 50
 
 
 def flags(options):
@@ -38,20 +44,22 @@ def error_name(reply):
 class Run:
     """A scenario's own sequence, token, proxies and driver, on a cluster that it shares."""
 
-    def __init__(self, case, scenario, cluster, command):
+    def __init__(self, case, scenario, cluster, command, owner=None):
+        """Uses the sequence and token of `owner`, if that is given."""
         self.case = case
         self.scenario = scenario
         self.command = command
-        self.name = scenario.name
+        self.name = (owner or scenario).name
         self.directory = case.directory()
         self.cluster = cluster
         self.restored = None
         self.urls = cluster.urls
-        self.token_file = self.directory / "token"
+        self.token_file = (owner or self).directory / "token"
         self.log = self.directory / "driver.log"
         self.increment = int(scenario.sequence.get("increment", 1))
-        self.cli("sequence", "create", self.name, *flags(scenario.sequence))
-        self.create_token()
+        if not owner:
+            self.cli("sequence", "create", self.name, *flags(scenario.sequence))
+            self.create_token()
         case.addCleanup(self.restart_killed_nodes)
         case.addCleanup(cluster.disks.repair)
         addresses = [member.api for member in cluster.members]
@@ -59,6 +67,9 @@ class Run:
         self.network = Network(case, addresses, lambda: cluster.leader().kill(), host)
         self.ledger = Ledger(self.network.delivered)
         self.calls = []
+        self.workers = [
+            Run(case, each, cluster, command, self if each.shares_sequence else None) for each in scenario.workers
+        ]
 
     def create_token(self):
         token = {"scope": f"lease:{self.name}", **self.scenario.token}
@@ -73,7 +84,7 @@ class Run:
         return self.start_driver()
 
     @cached_property
-    def workers(self):
+    def three_drivers(self):
         return [self.driver, self.start_driver(), self.start_driver()]
 
     def start_driver(self):
@@ -84,6 +95,8 @@ class Run:
         if scenario.pinned == "variable":
             command = ["env", f"HIGHWATER_CLUSTER_ID={pinned}", *command]
             pinned = None
+        if scenario.reserve_variable:
+            command = ["env", f"HIGHWATER_RESERVE={scenario.reserve_variable}", *command]
         if scenario.dns:
             (proxy,) = self.network.proxies
             command = [*resolver.Resolver(self.case, scenario.dns, proxy.port).wrapper, *command]
@@ -92,9 +105,14 @@ class Run:
         settings = {"deadline_ms": DEADLINES_MS[scenario.deadline], "token_file": str(self.token_file)}
         if scenario.max_age_ms is not None:
             settings["max_age_ms"] = scenario.max_age_ms
+        if scenario.reserve_ms is not None:
+            settings["reserve_ms"] = scenario.reserve_ms
         reply = driver.call("open", urls=urls, sequence=self.name, cluster_id=pinned, **settings)
         assert reply == {}, reply
         return driver
+
+    def read_log(self):
+        return self.log.read_text() if self.log.exists() else ""
 
     def step(self, do, **arguments):
         getattr(self, f"do_{do}")(**arguments)
@@ -102,6 +120,11 @@ class Run:
     def finish(self):
         assert not self.network.fault, "the scenario must heal its fault, which checks that it fired"
         assert not self.cluster.disks.control.exists(), "the scenario must repair its disks"
+        runs = [self, *self.workers]
+        for index, run in enumerate(runs):
+            for other in runs[:index]:
+                if run.name == other.name:
+                    run.ledger.assert_shares_no_grant(other.ledger)
 
     def expect(self, call, error=None, eventually=False):
         """Makes a call, and returns its reply if that is the expected success or error.
@@ -138,6 +161,8 @@ class Run:
         assert not says or says in reply["error"]["text"].lower(), reply
         ids = reply["ids"]
         assert error or len(ids) == count, f"got {len(ids)} ids"
+        if above == "workers":
+            above = max(grant[-1] for worker in self.workers for grant in worker.network.delivered)
         assert above is None or int(above) < ids[0], f"expected an id above {above}, got {ids[0]}"
         if first is not None:
             for index, id in enumerate(ids):
@@ -176,11 +201,81 @@ class Run:
 
     def do_order(self, age_ms, rounds=1, holds=True):
         for _ in range(rounds):
-            for call in order.run(self.workers, age_ms / 1000):
+            for call in order.run(self.three_drivers, age_ms / 1000):
                 self.ledger.add(call.ids)
                 self.calls.append(call)
         found = order.violations(self.calls, age_ms / 1000)
         assert holds == (not found), f"{len(found)} pairs of calls are out of order: {found[:1]}"
+
+    def do_open_fails(self, matches):
+        with suppress(DriverExited):
+            self.start_driver()
+            raise AssertionError("the client accepted its settings")
+        assert re.search(matches, self.read_log(), re.IGNORECASE), f"the error does not match {matches}"
+
+    def do_workers(self, stage):
+        def work(worker):
+            for step in getattr(worker.scenario, stage):
+                try:
+                    worker.step(**step)
+                except Exception as error:
+                    error.add_note(f"in {worker.scenario}, at {step}")
+                    raise
+
+        # A driver dies with the thread that started it, so this thread starts them all.
+        for worker in self.workers:
+            assert worker.driver
+        with ThreadPoolExecutor(len(self.workers)) as pool:
+            list(pool.map(work, self.workers))
+
+    def do_use(self, count, every_ms, growth=0, without_read_ms=None):
+        read = self.network.sequence_read
+        seconds = without_read_ms / 1000 if without_read_ms else PATIENCE
+        self.rounds = demand.run(self.do_next, count, growth, every_ms / 1000, seconds, read)
+        if without_read_ms:
+            assert not read.is_set(), "the handle read its sequence"
+        else:
+            assert read.is_set(), "the handle never read its sequence, so it has no reserve"
+
+    def use_until(self, condition):
+        """Takes single ids, because a handle refills only during a call. Returns whether the condition became true."""
+        give_up = time.monotonic() + PATIENCE
+        while not condition():
+            if time.monotonic() > give_up:
+                return False
+            self.do_next()
+            time.sleep(0.1)
+        return True
+
+    def do_await_reserve(self, seconds=None, ids=None):
+        self.reserve = ids or math.ceil(demand.lowest_rate(self.rounds) * seconds)
+        is_buffered = self.use_until(lambda: self.ledger.unused() >= self.reserve)
+        assert is_buffered, f"the handle holds {self.ledger.unused()} ids instead of {self.reserve}"
+
+    def do_take_reserve(self, within_ms=0):
+        leases = self.network.leases
+        leases_before = len(leases)
+        began = time.monotonic()
+        parts = 20
+        for part in range(parts):
+            # No node runs, so a call that waits for a refill fails.
+            reply = self.take(len(range(part, self.reserve, parts)))
+            assert not error_name(reply), f"the reserve of {self.reserve} ids ran out: {reply['error']}"
+            time.sleep(within_ms / 1000 / parts)
+        wait_until(lambda: len(leases) > leases_before)
+        attempts = len(leases) - leases_before
+        seconds = time.monotonic() - began
+        assert attempts <= RETRIES_PER_SECOND * (1 + seconds), f"the client sent {attempts} leases in {seconds:.1f} s"
+
+    def do_warned(self, says=None):
+        def warnings():
+            return re.findall(f"the reserve of {self.name} is limited.*", self.read_log())
+
+        if says:
+            self.use_until(warnings)
+            assert len(warnings()) == 1 and says in warnings()[0], f"the client logged {warnings()}"
+        else:
+            assert not warnings(), f"the client logged {warnings()}"
 
     def do_idle(self, ms):
         time.sleep(ms / 1000)
@@ -250,6 +345,13 @@ class Run:
         seen = self.network.problems
         assert 0 < seen[code] <= (at_most or seen[code]), f"the nodes returned {dict(seen)}"
 
+    def do_kill_nodes(self):
+        for member in self.cluster.members:
+            member.kill()
+
+    def do_start_nodes(self):
+        self.restart_killed_nodes()
+
     def do_snapshot_disk(self) -> None:
         (node,) = self.cluster.members
         node.kill()
@@ -266,10 +368,11 @@ class Run:
     def do_backup(self):
         self.cli("backup", self.directory / "backup")
 
-    def do_restore(self, advance_by):
+    def do_restore(self, advance_by=None):
         self.restored = node = Member(self.case, 1, self.directory)
         options = ["--data-dir", node.data, "--listen", node.api, "--peer-listen", node.peer]
-        cli("restore", self.directory / "backup", *options, "--advance-by", advance_by, "--old-cluster-is-stopped")
+        advance = ["--advance-suggested"] if advance_by is None else ["--advance-by", advance_by]
+        cli("restore", self.directory / "backup", *options, *advance, "--old-cluster-is-stopped")
         node.start(*options[2:], *self.cluster.arguments)
         node.wait_until_ready()
         self.do_route("restored")
@@ -300,12 +403,14 @@ class Run:
 
     def do_route(self, to):
         (node,) = {"original": self.cluster.members, "restored": [self.restored]}[to]
-        (proxy,) = self.network.proxies
-        proxy.target = node.api
+        for run in [self, *self.workers]:
+            (proxy,) = run.network.proxies
+            proxy.target = node.api
         self.urls = [node.url]
 
     def restart_killed_nodes(self):
-        for member in self.cluster.members:
-            if not member.process:
-                self.cluster.start(member)
-                self.cluster.wait_until_ready()
+        killed = [member for member in self.cluster.members if not member.process]
+        for member in killed:
+            self.cluster.start(member)
+        if killed:
+            self.cluster.wait_until_ready()

@@ -4,6 +4,7 @@ import http.client
 import json
 import os
 import subprocess
+import sys
 from contextlib import closing
 
 from shared import in_threads, serve
@@ -21,14 +22,17 @@ class Problem(Exception):
 
 
 class Driver:
-    def open(self, urls, sequence, deadline_ms, token_file, cluster_id, max_age_ms=None):
+    def open(self, urls, sequence, deadline_ms, token_file, cluster_id, max_age_ms=None, reserve_ms=None):
         self.name = sequence
         self.options = ["--url", ",".join(urls), "--token-file", token_file, "--timeout", f"{deadline_ms}ms"]
         pin = ["--cluster-id", cluster_id] if cluster_id else []
         age = [] if max_age_ms is None else ["--max-age", f"{max_age_ms}ms" if max_age_ms else "0"]
-        command = [*PROGRAM, "agent", "--listen", "127.0.0.1:0", *self.options, *pin, *age]
+        reserve = [] if reserve_ms is None else ["--reserve", f"{reserve_ms}ms" if reserve_ms else "0"]
+        command = [*PROGRAM, "agent", "--listen", "127.0.0.1:0", *self.options, *pin, *age, *reserve]
         self.agent = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True)
         self.address = self.agent.stdout.readline().strip().removeprefix("http://")
+        if not self.address:
+            sys.exit("the agent did not start")
 
     def connect(self):
         return closing(http.client.HTTPConnection(self.address))

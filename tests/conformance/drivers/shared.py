@@ -1,12 +1,16 @@
 """The parts that the drivers written in Python have in common."""
 
 import json
+import logging
 import os
 import sys
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 
 KINDS = {"Refused": "refused", "Unavailable": "unavailable", "UnknownOutcome": "unknown", "Fenced": "fenced"}
+
+# The runner checks the client's warnings, which the package prints only if logging is configured.
+logging.basicConfig()
 
 
 def send(reply):

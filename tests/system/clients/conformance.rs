@@ -3,8 +3,8 @@
 #[path = "../../conformance/drivers/rust.rs"]
 mod driver;
 
-use std::env;
 use std::process::Command;
+use std::{env, io};
 
 use crate::support::settings;
 
@@ -13,6 +13,8 @@ const RUNNER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/conformance/run
 fn assert_conforms(client: &str, part: &str) {
     // The runner starts this binary again as the Rust client's driver.
     if env::var_os("HIGHWATER_TEST_IS_DRIVER").is_some() {
+        // The runner checks the client's warnings.
+        tracing_subscriber::fmt().with_writer(io::stderr).init();
         return driver::serve();
     }
     // The runner limits each of its waits, and prints each result as soon as it is known.
