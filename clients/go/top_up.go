@@ -79,6 +79,8 @@ func (s *Sequence) finishRead(state sequenceState, err *Error) {
 		s.warnOnce(limitedByRemaining, s.reserve.target)
 	}
 	s.refillForWaiters()
+	// If calls are rare, each one ends a measurement and begins a read, so none would begin a lease.
+	s.refillIfLow()
 }
 
 // finishTopUp ends a top-up that the cluster granted or rejected.

@@ -224,6 +224,22 @@ func TestReserveCoversAnOutageOfItsLengthAndReturnsAfterwards(t *testing.T) {
 	w.warned()
 }
 
+func TestReserveCoversAnOutageIfEveryCallEndsAMeasurement(t *testing.T) {
+	const pause = 20 * time.Second
+	w := newWorker(t, Config{Reserve: Outage(time.Hour)})
+	runRarely := func(duration time.Duration) {
+		for ; duration > 0; duration -= pause {
+			w.elapsed.Add(int64(pause - callInterval))
+			w.run(callInterval)
+		}
+	}
+	runRarely(time.Minute)
+
+	w.serveWith(unavailable)
+	runRarely(time.Hour)
+	w.warned()
+}
+
 func TestBufferServesCallsWhileARefillHangs(t *testing.T) {
 	w := warmWorker(t)
 	w.run(15 * time.Second)
