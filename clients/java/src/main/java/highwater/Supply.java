@@ -29,7 +29,7 @@ import java.util.function.LongSupplier;
  * no caller waits, and a caller that arrives meanwhile gets a range afterwards.
  *
  * <p>A range is dropped only if it is too old for the first caller in the queue, so a batch keeps the ranges that were
- * leased for it. There are no timers: only calls start refills.
+ * leased for it. There are no timers: only a call or the end of a refill starts a refill.
  */
 final class Supply {
     private static final System.Logger LOG = System.getLogger("highwater");
@@ -253,11 +253,19 @@ final class Supply {
     private void read(long number, long until) {
         try {
             Reserve.Reading reading = leases.read(name, until, () -> number != refills);
-            finish(number, () -> reserve.recordRead(reading));
+            finishRead(number, () -> reserve.recordRead(reading));
         } catch (RuntimeException | Error error) {
             String reason = error instanceof HighwaterException ? error.getMessage() : error.toString();
-            finish(number, () -> reserve.recordFailedRead(reason));
+            finishRead(number, () -> reserve.recordFailedRead(reason));
         }
+    }
+
+    private void finishRead(long number, Runnable setTarget) {
+        finish(number, () -> {
+            setTarget.run();
+            // If calls are rare, each one ends a measurement and starts a read, so none would start a lease.
+            refillIfDue();
+        });
     }
 
     /** Applies the result of a refill that has not failed, unless it was replaced, and continues with the callers. */

@@ -97,6 +97,15 @@ class ReserveTest extends Support {
         }
     }
 
+    /** Takes 1 id per 20 s. */
+    private void runRarely(int seconds) throws Exception {
+        for (int calls = 0; calls < seconds / 20; calls++) {
+            millis.addAndGet(20_000 - 1_000 / RATE);
+            call();
+            awaitRefills();
+        }
+    }
+
     /** Takes ids until the handle sends a read or a top-up, which waits for the gate. The response may be null. */
     private void runUntilHeld(Reserve.Refill kind, Response response) throws Exception {
         interceptor = count -> {
@@ -147,6 +156,17 @@ class ReserveTest extends Support {
 
         interceptor = count -> DOWN;
         assertThrows(Unavailable.class, () -> run(HOUR * 2));
+        assertEquals(List.of(), warnings);
+    }
+
+    @Test
+    void reserveCoversItsOutageIfEveryCallEndsAMeasurement() throws Exception {
+        client.createSequence("photos");
+        runRarely(60);
+
+        interceptor = count -> DOWN;
+        runRarely(HOUR);
+
         assertEquals(List.of(), warnings);
     }
 
