@@ -90,7 +90,7 @@ export class Client {
       throw new TypeError("onRefillError must be a function");
     }
     this.#onRefillError = onRefillError;
-    const reserveMs = parseReserve(fromEnvironment(options, "HIGHWATER_RESERVE") ?? "0");
+    const { reserveMs = parseReserve(fromEnvironment(options, "HIGHWATER_RESERVE") ?? "0") } = options;
     this.#bounds = toBounds(options, { ...DEFAULT_BOUNDS, reserveMs });
     this.#fence = new Fence(clusterId === undefined ? undefined : checkClusterId(clusterId));
     this.#sender = createSender(nodes, options, deadlineMs);

@@ -200,16 +200,20 @@ export class Supply {
       ({ remaining, time }) => {
         if (isAbandoned()) return;
         this.#warn(this.#reserve.recordRead({ remaining, isTimeBased: time !== undefined }));
-        this.#endWithoutIds();
-        // If calls are rare, each one ends a measurement and begins a read, so none would begin the top-up.
-        this.refillIfLow();
+        this.#endRead();
       },
       (error: unknown) => {
         if (isAbandoned()) return;
         this.#warn(this.#reserve.recordFailedRead(), error);
-        this.#endWithoutIds();
+        this.#endRead();
       },
     );
+  }
+
+  #endRead(): void {
+    this.#endWithoutIds();
+    // If calls are rare, each one ends a measurement and begins a read, so none would begin a lease.
+    this.refillIfLow();
   }
 
   /** Ends a read or a rejected top-up, and leases a range for the callers that arrived during it. */

@@ -184,6 +184,18 @@ test("a handle whose every call ends a measurement gets its reserve", async (t) 
   assert.ok(total(photos.discard()) > 180);
 });
 
+test("a handle whose every call ends a measurement keeps its reserve while reads fail", async (t) => {
+  const world = await open(t);
+
+  for (let call = 0; call < 100; call++) {
+    await pass(20_000);
+    if (call === 1) world.hooks.read = () => rejection(403, "forbidden");
+    await world.photos.nextId();
+  }
+
+  assert.ok(total(world.photos.discard()) > 180);
+});
+
 test("most calls read no clock", async (t) => {
   const { photos } = await open(t, { reserveMs: HOUR_MS, rangeMin: 100_000 });
   const before = clockReadings;
@@ -379,6 +391,8 @@ test("HIGHWATER_RESERVE is the default, except for a fake cluster", (t) => {
   for (const text of ["15", "1.5h", "-1s", "15 m", "1h\n", "1H", "m", `${"9".repeat(400)}s`]) {
     process.env.HIGHWATER_RESERVE = text;
     assert.throws(create, /HIGHWATER_RESERVE .* such as 15m/s);
+    assertReserve(create({ reserveMs: HOUR_MS }), HOUR_MS);
+    assertReserve(create({ reserveMs: 0 }), 0);
   }
 });
 
