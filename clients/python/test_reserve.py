@@ -204,9 +204,7 @@ class RecordingReserve(Reserve):
         return any(line.startswith("plan") and plan.kind.value in line for line in self._worker.lines[-1:])
 
     def _write_plan(self, left: int, lead: int, plan: Any) -> None:
-        # The record leaves open what follows the end of the top-ups. The cases check that on the handle.
-        if self._may_top_up or not lead < left < self.target:
-            self._write(f"plan {left} {lead} = {plan.kind.value} {plan.missing}")
+        self._write(f"plan {left} {lead} = {plan.kind.value} {plan.missing}")
 
     def record_read(self, remaining: int, is_time_based: bool) -> None:
         super().record_read(remaining, is_time_based)
@@ -532,6 +530,21 @@ class Refills(Simulation):
         worker.cluster._node._sequences["photos"].retired = True
 
         self.assertRaisesRegex(highwater.Refused, "retired", worker.run, steady(10), 1)
+
+    def test_retirement_reaches_a_caller_whose_every_call_ends_a_measurement(self) -> None:
+        worker = self.worker(HOUR)
+        worker.run(steady(1 / 20), 100)
+        worker.cluster._node._sequences["photos"].retired = True
+
+        self.assertRaisesRegex(highwater.Refused, "retired", worker.run, steady(1 / 20), HOUR / 2)
+
+    def test_no_lease_follows_a_read_that_outlasts_its_handle(self) -> None:
+        worker = self.worker_with_refill(Kind.READ)
+
+        worker.photos.close()
+        worker.pass_time(SECOND)
+
+        self.assertEqual(set(worker.requests) - {"read"}, set())
 
 
 if __name__ == "__main__":

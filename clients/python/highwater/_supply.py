@@ -350,17 +350,19 @@ class Supply:
             source.fork.check()
             self._reserve_log.report(self._record_read(refill, info))
         source.fork.check()  # a log handler may have forked
-        top_up = None if must_bypass_patch() else self._top_up_after_read(source)
-        if top_up is not None:
-            self._start(source, top_up)
+        lease = None if must_bypass_patch() else self._lease_after_read(source, refill)
+        if lease is not None:
+            self._start(source, lease)
 
     @locked
-    def _top_up_after_read(self, source: Source) -> Task[None] | None:
-        """Creates a top-up without a call. If calls are rare, each ends a measurement and would start only a read."""
+    def _lease_after_read(self, source: Source, read: Task[None]) -> Task[None] | None:
+        """Creates a lease without a call. If calls are rare, each ends a measurement and would start only a read."""
+        if read is not self._last_read:  # a close, a discard or a fork has dropped it
+            return None
         if self._refill or self._demand or self._unreported:
             return None
         plan = self._reserve.plan(self.buffer.left, self._sizer.lead)
-        return self._prefetch(source, plan) if plan.kind is Kind.TOP_UP else None
+        return self._prefetch(source, plan) if plan.kind in (Kind.RANGE, Kind.TOP_UP) else None
 
     @locked
     def _record_read(self, refill: Task[None], info: SequenceInfo) -> Shortfall | None:
