@@ -421,11 +421,10 @@ pub(super) async fn run_timer(handle: &RaftHandle) -> Result<(), Fatal<TypeConfi
         if state.is_leader || state.elects_itself(handle) {
             wait = timing.election_max();
         } else if election_left > timing.election_min() {
-            // The disk may have recovered. A disk that is still slow delays no vote with this
-            // write, unless the other nodes are faster: it overlaps the wait for their fsyncs.
-            handle.disk().measure_if_idle_for(timing.election_min());
-            // Neither that write nor the commit that ends the election wakes this task.
-            wait = timing.heartbeat();
+            // The disk may have recovered.
+            handle.disk().request_measurement();
+            // Neither the measurement nor the commit that ends the election wakes this task.
+            wait = timing.election_min();
         } else if wait.is_zero() {
             log_pre_vote(&state, &timer);
             state.drop_lease(handle).await?;

@@ -158,6 +158,14 @@ impl Machine {
         let space = DiskSpace::of(&dir).map_err(|error| error_chain(&error))?;
         // The watch starts threads, and a node detects a hung disk without it.
         let (disk, _watch) = store.disk(space, 0);
+        let database = self.disk.database.clone();
+        tasks.spawn(store.probe(disk.clone()).run_with(move || {
+            let database = database.clone();
+            async move {
+                database.wait_for_sync().await;
+                Ok(())
+            }
+        }));
         let (store, failed, _closed) = EngineStore::split(store, disk);
         let engine = Engine {
             plan: plan.clone(),

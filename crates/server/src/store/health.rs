@@ -11,12 +11,10 @@ use std::time::Duration;
 
 use highwater_common::wire::MemberDisk;
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::disk::space::DiskSpace;
 use super::io_timer::IoTimer;
-use super::log::writer::WriterCommand;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
 use crate::store::db::Database;
@@ -72,25 +70,19 @@ struct Inner {
     /// The free-space threshold in bytes. With 0 the disk is never considered full.
     threshold: u64,
     timer: IoTimer,
-    /// The log writer's queue, or `None` in tests that have no store.
-    writer: Option<mpsc::WeakSender<WriterCommand>>,
+    is_measurement_requested: AtomicBool,
     is_probe_overdue: AtomicBool,
 }
 
 impl Disk {
     /// Creates a handle with a free-space threshold in bytes. A threshold of 0 disables the check.
-    pub(super) fn new(
-        space: DiskSpace,
-        threshold: u64,
-        timer: IoTimer,
-        writer: Option<mpsc::WeakSender<WriterCommand>>,
-    ) -> Self {
+    pub(super) fn new(space: DiskSpace, threshold: u64, timer: IoTimer) -> Self {
         Self {
             inner: Arc::new(Inner {
                 space: Some(space),
                 threshold,
                 timer,
-                writer,
+                is_measurement_requested: AtomicBool::new(false),
                 is_probe_overdue: AtomicBool::new(false),
             }),
         }
@@ -121,21 +113,22 @@ impl Disk {
         self.inner.timer.latest()
     }
 
-    /// Starts a write that refreshes [`Self::last_write_time`], if the writer has been idle for this
-    /// long. It does not wait for the write.
-    pub(crate) fn measure_if_idle_for(&self, time: Duration) {
+    /// Asks the next probe to refresh [`Self::last_write_time`] if the disk has become faster.
+    pub(crate) fn request_measurement(&self) {
         #[cfg(test)]
         if Bug::DiskNotMeasured.is_injected() {
             return;
         }
-        if !self.is_idle_for(time) {
-            return;
-        }
-        let writer = self.inner.writer.as_ref();
-        if let Some(writer) = writer.and_then(mpsc::WeakSender::upgrade) {
-            // If the queue is full, other writes are about to refresh the time.
-            writer.try_send(WriterCommand::RepeatVote).ok();
-        }
+        self.inner
+            .is_measurement_requested
+            .store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether a measurement was requested since the last call.
+    pub(super) fn take_measurement_request(&self) -> bool {
+        self.inner
+            .is_measurement_requested
+            .swap(false, Ordering::Relaxed)
     }
 
     /// Starts recording the duration of disk operations in `syncs`.
@@ -158,9 +151,9 @@ impl Disk {
         self.inner.threshold
     }
 
-    /// Returns whether the writer has had no operation in progress for this long.
-    pub(super) fn is_idle_for(&self, time: Duration) -> bool {
-        self.inner.timer.is_idle_for(time)
+    /// Returns how long the writer has had no operation in progress.
+    pub(super) fn idle_time(&self) -> Duration {
+        self.inner.timer.idle_time()
     }
 
     /// Writes and fsyncs a page that holds no data. Blocks on the disk.
@@ -325,7 +318,7 @@ mod tests {
     fn slow_disk_report_has_longest_time_and_is_rate_limited() {
         let timer = IoTimer::default();
         let space = DiskSpace::at(tempfile::tempdir().unwrap().path()).unwrap();
-        let disk = Disk::new(space, 0, timer.clone(), None);
+        let disk = Disk::new(space, 0, timer.clone());
         let mut watch = DiskWatch::new(disk, Weak::new());
         let takes = |seconds| timer.simulate(Duration::from_secs(seconds));
 
@@ -350,7 +343,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         for (threshold, state) in [(0, DiskState::Fit), (u64::MAX, DiskState::Full)] {
             let space = DiskSpace::at(directory.path()).unwrap();
-            let disk = Disk::new(space, threshold, IoTimer::default(), None);
+            let disk = Disk::new(space, threshold, IoTimer::default());
 
             assert_eq!(disk.state(), state);
         }

@@ -66,10 +66,13 @@ impl IoTimer {
         self.0.timer_state.lock().ignore_poison().latest
     }
 
-    /// Returns whether no operation has been in progress for this long.
-    pub(super) fn is_idle_for(&self, time: Duration) -> bool {
+    /// Returns how long no operation has been in progress.
+    pub(super) fn idle_time(&self) -> Duration {
         let timer_state = self.0.timer_state.lock().ignore_poison();
-        timer_state.since.is_none() && timer_state.ended.is_none_or(|at| time <= at.elapsed())
+        if timer_state.since.is_some() {
+            return Duration::ZERO;
+        }
+        timer_state.ended.map_or(Duration::MAX, |at| at.elapsed())
     }
 
     /// Records a completed operation of this duration.

@@ -242,14 +242,13 @@ impl Store {
     /// Returns a disk health handle with a free-space threshold in bytes, and the task that
     /// monitors the disk.
     pub(crate) fn disk(&self, space: DiskSpace, threshold: u64) -> (Disk, DiskWatch) {
-        let writer = Some(self.log.writer());
-        let disk = Disk::new(space, threshold, self.io_timer.clone(), writer);
+        let disk = Disk::new(space, threshold, self.io_timer.clone());
         let watch = DiskWatch::new(disk.clone(), Weak::clone(&self.database));
         (disk, watch)
     }
 
     /// Returns the task that probes `disk` while this store writes nothing.
     pub(crate) fn probe(&self, disk: Disk) -> DiskProbe {
-        DiskProbe::new(disk, self.failures.clone())
+        DiskProbe::new(disk, self.log.writer(), self.failures.clone())
     }
 }

@@ -5,16 +5,22 @@
 //! already allocated. It does not use the log writer, because on a slow disk a request would then
 //! wait for two fsyncs instead of one. Its duration is not part of the fsync metric or of the
 //! election timing, which both describe the log.
+//!
+//! An election waits according to the log's last write. If a probe shows that the disk has become
+//! much faster since, the log writes its vote again to refresh that time. Doing so without the probe
+//! would delay the election's next write on a disk that is still slow.
 
 use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
 use rustix::io::Errno;
-use tokio::time::{sleep, timeout};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::failure::FailureSender;
 use super::health::Disk;
+use super::log::writer::WriterCommand;
 use crate::host;
 
 /// The pause between probes, and the interval at which a pending probe is checked.
@@ -24,30 +30,52 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Counting checks instead of time keeps a paused process from blaming its disk.
 /// Test: `probe_that_stays_pending_marks_the_disk_as_stuck_until_it_completes`.
 const PENDING_CHECKS_MAX: u32 = 5;
+/// The factor by which a probe must be faster than the log's last write to show a recovery. The
+/// fsyncs of a slow disk vary by less.
+const RECOVERY_FACTOR: u32 = 4;
 
 /// The background task that probes the disk while the log writer is idle.
 #[derive(Debug)]
 pub(crate) struct DiskProbe {
     disk: Disk,
+    writer: mpsc::WeakSender<WriterCommand>,
     failures: FailureSender,
 }
 
 impl DiskProbe {
-    pub(super) fn new(disk: Disk, failures: FailureSender) -> Self {
-        Self { disk, failures }
+    pub(super) fn new(
+        disk: Disk,
+        writer: mpsc::WeakSender<WriterCommand>,
+        failures: FailureSender,
+    ) -> Self {
+        Self {
+            disk,
+            writer,
+            failures,
+        }
     }
 
     /// Probes the disk until it fails, and then reports the failure, which exits the process.
     pub(crate) async fn run(self) {
+        let disk = self.disk.clone();
+        let write = || {
+            let disk = disk.clone();
+            async { host::blocking(move || disk.write_probe()).await? }
+        };
+        self.run_with(write).await;
+    }
+
+    /// Runs the probes with this `write`. The simulation passes that of its disk.
+    pub(crate) async fn run_with<W: Future<Output = io::Result<()>>>(self, write: impl Fn() -> W) {
         let mut has_warned = false;
         loop {
             sleep(INTERVAL).await;
-            if !self.disk.is_idle_for(INTERVAL) {
-                continue;
+            while self.disk.idle_time() < INTERVAL {
+                sleep(INTERVAL.saturating_sub(self.disk.idle_time())).await;
             }
-            let disk = self.disk.clone();
-            let write = host::blocking(move || disk.write_probe());
-            let Err(error) = supervise(&self.disk, write).await.flatten() else {
+            let started = Instant::now();
+            let Err(error) = supervise(&self.disk, write()).await else {
+                self.measure_log_if_recovered(started.elapsed());
                 continue;
             };
             if is_disk_failure(&error) {
@@ -63,6 +91,27 @@ impl DiskProbe {
                 );
             }
             tracing::trace!(%error, "cannot probe the disk");
+        }
+    }
+
+    /// Refreshes the time of the log's last write, if that was requested and the probe was much
+    /// faster.
+    fn measure_log_if_recovered(&self, probe_time: Duration) {
+        if !self.disk.take_measurement_request() {
+            return;
+        }
+        let write_time = self.disk.last_write_time();
+        if probe_time * RECOVERY_FACTOR >= write_time {
+            return;
+        }
+        tracing::debug!(
+            ?probe_time,
+            ?write_time,
+            "the disk may have recovered; timing a log write"
+        );
+        if let Some(writer) = self.writer.upgrade() {
+            // If the queue is full, other writes are about to refresh the time.
+            writer.try_send(WriterCommand::RepeatVote).ok();
         }
     }
 }

@@ -105,7 +105,7 @@ impl MemoryDisk {
     }
 
     /// Waits for the random duration of an fsync, and then for as long as the disk hangs.
-    pub(super) async fn wait_for_sync(&self) {
+    pub(crate) async fn wait_for_sync(&self) {
         let range = self.with(|inner| inner.sync_time.clone());
         let time = rand::rng().random_range(range);
         sleep(time).await;
