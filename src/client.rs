@@ -32,6 +32,7 @@ pub use highwater_client::{
     BlockingSequence, BuildError, ChangeStatus, Changes, Client, ClientBuilder, ClientError,
     Consistency, Created, DEADLINE_MAX, DEADLINE_MIN, Download, FakeCluster, FakeFault,
     FenceReason, Grant, IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey, IdempotencyKeyError, Ids,
-    ListQuery, MemberChange, Members, NODES_MAX, NextError, NodeUrl, OpenError, Reads, Run,
-    Sequence, SequenceBuilder, Setback, SetbackReason, Spread, Tokens, TrustError,
+    ListQuery, MemberChange, Members, NODES_MAX, NextError, NodeUrl, OpenError, Reads,
+    ReserveError, Run, Sequence, SequenceBuilder, Setback, SetbackReason, Spread, Tokens,
+    TrustError,
 };

@@ -8,11 +8,12 @@ use std::sync::{Arc, Mutex};
 use highwater::client::FakeCluster;
 use highwater::wire::CreateBody;
 use metrics::{
-    Counter, CounterFn, Gauge, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder,
+    Counter, CounterFn, Gauge, GaugeFn, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder,
     SharedString, Unit,
 };
 
-/// A recorder that keeps counter totals and histogram sample counts, by name and labels.
+/// A recorder that keeps counter totals, histogram sample counts and whether a gauge was ever
+/// positive, by name and labels.
 #[derive(Debug, Default, Clone)]
 struct TestRecorder(Arc<Mutex<BTreeMap<String, Arc<Cell>>>>);
 
@@ -26,6 +27,16 @@ impl CounterFn for Cell {
 
     fn absolute(&self, value: u64) {
         self.0.store(value, Ordering::SeqCst);
+    }
+}
+
+impl GaugeFn for Cell {
+    fn increment(&self, _value: f64) {}
+
+    fn decrement(&self, _value: f64) {}
+
+    fn set(&self, value: f64) {
+        self.0.fetch_max((value > 0.0).into(), Ordering::SeqCst);
     }
 }
 
@@ -64,8 +75,8 @@ impl Recorder for TestRecorder {
         Counter::from_arc(self.cell(key))
     }
 
-    fn register_gauge(&self, _: &Key, _: &Metadata<'_>) -> Gauge {
-        Gauge::noop()
+    fn register_gauge(&self, key: &Key, _: &Metadata<'_>) -> Gauge {
+        Gauge::from_arc(self.cell(key))
     }
 
     fn register_histogram(&self, key: &Key, _: &Metadata<'_>) -> Histogram {
@@ -99,4 +110,14 @@ async fn handles_report_leases_failures_waits_and_unused_ids() {
     ];
     let expected = expected.map(|(name, value)| (name.to_owned(), value));
     assert_eq!(recorder.all(), expected);
+
+    // A handle knows its rate from the second range on.
+    let photos = client.sequence("photos").unwrap();
+    photos.next_ids(101).await.unwrap();
+    photos.close().await;
+    let covered = (
+        "highwater_client_buffer_seconds sequence=photos".to_owned(),
+        1,
+    );
+    assert_eq!(recorder.all().first(), Some(&covered));
 }

@@ -19,9 +19,7 @@ use axum::routing::{get, post};
 use highwater_client::{ClientError, NextError, Sequence};
 use highwater_common::accept::wants_text;
 use highwater_common::sequence::{IdForm, Range};
-use highwater_common::wire::{
-    DiscardedBody, NextBody, Number, REPLAYED_HEADER, ReadyBody, RemainingBody,
-};
+use highwater_common::wire::{DiscardedBody, NextBody, Number, REPLAYED_HEADER, ReadyBody};
 use highwater_server::agent_requests::sequence_name;
 use tokio::time::{Duration, timeout};
 
@@ -178,17 +176,11 @@ async fn ready(State(handles): State<Arc<Handles>>) -> Response {
     let cluster_status = timeout(READY_TIMEOUT, handles.client().cluster()).await;
     let has_leader = matches!(cluster_status, Ok(Ok(cluster)) if cluster.leader.is_some());
     let remaining = handles.remaining();
-    let has_values = !remaining.is_empty() && remaining.iter().all(|(_, left)| *left > 0);
+    let has_values = !remaining.is_empty() && remaining.iter().all(|open| open.remaining > 0);
     let body = ReadyBody {
         ready: has_leader || has_values,
         cluster_reachable: has_leader,
-        sequences: remaining
-            .into_iter()
-            .map(|(sequence, remaining)| RemainingBody {
-                sequence,
-                remaining,
-            })
-            .collect(),
+        sequences: remaining,
     };
     let status = if body.ready {
         StatusCode::OK

@@ -11,11 +11,12 @@ use std::time::{Duration, Instant};
 use highwater_client::{Client, OpenError, Sequence};
 use highwater_common::sequence::{Range, SequenceName};
 use highwater_common::sync::IgnorePoison as _;
+use highwater_common::wire::RemainingBody;
 use tokio::task::JoinSet;
 
 use super::error::RequestError;
 
-/// Maximum open sequences, each of which buffers two ranges. Opening another evicts the least
+/// Maximum open sequences, each of which has its own buffer. Opening another evicts the least
 /// recently used idle sequence.
 /// Tests: `full_agent_evicts_the_least_recently_used_idle_sequence`,
 /// `full_agent_rejects_a_new_sequence_while_all_are_in_use`.
@@ -97,12 +98,17 @@ impl Handles {
         }
     }
 
-    /// Returns the number of buffered ids of each open sequence.
-    pub(super) fn remaining(&self) -> Vec<(SequenceName, u64)> {
+    /// Returns the buffered ids of each open sequence.
+    pub(super) fn remaining(&self) -> Vec<RemainingBody> {
         let open = self.open.lock().ignore_poison();
-        open.iter()
-            .map(|(name, entry)| (name.clone(), entry.handle.remaining()))
-            .collect()
+        let bodies = open
+            .iter()
+            .map(|(name, Entry { handle, .. })| RemainingBody {
+                sequence: name.clone(),
+                remaining: handle.remaining(),
+                remaining_seconds: handle.remaining_time().map(|time| time.as_secs()),
+            });
+        bodies.collect()
     }
 
     /// Closes all handles and returns the number of unused ids of each sequence.

@@ -11,11 +11,13 @@ use serde_json::json;
 use super::args::{Connect, DurationError, block_on, parse_duration};
 use super::error::{CliError, Exit};
 use super::output::Output;
+use super::settings::{Settings, Source};
 use crate::agent::{Agent, Listen};
 
 const EXAMPLES: &str = "\
 Examples:
   highwater agent                    listen on 127.0.0.1:7300
+  highwater agent --reserve 15m      keep enough ids for a 15-minute outage
   highwater agent --socket /run/highwater/agent.sock
   curl -X POST 'http://127.0.0.1:7300/v1/sequences/photos/next?count=10'
 
@@ -45,8 +47,12 @@ pub(super) struct Args {
     socket: Option<PathBuf>,
     /// Serve only ids that were leased at most this long before the request, such as 1s, or 0 for
     /// strict order [default: unlimited]
-    #[arg(long, value_name = "TIME", env = "HIGHWATER_AGENT_MAX_AGE", value_parser = parse_max_age)]
+    #[arg(long, value_name = "TIME", env = "HIGHWATER_AGENT_MAX_AGE", value_parser = parse_duration_or_zero)]
     max_age: Option<Duration>,
+    /// Keep enough ids for an outage of this length at the recent rate, such as 15m. --max-age
+    /// overrides the variable [default: 2s]
+    #[arg(long, value_name = "TIME", env = "HIGHWATER_RESERVE", value_parser = parse_duration_or_zero)]
+    reserve: Option<Duration>,
     /// Accept browser requests from these origins and for their host names, such as
     /// http://localhost:3000
     #[arg(
@@ -61,15 +67,24 @@ pub(super) struct Args {
 }
 
 /// Parses a duration. Zero needs no unit.
-fn parse_max_age(text: &str) -> Result<Duration, DurationError> {
+fn parse_duration_or_zero(text: &str) -> Result<Duration, DurationError> {
     if text == "0" {
         return Ok(Duration::ZERO);
     }
     parse_duration(text)
 }
 
-pub(super) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
-    let client = args.connect.client()?;
+pub(super) fn run(args: Args, settings: &Settings, output: &Output) -> Result<Exit, CliError> {
+    let reserve = args.reserve.unwrap_or_default();
+    // The variable may be meant for other programs on this machine.
+    let is_flag = settings.source("reserve") == Some(&Source::Flag);
+    if args.max_age.is_some() && is_flag && !reserve.is_zero() {
+        return Err(CliError::usage(
+            "an agent cannot have both --reserve and --max-age; keep --reserve to cover outages, \
+             or --max-age (HIGHWATER_AGENT_MAX_AGE) to order ids",
+        ));
+    }
+    let client = args.connect.client_with_reserve(reserve)?;
     let listen = args.socket.map_or(Listen::Tcp(args.listen), Listen::Unix);
     block_on(async {
         let agent = Agent::bind(client, args.max_age, &listen).await?;

@@ -108,6 +108,11 @@ impl Connect {
         result
     }
 
+    /// Works like [`Connect::client`], but the client's handles cover an outage of this length.
+    pub(super) fn client_with_reserve(&self, reserve: Duration) -> Result<Client, CliError> {
+        Ok(self.pin().apply(self.builder().reserve(reserve))?.build()?)
+    }
+
     /// Returns a client for reading the cluster's status, which the caller compares with the pin.
     pub(super) fn unpinned_client(&self) -> Result<Client, CliError> {
         Ok(self.builder().build()?)

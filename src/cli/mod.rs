@@ -245,7 +245,7 @@ fn run(invocation: Invocation, output: &Output) -> Result<Exit, CliError> {
         CliCommand::Next(args) => next::run(&args, output),
         CliCommand::Agent { args, log } => {
             logging::start(LogFormat::Text, &Filter::new(log.log_level, &settings));
-            agent::run(args, output)
+            agent::run(args, &settings, output)
         }
         CliCommand::Sequence(args) => sequence::run(args, output),
         CliCommand::Cluster(args) => cluster::run(&args, output),

@@ -47,6 +47,7 @@ pub enum Spread {
 pub struct ClientBuilder {
     nodes: Vec<String>,
     deadline: Option<Duration>,
+    reserve: Option<Duration>,
     spread: Spread,
     token: Option<Token>,
     ca_certificate: Option<PathBuf>,
@@ -77,6 +78,18 @@ impl ClientBuilder {
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = Some(deadline);
+        self
+    }
+
+    /// Sets the length of the outage that each handle covers at its recent rate. The default and
+    /// the minimum is 2 seconds.
+    ///
+    /// A handle leases its reserve after 15 seconds of use, and loses it when the process exits. The
+    /// reserve is at most 0.01% of the sequence's remaining ids. A time-based sequence has none, and
+    /// neither has a handle with a [`max_age`](crate::SequenceBuilder::max_age).
+    #[must_use]
+    pub fn reserve(mut self, reserve: Duration) -> Self {
+        self.reserve = Some(reserve);
         self
     }
 
@@ -200,6 +213,7 @@ impl ClientBuilder {
         Ok(Client {
             state: Arc::new(PerProcess::new(State::new(Arc::new(shared), deadline)?)),
             deadline,
+            reserve: self.reserve,
             transport: self.transport,
         })
     }

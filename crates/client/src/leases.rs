@@ -11,7 +11,7 @@ use highwater_common::wire::{GrantsBody, LeaseBody, LeasePartBody, ProblemCode, 
 use reqwest::Method;
 
 use crate::failed_attempts::LastErrorResponse;
-use crate::request::{Effect, Request};
+use crate::request::{Effect, Request, Urgency};
 use crate::{Client, ClientError, DEADLINE_MAX, DEADLINE_MIN, FenceReason, Grant, IdempotencyKey};
 
 /// Replaces a node's advice to create a sequence from which this client already has ids.
@@ -27,6 +27,7 @@ enum Purpose<'a> {
     Keyed(&'a IdempotencyKey),
     /// A range for a handle's buffer.
     Refill {
+        urgency: Urgency,
         /// The highest id that the handle has been granted.
         highest: Option<u64>,
         facts: &'a mut ProblemFacts,
@@ -100,11 +101,13 @@ impl Client {
         &self,
         sequence: &SequenceName,
         count: RangeCount,
+        urgency: Urgency,
         highest: Option<u64>,
         facts: &mut ProblemFacts,
         last_error: &LastErrorResponse,
     ) -> Result<Grant, ClientError> {
         let purpose = Purpose::Refill {
+            urgency,
             highest,
             facts,
             last_error,
@@ -137,11 +140,12 @@ impl Client {
         let (request, previous_highest, facts) = match purpose {
             // The fence may have forgotten the sequence of an idle handle.
             Purpose::Refill {
+                urgency,
                 highest,
                 facts,
                 last_error,
             } => {
-                let request = request.for_refill(count, last_error.clone());
+                let request = request.for_refill(count, urgency, last_error.clone());
                 (request, known.highest.max(highest), facts)
             }
             Purpose::Range | Purpose::Keyed(_) => {

@@ -53,7 +53,9 @@ pub use members::{MemberChange, Members};
 pub use nodes::NodeUrl;
 pub use reads::{Consistency, ListQuery, Reads};
 pub use response::ChangeStatus;
-pub use sequence::{BlockingSequence, Ids, NextError, OpenError, Sequence, SequenceBuilder};
+pub use sequence::{
+    BlockingSequence, Ids, NextError, OpenError, ReserveError, Sequence, SequenceBuilder,
+};
 pub use tokens::Tokens;
 pub use transport::SendError;
 
@@ -81,6 +83,8 @@ const LOG_TARGET: &str = "highwater::client";
 pub struct Client {
     state: Arc<PerProcess<State>>,
     deadline: Duration,
+    /// The reserve of a handle that has neither its own nor a `max_age`.
+    reserve: Option<Duration>,
     transport: transport::Transport,
 }
 
@@ -103,9 +107,9 @@ impl Client {
     /// The handle sizes each range to last about 10 seconds, between 10 and 1,000,000 ids. The
     /// sequence must already exist, unless the nodes create sequences on their first lease.
     ///
-    /// If the process crashes, at most two ranges are lost, which leaves a gap. A forked child can
-    /// keep using the client and its handles: it ignores the parent's buffered ids and leases its
-    /// own.
+    /// If the process crashes, at most two ranges and any [reserve](ClientBuilder::reserve) are
+    /// lost, which leaves a gap. A forked child can keep using the client and its handles: it
+    /// ignores the parent's buffered ids and leases its own.
     ///
     /// # Errors
     /// [`OpenError`] if the name is invalid or the background thread cannot be started. A sequence

@@ -41,6 +41,15 @@ impl Effect {
     }
 }
 
+/// Whether a handle can do without a refill.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    /// Callers need the ids soon.
+    Needed,
+    /// The ids are for the reserve, so the lease does not wait for a rate quota.
+    Optional,
+}
+
 /// How the client reads a response body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ResponseMode {
@@ -77,6 +86,7 @@ pub(crate) struct Request {
 #[derive(Debug)]
 struct Refill {
     count: RangeCount,
+    urgency: Urgency,
     last_error: LastErrorResponse,
 }
 
@@ -161,8 +171,17 @@ impl Request {
     }
 
     /// Marks a lease of `count` ids for a handle, which finds each error response in `last_error`.
-    pub(crate) fn for_refill(mut self, count: RangeCount, last_error: LastErrorResponse) -> Self {
-        self.refill = Some(Refill { count, last_error });
+    pub(crate) fn for_refill(
+        mut self,
+        count: RangeCount,
+        urgency: Urgency,
+        last_error: LastErrorResponse,
+    ) -> Self {
+        self.refill = Some(Refill {
+            count,
+            urgency,
+            last_error,
+        });
         self
     }
 
@@ -192,18 +211,22 @@ impl Request {
         facts.lease_max.is_some() || problem.code == ProblemCode::InvalidCount.name()
     }
 
-    /// Returns whether a smaller lease is better than waiting for a rate quota. That is the case if
-    /// this lease needs more than one second's quota, or if other workers used up the quota while
-    /// it waited.
+    /// Returns whether a smaller lease, or none, is better than waiting for a rate quota. That is
+    /// the case if this lease is optional or needs more than one second's quota, or if other workers
+    /// used up the quota while it waited.
     pub(crate) fn should_shrink_for_rate(
         &self,
         facts: ProblemFacts,
         candidate: Candidate<'_>,
     ) -> bool {
-        let Some(count) = self.shrinkable_count() else {
+        let Some(rate) = facts.ids_per_second else {
             return false;
         };
-        let Some(rate) = facts.ids_per_second else {
+        let urgency = self.refill.as_ref().map(|refill| refill.urgency);
+        if urgency == Some(Urgency::Optional) {
+            return true;
+        }
+        let Some(count) = self.shrinkable_count() else {
             return false;
         };
         rate < u64::from(count.get()) || candidate.is_retry()

@@ -19,6 +19,7 @@ struct Open {
     token_file: String,
     cluster_id: Option<String>,
     max_age_ms: Option<u64>,
+    reserve_ms: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -59,7 +60,12 @@ pub(super) fn serve() {
     if let Some(max_age) = open.max_age_ms {
         handle = handle.max_age(Duration::from_millis(max_age));
     }
-    let handle = handle.open().unwrap();
+    let handle = match open.reserve_ms {
+        Some(reserve) => handle
+            .open_with_reserve(Duration::from_millis(reserve))
+            .unwrap(),
+        None => handle.open().unwrap(),
+    };
     // The worker thread drives the client's connections between requests.
     let mut runtime = Builder::new_multi_thread();
     let runtime = runtime.worker_threads(1).enable_all().build().unwrap();

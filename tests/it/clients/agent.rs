@@ -135,6 +135,22 @@ async fn agents_with_zero_max_age_return_ids_in_request_order() {
 }
 
 #[tokio::test]
+async fn readiness_reports_how_long_the_buffer_lasts_once_a_rate_is_known() {
+    let directory = tempdir().unwrap();
+    let cluster = one_node(directory.path()).await;
+    let agent = Agent::for_cluster(&cluster).await;
+
+    // The second range is sized by the rate.
+    agent.next("p", 101).await;
+
+    let ready = agent.ready().await.json();
+    assert!(
+        ready["sequences"][0]["remaining_seconds"].is_u64(),
+        "{ready}"
+    );
+}
+
+#[tokio::test]
 async fn shutdown_does_not_wait_for_partial_request() {
     let directory = tempdir().unwrap();
     let cluster = one_node(directory.path()).await;

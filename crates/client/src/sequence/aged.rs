@@ -161,6 +161,7 @@ mod tests {
 
     fn plan(sent: Instant) -> RangePlan {
         RangePlan {
+            ids_per_second: None,
             sent,
             low_at: 8,
             should_prefetch: true,

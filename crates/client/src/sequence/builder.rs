@@ -3,7 +3,8 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use super::{OpenError, Sequence};
+use super::reserve::RESERVE_DEFAULT;
+use super::{OpenError, ReserveError, Sequence};
 use crate::Client;
 
 /// The default limits on a handle's range size. The upper limit equals a sequence's default
@@ -14,7 +15,29 @@ pub(super) const RANGE_SIZES: RangeInclusive<u32> = 10..=1_000_000;
 #[derive(Debug, Clone)]
 pub(super) struct Options {
     pub(super) sizes: RangeInclusive<u32>,
-    pub(super) max_age: Option<Duration>,
+    pub(super) retention: Retention,
+}
+
+/// How long a handle keeps ids: long enough for an outage, or briefly enough for their order.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Retention {
+    Reserve(Duration),
+    MaxAge(Duration),
+}
+
+impl Retention {
+    pub(super) fn max_age(self) -> Option<Duration> {
+        match self {
+            Self::Reserve(_) => None,
+            Self::MaxAge(max_age) => Some(max_age),
+        }
+    }
+}
+
+impl Default for Retention {
+    fn default() -> Self {
+        Self::Reserve(RESERVE_DEFAULT)
+    }
 }
 
 /// A builder for a [`Sequence`], created by [`Client::sequence_builder`].
@@ -30,7 +53,9 @@ impl<'a> SequenceBuilder<'a> {
     pub(crate) fn new(client: &'a Client, name: &'a str) -> Self {
         let options = Options {
             sizes: RANGE_SIZES,
-            max_age: None,
+            retention: client
+                .reserve
+                .map_or_else(Retention::default, Retention::Reserve),
         };
         Self {
             client,
@@ -52,9 +77,10 @@ impl<'a> SequenceBuilder<'a> {
     ///
     /// Expired ids become a gap, and an outage longer than `max_age` reaches the caller. With
     /// [`Duration::ZERO`], every call waits for a lease, which concurrent calls share, and
-    /// [`Sequence::try_next_id`] always returns `None`.
+    /// [`Sequence::try_next_id`] always returns `None`. It overrides the client's
+    /// [reserve](crate::ClientBuilder::reserve).
     pub fn max_age(mut self, max_age: Duration) -> Self {
-        self.options.max_age = Some(max_age);
+        self.options.retention = Retention::MaxAge(max_age);
         self
     }
 
@@ -64,5 +90,20 @@ impl<'a> SequenceBuilder<'a> {
     /// As for [`Client::sequence_sized`].
     pub fn open(self) -> Result<Sequence, OpenError> {
         Sequence::open(self.client, self.name.parse()?, self.options)
+    }
+
+    /// Opens the handle with this [reserve](crate::ClientBuilder::reserve) instead of the client's.
+    ///
+    /// # Errors
+    /// [`ReserveError::MaxAge`] if the reserve exceeds the default of 2 seconds and the handle has a
+    /// [`SequenceBuilder::max_age`], or an error of [`SequenceBuilder::open`].
+    pub fn open_with_reserve(mut self, reserve: Duration) -> Result<Sequence, ReserveError> {
+        match self.options.retention {
+            Retention::Reserve(_) => self.options.retention = Retention::Reserve(reserve),
+            Retention::MaxAge(_) if reserve > RESERVE_DEFAULT => return Err(ReserveError::MaxAge),
+            // Such a reserve only turns off the client's.
+            Retention::MaxAge(_) => {}
+        }
+        Ok(self.open()?)
     }
 }

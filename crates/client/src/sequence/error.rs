@@ -54,3 +54,18 @@ pub enum OpenError {
         source: io::Error,
     },
 }
+
+/// An error from [`SequenceBuilder::open_with_reserve`](super::SequenceBuilder::open_with_reserve).
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ReserveError {
+    /// The handle also has a `max_age`.
+    #[error(
+        "a handle cannot have both a reserve and a max_age: keep the reserve to cover outages, or \
+         max_age to order ids"
+    )]
+    MaxAge,
+    /// The handle could not be opened.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+}

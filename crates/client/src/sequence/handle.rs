@@ -41,11 +41,11 @@ impl Handle {
         let supply = Arc::new(Supply::new(
             background.client().clone(),
             name,
-            options.max_age,
+            options.retention,
         ));
         client.shared().handles.add(&supply);
         let (closing, closed) = oneshot::channel();
-        let sizer = Sizer::new(options.sizes.clone(), options.max_age);
+        let sizer = Sizer::new(options.sizes.clone(), options.retention.max_age());
         let refill = Refill::new(Arc::clone(&supply), sizer);
         let task = background.spawn(refill.run(closed));
         Ok(Self {

@@ -5,7 +5,7 @@
 //! registers the caller as a waiter. When the buffer runs low, the [`refill`] task leases a range
 //! on the [`background`] thread, and [`size`] chooses its size. A [`handle`] holds these parts for
 //! one process, and a forked child opens its own. A handle with `max_age` keeps its ids in the
-//! [`aged`] buffer instead.
+//! [`aged`] buffer instead. For a [`reserve`], the [`stock`] queues more ranges behind the buffer.
 //!
 //! A handle is shared and not cloned, because two buffers would have no order between them.
 
@@ -20,7 +20,9 @@ mod handle;
 mod ids;
 mod refill;
 mod registry;
+mod reserve;
 mod size;
+mod stock;
 mod supply;
 mod telemetry;
 #[cfg(test)]
@@ -34,7 +36,7 @@ mod atomics {
 pub(crate) use background::Background;
 pub use blocking::BlockingSequence;
 pub use builder::SequenceBuilder;
-pub use error::{NextError, OpenError};
+pub use error::{NextError, OpenError, ReserveError};
 pub use ids::Ids;
 pub(crate) use registry::Registry;
 
@@ -42,7 +44,7 @@ use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::ptr;
 use std::task::Poll;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use highwater_common::sequence::{IdForm, Range, RangeCount, SequenceName};
 
@@ -178,6 +180,13 @@ impl Sequence {
     pub fn remaining(&self) -> u64 {
         let handle = self.handle.get();
         handle.map_or(0, |handle| handle.supply.remaining())
+    }
+
+    /// Returns how long the buffered ids last at the handle's recent rate, which is the outage that
+    /// they cover. Returns `None` until the handle has measured a rate, and with a `max_age`.
+    #[must_use]
+    pub fn remaining_time(&self) -> Option<Duration> {
+        self.handle.get()?.supply.stock().remaining_time()
     }
 
     /// Returns the error response that delayed a call which `began` at that time. The agent uses

@@ -5,10 +5,14 @@
 //! error once it has waited for the client's deadline, and receives a rejection or a fencing error
 //! immediately.
 //!
+//! For a [reserve](super::reserve), the task also reads the sequence and leases top-ups. No caller
+//! needs those yet, so none receives a failed read or a rejected top-up.
+//!
 //! A grant that is not above earlier grants halts the task until a caller has received that error.
 //! Each rejected grant raises the cluster's mark, so a silent retry would soon pass the fence with
 //! ids that other workers hold.
 
+use std::collections::BTreeSet;
 use std::future::{Future, pending};
 use std::mem;
 use std::pin::pin;
@@ -21,12 +25,14 @@ use tokio::sync::oneshot;
 use tokio::time::sleep_until;
 
 use super::buffer::Piece;
-use super::size::{RangePlan, Sizer};
+use super::reserve::{Need, Reading, Reserve, Shortfall};
+use super::size::Sizer;
 use super::supply::{Supply, Waiter};
 use super::{NextError, telemetry};
 use crate::failed_attempts::is_error_response;
+use crate::request::Urgency;
 use crate::retries::with_jitter;
-use crate::{ClientError, FenceReason, Grant, Setback, SetbackReason};
+use crate::{ClientError, Consistency, FenceReason, Grant, Setback, SetbackReason};
 
 /// The backoff after the first failure. It is short because the failed call has already retried
 /// every node for its whole deadline.
@@ -55,6 +61,8 @@ pub(super) struct Refill {
     changes: u64,
     /// `None` unless the last lease failed with a transient error.
     failures: Option<Failures>,
+    /// The causes of a short reserve that have been logged.
+    logged: BTreeSet<Shortfall>,
 }
 
 /// A run of consecutive leases that failed with transient errors.
@@ -81,6 +89,7 @@ impl Refill {
             highest: None,
             changes: 0,
             failures: None,
+            logged: BTreeSet::new(),
         }
     }
 
@@ -93,10 +102,22 @@ impl Refill {
                 _ = &mut closing => return None,
                 () = supply.wait_for_demand() => {}
             }
-            while !supply.is_halted() && (supply.is_low() || supply.finish_refill()) {
+            supply.record_remaining_time();
+            while !supply.is_halted()
+                && let Some(need) = supply.need().or_else(|| supply.finish_refill())
+            {
                 // Finish a lease in flight even if the handle closes, so that `close` can report
                 // its ids as unused.
-                match self.fetch().await {
+                let fetched = match need {
+                    Need::Read => tokio::select! {
+                        _ = &mut closing => return None,
+                        () = self.read() => Ok(None),
+                    },
+                    Need::Range => self.fetch(None).await,
+                    Need::TopUp(count) => self.fetch(Some(count)).await,
+                };
+                supply.record_remaining_time();
+                match fetched {
                     Ok(None) => {}
                     Ok(unused) => return unused,
                     Err(error) => {
@@ -114,9 +135,42 @@ impl Refill {
         }
     }
 
-    /// Leases a range and puts it into the buffer. Returns the range instead if the handle was
-    /// closed in the meantime.
-    async fn fetch(&mut self) -> Result<Option<Piece>, ClientError> {
+    /// Reads the sequence, and sets the target of the reserve.
+    async fn read(&mut self) {
+        let supply = Arc::clone(&self.supply);
+        let failure = self.failures.as_ref().map(|failures| failures.last.clone());
+        let reads = supply.client().reads(Consistency::Local);
+        let status = reads.status(supply.sequence());
+        let status = run_with_waiter_timeouts(&supply, failure, status).await;
+        let reading = match &status {
+            Ok(status) if status.time.is_some() => Reading::TimeBased,
+            Ok(status) => Reading::Counter {
+                remaining: status.remaining.get().unwrap_or(u64::MAX),
+            },
+            Err(_) => Reading::Failed,
+        };
+        self.update_reserve(status.err().as_ref(), |reserve, _| {
+            reserve.record_read(reading)
+        });
+    }
+
+    /// Updates the reserve, and logs the first time that each cause limits it.
+    fn update_reserve(
+        &mut self,
+        error: Option<&ClientError>,
+        update: impl FnOnce(&mut Reserve, u64) -> Option<Shortfall>,
+    ) {
+        let update = |reserve: &mut Reserve, left| Some((update(reserve, left)?, reserve.target()));
+        if let Some((cause, target)) = self.supply.stock().with_reserve(update)
+            && self.logged.insert(cause)
+        {
+            telemetry::warn_of_shortfall(self.supply.sequence(), cause, target, error);
+        }
+    }
+
+    /// Leases a range of the usual size, or a `top_up` of up to that many ids, and puts it into the
+    /// buffer. Returns the range instead if the handle was closed in the meantime.
+    async fn fetch(&mut self, top_up: Option<u64>) -> Result<Option<Piece>, ClientError> {
         let supply = Arc::clone(&self.supply);
         let started = Instant::now();
         let version = supply.version();
@@ -124,17 +178,20 @@ impl Refill {
             self.sizer.forget_limit();
         }
         let failure = self.failures.as_ref().map(|failures| failures.last.clone());
-        let used = supply.used();
-        // The usage rate during an outage does not reflect demand, so the size then stays.
-        if failure.is_none() {
-            self.sizer.next(started, used);
-        }
-        let count = self.sizer.cover(started, used, supply.start_lease());
-        let leased = run_with_waiter_timeouts(&supply, failure, self.lease(count));
+        let (count, urgency) = match top_up {
+            Some(wanted) => (self.sizer.top_up(started, wanted), Urgency::Optional),
+            None => (self.next_range_size(started), Urgency::Needed),
+        };
+        let leased = run_with_waiter_timeouts(&supply, failure, self.lease(count, urgency));
         let grant = match leased.await {
             Ok(grant) => grant,
             // The error may predate the change, so try again.
             Err(ClientError::Refused { .. }) if supply.version() != version => return Ok(None),
+            // The next range is due immediately, and shows whether the cause lasts.
+            Err(error @ ClientError::Refused { .. }) if top_up.is_some() => {
+                self.update_reserve(Some(&error), Reserve::record_rejection);
+                return Ok(None);
+            }
             Err(error) => {
                 if error
                     .problem()
@@ -158,18 +215,32 @@ impl Refill {
             increment: grant.increment(),
             count: grant.count(),
         };
-        let plan = RangePlan {
-            sent: started,
-            low_at: self.sizer.low_at(range.count),
-            should_prefetch: self.sizer.should_prefetch(),
-        };
-        Ok(supply.put(range, grant.id_form(), plan, version).err())
+        let plan = top_up
+            .is_none()
+            .then(|| self.sizer.plan(started, range.count));
+        let late = supply.put(range, grant.id_form(), plan, version).err();
+        if top_up.is_some() && late.is_none() {
+            self.update_reserve(None, Reserve::record_top_up);
+        }
+        Ok(late)
+    }
+
+    fn next_range_size(&mut self, now: Instant) -> RangeCount {
+        let used = self.supply.used();
+        // The usage rate during an outage does not reflect demand, so the size then stays.
+        if self.failures.is_none() {
+            self.sizer.next(now, used);
+        }
+        self.sizer.cover(now, used, self.supply.start_lease())
     }
 
     /// Leases `count` ids, or fewer if a limit, a quota or the end of the sequence requires it.
-    async fn lease(&mut self, count: RangeCount) -> Result<Grant, ClientError> {
+    async fn lease(&mut self, count: RangeCount, urgency: Urgency) -> Result<Grant, ClientError> {
         let mut unknown = None;
-        match self.shrink_until_granted(count, &mut unknown).await {
+        match self
+            .shrink_until_granted(count, urgency, &mut unknown)
+            .await
+        {
             Err(error) if error.outcome() == ProblemOutcome::NotApplied => {
                 Err(unknown.unwrap_or(error))
             }
@@ -181,6 +252,7 @@ impl Refill {
     async fn shrink_until_granted(
         &mut self,
         mut count: RangeCount,
+        urgency: Urgency,
         unknown: &mut Option<ClientError>,
     ) -> Result<Grant, ClientError> {
         let client = self.supply.client().clone();
@@ -189,8 +261,14 @@ impl Refill {
         loop {
             let mut facts = ProblemFacts::default();
             let last_error = self.supply.last_error();
-            let leased =
-                client.lease_for_refill(&sequence, count, self.highest, &mut facts, last_error);
+            let leased = client.lease_for_refill(
+                &sequence,
+                count,
+                urgency,
+                self.highest,
+                &mut facts,
+                last_error,
+            );
             let error = match leased.await {
                 Err(error) if tries_left > 0 => error,
                 done => return done,
@@ -199,7 +277,7 @@ impl Refill {
                 *unknown = Some(error.clone());
             }
             let max_count = match error.rejection_code() {
-                Some("quota") => self.fit_quota(facts, count.get()),
+                Some("quota") => self.fit_quota(facts, count.get(), urgency),
                 Some("invalid_count" | "exhausted") => self.fit_sequence(count.get()).await?,
                 _ => 0,
             };
@@ -217,9 +295,11 @@ impl Refill {
     }
 
     /// Returns the count to request after a quota rejected `count`, or 0 if no lease can succeed.
-    fn fit_quota(&mut self, facts: ProblemFacts, count: u32) -> u32 {
+    fn fit_quota(&mut self, facts: ProblemFacts, count: u32, urgency: Urgency) -> u32 {
         let as_count = |limit: Option<u64>| u32::try_from(limit?).ok();
         let limit = match as_count(facts.ids_per_second) {
+            // A top-up must not compete with workers that need ids now.
+            Some(rate) if count <= rate && urgency == Urgency::Optional => return 0,
             Some(rate) if count <= rate => return count.div_ceil(CONTENDED_DIVISOR),
             // One second's quota keeps each wait well within the default deadline.
             Some(rate) => rate,
@@ -252,11 +332,19 @@ impl Refill {
     async fn back_off(&mut self, error: ClientError) -> NextStep {
         telemetry::record_failure(self.supply.sequence(), &error);
         let failed_before = self.failures.take().map_or(0, |failures| failures.count);
+        let has_reserve = self.supply.stock().with_reserve(|reserve, _| {
+            reserve.record_failure();
+            reserve.exceeds_lead()
+        });
         // The rejected grant has raised the cluster's mark, so a retry could pass the fence with
         // ids that other workers hold.
         if let ClientError::Fenced { reason, .. } = &error
             && matches!(reason, FenceReason::NotAbove { .. })
         {
+            // The cluster is about to grant the reserve again, and the error must not wait for it.
+            if has_reserve {
+                self.supply.discard();
+            }
             self.supply.halt(error);
             return NextStep::Idle;
         }
@@ -372,11 +460,12 @@ fn elapsed(supply: &Supply, failure: Option<&ClientError>) -> ClientError {
 mod tests {
     use super::*;
     use crate::FakeCluster;
+    use crate::sequence::builder::Retention;
 
     #[tokio::test(start_paused = true)]
     async fn backoff_is_short_while_a_caller_waits() {
         let client = FakeCluster::new().client_builder().build().unwrap();
-        let supply = Supply::new(client, "photos".parse().unwrap(), None);
+        let supply = Supply::new(client, "photos".parse().unwrap(), Retention::default());
         let (sender, _receiver) = oneshot::channel();
         supply.add_waiter_for_test(Instant::now() + BACKOFF_MAX * 10, sender);
         let error = elapsed(&supply, None);

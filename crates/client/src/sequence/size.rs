@@ -38,6 +38,8 @@ pub(super) struct RangePlan {
     pub(super) low_at: u32,
     /// See [`Sizer::should_prefetch`].
     pub(super) should_prefetch: bool,
+    /// The measured rate, if there is one.
+    pub(super) ids_per_second: Option<f64>,
 }
 
 /// Chooses the size and refill threshold of each range.
@@ -79,8 +81,7 @@ impl Sizer {
     /// Updates the usage rate and returns the size of the next range. `used` is the total number of
     /// ids used so far.
     pub(super) fn next(&mut self, now: Instant, used: u64) -> RangeCount {
-        self.limit
-            .take_if(|(_, since)| *since + LIMIT_AGE_MAX <= now);
+        self.expire_limit(now);
         if let Some((before, used_before)) = self.last.replace((now, used)) {
             let time = now
                 .saturating_duration_since(before)
@@ -143,6 +144,17 @@ impl Sizer {
         }
     }
 
+    /// Returns the number of ids to lease for a top-up of `wanted` ids.
+    pub(super) fn top_up(&mut self, now: Instant, wanted: u64) -> RangeCount {
+        self.expire_limit(now);
+        self.capped(wanted.try_into().unwrap_or(u32::MAX))
+    }
+
+    fn expire_limit(&mut self, now: Instant) {
+        self.limit
+            .take_if(|(_, since)| *since + LIMIT_AGE_MAX <= now);
+    }
+
     fn capped(&self, size: u32) -> RangeCount {
         let size = size.min(*self.bounds.end());
         let size = self
@@ -165,6 +177,17 @@ impl Sizer {
     /// Forgets the limit, because the sequence's settings have changed.
     pub(super) fn forget_limit(&mut self) {
         self.limit = None;
+    }
+
+    /// Returns the plan of a range of `count` ids, whose lease was first `sent` at that time.
+    pub(super) fn plan(&self, sent: Instant, count: u32) -> RangePlan {
+        let per_second = |(used, time): (u64, Duration)| used as f64 / time.as_secs_f64();
+        RangePlan {
+            sent,
+            low_at: self.low_at(count),
+            should_prefetch: self.should_prefetch(),
+            ids_per_second: self.rate.map(per_second),
+        }
     }
 
     /// Returns how many ids of a range may be used before the next refill starts.

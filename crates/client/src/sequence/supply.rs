@@ -4,20 +4,23 @@
 //! the refill task wakes it when ids arrive or sends it an error.
 //!
 //! The callers of a handle with `max_age` lock the aged buffer instead, and the refill task sends
-//! the waiters their ids. The lock order is `ledger`, `aged`, and then `waiters` or `halt`.
+//! the waiters their ids. The lock order is `ledger`, `aged`, and then the stock, `waiters` or `halt`.
 
 use std::mem;
 use std::num::NonZeroU64;
 use std::sync::{Mutex, MutexGuard};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use highwater_common::sequence::{IdForm, Range, RangeCount, SequenceName};
 use highwater_common::sync::IgnorePoison as _;
 use tokio::sync::{Notify, oneshot};
 
 use super::aged::{AgedBuffer, Demand};
-use super::buffer::{Allocation, Buffer, Cursor, Empty, Piece};
+use super::buffer::{Allocation, Cursor, Empty, Piece};
+use super::builder::Retention;
+use super::reserve::{Need, RESERVE_DEFAULT};
 use super::size::RangePlan;
+use super::stock::Stock;
 use super::{NextError, telemetry};
 use crate::failed_attempts::LastErrorResponse;
 use crate::{Client, ClientError};
@@ -27,8 +30,8 @@ use crate::{Client, ClientError};
 pub(super) struct Supply {
     client: Client,
     sequence: SequenceName,
-    buffer: Buffer,
-    /// Holds the ids in place of `buffer` if the handle has a `max_age`.
+    stock: Stock,
+    /// Holds the ids in place of `stock` if the handle has a `max_age`.
     aged: Option<Mutex<AgedBuffer>>,
     /// Held while a range is put or the buffer is drained, so that no stale range enters the buffer
     /// after a discard.
@@ -47,8 +50,6 @@ struct Ledger {
     version: Version,
     /// The JSON form of the latest range's ids.
     form: IdForm,
-    /// How many ids were put into the buffer and not discarded.
-    supplied: u64,
 }
 
 /// Stops refills until a caller has received the error and a later call finds the buffer empty.
@@ -93,16 +94,22 @@ pub(super) struct Waiter {
 }
 
 impl Supply {
-    pub(super) fn new(client: Client, sequence: SequenceName, max_age: Option<Duration>) -> Self {
+    pub(super) fn new(client: Client, sequence: SequenceName, retention: Retention) -> Self {
+        let reserve = match retention {
+            Retention::Reserve(reserve) => reserve,
+            Retention::MaxAge(_) => RESERVE_DEFAULT,
+        };
+        let aged = retention
+            .max_age()
+            .map(|max_age| AgedBuffer::new(sequence.clone(), max_age));
         Self {
             client,
-            aged: max_age.map(|max_age| Mutex::new(AgedBuffer::new(sequence.clone(), max_age))),
+            aged: aged.map(Mutex::new),
             sequence,
-            buffer: Buffer::new(),
+            stock: Stock::new(reserve),
             ledger: Mutex::new(Ledger {
                 version: Version::default(),
                 form: IdForm::Number,
-                supplied: 0,
             }),
             waiters: Mutex::default(),
             halt: Mutex::default(),
@@ -118,6 +125,10 @@ impl Supply {
 
     pub(super) fn sequence(&self) -> &SequenceName {
         &self.sequence
+    }
+
+    pub(super) fn stock(&self) -> &Stock {
+        &self.stock
     }
 
     pub(super) fn last_error(&self) -> &LastErrorResponse {
@@ -147,12 +158,11 @@ impl Supply {
         if let Some(aged) = self.aged() {
             return aged.used();
         }
-        let ledger = self.ledger.lock().ignore_poison();
-        ledger.supplied.saturating_sub(self.remaining())
+        self.stock.used()
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.buffer.is_closed()
+        self.stock.buffer().is_closed()
     }
 
     pub(super) fn remaining(&self) -> u64 {
@@ -160,7 +170,14 @@ impl Supply {
             aged.expire(Instant::now());
             return aged.remaining();
         }
-        self.buffer.remaining()
+        self.stock.remaining()
+    }
+
+    /// Reports to the metrics how long the unused ids last.
+    pub(super) fn record_remaining_time(&self) {
+        if let Some(time) = self.stock.remaining_time() {
+            telemetry::record_remaining_time(&self.sequence, time);
+        }
     }
 
     /// Takes up to `max_count` consecutive ids without waiting. Requests a refill if the buffer is
@@ -181,7 +198,7 @@ impl Supply {
     /// Takes ids from the buffer, and requests a refill if that leaves it low.
     #[inline]
     fn take_buffered(&self, max_count: u32) -> Result<Piece, Empty> {
-        let Allocation { piece, is_low } = self.buffer.take(max_count)?;
+        let Allocation { piece, is_low } = self.stock.take(max_count, Instant::now)?;
         if is_low {
             self.request_refill();
         }
@@ -233,7 +250,7 @@ impl Supply {
     /// Wakes the refill task, unless a refill is already claimed.
     #[cold]
     fn request_refill(&self) {
-        if self.buffer.claim_refill() {
+        if self.stock.buffer().claim_refill() {
             self.wake.notify_one();
         }
     }
@@ -280,10 +297,8 @@ impl Supply {
         ledger.version.discards += 1;
         let pieces = match self.aged() {
             Some(mut aged) => aged.drain(),
-            None => self.buffer.drain(),
+            None => self.stock.drain(),
         };
-        let count = pieces.iter().map(|piece| u64::from(piece.count)).sum();
-        ledger.supplied = ledger.supplied.saturating_sub(count);
         drop(ledger);
         self.count_unused(pieces)
     }
@@ -312,13 +327,12 @@ impl Supply {
         waiting.iter().any(|waiting| !waiting.reply.is_closed())
     }
 
-    /// Returns whether the buffer needs a refill. An empty lock-free buffer is always low, which
-    /// covers its waiters.
-    pub(super) fn is_low(&self) -> bool {
-        match self.aged() {
-            Some(aged) => aged.is_refill_requested() || self.has_waiters(),
-            None => self.buffer.is_low(),
-        }
+    /// Returns the refill that is due, if any.
+    pub(super) fn need(&self) -> Option<Need> {
+        let Some(aged) = self.aged() else {
+            return self.stock.need();
+        };
+        (aged.is_refill_requested() || self.has_waiters()).then_some(Need::Range)
     }
 
     /// Waits until a caller starts waiting or requests a refill.
@@ -326,23 +340,23 @@ impl Supply {
         self.wake.notified().await;
     }
 
-    /// Releases the refill claim, whether or not the refill succeeded. Returns whether another
-    /// refill is needed.
-    pub(super) fn finish_refill(&self) -> bool {
-        self.buffer.finish_refill();
-        self.is_low()
+    /// Releases the refill claim, whether or not the refill succeeded. Returns the next refill, if
+    /// another is due.
+    pub(super) fn finish_refill(&self) -> Option<Need> {
+        self.stock.buffer().finish_refill();
+        self.need()
     }
 
     /// Gives up a failed refill, so that a later call can request another.
     pub(super) fn cancel_refill(&self) {
-        self.buffer.finish_refill();
+        self.stock.buffer().finish_refill();
         if let Some(mut aged) = self.aged() {
             aged.cancel_refill();
         }
     }
 
     /// Stores the next range and wakes the waiters. Drops the range if there was a discard since it
-    /// was `requested`.
+    /// was `requested`. A top-up has no `plan`.
     ///
     /// # Errors
     /// Returns the range if the handle was closed in the meantime.
@@ -350,7 +364,7 @@ impl Supply {
         &self,
         range: Piece,
         form: IdForm,
-        plan: RangePlan,
+        plan: Option<RangePlan>,
         requested: Version,
     ) -> Result<(), Piece> {
         let mut ledger = self.ledger.lock().ignore_poison();
@@ -361,14 +375,15 @@ impl Supply {
             return Ok(());
         }
         ledger.form = form;
-        if let Some(mut aged) = self.aged() {
+        if let Some(plan) = plan
+            && let Some(mut aged) = self.aged()
+        {
             aged.put(range, plan);
             drop(ledger);
             self.serve_waiters(aged);
             return Ok(());
         }
-        self.buffer.put(range, plan.low_at)?;
-        ledger.supplied = ledger.supplied.saturating_add(range.count.into());
+        self.stock.put(range, plan, Instant::now())?;
         drop(ledger);
         self.wake_waiters(|_| Some(Ok(None)));
         Ok(())
@@ -397,7 +412,7 @@ impl Supply {
 
     /// Closes the buffer and fails all waiters. Returns the final cursor to the first caller only.
     pub(super) fn close(&self) -> Option<Cursor> {
-        let final_cursor = self.buffer.close();
+        let final_cursor = self.stock.buffer().close();
         self.wake_waiters(|_| Some(Err(NextError::Closed)));
         final_cursor
     }
@@ -406,7 +421,7 @@ impl Supply {
     pub(super) fn unused(&self, final_cursor: Cursor) -> Vec<Piece> {
         match &self.aged {
             Some(aged) => aged.lock().ignore_poison().drain(),
-            None => self.buffer.unused(final_cursor),
+            None => self.stock.unused(final_cursor),
         }
     }
 
@@ -424,7 +439,7 @@ impl Supply {
     /// Claims the next refill. Returns `false` if it was already claimed.
     #[cfg(test)]
     pub(super) fn claim_refill_for_test(&self) -> bool {
-        self.buffer.claim_refill()
+        self.stock.buffer().claim_refill()
     }
 }
 

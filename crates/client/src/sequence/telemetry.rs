@@ -1,5 +1,5 @@
-//! Client-side metrics, reported through the `metrics` facade. Without the `metrics` feature,
-//! nothing is recorded.
+//! The log messages and metrics of handles. Metrics go through the `metrics` facade, and need the
+//! `metrics` feature.
 //!
 //! Ids are counted when they are leased, not when they are taken, because counting an id would cost
 //! more than taking it.
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use highwater_common::sequence::SequenceName;
 
+use super::reserve::Shortfall;
 use crate::ClientError;
 
 #[cfg(feature = "metrics")]
@@ -25,6 +26,10 @@ mod facade {
     pub(super) fn count(name: &'static str, sequence: &SequenceName, by: u64) {
         metrics::counter!(name, "sequence" => sequence.to_string()).increment(by);
     }
+
+    pub(super) fn set(name: &'static str, sequence: &SequenceName, value: f64) {
+        metrics::gauge!(name, "sequence" => sequence.to_string()).set(value);
+    }
 }
 
 #[cfg(not(feature = "metrics"))]
@@ -34,6 +39,8 @@ mod facade {
     pub(super) fn record_lease(_sequence: &SequenceName, _count: u32, _elapsed: Duration) {}
 
     pub(super) fn count(_name: &'static str, _sequence: &SequenceName, _by: u64) {}
+
+    pub(super) fn set(_name: &'static str, _sequence: &SequenceName, _value: f64) {}
 }
 
 /// Records a successful lease and its latency.
@@ -55,4 +62,41 @@ pub(super) fn record_wait(sequence: &SequenceName) {
 /// Records ids that expired, or that a handle discarded or still held when it was closed.
 pub(super) fn record_unused(sequence: &SequenceName, count: u64) {
     facade::count("highwater_client_values_unused_total", sequence, count);
+}
+
+/// Records how long the unused ids last at the recent rate.
+pub(super) fn record_remaining_time(sequence: &SequenceName, time: Duration) {
+    facade::set(
+        "highwater_client_buffer_seconds",
+        sequence,
+        time.as_secs_f64(),
+    );
+}
+
+/// Warns that the reserve has only `target` ids. `error` is that of the read or the top-up.
+pub(super) fn warn_of_shortfall(
+    sequence: &SequenceName,
+    cause: Shortfall,
+    target: u64,
+    error: Option<&ClientError>,
+) {
+    let error = error.map(ClientError::to_string).unwrap_or_default();
+    let detail = match cause {
+        Shortfall::Unread => format!(", because the sequence cannot be read: {error}"),
+        Shortfall::TimeBased => ": a time-based sequence has no reserve, because its ids would \
+                                 carry an old time; set a minimum range size to cover an outage"
+            .to_owned(),
+        Shortfall::FewIdsRemain => format!(
+            " to {target} ids, which is 0.01% of those that remain; raise the sequence's \
+             max_value if its key allows that"
+        ),
+        Shortfall::SmallLeases => format!(
+            " to {target} ids for now, because leases are small; raise the sequence's max_lease, \
+             the quota or the handle's maximum"
+        ),
+        Shortfall::Rejected => {
+            format!(" to {target} ids for now, because the cluster rejected a lease: {error}")
+        }
+    };
+    tracing::warn!(target: crate::LOG_TARGET, "the reserve of {sequence} is limited{detail}");
 }

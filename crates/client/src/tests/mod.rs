@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use self::stub::{Reply, Stub, http_reply, member_of, read_request};
 use super::*;
 use crate::failed_attempts::LastErrorResponse;
-use crate::request::{Effect, Request};
+use crate::request::{Effect, Request, Urgency};
 
 fn granted() -> Reply {
     Reply::Http {
@@ -126,6 +126,7 @@ async fn refill_gets_the_limit_from_a_quota_field() {
             .lease_for_refill(
                 &name,
                 count,
+                Urgency::Needed,
                 None,
                 &mut facts,
                 &LastErrorResponse::default(),
@@ -137,6 +138,23 @@ async fn refill_gets_the_limit_from_a_quota_field() {
             "{field}"
         );
         assert_eq!(serde_json::json!(facts), serde_json::json!({field: 2}));
+    }
+}
+
+#[tokio::test]
+async fn only_a_needed_refill_waits_for_a_rate_quota_that_allows_its_size() {
+    for (urgency, is_granted) in [(Urgency::Needed, true), (Urgency::Optional, false)] {
+        let over_quota = rejected_with(429, "quota", "ids_per_second", 1_000.into());
+        let stub = Stub::start([over_quota, granted()]).await;
+        let client = client_for(&[&stub]);
+        let name = "photos".parse().unwrap();
+        let count = RangeCount::constant(3);
+        let mut facts = ProblemFacts::default();
+        let last_error = LastErrorResponse::default();
+
+        let leased = client.lease_for_refill(&name, count, urgency, None, &mut facts, &last_error);
+
+        assert_eq!(leased.await.is_ok(), is_granted, "{urgency:?}");
     }
 }
 

@@ -154,8 +154,11 @@ async fn cached_refill_waits_only_if_another_attempt_may_have_the_last_ids() {
     let hedge_delay = Duration::from_millis(800);
     for (name, expected) in [("limited", hedge_delay), ("ending", BRIEF)] {
         let path = format!("/v1/sequences/{name}/leases");
-        let refill = request::Request::new(Method::POST, path, Effect::Cached)
-            .for_refill(RangeCount::constant(100), LastErrorResponse::default());
+        let refill = request::Request::new(Method::POST, path, Effect::Cached).for_refill(
+            RangeCount::constant(100),
+            Urgency::Needed,
+            LastErrorResponse::default(),
+        );
         let began = Instant::now();
 
         let result = client_with_first("silent").call(refill).await;

@@ -47,4 +47,8 @@ pub struct RemainingBody {
     pub sequence: SequenceName,
     /// The number of buffered ids.
     pub remaining: u64,
+    /// The number of seconds that those ids last at the recent rate. Omitted until the agent has
+    /// measured a rate, and with a maximum age.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remaining_seconds: Option<u64>,
 }

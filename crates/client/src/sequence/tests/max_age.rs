@@ -88,7 +88,7 @@ async fn failed_refill_is_given_up_if_no_caller_waits() {
     assert_eq!(photos.try_next_id(), None);
 
     let supply = &photos.own_handle().unwrap().supply;
-    wait_until("the refill is given up", || !supply.is_low()).await;
+    wait_until("the refill is given up", || supply.need().is_none()).await;
     cluster.set_fault(FakeFault::None);
     wait_until("refills resume", || photos.try_next_id() == Some(1)).await;
 }

@@ -2,7 +2,10 @@
 
 mod documented_sizes;
 mod max_age;
+mod recorded_reserves;
 mod recorded_sizes;
+mod reserve;
+mod simulated_demand;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -367,7 +370,11 @@ async fn blocking_handle_ignores_cooperative_budget() {
 #[tokio::test]
 async fn waiter_that_drains_the_buffer_requests_a_refill() {
     let (_cluster, client) = cluster(CreateBody::default(), Duration::from_secs(60)).await;
-    let supply = Supply::new(client, "photos".parse().unwrap(), None);
+    let supply = Supply::new(
+        client,
+        "photos".parse().unwrap(),
+        builder::Retention::default(),
+    );
     let ten = Piece {
         first: 1,
         increment: 1,
@@ -377,11 +384,12 @@ async fn waiter_that_drains_the_buffer_requests_a_refill() {
         .put(
             ten,
             IdForm::Number,
-            size::RangePlan {
+            Some(size::RangePlan {
                 sent: std::time::Instant::now(),
                 low_at: 8,
                 should_prefetch: true,
-            },
+                ids_per_second: None,
+            }),
             supply.version(),
         )
         .unwrap();
@@ -428,7 +436,11 @@ async fn outage_does_not_shrink_ranges() {
 #[tokio::test]
 async fn waiter_times_out_while_a_lease_is_in_flight() {
     let (_cluster, client) = cluster(CreateBody::default(), Duration::from_secs(60)).await;
-    let supply = Supply::new(client, "photos".parse().unwrap(), None);
+    let supply = Supply::new(
+        client,
+        "photos".parse().unwrap(),
+        builder::Retention::default(),
+    );
     let (sender, receiver) = oneshot::channel();
     supply.add_waiter_for_test(std::time::Instant::now(), sender);
 
