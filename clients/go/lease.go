@@ -126,6 +126,7 @@ func (c *Client) leaseUpTo(ctx context.Context, name string, count uint64, kind 
 }
 
 func (c *Client) shrinkUntilGranted(ctx context.Context, name string, count uint64, kind refillKind, rules call) (Grant, uint64, *Error) {
+	rules.isOptional = kind == topUp
 	rules.yieldsTo = func(p *problem, earlierFailures int) bool {
 		// A top-up must not compete for a rate quota with workers that need ids now.
 		if kind == topUp && quotaRate(p) != 0 {

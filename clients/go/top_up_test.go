@@ -308,6 +308,27 @@ func TestSmallLeasesLimitTheReserveAndWarnOnce(t *testing.T) {
 	w.warned(" ids for now, because leases are small; raise the sequence's max_lease")
 }
 
+func TestOnlyATopUpIsOptionalAlsoAfterItShrinks(t *testing.T) {
+	echo := scriptedNode(t, func(w http.ResponseWriter, r *http.Request) {
+		w.Header()["Highwater-Optional"] = r.Header["Highwater-Optional"]
+	})
+	network, _ := newHTTPTransport(Config{Timeout: patience})
+	t.Cleanup(network.disconnect)
+	w := newWorker(t, Config{Reserve: Outage(time.Hour)})
+	w.serveWith(func(e exchange) (response, *failure) {
+		received, failed := network.send(e.ctx, echo, e.request, "")
+		if got := received.header.Get("Highwater-Optional"); failed != nil || (got == "true") != isTopUp(e) {
+			t.Errorf("%s %s has Highwater-Optional %q (failure: %v)", e.method, e.body, got, failed)
+		}
+		if isTopUp(e) {
+			return replyProblem("quota", true, `,"ids_per_second":2000`)
+		}
+		return w.forward(e)
+	})
+	w.run(25 * time.Second)
+	equal(t, w.topUps.Load(), 2)
+}
+
 func TestTopUpShrinksToARateQuotaButDoesNotWaitForIt(t *testing.T) {
 	w := warmWorker(t)
 	w.divert(isTopUp, func(exchange) (response, *failure) { return replyProblem("quota", true, `,"ids_per_second":2000`) })

@@ -37,6 +37,8 @@ type request struct {
 	nodeTimeout time.Duration
 	// isHedged is whether another attempt of the same request is in flight.
 	isHedged bool
+	// isOptional marks a top-up, which must leave part of a rate quota to other leases.
+	isOptional bool
 }
 
 type response struct {
@@ -146,6 +148,9 @@ func (t *httpTransport) exchange(ctx context.Context, node string, r request, se
 	}
 	if r.key != "" {
 		outgoing.Header.Set("Idempotency-Key", r.key)
+	}
+	if r.isOptional {
+		outgoing.Header.Set("Highwater-Optional", "true")
 	}
 	// With either value, the node cancels the request if its connection closes.
 	outgoing.Header.Set("Highwater-Hedged", strconv.FormatBool(r.isHedged))

@@ -18,6 +18,8 @@ from typing import Any
 from unittest import mock
 
 import highwater
+from highwater._addresses import Endpoint
+from highwater._http import _encode
 from highwater._protocol import Failure
 from highwater._reserve import Kind, Reserve
 from highwater._runtime import Task, run_blocking
@@ -481,6 +483,22 @@ class Refills(Simulation):
 
                 self.assertEqual(len(worker.photos.next_ids(count)), count)
                 self.assertLess(worker.left, 200)
+
+    def test_only_a_top_up_is_optional_also_after_it_shrinks(self) -> None:
+        worker = self.worker(HOUR, max_lease=2000)
+        send = worker.client._transport.send
+        seen = set()
+
+        async def record(attempt: Any) -> Any:
+            is_top_up = (attempt.request.body or {}).get("count", 0) > 1000
+            seen.add((is_top_up, b"\r\nHighwater-Optional: true\r\n" in _encode(Endpoint.of("http://a"), attempt)))
+            return await send(attempt)
+
+        worker.client._transport.send = record
+        worker.run(steady(10), 20)
+
+        self.assertIn(2000, worker.requests)
+        self.assertEqual(seen, {(True, True), (False, False)})
 
     def test_top_up_follows_a_successful_refill_without_a_pause(self) -> None:
         worker = self.worker_with_refill(Kind.TOP_UP)

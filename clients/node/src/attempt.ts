@@ -25,6 +25,8 @@ export interface ApiRequest {
   readonly nodeTimeoutMs?: number;
   /** Whether the node may serve this read from its own state, which may be stale. */
   readonly isLocal?: boolean;
+  /** Whether this lease is a top-up, which must leave part of a rate quota to other leases. */
+  readonly isOptional?: boolean;
   /** Whether another attempt of the same request is in flight. */
   readonly isHedged?: boolean;
 }
@@ -101,6 +103,7 @@ export class Sender {
     const headers: Record<string, string> = { "highwater-hedged": String(request.isHedged ?? false) };
     if (secret !== undefined) headers.authorization = `Bearer ${secret}`;
     if (request.key !== undefined) headers["idempotency-key"] = request.key;
+    if (request.isOptional) headers["highwater-optional"] = "true";
     if (request.body !== undefined) headers["content-type"] = "application/json";
     return this.#transport.send({
       method: request.method,

@@ -34,7 +34,8 @@ export interface Refill {
 /** The deadline and the signal of a call, and the observer of its error responses. */
 export type Limits = Pick<Call<unknown>, "signal" | "onProblem"> & { readonly until: number };
 
-type LeaseControls = Limits & Pick<Call<unknown>, "key" | "yieldsTo" | "isAbandoned" | "onSend" | "onUnknown">;
+type LeaseControls = Limits &
+  Pick<Call<unknown>, "key" | "isOptional" | "yieldsTo" | "isAbandoned" | "onSend" | "onUnknown">;
 
 export function sequencePath(name: string): string {
   return `/v1/sequences/${name}`;
@@ -144,8 +145,9 @@ export class Leases {
   async #shrinkUntilGranted(name: string, refill: Refill, onUnknown: () => void): Promise<Grant> {
     const { until, isAbandoned, onSend, onProblem } = refill;
     let { count } = refill;
+    const isOptional = refill.kind === "topUp";
     const yieldsTo = (problem: Problem, earlierFailures: number): boolean => {
-      if (refill.kind === "topUp" && quotaRate(problem) !== undefined) return true;
+      if (isOptional && quotaRate(problem) !== undefined) return true;
       if (count === 1) return false;
       if (!problem.retryable) return SIZE_CODES.has(problem.code);
       // A smaller lease is better than a wait if this one exceeds a second's quota, or if others used the quota first.
@@ -154,7 +156,7 @@ export class Leases {
     };
     for (;;) {
       try {
-        return await this.#lease(name, count, { until, isAbandoned, onSend, onProblem, onUnknown, yieldsTo });
+        return await this.#lease(name, count, { until, isOptional, isAbandoned, onSend, onProblem, onUnknown, yieldsTo });
       } catch (error) {
         const problem = error instanceof Refused && count > 1 ? error.problem : undefined;
         if (!problem || !SIZE_CODES.has(problem.code)) throw error;

@@ -239,6 +239,17 @@ test("a top-up shrinks to a rate quota, never waits for it, and warns once", asy
   assert.match(world.warnings[0], /to \d+ ids for now, because the cluster rejected a lease: injected quota/);
 });
 
+test("only a top-up is optional, also after it shrinks", async (t) => {
+  const world = await open(t, { reserveMs: HOUR_MS }, { maxLease: 2_000 });
+  const seen = { read: new Set(), range: new Set(), topUp: new Set() };
+  for (const kind in seen) world.hooks[kind] = ({ headers }) => void seen[kind].add(headers["highwater-optional"]);
+
+  await work(world.photos, 20);
+
+  assert.ok(world.topUp[0] > 2_000 && world.topUp[1] === 2_000);
+  assert.deepEqual(seen, { read: new Set([undefined]), range: new Set([undefined]), topUp: new Set(["true"]) });
+});
+
 test("after a rejected top-up, a range shows a lasting error", async (t) => {
   const world = await open(t);
   const release = await hold(world, "topUp");

@@ -282,6 +282,7 @@ def _encode(endpoint: Endpoint, attempt: Attempt) -> bytes:
         "Accept-Encoding": "identity",
         "Content-Length": str(len(content)) if content else None,
         "Idempotency-Key": request.key,
+        "Highwater-Optional": "true" if request.refill and not request.refill.waits_for_quota else None,
         # With either value, the node drops the request if the connection closes.
         "Highwater-Hedged": "true" if attempt.is_hedge else "false",
         "Authorization": attempt.token and f"Bearer {attempt.token}",

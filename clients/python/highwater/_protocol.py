@@ -24,7 +24,8 @@ class Refill(NamedTuple):
 
     is_abandoned: Callable[[], bool]  # returns True once the refill is discarded, which ends the retries
     report: Callable[[Mapping[str, Any]], None]  # receives each error response
-    waits_for_quota: bool = True  # whether a lease is retried until a rate quota allows it
+    # Whether a lease is retried until a rate quota allows it. If not, it is a top-up and is sent as optional.
+    waits_for_quota: bool = True
 
 
 class Request(NamedTuple):

@@ -25,7 +25,7 @@ final class Leases {
     private static final Pattern RATE = Pattern.compile("(\\d{1,18}) (?:values|ids) (?:a|per) second");
     private static final Pattern LEASE_MAX = Pattern.compile("at most (\\d{1,18})");
 
-    /** A top-up differs from a range in one rule: it gives up if a rate quota allows its size but is used up. */
+    /** A top-up is sent as optional, and gives up if a rate quota allows its size but is used up. */
     private enum Purpose { RANGE, TOP_UP }
 
     private final Caller caller;
@@ -44,7 +44,7 @@ final class Leases {
 
     /** Leases exactly {@code count} ids. The caller's {@code key} may be null. */
     Grant lease(String name, int count, String key, long until) {
-        Grant grant = lease(new Call(request(name, count, key), until), name, count, key != null);
+        Grant grant = lease(new Call(request(name, count, key, Purpose.RANGE), until), name, count, key != null);
         if (grant.count() < count) {
             throw new Overflow(name);
         }
@@ -57,7 +57,7 @@ final class Leases {
      */
     Grant refill(String name, int wanted, long until, BooleanSupplier isAbandoned, IntConsumer onLimit,
             Consumer<Reply> onErrorResponse) {
-        var call = new Call(request(name, wanted, null), until);
+        var call = new Call(request(name, wanted, null, Purpose.RANGE), until);
         call.isAbandoned = isAbandoned;
         call.onErrorResponse = onErrorResponse;
         return leaseAtMost(call, name, wanted, Purpose.RANGE, onLimit);
@@ -65,7 +65,7 @@ final class Leases {
 
     /** Leases at most {@code wanted} ids for a reserve. It never competes with other workers for a rate quota. */
     Grant topUp(String name, int wanted, long until, BooleanSupplier isAbandoned, IntConsumer onLimit) {
-        var call = new Call(request(name, wanted, null), until);
+        var call = new Call(request(name, wanted, null, Purpose.TOP_UP), until);
         call.isAbandoned = isAbandoned;
         return leaseAtMost(call, name, wanted, Purpose.TOP_UP, onLimit);
     }
@@ -81,7 +81,7 @@ final class Leases {
     private Grant leaseAtMost(Call first, String name, int wanted, Purpose purpose, IntConsumer onLimit) {
         Call call = first;
         // Each pass lowers the count, so the loop ends.
-        for (int count = wanted;; call = call.followUp(request(name, count, null))) {
+        for (int count = wanted;; call = call.followUp(request(name, count, null, purpose))) {
             if (count > 1) {
                 allowShrinking(call, count);
             }
@@ -99,10 +99,11 @@ final class Leases {
         }
     }
 
-    private Request request(String name, int count, String key) {
+    private Request request(String name, int count, String key, Purpose purpose) {
         // A key would force a cached sequence to commit every lease.
         String sentKey = key != null || fence.history(name).cached() ? key : randomKey();
-        return new Request("POST", path(name) + "/leases", "{\"count\":" + count + "}", sentKey);
+        String body = "{\"count\":" + count + "}";
+        return new Request("POST", path(name) + "/leases", body, sentKey, purpose == Purpose.TOP_UP);
     }
 
     private Grant lease(Call call, String name, int count, boolean hasOwnKey) {

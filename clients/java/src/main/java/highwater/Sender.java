@@ -11,9 +11,16 @@ final class Sender {
     /** The shortest timeout that a node accepts. */
     static final long NODE_TIMEOUT_MIN = 10;
 
-    /** A request of the HTTP API. The path may have a query, the body may be empty, and the key may be null. */
-    record Request(String method, String path, String body, String key) {
+    /**
+     * A request of the HTTP API. The path may have a query, the body may be empty, and the key may be null. An optional
+     * request is a top-up, which must leave part of a rate quota to other leases.
+     */
+    record Request(String method, String path, String body, String key, boolean isOptional) {
         static final Request CLUSTER = new Request("GET", "/v1/cluster", "", null);
+
+        Request(String method, String path, String body, String key) {
+            this(method, path, body, key, false);
+        }
 
         boolean isWrite() {
             return !method.equals("GET");
@@ -39,6 +46,9 @@ final class Sender {
         }
         if (request.key() != null) {
             headers.put("idempotency-key", request.key());
+        }
+        if (request.isOptional()) {
+            headers.put("highwater-optional", "true");
         }
         if (!request.body().isEmpty()) {
             headers.put("content-type", "application/json");

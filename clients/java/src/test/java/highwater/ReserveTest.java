@@ -40,6 +40,8 @@ class ReserveTest extends Support {
     private final AtomicInteger clockReads = new AtomicInteger();
     private final Queue<Future<?>> refills = new ConcurrentLinkedQueue<>();
     private final Queue<Long> requested = new ConcurrentLinkedQueue<>();
+    /** The counts of the requests that have the header of a top-up. */
+    private final Queue<Long> optional = new ConcurrentLinkedQueue<>();
     private final List<String> warnings = new CopyOnWriteArrayList<>();
     private final Semaphore gate = new Semaphore(0);
     /** Returns the response to a request for a count, or null to let the cluster respond. */
@@ -63,6 +65,9 @@ class ReserveTest extends Support {
             if (method.equals("POST") || target.contains("?consistency=local&timeout=")) {
                 long count = method.equals("POST") ? Json.parse(body).saturated("count") : READ;
                 requested.add(count);
+                if ("true".equals(headers.get("highwater-optional"))) {
+                    optional.add(count);
+                }
                 response = interceptor.apply(count);
             }
             return response != null ? response : cluster.send(attempt, method, target, headers, body);
@@ -237,6 +242,19 @@ class ReserveTest extends Support {
         run(30);
 
         assertEquals(5_000, requested.stream().mapToLong(count -> count).max().orElseThrow());
+    }
+
+    @Test
+    void onlyATopUpIsOptionalAlsoAfterItShrinks() throws Exception {
+        client.createSequence("photos");
+        var quota = new Response(429, Map.of(),
+                "{\"code\":\"quota\",\"outcome\":\"not_applied\",\"retryable\":true,\"ids_per_second\":1000}");
+        interceptor = count -> count > 1_000 ? quota : null;
+
+        run(20);
+
+        assertTrue(requested.contains(1_000L));
+        assertEquals(requested.stream().filter(count -> count > RANGE_MAX).toList(), List.copyOf(optional));
     }
 
     @Test
