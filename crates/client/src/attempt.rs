@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use highwater_common::connection::ConnectionFailure;
-use highwater_common::wire::{HEDGED_HEADER, KEY_HEADER, ProblemFacts};
+use highwater_common::wire::{HEDGED_HEADER, KEY_HEADER, OPTIONAL_HEADER, ProblemFacts};
 use hyper_util::client::legacy::connect::CaptureConnection;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use tokio::time::{Instant, timeout_at};
@@ -75,6 +75,9 @@ impl Client {
         let mut builder = connections
             .request(request.method.clone(), url)
             .header(HEDGED_HEADER, hedged);
+        if request.is_optional() {
+            builder = builder.header(OPTIONAL_HEADER, "true");
+        }
         if let Some(authorization) = &attempt.authorization {
             builder = builder.header(AUTHORIZATION, authorization);
         }

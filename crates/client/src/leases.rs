@@ -7,11 +7,13 @@
 use std::time::Duration;
 
 use highwater_common::sequence::{RangeCount, SequenceName};
-use highwater_common::wire::{GrantsBody, LeaseBody, LeasePartBody, ProblemCode, ProblemFacts};
+use highwater_common::wire::{
+    GrantsBody, LeaseBody, LeasePartBody, ProblemCode, ProblemFacts, Urgency,
+};
 use reqwest::Method;
 
 use crate::failed_attempts::LastErrorResponse;
-use crate::request::{Effect, Request, Urgency};
+use crate::request::{Effect, Request};
 use crate::{Client, ClientError, DEADLINE_MAX, DEADLINE_MIN, FenceReason, Grant, IdempotencyKey};
 
 /// Replaces a node's advice to create a sequence from which this client already has ids.

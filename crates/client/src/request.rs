@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use highwater_common::sequence::RangeCount;
-use highwater_common::wire::{Problem, ProblemCode, ProblemFacts};
+use highwater_common::wire::{Problem, ProblemCode, ProblemFacts, Urgency};
 use reqwest::Method;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -39,15 +39,6 @@ impl Effect {
             Self::None | Self::Idempotent => "retry the request, which is safe to send twice",
         }
     }
-}
-
-/// Whether a handle can do without a refill.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Urgency {
-    /// Callers need the ids soon.
-    Needed,
-    /// The ids are for the reserve, so the lease does not wait for a rate quota.
-    Optional,
 }
 
 /// How the client reads a response body.
@@ -222,14 +213,19 @@ impl Request {
         let Some(rate) = facts.ids_per_second else {
             return false;
         };
-        let urgency = self.refill.as_ref().map(|refill| refill.urgency);
-        if urgency == Some(Urgency::Optional) {
+        if self.is_optional() {
             return true;
         }
         let Some(count) = self.shrinkable_count() else {
             return false;
         };
         rate < u64::from(count.get()) || candidate.is_retry()
+    }
+
+    /// Returns whether this is a lease for a handle's reserve.
+    pub(crate) fn is_optional(&self) -> bool {
+        let refill = self.refill.as_ref();
+        refill.is_some_and(|refill| refill.urgency == Urgency::Optional)
     }
 
     fn shrinkable_count(&self) -> Option<RangeCount> {

@@ -85,3 +85,25 @@ async fn token_and_prefix_quotas_reject_only_excess_leases() {
     let text = "rate limit exceeded: more than 1 ids per second".to_owned();
     assert_eq!(quota_error(&of_prefix[2]), (text, true));
 }
+
+#[tokio::test]
+async fn optional_leases_leave_half_of_the_burst_to_other_leases() {
+    let directory = tempfile::tempdir().unwrap();
+    let data_dir = directory.path().join("data");
+    let more = ["--quota", "photos ids_per_second=10"];
+    let _node = Node::start(
+        &directory.path().join("log"),
+        with_args(serve_args(&data_dir), &more),
+    );
+    let url = format!("{}/v1/sequences/photos", wait_until_ready(&data_dir).await);
+    assert_eq!(send("PUT", &url, "", &[]).await.status, 201);
+    let url = format!("{url}/leases?count=300");
+    let optional = ["Highwater-Optional: true"];
+    assert_eq!(send("POST", &url, "", &optional).await.status, 201);
+
+    let second = send("POST", &url, "", &optional).await;
+
+    let (_, is_retryable) = quota_error(&second);
+    assert!(is_retryable);
+    assert_eq!(send("POST", &url, "", &[]).await.status, 201);
+}

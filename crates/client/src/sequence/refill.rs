@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use highwater_common::sequence::RangeCount;
-use highwater_common::wire::{ProblemFacts, ProblemOutcome};
+use highwater_common::wire::{ProblemFacts, ProblemOutcome, Urgency};
 use tokio::sync::oneshot;
 use tokio::time::sleep_until;
 
@@ -30,7 +30,6 @@ use super::size::Sizer;
 use super::supply::{Supply, Waiter};
 use super::{NextError, telemetry};
 use crate::failed_attempts::is_error_response;
-use crate::request::Urgency;
 use crate::retries::with_jitter;
 use crate::{ClientError, Consistency, FenceReason, Grant, Setback, SetbackReason};
 

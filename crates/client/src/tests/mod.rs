@@ -8,7 +8,9 @@ mod stragglers;
 mod stub;
 
 use highwater_common::sequence::RangeCount;
-use highwater_common::wire::{MemberBody, MemberRole, Problem, ProblemFacts, ProblemOutcome};
+use highwater_common::wire::{
+    MemberBody, MemberRole, Problem, ProblemFacts, ProblemOutcome, Urgency,
+};
 use reqwest::Method;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -17,7 +19,7 @@ use tokio::task::JoinSet;
 use self::stub::{Reply, Stub, http_reply, member_of, read_request};
 use super::*;
 use crate::failed_attempts::LastErrorResponse;
-use crate::request::{Effect, Request, Urgency};
+use crate::request::{Effect, Request};
 
 fn granted() -> Reply {
     Reply::Http {
@@ -155,6 +157,7 @@ async fn only_a_needed_refill_waits_for_a_rate_quota_that_allows_its_size() {
         let leased = client.lease_for_refill(&name, count, urgency, None, &mut facts, &last_error);
 
         assert_eq!(leased.await.is_ok(), is_granted, "{urgency:?}");
+        assert_eq!(stub.has_optional_request(), !is_granted);
     }
 }
 

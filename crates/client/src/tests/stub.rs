@@ -38,6 +38,7 @@ pub(super) struct RecordedRequest {
     /// The request line.
     line: String,
     key: Option<String>,
+    is_optional: bool,
 }
 
 /// A fake node that responds from a script and repeats the last entry.
@@ -126,6 +127,11 @@ impl Stub {
             .collect()
     }
 
+    pub(super) fn has_optional_request(&self) -> bool {
+        let requests = self.requests.lock().unwrap();
+        requests.iter().any(|request| request.is_optional)
+    }
+
     /// Returns the idempotency keys of the requests that had one.
     pub(super) fn keys(&self) -> Vec<String> {
         let requests = self.requests.lock().unwrap();
@@ -209,6 +215,7 @@ pub(super) async fn read_request(stream: &mut TcpStream) -> Option<RecordedReque
                 return Some(RecordedRequest {
                     line: head.lines().next().unwrap().to_owned(),
                     key: header("idempotency-key"),
+                    is_optional: header("highwater-optional").as_deref() == Some("true"),
                 });
             }
         }

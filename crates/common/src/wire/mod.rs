@@ -19,6 +19,7 @@ mod purge;
 mod schema;
 mod status;
 mod token;
+mod urgency;
 
 pub use admin::{
     ClusterStatusBody, FinishedRestoreBody, ForcedQuorumBody, PeerTlsFailureBody, RestoreBody,
@@ -43,6 +44,7 @@ pub use number::Number;
 pub use purge::{PurgeBody, PurgedBody};
 pub use status::{SequenceStatusBody, SequenceStatusesBody};
 pub use token::{PutTokenBody, RevokedTokenBody, TokenBody, TokensBody};
+pub use urgency::{OPTIONAL_HEADER, Urgency};
 
 use serde::{Deserialize, Deserializer, Serialize};
 

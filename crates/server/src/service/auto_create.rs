@@ -85,7 +85,7 @@ impl Service {
         // The conversion fails only if nothing is skipped.
         if let Ok(count) = RangeCount::try_from(skipped.min(u32::MAX.into())) {
             let sequence = sequence.clone();
-            caller.charge_ids(iter::once(&GrantPart { sequence, count }))?;
+            caller.charge_ids(iter::once(&GrantPart { sequence, count }), context.urgency)?;
         }
         let command = Command::CreateWithToken {
             token,

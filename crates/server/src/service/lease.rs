@@ -19,7 +19,7 @@ use std::time::Duration;
 use std::{iter, slice};
 
 use highwater_common::sequence::{NUMBER_SAFE_MAX, Range, RangeCount, SequenceName};
-use highwater_common::wire::IdempotencyKey;
+use highwater_common::wire::{IdempotencyKey, Urgency};
 use tokio::time::{Instant, sleep};
 
 use super::bulk::Leases;
@@ -91,7 +91,7 @@ impl Service {
         part: GrantPart,
         key: Option<&IdempotencyKey>,
     ) -> Result<Leased<GrantedLease>, ServiceError> {
-        let charged = self.charge_lease(context.caller, part)?;
+        let charged = self.charge_lease(context.caller, part, context.urgency)?;
         self.lease_charged(context, charged, key).await
     }
 
@@ -100,9 +100,10 @@ impl Service {
         &self,
         caller: &Caller,
         part: GrantPart,
+        urgency: Urgency,
     ) -> Result<ChargedLease, ServiceError> {
         caller.check_sequence(Permission::Lease, &part.sequence)?;
-        self.charge_quotas(caller, iter::once(&part))?;
+        self.charge_quotas(caller, iter::once(&part), urgency)?;
         Ok(ChargedLease(part))
     }
 
@@ -159,7 +160,7 @@ impl Service {
             allowed.map_err(|denied| denied.at(Some(position)))?;
         }
         let key = key.map(|key| KeyText::new(key, caller).of_leases(&parts));
-        self.charge_quotas(caller, parts.iter())?;
+        self.charge_quotas(caller, parts.iter(), context.urgency)?;
         let _admitted = self
             .admit_leases(Leases::Together(parts.iter().len()), context.deadline)
             .await?;
@@ -243,9 +244,10 @@ impl Service {
         &self,
         caller: &Caller,
         parts: impl Iterator<Item = &'a GrantPart> + Clone,
+        urgency: Urgency,
     ) -> Result<(), ServiceError> {
-        caller.charge_ids(parts.clone())?;
-        Ok(self.quotas.charge(parts)?)
+        caller.charge_ids(parts.clone(), urgency)?;
+        Ok(self.quotas.charge(parts, urgency)?)
     }
 
     /// Grants one lease from a cached sequence's window, without a commit of its own. Falls back to

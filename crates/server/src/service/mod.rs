@@ -58,6 +58,7 @@ mod tokens;
 use std::net::SocketAddr;
 use std::sync::Mutex;
 
+use highwater_common::wire::Urgency;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -101,6 +102,7 @@ pub(crate) struct RequestContext<'a> {
     /// The id that the client gave the request, for the grant log.
     pub(crate) request_id: Option<&'a str>,
     pub(crate) protocol: Protocol,
+    pub(crate) urgency: Urgency,
 }
 
 impl<'a> RequestContext<'a> {
@@ -113,6 +115,7 @@ impl<'a> RequestContext<'a> {
             peer: None,
             request_id: None,
             protocol: Protocol::Http,
+            urgency: Urgency::Needed,
         }
     }
 }

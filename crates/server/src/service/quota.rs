@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use highwater_common::sequence::{RangeCount, Scope, SequenceName, TokenLimits};
 use highwater_common::sync::IgnorePoison as _;
-use highwater_common::wire::facts;
+use highwater_common::wire::{Urgency, facts};
 use tokio::time::Instant;
 
 use super::key_shares::KeyUsage;
@@ -26,6 +26,9 @@ const REQUESTS_BURST: Duration = Duration::from_secs(1);
 /// Burst allowance for values: one minute's worth. Clients lease about 10 s of ids at a time and
 /// prefetch the next range.
 const IDS_BURST: Duration = Duration::from_secs(60);
+/// The part of that burst that optional leases may use. Reserves would otherwise take all of it, and
+/// the clients that need ids now would have to compete for each second's worth.
+const OPTIONAL_IDS_BURST: Duration = Duration::from_secs(30);
 
 /// A set of limits and the usage charged against them.
 #[derive(Debug)]
@@ -137,6 +140,7 @@ impl Quota {
     pub(super) fn charge_ids(
         &self,
         counts: impl Iterator<Item = RangeCount>,
+        urgency: Urgency,
     ) -> Result<(), QuotaError> {
         let lease_max = self
             .limits
@@ -154,7 +158,11 @@ impl Quota {
         let Some(rate) = self.limits.ids_per_second else {
             return Ok(());
         };
-        let limit = rate.get().saturating_mul(IDS_BURST.as_secs());
+        let burst = match urgency {
+            Urgency::Needed => IDS_BURST,
+            Urgency::Optional => OPTIONAL_IDS_BURST,
+        };
+        let limit = rate.get().saturating_mul(burst.as_secs());
         if limit < all {
             return Err(QuotaError::Lease {
                 requested: all,
@@ -163,7 +171,7 @@ impl Quota {
         }
         let result = self
             .ids
-            .try_acquire(all, rate, IDS_BURST, self.created.elapsed());
+            .try_acquire(all, rate, burst, self.created.elapsed());
         result.map_err(|wait| QuotaError::Ids { limit: rate, wait })
     }
 
@@ -259,6 +267,7 @@ impl Quotas {
     pub(super) fn charge<'a>(
         &self,
         parts: impl Iterator<Item = &'a GrantPart> + Clone,
+        urgency: Urgency,
     ) -> Result<(), QuotaError> {
         for (names, quota) in &self.0 {
             let mut counts = parts
@@ -268,7 +277,7 @@ impl Quotas {
                 .peekable();
             if counts.peek().is_some() {
                 quota.charge_request()?;
-                quota.charge_ids(counts)?;
+                quota.charge_ids(counts, urgency)?;
             }
         }
         Ok(())
@@ -362,8 +371,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn id_rate_is_limited_with_a_one_minute_burst() {
         let quota = quota(None, Some(100), None);
-        let lease =
-            |counts: &[u32]| quota.charge_ids(counts.iter().copied().map(RangeCount::constant));
+        let lease = |counts: &[u32]| {
+            quota.charge_ids(
+                counts.iter().copied().map(RangeCount::constant),
+                Urgency::Needed,
+            )
+        };
 
         assert_eq!(lease(&[5_000, 1_000]), Ok(()));
         let refused = lease(&[200]).unwrap_err();
@@ -386,15 +399,20 @@ mod tests {
         assert!(!quota.charge_discarded(6_001));
         assert!(quota.charge_discarded(6_000));
 
-        assert!(quota.charge_ids([RangeCount::ONE].into_iter()).is_err());
+        assert!(
+            quota
+                .charge_ids([RangeCount::ONE].into_iter(), Urgency::Needed)
+                .is_err()
+        );
     }
 
     #[test]
     fn unset_limits_are_not_enforced() {
         let unlimited = quota(None, None, None);
         let only_leases = quota(None, None, Some(10));
-        let lease =
-            |quota: &Quota, count| quota.charge_ids([RangeCount::constant(count)].into_iter());
+        let lease = |quota: &Quota, count| {
+            quota.charge_ids([RangeCount::constant(count)].into_iter(), Urgency::Needed)
+        };
         for _ in 0..10_000 {
             assert_eq!(unlimited.charge_request(), Ok(()));
             assert_eq!(lease(&unlimited, u32::MAX), Ok(()));
@@ -431,7 +449,7 @@ mod tests {
                 count: RangeCount::constant(*count),
             };
             let parts: Vec<GrantPart> = leases.iter().map(part).collect();
-            quotas.charge(parts.iter())
+            quotas.charge(parts.iter(), Urgency::Needed)
         };
 
         assert_eq!(take(&[("albums", 9)]), Ok(()));

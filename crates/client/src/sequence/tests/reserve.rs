@@ -13,7 +13,7 @@ async fn with_reserve(client: &Client) -> (Sequence, u64) {
     take_ids(&photos, 150).await;
     let stock = photos.own_handle().unwrap().supply.stock();
     stock.with_reserve(|reserve, _| reserve.backdate(MEASUREMENT_TIME));
-    let last = take_ids(&photos, 20).await.pop().unwrap();
+    let last = take_ids(&photos, 40).await.pop().unwrap();
     let is_full =
         || stock.with_reserve(|reserve, _| reserve.target() > 0) && stock.need().is_none();
     wait_until("the reserve is full", is_full).await;

@@ -20,7 +20,7 @@ use axum::http::{HeaderMap, HeaderValue, Method};
 use bytes::Bytes;
 use futures::pending;
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{HEDGED_HEADER, IdempotencyKey};
+use highwater_common::wire::{HEDGED_HEADER, IdempotencyKey, OPTIONAL_HEADER, Urgency};
 use serde::Deserialize;
 use serde::de::{self, DeserializeOwned, Deserializer};
 use tokio::task::yield_now;
@@ -177,7 +177,12 @@ where
 impl<Q, B> WriteRequest<Q, B> {
     /// Returns the context in which to call the service.
     pub(super) fn context(&self) -> RequestContext<'_> {
+        let urgency = match self.headers.get(OPTIONAL_HEADER) {
+            Some(value) if value == "true" => Urgency::Optional,
+            _ => Urgency::Needed,
+        };
         RequestContext {
+            urgency,
             abandoned: self.disconnect.as_ref().map(|Disconnect(token)| token),
             peer: self.peer,
             request_id: RequestId::text_in(&self.headers),

@@ -7,7 +7,7 @@ use std::collections::btree_map::Entry;
 
 use futures::future::{join_all, try_join_all};
 use highwater_common::sequence::{Range, RangeCount, SequenceName};
-use highwater_common::wire::ProblemCode;
+use highwater_common::wire::{ProblemCode, Urgency};
 
 use super::{ClientSession, Failure, Request};
 use crate::service::bulk::Leases;
@@ -223,9 +223,9 @@ impl Request<'_> {
     async fn lease(&self, lease: &Lease) -> Result<Range, Failure> {
         self.precheck(lease)?;
         let choice = self.choose(lease).await?;
-        let charged = self
-            .service
-            .charge_lease(&self.caller, lease.part(&choice))?;
+        let charged =
+            self.service
+                .charge_lease(&self.caller, lease.part(&choice), Urgency::Needed)?;
         lease.check_granted(self.grant(lease, &choice, charged).await?)
     }
 
@@ -328,10 +328,11 @@ impl Group<'_> {
         } = self;
         let mut charged = Vec::with_capacity(members.len());
         members.retain_mut(|(lease, result)| {
-            match request
-                .service
-                .charge_lease(&request.caller, lease.part(&choice))
-            {
+            match request.service.charge_lease(
+                &request.caller,
+                lease.part(&choice),
+                Urgency::Needed,
+            ) {
                 Ok(lease) => charged.push(lease),
                 Err(error) => **result = Some(Err(error.into())),
             }

@@ -17,6 +17,7 @@ use std::sync::{Arc, OnceLock, RwLock};
 use highwater_common::secrets::TokenSecret;
 use highwater_common::sequence::SequenceName;
 use highwater_common::sync::IgnorePoison as _;
+use highwater_common::wire::Urgency;
 use tokio::time::Instant;
 
 pub(crate) use self::token_cache::now_ms;
@@ -151,11 +152,12 @@ impl Caller {
     pub(super) fn charge_ids<'a>(
         &self,
         parts: impl Iterator<Item = &'a GrantPart>,
+        urgency: Urgency,
     ) -> Result<(), ServiceError> {
         if let Some(credential) = &self.credential {
             credential
                 .quota()
-                .charge_ids(parts.map(|part| part.count))?;
+                .charge_ids(parts.map(|part| part.count), urgency)?;
         }
         Ok(())
     }
