@@ -149,7 +149,7 @@ fn memory(fixture: &TestCluster) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn misbehaving_clients_cause_no_errors_and_bounded_memory_growth() {
     if !enter_own_process_with_many_files() {
         return;

@@ -97,7 +97,7 @@ async fn assert_fails_over(mut fixture: TestCluster, load: RecordedLoad) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn distant_idle_cluster_keeps_its_leader_transfers_it_and_fails_over() {
     // Each status query takes at least one round trip, and writes nothing.
     let (mut fixture, ()) = assert_keeps_leader(async |fixture, _disks| {
@@ -121,7 +121,7 @@ async fn distant_idle_cluster_keeps_its_leader_transfers_it_and_fails_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn distant_cluster_with_slow_disks_keeps_its_leader_under_load_and_fails_over() {
     let (fixture, load) = assert_keeps_leader(async |fixture, disks| {
         let load = RecordedLoad::at_each(fixture, 2);
@@ -135,7 +135,7 @@ async fn distant_cluster_with_slow_disks_keeps_its_leader_under_load_and_fails_o
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn election_succeeds_on_disks_that_became_slow_while_idle() {
     let (fixture, disks) = start(Duration::ZERO).await;
 

@@ -25,7 +25,7 @@ async fn transfer(url: &str, body: &Value) -> (RawAnswer, Value) {
 
 // Values keep increasing while leadership rotates through the nodes.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn transfer_under_load_moves_leadership_to_the_target() {
     let mut fixture = TestCluster::new().await;
     fixture.create_cached().await;
@@ -62,7 +62,7 @@ async fn transfer_under_load_moves_leadership_to_the_target() {
 // With openraft's own transfer, the leader stops serving if its successor never takes over.
 // Highwater's leader must continue.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn transfer_to_unresponsive_node_keeps_the_leader() {
     let mut fixture = TestCluster::new().await;
     let leader = fixture.leader().await;
@@ -90,7 +90,7 @@ async fn transfer_to_unresponsive_node_keeps_the_leader() {
 // The cluster must keep serving however far the target lags, and whether or not it eventually takes
 // over.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn transfer_to_lagging_voter_keeps_cluster_available() {
     let mut fixture = TestCluster::with_network(ClusterSize::Three).await;
     let bytes_per_second = NonZeroU64::new(20_000).unwrap();
@@ -136,7 +136,7 @@ async fn wait_until_leader_is(fixture: &mut TestCluster, node: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn leadership_moves_to_the_running_node_with_the_highest_priority() {
     let mut fixture = TestCluster::with_elections().await;
     let load = RecordedLoad::at_each(&fixture, 1);

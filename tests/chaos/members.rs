@@ -165,7 +165,7 @@ async fn cluster_grows_and_shrinks_while_nodes_are_killed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn learner_is_promoted_only_after_catching_up() {
     let mut fixture = TestCluster::new().await;
     let node = fixture.cluster.join(WAIT_TIMEOUT).await.unwrap();

@@ -79,7 +79,7 @@ async fn restart_with(fixture: &mut TestCluster, node: u64, program: Program, se
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn new_feature_is_rejected_until_all_nodes_are_upgraded() {
     let mut fixture = TestCluster::with_program(older(), BEFORE_IMPORTS).await;
     let urls = fixture.cluster.urls();

@@ -275,7 +275,7 @@ impl Outcome<'_> {
 // Guards against logs that are never purged, and against unbounded memory and disk growth
 // (databendlabs/openraft#1273).
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn memory_disk_and_log_level_off_and_every_value_is_granted_once() {
     let minutes = setting("SOAK_MINUTES").map(Length::Minutes);
     let asked = minutes.or(setting("SOAK_GRANTS").map(Length::Grants));

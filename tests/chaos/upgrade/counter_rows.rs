@@ -60,7 +60,7 @@ async fn assert_continues(fixture: &TestCluster, key: &str, mark: u8) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn upgraded_node_uses_the_same_sequence_for_a_row_or_fails() {
     let version = isolated_command(older().path)
         .arg("--version")

@@ -51,7 +51,7 @@ impl Caller<'_> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn upgraded_node_reads_the_position_under_a_leader_of_either_version() {
     let version = isolated_command(older().path).arg("--version").output();
     // Release 0.1.0 has no Redis listener.

@@ -192,14 +192,14 @@ async fn wait_until_leader_is(admin: &Client, node: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn rolling_upgrade_and_rollback_keep_every_guarantee() {
     upgrade_and_roll_back(&[]).await;
 }
 
 /// Level 2 is the highest that release 0.1.0 supports.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn rolling_upgrade_and_rollback_at_level_2_keep_every_guarantee() {
     upgrade_and_roll_back(&["--feature-level-max", "2"]).await;
 }

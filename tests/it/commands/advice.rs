@@ -283,7 +283,7 @@ impl Members {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn interrupted_replacement_finishes_with_the_suggested_command() {
     let directory = tempfile::tempdir().unwrap();
     let members = Members::start(directory.path()).await;
@@ -304,7 +304,7 @@ async fn interrupted_replacement_finishes_with_the_suggested_command() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn errors_name_the_stalled_disk_of_a_voter() {
     let directory = tempfile::tempdir().unwrap();
     let members = Members::start(directory.path()).await;
@@ -325,7 +325,7 @@ async fn errors_name_the_stalled_disk_of_a_voter() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn rejected_promotion_names_the_stalled_disk_of_the_learner() {
     let directory = tempfile::tempdir().unwrap();
     let members = Members::start(directory.path()).await;
@@ -338,7 +338,7 @@ async fn rejected_promotion_names_the_stalled_disk_of_the_learner() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn can_stop_does_not_blame_a_learner_for_a_lost_quorum() {
     let directory = tempfile::tempdir().unwrap();
     let mut members = Members::start(directory.path()).await;

@@ -136,7 +136,7 @@ fn oversized_input_files_are_rejected_under_a_memory_cap() {
 }
 
 #[test]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 fn history_with_too_many_sequences_is_rejected_under_a_memory_cap() {
     let directory = tempfile::tempdir().unwrap();
     let line = r#"{"v":1,"worker":"","sequence":"%.0f","count":1,"sent_ns":1,"received_ns":1,"outcome":"not_applied"}"#;

@@ -358,7 +358,7 @@ fn with_slow_clock() -> Program {
 }
 
 #[tokio::test]
-#[ignore = "needs libfaketime: run scripts/test-system"]
+#[ignore = "needs libfaketime: run scripts/test-release"]
 async fn token_that_floods_idempotency_keys_is_limited_and_others_are_served() {
     const RANGES: usize = 250;
     const SHARE: usize = 800_000;

@@ -62,7 +62,7 @@ async fn high(cluster: &LocalCluster, name: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn queue_overflow_is_rejected_unapplied_in_bounded_memory() {
     if !enter_own_process_with_many_files() {
         return;
@@ -154,7 +154,7 @@ fn assert_overloaded(answer: &RawAnswer) {
 
 // Opens thousands of unauthenticated connections to the API and peer ports.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn idle_connections_do_not_block_workers_or_peers() {
     if !enter_own_process_with_many_files() {
         return;
@@ -217,7 +217,7 @@ async fn idle_connections_do_not_block_workers_or_peers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn bodies_over_budget_are_rejected_while_leases_continue() {
     if !enter_own_process_with_many_files() {
         return;
@@ -258,7 +258,7 @@ async fn bodies_over_budget_are_rejected_while_leases_continue() {
 }
 
 #[tokio::test]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn low_open_file_limit_fails_startup() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
@@ -282,7 +282,7 @@ async fn low_open_file_limit_fails_startup() {
 
 // Each of the build settings under "Memory" in docs/internals/design.md saves more than this test allows.
 #[tokio::test]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn idle_node_has_little_anonymous_memory_and_no_huge_pages() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;

@@ -121,7 +121,7 @@ fn first_sample_of_top(urls: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn commands_report_the_real_state_through_a_former_leader_with_a_hung_disk() {
     let mut fixture = Fixture::start().await;
     let hung = fixture.hung;
@@ -162,7 +162,7 @@ async fn commands_report_the_real_state_through_a_former_leader_with_a_hung_disk
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn stall_of_all_idle_disks_keeps_the_leader_its_window_and_every_node_ready() {
     let fixture = Fixture::start().await;
     fixture.faults.inject(DiskFault {
@@ -196,7 +196,7 @@ async fn stall_of_all_idle_disks_keeps_the_leader_its_window_and_every_node_read
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn idle_leader_keeps_its_window_through_a_stall_of_its_disk() {
     let fixture = Fixture::start().await;
     fixture.wait_for_stalled_disk().await;
@@ -210,7 +210,7 @@ async fn idle_leader_keeps_its_window_through_a_stall_of_its_disk() {
 
 /// Follows the runbook of `HighwaterDiskStuck` in a cluster that serves no requests.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn idle_leader_with_a_hung_disk_can_be_replaced_although_it_is_listed_first() {
     let mut fixture = Fixture::start().await;
     let hung = fixture.hung;
@@ -225,7 +225,7 @@ async fn idle_leader_with_a_hung_disk_can_be_replaced_although_it_is_listed_firs
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn node_with_a_hung_disk_still_diagnoses_a_lost_quorum() {
     let mut fixture = Fixture::start().await;
     let hung = fixture.hung;
