@@ -67,7 +67,6 @@ impl Stock {
     }
 
     /// Takes up to `max_count` consecutive ids. If the result is low, a refill may be due.
-    #[inline]
     pub(super) fn take(
         &self,
         max_count: u32,
@@ -75,7 +74,7 @@ impl Stock {
     ) -> Result<Allocation, Empty> {
         match self.buffer.take(max_count) {
             Ok(taken) => {
-                if taken.is_low && self.has_queue() {
+                if taken.is_low {
                     self.feed(&clock);
                 }
                 Ok(taken)
@@ -114,9 +113,12 @@ impl Stock {
         self.queued.load(Ordering::Acquire) > 0
     }
 
-    #[cold]
-    fn feed(&self, clock: &dyn Fn() -> Instant) {
-        self.feed_locked(&mut self.state(), clock());
+    /// Moves the next piece into the buffer, if that is low and the queue has one.
+    #[inline]
+    pub(super) fn feed(&self, clock: &dyn Fn() -> Instant) {
+        if self.has_queue() {
+            self.feed_locked(&mut self.state(), clock());
+        }
     }
 
     /// Checks the measurement, and moves the next piece into the buffer if that needs one.

@@ -184,19 +184,40 @@ impl Supply {
     /// low or empty.
     #[inline]
     pub(super) fn take(&self, max_count: u32) -> Option<Piece> {
-        match self.take_buffered(max_count) {
-            Ok(piece) => Some(piece),
-            Err(_empty) if self.has_max_age() => self.take_unexpired(max_count),
-            Err(_empty) => {
-                self.resume_if_reported();
-                self.request_refill();
-                None
+        // Callers inline this function, so everything except the buffer's fast path is a call.
+        match self.stock.buffer().take(max_count) {
+            Ok(Allocation { piece, is_low }) => {
+                if is_low {
+                    self.replenish();
+                }
+                Some(piece)
             }
+            Err(_empty) if self.has_max_age() => self.take_unexpired(max_count),
+            Err(_empty) => self.take_queued(max_count),
         }
     }
 
-    /// Takes ids from the buffer, and requests a refill if that leaves it low.
-    #[inline]
+    /// Feeds the low buffer from the queue, and lets the refill task check whether a refill is due.
+    #[cold]
+    #[inline(never)]
+    fn replenish(&self) {
+        self.stock.feed(&Instant::now);
+        self.request_refill();
+    }
+
+    /// Takes ids from behind the empty buffer, or requests a refill if there are none.
+    #[cold]
+    #[inline(never)]
+    fn take_queued(&self, max_count: u32) -> Option<Piece> {
+        let taken = self.take_buffered(max_count).ok();
+        if taken.is_none() {
+            self.resume_if_reported();
+            self.request_refill();
+        }
+        taken
+    }
+
+    /// Takes ids from the stock, and requests a refill if that leaves it low.
     fn take_buffered(&self, max_count: u32) -> Result<Piece, Empty> {
         let Allocation { piece, is_low } = self.stock.take(max_count, Instant::now)?;
         if is_low {
