@@ -1,10 +1,12 @@
 //! Tests of `scripts/cluster`, used as the README describes.
 
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
 use highwater::RangeCount;
-use highwater::chaos::{ClusterSize, LocalCluster};
+use highwater::chaos::{ClaimedPort, ClusterSize, LocalCluster};
+use highwater_common::isolation::isolated_command;
 
 use crate::support::cluster;
 use crate::support::timeouts::STABLE_LEADER;
@@ -12,20 +14,38 @@ use crate::support::timeouts::STABLE_LEADER;
 /// The script must find its nodes whatever the binary is called.
 const BINARY: &str = "candidate";
 
-/// Runs the script with the test's own cluster file, and returns its standard output.
-fn script(directory: &Path, arguments: &[&str]) -> String {
-    let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/cluster"))
+/// Returns a command that runs the script with the test's own cluster file.
+fn script_command(directory: &Path, arguments: &[&str]) -> Command {
+    let mut command = isolated_command(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/cluster"));
+    command
         .args(arguments)
         .env("HIGHWATER_BIN", directory.join(BINARY))
         .env("HIGHWATER_CLUSTER", directory.join("cluster.toml"))
-        .env("HIGHWATER_DATA", directory.join("data"))
-        .envs([STABLE_LEADER])
-        .output()
-        .unwrap();
+        .env("HIGHWATER_DATA", directory.join("the data"))
+        .envs([STABLE_LEADER]);
+    command
+}
+
+/// Runs a command that must succeed, and returns its standard output.
+fn run(command: &mut Command) -> String {
+    let output = command.output().unwrap();
     let out = String::from_utf8_lossy(&output.stdout);
     let err = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{arguments:?}: {out}{err}");
+    assert!(output.status.success(), "{command:?}: {out}{err}");
     out.into_owned()
+}
+
+fn script(directory: &Path, arguments: &[&str]) -> String {
+    run(&mut script_command(directory, arguments))
+}
+
+/// A guard that stops the script's nodes, even if the test fails.
+struct StopGuard<'a>(&'a Path);
+
+impl Drop for StopGuard<'_> {
+    fn drop(&mut self) {
+        let _stopped = script_command(self.0, &["down"]).output();
+    }
 }
 
 #[tokio::test]
@@ -61,4 +81,73 @@ async fn cluster_script_starts_kills_restarts_and_stops_nodes() {
             .outcome(),
         highwater::wire::ProblemOutcome::NotApplied
     );
+}
+
+#[test]
+fn cluster_script_adds_and_keeps_tokens_and_postgres_listeners() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let _cluster = LocalCluster::create(directory, ClusterSize::Three, cluster::program()).unwrap();
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_highwater"), directory.join(BINARY)).unwrap();
+    let claims = ClaimedPort::claim(3).unwrap();
+    let listeners: Vec<String> = claims
+        .iter()
+        .map(|claim| claim.address().to_string())
+        .collect();
+    let ports = listeners.join(",").replace("127.0.0.1:", "");
+    let _guard = StopGuard(directory);
+    let shell = |text: &str| {
+        run(isolated_command("bash")
+            .args(["-c", text])
+            .current_dir(directory))
+    };
+    let line = |output: &str, part: &str| {
+        output
+            .lines()
+            .find(|line| line.contains(part))
+            .unwrap()
+            .to_owned()
+    };
+    let all_listen = || {
+        listeners
+            .iter()
+            .all(|address| TcpStream::connect(address).is_ok())
+    };
+    let plain_export = line(&script(directory, &["up"]), "export ");
+    shell(&format!(
+        "{plain_export}; ./{BINARY} sequence create p --timeout 40s"
+    ));
+
+    let output = run(
+        script_command(directory, &["up", "--postgres"]).env("HIGHWATER_POSTGRES_PORTS", ports)
+    );
+
+    assert!(all_listen());
+    let export = line(&output, "export ");
+    assert!(
+        export.ends_with(&format!(" HIGHWATER_LISTENER={}", listeners.join(","))),
+        "{export}"
+    );
+    let lease = format!("./{BINARY} lease p 1 --timeout 40s");
+    shell(&format!("{export}; {lease}"));
+    assert_eq!(shell(&format!("{plain_export}; {lease}; echo $?")), "6\n");
+    // The printed program, URLs and token work in a new shell.
+    let convert = line(&output, " postgres convert ");
+    let shards = format!(" --listener {} shard1 shard2", listeners.join(","));
+    shell(
+        &convert
+            .strip_suffix(&shards)
+            .unwrap()
+            .replace("postgres convert", "token list"),
+    );
+
+    assert!(!script(directory, &["up", "--postgres"]).contains("restarting"));
+    script(directory, &["kill", "1"]);
+    script(directory, &["restart", "1"]);
+    assert!(all_listen());
+    assert!(script(directory, &["status"]).contains("leader"));
+    script(directory, &["down"]);
+    assert_eq!(line(&script(directory, &["up"]), "export "), export);
+    assert!(all_listen());
+    shell(&format!("{export}; {lease}"));
 }
