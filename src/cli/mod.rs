@@ -1,51 +1,28 @@
-//! The `highwater` command line, with one module per subcommand.
+//! The `highwater` command line. `commands` has the subcommands, and the other modules support
+//! them.
 //!
 //! A subcommand turns its arguments into calls and passes the results to `Output`. Only the
 //! `output` module prints, and only [`main`] produces the exit code.
 
-mod agent;
 mod args;
 mod atomic_file;
-mod backup;
-mod bench;
-mod can_stop;
-mod cert;
-mod chaos;
-mod cluster;
 mod command_line;
-mod completions;
-mod demo;
+mod commands;
+mod confirmation;
 mod diagnostic;
 mod error;
-mod errors;
 mod health;
 mod help;
 mod humanize;
-mod init;
 mod input;
-mod inspect;
-mod lease;
 #[cfg(feature = "cli")]
 mod logging;
-mod man;
 mod mark_files;
-mod member;
-mod next;
-mod openapi;
 mod output;
 mod pin;
-mod prepare;
-mod reset;
-mod restore;
 mod screen;
-mod sequence;
-mod serve;
 mod settings;
 mod suggest;
-mod token;
-mod top;
-mod verify;
-mod wait;
 
 use std::process::ExitCode;
 
@@ -55,6 +32,10 @@ use highwater_server::panic_guard;
 use serde_json::json;
 
 use command_line::{CommandLine, Invocation, ParseError};
+use commands::{
+    agent, backup, bench, cert, chaos, cluster, completions, demo, errors, init, inspect, lease,
+    man, member, next, openapi, reset, restore, sequence, serve, token, top, verify, wait,
+};
 use error::{CliError, Exit};
 use logging::{Filter, LogFormat, LogLevelArg};
 use output::{ErrorStyle, Format, Output};

@@ -1,0 +1,458 @@
+//! `highwater sequence import`: creates or advances sequences to the values that other counters
+//! have reached.
+//!
+//! The rules are those of "Import files" in docs/reference/import.md.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
+use std::path::PathBuf;
+use std::time::Instant;
+
+use highwater_client::{ChangeStatus, Client, ClientError, Run};
+use highwater_common::clock;
+use highwater_common::sequence::IMPORT_PARTS_MAX;
+use highwater_common::wire::{ImportResult, ImportedBody, SequenceStatusBody};
+use serde::Serialize;
+
+use super::DRY_RUN_NOTE;
+use super::blocks::{self, Values};
+use super::entries::{Destination, combine};
+use super::existing::{self, Existing, is_covered, value};
+use super::margin::{self, Margin, NamedSize, Sizes};
+use super::same_sequences;
+use super::shards::Interleaved;
+use super::targets::resolve;
+use crate::cli::args::{Connect, block_on};
+use crate::cli::error::{CliError, Exit, problem_exit};
+use crate::cli::humanize::short_duration;
+use crate::cli::mark_files::{Dumps, FORMATS, PROGRESS_INTERVAL, read};
+use crate::cli::output::{Format, Output};
+use crate::marks::{Mark, Origin};
+
+const EXAMPLES: &str = "\
+Examples:
+  highwater sequence import marks.csv
+  highwater sequence import odd.csv even.csv --dry-run
+  pg_dump shop | highwater sequence import -
+  highwater sequence import marks.csv --margin 1000000
+  highwater sequence import shard1.sql shard2.sql --merge-shards
+
+Stop the old counter before you export its marks, or leave it a --margin.
+MAX(id) can be below an id that was already handed out; docs/guide/migrate.md
+has a safe export for each kind of counter.
+
+The import creates missing sequences and raises each mark to at least the listed
+value. Marks never decrease, so you can safely repeat an interrupted import.
+
+If a file has an invalid line, nothing is imported (exit code 2). If a sequence
+is retired or exists with other settings, its line is rejected and the other
+lines are still imported (exit code 4). A sequence with other settings keeps
+them, but its mark is raised.";
+
+const STOP_WARNING: &str =
+    "warning: ids will repeat unless the source was stopped before this export";
+const MARGIN_WARNING: &str = "warning: ids will repeat if an old counter passes its limit, as \
+    AUTO_INCREMENT does when its table stores a new id";
+
+/// The lead over this machine's clock that a fast clock is unlikely to explain.
+const SUSPICIOUS_LEAD_MS: u64 = 60_000;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = format!("{EXAMPLES}\n\n{FORMATS}"))]
+pub(super) struct Args {
+    /// Lists of marks, exports or dumps; - reads standard input
+    #[arg(value_name = "FILE", required = true)]
+    files: Vec<PathBuf>,
+    /// Leave out this counter or counter table; can be repeated
+    #[arg(long, value_name = "NAME")]
+    skip: Vec<String>,
+    /// Start each sequence more than N above its mark, so that the old counter can keep running
+    #[arg(long, value_name = "N")]
+    margin: Option<NonZeroU64>,
+    /// Give this sequence its own margin, for example if its column is too narrow for --margin; can
+    /// be repeated
+    #[arg(
+        long,
+        value_name = "NAME=N",
+        value_delimiter = ',',
+        requires = "margin"
+    )]
+    margin_for: Vec<NamedSize>,
+    /// Import nothing unless every file lists the same sequences with the same increment, remainder
+    /// and maximum, as shards must
+    #[arg(long)]
+    same_sequences: bool,
+    /// Continue with increment 1 if counters with one name have different remainders
+    #[arg(long)]
+    merge_shards: bool,
+    /// Show the result and the names that would be created, without changing anything
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
+    let dumps = match args.margin {
+        Some(_) => Dumps::Rejected,
+        None => Dumps::Accepted,
+    };
+    let mut marks = read(&args.files, &args.skip, dumps, output)?;
+    if args.merge_shards {
+        Interleaved::find(&marks).merge(&mut marks)?;
+    }
+    if args.same_sequences {
+        same_sequences::check(&marks)?;
+    }
+    let sizes = match args.margin {
+        Some(default) => Some(Sizes::new(default, &args.margin_for, &marks)?),
+        None => None,
+    };
+    if args.margin.is_some() {
+        output.note(MARGIN_WARNING);
+    } else if marks.iter().any(|mark| mark.origin != Origin::List) {
+        output.note(STOP_WARNING);
+    }
+    let client = args.connect.client()?;
+    let run = if args.dry_run { Run::Dry } else { Run::Real };
+    let Outcome {
+        marks,
+        results,
+        status,
+        margins,
+    } = block_on(apply(
+        &client,
+        &args.connect,
+        marks,
+        sizes.as_ref(),
+        run,
+        output,
+    ))??;
+    if run == Run::Dry {
+        output.note(DRY_RUN_NOTE);
+        list_new_names(&results, output);
+    }
+    if status == ChangeStatus::Uncertain {
+        output.note(
+            "a response was lost, so \"unchanged\" includes sequences that this command may have \
+             created or advanced",
+        );
+    }
+    let mut report = Report::of(&marks, results);
+    // A rejected line has not recorded its limit.
+    if report.refused == 0 {
+        report.margins = margins;
+    }
+    let text = margin::describe(&report.margins, report.text());
+    output.change(text, &report, status)?;
+    Ok(report.exit())
+}
+
+/// The entries that an import has sent, and their results.
+struct Outcome {
+    marks: Vec<Mark>,
+    /// One result for each of `marks`.
+    results: Vec<ImportedBody>,
+    status: ChangeStatus,
+    /// One margin for each of `marks`, or none without `--margin`.
+    margins: Vec<Margin>,
+}
+
+/// Fits the entries to the sequences that exist, imports them, and prints the warnings.
+async fn apply(
+    client: &Client,
+    connect: &Connect,
+    marks: Vec<Mark>,
+    margin_sizes: Option<&Sizes>,
+    run: Run,
+    output: &Output,
+) -> Result<Outcome, CliError> {
+    let first = marks.first().cloned();
+    let read_error = |error| import_error(first.as_slice(), run, 0, Box::new(error));
+
+    // Fitting an entry to a sequence drops its remainder, so this comes first.
+    let interleaved = Interleaved::find(&marks);
+
+    // `x` and `public.x` are one counter.
+    let mut marks = resolve(client, marks, output).await.map_err(read_error)?;
+    let existing = existing::read(client, &marks).await.map_err(read_error)?;
+
+    // A name keeps its highest mark.
+    warn_of_repeated_names(&marks, output);
+    merge_new_names(&mut marks, &existing);
+
+    // All margins are checked first, so that an invalid one changes nothing.
+    let margins = match margin_sizes {
+        Some(sizes) => margin::reserve(sizes, &mut marks, &existing)?,
+        None => Vec::new(),
+    };
+
+    let destination = Destination {
+        client,
+        connect,
+        run,
+        existing: &existing,
+    };
+    let (status, results) = import(destination, &marks, output).await?;
+
+    let mut overlapping = Vec::new();
+    for (mark, imported) in marks.iter().zip(&results) {
+        let before = existing.get(&mark.sequence);
+        if let Some(warning) = warning(mark, imported, before) {
+            output.note(format_args!("{}: warning: {warning}", mark.location));
+        }
+        if overlaps(mark, imported, before) {
+            overlapping.push(&mark.sequence);
+        }
+    }
+    blocks::note(overlapping, output);
+    interleaved.warn(&marks, client, connect, run, output).await;
+    Ok(Outcome {
+        marks,
+        results,
+        status,
+        margins,
+    })
+}
+
+/// Lists the names that a dry run would create, so that a row such as `Total` stands out. They go
+/// to standard error, because scripts parse the summary. JSON output already has them.
+fn list_new_names(results: &[ImportedBody], output: &Output) {
+    if output.format() == Format::Json {
+        return;
+    }
+    let mut listed = BTreeSet::new();
+    for imported in results {
+        if imported.result == ImportResult::Created && listed.insert(&imported.sequence) {
+            output.note(format_args!("would create {}", imported.sequence));
+        }
+    }
+}
+
+/// Warns if one file lists a name twice, which may merge two unrelated counters. The same name in
+/// several files is normal: each server of a pair has its own file.
+fn warn_of_repeated_names(marks: &[Mark], output: &Output) {
+    let mut highest: BTreeMap<_, &Mark> = BTreeMap::new();
+    for mark in marks {
+        let Mark {
+            location, sequence, ..
+        } = mark;
+        let Some(other) = highest.insert((&location.file, sequence), mark) else {
+            continue;
+        };
+        let kept = if other.at_least() < mark.at_least() {
+            mark
+        } else {
+            other
+        };
+        highest.insert((&location.file, sequence), kept);
+        output.note(format_args!(
+            "{location}: warning: {sequence} also appears on line {}; both lines set the same \
+             sequence, and the higher mark ({}) is kept",
+            other.location.line, kept.body.at_least
+        ));
+    }
+}
+
+/// Gives each entry of a new sequence the highest of their marks, and the first entry's range of ids
+/// by default. Whichever entries fail, none then creates the sequence below another's mark.
+fn merge_new_names(marks: &mut [Mark], existing: &Existing) {
+    let mut new: Vec<_> = marks.iter_mut().collect();
+    new.retain(|mark| !existing.contains_key(&mark.sequence));
+    new.sort_by(|a, b| a.sequence.cmp(&b.sequence));
+    for entries in new.chunk_by_mut(|a, b| a.sequence == b.sequence) {
+        let values = entries.iter().map(|mark| mark.body.at_least);
+        let Some(highest) = values.max_by_key(|at_least| value(*at_least)) else {
+            continue;
+        };
+        let [first, others @ ..] = entries else {
+            continue;
+        };
+        first.body.at_least = highest;
+        // Entries without a mark are sent separately, and one could revive what another has retired.
+        first.is_unused &= others.is_empty();
+        for Mark {
+            body, is_unused, ..
+        } in others
+        {
+            *is_unused = false;
+            body.at_least = highest;
+            body.start = body.start.or(first.body.start);
+            body.increment = body.increment.or(first.body.increment);
+            body.max_value = body.max_value.or(first.body.max_value);
+        }
+    }
+}
+
+/// Returns whether the sequence's next block has an id that the line covers. `before` is the
+/// sequence before the import, if it existed.
+fn overlaps(mark: &Mark, imported: &ImportedBody, before: Option<&SequenceStatusBody>) -> bool {
+    // The line has set no mark.
+    if mark.is_unused || imported.high.is_none() {
+        return false;
+    }
+    // The next block is the one that the source would have handed out.
+    if mark.follows_source() {
+        return false;
+    }
+    let values = match before {
+        Some(before) => Values::of(before, imported.high),
+        None => Values::of_new(&mark.body, imported.high),
+    };
+    values.overlap(mark.at_least())
+}
+
+/// Returns a warning if a name stays below the mark, or its sequence moves far ahead of the clock.
+/// `before` is the sequence before the import, if it existed.
+fn warning(
+    mark: &Mark,
+    imported: &ImportedBody,
+    before: Option<&SequenceStatusBody>,
+) -> Option<String> {
+    let name = &mark.sequence;
+    let at_least = mark.body.at_least;
+    // The sequence did not need this line.
+    if mark.is_unused || before.is_some_and(|before| is_covered(mark, before)) {
+        return None;
+    }
+    // The line was rejected, and its mark was not raised either. Even a missing or retired
+    // sequence needs the warning, because a prefix rule can create it or an operator can revive it.
+    if imported.problem.is_some() && imported.high.is_none() {
+        return Some(format!(
+            "{name} is still below {at_least}; stop its clients until this line is imported"
+        ));
+    }
+    // Only a time-based sequence can be ahead of the clock.
+    let layout = before?.time?;
+    let lead_ms = layout.lead_ms(at_least.get(), clock::unix_ms());
+    if lead_ms <= SUSPICIOUS_LEAD_MS {
+        return None;
+    }
+    let lead = short_duration(lead_ms / 1_000);
+    Some(format!(
+        "the mark of {name} is {lead} ahead of the clock; check that the generator's layout is \
+         {layout} (see docs/guide/migrate.md#snowflake-generators)"
+    ))
+}
+
+/// Imports the list in chunks of one commit each. Prints rejected lines immediately, because a
+/// later chunk may fail.
+async fn import(
+    destination: Destination<'_>,
+    marks: &[Mark],
+    output: &Output,
+) -> Result<(ChangeStatus, Vec<ImportedBody>), CliError> {
+    let mut status = ChangeStatus::NotNeeded;
+    let mut results = Vec::with_capacity(marks.len());
+    let mut last_progress = Instant::now();
+    for part in marks.chunks(IMPORT_PARTS_MAX) {
+        let response = destination.send(part).await;
+        let failed = |error| import_error(part, destination.run, results.len(), Box::new(error));
+        for (mark, sent) in part.iter().zip(response.map_err(failed)?) {
+            status = combine(status, sent.status);
+            if let Some(problem) = &sent.imported.problem {
+                let Mark {
+                    location, sequence, ..
+                } = mark;
+                let detail = &problem.detail;
+                let code = &problem.code;
+                output.note(format_args!("{location}: {sequence}: {detail} ({code})"));
+            }
+            if let Some(hint) = sent.hint(mark) {
+                output.note(format_args!("  hint: {hint}"));
+            }
+            results.push(sent.imported);
+        }
+        if output.is_interactive() && last_progress.elapsed() > PROGRESS_INTERVAL {
+            output.note(format_args!("{} of {}", results.len(), marks.len()));
+            last_progress = Instant::now();
+        }
+    }
+    Ok((status, results))
+}
+
+/// Builds the error for a failed chunk. It names the line that the cluster rejected, or else the
+/// chunk's first line.
+fn import_error(part: &[Mark], run: Run, done: usize, source: Box<ClientError>) -> CliError {
+    let wrong = source.position().and_then(|position| part.get(position));
+    match wrong.or(part.first()) {
+        Some(mark) => CliError::NotImported {
+            location: mark.location.clone(),
+            sequence: mark.sequence.clone(),
+            done: if run == Run::Real { done } else { 0 },
+            source,
+        },
+        None => (*source).into(),
+    }
+}
+
+/// The result of an import.
+#[derive(Debug, Serialize)]
+struct Report<'a> {
+    created: usize,
+    advanced: usize,
+    unchanged: usize,
+    refused: usize,
+    changed: bool,
+    sequences: Vec<Line<'a>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    margins: Vec<Margin>,
+}
+
+/// The result for one line.
+#[derive(Debug, Serialize)]
+struct Line<'a> {
+    file: &'a str,
+    line: usize,
+    #[serde(flatten)]
+    answer: ImportedBody,
+}
+
+impl<'a> Report<'a> {
+    fn of(marks: &'a [Mark], results: Vec<ImportedBody>) -> Self {
+        let count = |result| {
+            results
+                .iter()
+                .filter(|answer| answer.result == result)
+                .count()
+        };
+        Self {
+            created: count(ImportResult::Created),
+            advanced: count(ImportResult::Advanced),
+            unchanged: count(ImportResult::Unchanged),
+            refused: count(ImportResult::Refused),
+            changed: results.iter().any(|answer| answer.changed),
+            sequences: marks
+                .iter()
+                .zip(results)
+                .map(|(mark, answer)| Line {
+                    file: &mark.location.file,
+                    line: mark.location.line,
+                    answer,
+                })
+                .collect(),
+            margins: Vec::new(),
+        }
+    }
+
+    fn text(&self) -> String {
+        let Self {
+            created,
+            advanced,
+            unchanged,
+            refused,
+            ..
+        } = self;
+        let refused = match refused {
+            0 => String::new(),
+            some => format!(", {some} refused: correct the rejected lines and repeat the import"),
+        };
+        format!("{created} created, {advanced} advanced, {unchanged} unchanged{refused}")
+    }
+
+    /// Returns the exit code for the first rejected line, or success if there is none.
+    fn exit(&self) -> Exit {
+        let mut problems = (self.sequences.iter()).filter_map(|line| line.answer.problem.as_ref());
+        problems.next().map_or(Exit::Ok, problem_exit)
+    }
+}

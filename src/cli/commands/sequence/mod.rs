@@ -1,0 +1,461 @@
+//! `highwater sequence`: create, show, list, alter, advance, retire, purge, import, export, check,
+//! time.
+
+mod advance;
+mod alter;
+mod blocks;
+mod check;
+mod column;
+mod conflict;
+mod entries;
+mod existing;
+mod export;
+mod import;
+mod margin;
+mod purge;
+mod same_sequences;
+mod shards;
+mod tables;
+mod targets;
+pub(super) mod time;
+
+use std::collections::BTreeSet;
+use std::num::NonZeroU32;
+
+use clap::Subcommand;
+use highwater_client::{ChangeStatus, Client, ClientError, Consistency, ListQuery, Reads, Run};
+use highwater_common::sequence::{SequenceName, TimeLayout};
+use highwater_common::wire::{
+    ColumnType, CreateBody, Number, SequenceBody, SequenceStatusBody, SequenceStatusesBody,
+};
+
+use crate::cli::args::{Connect, block_on};
+use crate::cli::confirmation;
+use crate::cli::error::{CliError, Exit};
+use crate::cli::output::Output;
+use tables::{exhaustion_table, list_table, table};
+
+const EXAMPLES: &str = "\
+Examples:
+  highwater sequence create photos
+  highwater sequence show photos
+  highwater sequence list";
+const CREATE_EXAMPLES: &str = "\
+Examples:
+  highwater sequence create photos
+  highwater sequence create even --start 2 --increment 2
+  highwater sequence create orders --column integer
+  highwater sequence create events --time js
+  highwater sequence create wide --max-value 18446744073709551615
+  highwater sequence create photos --dry-run
+
+If the sequence already exists with the same settings, the command succeeds. If
+its settings differ, the command fails with exit code 4.";
+const SHOW_EXAMPLES: &str = "\
+Examples:
+  highwater sequence show photos
+  highwater sequence show photos --json
+  highwater sequence show photos --local     # read one node's copy";
+const LIST_EXAMPLES: &str = "\
+Examples:
+  highwater sequence list
+  highwater sequence list --prefix eu.
+  highwater sequence list --limit 50 --after photos
+  highwater sequence list --near-end         # sequences close to exhaustion
+  highwater sequence list --json";
+const ALTER_EXAMPLES: &str = "\
+Examples:
+  highwater sequence alter photos --max-lease 100000
+  highwater sequence alter photos --max-value 1000000 --dry-run
+  highwater sequence alter photos --column int8 --allow-string-ids
+  highwater sequence alter photos --time js
+
+The other settings do not change, except that --time may lower the lease limit.
+The command fails with exit code 4 if the new maximum is below an id that was
+already granted, or if it lowers the maximum past 2^53 - 1.
+
+Raising the maximum past 2^53 - 1 permanently turns the ids into JSON strings.
+Without --allow-string-ids, the command asks for confirmation on a terminal
+(exit code 2 if you decline), and otherwise fails with exit code 4.";
+const ADVANCE_EXAMPLES: &str = "\
+Examples:
+  highwater sequence advance photos 5000     # the next id is 5001
+  highwater sequence advance photos 5000 --dry-run
+
+The high-water mark never decreases. A value at or below it skips only cached
+ids. Clients keep the ids that they have already leased.
+
+On a terminal, an advance that would use up more than half of the remaining ids
+asks for confirmation. If you decline, the exit code is 2.";
+const RETIRE_EXAMPLES: &str = "\
+Examples:
+  highwater sequence retire photos
+  highwater sequence retire photos --dry-run
+
+Leases from a retired sequence fail with exit code 4. The name keeps its
+high-water mark permanently, also if you use the alias delete or rm. If you
+create the sequence again, it continues above that mark. Retiring a sequence
+twice is not an error.";
+
+/// The note that precedes the result of a dry run.
+const DRY_RUN_NOTE: &str = "dry run: nothing was changed";
+
+/// The number of sequences that a note names. It counts the others.
+/// Test: `block_note_counts_the_names_beyond_its_limit`.
+const NOTE_NAMES_MAX: usize = 20;
+
+/// The largest page size that nodes accept.
+const PAGE_MAX: NonZeroU32 = match NonZeroU32::new(1_000) {
+    Some(most) => most,
+    None => NonZeroU32::MIN,
+};
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(in crate::cli) struct Args {
+    #[command(subcommand)]
+    verb: SequenceCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum SequenceCommand {
+    /// Create a sequence
+    #[command(after_help = CREATE_EXAMPLES)]
+    Create(Create),
+    /// Show a sequence's settings and high-water mark
+    #[command(visible_alias = "get", after_help = SHOW_EXAMPLES)]
+    Show(Show),
+    /// List sequences by name, including retired ones
+    #[command(visible_alias = "ls", after_help = LIST_EXAMPLES)]
+    List(List),
+    /// Change a sequence's maximum, cache or lease limit, or make it time-based
+    #[command(
+        after_help = ALTER_EXAMPLES,
+        override_usage = "highwater sequence alter [OPTIONS] <NAME>"
+    )]
+    Alter(alter::Args),
+    /// Raise a sequence's high-water mark to skip ids
+    #[command(after_help = ADVANCE_EXAMPLES)]
+    Advance(advance::Args),
+    /// Stop a sequence from granting ids; its name keeps its high-water mark
+    #[command(visible_aliases = ["delete", "rm"], after_help = RETIRE_EXAMPLES)]
+    Retire(Change),
+    /// Remove old sequences with dated names, and forbid those names permanently
+    Purge(purge::Args),
+    /// Create or advance sequences from a list of marks
+    Import(import::Args),
+    /// Print the settings and marks of sequences as a list for import
+    Export(export::Args),
+    /// Check that no id in a list is above its sequence's high-water mark
+    Check(check::Args),
+    /// Print the time at which an id of a time-based sequence was leased
+    Time(time::Args),
+}
+
+#[derive(Debug, clap::Args)]
+struct Read {
+    /// Read the contacted node's own copy, which may be stale
+    #[arg(long)]
+    local: bool,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+#[derive(Debug, clap::Args)]
+struct Show {
+    /// Sequence name
+    #[arg(value_name = "NAME")]
+    sequence: SequenceName,
+    #[command(flatten)]
+    read: Read,
+}
+
+#[derive(Debug, clap::Args)]
+struct List {
+    /// List only names that start with this prefix
+    #[arg(long)]
+    prefix: Option<SequenceName>,
+    /// List only names that sort after this one
+    #[arg(long, value_name = "NAME")]
+    after: Option<SequenceName>,
+    /// Maximum number of sequences to list [default: all]
+    #[arg(long, value_name = "N")]
+    limit: Option<NonZeroU32>,
+    /// List only sequences that have used 80% of their ids or will be exhausted within 30 days
+    #[arg(long)]
+    near_end: bool,
+    #[command(flatten)]
+    read: Read,
+}
+
+#[derive(Debug, clap::Args)]
+struct Change {
+    /// Sequence name
+    #[arg(value_name = "NAME")]
+    sequence: SequenceName,
+    /// Show the result without changing anything
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+#[derive(Debug, clap::Args)]
+struct Create {
+    #[command(flatten)]
+    change: Change,
+    /// First id, 0 or more [default: 1]
+    #[arg(long)]
+    start: Option<u64>,
+    /// Step between consecutive ids, 1 or more [default: 1]
+    #[arg(long)]
+    increment: Option<u64>,
+    /// Highest id that may be granted, up to 2^64 - 1 [default: 2^53 - 1]
+    #[arg(long)]
+    max_value: Option<u64>,
+    /// Limit the ids to the SQL type of the column that stores them, such as smallint, integer,
+    /// bigint or "int unsigned"; js means 2^53 - 1
+    #[arg(long, value_name = "TYPE")]
+    column: Option<ColumnType>,
+    /// Number of ids that the leader reserves per commit and grants from memory. A cache is faster,
+    /// but a leader change skips its unused ids. With 0, every grant is committed [default: 0]
+    #[arg(long)]
+    cache: Option<u64>,
+    /// Maximum number of ids in one lease [default: 1000000]
+    #[arg(long)]
+    max_lease: Option<u64>,
+    /// Make the ids follow the clock: js, snowflake, tso or SINCE_MS:SHIFT. Except with js, the
+    /// maximum then defaults to 2^63 - 1
+    #[arg(long, value_name = "LAYOUT")]
+    time: Option<TimeLayout>,
+}
+
+pub(in crate::cli) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
+    match args.verb {
+        SequenceCommand::Create(args) => create(&args, output)?,
+        SequenceCommand::Show(args) => show(&args, output)?,
+        SequenceCommand::List(args) => list(&args, output)?,
+        SequenceCommand::Alter(args) => alter::run(&args, output)?,
+        SequenceCommand::Advance(args) => advance::run(&args, output)?,
+        SequenceCommand::Retire(args) => retire(&args, output)?,
+        SequenceCommand::Purge(args) => purge::run(&args, output)?,
+        SequenceCommand::Import(args) => return import::run(&args, output),
+        SequenceCommand::Export(args) => export::run(&args, output)?,
+        SequenceCommand::Check(args) => return check::run(&args, output),
+        SequenceCommand::Time(args) => time::run(&args, output)?,
+    }
+    Ok(Exit::Ok)
+}
+
+fn create(args: &Create, output: &Output) -> Result<(), CliError> {
+    let (max_value, column) = column::limit(args.max_value, args.column)?;
+    let settings = CreateBody {
+        start: args.start.map(Number::from),
+        increment: args.increment.map(Number::from),
+        max_value,
+        column,
+        cache: args.cache.map(Number::from),
+        max_lease: args.max_lease.map(Number::from),
+    };
+    let Change { sequence, .. } = &args.change;
+    let client = args.change.connect.client()?;
+    let changes = client.changes(args.change.run()).with_time(args.time);
+    let created = block_on(async {
+        let mut created = changes.create(sequence, &settings).await;
+        if let Err(ClientError::Refused { problem }) = &mut created
+            && problem.code == "sequence_exists"
+            && let Ok(found) = client
+                .reads(Consistency::Linearizable)
+                .status(sequence)
+                .await
+        {
+            let differences = conflict::in_create(&settings, args.time, &found);
+            if !differences.is_empty() {
+                problem.detail = conflict::describe(&differences);
+            }
+        }
+        created
+    });
+    let (change, created) = args.change.with_context(created?)?;
+    let text = match change {
+        ChangeStatus::Made => format!("{sequence} created"),
+        ChangeStatus::NotNeeded => format!("{sequence} already exists with these settings"),
+        ChangeStatus::Uncertain => format!(
+            "{sequence} exists with these settings; a response was lost, so this command may have \
+             created it"
+        ),
+    };
+    args.change.print_result(output, text, &created)?;
+    if change != ChangeStatus::NotNeeded && first_block_overlaps(&created) {
+        blocks::note([sequence], output);
+    }
+    Ok(())
+}
+
+/// Returns whether a new sequence's first block has ids from before its creation.
+fn first_block_overlaps(created: &SequenceBody) -> bool {
+    let start = created.start.get().unwrap_or(0);
+    // A start within the first increment only selects the remainder of the ids.
+    let skips_values = existing::value(created.increment) < start;
+    let below_start = if skips_values { start - 1 } else { 0 };
+    let high = created.high.and_then(Number::get).unwrap_or(0);
+    blocks::Values::of(created, created.high).overlap(high.max(below_start))
+}
+
+/// Returns the `sequence` subcommand `words` for the cluster of `connect`.
+fn shell_command(words: &str, connect: &Connect) -> String {
+    format!("highwater sequence {words}{}", connect.arguments())
+}
+
+/// Returns the command that creates a sequence with these settings.
+fn create_command(
+    name: &SequenceName,
+    settings: &CreateBody,
+    time: Option<TimeLayout>,
+    connect: &Connect,
+) -> String {
+    let numbers = [
+        ("start", settings.start),
+        ("increment", settings.increment),
+        ("max-value", settings.max_value),
+        ("cache", settings.cache),
+        ("max-lease", settings.max_lease),
+    ];
+    let flags = numbers
+        .into_iter()
+        .filter_map(|(flag, number)| Some(format!(" --{flag} {}", number?)));
+    let flags = String::from_iter(flags.chain(time.map(|layout| format!(" --time {layout}"))));
+    shell_command(&format!("create {name}{flags}"), connect)
+}
+
+/// Joins the names for a note.
+fn list_names(names: &BTreeSet<&SequenceName>) -> String {
+    let listed = names.iter().take(NOTE_NAMES_MAX).map(|name| name.as_str());
+    let listed = Vec::from_iter(listed).join(", ");
+    match names.len().saturating_sub(NOTE_NAMES_MAX) {
+        0 => listed,
+        more => format!("{listed} and {more} more"),
+    }
+}
+
+fn show(args: &Show, output: &Output) -> Result<(), CliError> {
+    let sequence = args.read.status(&args.sequence, output)?;
+    output.data(table(&sequence), &sequence)
+}
+
+fn list(args: &List, output: &Output) -> Result<(), CliError> {
+    let listed = args.read.connect.read(output, |client| {
+        let reads = args.read.of(client);
+        Ok(block_on(args.collect(reads))??)
+    })?;
+    let table = if args.near_end {
+        exhaustion_table(&listed)
+    } else {
+        list_table(&listed)
+    };
+    output.data(table, &listed)?;
+    if let Some(last) = &listed.next {
+        output.note(format_args!(
+            "more sequences follow; continue with --after {last}"
+        ));
+    }
+    Ok(())
+}
+
+fn retire(args: &Change, output: &Output) -> Result<(), CliError> {
+    let client = args.connect.client()?;
+    let changes = client.changes(args.run());
+    let retired = args.with_context(block_on(changes.retire(&args.sequence))?)?;
+    let name = &retired.sequence;
+    let text = match retired.high {
+        Some(high) => {
+            format!("{name} is retired; if you create it again, it continues above {high}")
+        }
+        None => format!("{name} is retired; it never granted an id"),
+    };
+    args.print_result(output, text, &retired)
+}
+
+impl Change {
+    fn run(&self) -> Run {
+        if self.dry_run { Run::Dry } else { Run::Real }
+    }
+
+    /// Returns whether a user is at a terminal and the change is not a dry run.
+    fn can_confirm(&self) -> bool {
+        !self.dry_run && confirmation::has_terminal()
+    }
+
+    /// Attaches the sequence name to a client error.
+    fn with_context<T>(&self, result: Result<T, ClientError>) -> Result<T, CliError> {
+        result.map_err(self.connect.for_sequence(&self.sequence))
+    }
+
+    /// Prints `message`, or the resulting sequence in a dry run.
+    fn print_result(
+        &self,
+        output: &Output,
+        message: String,
+        sequence: &SequenceStatusBody,
+    ) -> Result<(), CliError> {
+        match self.run() {
+            Run::Real => output.data(message, sequence),
+            Run::Dry => {
+                self.note_dry_run(output);
+                output.data(table(sequence), sequence)
+            }
+        }
+    }
+
+    fn note_dry_run(&self, output: &Output) {
+        if self.run() == Run::Dry {
+            output.note(DRY_RUN_NOTE);
+        }
+    }
+}
+
+impl Read {
+    fn status(&self, name: &SequenceName, output: &Output) -> Result<SequenceStatusBody, CliError> {
+        self.connect.read(output, |client| {
+            block_on(self.of(client).status(name))?.map_err(self.connect.for_sequence(name))
+        })
+    }
+
+    fn of<'a>(&self, client: &'a Client) -> Reads<'a> {
+        client.reads(if self.local {
+            Consistency::Local
+        } else {
+            Consistency::Linearizable
+        })
+    }
+}
+
+impl List {
+    /// Fetches pages until the limit or the end of the list. Memory use is bounded by the cluster's
+    /// limit on sequences.
+    async fn collect(&self, reads: Reads<'_>) -> Result<SequenceStatusesBody, ClientError> {
+        let mut listed = SequenceStatusesBody {
+            sequences: Vec::new(),
+            next: self.after.clone(),
+        };
+        let limit = self.limit.map_or(u32::MAX, NonZeroU32::get);
+        loop {
+            let have = u32::try_from(listed.sequences.len()).unwrap_or(u32::MAX);
+            let Some(left) = NonZeroU32::new(limit.saturating_sub(have)) else {
+                return Ok(listed);
+            };
+            let query = ListQuery {
+                prefix: self.prefix.clone(),
+                after: listed.next,
+                limit: Some(left.min(PAGE_MAX)),
+                near_end: self.near_end,
+            };
+            let page = reads.list_statuses(&query).await?;
+            listed.sequences.extend(page.sequences);
+            listed.next = page.next;
+            if listed.next.is_none() {
+                return Ok(listed);
+            }
+        }
+    }
+}

@@ -1,0 +1,364 @@
+//! `highwater token`: manages API tokens. Secrets are generated locally, and only their hashes are
+//! sent to the cluster.
+
+use std::io::ErrorKind;
+use std::num::{NonZeroU32, NonZeroU64};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use clap::Subcommand;
+use highwater_client::{BuildError, Client};
+use highwater_common::secrets::{SecretError, StagedSecret, TokenSecret};
+use highwater_common::sequence::{AnyScope, Scopes, TokenLimits, TokenName};
+use highwater_common::wire::{PutTokenBody, TokenBody, TokensBody};
+use highwater_server::table::TokenHash;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::cli::args::{Connect, block_on, parse_duration};
+use crate::cli::error::{CliError, Exit};
+use crate::cli::humanize::short_duration;
+use crate::cli::output::{Output, Table, or_dash};
+
+const EXAMPLES: &str = "\
+Examples:
+  highwater token create worker-7 --scope 'lease:photos*' --out worker-7.token
+  HIGHWATER_TOKEN_FILE=worker-7.token highwater lease photos
+  highwater token rotate worker-7 --out worker-7.token
+  highwater token revoke worker-7
+
+Managing tokens requires an admin token. Start with the one in the nodes'
+--admin-token-file: HIGHWATER_TOKEN_FILE=admin.token highwater token list";
+const GENERATE_EXAMPLES: &str = "\
+Examples:
+  highwater token generate --out admin.token
+  highwater serve --admin-token-file admin.token
+
+Use the same file on all nodes.";
+const CREATE_EXAMPLES: &str = "\
+Examples:
+  highwater token create worker-7 --scope 'lease:photos*' --out worker-7.token
+  highwater token create grafana --scope read --expires-in 90d
+  highwater token create nightly --scope backup
+  highwater token create operator --scope admin
+  highwater token create web --scope lease:visits --ids-per-second 1000
+
+Scopes: read (everything except backups and tokens), lease:NAME, lease:PREFIX*,
+backup and admin. The secret goes to standard output or --out. The cluster
+stores only its hash, so the secret cannot be shown again.";
+const LIST_EXAMPLES: &str = "\
+Examples:
+  highwater token list
+  highwater token list --json";
+const SHOW_EXAMPLES: &str = "\
+Examples:
+  highwater token show worker-7";
+const ROTATE_EXAMPLES: &str = "\
+Examples:
+  highwater token rotate worker-7 --out worker-7.token
+  highwater token rotate worker-7 --overlap 7d
+
+Both secrets are valid during the overlap. A client that uses a token file
+reloads it when the old secret is rejected.";
+const SEQUENCE_LIMIT_EXAMPLES: &str = "\
+Examples:
+  highwater token sequence-limit worker-7
+  highwater token sequence-limit worker-7 500000
+
+The limit applies to sequences that leases create under --auto-create, and not
+to admin tokens. The default is 100000.";
+const REVOKE_EXAMPLES: &str = "\
+Examples:
+  highwater token revoke worker-7
+
+After the command returns, the token cannot lease ids or change anything.";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(in crate::cli) struct Args {
+    #[command(subcommand)]
+    verb: TokenCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum TokenCommand {
+    /// Generate an admin token for --admin-token-file, without contacting a node
+    #[command(after_help = GENERATE_EXAMPLES)]
+    Generate {
+        /// File to create, readable only by its owner; it must not exist
+        #[arg(long, value_name = "FILE")]
+        out: PathBuf,
+    },
+    /// Create a token and print its secret once
+    #[command(after_help = CREATE_EXAMPLES)]
+    Create(CreateArgs),
+    /// List all tokens, without their secrets
+    #[command(visible_alias = "ls", after_help = LIST_EXAMPLES)]
+    List {
+        #[command(flatten)]
+        connect: Connect,
+    },
+    /// Show one token, without its secret
+    #[command(visible_alias = "get", after_help = SHOW_EXAMPLES)]
+    Show {
+        /// Token name
+        name: TokenName,
+        #[command(flatten)]
+        connect: Connect,
+    },
+    /// Replace a token's secret, keeping the old one valid for an overlap period
+    #[command(after_help = ROTATE_EXAMPLES)]
+    Rotate {
+        /// Token name
+        name: TokenName,
+        /// Time for which the old secret stays valid
+        #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_duration)]
+        overlap: Duration,
+        #[command(flatten)]
+        secret: SecretArgs,
+        #[command(flatten)]
+        connect: Connect,
+    },
+    /// Show or set how many sequences a token may create
+    #[command(after_help = SEQUENCE_LIMIT_EXAMPLES)]
+    SequenceLimit {
+        /// Token name
+        name: TokenName,
+        /// New limit; omit it to show the current one
+        limit: Option<u64>,
+        #[command(flatten)]
+        connect: Connect,
+    },
+    /// Revoke a token immediately on all nodes
+    #[command(after_help = REVOKE_EXAMPLES)]
+    Revoke {
+        /// Token name
+        name: TokenName,
+        #[command(flatten)]
+        connect: Connect,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+struct CreateArgs {
+    /// Token name
+    #[arg(required_unless_present = "named")]
+    name: Option<TokenName>,
+    /// Token name, as an alternative to the positional argument
+    #[arg(
+        long = "name",
+        value_name = "NAME",
+        hide = true,
+        conflicts_with = "name"
+    )]
+    named: Option<TokenName>,
+    /// Scope to grant; repeat the flag for several scopes
+    #[arg(long = "scope", value_name = "SCOPE", required = true)]
+    scopes: Vec<AnyScope>,
+    /// Maximum requests per second on each node
+    #[arg(long, value_name = "N")]
+    requests_per_second: Option<NonZeroU32>,
+    /// Maximum ids per second on each node, with bursts of up to one minute's worth
+    #[arg(long, value_name = "N")]
+    ids_per_second: Option<NonZeroU64>,
+    /// Maximum ids per lease
+    #[arg(long, value_name = "N")]
+    lease_max: Option<NonZeroU32>,
+    /// Maximum concurrent connections to each node
+    #[arg(long, value_name = "N")]
+    connections: Option<NonZeroU32>,
+    #[command(flatten)]
+    secret: SecretArgs,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+/// The lifetime and destination of a new secret.
+#[derive(Debug, clap::Args)]
+struct SecretArgs {
+    /// Lifetime of the secret [default: unlimited for a new token, the previous lifetime for a
+    /// rotation]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    expires_in: Option<Duration>,
+    /// Write the secret to this file, readable only by its owner, instead of standard output
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+}
+
+/// The JSON output for a created or rotated token.
+#[derive(Debug, Serialize)]
+struct IssuedToken<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<&'a str>,
+    #[serde(flatten)]
+    body: TokenBody,
+}
+
+pub(in crate::cli) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
+    match args.verb {
+        TokenCommand::Generate { out } => {
+            let draft = StagedSecret::write(&out, TokenSecret::generate().reveal());
+            let placed = draft.and_then(StagedSecret::install);
+            placed.map_err(BuildError::Token)?;
+            let text = format_args!("admin token written to {}", display_path(&out));
+            output.data(text, &json!({"file": out}))?;
+        }
+        TokenCommand::Create(args) => create(args, output)?,
+        TokenCommand::List { connect } => {
+            let tokens = connect.read(output, |client| {
+                Ok(block_on(async { client.tokens().list().await })??)
+            })?;
+            output.data(table(&tokens), &TokensBody { tokens })?;
+        }
+        TokenCommand::Show { name, connect } => {
+            let token = connect.read(output, |client| {
+                Ok(block_on(async { client.tokens().get(&name).await })??)
+            })?;
+            output.data(table(std::slice::from_ref(&token)), &token)?;
+        }
+        TokenCommand::Rotate {
+            name,
+            overlap,
+            secret,
+            connect,
+        } => {
+            let request = PutTokenBody {
+                hash: String::new(),
+                scopes: None,
+                limits: None,
+                expires_in_seconds: None,
+                overlap_seconds: Some(overlap.as_secs()),
+            };
+            issue_secret(&connect.client()?, &name, request, &secret, output)?;
+        }
+        TokenCommand::SequenceLimit {
+            name,
+            limit,
+            connect,
+        } => {
+            let send = |client: &Client| Ok(block_on(client.sequence_limit(&name, limit))??);
+            let share = match limit {
+                None => connect.read(output, send)?,
+                Some(_) => send(&connect.client()?)?,
+            };
+            let created = share.created;
+            let limit = share.limit;
+            output.data(
+                format_args!("{name} has created {created} of at most {limit} sequences"),
+                &share,
+            )?;
+        }
+        TokenCommand::Revoke { name, connect } => {
+            let client = connect.client()?;
+            let revoked = block_on(async { client.tokens().revoke(&name).await })??;
+            output.data(format_args!("{name} is revoked"), &revoked)?;
+            warn_unconfirmed(&revoked.unconfirmed, output);
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+fn create(args: CreateArgs, output: &Output) -> Result<(), CliError> {
+    let Some(name) = args.name.or(args.named) else {
+        return Err(CliError::usage("a token name is required"));
+    };
+    let scopes = Scopes::new(args.scopes);
+    let scopes = scopes.map_err(|error| CliError::usage(&error.to_string()))?;
+    if let Some(path) = args.secret.out.as_ref().filter(|path| path.exists()) {
+        let reason = "the file already exists; choose another name for --out";
+        let source = std::io::Error::new(ErrorKind::AlreadyExists, reason);
+        let path = path.clone();
+        return Err(BuildError::Token(SecretError::Unwritable { path, source }).into());
+    }
+    let request = PutTokenBody {
+        hash: String::new(),
+        scopes: Some(scopes),
+        limits: Some(TokenLimits {
+            requests_per_second: args.requests_per_second,
+            ids_per_second: args.ids_per_second,
+            lease_max: args.lease_max,
+            connections: args.connections,
+        }),
+        expires_in_seconds: None,
+        overlap_seconds: None,
+    };
+    let client = args.connect.client()?;
+    issue_secret(&client, &name, request, &args.secret, output)
+}
+
+/// Generates a secret, registers its hash with the cluster, and prints the secret or writes it to a
+/// file.
+fn issue_secret(
+    client: &Client,
+    name: &TokenName,
+    request: PutTokenBody,
+    args: &SecretArgs,
+    output: &Output,
+) -> Result<(), CliError> {
+    let secret = TokenSecret::generate();
+    // Write the file first. A secret that is registered but cannot be saved would be lost.
+    let draft = args
+        .out
+        .as_deref()
+        .map(|path| StagedSecret::write(path, secret.reveal()));
+    let draft = draft.transpose().map_err(BuildError::Token)?;
+    let request = PutTokenBody {
+        hash: blake3::Hash::from_bytes(TokenHash::of(secret.reveal()).0).to_string(),
+        expires_in_seconds: args.expires_in.map(|time| time.as_secs()),
+        ..request
+    };
+    let body = block_on(async { client.tokens().put(name, &request).await })??;
+    let scopes = body.scopes.clone();
+    let unconfirmed = body.unconfirmed.clone();
+    match (draft, &args.out) {
+        (Some(draft), Some(path)) => {
+            draft.replace().map_err(BuildError::Token)?;
+            let text = format_args!("{name} ({scopes}) written to {}", display_path(path));
+            output.data(text, &IssuedToken { token: None, body })?;
+        }
+        _ => {
+            let token = Some(secret.reveal());
+            output.data(secret.reveal(), &IssuedToken { token, body })?;
+            output.note(format_args!(
+                "{name} ({scopes}): store this secret securely; it will not be shown again"
+            ));
+        }
+    }
+    warn_unconfirmed(&unconfirmed, output);
+    Ok(())
+}
+
+fn display_path(path: &Path) -> String {
+    path.display().to_string()
+}
+
+/// Warns about nodes that have not confirmed the change.
+fn warn_unconfirmed(unconfirmed: &[u64], output: &Output) {
+    for node in unconfirmed {
+        output.note(format_args!(
+            "node {node} has not confirmed the change: until it reconnects, it may accept the old secret for reads of its local state"
+        ));
+    }
+}
+
+fn table(tokens: &[TokenBody]) -> Table {
+    let now = SystemTime::UNIX_EPOCH
+        .elapsed()
+        .map_or(0, |now| now.as_secs());
+    let head = Table::new().row(["NAME", "SCOPES", "EXPIRES", "LAST USED"]);
+    tokens.iter().fold(head, |table, token| {
+        let expires = token.expires_at.map(|at| match at.checked_sub(now) {
+            Some(left) if left > 0 => format!("in {}", short_duration(left)),
+            _ => "expired".to_owned(),
+        });
+        let used = token
+            .last_used_at
+            .map(|at| format!("{} ago", short_duration(now.saturating_sub(at))));
+        table.row([
+            token.name.to_string(),
+            token.scopes.to_string(),
+            or_dash(expires),
+            or_dash(used),
+        ])
+    })
+}
