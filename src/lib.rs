@@ -23,6 +23,8 @@ pub mod client;
 pub mod fuzzing;
 pub mod history;
 #[cfg(feature = "cli")]
+mod import;
+#[cfg(feature = "cli")]
 mod marks;
 pub mod wire;
 

@@ -19,7 +19,9 @@ use axum::routing::{get, post};
 use highwater_client::{ClientError, NextError, Sequence};
 use highwater_common::accept::wants_text;
 use highwater_common::sequence::{IdForm, Range};
-use highwater_common::wire::{DiscardedBody, NextBody, Number, REPLAYED_HEADER, ReadyBody};
+use highwater_common::wire::{
+    DiscardedBody, NextBody, Number, ProblemCode, REPLAYED_HEADER, ReadyBody,
+};
 use highwater_server::agent_requests::sequence_name;
 use tokio::time::{Duration, timeout};
 
@@ -194,5 +196,8 @@ fn is_unknown_or_retired(error: &NextError) -> bool {
     let NextError::Client(ClientError::Refused { problem }) = error else {
         return false;
     };
-    matches!(problem.code.as_str(), "unknown_sequence" | "retired")
+    matches!(
+        ProblemCode::of(problem),
+        Some(ProblemCode::UnknownSequence | ProblemCode::Retired)
+    )
 }

@@ -75,7 +75,9 @@ impl RequestError {
     fn problem(&self) -> Problem {
         let (code, hint) = match self {
             // The node's hint names a header, but the agent sends only its own token.
-            Self::Client(ClientError::Refused { problem }) if problem.code == "unauthenticated" => {
+            Self::Client(ClientError::Refused { problem })
+                if ProblemCode::of(problem) == Some(ProblemCode::Unauthenticated) =>
+            {
                 let hint = "give the agent a valid token with --token-file".to_owned();
                 return Problem {
                     hint,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use highwater_client::{Client, ClientBuilder, ClientError, Consistency, ListQuery};
 use highwater_common::sequence::{RangeCount, RangeError, SequenceName};
+use highwater_common::wire::ProblemCode;
 
 use super::error::{CliError, Exit};
 use super::output::{Output, note_retry, quote};
@@ -149,7 +150,7 @@ impl Connect {
     ) -> impl FnOnce(ClientError) -> CliError {
         |mut error| {
             if let ClientError::Refused { problem } = &mut error
-                && problem.code == "unknown_sequence"
+                && ProblemCode::of(problem) == Some(ProblemCode::UnknownSequence)
                 && let Some(similar) = self.similar_name(sequence)
             {
                 problem.hint =

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use highwater_client::{BuildError, ClientError, Setback};
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{Problem, ProblemOutcome};
+use highwater_common::wire::{Problem, ProblemCode, ProblemOutcome};
 use highwater_harness::HarnessError;
 use highwater_history::CheckError;
 use highwater_server::config::ConfigError;
@@ -22,6 +22,7 @@ use super::diagnostic::hints::NO_LEARNER;
 use super::diagnostic::{Diagnostic, SEE_HELP};
 use super::health::QUORUM_RUNBOOK;
 use crate::agent::AgentError;
+use crate::import::ImportError;
 use crate::marks::Location;
 
 /// Process exit codes. They are a stable part of the interface.
@@ -219,6 +220,22 @@ pub(super) enum CliError {
     Server(ServerError),
 }
 
+impl From<ImportError> for CliError {
+    fn from(error: ImportError) -> Self {
+        match error {
+            ImportError::Usage(text) => Self::usage(&text),
+            ImportError::ShardsDiffer { what, fix } => Self::Input {
+                code: "invalid_list",
+                diagnostic: Diagnostic::new(what).hint(fix),
+            },
+            ImportError::InvalidMargin { what, why, fix } => Self::Input {
+                code: "invalid_margin",
+                diagnostic: Diagnostic::new(what).because(why).hint(fix),
+            },
+        }
+    }
+}
+
 impl CliError {
     /// Creates a usage error for conflicting or invalid arguments.
     pub(super) fn usage(text: &str) -> Self {
@@ -405,8 +422,8 @@ fn client_error_code(error: &ClientError) -> &str {
 
 /// Returns the exit code for an error response from the cluster.
 pub(super) fn problem_exit(problem: &Problem) -> Exit {
-    match (problem.code.as_str(), problem.status) {
-        ("exhausted", _) => Exit::Exhausted,
+    match (ProblemCode::of(problem), problem.status) {
+        (Some(ProblemCode::Exhausted), _) => Exit::Exhausted,
         (_, 401 | 403) => Exit::Denied,
         (_, 404) => Exit::NotFound,
         (_, 409 | 410) => Exit::Conflict,

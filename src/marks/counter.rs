@@ -3,8 +3,8 @@
 //! The rules are those of "Dumps" and "Stored ids" in docs/reference/file-formats.md. Numbers are
 //! `i128` until the end, because a source can have negative values, and a sum can exceed 2^64 - 1.
 
-use highwater_common::sequence::{NUMBER_SAFE_MAX, SequenceName, source};
-use highwater_common::wire::{Column, ImportBody, Number};
+use highwater_common::sequence::{NUMBER_SAFE_MAX, source};
+use highwater_common::wire::{Column, CreateBody, Number};
 
 use super::Origin;
 use super::entry::{Entry, is_null};
@@ -233,10 +233,10 @@ impl Counter {
             warnings.push(Warning::InNextBlock(sequence.clone(), self.stored));
         }
         Ok(Entry {
-            body: import_body(&sequence, mark, values, max_value)?,
+            value: Some(number(mark)?),
+            settings: settings(values, max_value)?,
             sequence,
             origin,
-            is_unused: false,
             time: None,
             state: None,
             warnings,
@@ -268,22 +268,9 @@ impl Counter {
     }
 }
 
-/// Builds the request for a counter. It omits the settings that have their defaults.
-fn import_body(
-    sequence: &SequenceName,
-    mark: i128,
-    values: Values,
-    max_value: i128,
-) -> Result<ImportBody, Unusable> {
-    let mut body = ImportBody {
-        sequence: sequence.to_string(),
-        at_least: number(mark)?,
-        start: None,
-        increment: None,
-        max_value: None,
-        cache: None,
-        max_lease: None,
-    };
+/// Builds the settings of a counter. It omits those that have their defaults.
+fn settings(values: Values, max_value: i128) -> Result<CreateBody, Unusable> {
+    let mut body = CreateBody::default();
     if values.increment != 1 {
         body.start = Some(number(values.start)?);
         body.increment = Some(number(values.increment)?);

@@ -1,7 +1,7 @@
 //! Validates the values of one table row or JSON object.
 
 use highwater_common::sequence::{IdForm, RangeCount, SequenceName, Settings, TimeLayout, source};
-use highwater_common::wire::{ColumnType, ImportBody, Number};
+use highwater_common::wire::{ColumnType, CreateBody, Number};
 
 use super::columns::{Column, Field};
 use super::number::{self, Reading};
@@ -26,9 +26,9 @@ pub(super) struct Cell<'a> {
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) sequence: SequenceName,
-    pub(super) body: ImportBody,
+    pub(super) value: Option<Number>,
+    pub(super) settings: CreateBody,
     pub(super) origin: Origin,
-    pub(super) is_unused: bool,
     pub(super) time: Option<TimeLayout>,
     pub(super) state: Option<SequenceState>,
     pub(super) warnings: Vec<Warning>,
@@ -62,17 +62,16 @@ pub(super) fn parse(cells: &[Cell<'_>]) -> Result<Entry, Problem> {
         let parsed = given(field).map(|cell| parse_number(cell, sequence.as_str(), &mut warnings));
         parsed.transpose()
     };
-    let at_least = if is_unused {
-        0_u64.into()
+    let value = if is_unused {
+        None
     } else {
-        number(Field::AtLeast)?.ok_or_else(|| no_mark(&sequence))?
+        Some(number(Field::AtLeast)?.ok_or_else(|| no_mark(&sequence))?)
     };
-    let mut body = ImportBody {
-        sequence: sequence.to_string(),
-        at_least,
+    let mut body = CreateBody {
         start: number(Field::Start)?,
         increment: number(Field::Increment)?,
         max_value: number(Field::MaxValue)?,
+        column: None,
         cache: number(Field::Cache)?,
         max_lease: number(Field::MaxLease)?,
     };
@@ -87,7 +86,7 @@ pub(super) fn parse(cells: &[Cell<'_>]) -> Result<Entry, Problem> {
         body.max_value = body.max_value.or(Some(layout.default_max_value().into()));
     }
     let settings = settings(&sequence, &body)?;
-    let mark = body.at_least.get().unwrap_or(u64::MAX);
+    let mark = value.map_or(0, |value| value.get().unwrap_or(u64::MAX));
     if number::may_be_rounded(mark) {
         warnings.push(Warning::Rounded(sequence.to_string(), mark));
     }
@@ -108,9 +107,9 @@ pub(super) fn parse(cells: &[Cell<'_>]) -> Result<Entry, Problem> {
     }
     Ok(Entry {
         sequence,
-        body,
+        value,
+        settings: body,
         origin: Origin::List,
-        is_unused,
         time,
         state,
         warnings,
@@ -196,7 +195,7 @@ pub(super) fn parse_number(
 }
 
 /// Validates the settings, so that no part of a list with invalid settings is imported.
-fn settings(sequence: &SequenceName, body: &ImportBody) -> Result<Settings, Problem> {
+fn settings(sequence: &SequenceName, body: &CreateBody) -> Result<Settings, Problem> {
     let default = Settings::default();
     let value =
         |number: Option<Number>, otherwise| number.and_then(Number::get).unwrap_or(otherwise);

@@ -77,7 +77,7 @@ pub(super) fn rows(id: u64, data: &[u8]) {
         let mut list = List::new("f", Purpose::Marks, Vec::new());
         assert!(dump::read(&mut Trickle(&bytes), dialect, &mut list).is_ok());
         let (marks, warnings) = list.finish().unwrap_or_default();
-        let marks: Vec<_> = marks.iter().map(|mark| mark.body.at_least.get()).collect();
+        let marks: Vec<_> = marks.iter().map(|mark| mark.number().get()).collect();
         assert_eq!(marks, [Some(id)], "{rows}");
         assert!(!warnings.concat().contains("not checked"), "{rows}");
     }

@@ -27,7 +27,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use highwater_common::sequence::{SequenceName, Settings, TimeLayout, source};
-use highwater_common::wire::{ImportBody, SequenceBody};
+use highwater_common::wire::{CreateBody, ImportBody, Number, SequenceBody};
 
 use self::counter::{Counter, Unusable};
 use self::entry::{Cell, Entry};
@@ -64,10 +64,11 @@ impl fmt::Display for Location {
 pub(crate) struct Mark {
     pub(crate) location: Location,
     pub(crate) sequence: SequenceName,
-    pub(crate) body: ImportBody,
+    /// The mark, or `None` if the entry has only settings.
+    pub(crate) value: Option<Number>,
+    /// The settings that the entry specifies. A column type has become `max_value`.
+    pub(crate) settings: CreateBody,
     pub(crate) origin: Origin,
-    /// Whether the entry has no mark. `body` then has the mark 0.
-    pub(crate) is_unused: bool,
     pub(crate) time: Option<TimeLayout>,
     /// Present in an export of Highwater.
     pub(crate) state: Option<SequenceState>,
@@ -103,16 +104,45 @@ impl Mark {
         self.state == Some(SequenceState::Retired)
     }
 
-    /// Returns the mark. Validation guarantees that it fits in 64 bits.
+    /// Returns the mark in the form that the list used, or 0 if there is none.
+    pub(crate) fn number(&self) -> Number {
+        self.value.unwrap_or_else(|| 0_u64.into())
+    }
+
+    /// Returns the mark, or 0 if there is none. Validation guarantees that it fits in 64 bits.
     pub(crate) fn at_least(&self) -> u64 {
-        self.body.at_least.get().unwrap_or(u64::MAX)
+        self.number().get().unwrap_or(u64::MAX)
+    }
+
+    /// Returns the increment of the sequence that the entry would create.
+    pub(crate) fn increment(&self) -> u64 {
+        self.settings.increment.and_then(Number::get).unwrap_or(1)
+    }
+
+    /// Returns the remainder of each id when it is divided by the increment.
+    pub(crate) fn remainder(&self) -> u64 {
+        let start = self.settings.start.and_then(Number::get).unwrap_or(1);
+        start % self.increment().max(1)
+    }
+
+    /// Returns the request that imports the entry.
+    pub(crate) fn body(&self) -> ImportBody {
+        ImportBody {
+            sequence: self.sequence.to_string(),
+            at_least: self.number(),
+            start: self.settings.start,
+            increment: self.settings.increment,
+            max_value: self.settings.max_value,
+            cache: self.settings.cache,
+            max_lease: self.settings.max_lease,
+        }
     }
 
     /// Returns whether the sequence continues with the value that its source would return next.
     pub(crate) fn follows_source(&self) -> bool {
         match self.origin {
             Origin::List => self.state.is_some(),
-            Origin::Counter => self.body.increment.is_some(),
+            Origin::Counter => self.settings.increment.is_some(),
             Origin::LastValue => true,
         }
     }
@@ -284,9 +314,9 @@ impl List<'_> {
                 line,
             },
             sequence: entry.sequence,
-            body: entry.body,
+            value: entry.value,
+            settings: entry.settings,
             origin: entry.origin,
-            is_unused: entry.is_unused,
             time: entry.time,
             state: entry.state,
         });

@@ -14,7 +14,7 @@ fn parse(purpose: Purpose, text: &str) -> Result<(Vec<Mark>, Vec<String>), Strin
 
 /// Returns the entries as `name=mark` words, or the error.
 fn entries(purpose: Purpose, text: &str) -> String {
-    let word = |mark: &Mark| format!("{}={}", mark.sequence, mark.body.at_least);
+    let word = |mark: &Mark| format!("{}={}", mark.sequence, mark.number());
     match parse(purpose, text) {
         Ok((marks, _)) => marks.iter().map(word).collect::<Vec<_>>().join(" "),
         Err(error) => error,
@@ -284,7 +284,9 @@ fn suspicious_list_is_accepted_with_a_warning() {
 
 /// Returns each entry as `name=mark`, followed by its start, increment and `max_value` if it has them.
 pub(super) fn describe(marks: &[Mark]) -> String {
-    let word = |Mark { sequence, body, .. }: &Mark| {
+    let word = |mark: &Mark| {
+        let sequence = &mark.sequence;
+        let body = mark.body();
         let settings = [
             ('@', body.start),
             ('+', body.increment),
@@ -432,10 +434,10 @@ fn entries_keep_their_line_settings_and_number_form() {
     let (json, _) = parse(Purpose::Marks, json).unwrap();
 
     assert_eq!(
-        serde_json::to_string(&csv[0].body).unwrap(),
+        serde_json::to_string(&csv[0].body()).unwrap(),
         r#"{"sequence":"s.P","at_least":"7","start":"1","increment":"2","max_value":32767,"cache":"0","max_lease":"5"}"#
     );
-    let found = [&csv[0], &json[0], &json[1]].map(|m| (m.location.line, m.body.at_least.form()));
+    let found = [&csv[0], &json[0], &json[1]].map(|m| (m.location.line, m.number().form()));
     assert_eq!(
         found,
         [(4, IdForm::Text), (1, IdForm::Number), (6, IdForm::Text)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use highwater_client::{Client, ClientError, OpenError};
 use highwater_common::sequence::{RangeCount, SequenceName};
-use highwater_common::wire::CreateBody;
+use highwater_common::wire::{CreateBody, ProblemCode};
 
 use crate::bench::{
     ArrivalKind, Comparison, LoadMode, LoadPlan, LoadReport, LoadResult, Progress, Rate, Source,
@@ -182,7 +182,8 @@ impl Args {
         };
         let found = match client.show_sequence(&self.sequence).await {
             Err(ClientError::Refused { problem })
-                if self.create && problem.code == "unknown_sequence" =>
+                if self.create
+                    && ProblemCode::of(&problem) == Some(ProblemCode::UnknownSequence) =>
             {
                 let settings = CreateBody::default();
                 let created = client.create_sequence(&self.sequence, &settings);

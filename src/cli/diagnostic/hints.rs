@@ -3,7 +3,7 @@
 use highwater_client::{ClientError, Setback, SetbackReason};
 use highwater_common::connection::ConnectionFailure;
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{Problem, ProblemOutcome, facts, hint};
+use highwater_common::wire::{Problem, ProblemCode, ProblemOutcome, facts, hint};
 
 use crate::cli::health::{QUORUM_RUNBOOK, with_runbook};
 
@@ -98,16 +98,18 @@ fn for_connection(failure: ConnectionFailure) -> &'static str {
 
 /// Returns the fix for an error response, or an empty string if its detail already has the fix.
 pub(in crate::cli) fn for_problem(problem: &Problem) -> &str {
-    match problem.code.as_str() {
-        "unauthenticated" if problem.detail == facts::MISSING_TOKEN => {
+    match ProblemCode::of(problem) {
+        Some(ProblemCode::Unauthenticated) if problem.detail == facts::MISSING_TOKEN => {
             "pass a token with --token-file or HIGHWATER_TOKEN_FILE"
         }
-        "unauthenticated" => {
+        Some(ProblemCode::Unauthenticated) => {
             "check that --token-file holds a current token of this cluster; an admin can check \
              with `highwater token list`"
         }
-        "tls_required" => "use https:// in --url, and pass the cluster's CA with --ca-cert",
-        "unknown_path" | "method_not_allowed" => {
+        Some(ProblemCode::TlsRequired) => {
+            "use https:// in --url, and pass the cluster's CA with --ca-cert"
+        }
+        Some(ProblemCode::UnknownPath | ProblemCode::MethodNotAllowed) => {
             "if the node has --admin-listen, set --url to that address; otherwise check that the \
              node runs the same version as this command"
         }
@@ -118,12 +120,12 @@ pub(in crate::cli) fn for_problem(problem: &Problem) -> &str {
 /// Returns the fix for a rejected line of an import. A node's own hint assumes a request for
 /// one sequence, and not a list that has the marks and settings of another system.
 pub(in crate::cli) fn for_import(problem: &Problem) -> &str {
-    match problem.code.as_str() {
-        "sequence_exists" => {
+    match ProblemCode::of(problem) {
+        Some(ProblemCode::SequenceExists) => {
             "compare the settings with `highwater sequence show NAME`, and change them with \
              `sequence alter`; for start and increment, see `highwater errors immutable_setting`"
         }
-        "above_max_value" => {
+        Some(ProblemCode::AboveMaxValue) => {
             "keep the mark and raise max_value as far as the columns allow: in the list for a new \
              sequence, or with `highwater sequence alter NAME --max-value N`"
         }

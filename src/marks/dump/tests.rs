@@ -334,7 +334,7 @@ fn escape_is_read_whole_at_the_end_of_a_buffer() {
 
         let (marks, _) = parse(Dialect::Mysql, Trickle(text.as_bytes())).unwrap();
 
-        assert_eq!(marks[0].body.at_least.get(), Some(7), "{length}");
+        assert_eq!(marks[0].number().get(), Some(7), "{length}");
     }
 }
 
@@ -431,7 +431,7 @@ proptest! {
 
         let (marks, _) = parse(Dialect::Postgres, text.as_bytes()).unwrap();
 
-        let body = &marks[0].body;
+        let body = marks[0].body();
         let setting = |number: Option<highwater_common::wire::Number>| number.map_or(1, |n| n.get().unwrap());
         prop_assert_eq!(body.at_least.get(), Some(next - 1));
         prop_assert_eq!(setting(body.increment), increment);

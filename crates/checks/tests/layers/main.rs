@@ -100,7 +100,8 @@ server                 | ::highwater_server                 |
 agent                  | agent                              | server::cross_site server::agent_requests
 bench                  | bench                              | history
 marks                  | marks                              | server::sql
-cli                    | cli                                | history harness server agent bench marks
+import                 | import                             | marks
+cli                    | cli                                | history harness server agent bench marks import
 public_api             | chaos client fuzzing history wire  | history harness server marks
 ";
 

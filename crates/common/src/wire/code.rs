@@ -121,6 +121,12 @@ kinds! {
 }
 
 impl ProblemCode {
+    /// Returns the code of an error response, or `None` if this version does not define it.
+    pub fn of(problem: &Problem) -> Option<Self> {
+        let mut codes = Self::ALL.iter().copied();
+        codes.find(|code| code.name() == problem.code)
+    }
+
     /// Returns whether a request that failed with this code may have been applied (I5, a rejected
     /// request changes nothing).
     pub fn outcome(self) -> ProblemOutcome {

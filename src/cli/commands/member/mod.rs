@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use highwater_client::{ChangeStatus, Client, ClientError, MemberChange, SetbackReason};
 use highwater_common::health::Failure;
-use highwater_common::wire::{MemberRole, MembersBody, Problem};
+use highwater_common::wire::{MemberRole, MembersBody, Problem, ProblemCode};
 use highwater_server::types::Address;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -379,7 +379,10 @@ impl MemberClient<'_> {
         let Some(problem) = problem_of(error) else {
             return;
         };
-        if !matches!(problem.code.as_str(), "quorum_at_risk" | "not_caught_up") {
+        if !matches!(
+            ProblemCode::of(problem),
+            Some(ProblemCode::QuorumAtRisk | ProblemCode::NotCaughtUp)
+        ) {
             return;
         }
         // The error is still correct without the failures.

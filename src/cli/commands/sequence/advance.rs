@@ -4,14 +4,14 @@
 use highwater_client::Consistency;
 use highwater_common::wire::SequenceBody;
 
-use super::Change;
-use super::blocks::{self, Values};
 use super::tables::describe_advance;
+use super::{Change, note_overlapping_blocks};
 use crate::cli::args::{block_on, parse_absolute};
 use crate::cli::confirmation;
 use crate::cli::diagnostic::Diagnostic;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
+use crate::import::blocks::Values;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -46,7 +46,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<(), CliError> {
     let (advanced, found) = change.with_context(advance?)?;
     change.note_dry_run(output);
     if found.is_some_and(|found| Values::of(&found, advanced.high).overlap(args.to)) {
-        blocks::note([name], output);
+        note_overlapping_blocks([name], output);
     }
     output.data(describe_advance(&advanced, change.run()), &advanced)
 }

@@ -6,18 +6,19 @@ use std::path::PathBuf;
 
 use highwater_client::{Client, ClientError};
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{Number, SequenceStatusBody};
+use highwater_common::wire::{Number, ProblemCode, SequenceStatusBody};
 use serde::Serialize;
 
-use super::blocks::{self, Values};
-use super::existing::{self, Existing, is_covered, value};
-use super::list_names;
-use super::margin::{self, Margin};
-use super::targets::resolve;
+use super::tables::describe_margins;
+use super::{list_names, note_overlapping_blocks};
 use crate::cli::args::{Connect, block_on};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::mark_files::{Dumps, FORMATS, read};
 use crate::cli::output::{Output, Table, or_dash};
+use crate::import::blocks::Values;
+use crate::import::existing::{self, Existing, is_covered, value};
+use crate::import::margin::Margin;
+use crate::import::targets::resolve;
 use crate::marks::Mark;
 
 const EXAMPLES: &str = "\
@@ -63,7 +64,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     let report = args.connect.read(output, |client| {
         block_on(check(client, marks, args, output))?
     })?;
-    output.data(margin::describe(&report.margins, report.text()), &report)?;
+    output.data(describe_margins(&report.margins, report.text()), &report)?;
     Ok(if report.findings.is_empty() {
         Exit::Ok
     } else {
@@ -78,8 +79,12 @@ async fn check(
     output: &Output,
 ) -> Result<Report, CliError> {
     let checked = marks.len();
-    let marks = resolve(client, marks, output).await?;
-    let existing = existing::read(client, &marks).await?;
+    let (marks, notes) = resolve(client, marks).await?;
+    for note in notes {
+        output.note(note);
+    }
+    let names = marks.iter().map(|mark| &mark.sequence);
+    let existing = existing::read(client, names).await?;
     if !args.margin {
         if existing.values().any(may_have_margin) {
             output.note(MARGIN_NOTE);
@@ -106,8 +111,8 @@ async fn check(
         findings.push(Finding {
             file: mark.location.file.to_string(),
             line: mark.location.line,
+            at_least: mark.number(),
             sequence: mark.sequence,
-            at_least: mark.body.at_least,
             high: found.and_then(|found| found.high),
             finding,
         });
@@ -189,7 +194,7 @@ fn warn_of_covered_ids(marks: &[Mark], existing: &Existing, output: &Output) {
             list_names(&cached)
         ));
     }
-    blocks::note(overlapping, output);
+    note_overlapping_blocks(overlapping, output);
 }
 
 /// Finds out why a name was not among the existing sequences.
@@ -198,10 +203,13 @@ async fn state_of_missing(
     name: &SequenceName,
 ) -> Result<State<'static>, CliError> {
     match client.show_sequence(name).await {
-        Err(ClientError::Refused { problem }) if problem.code == "retired" => Ok(State::Purged),
-        Err(ClientError::Refused { problem }) if problem.code == "unknown_sequence" => {
-            Ok(State::Unknown)
-        }
+        Err(ClientError::Refused { problem }) => match ProblemCode::of(&problem) {
+            Some(ProblemCode::Retired) => Ok(State::Purged),
+            Some(ProblemCode::UnknownSequence) => Ok(State::Unknown),
+            _ => Err(CliError::for_sequence(name)(ClientError::Refused {
+                problem,
+            })),
+        },
         Err(error) => Err(CliError::for_sequence(name)(error)),
         // The sequence was created after the others were read, so its mark is not checked.
         Ok(_) => Ok(State::Unknown),

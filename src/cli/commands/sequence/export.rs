@@ -12,11 +12,11 @@ use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{Number, SequenceStatusBody};
 use serde::Serialize;
 
-use super::PAGE_MAX;
-use super::existing::value;
 use crate::cli::args::{Connect, block_on};
 use crate::cli::error::CliError;
 use crate::cli::output::{Output, PipeState};
+use crate::import::PAGE_MAX;
+use crate::import::existing::value;
 use crate::marks::{SequenceState, UNUSED};
 
 const EXAMPLES: &str = "\

@@ -14,19 +14,22 @@ use highwater_common::sequence::IMPORT_PARTS_MAX;
 use highwater_common::wire::{ImportResult, ImportedBody, SequenceStatusBody};
 use serde::Serialize;
 
-use super::DRY_RUN_NOTE;
-use super::blocks::{self, Values};
-use super::entries::{Destination, combine};
-use super::existing::{self, Existing, is_covered, value};
-use super::margin::{self, Margin, NamedSize, Sizes};
-use super::same_sequences;
-use super::shards::Interleaved;
-use super::targets::resolve;
+use super::tables::describe_margins;
+use super::{DRY_RUN_NOTE, note_overlapping_blocks};
 use crate::cli::args::{Connect, block_on};
+use crate::cli::diagnostic::hints;
 use crate::cli::error::{CliError, Exit, problem_exit};
 use crate::cli::humanize::short_duration;
 use crate::cli::mark_files::{Dumps, FORMATS, PROGRESS_INTERVAL, read};
 use crate::cli::output::{Format, Output};
+use crate::import::blocks::Values;
+use crate::import::entries::{Destination, Sent, combine};
+use crate::import::existing::{self, Existing, is_covered, value};
+use crate::import::margin::{self, Margin, NamedSize, Sizes};
+use crate::import::same_sequences;
+use crate::import::shards::Interleaved;
+use crate::import::shell::ShellCommands;
+use crate::import::targets::resolve;
 use crate::marks::{Mark, Origin};
 
 const EXAMPLES: &str = "\
@@ -143,7 +146,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     if report.refused == 0 {
         report.margins = margins;
     }
-    let text = margin::describe(&report.margins, report.text());
+    let text = describe_margins(&report.margins, report.text());
     output.change(text, &report, status)?;
     Ok(report.exit())
 }
@@ -174,8 +177,12 @@ async fn apply(
     let interleaved = Interleaved::find(&marks);
 
     // `x` and `public.x` are one counter.
-    let mut marks = resolve(client, marks, output).await.map_err(read_error)?;
-    let existing = existing::read(client, &marks).await.map_err(read_error)?;
+    let (mut marks, notes) = resolve(client, marks).await.map_err(read_error)?;
+    for note in notes {
+        output.note(note);
+    }
+    let names = marks.iter().map(|mark| &mark.sequence);
+    let existing = existing::read(client, names).await.map_err(read_error)?;
 
     // A name keeps its highest mark.
     warn_of_repeated_names(&marks, output);
@@ -187,9 +194,12 @@ async fn apply(
         None => Vec::new(),
     };
 
+    let commands = ShellCommands {
+        connection: connect.arguments(),
+    };
     let destination = Destination {
         client,
-        connect,
+        commands: &commands,
         run,
         existing: &existing,
     };
@@ -205,8 +215,10 @@ async fn apply(
             overlapping.push(&mark.sequence);
         }
     }
-    blocks::note(overlapping, output);
-    interleaved.warn(&marks, client, connect, run, output).await;
+    note_overlapping_blocks(overlapping, output);
+    for line in interleaved.warnings(&marks, client, &commands, run).await {
+        output.note(line);
+    }
     Ok(Outcome {
         marks,
         results,
@@ -249,7 +261,8 @@ fn warn_of_repeated_names(marks: &[Mark], output: &Output) {
         output.note(format_args!(
             "{location}: warning: {sequence} also appears on line {}; both lines set the same \
              sequence, and the higher mark ({}) is kept",
-            other.location.line, kept.body.at_least
+            other.location.line,
+            kept.number()
         ));
     }
 }
@@ -261,25 +274,24 @@ fn merge_new_names(marks: &mut [Mark], existing: &Existing) {
     new.retain(|mark| !existing.contains_key(&mark.sequence));
     new.sort_by(|a, b| a.sequence.cmp(&b.sequence));
     for entries in new.chunk_by_mut(|a, b| a.sequence == b.sequence) {
-        let values = entries.iter().map(|mark| mark.body.at_least);
+        let values = entries.iter().map(|mark| mark.number());
         let Some(highest) = values.max_by_key(|at_least| value(*at_least)) else {
             continue;
         };
         let [first, others @ ..] = entries else {
             continue;
         };
-        first.body.at_least = highest;
+        if others.is_empty() {
+            continue;
+        }
         // Entries without a mark are sent separately, and one could revive what another has retired.
-        first.is_unused &= others.is_empty();
-        for Mark {
-            body, is_unused, ..
-        } in others
-        {
-            *is_unused = false;
-            body.at_least = highest;
-            body.start = body.start.or(first.body.start);
-            body.increment = body.increment.or(first.body.increment);
-            body.max_value = body.max_value.or(first.body.max_value);
+        first.value = Some(highest);
+        for other in others {
+            other.value = Some(highest);
+            let settings = &mut other.settings;
+            settings.start = settings.start.or(first.settings.start);
+            settings.increment = settings.increment.or(first.settings.increment);
+            settings.max_value = settings.max_value.or(first.settings.max_value);
         }
     }
 }
@@ -288,7 +300,7 @@ fn merge_new_names(marks: &mut [Mark], existing: &Existing) {
 /// sequence before the import, if it existed.
 fn overlaps(mark: &Mark, imported: &ImportedBody, before: Option<&SequenceStatusBody>) -> bool {
     // The line has set no mark.
-    if mark.is_unused || imported.high.is_none() {
+    if mark.value.is_none() || imported.high.is_none() {
         return false;
     }
     // The next block is the one that the source would have handed out.
@@ -297,7 +309,7 @@ fn overlaps(mark: &Mark, imported: &ImportedBody, before: Option<&SequenceStatus
     }
     let values = match before {
         Some(before) => Values::of(before, imported.high),
-        None => Values::of_new(&mark.body, imported.high),
+        None => Values::of_new(&mark.settings, imported.high),
     };
     values.overlap(mark.at_least())
 }
@@ -310,9 +322,9 @@ fn warning(
     before: Option<&SequenceStatusBody>,
 ) -> Option<String> {
     let name = &mark.sequence;
-    let at_least = mark.body.at_least;
+    let at_least = mark.number();
     // The sequence did not need this line.
-    if mark.is_unused || before.is_some_and(|before| is_covered(mark, before)) {
+    if mark.value.is_none() || before.is_some_and(|before| is_covered(mark, before)) {
         return None;
     }
     // The line was rejected, and its mark was not raised either. Even a missing or retired
@@ -358,7 +370,7 @@ async fn import(
                 let code = &problem.code;
                 output.note(format_args!("{location}: {sequence}: {detail} ({code})"));
             }
-            if let Some(hint) = sent.hint(mark) {
+            if let Some(hint) = hint(&sent, mark) {
                 output.note(format_args!("  hint: {hint}"));
             }
             results.push(sent.imported);
@@ -369,6 +381,13 @@ async fn import(
         }
     }
     Ok((status, results))
+}
+
+/// Returns the fix if the entry was rejected and one is known.
+fn hint(sent: &Sent, mark: &Mark) -> Option<String> {
+    let usual = hints::for_import(sent.imported.problem.as_ref()?);
+    let usual = || hints::with_name(usual, &mark.sequence);
+    Some(sent.fix.clone().unwrap_or_else(usual)).filter(|hint| !hint.is_empty())
 }
 
 /// Builds the error for a failed chunk. It names the line that the cluster rejected, or else the

@@ -3,20 +3,12 @@
 
 mod advance;
 mod alter;
-mod blocks;
 mod check;
 mod column;
-mod conflict;
-mod entries;
-mod existing;
 mod export;
 mod import;
-mod margin;
 mod purge;
-mod same_sequences;
-mod shards;
 mod tables;
-mod targets;
 pub(super) mod time;
 
 use std::collections::BTreeSet;
@@ -26,13 +18,15 @@ use clap::Subcommand;
 use highwater_client::{ChangeStatus, Client, ClientError, Consistency, ListQuery, Reads, Run};
 use highwater_common::sequence::{SequenceName, TimeLayout};
 use highwater_common::wire::{
-    ColumnType, CreateBody, Number, SequenceBody, SequenceStatusBody, SequenceStatusesBody,
+    ColumnType, CreateBody, Number, ProblemCode, SequenceBody, SequenceStatusBody,
+    SequenceStatusesBody,
 };
 
 use crate::cli::args::{Connect, block_on};
 use crate::cli::confirmation;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::Output;
+use crate::import::{PAGE_MAX, blocks, conflict, existing};
 use tables::{exhaustion_table, list_table, table};
 
 const EXAMPLES: &str = "\
@@ -103,12 +97,6 @@ const DRY_RUN_NOTE: &str = "dry run: nothing was changed";
 /// The number of sequences that a note names. It counts the others.
 /// Test: `block_note_counts_the_names_beyond_its_limit`.
 const NOTE_NAMES_MAX: usize = 20;
-
-/// The largest page size that nodes accept.
-const PAGE_MAX: NonZeroU32 = match NonZeroU32::new(1_000) {
-    Some(most) => most,
-    None => NonZeroU32::MIN,
-};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -263,7 +251,7 @@ fn create(args: &Create, output: &Output) -> Result<(), CliError> {
     let created = block_on(async {
         let mut created = changes.create(sequence, &settings).await;
         if let Err(ClientError::Refused { problem }) = &mut created
-            && problem.code == "sequence_exists"
+            && ProblemCode::of(problem) == Some(ProblemCode::SequenceExists)
             && let Ok(found) = client
                 .reads(Consistency::Linearizable)
                 .status(sequence)
@@ -287,7 +275,7 @@ fn create(args: &Create, output: &Output) -> Result<(), CliError> {
     };
     args.change.print_result(output, text, &created)?;
     if change != ChangeStatus::NotNeeded && first_block_overlaps(&created) {
-        blocks::note([sequence], output);
+        note_overlapping_blocks([sequence], output);
     }
     Ok(())
 }
@@ -302,30 +290,17 @@ fn first_block_overlaps(created: &SequenceBody) -> bool {
     blocks::Values::of(created, created.high).overlap(high.max(below_start))
 }
 
-/// Returns the `sequence` subcommand `words` for the cluster of `connect`.
-fn shell_command(words: &str, connect: &Connect) -> String {
-    format!("highwater sequence {words}{}", connect.arguments())
-}
-
-/// Returns the command that creates a sequence with these settings.
-fn create_command(
-    name: &SequenceName,
-    settings: &CreateBody,
-    time: Option<TimeLayout>,
-    connect: &Connect,
-) -> String {
-    let numbers = [
-        ("start", settings.start),
-        ("increment", settings.increment),
-        ("max-value", settings.max_value),
-        ("cache", settings.cache),
-        ("max-lease", settings.max_lease),
-    ];
-    let flags = numbers
-        .into_iter()
-        .filter_map(|(flag, number)| Some(format!(" --{flag} {}", number?)));
-    let flags = String::from_iter(flags.chain(time.map(|layout| format!(" --time {layout}"))));
-    shell_command(&format!("create {name}{flags}"), connect)
+/// Prints the note for the sequences whose next block overlaps, if there are any.
+fn note_overlapping_blocks<'a>(names: impl IntoIterator<Item = &'a SequenceName>, output: &Output) {
+    let names = BTreeSet::from_iter(names);
+    if names.is_empty() {
+        return;
+    }
+    output.note(format_args!(
+        "note: a client that uses the ids below each value as a block, as Hibernate does, can \
+         repeat stored ids of {}; see docs/guide/protocols.md#blocks-in-sql",
+        list_names(&names)
+    ));
 }
 
 /// Joins the names for a note.

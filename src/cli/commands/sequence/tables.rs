@@ -8,6 +8,7 @@ use highwater_common::wire::{
 use super::time::layout_and_end;
 use crate::cli::humanize::{short_duration, used_percent};
 use crate::cli::output::{Table, or_dash};
+use crate::import::margin::Margin;
 
 /// Formats a list of sequences, one per row.
 pub(super) fn list_table(listed: &SequenceStatusesBody) -> Table {
@@ -84,4 +85,21 @@ pub(super) fn describe_advance(advanced: &AdvancedBody, run: Run) -> String {
         (true, Run::Dry) => format!("{name} would advance{from} to {high}"),
         (false, _) => format!("{name} stays at {high}"),
     }
+}
+
+/// Returns a table of the margins, if there are any, followed by `summary`.
+pub(super) fn describe_margins(margins: &[Margin], summary: String) -> String {
+    if margins.is_empty() {
+        return summary;
+    }
+    let heading = Table::new().row(["SEQUENCE", "VALUE", "LIMIT", "LEFT"]);
+    let table = margins.iter().fold(heading, |table, margin| {
+        table.row([
+            margin.sequence.to_string(),
+            margin.at_least.to_string(),
+            margin.limit.to_string(),
+            or_dash(margin.left),
+        ])
+    });
+    format!("{table}\n{summary}")
 }

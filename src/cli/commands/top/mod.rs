@@ -17,7 +17,7 @@ use highwater_client::{Client, ClientError, Consistency, ListQuery};
 use highwater_common::exhaustion::Outlook;
 use highwater_common::health::{Failure, Voters};
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{ClusterBody, SequenceStatusBody};
+use highwater_common::wire::{ClusterBody, ProblemCode, SequenceStatusBody};
 use highwater_harness::interrupted;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use serde::Serialize;
@@ -145,7 +145,8 @@ impl Poller {
             .closest_to_exhaustion(page.prefix.as_ref(), SHOWN_MAX)
             .await
         {
-            Err(ClientError::Refused { problem }) if problem.code == "invalid_query" => {}
+            Err(ClientError::Refused { problem })
+                if ProblemCode::of(&problem) == Some(ProblemCode::InvalidQuery) => {}
             ranked => return ranked,
         }
         let (near_end, since) = &mut self.near_end;

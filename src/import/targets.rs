@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_client::{Client, ClientError, ListQuery, Run};
 use highwater_common::sequence::{IMPORT_PARTS_MAX, SequenceName, source};
-use highwater_common::wire::{ImportBody, ImportResult, ImportedBody, Number};
+use highwater_common::wire::{
+    CreateBody, ImportBody, ImportResult, ImportedBody, Number, ProblemCode,
+};
 
 use super::PAGE_MAX;
 use super::existing::value;
-use crate::cli::output::Output;
 use crate::marks::{Mark, Origin};
 
 const PREFIX: &str = "public.";
@@ -59,12 +60,13 @@ impl Spelling {
     }
 }
 
-/// Returns one mark for each sequence that an entry applies to, in the order of the entries.
-pub(super) async fn resolve(
+/// Returns one mark for each sequence that an entry applies to, in the order of the entries, and
+/// the notes and warnings for the user.
+pub(crate) async fn resolve(
     client: &Client,
     marks: Vec<Mark>,
-    output: &Output,
-) -> Result<Vec<Mark>, ClientError> {
+) -> Result<(Vec<Mark>, Vec<String>), ClientError> {
+    let mut notes = Vec::new();
     let mut counters = read_counters(client, &marks).await?;
     let mut resolved = Vec::with_capacity(marks.len());
     for mark in marks {
@@ -94,33 +96,35 @@ pub(super) async fn resolve(
         }
         for target in targets.iter() {
             let spelling = Spelling::of(target, targets, &mark.sequence);
-            let mut mark = redirect(mark.clone(), &target.sequence, spelling, output);
+            let mut mark = redirect(mark.clone(), &target.sequence, spelling, &mut notes);
             // An existing sequence must have all settings in a list, so those stay as they are.
             if mark.origin != Origin::List {
-                adapt(client, &mut mark, target.state, output).await?;
+                adapt(client, &mut mark, target.state, &mut notes).await?;
             }
             resolved.push(mark);
         }
     }
-    Ok(resolved)
+    Ok((resolved, notes))
 }
 
-/// Returns the entry for the sequence `target`, and prints a note if that changes its name.
-fn redirect(mut mark: Mark, target: &SequenceName, spelling: Spelling, output: &Output) -> Mark {
+/// Returns the entry for the sequence `target`, and adds a note if that changes its name.
+fn redirect(
+    mut mark: Mark,
+    target: &SequenceName,
+    spelling: Spelling,
+    notes: &mut Vec<String>,
+) -> Mark {
     let applies = match spelling {
         Spelling::Written => return mark,
         Spelling::Additional => {
             // The settings describe the sequence that the entry names.
-            mark.body = without_settings(target, mark.body.at_least);
+            mark.settings = CreateBody::default();
             mark.time = None;
             "also applies"
         }
-        Spelling::Substitute => {
-            mark.body.sequence = target.to_string();
-            "applies"
-        }
+        Spelling::Substitute => "applies",
     };
-    output.note(format_args!(
+    notes.push(format!(
         "{}: note: the mark of {} {applies} to {target}, which is the same counter",
         mark.location, mark.sequence
     ));
@@ -133,11 +137,11 @@ async fn adapt(
     client: &Client,
     mark: &mut Mark,
     state: State,
-    output: &Output,
+    notes: &mut Vec<String>,
 ) -> Result<(), ClientError> {
     // An existing sequence must have only the increment of an exported counter.
-    mark.body.max_value = None;
-    let source_start = mark.body.start.take().and_then(Number::get);
+    mark.settings.max_value = None;
+    let source_start = mark.settings.start.take().and_then(Number::get);
 
     // A retired sequence rejects the entry, and a planned one cannot be read yet.
     if state != State::Active {
@@ -147,7 +151,7 @@ async fn adapt(
     if mark.origin == Origin::LastValue {
         let found = client.show_sequence(&mark.sequence).await?;
         let increment = value(found.increment).max(1);
-        mark.body.at_least = mark.at_least().saturating_add(increment - 1).into();
+        mark.value = Some(mark.at_least().saturating_add(increment - 1).into());
         return Ok(());
     }
     // A counter has a start only if its increment is above 1. Otherwise it is always in step.
@@ -157,7 +161,7 @@ async fn adapt(
     let found = client.show_sequence(&mark.sequence).await?;
     let increment = value(found.increment).max(1);
     if source_start % increment != value(found.start) % increment {
-        output.note(format_args!(
+        notes.push(format!(
             "{}: warning: {} exists with start {}, so its ids are not in step with the source's; \
              check that no other counter uses them, or see \
              docs/reference/import.md#interleaved-shards",
@@ -255,7 +259,7 @@ fn state_in_dry_run(imported: &ImportedBody) -> Option<State> {
         return Some(State::Active);
     }
     let problem = imported.problem.as_ref()?;
-    (problem.code == "retired").then_some(State::Retired)
+    (ProblemCode::of(problem) == Some(ProblemCode::Retired)).then_some(State::Retired)
 }
 
 /// Returns `x` for `public.x`, and any other name unchanged.

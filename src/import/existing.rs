@@ -4,18 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_client::{Client, ClientError, Consistency, ListQuery};
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{Number, SequenceBody, SequenceStatusBody};
+use highwater_common::wire::{Number, ProblemCode, SequenceBody, SequenceStatusBody};
 
 use super::PAGE_MAX;
 use crate::marks::Mark;
 
 /// The listed sequences that exist, including retired ones.
-pub(super) type Existing = BTreeMap<SequenceName, SequenceStatusBody>;
+pub(crate) type Existing = BTreeMap<SequenceName, SequenceStatusBody>;
 
 /// Reads the first unread name and the page that follows it, until no name is left. Neither a long
 /// list nor a short list for a large cluster takes many requests.
-pub(super) async fn read(client: &Client, marks: &[Mark]) -> Result<Existing, ClientError> {
-    let mut unread: BTreeSet<_> = marks.iter().map(|mark| &mark.sequence).collect();
+pub(crate) async fn read(
+    client: &Client,
+    names: impl IntoIterator<Item = &SequenceName>,
+) -> Result<Existing, ClientError> {
+    let mut unread = BTreeSet::from_iter(names);
     let reads = client.reads(Consistency::Linearizable);
     let mut existing = Existing::new();
     while let Some(name) = unread.pop_first() {
@@ -25,7 +28,10 @@ pub(super) async fn read(client: &Client, marks: &[Mark]) -> Result<Existing, Cl
             }
             // The sequence does not exist, or its name is purged.
             Err(ClientError::Refused { problem })
-                if matches!(problem.code.as_str(), "unknown_sequence" | "retired") => {}
+                if matches!(
+                    ProblemCode::of(&problem),
+                    Some(ProblemCode::UnknownSequence | ProblemCode::Retired)
+                ) => {}
             Err(error) => return Err(error),
         }
         let query = ListQuery {
@@ -50,8 +56,8 @@ pub(super) async fn read(client: &Client, marks: &[Mark]) -> Result<Existing, Cl
 }
 
 /// Returns whether the sequence's high-water mark covers the entry's mark.
-pub(super) fn is_covered(mark: &Mark, found: &SequenceBody) -> bool {
-    if mark.is_unused {
+pub(crate) fn is_covered(mark: &Mark, found: &SequenceBody) -> bool {
+    if mark.value.is_none() {
         return true;
     }
     if let Some(high) = found.high {
@@ -63,6 +69,6 @@ pub(super) fn is_covered(mark: &Mark, found: &SequenceBody) -> bool {
 }
 
 /// Unwraps a mark or a setting, which always fits in 64 bits.
-pub(super) fn value(number: Number) -> u64 {
+pub(crate) fn value(number: Number) -> u64 {
     number.get().unwrap_or(u64::MAX)
 }

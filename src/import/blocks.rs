@@ -1,20 +1,14 @@
-//! Warns if a sequence's next block would overlap the ids up to a mark.
+//! Detects that a sequence's next block would overlap the ids up to a mark.
 //!
 //! Hibernate's pooled optimizer uses the `increment` ids that end at each value. Other clients use
 //! the value alone, or the ids above it. A command cannot know which kind it serves, so it sets the
 //! mark that it was given, and prints a note.
 
-use std::collections::BTreeSet;
-
-use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{ImportBody, Number, SequenceBody};
-
-use super::list_names;
-use crate::cli::output::Output;
+use highwater_common::wire::{CreateBody, Number, SequenceBody};
 
 /// The values that a sequence can still grant.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Values {
+pub(crate) struct Values {
     start: u64,
     increment: u64,
     /// No value at or below this one can be granted.
@@ -23,15 +17,15 @@ pub(super) struct Values {
 
 impl Values {
     /// Returns the values of a sequence whose mark is `high`.
-    pub(super) fn of(sequence: &SequenceBody, high: Option<Number>) -> Self {
+    pub(crate) fn of(sequence: &SequenceBody, high: Option<Number>) -> Self {
         // A cached sequence can still grant values below its mark.
         let floor = high.filter(|_| sequence.cache == 0);
         Self::new(Some(sequence.start), Some(sequence.increment), floor)
     }
 
     /// Returns the values of the sequence that an import has created with the mark `high`.
-    pub(super) fn of_new(body: &ImportBody, high: Option<Number>) -> Self {
-        Self::new(body.start, body.increment, high)
+    pub(crate) fn of_new(settings: &CreateBody, high: Option<Number>) -> Self {
+        Self::new(settings.start, settings.increment, high)
     }
 
     fn new(start: Option<Number>, increment: Option<Number>, floor: Option<Number>) -> Self {
@@ -44,26 +38,13 @@ impl Values {
 
     /// Returns whether the block that ends at the next value above `used` has a positive id at or
     /// below `used`.
-    pub(super) fn overlap(self, used: u64) -> bool {
+    pub(crate) fn overlap(self, used: u64) -> bool {
         let increment = i128::from(self.increment.max(1));
         let start = i128::from(self.start);
         let lowest = (i128::from(used.max(self.floor)) + 1).max(start);
         let next = lowest + (start - lowest).rem_euclid(increment);
         (next - increment).max(0) < used.into()
     }
-}
-
-/// Prints the note for the sequences whose next block overlaps, if there are any.
-pub(super) fn note<'a>(names: impl IntoIterator<Item = &'a SequenceName>, output: &Output) {
-    let names = BTreeSet::from_iter(names);
-    if names.is_empty() {
-        return;
-    }
-    output.note(format_args!(
-        "note: a client that uses the ids below each value as a block, as Hibernate does, can \
-         repeat stored ids of {}; see docs/guide/protocols.md#blocks-in-sql",
-        list_names(&names)
-    ));
 }
 
 #[cfg(test)]

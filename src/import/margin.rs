@@ -11,14 +11,12 @@ use std::num::NonZeroU64;
 use std::str::FromStr;
 
 use highwater_common::sequence::{NUMBER_SAFE_MAX, SequenceName, Settings};
-use highwater_common::wire::{ImportBody, Number, SequenceStatusBody};
+use highwater_common::wire::{CreateBody, Number, SequenceStatusBody};
 use serde::Serialize;
 
+use super::ImportError;
 use super::existing::{Existing, value};
 use super::targets::unqualified;
-use crate::cli::diagnostic::Diagnostic;
-use crate::cli::error::CliError;
-use crate::cli::output::{Table, or_dash};
 use crate::marks::Mark;
 
 const EXISTS_HINT: &str = "a margin cannot grow: repeat an import with its original file and margins; for a sequence that has never granted an id, see docs/reference/import.md#margins";
@@ -28,7 +26,7 @@ const HINTED_MARGINS: usize = 20;
 
 /// The value of `--margin-for`: the size of one sequence's margin.
 #[derive(Debug, Clone)]
-pub(super) struct NamedSize {
+pub(crate) struct NamedSize {
     sequence: SequenceName,
     size: NonZeroU64,
 }
@@ -48,7 +46,7 @@ impl FromStr for NamedSize {
 
 /// The sizes of the margins of one import.
 #[derive(Debug)]
-pub(super) struct Sizes {
+pub(crate) struct Sizes {
     default: NonZeroU64,
     /// The exceptions by unqualified name, because `x` and `public.x` are one counter.
     named: BTreeMap<SequenceName, NonZeroU64>,
@@ -56,24 +54,24 @@ pub(super) struct Sizes {
 
 impl Sizes {
     /// Combines `--margin` and `--margin-for`.
-    pub(super) fn new(
+    pub(crate) fn new(
         default: NonZeroU64,
         exceptions: &[NamedSize],
         marks: &[Mark],
-    ) -> Result<Self, CliError> {
+    ) -> Result<Self, ImportError> {
         let mut named = BTreeMap::new();
         for NamedSize { sequence, size } in exceptions {
             let name = unqualified(sequence);
             // After a typo, the intended sequence would permanently get the wrong margin.
             if !marks.iter().any(|mark| unqualified(&mark.sequence) == name) {
                 let text = format!("--margin-for names {sequence}, which is not in the import");
-                return Err(CliError::usage(&text));
+                return Err(ImportError::Usage(text));
             }
             if let Some(other) = named.insert(name, *size).filter(|other| other != size) {
                 let text = format!(
                     "--margin-for gives {sequence} two margins, {other} and {size}; keep one"
                 );
-                return Err(CliError::usage(&text));
+                return Err(ImportError::Usage(text));
             }
         }
         Ok(Self { default, named })
@@ -87,18 +85,18 @@ impl Sizes {
 
 /// An old counter's position in its margin.
 #[derive(Debug, Serialize)]
-pub(super) struct Margin {
-    sequence: SequenceName,
-    at_least: Number,
+pub(crate) struct Margin {
+    pub(crate) sequence: SequenceName,
+    pub(crate) at_least: Number,
     /// The highest id that the old counter may hand out.
-    limit: Number,
+    pub(crate) limit: Number,
     /// `None` if the old counter is above the limit.
-    left: Option<Number>,
+    pub(crate) left: Option<Number>,
 }
 
 impl Margin {
     /// Returns the margin that the old counter at `mark` has below a sequence's `start`.
-    pub(super) fn below(start: Number, mark: &Mark) -> Self {
+    pub(crate) fn below(start: Number, mark: &Mark) -> Self {
         let limit = value(start).checked_sub(1);
         let left = limit.and_then(|limit| limit.checked_sub(mark.at_least()));
         Self {
@@ -132,16 +130,16 @@ struct Rejection<'a> {
 
 impl Rejection<'_> {
     /// Builds the error for this entry. `all` has every rejected entry of the import.
-    fn error(&self, all: &[Self], sizes: &Sizes) -> CliError {
+    fn error(&self, all: &[Self], sizes: &Sizes) -> ImportError {
         let name = &self.mark.sequence;
-        let what = Diagnostic::new(format!(
+        let what = format!(
             "{}: {name} cannot leave the ids up to {} unused; nothing was imported",
             self.mark.location, self.end
-        ));
-        let diagnostic = match self.reason {
+        );
+        let (why, fix) = match self.reason {
             Reason::Exists { start } => {
                 let why = format!("it exists, and may have granted ids from {start}");
-                what.because(why).hint(EXISTS_HINT)
+                (why, EXISTS_HINT.to_owned())
             }
             Reason::TooLarge { max_value, .. } => {
                 let why = format!("that is over half of the ids left up to max_value {max_value}");
@@ -151,24 +149,23 @@ impl Rejection<'_> {
                 } else {
                     ""
                 };
-                what.because(why).hint(format!(
+                let fix = format!(
                     "if a smaller margin covers the rollout, add --margin-for {} (the most that \
                      fits) or less{replace}; see docs/reference/import.md#margins",
                     largest_sizes(all)
-                ))
+                );
+                (why, fix)
             }
             Reason::NoRoom { max_value } => {
                 let why = format!("too few ids are left up to max_value {max_value} for a margin");
-                what.because(why).hint(format!(
+                let fix = format!(
                     "add --skip {name} to import the others, and keep its writers on the old \
                      counter; see docs/reference/import.md#margins"
-                ))
+                );
+                (why, fix)
             }
         };
-        CliError::Input {
-            code: "invalid_margin",
-            diagnostic,
-        }
+        ImportError::InvalidMargin { what, why, fix }
     }
 }
 
@@ -193,17 +190,17 @@ fn largest_sizes(rejections: &[Rejection<'_>]) -> String {
 ///
 /// A margin that does not fit is an error, and is never reduced automatically. The old counter may
 /// have no cap, and would then pass a limit that the operator has not chosen.
-pub(super) fn reserve(
+pub(crate) fn reserve(
     sizes: &Sizes,
     marks: &mut [Mark],
     existing: &Existing,
-) -> Result<Vec<Margin>, CliError> {
+) -> Result<Vec<Margin>, ImportError> {
     let mut margins = Vec::new();
     let mut rejections = Vec::new();
     for mark in marks {
         let end = mark.at_least().saturating_add(sizes.of(mark));
         let start = match existing.get(&mark.sequence) {
-            Some(found) => start_of_existing(&mark.body, found, end),
+            Some(found) => start_of_existing(&mark.settings, found, end),
             None => start_of_new(mark, sizes.of(mark)),
         };
         match start {
@@ -220,16 +217,15 @@ pub(super) fn reserve(
 /// Records the limit in an entry, by giving its sequence a `start` just above it.
 fn start_at(start: Number, mark: &mut Mark) -> Margin {
     let margin = Margin::below(start, mark);
-    mark.body.start = Some(start);
-    mark.body.at_least = margin.limit;
-    mark.is_unused = false;
+    mark.settings.start = Some(start);
+    mark.value = Some(margin.limit);
     margin
 }
 
 /// Returns the `start` to import for a sequence that exists, as when an import is repeated. The
 /// margin must reach `end`.
 fn start_of_existing(
-    body: &ImportBody,
+    settings: &CreateBody,
     found: &SequenceStatusBody,
     end: u64,
 ) -> Result<Number, Reason> {
@@ -237,7 +233,7 @@ fn start_of_existing(
     if value(found.start) <= end {
         return Err(Reason::Exists { start: found.start });
     }
-    let Some(listed) = body.start else {
+    let Some(listed) = settings.start else {
         return Ok(found.start);
     };
     // A listed start that is out of step with the sequence is sent, so that the cluster rejects it.
@@ -250,9 +246,9 @@ fn start_of_existing(
 
 /// Returns the `start` of a new sequence: its first value above a margin of `size`.
 fn start_of_new(mark: &Mark, size: u64) -> Result<Number, Reason> {
-    let start = mark.body.start.map_or(1, value);
-    let increment = mark.body.increment.map_or(1, value);
-    let max_value = mark.body.max_value.map_or(NUMBER_SAFE_MAX, value);
+    let start = mark.settings.start.map_or(1, value);
+    let increment = mark.increment();
+    let max_value = mark.settings.max_value.map_or(NUMBER_SAFE_MAX, value);
     let no_room = Reason::NoRoom { max_value };
     let settings = Settings::new(start, increment, max_value, Settings::MAX_LEASE_DEFAULT);
     let Ok(settings) = settings else {
@@ -273,7 +269,7 @@ fn start_of_new(mark: &Mark, size: u64) -> Result<Number, Reason> {
 }
 
 /// Returns the size of the largest margin above the mark `at_least`, or 0 if none fits.
-fn largest_size(settings: &Settings, at_least: u64) -> u64 {
+pub(crate) fn largest_size(settings: &Settings, at_least: u64) -> u64 {
     let max_value = settings.max_value();
     // A margin may take at most half of the ids that remain. Highwater takes over the same
     // writers, so it needs at least as many ids.
@@ -282,21 +278,4 @@ fn largest_size(settings: &Settings, at_least: u64) -> u64 {
     let last = max_value - (max_value - settings.start()) % settings.increment();
     let below_last = last.saturating_sub(at_least).saturating_sub(1);
     half.min(below_last)
-}
-
-/// Returns a table of the margins, if there are any, followed by `summary`.
-pub(super) fn describe(margins: &[Margin], summary: String) -> String {
-    if margins.is_empty() {
-        return summary;
-    }
-    let heading = Table::new().row(["SEQUENCE", "VALUE", "LIMIT", "LEFT"]);
-    let table = margins.iter().fold(heading, |table, margin| {
-        table.row([
-            margin.sequence.to_string(),
-            margin.at_least.to_string(),
-            margin.limit.to_string(),
-            or_dash(margin.left),
-        ])
-    });
-    format!("{table}\n{summary}")
 }

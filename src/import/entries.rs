@@ -10,28 +10,25 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use highwater_client::{ChangeStatus, Changes, Client, ClientError, Consistency, Run};
 use highwater_common::sequence::TimeLayout;
 use highwater_common::wire::{
-    AlterBody, CreateBody, ImportResult, ImportedBody, Problem, ProblemOutcome, SequenceStatusBody,
+    AlterBody, CreateBody, ImportResult, ImportedBody, Problem, ProblemCode, SequenceStatusBody,
 };
 
 use super::conflict::{self, Difference};
 use super::existing::{Existing, is_covered, value};
+use super::shell::ShellCommands;
 use super::targets::without_settings;
-use super::{create_command, shell_command};
-use crate::cli::args::Connect;
-use crate::cli::diagnostic::hints;
 use crate::marks::{Mark, SequenceState};
 
 /// The number of entries whose own requests are in flight together.
 const CONCURRENT_ENTRIES: usize = 32;
-const CONFLICT: &str = "sequence_exists";
 
 /// The result for one entry.
 #[derive(Debug)]
-pub(super) struct Sent {
-    pub(super) imported: ImportedBody,
-    pub(super) status: ChangeStatus,
+pub(crate) struct Sent {
+    pub(crate) imported: ImportedBody,
+    pub(crate) status: ChangeStatus,
     /// The fix for a rejection, if the usual one for its code does not apply.
-    fix: Option<String>,
+    pub(crate) fix: Option<String>,
 }
 
 impl Sent {
@@ -68,31 +65,24 @@ impl Sent {
         self.imported.result = ImportResult::Refused;
         self.imported.problem = Some(problem);
     }
-
-    /// Returns the fix if the entry was rejected and one is known.
-    pub(super) fn hint(&self, mark: &Mark) -> Option<String> {
-        let usual = hints::for_import(self.imported.problem.as_ref()?);
-        let usual = || hints::with_name(usual, &mark.sequence);
-        Some(self.fix.clone().unwrap_or_else(usual)).filter(|hint| !hint.is_empty())
-    }
 }
 
 /// The cluster that receives an import.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Destination<'a> {
-    pub(super) client: &'a Client,
-    pub(super) connect: &'a Connect,
-    pub(super) run: Run,
+pub(crate) struct Destination<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) commands: &'a ShellCommands,
+    pub(crate) run: Run,
     /// The listed sequences before the import.
-    pub(super) existing: &'a Existing,
+    pub(crate) existing: &'a Existing,
 }
 
 impl<'a> Destination<'a> {
     /// Imports the entries, and returns their results in order.
-    pub(super) async fn send(self, marks: &[Mark]) -> Result<Vec<Sent>, ClientError> {
+    pub(crate) async fn send(self, marks: &[Mark]) -> Result<Vec<Sent>, ClientError> {
         let settled = concurrently(marks.iter().map(|mark| self.settle(mark))).await?;
         let open = marks.iter().zip(&settled).filter(|(_, it)| it.is_none());
-        let bodies = Vec::from_iter(open.map(|(mark, _)| mark.body.clone()));
+        let bodies = Vec::from_iter(open.map(|(mark, _)| mark.body()));
         let (status, results) = if bodies.is_empty() {
             (ChangeStatus::NotNeeded, Vec::new())
         } else {
@@ -118,7 +108,7 @@ impl<'a> Destination<'a> {
     /// Returns the result of an entry that has no part in the common commit.
     async fn settle(self, mark: &Mark) -> Result<Option<Sent>, ClientError> {
         let Some(found) = self.existing.get(&mark.sequence) else {
-            if mark.is_unused {
+            if mark.value.is_none() {
                 return self.create_unused(mark).await.map(Some);
             }
             return self.check_layout(mark).await;
@@ -128,13 +118,13 @@ impl<'a> Destination<'a> {
             let agrees = mark.is_retired() && is_covered(mark, found);
             return Ok(agrees.then(|| Sent::unchanged(mark, found)));
         }
-        Ok(mark.is_unused.then(|| Sent::unchanged(mark, found)))
+        Ok(mark.value.is_none().then(|| Sent::unchanged(mark, found)))
     }
 
     /// Creates a sequence without a mark. An import would set the mark 0, which skips the id 0.
     async fn create_unused(self, mark: &Mark) -> Result<Sent, ClientError> {
         let changes = self.changes().with_time(mark.time);
-        let created = changes.create(&mark.sequence, &mark.body.settings()).await;
+        let created = changes.create(&mark.sequence, &mark.settings).await;
         Ok(match split_rejection(created)? {
             Ok((status, found)) => {
                 let result = match status {
@@ -158,8 +148,8 @@ impl<'a> Destination<'a> {
         let Some(layout) = mark.time.filter(|_| !mark.is_retired()) else {
             return Ok(None);
         };
-        let settings = mark.body.settings();
-        if let Some(problem) = self.try_create(mark, &settings, layout).await? {
+        let settings = &mark.settings;
+        if let Some(problem) = self.try_create(mark, settings, layout).await? {
             return Ok(Some(Sent::rejected(mark, problem)));
         }
         // The commit explains a mark above the maximum.
@@ -177,7 +167,7 @@ impl<'a> Destination<'a> {
         let Some(problem) = self.try_create(mark, &at_mark, layout).await? else {
             return Ok(None);
         };
-        let create = create_command(&mark.sequence, &settings, Some(layout), self.connect);
+        let create = self.commands.create(&mark.sequence, settings, Some(layout));
         let mut sent = Sent::rejected(mark, problem);
         sent.fix = Some(format!(
             "the mark is ahead of this cluster's clock; if the layout is right, keep the \
@@ -196,7 +186,7 @@ impl<'a> Destination<'a> {
         let dry = self.client.changes(Run::Dry).with_time(layout);
         let rejection = split_rejection(dry.create(&mark.sequence, settings).await)?.err();
         // The commit handles a sequence that exists by now, and raises its mark.
-        Ok(rejection.filter(|problem| problem.code != CONFLICT))
+        Ok(rejection.filter(|problem| !is_conflict(problem)))
     }
 
     /// Finishes a sequence that the entry has created, or compares the entry with the one that exists.
@@ -213,11 +203,11 @@ impl<'a> Destination<'a> {
             return Ok(sent);
         }
         match &sent.imported.problem {
-            Some(problem) if problem.code == CONFLICT => self.raise(mark, &mut sent).await?,
+            Some(problem) if is_conflict(problem) => self.raise(mark, &mut sent).await?,
             // Any other rejection, such as that of a retired sequence, does not depend on the settings.
             Some(_) => return Ok(sent),
             // The commit has compared all that the entry specifies.
-            None if !mark.is_unused && mark.time.is_none() && mark.state.is_none() => {
+            None if mark.value.is_some() && mark.time.is_none() && mark.state.is_none() => {
                 return Ok(sent);
             }
             None => {}
@@ -241,7 +231,7 @@ impl<'a> Destination<'a> {
         if self.run == Run::Dry {
             return Ok(());
         }
-        if mark.time.is_some() && !mark.is_unused {
+        if mark.time.is_some() && mark.value.is_some() {
             let changes = self.changes().with_time(mark.time);
             let converted = changes.alter(&mark.sequence, &AlterBody::default()).await;
             if let Err(problem) = split_rejection(converted)?
@@ -263,10 +253,10 @@ impl<'a> Destination<'a> {
     /// Imports only the mark of an entry that was rejected for its settings, because the sequence
     /// would otherwise keep granting the old counter's ids. The entry stays rejected.
     async fn raise(self, mark: &Mark, sent: &mut Sent) -> Result<(), ClientError> {
-        if mark.is_unused {
+        let Some(at_least) = mark.value else {
             return Ok(());
-        }
-        let body = without_settings(&mark.sequence, mark.body.at_least);
+        };
+        let body = without_settings(&mark.sequence, at_least);
         let (status, results) = self.changes().import_with_status(&[body]).await?;
         sent.status = combine(sent.status, status);
         for raised in results {
@@ -286,7 +276,7 @@ impl<'a> Destination<'a> {
         let differs = |setting| differences.iter().any(|it| it.setting == setting);
         // The sequence may have moved here, so an import never retires one that exists.
         if differs("state") && mark.state == Some(SequenceState::Retired) {
-            let retire = shell_command(&format!("retire {name}"), self.connect);
+            let retire = self.commands.retire(name);
             sent.fix = Some(format!(
                 "if {name} should stay active in this cluster, add --skip {name}; otherwise run \
                  `{retire}`"
@@ -310,18 +300,15 @@ impl<'a> Destination<'a> {
 
 /// Returns the problem for a conflict that no node has reported, so it has no request id.
 fn conflict_problem() -> Problem {
+    let hint = "correct the entry, or change the sequence";
     Problem {
-        kind: format!("urn:highwater:problem:{CONFLICT}"),
-        title: "sequence exists".to_owned(),
-        status: 409,
-        detail: String::new(),
-        position: None,
-        code: CONFLICT.to_owned(),
-        outcome: ProblemOutcome::NotApplied,
-        retryable: false,
         request_id: String::new(),
-        hint: "correct the entry, or change the sequence".to_owned(),
+        ..ProblemCode::SequenceExists.problem(String::new(), hint)
     }
+}
+
+fn is_conflict(problem: &Problem) -> bool {
+    ProblemCode::of(problem) == Some(ProblemCode::SequenceExists)
 }
 
 /// Separates the rejection of one entry from a failure that would affect all, such as a missing scope.
@@ -336,7 +323,8 @@ fn split_rejection<T>(result: Result<T, ClientError>) -> Result<Result<T, Proble
 }
 
 fn is_about_entry(problem: &Problem) -> bool {
-    matches!(problem.status, 400 | 409 | 410) || problem.code == "unknown_sequence"
+    matches!(problem.status, 400 | 409 | 410)
+        || ProblemCode::of(problem) == Some(ProblemCode::UnknownSequence)
 }
 
 async fn concurrently<T>(
@@ -347,7 +335,7 @@ async fn concurrently<T>(
 }
 
 /// Returns the status of two requests together.
-pub(super) fn combine(earlier: ChangeStatus, later: ChangeStatus) -> ChangeStatus {
+pub(crate) fn combine(earlier: ChangeStatus, later: ChangeStatus) -> ChangeStatus {
     if earlier == ChangeStatus::Uncertain || later == ChangeStatus::NotNeeded {
         earlier
     } else {

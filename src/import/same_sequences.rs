@@ -8,21 +8,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_common::sequence::SequenceName;
 
+use super::ImportError;
 use super::existing::value;
 use super::targets::unqualified;
-use crate::cli::diagnostic::Diagnostic;
-use crate::cli::error::CliError;
 use crate::marks::Mark;
 
 const NAME_HINT: &str = "list the counter in every file, under one name; see \
-    docs/guide/shards.md#2-choose-the-tables";
+    docs/reference/import.md#the-postgresql-plan";
 const SETTINGS_HINT: &str = "set the largest increment and the lowest max_value in every file, \
     or first widen the narrower column; see docs/reference/import.md#the-postgresql-plan";
 const REMAINDER_HINT: &str = "if the application stores each value as one id, add --merge-shards; \
     if it uses each value as a block of ids, as Hibernate does, omit start from the files instead";
 
 /// Fails unless every file lists every sequence, with the same series of ids.
-pub(super) fn check(marks: &[Mark]) -> Result<(), CliError> {
+pub(crate) fn check(marks: &[Mark]) -> Result<(), ImportError> {
     let mut names_by_file: BTreeMap<&str, BTreeSet<SequenceName>> = BTreeMap::new();
     let mut first_entries = BTreeMap::new();
     for mark in marks {
@@ -42,36 +41,24 @@ pub(super) fn check(marks: &[Mark]) -> Result<(), CliError> {
 }
 
 /// Compares two entries of one sequence.
-fn compare(first: &Mark, other: &Mark) -> Result<(), CliError> {
+fn compare(first: &Mark, other: &Mark) -> Result<(), ImportError> {
     let differs = |setting| format!("has another {setting} than in {}", first.location);
-    if increment(other) != increment(first) {
+    if other.increment() != first.increment() {
         return Err(error(other, &differs("increment"), SETTINGS_HINT));
     }
-    if other.body.max_value.map(value) != first.body.max_value.map(value) {
+    if other.settings.max_value.map(value) != first.settings.max_value.map(value) {
         return Err(error(other, &differs("max_value"), SETTINGS_HINT));
     }
-    if remainder(other) != remainder(first) {
+    if other.remainder() != first.remainder() {
         return Err(error(other, &differs("remainder"), REMAINDER_HINT));
     }
     Ok(())
 }
 
-fn increment(mark: &Mark) -> u64 {
-    mark.body.increment.map_or(1, value)
-}
-
-fn remainder(mark: &Mark) -> Option<u64> {
-    let start = mark.body.start.map_or(1, value);
-    start.checked_rem(increment(mark))
-}
-
-fn error(mark: &Mark, problem: &str, hint: &str) -> CliError {
+fn error(mark: &Mark, problem: &str, fix: &'static str) -> ImportError {
     let Mark {
         location, sequence, ..
     } = mark;
     let what = format!("{location}: {sequence} {problem}; nothing was imported");
-    CliError::Input {
-        code: "invalid_list",
-        diagnostic: Diagnostic::new(what).hint(hint),
-    }
+    ImportError::ShardsDiffer { what, fix }
 }

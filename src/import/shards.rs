@@ -9,36 +9,32 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_client::{Client, Consistency, Run};
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::CreateBody;
+use highwater_common::wire::{CreateBody, ProblemCode};
 
+use super::ImportError;
 use super::existing::value;
+use super::shell::ShellCommands;
 use super::targets::unqualified;
-use super::{create_command, shell_command};
-use crate::cli::args::Connect;
-use crate::cli::error::CliError;
-use crate::cli::output::Output;
 use crate::marks::Mark;
 
 const SECTION: &str = "docs/reference/import.md#interleaved-shards";
 
 /// The increment of each interleaved counter in an import, by unqualified name.
 #[derive(Debug)]
-pub(super) struct Interleaved(BTreeMap<SequenceName, u64>);
+pub(crate) struct Interleaved(BTreeMap<SequenceName, u64>);
 
 impl Interleaved {
-    pub(super) fn find(marks: &[Mark]) -> Self {
+    pub(crate) fn find(marks: &[Mark]) -> Self {
         let mut first_remainders = BTreeMap::new();
         let mut increments = BTreeMap::new();
         for mark in marks {
-            let Some(increment) = mark.body.increment.map(value).filter(|step| *step > 1) else {
-                continue;
-            };
             // A mark need not be one of the counter's values, so only a start shows the remainder.
-            let Some(start) = mark.body.start.map(value) else {
+            if mark.settings.start.is_none() {
                 continue;
-            };
+            }
             let name = unqualified(&mark.sequence);
-            let remainder = start % increment;
+            let increment = mark.increment();
+            let remainder = mark.remainder();
             let first = first_remainders.entry((name.clone(), increment));
             if *first.or_insert(remainder) != remainder {
                 increments.insert(name, increment);
@@ -48,9 +44,9 @@ impl Interleaved {
     }
 
     /// Gives the entries of interleaved counters an increment of 1. Other entries keep theirs.
-    pub(super) fn merge(&self, marks: &mut [Mark]) -> Result<(), CliError> {
+    pub(crate) fn merge(&self, marks: &mut [Mark]) -> Result<(), ImportError> {
         if self.0.is_empty() {
-            return Err(CliError::usage(&format!(
+            return Err(ImportError::Usage(format!(
                 "--merge-shards found no counter with different remainders; pass the files of all \
                  shards to one command, as in {SECTION}"
             )));
@@ -59,24 +55,28 @@ impl Interleaved {
             if !self.0.contains_key(&unqualified(&mark.sequence)) {
                 continue;
             }
-            mark.body.increment = Some(1_u64.into());
+            mark.settings.increment = Some(1_u64.into());
             // The ids below a shard's start must stay unused.
-            let below_start = mark.body.start.take().map_or(0, value).saturating_sub(1);
-            mark.body.at_least = mark.at_least().max(below_start).into();
-            mark.is_unused = false;
+            let below_start = mark
+                .settings
+                .start
+                .take()
+                .map_or(0, value)
+                .saturating_sub(1);
+            mark.value = Some(mark.at_least().max(below_start).into());
         }
         Ok(())
     }
 
-    /// Prints one warning for each sequence that interleaved counters were imported into.
-    pub(super) async fn warn(
+    /// Returns a warning and a hint for each sequence that interleaved counters were imported into.
+    pub(crate) async fn warnings(
         &self,
         marks: &[Mark],
         client: &Client,
-        connect: &Connect,
+        commands: &ShellCommands,
         run: Run,
-        output: &Output,
-    ) {
+    ) -> Vec<String> {
+        let mut lines = Vec::new();
         let mut warned = BTreeSet::new();
         for Mark {
             location, sequence, ..
@@ -88,28 +88,29 @@ impl Interleaved {
             if !warned.insert(sequence) {
                 continue;
             }
-            let fix = fix(sequence, client, connect, run).await;
-            output.note(format_args!(
+            let fix = fix(sequence, client, commands, run).await;
+            lines.push(format!(
                 "{location}: warning: {sequence} has interleaved shards, but a sequence with \
                  increment {increment} grants the ids of only one; see {SECTION}"
             ));
-            output.note(format_args!(
+            lines.push(format!(
                 "  hint: only if each value is one id, and not a block of ids, continue with \
                  increment 1: {fix}"
             ));
         }
+        lines
     }
 }
 
 /// Returns the steps that give the sequence an increment of 1, from its current state.
-async fn fix(name: &SequenceName, client: &Client, connect: &Connect, run: Run) -> String {
+async fn fix(name: &SequenceName, client: &Client, commands: &ShellCommands, run: Run) -> String {
     const REPEAT: &str = "repeat the import with --merge-shards";
     let found = match client.reads(Consistency::Linearizable).status(name).await {
         Ok(found) => found,
         Err(error) => {
             let is_missing = error
                 .problem()
-                .is_some_and(|it| it.code == "unknown_sequence");
+                .is_some_and(|it| ProblemCode::of(it) == Some(ProblemCode::UnknownSequence));
             return if is_missing && run == Run::Dry {
                 REPEAT.to_owned()
             } else {
@@ -131,7 +132,7 @@ async fn fix(name: &SequenceName, client: &Client, connect: &Connect, run: Run) 
         cache: Some(found.cache.into()),
         max_lease: Some(u64::from(found.max_lease).into()),
     };
-    let retire = shell_command(&format!("retire {name}"), connect);
-    let create = create_command(name, &settings, found.time, connect);
+    let retire = commands.retire(name);
+    let create = commands.create(name, &settings, found.time);
     format!("run `{retire} && {create}`, and {REPEAT}")
 }

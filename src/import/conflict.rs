@@ -11,8 +11,8 @@ use crate::marks::{Mark, SequenceState};
 
 /// A setting whose value in the cluster is not the requested one.
 #[derive(Debug)]
-pub(super) struct Difference {
-    pub(super) setting: &'static str,
+pub(crate) struct Difference {
+    pub(crate) setting: &'static str,
     found: String,
     requested: String,
 }
@@ -62,7 +62,7 @@ fn in_time(requested: Option<TimeLayout>, found: &SequenceStatusBody) -> Option<
 }
 
 /// Compares the settings of `sequence create`, in which an omitted setting requests its default.
-pub(super) fn in_create(
+pub(crate) fn in_create(
     requested: &CreateBody,
     time: Option<TimeLayout>,
     found: &SequenceStatusBody,
@@ -95,8 +95,8 @@ pub(super) fn in_create(
 }
 
 /// Compares everything that an entry of a list specifies.
-pub(super) fn in_entry(mark: &Mark, found: &SequenceStatusBody) -> Vec<Difference> {
-    let mut differences = in_numbers(&mark.body.settings(), found);
+pub(crate) fn in_entry(mark: &Mark, found: &SequenceStatusBody) -> Vec<Difference> {
+    let mut differences = in_numbers(&mark.settings, found);
     // An export has every setting, so its entry without a layout is a counter.
     if mark.time.is_some() || mark.state.is_some() {
         differences.extend(in_time(mark.time, found));
@@ -112,7 +112,7 @@ pub(super) fn in_entry(mark: &Mark, found: &SequenceStatusBody) -> Vec<Differenc
 }
 
 /// Returns the message of a conflict.
-pub(super) fn describe(differences: &[Difference]) -> String {
+pub(crate) fn describe(differences: &[Difference]) -> String {
     let differences = Vec::from_iter(differences.iter().map(Difference::to_string));
     format!(
         "the sequence already exists with different settings: {}",

@@ -1,0 +1,39 @@
+//! Builds the shell commands that the hints of an import suggest.
+
+use highwater_common::sequence::{SequenceName, TimeLayout};
+use highwater_common::wire::CreateBody;
+
+/// A builder of `highwater sequence` commands for one cluster.
+#[derive(Debug)]
+pub(crate) struct ShellCommands {
+    /// The quoted arguments that select the cluster, with a leading space.
+    pub(crate) connection: String,
+}
+
+impl ShellCommands {
+    /// Returns the command that retires a sequence.
+    pub(super) fn retire(&self, name: &SequenceName) -> String {
+        format!("highwater sequence retire {name}{}", self.connection)
+    }
+
+    /// Returns the command that creates a sequence with these settings.
+    pub(super) fn create(
+        &self,
+        name: &SequenceName,
+        settings: &CreateBody,
+        time: Option<TimeLayout>,
+    ) -> String {
+        let numbers = [
+            ("start", settings.start),
+            ("increment", settings.increment),
+            ("max-value", settings.max_value),
+            ("cache", settings.cache),
+            ("max-lease", settings.max_lease),
+        ];
+        let flags = numbers
+            .into_iter()
+            .filter_map(|(flag, number)| Some(format!(" --{flag} {}", number?)));
+        let flags = String::from_iter(flags.chain(time.map(|layout| format!(" --time {layout}"))));
+        format!("highwater sequence create {name}{flags}{}", self.connection)
+    }
+}
