@@ -232,8 +232,10 @@ impl Counter {
         if values.round_down(mark) < stored {
             warnings.push(Warning::InNextBlock(sequence.clone(), self.stored));
         }
+        // Empty tables do not show that their sequence has granted any id.
+        let has_mark = origin != Origin::StoredIds || mark > 0;
         Ok(Entry {
-            value: Some(number(mark)?),
+            value: has_mark.then_some(number(mark)?),
             settings: settings(values, max_value)?,
             sequence,
             origin,

@@ -144,6 +144,7 @@ impl Mark {
             Origin::List => self.state.is_some(),
             Origin::Counter => self.settings.increment.is_some(),
             Origin::LastValue => true,
+            Origin::StoredIds => false,
         }
     }
 
@@ -174,6 +175,8 @@ pub(crate) enum Origin {
     Counter,
     /// The mark is the last value of a sequence whose increment is unknown.
     LastValue,
+    /// The mark is the highest stored id of a Highwater sequence, so it is only a lower bound.
+    StoredIds,
 }
 
 /// What a list is read for.
@@ -231,7 +234,7 @@ impl List<'_> {
             Purpose::Marks => "marks",
             Purpose::Floors => "floors",
         };
-        if self.marks.len() == self.earlier && !self.report.has_errors() {
+        if self.is_empty() && !self.report.has_errors() {
             let why = format!("the file has no {subject}");
             let problem = Problem::new(
                 why,
@@ -241,6 +244,11 @@ impl List<'_> {
         }
         let warnings = self.report.finish(&self.file, subject)?;
         Ok((self.marks, warnings))
+    }
+
+    /// Returns whether this file has no entry so far.
+    fn is_empty(&self) -> bool {
+        self.marks.len() == self.earlier
     }
 
     /// Adds a row of a list of marks, or of a system's table.

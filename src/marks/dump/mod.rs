@@ -4,6 +4,7 @@
 //! counter whose position the dump lacks is reported, and never assumed to be unused.
 
 mod framing;
+mod leased;
 mod objects;
 mod rows;
 mod scanner;
@@ -181,6 +182,9 @@ impl Dump<'_, '_> {
     /// Records whether the table at the cursor is a counter table, given its columns.
     fn identify(&mut self, mut cursor: Cursor<'_>, names: &[String]) -> Option<()> {
         let table = self.objects.at(&mut cursor)?;
+        if table.is_internal() {
+            return Some(());
+        }
         let system = TABLES.iter().find(|system| system.matches(names));
         let readable = system.filter(|system| system.names_counters(names.len()));
         table.layout = readable.and_then(|system| Some((system, system.columns(names).ok()?)));
@@ -344,7 +348,7 @@ impl Dump<'_, '_> {
             let fix = "dump without --skip-opt, --skip-create-options and --compatible";
             self.list.report.abort(table.line, Problem::new(why, fix));
         } else {
-            summary::add(&self.objects.all, self.list);
+            summary::add(&self.objects, self.list);
         }
     }
 }

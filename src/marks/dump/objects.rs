@@ -21,6 +21,8 @@ pub(super) enum Kind {
     Table,
     AutoIncrement,
     Domain,
+    /// A sequence of Highwater, which a default names.
+    Leased,
 }
 
 /// What generates the values of a column.
@@ -55,6 +57,8 @@ pub(super) struct Object {
     /// Whether the dump refers to the object as a sequence, which it need not define.
     pub(super) is_counter: bool,
     pub(super) counter: Counter,
+    /// The default of a domain, if it leases from Highwater.
+    pub(super) leased_default: Option<Source>,
     /// The system and the columns of a table whose rows are counters.
     pub(super) layout: Option<(&'static System, Vec<Column>)>,
     /// Whether a MySQL table has no options, so that `AUTO_INCREMENT=` may be missing.
@@ -74,6 +78,11 @@ pub(super) struct Object {
 }
 
 impl Object {
+    /// Returns whether the object is in the schema `highwater`, which has no counter and no id.
+    pub(super) fn is_internal(&self) -> bool {
+        self.kind != Kind::Leased && self.counter.name.starts_with("highwater.")
+    }
+
     pub(super) fn names(&self) -> Vec<String> {
         self.columns
             .iter()
@@ -117,6 +126,8 @@ pub(super) struct Objects {
     pub(super) all: Vec<Object>,
     /// The index of the latest object with each name. Several databases can use one name.
     latest: BTreeMap<String, usize>,
+    /// The index of each sequence of Highwater. Its name is independent of those in the database.
+    pub(super) leased: BTreeMap<String, usize>,
     /// The schema of unqualified names, unless it is `public`. Old versions of `pg_dump` set it.
     pub(super) schema: Option<String>,
     /// The line of the current statement.
@@ -154,6 +165,22 @@ impl Objects {
             self.all.len() - 1
         });
         self.all.get_mut(index)
+    }
+
+    /// Returns the index of the Highwater sequence with this name, and adds it if it is new.
+    pub(super) fn leased_sequence(&mut self, name: String) -> usize {
+        *self.leased.entry(name).or_insert_with_key(|name| {
+            let index = self.all.len();
+            let mut object = Object {
+                index,
+                line: self.line,
+                kind: Kind::Leased,
+                ..Object::default()
+            };
+            object.counter.name.clone_from(name);
+            self.all.push(object);
+            index
+        })
     }
 
     /// Consumes the name in a definition. If it is already defined, it now names another object.

@@ -5,6 +5,7 @@
 use highwater_server::sql::{Cursor, Dialect, Token, regclass};
 
 use super::super::counter::Meaning;
+use super::leased::{self, LeasedDefault};
 use super::objects::{Kind, Object, Objects, Source};
 use super::syntax;
 
@@ -86,6 +87,9 @@ impl Objects {
         let index = self.define(&mut cursor, Kind::Domain)?.index;
         cursor.eat("as");
         self.all.get_mut(index)?.counter.limit = self.type_limit(cursor).map(i128::from);
+        if syntax::find(&mut cursor, "default").is_some() {
+            self.all.get_mut(index)?.leased_default = self.leased_source(cursor);
+        }
         Some(())
     }
 
@@ -128,14 +132,30 @@ impl Objects {
         } else if is_serial || after("as identity").is_some() {
             let implicit = format!("{}_{name}_seq", self.all.get(table)?.counter.name);
             Some(self.named(implicit, "public")?.use_as_source())
+        } else if let Some(cursor) = after("default") {
+            self.leased_source(cursor)
+                .or_else(|| self.default_source(cursor))
         } else {
-            after("default").and_then(|cursor| self.default_source(cursor))
+            self.existing(&mut { kind })
+                .and_then(|domain| domain.leased_default)
         };
         let limit = self.type_limit(kind);
         let column = self.all.get_mut(table)?.column(&name)?;
         column.limit = limit.or(column.limit);
         column.source = source.unwrap_or(column.source);
         Some(())
+    }
+
+    /// Reads a default. Returns `None` unless it leases from Highwater.
+    fn leased_source(&mut self, cursor: Cursor<'_>) -> Option<Source> {
+        match leased::parse(cursor)? {
+            LeasedDefault::Direct(name) => Some(Source::Counter(self.leased_sequence(name))),
+            LeasedDefault::Computed(name) => {
+                // The summary warns about a sequence without a column.
+                self.leased_sequence(name);
+                Some(Source::Expression)
+            }
+        }
     }
 
     /// Reads a column's default. Returns `None` for a constant.

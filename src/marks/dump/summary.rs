@@ -5,9 +5,9 @@
 use std::iter::successors;
 
 use super::super::counter::{Counter, Meaning, Unusable};
-use super::super::report::{Doubt, Warning};
+use super::super::report::{Doubt, Problem, Warning};
 use super::super::{List, Origin, Purpose};
-use super::objects::{Kind, Object, Source, TableColumn};
+use super::objects::{Kind, Object, Objects, Source, TableColumn};
 
 const NO_DEFINITIONS: &str = "the dump does not define its sequences, as with --data-only, so a \
     new sequence gets increment 1; if the source has a larger one, ids can repeat, so import a dump \
@@ -15,10 +15,10 @@ const NO_DEFINITIONS: &str = "the dump does not define its sequences, as with --
 const NO_ROWS: &str = "the dump has no rows, so the import cannot see counter rows; a row that is \
     not imported can continue from its table's AUTO_INCREMENT and repeat ids, so if a table has \
     counter rows, see docs/reference/import.md#counter-rows-per-tenant";
+const NO_DEFAULTS: &str = "the dump has no column defaults, as with --data-only, so the ids from \
+    highwater.next_id are not read and can repeat";
 /// Parts of the names that applications give to their own counter tables and columns.
 const COUNTER_WORDS: [&str; 6] = ["seq", "counter", "next", "last", "max", "current"];
-/// The sequences of `clients/postgres/highwater.sql`, which supply no ids.
-const OWN_SEQUENCES: [&str; 2] = ["highwater.calls", "highwater.last_id"];
 /// Maximum number of levels of partitions or inheritance that are followed, which ends a cycle.
 /// Test: `rows_of_partitions_and_child_tables_belong_to_the_counter_of_the_parent`.
 const ANCESTORS_MAX: usize = 64;
@@ -53,24 +53,88 @@ enum State {
 
 /// The facts about the whole dump that the state of a counter depends on.
 #[derive(Debug, Clone, Copy)]
-struct Context {
+struct Context<'a> {
+    objects: &'a Objects,
     purpose: Purpose,
     /// Whether any table has the option `AUTO_INCREMENT=`.
     has_auto_increment_values: bool,
 }
 
 /// Adds the counter of each object to `list`, or reports why it has none.
-pub(super) fn add(objects: &[Object], list: &mut List<'_>) {
+pub(super) fn add(dump: &Objects, list: &mut List<'_>) {
+    let objects = &dump.all;
     let has_value =
         |table: &Object| table.kind == Kind::AutoIncrement && table.counter.position.is_some();
     let context = Context {
+        objects: dump,
         purpose: list.purpose,
         has_auto_increment_values: objects.iter().any(has_value),
     };
-    for (object, places) in objects.iter().zip(id_columns(objects)) {
-        add_object(object, &places, context, list);
+    let columns = id_columns(objects);
+    let places_of = |index: usize| columns.get(index).map(Vec::as_slice).unwrap_or_default();
+    for object in objects.iter().filter(|it| it.kind != Kind::Leased) {
+        add_object(object, places_of(object.index), context, list);
+    }
+    // These come last, because the first entry of a name has the settings of a new sequence. A
+    // sequence that a conversion has left in the database still has its increment.
+    for object in dump.leased.values().filter_map(|index| objects.get(*index)) {
+        add_leased(object, places_of(object.index), list);
     }
     warn_if_rows_are_missing(objects, list);
+    report_missing_defaults(objects, list);
+}
+
+/// Reports a dump that has the data of a database with `highwater.next_id`, but not its schema.
+fn report_missing_defaults(objects: &[Object], list: &mut List<'_>) {
+    let mut internal = objects.iter().filter(|object| object.is_internal());
+    let has_only_position =
+        |object: &&Object| object.kind == Kind::Undefined && object.counter.position.is_some();
+    let Some(sequence) = internal.find(has_only_position) else {
+        return;
+    };
+    // A file without entries is an error, which would hide a warning.
+    if list.is_empty() {
+        let problem = Problem::new(NO_DEFAULTS, Unusable::NoRows.fix());
+        return list.report.reject(sequence.line, problem);
+    }
+    list.report
+        .warn(sequence.line, Warning::Caveat(NO_DEFAULTS));
+}
+
+/// Adds the highest stored id of a Highwater sequence, whose position and settings no dump has.
+fn add_leased(object: &Object, places: &[Place<'_>], list: &mut List<'_>) {
+    let line = object.line;
+    let name = &object.counter.name;
+    if list.is_skipped(name) {
+        return;
+    }
+    if let Some(doubt) = unchecked_ids(places) {
+        list.report.doubt(line, name, doubt);
+    }
+    // A dump without data does not show that the tables are empty.
+    if places.iter().all(|place| !place.table.has_data) {
+        return;
+    }
+
+    let mut counter = with_stored_ids(object, places);
+    let stored = i128::from(counter.stored);
+    if list.purpose == Purpose::Floors {
+        list.report.doubt(line, name, Doubt::NoPosition);
+    } else if counter.limit.is_some_and(|limit| stored >= limit) {
+        // The row is probably a placeholder, and an import cannot be undone.
+        return list.omit(line, name, Unusable::StoredAtLimit);
+    }
+    counter.raise(Meaning::Highest, stored);
+    list.add_counter(line, &counter, Origin::StoredIds);
+}
+
+/// Returns the object's counter, with the highest id and the limit of its columns.
+fn with_stored_ids(object: &Object, places: &[Place<'_>]) -> Counter {
+    let mut counter = object.counter.clone();
+    let highest_ids = places.iter().map(|place| place.column.highest);
+    counter.stored = highest_ids.max().unwrap_or(0);
+    counter.narrow(places.iter().filter_map(|place| place.column.limit));
+    counter
 }
 
 /// Warns once about a MySQL dump without rows, in which `may_hold_counters` can find nothing.
@@ -90,10 +154,10 @@ fn warn_if_rows_are_missing(objects: &[Object], list: &mut List<'_>) {
 }
 
 /// Adds the counter of one object. `places` are the columns that store its ids.
-fn add_object(object: &Object, places: &[Place<'_>], context: Context, list: &mut List<'_>) {
+fn add_object(object: &Object, places: &[Place<'_>], context: Context<'_>, list: &mut List<'_>) {
     let line = object.line;
     let name = &object.counter.name;
-    if OWN_SEQUENCES.contains(&name.as_str()) {
+    if object.is_internal() {
         return;
     }
     if list.is_skipped(name) {
@@ -103,11 +167,7 @@ fn add_object(object: &Object, places: &[Place<'_>], context: Context, list: &mu
         list.report.doubt(line, name, Doubt::OwnCounters);
     }
 
-    let mut counter = object.counter.clone();
-    let highest_ids = places.iter().map(|place| place.column.highest);
-    counter.stored = highest_ids.max().unwrap_or(0);
-    counter.narrow(places.iter().filter_map(|place| place.column.limit));
-
+    let mut counter = with_stored_ids(object, places);
     let origin = match state(object, &counter, context) {
         State::NoCounter => return,
         State::CounterTable => return list.report.doubt(line, name, Doubt::NoColumn),
@@ -130,13 +190,17 @@ fn add_object(object: &Object, places: &[Place<'_>], context: Context, list: &mu
         State::NoPosition => Origin::Counter,
     };
     list.add_counter(line, &counter, origin);
+    // The columns have moved to the Highwater sequence with this name, whose entry covers them.
+    if places.is_empty() && context.objects.leased.contains_key(name) {
+        return;
+    }
     if let Some(doubt) = unchecked_ids(places) {
         list.report.doubt(line, name, doubt);
     }
 }
 
 /// Classifies an object. `counter` is its counter, with the stored ids and the columns' limit.
-fn state(object: &Object, counter: &Counter, context: Context) -> State {
+fn state(object: &Object, counter: &Counter, context: Context<'_>) -> State {
     if object.layout.is_some() {
         // The positions are the table's rows.
         if !object.has_data {
@@ -159,13 +223,13 @@ fn state(object: &Object, counter: &Counter, context: Context) -> State {
 }
 
 /// Classifies an object for which the dump has no position.
-fn state_without_position(object: &Object, counter: &Counter, context: Context) -> State {
+fn state_without_position(object: &Object, counter: &Counter, context: Context<'_>) -> State {
     // Stored ids miss the deleted rows, but a restore needs only a lower bound.
     if context.purpose == Purpose::Floors && counter.stored > 0 {
         return State::OnlyStoredIds;
     }
     match object.kind {
-        Kind::Sequence => State::NoPosition,
+        Kind::Sequence | Kind::Leased => State::NoPosition,
         // MySQL omits `AUTO_INCREMENT=1`, so a missing option can mean an unused counter.
         Kind::AutoIncrement => {
             // A table with rows has probably used its counter.
@@ -218,7 +282,7 @@ fn unchecked_ids(places: &[Place<'_>]) -> Option<Doubt> {
 /// and to those that it inherits.
 fn id_columns(objects: &[Object]) -> Vec<Vec<Place<'_>>> {
     let mut places = vec![Vec::new(); objects.len()];
-    for table in objects {
+    for table in objects.iter().filter(|table| !table.is_internal()) {
         for column in &table.columns {
             let place = Place { table, column };
             let lineage = successors(Some(place), |child| parent_column(*child, objects));

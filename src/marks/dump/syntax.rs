@@ -1,7 +1,7 @@
 //! Parses the parts of statements that describe a counter, and passes over the rest.
 
 use highwater_common::wire::ColumnType;
-use highwater_server::sql::{Cursor, Dialect, Token, regclass};
+use highwater_server::sql::{Cursor, Dialect, Token, Tokens, regclass};
 
 use super::super::counter::{Counter, Meaning};
 
@@ -120,10 +120,20 @@ pub(super) fn eat_nextval(cursor: &mut Cursor<'_>) -> bool {
 /// Consumes the name of a sequence in a call of `nextval` or `setval`.
 pub(super) fn sequence(cursor: &mut Cursor<'_>) -> Option<String> {
     let quoted = cursor.token_if(|token| match token {
+        // `regclass` rejects a name that contains a quote, but an internal name need not be valid.
+        Token::Text(text) if is_internal(text) => {
+            let tokens = Tokens::parse(text, Dialect::Postgres)?;
+            tokens.statements().next()?.object_name()
+        }
         Token::Text(text) => regclass(text),
         _ => None,
     });
     quoted.or_else(|| cursor.object_name())
+}
+
+/// Returns whether a qualified name, as SQL spells it, is in the schema `highwater`.
+fn is_internal(name: &str) -> bool {
+    name.starts_with("highwater.") || name.starts_with("\"highwater\".")
 }
 
 /// Returns whether text such as `pg_dump: warning` precedes a statement, which it would hide.

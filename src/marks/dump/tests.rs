@@ -64,6 +64,85 @@ fn dumps_give_their_counters_and_nothing_from_data_or_function_bodies() {
 }
 
 #[test]
+fn column_belongs_to_the_highwater_sequence_that_its_default_names() {
+    for (default, name) in [
+        ("highwater.next_id('North.Photos'::text)", "North.Photos"),
+        ("highwater.next_id('public.a')", "public.a"),
+        ("highwater.next_id('highwater.calls')", "highwater.calls"),
+        ("highwater.next_id('t')", "t"),
+        ("highwater.next_id(sequence_name => 'a'::text)", "a"),
+        ("highwater.next_id(('a'::character varying)::text)", "a"),
+        (r#""highwater"."next_id"('a'::"text")"#, "a"),
+        ("(highwater.next_id('a'::text))::numeric(20,0)", "a"),
+        ("public.highwater_nextval('Photos'::text)", "photos"),
+        (r#"app.highwater_nextval('"Photos"'::text)"#, "Photos"),
+    ] {
+        for schema in [
+            format!("CREATE TABLE t (id integer DEFAULT {default} NOT NULL);"),
+            format!("CREATE TABLE t (id integer); ALTER TABLE t ALTER id SET DEFAULT {default};"),
+            format!("CREATE DOMAIN d AS integer DEFAULT {default}; CREATE TABLE t (id d);"),
+        ] {
+            for rows in [
+                "INSERT INTO t VALUES (7), (3);",
+                "COPY t (id) FROM stdin;\n7\n3\n\\.\n",
+            ] {
+                let text = format!("{schema}{rows}");
+
+                assert_eq!(outcome(&text), format!("{name}=7<2147483647"), "{text}");
+            }
+        }
+    }
+}
+
+#[test]
+fn highwater_sequence_covers_the_rows_of_all_its_tables() {
+    for other in [
+        "CREATE TABLE north.u (id numeric DEFAULT highwater.next_id('s'));",
+        "CREATE TABLE north.u () INHERITS (t);",
+        "CREATE TABLE north.u (id bigint); ALTER TABLE t ATTACH PARTITION north.u DEFAULT;",
+    ] {
+        let text = format!(
+            "CREATE TABLE t (id bigint DEFAULT highwater.next_id('s')); {other}
+             INSERT INTO north.u VALUES (9); INSERT INTO t VALUES (5);"
+        );
+
+        assert_eq!(outcome(&text), "s=9", "{other}");
+    }
+}
+
+#[test]
+fn highwater_sequence_without_usable_ids_is_reported() {
+    const ROW: &str = "INSERT INTO t VALUES (7000);";
+    for (call, rows, expected) in [
+        ("('s')", "", "has no rows for these counters: \"s\""),
+        ("('s') * 1000", ROW, "no column to these counters: \"s\""),
+        ("('s' || f())", ROW, "no column to these counters"),
+        ("('a b')", ROW, "invalid names: \"a b\""),
+        ("('s')", "INSERT INTO t VALUES (32767);", "would exhaust"),
+        ("('s')", "INSERT INTO t VALUES (f());", "cannot be read"),
+    ] {
+        let found = outcome(&format!(
+            "CREATE TABLE u (id serial); INSERT INTO u VALUES (1); SELECT setval('u_id_seq', 1);
+             CREATE TABLE t (id smallint DEFAULT highwater.next_id{call}); {rows}"
+        ));
+
+        assert!(found.contains(expected), "{call}: {found}");
+        assert!(!found.contains("=7000"), "{call}: {found}");
+    }
+}
+
+#[test]
+fn schema_highwater_is_ignored() {
+    let text = r#"CREATE SEQUENCE highwater."a""b" CYCLE; SELECT setval('highwater."a""b"', 5);
+        CREATE TABLE highwater.hibernate_sequence (next_val bigint DEFAULT nextval('s'));
+        INSERT INTO highwater.hibernate_sequence VALUES (9);
+        CREATE SEQUENCE s; CREATE TABLE t (id bigint DEFAULT nextval('s'));
+        INSERT INTO t VALUES (2); SELECT setval('s', 2);"#;
+
+    assert_eq!(outcome(text), "s=2");
+}
+
+#[test]
 fn dump_that_is_cut_anywhere_is_rejected() {
     for (text, opening, dialect) in [
         (POSTGRES, "\\restrict", Dialect::Postgres),

@@ -51,3 +51,8 @@ async fn guide_converts_shards_on_the_newest_postgres() {
 async fn guide_survives_mistakes_on_the_newest_postgres() {
     assert_passes_on_the_newest_postgres("test_shard_guide.Mistakes").await;
 }
+
+#[tokio::test]
+async fn dump_of_converted_tables_gives_their_stored_ids() {
+    assert_passes("test_converted_dump").await;
+}

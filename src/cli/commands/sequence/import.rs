@@ -15,7 +15,7 @@ use highwater_common::wire::{ImportResult, ImportedBody, SequenceStatusBody};
 use serde::Serialize;
 
 use super::tables::describe_margins;
-use super::{DRY_RUN_NOTE, note_overlapping_blocks};
+use super::{DRY_RUN_NOTE, list_names, note_overlapping_blocks};
 use crate::cli::args::{Connect, block_on};
 use crate::cli::diagnostic::hints;
 use crate::cli::error::{CliError, Exit, problem_exit};
@@ -107,13 +107,17 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     if args.same_sequences {
         same_sequences::check(&marks)?;
     }
+    omit_empty_tables(&mut marks, output);
     let sizes = match args.margin {
         Some(default) => Some(Sizes::new(default, &args.margin_for, &marks)?),
         None => None,
     };
     if args.margin.is_some() {
         output.note(MARGIN_WARNING);
-    } else if marks.iter().any(|mark| mark.origin != Origin::List) {
+    } else if marks
+        .iter()
+        .any(|mark| matches!(mark.origin, Origin::Counter | Origin::LastValue))
+    {
         output.note(STOP_WARNING);
     }
     let client = args.connect.client()?;
@@ -215,6 +219,7 @@ async fn apply(
             overlapping.push(&mark.sequence);
         }
     }
+    warn_of_lower_bounds(&marks, &existing, output);
     note_overlapping_blocks(overlapping, output);
     for line in interleaved.warnings(&marks, client, &commands, run).await {
         output.note(line);
@@ -225,6 +230,41 @@ async fn apply(
         status,
         margins,
     })
+}
+
+/// Removes the entries of converted tables without ids. They would start a missing sequence at 1,
+/// although other shards may store its ids.
+fn omit_empty_tables(marks: &mut Vec<Mark>, output: &Output) {
+    let is_empty = |mark: &mut Mark| mark.origin == Origin::StoredIds && mark.value.is_none();
+    let omitted = Vec::from_iter(marks.extract_if(.., is_empty));
+    let mut names = BTreeSet::from_iter(omitted.iter().map(|mark| &mark.sequence));
+    for mark in marks.iter() {
+        names.remove(&mark.sequence);
+    }
+    if !names.is_empty() {
+        output.note(format_args!(
+            "note: the tables store no ids of {}, so the import omits these sequences",
+            list_names(&names)
+        ));
+    }
+}
+
+/// Warns about the sequences that were missing, or below the ids of their converted tables.
+fn warn_of_lower_bounds(marks: &[Mark], existing: &Existing, output: &Output) {
+    let mut names = BTreeSet::new();
+    for mark in marks.iter().filter(|mark| mark.origin == Origin::StoredIds) {
+        let before = existing.get(&mark.sequence);
+        if before.is_none_or(|before| !is_covered(mark, before)) {
+            names.insert(&mark.sequence);
+        }
+    }
+    if !names.is_empty() {
+        output.note(format_args!(
+            "warning: a dump has only the stored ids of {}, so higher ids that were already leased \
+             can repeat; see docs/reference/file-formats.md#converted-tables",
+            list_names(&names)
+        ));
+    }
 }
 
 /// Lists the names that a dry run would create, so that a row such as `Total` stands out. They go
@@ -245,7 +285,8 @@ fn list_new_names(results: &[ImportedBody], output: &Output) {
 /// several files is normal: each server of a pair has its own file.
 fn warn_of_repeated_names(marks: &[Mark], output: &Output) {
     let mut highest: BTreeMap<_, &Mark> = BTreeMap::new();
-    for mark in marks {
+    // A converted column can leave its old sequence in the database, under the same name.
+    for mark in marks.iter().filter(|mark| mark.origin != Origin::StoredIds) {
         let Mark {
             location, sequence, ..
         } = mark;
