@@ -33,7 +33,7 @@ JOIN pg_attribute ON attrelid = relid AND attnum = number
 JOIN pg_type t ON t.oid = atttypid AND typcategory = 'N'
 CROSS JOIN LATERAL (SELECT nullif(greatest(atttypmod, typtypmod), -1) - 4) AS m (modifier);
 
-CREATE TABLE highwater.plan AS
+CREATE UNLOGGED TABLE highwater.plan AS
 SELECT seqrelid::regclass AS source,
   regexp_replace(concat_ws('.', nullif(nspname, 'public'), relname), '[^A-Za-z0-9._:-]', '_', 'g') AS sequence,
   NULL::numeric AS at_least, NULL::numeric AS start, seqincrement AS increment,
@@ -49,6 +49,58 @@ WHERE NOT EXISTS ( -- Skip a sequence if it or its table belongs to an extension
 -- The generated names must differ. Afterward, the operator may give one name to the sequences of several shards.
 ALTER TABLE highwater.plan ADD PRIMARY KEY (source), ADD CONSTRAINT plan_sequence_key UNIQUE (sequence);
 ALTER TABLE highwater.plan DROP CONSTRAINT plan_sequence_key;
+
+-- A publication FOR ALL TABLES includes every logged table, and a subscriber halts at a row of a table that it lacks.
+-- Under such a publication, the table stays unlogged, so a crash or a failover empties it.
+SELECT EXISTS (SELECT FROM pg_publication WHERE puballtables) AS publishes_all_tables \gset
+\if :publishes_all_tables
+  ALTER TABLE highwater.plan RENAME TO plan_rows;
+
+  -- A materialized view is logged, but never published. It omits the marks, which read_marks can read again.
+  CREATE MATERIALIZED VIEW highwater.saved_plan AS
+  SELECT source, sequence, increment, max_value, old_max_value FROM highwater.plan_rows;
+
+  CREATE FUNCTION highwater.save_plan() RETURNS trigger LANGUAGE plpgsql AS $$
+  BEGIN
+    -- A statement that changes no row, such as DELETE WHERE false, must not save an emptied plan.
+    IF NOT EXISTS (SELECT FROM highwater.plan_rows) THEN
+      IF TG_OP <> 'DELETE' THEN RETURN NULL; END IF;
+      IF NOT EXISTS (SELECT FROM deleted) THEN RETURN NULL; END IF;
+    END IF;
+    -- REFRESH takes its snapshot before it waits for its own lock, so it would miss a concurrent edit.
+    PERFORM pg_advisory_xact_lock(hashtext('highwater.plan'), 0);
+    REFRESH MATERIALIZED VIEW highwater.saved_plan;
+    RETURN NULL;
+  END $$;
+  CREATE TRIGGER save_edit AFTER INSERT OR UPDATE OF source, sequence, increment, max_value, old_max_value
+  ON highwater.plan_rows EXECUTE FUNCTION highwater.save_plan();
+  CREATE TRIGGER save_deletion AFTER DELETE
+  ON highwater.plan_rows REFERENCING OLD TABLE AS deleted EXECUTE FUNCTION highwater.save_plan();
+
+  CREATE PROCEDURE highwater.recover_plan() LANGUAGE plpgsql AS $$
+  DECLARE
+    -- The trigger cannot refresh a view that the INSERT is reading.
+    saved CONSTANT highwater.saved_plan[] := ARRAY(SELECT s FROM highwater.saved_plan s);
+  BEGIN
+    INSERT INTO highwater.plan_rows (source, sequence, increment, max_value, old_max_value, stopped)
+    SELECT *, false FROM unnest(saved) ON CONFLICT DO NOTHING;
+  END $$;
+
+  -- With an emptied plan, cap.sql would succeed and cap nothing. Every use of the plan therefore calls this function.
+  -- PostgreSQL evaluates a STABLE condition without columns before the scan, even if the table has no rows.
+  CREATE FUNCTION highwater.assert_plan_is_intact() RETURNS boolean LANGUAGE plpgsql STABLE AS $$
+  BEGIN
+    IF EXISTS (SELECT FROM highwater.saved_plan) AND NOT EXISTS (SELECT FROM highwater.plan_rows) THEN
+      RAISE 'a crash or a failover has emptied the plan'
+        USING HINT = 'Run CALL highwater.recover_plan(); and repeat this step. '
+          'If you have not exported the marks yet, also call highwater.read_marks again.';
+    END IF;
+    RETURN true;
+  END $$;
+  CREATE VIEW highwater.plan AS SELECT * FROM highwater.plan_rows WHERE highwater.assert_plan_is_intact() WITH CHECK OPTION;
+\else
+  ALTER TABLE highwater.plan SET LOGGED;
+\endif
 
 -- A sequence that was not stopped, or whose stop was undone, has no mark here, so the import fails.
 CREATE VIEW highwater.final_marks AS
@@ -125,7 +177,14 @@ BEGIN
       USING HINT = 'Only if no writer has moved to Highwater, undo that with ' || (SELECT string_agg(undo, ' ') FROM highwater.capped);
   END IF;
   DROP VIEW highwater.columns, highwater.final_marks, highwater.counters, highwater.capped;
-  DROP TABLE highwater.plan;
+  IF to_regclass('highwater.plan_rows') IS NULL THEN
+    DROP TABLE highwater.plan;
+  ELSE
+    DROP VIEW highwater.plan;
+    DROP MATERIALIZED VIEW highwater.saved_plan;
+    DROP TABLE highwater.plan_rows;
+    DROP ROUTINE highwater.save_plan, highwater.recover_plan, highwater.assert_plan_is_intact;
+  END IF;
   DROP ROUTINE IF EXISTS highwater.check_plan, highwater.read_marks, highwater.drop_plan,
     highwater.keep_tables, highwater.missing_grants, highwater.switch_defaults;
   IF to_regproc('highwater.next_id') IS NULL THEN

@@ -32,6 +32,7 @@ class Database:
         self.case = case
         self.name = f"db{value(case.superuser, 'SELECT count(*) FROM pg_database')}"
         case.superuser.execute(f"CREATE DATABASE {self.name}")
+        self.server = case.server
         self.admin = self.connect("postgres")
         self.home = case.directory()
         self.copy_scripts(scripts)
@@ -42,12 +43,12 @@ class Database:
             shutil.copy(scripts / script.relative_to(RELEASES[0]), self.home)
 
     def connect(self, user="app"):
-        connection = self.case.server.connect(user, self.name)
+        connection = self.server.connect(user, self.name)
         self.case.addCleanup(connection.close)
         return connection
 
     def try_psql(self, *arguments):
-        address = self.case.server.address(database=self.name)
+        address = self.server.address(database=self.name)
         command = [programs() / "psql", "-Xq", "-v", "VERBOSITY=verbose", address, *arguments]
         return subprocess.run(
             command, cwd=self.home, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=PATIENCE
@@ -394,3 +395,71 @@ class Scripts(Server):
                 database.connect("old_app").execute(INSERT)
 
         self.check_each_source(check)
+
+
+class PublishedScripts(Scripts):
+    """Repeats the released steps under a publication FOR ALL TABLES. The added cases need the current plan.sql."""
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        with cls.server.connect(database="template1") as template:
+            template.execute("CREATE PUBLICATION everything FOR ALL TABLES")
+
+    def fail_over(self, database):
+        """Continues on a promoted replica, whose unlogged tables are empty, as after a crash."""
+        database.server = Postgres(self, primary=self.server)
+        database.server.run("SELECT pg_promote()")
+        database.admin = database.connect("postgres")
+
+    def test_plan_is_not_published(self):
+        database = Database(self, ROOT)
+
+        self.create_plan(database)
+
+        self.assertEqual(value(database.admin, "SELECT array_agg(tablename) FROM pg_publication_tables"), ["photos"])
+
+    def test_emptied_plan_fails_every_step_until_it_is_recovered(self):
+        database = Database(self, ROOT)
+        database.admin.execute("CREATE TABLE albums (id serial)")
+        self.create_plan(database)
+        database.psql("-f", "switch.sql", "-c", "CALL highwater.keep_tables('photos')")
+        self.import_with_margin(database)
+        database.psql("-f", "cap.sql")
+        undo = value(database.admin, "SELECT undo FROM highwater.capped")
+        marks = database.psql("-c", MARKS)
+
+        self.fail_over(database)
+
+        fix = "CALL highwater.recover_plan();"
+        self.assert_script_fails(database.try_psql("-f", "cap.sql"), "P0001")
+        for statement in [
+            *(f"TABLE highwater.{name}" for name in PUBLIC_RELATIONS),
+            "INSERT INTO highwater.plan (source) VALUES ('albums_id_seq')",
+            "UPDATE highwater.plan SET increment = 1",
+            "DELETE FROM highwater.plan",
+            "CALL highwater.read_marks(stop => true)",
+            "CALL highwater.keep_tables('photos')",
+            "CALL highwater.switch_defaults(rehearse => false)",
+            "CALL highwater.drop_plan()",
+        ]:
+            self.assertIn(fix, database.try_psql("-c", statement).stderr, statement)
+        # The planner omits the view's condition from this statement, which must not save the empty plan.
+        database.try_psql("-c", "DELETE FROM highwater.plan WHERE false")
+
+        database.psql("-c", fix)
+        self.assertEqual(value(database.admin, "SELECT undo FROM highwater.capped"), undo)
+        self.assertIsNone(value(database.admin, "SELECT at_least FROM highwater.plan"))
+        database.psql("-c", "CALL highwater.read_marks(stop => false)")
+        database.psql("-c", fix)  # A second call changes nothing.
+        self.assertEqual(database.psql("-c", MARKS), marks)
+
+    def test_plan_without_a_publication_needs_no_recovery(self):
+        database = Database(self, ROOT)
+        database.admin.execute("DROP PUBLICATION everything")
+        self.create_plan(database)
+        database.psql("-c", "CALL highwater.read_marks(stop => true)")
+
+        self.fail_over(database)
+
+        self.assertEqual(value(database.admin, "SELECT at_least FROM highwater.final_marks"), 100)

@@ -442,6 +442,11 @@ async fn sql_scripts_keep_their_names_steps_and_errors() {
     assert_passes("test_released_sql.Scripts").await;
 }
 
+#[tokio::test]
+async fn sql_scripts_publish_nothing_and_their_plan_survives_a_failover() {
+    assert_passes("test_released_sql.PublishedScripts").await;
+}
+
 #[test]
 fn interface_still_has_every_name_and_code() {
     let output = Command::new("python3")
