@@ -11,6 +11,7 @@ mod fixed_replies;
 pub(crate) mod fuzzing;
 mod message;
 mod query;
+mod refill;
 mod reply;
 mod select;
 mod settings;

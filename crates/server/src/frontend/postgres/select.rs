@@ -77,7 +77,7 @@ pub(super) struct Rows {
 }
 
 impl Rows {
-    fn listed(rows: impl Iterator<Item = Vec<Value>> + Send + Sync + 'static) -> Self {
+    pub(super) fn listed(rows: impl Iterator<Item = Vec<Value>> + Send + Sync + 'static) -> Self {
         Self {
             listed: Some(Box::new(rows)),
             ..Self::default()
@@ -138,6 +138,7 @@ impl Backend {
             Source::OneRow => 1,
             Source::Series(bounds) => row_count(bounds, parameters)?,
             Source::Sequence(name) => return self.sequence_row(name, &select.columns).await,
+            Source::Refill(arguments) => return Box::pin(self.refill(arguments, parameters)).await,
             Source::AllSequences => return self.all_sequences().await,
             Source::Fixed(reply) => {
                 self.session.check()?;
@@ -273,6 +274,9 @@ impl Backend {
             Expression::Setting(name) if name == "transaction_read_only" => {
                 text(if self.is_read_only() { "on" } else { "off" })
             }
+            Expression::Setting(name) if name == "highwater_cluster_id" => {
+                text(&self.session.cluster_id()?)
+            }
             Expression::Setting(name) => text(settings::show(name)?),
             Expression::SetConfig([name, value]) => {
                 let value = resolve_text(value, parameters)?;
@@ -318,7 +322,7 @@ impl Backend {
 }
 
 /// Converts a mark or a setting. No id above the highest `bigint` is granted through this protocol.
-fn bigint(number: u64) -> Value {
+pub(super) fn bigint(number: u64) -> Value {
     Value::Integer(number.try_into().unwrap_or(i64::MAX))
 }
 
@@ -344,7 +348,10 @@ fn row_count([first, last]: &[Argument; 2], parameters: &[Value]) -> Result<u32,
     })
 }
 
-fn resolve<'a>(argument: &'a Argument, parameters: &'a [Value]) -> Result<&'a Value, Error> {
+pub(super) fn resolve<'a>(
+    argument: &'a Argument,
+    parameters: &'a [Value],
+) -> Result<&'a Value, Error> {
     match argument {
         Argument::Literal(value) => Ok(value),
         Argument::Parameter(index) => parameters.get(*index).ok_or_else(|| {

@@ -37,6 +37,7 @@ pub(crate) struct Lease {
     sequence: Spellings,
     count: RangeCount,
     reported: Reported,
+    urgency: Urgency,
 }
 
 impl Lease {
@@ -59,7 +60,16 @@ impl Lease {
             sequence: sequence.into(),
             count,
             reported,
+            urgency: Urgency::Needed,
         })
+    }
+
+    /// Marks a lease that no caller waits for, so that it leaves a part of the quota to others.
+    pub(crate) fn optional(self) -> Self {
+        Self {
+            urgency: Urgency::Optional,
+            ..self
+        }
     }
 
     /// Fails if the client would misread `range` and so use ids that it was not granted.
@@ -225,7 +235,7 @@ impl Request<'_> {
         let choice = self.choose(lease).await?;
         let charged =
             self.service
-                .charge_lease(&self.caller, lease.part(&choice), Urgency::Needed)?;
+                .charge_lease(&self.caller, lease.part(&choice), lease.urgency)?;
         lease.check_granted(self.grant(lease, &choice, charged).await?)
     }
 

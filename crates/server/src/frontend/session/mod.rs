@@ -183,6 +183,11 @@ impl ClientSession {
         Ok(Box::pin(request.service.readable(request.context(), limit)).await?)
     }
 
+    /// Returns the id of this node's cluster.
+    pub(crate) fn cluster_id(&self) -> Result<String, Failure> {
+        Ok(self.listener.handle.service()?.cluster_id().to_owned())
+    }
+
     /// Returns whether the operator lets clients set an expiry on this name, which has no effect.
     pub(crate) fn accepts_expiry(&self, name: &SequenceName) -> bool {
         let service = self.listener.handle.service();

@@ -9,6 +9,8 @@ use crate::frontend::postgres::value::{
 };
 use crate::frontend::sql::{Cursor, FixedReply, Token};
 
+/// The result of `highwater_refill`.
+const REFILL_COLUMNS: [(&str, Oid); 3] = [("first_id", INT8), ("increment", INT8), ("size", INT8)];
 /// Maximum columns of a result.
 /// Test: `columns_and_parameters_of_a_statement_are_limited`.
 const COLUMNS_MAX: usize = 32;
@@ -29,6 +31,8 @@ pub(in crate::frontend::postgres) enum Source {
     OneRow,
     /// The bounds of `generate_series`.
     Series([Argument; 2]),
+    /// The arguments of `highwater_refill`.
+    Refill([Argument; 4]),
     /// The one row of a sequence.
     Sequence(String),
     /// `information_schema.sequences`.
@@ -75,6 +79,9 @@ impl Select {
             return Some(Self::listed(&SEQUENCE_COLUMNS, Source::AllSequences));
         }
         let mut parser = Parser { cursor, types };
+        if parser.cursor.eat("* from highwater_refill (") {
+            return Some(Self::listed(&REFILL_COLUMNS, parser.refill()?));
+        }
         let is_table_function = parser.cursor.eat("* from");
         let mut columns = vec![parser.column()?];
         let mut source = Source::OneRow;
@@ -255,6 +262,18 @@ impl Parser<'_, '_> {
             self.cursor.expect(")")?;
         }
         Some(Source::Series(bounds))
+    }
+
+    /// Parses the arguments of `highwater_refill`.
+    fn refill(&mut self) -> Option<Source> {
+        let arguments = [
+            self.argument(REGCLASS)?,
+            self.next_argument(INT8)?,
+            self.next_argument(INT8)?,
+            self.next_argument(BOOL)?,
+        ];
+        self.cursor.expect(")")?;
+        Some(Source::Refill(arguments))
     }
 
     fn next_argument(&mut self, expected: Oid) -> Option<Argument> {
