@@ -26,6 +26,8 @@ pub mod history;
 mod import;
 #[cfg(feature = "cli")]
 mod marks;
+#[cfg(feature = "cli")]
+mod postgres;
 pub mod wire;
 
 pub use highwater_common::secrets::{SecretError, TokenSecret, TokenSecretError};

@@ -1,6 +1,84 @@
--- Defines the procedures that give serial and identity columns the default highwater.next_id. They work on the sequences in
--- highwater.plan. This script itself changes no table. See docs/guide/shards.md.
+-- Defines the routines that give serial and identity columns the default highwater.next_id. This script itself changes no table.
+--
+-- `highwater postgres convert` uses the rules in the first part. The second part applies them to the sequences in
+-- highwater.plan. See "Convert with scripts" in docs/reference/shards.md.
 \set ON_ERROR_STOP on
+
+-- Returns the roles that can insert into these tables, directly, in a partition or through views.
+CREATE OR REPLACE FUNCTION highwater.inserting_roles(targets regclass[]) RETURNS SETOF regrole
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+  WITH RECURSIVE writable (relid) AS (
+    SELECT unnest(targets)::oid
+    UNION
+    SELECT other FROM writable, LATERAL (
+      SELECT inhrelid FROM pg_inherits JOIN pg_class c ON c.oid = inhrelid AND relispartition WHERE inhparent = relid
+      UNION ALL
+      SELECT v.oid FROM pg_depend JOIN pg_rewrite r ON r.oid = objid JOIN pg_class v ON v.oid = ev_class
+      WHERE (classid, refclassid, refobjid) = ('pg_rewrite'::regclass, 'pg_class'::regclass, relid)
+        -- The bit 8 means that the view accepts INSERT. It inserts with its owner's privileges.
+        AND CASE WHEN has_any_column_privilege(v.relowner, relid, 'INSERT') THEN pg_relation_is_updatable(v.oid, false) & 8 <> 0 END
+    ) AS paths (other)
+  )
+  SELECT r.oid::regrole FROM pg_roles r
+  WHERE rolname !~ '^pg_' AND EXISTS (SELECT FROM writable WHERE has_any_column_privilege(r.oid, relid, 'INSERT'))
+$$;
+
+-- Returns the privileges that a role lacks for highwater.next_id. It calls dblink itself for a sequence without a buffer.
+CREATE OR REPLACE FUNCTION highwater.missing_privileges(role regrole, uses_dblink boolean) RETURNS SETOF text
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT 'USAGE ON FOREIGN SERVER highwater' WHERE NOT has_server_privilege(role, 'highwater', 'USAGE')
+  UNION ALL
+  SELECT 'USAGE ON SCHEMA ' || n.oid::regnamespace FROM pg_namespace n, pg_extension
+  WHERE extname = 'dblink' AND (nspname = 'highwater' OR uses_dblink AND n.oid = extnamespace)
+    AND NOT has_schema_privilege(role, n.oid, 'USAGE')
+  UNION ALL
+  SELECT 'EXECUTE ON FUNCTION ' || p.oid::regprocedure FROM pg_proc p, pg_extension
+  WHERE extname = 'dblink' AND NOT has_function_privilege(role, p.oid, 'EXECUTE') AND (
+    p.oid = to_regproc('highwater.next_id') OR uses_dblink AND pronamespace = extnamespace AND proname IN ('dblink', 'dblink_connect',
+      'dblink_disconnect', 'dblink_error_message', 'dblink_get_connections', 'dblink_get_result', 'dblink_is_busy', 'dblink_send_query'))
+$$;
+
+-- Returns the numeric columns that take their ids directly from a sequence.
+CREATE OR REPLACE FUNCTION highwater.supplied_columns(source regclass)
+RETURNS TABLE (relation regclass, attname name, is_identity boolean)
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET standard_conforming_strings = on AS $$
+  SELECT attrelid::regclass, attname, attidentity <> ''
+  FROM (
+    SELECT refobjid, refobjsubid FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, source, 'i')
+    UNION
+    SELECT adrelid, adnum FROM pg_depend JOIN pg_attrdef d ON d.oid = objid
+    WHERE (classid, refclassid, refobjid) = ('pg_attrdef'::regclass, 'pg_class'::regclass, source)
+      -- The CASE keeps pg_get_expr from locking other tables. Unlike format, it does not escape a backslash.
+      AND CASE WHEN d.oid = objid THEN
+        pg_get_expr(adbin, adrelid) = 'nextval(''' || replace(source::text, '''', '''''') || '''::regclass)' END
+  ) AS uses (relid, number)
+  JOIN pg_attribute ON (attrelid, attnum) = (relid, number)
+  JOIN pg_type t ON t.oid = atttypid AND typcategory = 'N'
+  ORDER BY 1
+$$;
+
+-- Gives the columns of a local sequence the default highwater.next_id, and drops that sequence.
+CREATE OR REPLACE FUNCTION highwater.switch_sequence(source regclass, sequence_name text) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+  col record;
+BEGIN
+  FOR col IN SELECT s.*, relkind FROM highwater.supplied_columns(source) s JOIN pg_class c ON c.oid = relation ORDER BY relation LOOP
+    IF col.is_identity THEN
+      EXECUTE format('ALTER TABLE %s ALTER %I DROP IDENTITY', col.relation, col.attname);
+    END IF;
+    -- Partitions share the keys of their table, but a table that inherits may have a sequence of its own.
+    EXECUTE format('ALTER TABLE %s %s ALTER %I SET DEFAULT highwater.next_id(%L)',
+      CASE WHEN col.relkind <> 'p' THEN 'ONLY' END, col.relation, col.attname, sequence_name);
+  END LOOP;
+  -- If the sequence stayed, currval would return the id of an earlier row. The statement fails if anything else depends
+  -- on the sequence. DROP IDENTITY has already dropped the sequence of an identity column.
+  IF EXISTS (SELECT FROM pg_sequence WHERE seqrelid = source) THEN
+    EXECUTE format('DROP SEQUENCE %s', source);
+  END IF;
+END $$;
+
+-- The steps for a plan
 
 -- Removes every sequence from the plan, except those of these tables. A table may have switched already.
 CREATE OR REPLACE PROCEDURE highwater.keep_tables(VARIADIC tables regclass[]) LANGUAGE plpgsql AS $$
@@ -26,27 +104,11 @@ BEGIN
   DELETE FROM highwater.plan WHERE source <> ALL (kept);
 END $$;
 
--- Returns the roles that can insert into a table, directly, in a partition or through views, but may not lease ids.
--- Each row has one statement that the role needs.
+-- Returns the roles that can insert into a table, but may not lease ids. Each row has one statement that the role needs.
 CREATE OR REPLACE FUNCTION highwater.missing_grants(target regclass) RETURNS TABLE (grantee text, statement text)
 LANGUAGE sql STABLE AS $$
-  WITH RECURSIVE writable (relid) AS (
-    (SELECT target::oid UNION SELECT relid::oid FROM pg_partition_tree(target))
-    UNION
-    SELECT v.oid FROM writable
-    JOIN pg_depend ON (classid, refclassid, refobjid) = ('pg_rewrite'::regclass, 'pg_class'::regclass, relid)
-    JOIN pg_rewrite r ON r.oid = objid
-    JOIN pg_class v ON v.oid = ev_class
-    -- The bit 8 means that the view accepts INSERT. It inserts with its owner's privileges.
-    WHERE pg_relation_is_updatable(v.oid, false) & 8 <> 0 AND has_any_column_privilege(v.relowner, relid, 'INSERT')
-  )
-  SELECT quote_ident(rolname), format('GRANT USAGE ON %s TO %I;', object, rolname)
-  FROM pg_roles r, pg_extension, LATERAL (VALUES
-    ('FOREIGN SERVER highwater', has_server_privilege(r.oid, 'highwater', 'USAGE')),
-    ('SCHEMA ' || extnamespace::regnamespace, has_schema_privilege(r.oid, extnamespace, 'USAGE'))
-  ) AS needed (object, is_granted)
-  WHERE extname = 'dblink' AND rolname !~ '^pg_' AND NOT is_granted
-    AND EXISTS (SELECT FROM writable WHERE has_any_column_privilege(r.oid, relid, 'INSERT'))
+  SELECT role::text, format('GRANT %s TO %s;', privilege, role)
+  FROM highwater.inserting_roles(ARRAY[target]) AS role, highwater.missing_privileges(role, uses_dblink => true) AS privilege
 $$;
 
 -- Replaces the default of each column, and drops its sequence. Each sequence has a transaction of its own, which a rehearsal
@@ -84,16 +146,7 @@ BEGIN
         USING HINT = 'Advance the sequence above the highest id of all shards.';
     END IF;
 
-    FOR col IN
-      SELECT relation, c.attname, a.attidentity <> '' AS is_identity, relkind = 'p' AS is_partitioned
-      FROM highwater.columns c
-      JOIN pg_class t ON t.oid = relation
-      JOIN pg_attribute a ON (a.attrelid, a.attname) = (relation, c.attname)
-      LEFT JOIN pg_attrdef ON (adrelid, adnum) = (a.attrelid, a.attnum)
-      WHERE source = s.source
-        AND (a.attidentity <> '' OR pg_get_expr(adbin, adrelid) = format('nextval(%L::regclass)', old_name))
-      ORDER BY relation
-    LOOP
+    FOR col IN SELECT * FROM highwater.supplied_columns(s.source) LOOP
       SELECT string_agg(DISTINCT grantee, ', '), string_agg(statement, ' ') INTO roles, grants
       FROM highwater.missing_grants(col.relation);
       IF roles IS NOT NULL THEN
@@ -101,12 +154,6 @@ BEGIN
           USING HINT = 'As the owner of each object, run ' || grants;
       END IF;
 
-      IF col.is_identity THEN
-        EXECUTE format('ALTER TABLE %s ALTER %I DROP IDENTITY', col.relation, col.attname);
-      END IF;
-      -- Partitions share the keys of their table, but a table that inherits may have a sequence of its own.
-      EXECUTE format('ALTER TABLE %s %s ALTER %I SET DEFAULT highwater.next_id(%L)',
-        CASE WHEN NOT col.is_partitioned THEN 'ONLY' END, col.relation, col.attname, s.sequence);
       RAISE NOTICE '% %.% to the sequence %',
         CASE WHEN rehearse THEN 'would switch' ELSE 'switching' END, col.relation, col.attname, s.sequence;
       switched := switched + 1;
@@ -116,11 +163,7 @@ BEGIN
       RAISE 'no column takes its ids directly from %', old_name
         USING HINT = 'Call highwater.keep_tables with only the tables to convert, and leave out any that this sequence belongs to.';
     END IF;
-    -- If the sequence stayed, currval would return the id of an earlier row. The statement fails if anything else depends
-    -- on the sequence. DROP IDENTITY has already dropped the sequence of an identity column.
-    IF to_regclass(old_name) IS NOT NULL THEN
-      EXECUTE format('DROP SEQUENCE %s', old_name);
-    END IF;
+    PERFORM highwater.switch_sequence(s.source, s.sequence);
     DELETE FROM highwater.plan WHERE source = s.source;
 
     IF rehearse THEN ROLLBACK; ELSE COMMIT; END IF;

@@ -134,6 +134,12 @@ impl Connect {
         format!(" --url {urls}{trust}{}", pin.unwrap_or_default())
     }
 
+    /// Returns whether the nodes' URLs use TLS.
+    pub(super) fn has_tls(&self) -> bool {
+        let mut urls = self.nodes.urls.iter();
+        urls.any(|url| url.trim().to_ascii_lowercase().starts_with("https:"))
+    }
+
     pub(super) fn pin(&self) -> &ClusterPin {
         &self.nodes.pin
     }

@@ -121,7 +121,9 @@ impl CliError {
     /// Returns the user-facing form of this error.
     pub(super) fn diagnostic(&self) -> Diagnostic {
         match self {
-            Self::Usage { diagnostic, .. } | Self::Input { diagnostic, .. } => diagnostic.clone(),
+            Self::Usage { diagnostic, .. }
+            | Self::Input { diagnostic, .. }
+            | Self::Shard { diagnostic, .. } => diagnostic.clone(),
             Self::Client(error) => Diagnostic::from_client_error(error),
             Self::UnfinishedChange { error, retry } => Diagnostic::from_client_error(error)
                 .hint(format_args!("{}; {retry}", hints::for_error(error))),

@@ -159,6 +159,13 @@ pub(super) enum CliError {
         code: &'static str,
         diagnostic: Diagnostic,
     },
+    /// A command for PostgreSQL shards failed.
+    #[error("{diagnostic}")]
+    Shard {
+        code: &'static str,
+        exit: Exit,
+        diagnostic: Diagnostic,
+    },
     /// An import stopped partway.
     #[error("{location}: {sequence}{}", partial_import_suffix(*done))]
     NotImported {
@@ -276,6 +283,7 @@ impl CliError {
             Self::Exists { .. } | Self::Restore(RestoreError::NotEmpty { .. }) => Exit::Conflict,
             Self::NotPruned { .. } | Self::Init(InitError::AlreadyMember { .. }) => Exit::Conflict,
             Self::NoMember { .. } | Self::NoCode { .. } => Exit::NotFound,
+            Self::Shard { exit, .. } => *exit,
             Self::NotReady { .. } => Exit::TimedOut,
             Self::NoAnswer { .. } | Self::NoLeader | Self::NoLearner => Exit::Unavailable,
             Self::Harness(_)
@@ -324,7 +332,7 @@ impl CliError {
             Self::Nodes(BuildError::Authorities(_)) => "invalid_ca_file",
             Self::Nodes(_) => "invalid_url",
             Self::Check(CheckError::Read { .. }) => "invalid_history",
-            Self::Input { code, .. } => code,
+            Self::Input { code, .. } | Self::Shard { code, .. } => code,
             Self::Read { .. } => "cannot_read",
             Self::Open { .. } | Self::Check(CheckError::Open { .. }) => "cannot_open",
             Self::NoMember { .. } => "unknown_member",

@@ -11,7 +11,10 @@ pub(super) const COLUMNS_MAX: usize = 80;
 /// The groups of the root help. Tests find the groups by the first word of their headings.
 const GROUPS: [(&str, &[&str]); 5] = [
     ("Commands to get started", &["demo", "serve", "status"]),
-    ("Commands for ids", &["sequence", "lease", "next", "agent"]),
+    (
+        "Commands for ids",
+        &["sequence", "lease", "next", "agent", "postgres"],
+    ),
     (
         "Commands to operate a cluster",
         &[

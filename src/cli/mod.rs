@@ -34,7 +34,8 @@ use serde_json::json;
 use command_line::{CommandLine, Invocation, ParseError};
 use commands::{
     agent, backup, bench, cert, chaos, cluster, completions, demo, errors, init, inspect, lease,
-    man, member, next, openapi, reset, restore, sequence, serve, token, top, verify, wait,
+    man, member, next, openapi, postgres, reset, restore, sequence, serve, token, top, verify,
+    wait,
 };
 use error::{CliError, Exit};
 use logging::{Filter, LogFormat, LogLevelArg};
@@ -108,6 +109,8 @@ enum CliCommand {
     },
     /// Create, inspect, change, import, export and retire sequences
     Sequence(sequence::Args),
+    /// Convert and check PostgreSQL shards, and detach their copies
+    Postgres(postgres::Args),
     /// Prepare a cluster, show its status, transfer leadership or finish a restore
     Cluster(cluster::Args),
     /// List, add, remove and replace the nodes of a running cluster
@@ -229,6 +232,7 @@ fn run(invocation: Invocation, output: &Output) -> Result<Exit, CliError> {
             agent::run(args, &settings, output)
         }
         CliCommand::Sequence(args) => sequence::run(args, output),
+        CliCommand::Postgres(args) => postgres::run(&args, output),
         CliCommand::Cluster(args) => cluster::run(&args, output),
         CliCommand::Member(args) => member::run(&args, output),
         CliCommand::Token(args) => token::run(args, output),

@@ -16,6 +16,7 @@ pub(super) mod man;
 pub(super) mod member;
 pub(super) mod next;
 pub(super) mod openapi;
+pub(super) mod postgres;
 pub(super) mod prepare;
 pub(super) mod reset;
 pub(super) mod restore;

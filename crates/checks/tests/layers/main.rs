@@ -101,7 +101,8 @@ agent                  | agent                              | server::cross_site
 bench                  | bench                              | history
 marks                  | marks                              | server::sql
 import                 | import                             | marks
-cli                    | cli                                | history harness server agent bench marks import
+postgres               | postgres                           | import
+cli                    | cli                                | history harness server agent bench marks import postgres
 public_api             | chaos client fuzzing history wire  | history harness server marks
 ";
 

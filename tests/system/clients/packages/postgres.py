@@ -35,7 +35,7 @@ def unprivileged(directory):
 class Postgres:
     """A server whose users need no password. The case's cleanup stops it. With `primary`, it is a streaming replica."""
 
-    def __init__(self, case, primary=None):
+    def __init__(self, case, primary=None, settings=()):
         home = case.directory()
         self.host = str(home)
         self.log = home / "log"
@@ -45,7 +45,7 @@ class Postgres:
         else:
             create = [programs() / "initdb", "--auth=trust", "--encoding=UTF8", "--no-locale"]
         run(*launcher, *create, "-D", "data", "--username=postgres", "--no-sync", cwd=home)
-        command = [programs() / "postgres", "-D", "data", "-h", "", "-k", home, "-F"]
+        command = [programs() / "postgres", "-D", "data", "-h", "", "-k", home, "-F", *(f"--{each}" for each in settings)]
         with self.log.open("w") as output:
             self.server = subprocess.Popen([*launcher, *command], cwd=home, stdout=output, stderr=output)
         case.addCleanup(self.stop)

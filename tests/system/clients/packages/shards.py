@@ -1,9 +1,10 @@
 """Starts a cluster with PostgreSQL listeners, and shards whose column defaults lease from it."""
 
 import json
+import subprocess
 
 from cluster import Cluster, claim_port
-from nodes import cli
+from nodes import PATIENCE, PROGRAM, cli
 from postgres import Postgres, programs
 from tools import ROOT, run
 
@@ -39,6 +40,25 @@ class ListeningCluster(Cluster):
 
     def mark(self, name):
         return int(json.loads(self.cli("sequence", "show", name, "--json"))["high"] or 0)
+
+    def postgres_command(self, action, *arguments):
+        """Returns the command line of `highwater postgres` for this cluster."""
+        command = [*PROGRAM, "postgres", action, *arguments]
+        if action in ("convert", "check"):
+            command += ["--url", ",".join(self.urls), "--token-file", self.admin_token(), "--timeout", f"{PATIENCE:.0f}s"]
+        if action == "convert" and "--listener" not in arguments:
+            command += ["--listener", ",".join(f"127.0.0.1:{port}" for port in self.ports)]
+        return list(map(str, command))
+
+    def postgres(self, action, *arguments, code=0):
+        """Runs `highwater postgres`, which must exit with this code, and returns its standard output and error."""
+        streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        done = subprocess.run(self.postgres_command(action, *arguments), text=True, **streams)
+        assert done.returncode == code, f"exit code {done.returncode}: {done.stdout}"
+        return done.stdout
+
+    def convert(self, *arguments, code=0):
+        return self.postgres("convert", *arguments, "--yes", code=code)
 
     def foreign_server(self, token):
         hosts = ",".join("127.0.0.1" for _ in self.ports)

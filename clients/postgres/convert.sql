@@ -1,0 +1,303 @@
+-- Defines the routines that `highwater postgres` calls on a shard. They are not a public interface.
+--
+-- The command runs this script after highwater.sql and the rules of switch.sql, in one transaction with
+-- the search_path pg_catalog. It creates no table, so a publication FOR ALL TABLES publishes nothing new.
+-- src/postgres/convert.rs has the order of the steps, and the invariant that this order keeps.
+
+----------------------------------------------------------------------------------------------------
+-- The link to the cluster
+
+-- Creates the foreign server if it is missing, and sets these options. A null value removes an option.
+CREATE OR REPLACE FUNCTION highwater.set_server(options jsonb) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    change text;
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_foreign_server WHERE srvname = 'highwater') THEN
+        IF NOT has_foreign_data_wrapper_privilege('dblink_fdw', 'USAGE') THEN
+            RAISE insufficient_privilege USING MESSAGE = format('role %I may not use dblink_fdw', current_user),
+                HINT = format('as its owner, run GRANT USAGE ON FOREIGN DATA WRAPPER dblink_fdw TO %I;', current_user);
+        END IF;
+        CREATE SERVER highwater FOREIGN DATA WRAPPER dblink_fdw;
+    END IF;
+    FOR change IN
+        SELECT CASE WHEN value IS NULL THEN format('DROP %I', key)
+            WHEN option_value IS NULL THEN format('ADD %I %L', key, value)
+            ELSE format('SET %I %L', key, value) END
+        FROM jsonb_each_text(options)
+        LEFT JOIN pg_options_to_table((SELECT srvoptions FROM pg_foreign_server WHERE srvname = 'highwater')) ON option_name = key
+        WHERE value IS DISTINCT FROM option_value
+    LOOP
+        EXECUTE format('ALTER SERVER highwater OPTIONS (%s)', change);
+    END LOOP;
+END $$;
+
+-- Keeps parameters and nested statements out of the log and the statistics until the end of the
+-- transaction, as far as the role may.
+CREATE OR REPLACE FUNCTION highwater.hide_parameters() RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    setting text[];
+BEGIN
+    FOREACH setting SLICE 1 IN ARRAY ARRAY[['log_parameter_max_length', '0'], ['log_parameter_max_length_on_error', '0'],
+        ['pg_stat_statements.track', 'none'], ['auto_explain.log_min_duration', '-1']]
+    LOOP
+        BEGIN
+            PERFORM set_config(setting[1], setting[2], true);
+        EXCEPTION WHEN insufficient_privilege THEN
+            NULL;
+        END;
+    END LOOP;
+END $$;
+
+-- Stores the token. DDL has no parameters, so only a function keeps it out of the client's statement.
+CREATE OR REPLACE FUNCTION highwater.set_token(name text, secret text) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    DROP USER MAPPING IF EXISTS FOR PUBLIC SERVER highwater;
+    EXECUTE format('CREATE USER MAPPING FOR PUBLIC SERVER highwater OPTIONS (user %L, password %L)', name, secret);
+EXCEPTION WHEN OTHERS OR query_canceled THEN
+    -- The original error's context has the statement.
+    RAISE USING ERRCODE = SQLSTATE, MESSAGE = SQLERRM;
+END $$;
+
+-- Connects to a node, and returns the id of its cluster. Fails if the token is not valid for one of
+-- these sequences, which need not exist. It takes no id.
+CREATE OR REPLACE FUNCTION highwater.probe(address text, sequence_names text[]) RETURNS text
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    link CONSTANT text := 'highwater_probe';
+    name text;
+    cluster text;
+    ignored text;
+BEGIN
+    ignored := highwater.close_link(link);
+    ignored := highwater.open_link(link, address);
+    cluster := highwater.query_value(link, 'SHOW highwater_cluster_id');
+    FOREACH name IN ARRAY sequence_names LOOP
+        BEGIN
+            ignored := highwater.query_value(link, 'SELECT last_value FROM ' || highwater.quoted(name));
+        EXCEPTION WHEN undefined_table THEN
+            NULL;
+        END;
+    END LOOP;
+    ignored := highwater.close_link(link);
+    RETURN cluster;
+EXCEPTION WHEN OTHERS OR query_canceled THEN
+    ignored := highwater.close_link(link);
+    RAISE;
+END $$;
+
+-- Probes the node at this position with the role and the token that refill the buffers.
+CREATE OR REPLACE FUNCTION highwater.probe_node(node integer, sequence_names text[], permit highwater.permit) RETURNS text
+LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path FROM CURRENT AS $$
+BEGIN
+    RETURN highwater.probe(coalesce((highwater.node_addresses())[node + 1], 'highwater'), sequence_names);
+END $$;
+
+----------------------------------------------------------------------------------------------------
+-- Roles
+
+-- Grants the privileges for highwater.next_id to the roles that can insert into these tables.
+CREATE OR REPLACE FUNCTION highwater.grant_privileges(tables regclass[], uses_dblink boolean) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    role regrole;
+    privilege text;
+BEGIN
+    IF EXISTS (SELECT FROM unnest(tables) AS relation WHERE has_any_column_privilege('public', relation, 'INSERT')) THEN
+        GRANT USAGE ON FOREIGN SERVER highwater TO PUBLIC;
+    END IF;
+    -- Groups come first. Their members then need no grant, which would keep them from being dropped.
+    FOR role IN SELECT r FROM highwater.inserting_roles(tables) AS r
+        ORDER BY (SELECT count(*) FROM (SELECT DISTINCT roleid FROM pg_auth_members) AS groups
+            WHERE roleid <> r AND pg_has_role(r, roleid, 'USAGE'))
+    LOOP
+        FOR privilege IN SELECT highwater.missing_privileges(role, uses_dblink) LOOP
+            BEGIN
+                EXECUTE format('GRANT %s TO %s', privilege, role);
+            EXCEPTION WHEN insufficient_privilege THEN
+                NULL; -- highwater.role_problems reports the statement.
+            END;
+        END LOOP;
+    END LOOP;
+END $$;
+
+-- Runs a query as a role, and returns its error, if any. Does nothing if the session may not set the role.
+CREATE OR REPLACE FUNCTION highwater.error_as(role regrole, query text) RETURNS text
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    has_role boolean := false;
+    detail text;
+BEGIN
+    EXECUTE format('SET LOCAL ROLE %s', role);
+    has_role := true;
+    EXECUTE query;
+    RAISE SQLSTATE 'HW000'; -- This restores the role.
+EXCEPTION WHEN OTHERS THEN
+    GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL;
+    RETURN CASE WHEN has_role AND SQLSTATE <> 'HW000' THEN concat_ws(': ', SQLERRM, nullif(detail, '')) END;
+END $$;
+
+-- Returns the reasons why roles that insert into these tables could not lease. It takes no id. The second
+-- array has the sequence of each table, and is null if the sequences have buffers.
+CREATE OR REPLACE FUNCTION highwater.role_problems(tables regclass[], unbuffered text[]) RETURNS TABLE (problem text, hint text)
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    role regrole;
+    names text[];
+BEGIN
+    FOR role IN SELECT highwater.inserting_roles(tables) LOOP
+        problem := format('role %s can insert, but may not lease ids', role);
+        SELECT 'as the owner of each object, run ' || string_agg(format('GRANT %s TO %s;', privilege, role), ' ') INTO hint
+        FROM (
+            SELECT highwater.missing_privileges(role, unbuffered IS NOT NULL)
+            UNION
+            SELECT 'EXECUTE ON ALL ROUTINES IN SCHEMA highwater' FROM pg_proc
+            WHERE pronamespace = 'highwater'::regnamespace AND NOT has_function_privilege(role, oid, 'EXECUTE')
+            UNION
+            SELECT 'USAGE ON SEQUENCE ' || counter
+            FROM jsonb_object_keys(highwater.settings()) AS name, highwater.register(name, 'counter') AS counter
+            WHERE NOT has_sequence_privilege(role, counter, 'USAGE')
+        ) AS missing (privilege);
+        IF hint IS NOT NULL THEN
+            RETURN NEXT;
+        END IF;
+    END LOOP;
+
+    -- Without a buffer, each role connects with its own user mapping.
+    FOR role, names IN
+        SELECT r, array_agg(DISTINCT name)
+        FROM unnest(tables, unbuffered) AS keys (relation, name), highwater.inserting_roles(ARRAY[relation]) AS r
+        WHERE unbuffered IS NOT NULL AND has_server_privilege(r, 'highwater', 'USAGE') GROUP BY r
+    LOOP
+        problem := format('role %s cannot lease ids: ', role)
+            || highwater.error_as(role, format('SELECT highwater.probe(%L, %L)', 'highwater', names));
+        hint := 'correct its user mapping for the foreign server highwater';
+        IF problem IS NOT NULL THEN
+            RETURN NEXT;
+        END IF;
+    END LOOP;
+END $$;
+
+----------------------------------------------------------------------------------------------------
+-- Keys
+
+-- Fails if a column would reject this id, as one does whose shard has a range or a remainder of its own.
+CREATE OR REPLACE FUNCTION highwater.assert_accepts(relation regclass, column_name name, id bigint) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    key record;
+    rule record;
+    is_accepted boolean;
+BEGIN
+    SELECT attnum, format_type(atttypid, atttypmod) AS type INTO key FROM pg_attribute WHERE (attrelid, attname) = (relation, column_name);
+    EXECUTE format('SELECT %s::%s', id, key.type); -- The type may be a domain.
+    FOR rule IN
+        SELECT pg_get_expr(conbin, conrelid) AS condition, format('constraint %I', conname) AS name,
+            format('if no code relies on it, run ALTER TABLE %s DROP CONSTRAINT %I;', relation, conname) AS hint
+        FROM pg_constraint WHERE (conrelid, contype, conkey) = (relation, 'c', ARRAY[key.attnum])
+        UNION ALL
+        SELECT string_agg(coalesce(pg_get_partition_constraintdef(inhrelid), 'true'), ' OR '), 'partitioning',
+            'create partitions for the ids from there on'
+        FROM pg_partitioned_table JOIN pg_inherits ON inhparent = partrelid
+        WHERE (partrelid, partnatts, partattrs[0]) = (relation, 1, key.attnum) GROUP BY partrelid
+        UNION ALL
+        -- A narrower foreign key is a new problem only if it can hold the ids so far.
+        SELECT format('%1$I <= %2$s OR (SELECT max(%1$I) > %2$s FROM %3$s) IS TRUE', column_name, max_value, relation),
+            format('reference from %s.%I', conrelid::regclass, attname),
+            format('run ALTER TABLE %s ALTER %I TYPE bigint;', conrelid::regclass, attname)
+        FROM pg_constraint
+        JOIN pg_attribute ON (attrelid, attnum) = (conrelid, conkey[array_position(confkey, key.attnum)])
+        JOIN (VALUES ('smallint'::regtype, 32767), ('integer', 2147483647)) AS types (type, max_value) ON type = atttypid
+        WHERE confrelid = relation AND id > max_value
+    LOOP
+        EXECUTE format('SELECT %s FROM (SELECT %s::%s) AS new (%I)', rule.condition, id, key.type, column_name) INTO is_accepted;
+        IF NOT is_accepted THEN
+            RAISE check_violation USING HINT = rule.hint,
+                MESSAGE = format('%s would get the id %s, which its %s rejects', relation, id, rule.name);
+        END IF;
+    END LOOP;
+END $$;
+
+-- Lowers the maximum of a local sequence, so that it cannot reach the ids of the shared one.
+CREATE OR REPLACE FUNCTION highwater.cap(source regclass, max_value bigint) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    s pg_sequence;
+BEGIN
+    SELECT * INTO s FROM pg_sequence WHERE seqrelid = source;
+    IF s.seqmax > max_value THEN
+        EXECUTE format('ALTER SEQUENCE %s MINVALUE %s START %s MAXVALUE %s',
+            source, least(s.seqmin, max_value - 1), least(s.seqstart, max_value), max_value);
+    END IF;
+EXCEPTION WHEN invalid_parameter_value THEN
+    RAISE check_violation USING MESSAGE = format('%s has already passed its margin, which ends at %s', source, max_value),
+        HINT = 'run the command again with a larger --margin';
+END $$;
+
+-- Creates the buffer of a sequence, or changes its settings. See "Buffers" in highwater.sql.
+CREATE OR REPLACE FUNCTION highwater.set_buffer(sequence_name text, increment bigint, settings jsonb) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    owner CONSTANT regrole := (SELECT proowner FROM pg_proc WHERE oid = 'highwater.take_from_buffer'::regproc);
+    counter CONSTANT text := highwater.register_name(sequence_name, 'counter');
+    register text;
+BEGIN
+    -- A concurrent call would lose one of the two settings. A relation's lock, unlike an advisory one, also
+    -- makes this transaction see the other's function.
+    COMMENT ON SEQUENCE highwater.discards IS NULL;
+    IF to_regclass(counter) IS NULL THEN
+        FOREACH register IN ARRAY '{counter, last, spare_first, spare_last, origin, stamp}'::text[] LOOP
+            EXECUTE format('CREATE SEQUENCE %1$s MINVALUE -9223372036854775807 START 0;
+                ALTER SEQUENCE %1$s OWNER TO %2$s; GRANT SELECT ON SEQUENCE %1$s TO PUBLIC',
+                highwater.register_name(sequence_name, register), owner);
+        END LOOP;
+        EXECUTE format('GRANT USAGE ON SEQUENCE %s TO PUBLIC', counter);
+        -- This makes prepared statements look for the registers again.
+        ALTER FUNCTION highwater.next_id(text) VOLATILE;
+    END IF;
+    IF (pg_sequence_parameters(counter::regclass)).increment <> increment THEN
+        EXECUTE format('ALTER SEQUENCE %s INCREMENT %s', counter, increment);
+    END IF;
+    IF highwater.settings() -> sequence_name IS DISTINCT FROM settings THEN
+        EXECUTE format('CREATE OR REPLACE FUNCTION highwater.settings() RETURNS jsonb RETURN %L::jsonb',
+            highwater.settings() || jsonb_build_object(sequence_name, settings));
+    END IF;
+END $$;
+
+-- Restores the privileges on the registers, which a dump with --no-acl omits.
+DO $$
+DECLARE
+    counter regclass;
+BEGIN
+    FOR counter IN SELECT highwater.register(name, 'counter') FROM jsonb_object_keys(highwater.settings()) AS name LOOP
+        CONTINUE WHEN has_sequence_privilege('public', counter, 'USAGE');
+        EXECUTE format('GRANT USAGE ON SEQUENCE %s TO PUBLIC', counter);
+    END LOOP;
+    IF EXISTS (SELECT FROM pg_sequence JOIN pg_class c ON c.oid = seqrelid AND relnamespace = 'highwater'::regnamespace
+        WHERE NOT has_sequence_privilege('public', seqrelid, 'SELECT'))
+    THEN
+        GRANT SELECT ON ALL SEQUENCES IN SCHEMA highwater TO PUBLIC;
+    END IF;
+END $$;
+
+----------------------------------------------------------------------------------------------------
+-- Shards and copies
+
+-- Returns two names of this database, at least one of which a shard keeps, and both of which change when
+-- a dump is restored elsewhere. The first survives a restore in place, and the second pg_upgrade and RENAME.
+CREATE OR REPLACE FUNCTION highwater.identities() RETURNS text[]
+LANGUAGE sql SET search_path FROM CURRENT AS $$
+    SELECT ARRAY[system_identifier || ' ' || datname, oid || '/' || 'highwater.calls'::regclass::oid]
+    FROM pg_control_system(), pg_database WHERE datname = current_database()
+$$;
+
+-- Records that this database is a shard, so that `highwater postgres detach` refuses it.
+CREATE OR REPLACE FUNCTION highwater.record_shard() RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    EXECUTE format('CREATE OR REPLACE FUNCTION highwater.is_shard() RETURNS boolean RETURN highwater.identities() && %L::text[]',
+        highwater.identities());
+    GRANT EXECUTE ON FUNCTION highwater.is_shard TO PUBLIC;
+END $$;

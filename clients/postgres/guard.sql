@@ -1,0 +1,102 @@
+-- Defines the guard: two event triggers that keep converted keys converted.
+--
+-- A schema tool with the old model would otherwise give each shard a local counter again, and all of
+-- them would store the id 1. `highwater postgres convert` runs this script after convert.sql.
+--
+-- Invariant: after a DDL statement, each column that had the default highwater.next_id is gone, or its
+-- table still has a column with that sequence. A table can therefore be dropped, renamed or widened, and
+-- its key can move to a new column.
+--
+-- PostgreSQL does not report a replaced default, so the first trigger saves the defaults in a parameter
+-- and the second compares them. A list in a table would be published, and wrong after a restore.
+
+CREATE OR REPLACE FUNCTION highwater.is_guarded() RETURNS boolean
+RETURN coalesce(highwater.parameter('highwater.guard')::boolean, true);
+
+-- Returns the defaults that call highwater.next_id. Without a relation, pg_get_expr takes no lock.
+CREATE OR REPLACE FUNCTION highwater.defaults() RETURNS TABLE (id oid, relation oid, number smallint, sequence_name text)
+LANGUAGE sql STABLE AS $$
+    SELECT d.oid, adrelid, adnum, substring(pg_get_expr(adbin, 0) FROM $re$next_id\([^']*'([^']*)'$re$)
+    FROM pg_depend JOIN pg_attrdef d ON d.oid = objid
+    WHERE (classid, refclassid, refobjid) = ('pg_attrdef'::regclass, 'pg_proc'::regclass, to_regprocedure('highwater.next_id(text)'))
+$$;
+
+-- Returns whether a column's local sequence starts above this database's latest lease. No old
+-- model has such a sequence, so it marks a deliberate return to local sequences.
+CREATE OR REPLACE FUNCTION highwater.continues_locally(relation oid, number smallint, sequence_name text) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    -- This is the start of the latest range, which a discard leaves in place.
+    leased_id CONSTANT bigint := highwater.load(sequence_name, 'spare_first');
+BEGIN
+    RETURN leased_id > 0 AND EXISTS (
+        SELECT FROM pg_attrdef d
+        JOIN pg_depend ON (classid, objid, refclassid) = ('pg_attrdef'::regclass, d.oid, 'pg_class'::regclass)
+        JOIN pg_sequence ON seqrelid = refobjid
+        WHERE (adrelid, adnum) = (relation, number) AND seqstart > leased_id);
+END $$;
+
+-- The triggers run with their owner's privileges, so that they work for every role that can run DDL.
+CREATE OR REPLACE FUNCTION highwater.save_defaults() RETURNS event_trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT AS $$
+BEGIN
+    IF highwater.is_guarded() THEN
+        PERFORM set_config('highwater.saved_defaults', (SELECT json_agg(d)::text FROM highwater.defaults() d), true);
+    END IF;
+END $$;
+
+CREATE OR REPLACE FUNCTION highwater.check_defaults() RETURNS event_trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT AS $$
+DECLARE
+    touched oid[];
+    lost record;
+    key jsonb;
+BEGIN
+    IF NOT highwater.is_guarded() THEN
+        RETURN;
+    END IF;
+    FOR lost IN
+        SELECT saved.*, attname
+        FROM json_to_recordset(highwater.parameter('highwater.saved_defaults')::json)
+            AS saved (id oid, relation oid, number smallint, sequence_name text)
+        JOIN pg_attribute ON (attrelid, attnum) = (relation, number) AND NOT attisdropped
+        JOIN pg_class c ON c.oid = relation AND relpersistence <> 't'
+        WHERE TG_TAG <> 'CREATE TABLE' AND NOT EXISTS (SELECT FROM pg_attrdef d WHERE d.oid = saved.id)
+    LOOP
+        CONTINUE WHEN EXISTS (SELECT FROM highwater.defaults() d
+            WHERE d.relation = lost.relation AND d.sequence_name IS NOT DISTINCT FROM lost.sequence_name);
+        CONTINUE WHEN highwater.continues_locally(lost.relation, lost.number, lost.sequence_name);
+        -- Many tools print only the message, so it has the fix.
+        RAISE dependent_objects_still_exist USING
+            MESSAGE = format('%s.%I would lose its default, and shards would repeat ids: declare the default '
+                'highwater.next_id(%L::text) in your model', lost.relation::regclass, lost.attname, lost.sequence_name),
+            HINT = 'If the change is intended, first run SET highwater.guard = off; See docs/guide/shards.md in Highwater''s manual.';
+    END LOOP;
+
+    SELECT array_agg(objid) FILTER (WHERE classid = 'pg_class'::regclass) INTO touched FROM pg_event_trigger_ddl_commands()
+    HAVING bool_or(command_tag IN ('CREATE TABLE', 'CREATE SEQUENCE'));
+    FOR key IN SELECT k FROM highwater.keys(touched) AS k
+        WHERE touched IS NOT NULL AND k ->> 'source' = 'local' AND NOT (k -> 'is_inherited')::boolean
+    LOOP
+        RAISE WARNING '%.% counts locally, so shards will repeat its ids', key ->> 'relation', quote_ident(key ->> 'column')
+            USING HINT = format('Run highwater postgres convert on all shards. If that is intended, run COMMENT ON SEQUENCE %s IS %L;',
+                key ->> 'sequence', 'highwater: local');
+    END LOOP;
+END $$;
+
+-- Creates the triggers. Returns false if the role may not.
+CREATE OR REPLACE FUNCTION highwater.create_guard() RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'highwater_save_defaults') THEN
+        CREATE EVENT TRIGGER highwater_save_defaults ON ddl_command_start
+        WHEN TAG IN ('ALTER TABLE', 'DROP FUNCTION', 'DROP ROUTINE') EXECUTE FUNCTION highwater.save_defaults();
+    END IF;
+    IF NOT EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'highwater_check_defaults') THEN
+        CREATE EVENT TRIGGER highwater_check_defaults ON ddl_command_end
+        WHEN TAG IN ('ALTER TABLE', 'DROP FUNCTION', 'DROP ROUTINE', 'CREATE TABLE') EXECUTE FUNCTION highwater.check_defaults();
+    END IF;
+    RETURN true;
+EXCEPTION WHEN insufficient_privilege THEN
+    RETURN false;
+END $$;

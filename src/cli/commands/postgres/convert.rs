@@ -1,0 +1,277 @@
+//! `highwater postgres convert`: previews the conversion, and applies it once it is confirmed.
+
+use std::cell::RefCell;
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use highwater_common::sequence::SequenceName;
+use serde::Serialize;
+
+use super::{Shards, Tables, confirm, counted, note};
+use crate::cli::args::{Connect, parse_duration};
+use crate::cli::error::{CliError, Exit};
+use crate::cli::output::{Format, Output, Table};
+use crate::postgres::buffer::Mode;
+use crate::postgres::convert::{self, Progress};
+use crate::postgres::keys::Survey;
+use crate::postgres::link::{Listener, Node};
+use crate::postgres::plan::{Action, LastStep, Options, Plan, Planned, Preview};
+
+const EXAMPLES: &str = "\
+Examples:
+  highwater postgres convert shard1 shard2 --listener ids1,ids2,ids3
+  highwater postgres convert postgresql://admin@db{1,2,3}/shop --yes
+  highwater postgres convert shard1 shard2 --table events --max-age 1s
+
+List all shards, because one that is left out keeps counting locally. Writers
+keep running. Run the command again to finish an interrupted conversion, to add
+a shard or a table, or to change a setting. It needs an admin token.
+
+docs/guide/shards.md has the steps.";
+
+const SECOND_MS: u64 = 1_000;
+const MINUTE_MS: u64 = 60 * SECOND_MS;
+const HOUR_MS: u64 = 60 * MINUTE_MS;
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(super) struct Args {
+    #[command(flatten)]
+    shards: Shards,
+    #[command(flatten)]
+    tables: Tables,
+    /// Give all tables of --table this one sequence [default: TABLE_COLUMN_seq]
+    #[arg(long, value_name = "NAME", requires = "table")]
+    sequence: Option<SequenceName>,
+    /// The nodes' PostgreSQL listeners, as the shards reach them [default: those of a listed shard]
+    #[arg(
+        long,
+        value_name = "HOST:PORT,…",
+        env = "HIGHWATER_LISTENER",
+        value_delimiter = ','
+    )]
+    listener: Vec<Node>,
+    /// TLS mode from the shards to the listeners [default: verify-full if --url has https]
+    #[arg(long, value_name = "MODE", value_parser = ["verify-full", "verify-ca", "require", "disable"])]
+    listener_sslmode: Option<String>,
+    /// Path of the listeners' CA certificate on the database servers, or `system`
+    #[arg(long, value_name = "PATH")]
+    listener_ca: Option<String>,
+    /// Keep enough ids on each shard for an outage of this length [default for a new key: 15m]
+    #[arg(long, value_name = "TIME", value_parser = milliseconds(SECOND_MS, 168 * HOUR_MS))]
+    reserve: Option<u64>,
+    /// Instead of a reserve, use each id within this time, which orders ids across shards
+    #[arg(long, value_name = "TIME", conflicts_with = "reserve", value_parser = milliseconds(100, HOUR_MS))]
+    max_age: Option<u64>,
+    /// Ids to leave to the local sequences until their switch [default: up to 1000000]
+    #[arg(long, value_name = "N")]
+    margin: Option<NonZeroU64>,
+    /// Longest wait for a table's lock, during which its queries pause
+    #[arg(long, value_name = "TIME", default_value = "800ms", value_parser = milliseconds(1, HOUR_MS))]
+    lock_timeout: u64,
+    /// Stop before the switch, so that code can move from nextval to highwater.next_id
+    #[arg(long)]
+    no_switch: bool,
+    /// Show the preview, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+impl Args {
+    fn options(&self) -> Options {
+        Options {
+            selection: self.tables.selection(),
+            sequence: self.sequence.clone(),
+            listener: Listener {
+                nodes: self.listener.clone(),
+                sslmode: self.listener_sslmode.clone(),
+                ca: self.listener_ca.clone(),
+                has_tls: self.connect.has_tls(),
+            },
+            mode: (self.reserve.map(Mode::ReserveMs)).or(self.max_age.map(Mode::MaxAgeMs)),
+            margin: self.margin,
+            lock_timeout: Duration::from_millis(self.lock_timeout),
+            last_step: if self.no_switch {
+                LastStep::Cap
+            } else {
+                LastStep::Switch
+            },
+        }
+    }
+}
+
+/// The JSON output.
+#[derive(Debug, Serialize)]
+struct Outcome<'a> {
+    applied: bool,
+    #[serde(flatten)]
+    preview: &'a Preview,
+}
+
+pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
+    let client = args.connect.client()?;
+    let options = args.options();
+    let surveys = Survey::read_all(args.shards.connect().await?).await?;
+    let mut plan = Plan::new(&surveys, &client, &options).await?;
+
+    let preview = &plan.preview;
+    // With JSON, a confirmed run prints only its result.
+    if output.format() == Format::Text || args.dry_run || !args.yes {
+        output.data(
+            describe(preview),
+            &Outcome {
+                applied: false,
+                preview,
+            },
+        )?;
+    }
+    for warning in &preview.warnings {
+        note("warning", warning, output);
+    }
+    if args.dry_run {
+        return Ok(Exit::Ok);
+    }
+    let shards = counted(surveys.len(), "shard");
+    if !args.yes {
+        let effect = format!(
+            "This changes {shards}, which must be all shards of these tables. Code that names \
+             their local sequences will fail."
+        );
+        confirm(effect, output)?;
+    }
+
+    apply(&mut plan, &client, &options, output).await?;
+    let preview = &plan.preview;
+    let count = |action| {
+        preview
+            .sequences
+            .iter()
+            .filter(|it| it.action == action)
+            .count()
+    };
+    let converted = counted(count(Action::Convert), "sequence");
+    let summary = match options.last_step {
+        LastStep::Cap => format!(
+            "{converted} prepared on {shards}; run the command without --no-switch before the \
+             margins are used up"
+        ),
+        LastStep::Switch => format!(
+            "{converted} converted, {} configured, {} unchanged on {shards}",
+            count(Action::Configure),
+            count(Action::None)
+        ),
+    };
+    output.data(
+        summary,
+        &Outcome {
+            applied: true,
+            preview,
+        },
+    )?;
+    Ok(Exit::Ok)
+}
+
+/// Applies the plan and prints its progress. After a failure, it states how far the run got.
+async fn apply(
+    plan: &mut Plan<'_>,
+    client: &highwater_client::Client,
+    options: &Options,
+    output: &Output,
+) -> Result<(), CliError> {
+    let total = plan
+        .preview
+        .sequences
+        .iter()
+        .filter(|it| it.action != Action::None)
+        .count();
+    let state = RefCell::new("no key was changed".to_owned());
+    let show = |text: &str| {
+        if output.format() == Format::Text {
+            output.note(text);
+        }
+    };
+    let report = |progress: Progress<'_>| match progress {
+        Progress::Linking => show("connecting the shards to the cluster"),
+        Progress::Rehearsing => show("rehearsing"),
+        Progress::Sequence { name, number } => {
+            show(&format!("[{number}/{total}] {name}"));
+            state.replace(format!(
+                "the conversion is unfinished; run the command again soon, because the local \
+                 sequences of {name} may be capped"
+            ));
+        }
+        Progress::Warning(warning) => note("warning", warning, output),
+    };
+    let result = convert::apply(plan, client, options, report).await;
+    Ok(result.inspect_err(|_| show(&state.borrow()))?)
+}
+
+fn describe(preview: &Preview) -> String {
+    let heading = ["KEY", "SEQUENCE", "FIRST ID", "USED", "BUFFER", "ACTION"];
+    let table = preview
+        .sequences
+        .iter()
+        .map(cells)
+        .fold(Table::new().row(heading), Table::row);
+    let skipped = preview
+        .skipped
+        .iter()
+        .map(|it| format!("skipped {}: {}", it.key, it.reason));
+    format!("{table}{}", skipped.collect::<Vec<_>>().join("\n"))
+}
+
+fn cells(planned: &Planned) -> [String; 6] {
+    let keys: Vec<_> = planned.keys.iter().map(String::as_str).collect();
+    let keys = match keys.as_slice() {
+        [first, others @ ..] if others.len() > 1 => format!("{first} and {} more", others.len()),
+        few => few.join(", "),
+    };
+    let first_id = match planned.increment {
+        1 => planned.first_id.to_string(),
+        increment => format!("{} (increment {increment})", planned.first_id),
+    };
+    let buffer = match planned.mode {
+        Some(Mode::ReserveMs(time)) => format!("reserve {}", duration(time)),
+        Some(Mode::MaxAgeMs(time)) => format!("max age {}", duration(time)),
+        None => "none".to_owned(),
+    };
+    let action = match planned.action {
+        Action::Convert => "convert",
+        Action::Configure => "configure",
+        Action::None => "none",
+    };
+    let used = format!("{:.2}%", planned.used_ratio * 100.0);
+    [
+        keys,
+        planned.sequence.to_string(),
+        first_id,
+        used,
+        buffer,
+        action.to_owned(),
+    ]
+}
+
+/// Formats milliseconds exactly, as a flag accepts them.
+fn duration(time_ms: u64) -> String {
+    let units = [(HOUR_MS, "h"), (MINUTE_MS, "m"), (SECOND_MS, "s")];
+    let unit = units
+        .into_iter()
+        .find(|(size, _)| time_ms.is_multiple_of(*size));
+    let (size, name) = unit.unwrap_or((1, "ms"));
+    format!("{}{name}", time_ms / size)
+}
+
+/// Returns a parser for a duration within these limits.
+fn milliseconds(min: u64, max: u64) -> impl Fn(&str) -> Result<u64, String> + Clone {
+    move |text| {
+        let parsed = parse_duration(text).map_err(|error| error.to_string())?;
+        let time = u64::try_from(parsed.as_millis()).ok();
+        let time = time.filter(|time| (min..=max).contains(time));
+        time.ok_or_else(|| format!("use a time from {} to {}", duration(min), duration(max)))
+    }
+}

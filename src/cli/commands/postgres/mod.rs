@@ -1,0 +1,179 @@
+//! `highwater postgres`: converts and checks PostgreSQL shards, and detaches their copies.
+
+mod check;
+mod convert;
+mod detach;
+mod discard;
+
+use std::fmt::Display;
+
+use clap::Subcommand;
+use tokio_postgres::error::SqlState;
+
+use crate::cli::confirmation;
+use crate::cli::diagnostic::Diagnostic;
+use crate::cli::error::{CliError, Exit};
+use crate::cli::output::{Format, Output};
+use crate::postgres::connection::Address;
+use crate::postgres::error::{Error, Finding};
+use crate::postgres::selection::Selection;
+use crate::postgres::shard::Shard;
+
+const EXAMPLES: &str = "\
+Examples:
+  highwater postgres convert shard1 shard2 --listener ids1,ids2,ids3
+  highwater postgres check shard1 shard2
+  highwater postgres detach staging
+
+docs/guide/shards.md has the steps.";
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(in crate::cli) struct Args {
+    #[command(subcommand)]
+    verb: PostgresCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum PostgresCommand {
+    /// Make the keys of running shards take their ids from Highwater
+    Convert(Box<convert::Args>),
+    /// Check that no key counts locally and that every role can lease
+    Check(check::Args),
+    /// Make a copy of a shard count locally, for tests or staging
+    Detach(detach::Args),
+    /// Drop the unused ids that shards hold, such as after an advance
+    Discard(discard::Args),
+}
+
+// The shards to connect to. They are parsed later, because clap's errors would echo a password.
+#[derive(Debug, clap::Args)]
+struct Shards {
+    /// URL, connection string or database name of each primary, as for psql; the PG* variables and
+    /// the password file apply
+    #[arg(value_name = "SHARD", required = true)]
+    shards: Vec<String>,
+}
+
+impl Shards {
+    async fn connect(&self) -> Result<Vec<Shard>, CliError> {
+        let parse =
+            |(text, number): (&String, usize)| address(text, format_args!("shard {number}"));
+        let addresses: Result<Vec<_>, _> = self.shards.iter().zip(1..).map(parse).collect();
+        Ok(Shard::connect_all(&addresses?).await?)
+    }
+}
+
+// The tables to cover.
+#[derive(Debug, clap::Args)]
+struct Tables {
+    /// Cover only this table, as TABLE, SCHEMA.TABLE or SCHEMA.*; can be repeated
+    #[arg(long, value_name = "NAME")]
+    table: Vec<String>,
+    /// Leave out this table, in the same form; can be repeated
+    #[arg(long, value_name = "NAME")]
+    skip: Vec<String>,
+}
+
+impl Tables {
+    fn selection(&self) -> Selection {
+        Selection {
+            tables: self.table.clone(),
+            skipped: self.skip.clone(),
+        }
+    }
+}
+
+pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
+    crate::cli::args::block_on(async {
+        match &args.verb {
+            PostgresCommand::Convert(args) => Box::pin(convert::run(args, output)).await,
+            PostgresCommand::Check(args) => Box::pin(check::run(args, output)).await,
+            PostgresCommand::Detach(args) => Box::pin(detach::run(args, output)).await,
+            PostgresCommand::Discard(args) => Box::pin(discard::run(args, output)).await,
+        }
+    })?
+}
+
+fn address(text: &str, name: impl Display) -> Result<Address, CliError> {
+    // psql would use its default database, but an unset variable is the likelier cause.
+    if text.trim().is_empty() {
+        return Err(CliError::usage(&format!("the address of {name} is empty")));
+    }
+    let invalid = |error| CliError::usage(&format!("the address of {name} is invalid: {error}"));
+    Address::parse(text).map_err(invalid)
+}
+
+/// Fails unless a user at a terminal confirms the change.
+fn confirm(effect: impl Display, output: &Output) -> Result<(), CliError> {
+    let declined = Diagnostic::new("nothing was changed").hint("add --yes to confirm the change");
+    if confirmation::has_terminal() {
+        return confirmation::ask(effect, declined, output);
+    }
+    Err(CliError::Input {
+        code: "undecided",
+        diagnostic: declined,
+    })
+}
+
+/// Prints a warning or a problem. JSON output has it in its result instead.
+fn note(kind: &str, finding: &Finding, output: &Output) {
+    if output.format() == Format::Text {
+        output.note(format_args!("{kind}: {finding}\n  hint: {}", finding.hint));
+    }
+}
+
+fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+impl From<Error> for CliError {
+    fn from(error: Error) -> Self {
+        let what = Diagnostic::new(&error);
+        let (code, exit, diagnostic) = match error {
+            Error::Cluster(error) => return Self::Client(*error),
+            Error::Connect { cause, .. } if cause.is_denied() => {
+                ("shard_denied", Exit::Denied, what)
+            }
+            Error::Connect { .. } => ("shard_unreachable", Exit::Unavailable, what),
+            Error::Sql { state, hint, .. } if state == Some(SqlState::INSUFFICIENT_PRIVILEGE) => {
+                let usual = "connect as a superuser or as your provider's admin role";
+                (
+                    "shard_denied",
+                    Exit::Denied,
+                    what.hint(hint.as_deref().unwrap_or(usual)),
+                )
+            }
+            Error::Sql { state, hint, .. } if state == Some(SqlState::CHECK_VIOLATION) => (
+                "shard_conflict",
+                Exit::Conflict,
+                Diagnostic { hint, ..what },
+            ),
+            Error::Sql { hint, .. } => {
+                let usual = "fix the cause, and run the command again";
+                (
+                    "shard_failure",
+                    Exit::Internal,
+                    what.hint(hint.as_deref().unwrap_or(usual)),
+                )
+            }
+            Error::Problems(problems) => ("shard_conflict", Exit::Conflict, describe(&problems)),
+        };
+        Self::Shard {
+            code,
+            exit,
+            diagnostic,
+        }
+    }
+}
+
+fn describe(problems: &[Finding]) -> Diagnostic {
+    if let [problem] = problems {
+        return Diagnostic::new(problem).hint(&problem.hint);
+    }
+    let lines = problems
+        .iter()
+        .map(|it| format!("  {it}\n    hint: {}", it.hint));
+    let lines = lines.collect::<Vec<_>>().join("\n");
+    Diagnostic::new(format_args!("found {} problems:\n{lines}", problems.len()))
+}

@@ -1,0 +1,81 @@
+//! Gives a copy of a shard the stand-in for `highwater.next_id`, and removes its token.
+
+use std::collections::BTreeMap;
+
+use highwater_common::wire::Number;
+use serde::Serialize;
+
+use super::error::{Error, Finding};
+use super::keys::Survey;
+use super::positions;
+use super::shard::End;
+use super::sql::{self, literal};
+
+const UNLINK: &str = "DROP EVENT TRIGGER IF EXISTS highwater_save_defaults;
+    DROP EVENT TRIGGER IF EXISTS highwater_check_defaults;
+    DROP FUNCTION IF EXISTS highwater.set_token;
+    DROP SERVER IF EXISTS highwater CASCADE;";
+
+/// A sequence that now counts locally.
+#[derive(Debug, Serialize)]
+pub(crate) struct Detached {
+    sequence: String,
+    /// The highest stored id, or 0.
+    above: Number,
+}
+
+/// Fails if the database is or may be a shard, whose stand-in would repeat the ids of the others.
+pub(crate) async fn require_copy(survey: &Survey) -> Result<(), Error> {
+    let shard = &survey.shard;
+    let refuse = |what| {
+        let hint = "a detached shard repeats the ids of the others; if this is a copy, see \
+            docs/reference/shards.md#detach";
+        Err(Finding::new(what, hint).on(shard).into())
+    };
+    // The database cannot lease.
+    if shard.setup.server.is_none() {
+        return Ok(());
+    }
+    if !shard.setup.has_routines {
+        return refuse("this database may be a shard, because `convert` has never recorded one");
+    }
+    if shard
+        .read::<bool>("SELECT to_json(highwater.is_shard())")
+        .await?
+        != [false]
+    {
+        return refuse("this database is a shard, or a clone of a shard's files");
+    }
+    // A new shard can come from a dump too.
+    if survey.buffers.values().any(|buffer| buffer.has_leased) {
+        return refuse("this database may be a shard, because it has leased ids");
+    }
+    Ok(())
+}
+
+/// Installs the stand-in above the stored ids, in one transaction.
+pub(crate) async fn run(survey: &Survey) -> Result<Vec<Detached>, Error> {
+    let mut sequences: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (key, name) in survey.converted() {
+        sequences.entry(name).or_default().push(key);
+    }
+    let mut statements = vec![UNLINK.to_owned(), sql::STAND_IN.to_owned()];
+    let mut detached = Vec::new();
+    for (name, keys) in sequences {
+        let stored_id = positions::stored_id(&survey.shard, &keys).await?;
+        let increment = survey.buffers.get(name).map_or(1, |it| it.increment);
+        statements.push(format!(
+            "SELECT highwater.count_above({}, {stored_id}, {increment});",
+            literal(name)
+        ));
+        detached.push(Detached {
+            sequence: name.to_owned(),
+            above: stored_id.into(),
+        });
+    }
+    survey
+        .shard
+        .execute(&statements.join("\n"), End::Commit)
+        .await?;
+    Ok(detached)
+}

@@ -1,0 +1,92 @@
+//! The rules that both `convert` and `check` apply to the keys of the shards.
+
+use std::collections::BTreeMap;
+
+use highwater_common::sequence::SequenceName;
+use highwater_common::wire::SequenceStatusBody;
+
+use super::error::Finding;
+use super::keys::{Key, Source, Survey};
+use super::selection::Selection;
+use super::shard::Shard;
+use crate::import::existing::value;
+
+pub(super) const CONVERT_HINT: &str = "run `highwater postgres convert` on all shards";
+const REPAIR: &str = "docs/reference/shards.md#repair-a-key";
+
+/// Returns a problem for each key whose shards do not or cannot share one sequence.
+pub(super) fn disagreements(surveys: &[Survey], selection: &Selection) -> Vec<Finding> {
+    let mut by_path: BTreeMap<_, Vec<(&Shard, &Key)>> = BTreeMap::new();
+    for survey in surveys {
+        for key in survey.keys.iter().filter(|key| selection.includes(key)) {
+            let keys = by_path.entry(key.path()).or_default();
+            keys.push((&survey.shard, key));
+        }
+    }
+    let mut problems = Vec::new();
+    for keys in by_path.values() {
+        let converted = keys.iter().find(|(_, key)| key.shared_sequence().is_some());
+        let local = keys
+            .iter()
+            .find(|(_, key)| matches!(key.source, Source::Local(_)));
+        let Some((other_shard, other)) = converted.or(local) else {
+            continue;
+        };
+        for (shard, key) in keys {
+            let difference = match (key.source.skip_reason(), key.shared_sequence()) {
+                (Some(reason), _) => reason.to_owned(),
+                (None, Some(name)) if key.source != other.source => format!("it uses {name}"),
+                (None, _) => continue,
+            };
+            let expected = other.shared_sequence().unwrap_or("a local sequence");
+            let what = format!("{key} uses {expected} on {other_shard}, but here {difference}");
+            let hint = format!("give it the same default and comments on all shards; see {REPAIR}");
+            problems.push(Finding::new(what, hint).on(shard));
+        }
+    }
+    problems
+}
+
+/// Parses the name in a key's default.
+pub(super) fn sequence_name(key: &Key, name: &str) -> Result<SequenceName, Finding> {
+    name.parse().map_err(|error| {
+        let what = format!("the default of {key} is invalid: {error}");
+        Finding::new(what, format!("correct the name; see {REPAIR}"))
+    })
+}
+
+/// Fails if the cluster could grant an id that a converted key has already stored. The caller must
+/// read the sequence after the stored id, because both rise.
+pub(super) fn require_covered(
+    name: &SequenceName,
+    found: Option<&SequenceStatusBody>,
+    stored_id: u64,
+) -> Result<(), Finding> {
+    if stored_id == 0 {
+        return Ok(());
+    }
+    let Some(found) = found else {
+        return Err(Finding::new(
+            format!("rows have ids of the sequence {name}, which this cluster lacks"),
+            "check --url; if the cluster was lost, see docs/operate/backup.md",
+        ));
+    };
+    if found.next.is_some_and(|next| value(next) <= stored_id) {
+        return Err(Finding::new(
+            format!("the stored id {stored_id} is above the mark of the sequence {name}"),
+            "if this is the shards' cluster, see docs/reference/shards.md#load-rows-with-their-ids",
+        ));
+    }
+    Ok(())
+}
+
+/// Fails if the sequence is retired.
+pub(super) fn require_active(found: &SequenceStatusBody) -> Result<(), Finding> {
+    if !found.retired {
+        return Ok(());
+    }
+    Err(Finding::new(
+        format!("the sequence {} is retired", found.sequence),
+        "see docs/reference/shards.md#return-to-local-sequences",
+    ))
+}

@@ -1,0 +1,120 @@
+//! Chooses the shared sequence for each local one.
+//!
+//! Two sequences grant the same ids, so all shards of a table must get one name. Unrelated tables
+//! that share a sequence only have gaps. The name therefore comes from the table and the column, and
+//! not from the schema or the local sequence, which may differ between shards.
+//!
+//! The rules are those of "Sequence names" in docs/reference/shards.md.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use highwater_common::sequence::SequenceName;
+
+use super::error::Finding;
+use super::keys::{Key, LocalSequence};
+use crate::import::existing::Existing;
+
+/// The length of the part of an invalid name that is kept.
+const READABLE_LENGTH: usize = 100;
+
+/// The names that keys have so far.
+#[derive(Debug, Default)]
+pub(super) struct Names<'a> {
+    by_path: BTreeMap<[&'a str; 3], BTreeSet<SequenceName>>,
+    in_any_schema: BTreeMap<[&'a str; 2], BTreeSet<SequenceName>>,
+}
+
+impl<'a> Names<'a> {
+    pub(super) fn record(&mut self, key: &'a Key, name: &SequenceName) {
+        let by_path = self.by_path.entry(key.path());
+        by_path.or_default().insert(name.clone());
+        let in_any_schema = self.in_any_schema.entry([&key.table, &key.column]);
+        in_any_schema.or_default().insert(name.clone());
+    }
+
+    /// Chooses and records the name for the keys of one local sequence.
+    pub(super) fn choose(
+        &mut self,
+        sequence: &LocalSequence,
+        keys: &[&'a Key],
+        requested: Option<&SequenceName>,
+        existing: &Existing,
+    ) -> Result<SequenceName, Finding> {
+        // The same key on another shard takes precedence, and `--sequence` must agree with it.
+        let same_path = keys.iter().filter_map(|key| self.by_path.get(&key.path()));
+        let mut names: BTreeSet<_> = same_path.flatten().chain(requested).cloned().collect();
+        // Each schema may be a shard.
+        if names.is_empty() {
+            let find = |key: &&'a Key| self.in_any_schema.get(&[&*key.table, &*key.column]);
+            names.extend(keys.iter().filter_map(find).flatten().cloned());
+        }
+        // The converted shards may not be listed.
+        if names.is_empty() {
+            let candidates = candidates(sequence, keys);
+            let found = candidates.iter().find(|name| existing.contains_key(name));
+            names.extend(found.or(candidates.first()).cloned());
+        }
+        let names = Vec::from_iter(names);
+        let [name] = names.as_slice() else {
+            let names: Vec<_> = names.iter().map(SequenceName::as_str).collect();
+            return Err(Finding::new(
+                format!("{} could become {}", sequence.relation, names.join(" or ")),
+                "convert its table with --table, and pass the name that its other shards use to \
+                 --sequence",
+            ));
+        };
+        for key in keys {
+            self.record(key, name);
+        }
+        Ok(name.clone())
+    }
+}
+
+/// Returns the name for a new sequence, and then those that an import would have given it.
+pub(super) fn candidates(sequence: &LocalSequence, keys: &[&Key]) -> Vec<SequenceName> {
+    let mut own: Vec<_> = keys.iter().filter(|key| !key.is_inherited).collect();
+    // The sequence belongs to a partition or a child table.
+    if own.is_empty() {
+        own.extend(keys);
+    }
+    let base = match own.as_slice() {
+        [key] => format!("{}_{}_seq", key.table, key.column),
+        _ => sequence.name.clone(),
+    };
+    let imported = format!("{}.{}", sequence.schema, sequence.name);
+    let imported = imported.replace(|it| !is_plain(it) && !matches!(it, '.' | ':'), "_");
+    let unqualified = imported.strip_prefix("public.").unwrap_or(&imported);
+    let names = [&valid_name(&base), unqualified, &imported];
+    names.iter().filter_map(|name| name.parse().ok()).collect()
+}
+
+fn is_plain(character: char) -> bool {
+    character.is_ascii_alphanumeric() || matches!(character, '_' | '-')
+}
+
+/// Returns the text if it is a valid name. Otherwise a hash keeps the result distinct.
+fn valid_name(text: &str) -> String {
+    if text.chars().all(is_plain) && text.parse::<SequenceName>().is_ok() {
+        return text.to_owned();
+    }
+    let readable = text.replace(|it| !is_plain(it), "_");
+    let readable = readable.trim_start_matches(['_', '-']);
+    let hash = blake3::hash(text.as_bytes()).to_string();
+    let name = format!("{readable:.READABLE_LENGTH$}-{hash:.8}");
+    name.trim_start_matches('-').to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn every_text_gets_a_valid_name_of_its_own(text in ".{0,130}") {
+            prop_assert!(valid_name(&text).parse::<SequenceName>().is_ok());
+            prop_assert_ne!(valid_name(&format!("ä{text}")), valid_name(&format!("ö{text}")));
+        }
+    }
+}

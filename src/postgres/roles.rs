@@ -1,0 +1,73 @@
+//! Grants and checks the privileges of the roles that insert into converted tables.
+
+use std::collections::BTreeSet;
+
+use super::error::{Error, Finding};
+use super::keys::Key;
+use super::shard::{Shard, Transaction};
+use super::sql::{array, literal};
+
+/// The tables of one shard that lease ids, each with the name of its sequence.
+#[derive(Debug, Default)]
+pub(super) struct Tables<'a> {
+    pub(super) buffered: Vec<(&'a Key, &'a str)>,
+    /// For these, each role connects to a node itself.
+    pub(super) unbuffered: Vec<(&'a Key, &'a str)>,
+}
+
+impl<'a> Tables<'a> {
+    pub(super) fn sequences(&self) -> Vec<&'a str> {
+        let names = self
+            .buffered
+            .iter()
+            .chain(&self.unbuffered)
+            .map(|(_, name)| *name);
+        Vec::from_iter(names.collect::<BTreeSet<_>>())
+    }
+
+    pub(super) async fn grant(&self, transaction: Transaction<'_>) -> Result<(), Error> {
+        let call = format!(
+            "SELECT highwater.grant_privileges({}, false), highwater.grant_privileges({}, true)",
+            relations(&self.buffered),
+            relations(&self.unbuffered)
+        );
+        transaction.execute(&call).await
+    }
+
+    /// Fails if a role could not lease. It takes no id.
+    pub(super) async fn verify(&self, transaction: Transaction<'_>) -> Result<(), Error> {
+        let query = format!(
+            "SET LOCAL statement_timeout = '5min';
+             SELECT jsonb_build_array(problem, hint) FROM highwater.role_problems({}, NULL) UNION
+             SELECT jsonb_build_array(problem, hint) FROM highwater.role_problems({}, {})",
+            relations(&self.buffered),
+            relations(&self.unbuffered),
+            array(self.unbuffered.iter().map(|(_, name)| name))
+        );
+        fail_with(transaction.shard(), transaction.read(&query).await?)
+    }
+
+    /// Takes one id of a buffered sequence as each role that inserts into a buffered table.
+    pub(super) async fn take_as_each_role(&self, shard: &Shard, name: &str) -> Result<(), Error> {
+        let take = literal(format!("SELECT highwater.next_id({})", literal(name)));
+        let query = format!(
+            "SET LOCAL statement_timeout = '5min';
+             SELECT json_build_array(format('role %s cannot take an id: %s', role, error),
+                'correct that, and run the command again')
+             FROM highwater.inserting_roles({}) AS role, highwater.error_as(role, {take}) AS error
+             WHERE error IS NOT NULL",
+            relations(&self.buffered)
+        );
+        fail_with(shard, shard.read(&query).await?)
+    }
+}
+
+fn relations(tables: &[(&Key, &str)]) -> String {
+    let names = array(tables.iter().map(|(key, _)| &key.relation));
+    format!("{names}::regclass[]")
+}
+
+fn fail_with(shard: &Shard, rows: Vec<(String, String)>) -> Result<(), Error> {
+    let problem = |(what, hint)| Finding::new(what, hint).on(shard);
+    Error::unless_empty(rows.into_iter().map(problem).collect())
+}

@@ -1,0 +1,62 @@
+//! Selects keys by the options `--table` and `--skip`.
+
+use super::error::Finding;
+use super::keys::{Key, Survey};
+use super::sql::identifier;
+
+/// The tables that a command covers. A pattern is `TABLE`, `SCHEMA.TABLE` or `SCHEMA.*`.
+#[derive(Debug)]
+pub(crate) struct Selection {
+    /// Empty for all tables.
+    pub(crate) tables: Vec<String>,
+    pub(crate) skipped: Vec<String>,
+}
+
+impl Selection {
+    pub(super) fn includes(&self, key: &Key) -> bool {
+        let is_named = self.tables.iter().any(|pattern| matches(pattern, key));
+        (is_named || self.tables.is_empty()) && !self.skips(key)
+    }
+
+    pub(super) fn skips(&self, key: &Key) -> bool {
+        self.skipped.iter().any(|pattern| matches(pattern, key))
+    }
+
+    /// Returns a problem for each pattern that matches no key, because it may be a typo.
+    pub(super) fn unmatched(&self, surveys: &[Survey]) -> Vec<Finding> {
+        let patterns = self.tables.iter().chain(&self.skipped);
+        let unmatched = patterns.filter(|pattern| matching(pattern, surveys).next().is_none());
+        let problem = |pattern| {
+            let what = format!("no shard has a table {pattern} with an integer key");
+            Finding::new(what, "check the name and its letter case")
+        };
+        unmatched.map(problem).collect()
+    }
+
+    /// Returns a problem for each `--table` that matches only keys that `convert` skips.
+    pub(super) fn unconvertible(&self, surveys: &[Survey]) -> Vec<Finding> {
+        let problem = |pattern: &String| {
+            let reasons = matching(pattern, surveys).map(|key| key.source.skip_reason());
+            let reason = reasons.collect::<Option<Vec<_>>>()?.pop()?;
+            let what = format!("the key of {pattern} cannot be converted: {reason}");
+            Some(Finding::new(what, "see docs/reference/shards.md#keys"))
+        };
+        self.tables.iter().filter_map(problem).collect()
+    }
+}
+
+fn matching<'a>(pattern: &'a str, surveys: &'a [Survey]) -> impl Iterator<Item = &'a Key> {
+    let keys = surveys.iter().flat_map(|survey| &survey.keys);
+    keys.filter(move |key| matches(pattern, key))
+}
+
+/// Compares the names exactly, with or without SQL's quotes.
+fn matches(pattern: &str, key: &Key) -> bool {
+    let is_table = |text: &str| text == key.table || text == identifier(&key.table);
+    let is_in = |schema: &str| {
+        let rest = pattern.strip_prefix(schema);
+        let rest = rest.and_then(|rest| rest.strip_prefix('.'));
+        rest.is_some_and(|rest| rest == "*" || is_table(rest))
+    };
+    is_table(pattern) || is_in(&key.schema) || is_in(&identifier(&key.schema))
+}

@@ -1,0 +1,234 @@
+//! The connection to one shard.
+//!
+//! Every statement runs in a transaction with its own settings. The session keeps no state, so a
+//! pooler may stand between, and the settings of the role or the database have no effect.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Display};
+
+use futures::{StreamExt as _, stream};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use tokio_postgres::SimpleQueryMessage;
+use tokio_postgres::types::Type;
+
+use super::connection::Address;
+use super::error::{Error, Finding};
+
+/// The number of shards that work concurrently. Several may share a server.
+const CONCURRENT_SHARDS: usize = 8;
+const OLDEST_VERSION: u32 = 150_000;
+
+/// Without row security, a query fails if a policy would hide stored ids.
+const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED;
+    SET LOCAL search_path = pg_catalog, pg_temp; SET LOCAL standard_conforming_strings = on;
+    SET LOCAL quote_all_identifiers = off; SET LOCAL row_security = off; SET LOCAL jit = off;
+    SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = '30s';
+    SET LOCAL highwater.guard = off";
+
+const SETUP: &str = "SELECT json_build_object(
+    'version', current_setting('server_version_num')::integer,
+    'is_replica', pg_is_in_recovery(),
+    'identity', concat(extract(epoch FROM pg_postmaster_start_time()), ' ', current_database()),
+    'has_routines', to_regproc('highwater.is_shard') IS NOT NULL,
+    'has_stand_in', EXISTS (SELECT FROM pg_proc
+        WHERE oid = to_regprocedure('highwater.next_id(text)') AND prosrc ~ 'local_ids'),
+    'has_guard', (SELECT count(*) = 2 FROM pg_event_trigger
+        WHERE evtname ~ '^highwater_(save|check)_defaults$' AND evtenabled IN ('O', 'A')),
+    'server', (SELECT coalesce((SELECT json_object_agg(option_name, option_value)
+        FROM pg_options_to_table(srvoptions)), '{}') FROM pg_foreign_server
+        WHERE srvname = 'highwater'),
+    'free_locks', current_setting('max_locks_per_transaction')::bigint
+        * current_setting('max_connections')::bigint
+        - (SELECT count(*) FROM pg_class WHERE relkind IN ('r', 'p', 'S')))";
+
+/// The state of a database when the command connected to it.
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct Setup {
+    version: u32,
+    is_replica: bool,
+    identity: String,
+    /// Whether `convert` has run in this database or in its original.
+    pub(super) has_routines: bool,
+    pub(super) has_stand_in: bool,
+    pub(super) has_guard: bool,
+    /// The options of the foreign server, if it exists.
+    pub(super) server: Option<BTreeMap<String, String>>,
+    /// The number of further relations that a dump could lock.
+    pub(super) free_locks: i64,
+}
+
+/// The end of a transaction that has not failed.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum End {
+    Commit,
+    Rollback,
+}
+
+impl End {
+    fn statement(self) -> &'static str {
+        match self {
+            Self::Commit => "COMMIT",
+            Self::Rollback => "ROLLBACK",
+        }
+    }
+}
+
+/// A connected database.
+#[derive(Debug)]
+pub(crate) struct Shard {
+    label: String,
+    client: tokio_postgres::Client,
+    pub(super) setup: Setup,
+}
+
+impl Display for Shard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.label)
+    }
+}
+
+impl Shard {
+    /// Connects to all shards, so that none changes while another is unreachable.
+    pub(crate) async fn connect_all(addresses: &[Address]) -> Result<Vec<Self>, Error> {
+        let shards = each(addresses, Self::connect).await?;
+        let mut listed = BTreeMap::new();
+        for shard in &shards {
+            // A repeated address usually stands in the place of a shard that is missing.
+            if let Some(other) = listed.insert(&shard.setup.identity, shard) {
+                let what = format!("{other} and {shard} are the same database");
+                return Err(Finding::new(what, "list each shard once").into());
+            }
+        }
+        Ok(shards)
+    }
+
+    pub(crate) async fn connect(address: &Address) -> Result<Self, Error> {
+        let client = Box::pin(address.connect()).await;
+        let mut shard = Self {
+            label: address.to_string(),
+            client: client.map_err(|cause| Error::Connect {
+                shard: address.to_string(),
+                cause,
+            })?,
+            setup: Setup::default(),
+        };
+        shard.setup = shard.read(SETUP).await?.pop().unwrap_or_default();
+        if shard.setup.version < OLDEST_VERSION {
+            let what = "the server is older than PostgreSQL 15";
+            return Err(Finding::new(what, "upgrade it").on(&shard).into());
+        }
+        if shard.setup.is_replica {
+            let what = "the server is a replica";
+            return Err(Finding::new(what, "use its primary").on(&shard).into());
+        }
+        Ok(shard)
+    }
+
+    /// Runs queries whose rows are JSON values, and commits nothing.
+    pub(super) async fn read<T: DeserializeOwned>(&self, sql: &str) -> Result<Vec<T>, Error> {
+        Transaction(self).parse(&self.batch(sql, End::Rollback).await?)
+    }
+
+    /// Runs statements as one transaction. They are one message, so the server holds no lock while
+    /// it waits for this process.
+    pub(super) async fn execute(&self, sql: &str, end: End) -> Result<(), Error> {
+        self.batch(sql, end).await.map(drop)
+    }
+
+    async fn batch(&self, sql: &str, end: End) -> Result<Vec<SimpleQueryMessage>, Error> {
+        let batch = format!("{BEGIN};\n{sql};\n{}", end.statement());
+        self.roll_back_failure(Transaction(self).send(&batch).await)
+            .await
+    }
+
+    /// Runs a transaction of several messages, which must not lock the application's tables.
+    pub(super) async fn transaction<T>(
+        &self,
+        end: End,
+        work: impl AsyncFnOnce(Transaction<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let transaction = Transaction(self);
+        transaction.execute(BEGIN).await?;
+        let value = self.roll_back_failure(work(transaction).await).await?;
+        transaction.execute(end.statement()).await?;
+        Ok(value)
+    }
+
+    async fn roll_back_failure<T>(&self, result: Result<T, Error>) -> Result<T, Error> {
+        if result.is_err() {
+            // If the connection has failed, the first error has the cause.
+            drop(self.client.batch_execute("ROLLBACK").await);
+        }
+        result
+    }
+}
+
+/// An open transaction.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Transaction<'a>(&'a Shard);
+
+impl<'a> Transaction<'a> {
+    pub(super) fn shard(self) -> &'a Shard {
+        self.0
+    }
+
+    pub(super) async fn execute(self, sql: &str) -> Result<(), Error> {
+        self.send(sql).await.map(drop)
+    }
+
+    /// Runs a statement whose parameter `$1` must not appear in its text.
+    pub(super) async fn execute_with_secret(self, sql: &str, secret: &str) -> Result<(), Error> {
+        self.execute("SELECT highwater.hide_parameters()").await?;
+        let sent = self
+            .0
+            .client
+            .query_typed(sql, &[(&secret, Type::TEXT)])
+            .await;
+        sent.map(drop).map_err(|error| Error::sql(self.0, &error))
+    }
+
+    /// Runs queries whose rows are JSON values.
+    pub(super) async fn read<T: DeserializeOwned>(self, sql: &str) -> Result<Vec<T>, Error> {
+        self.parse(&self.send(sql).await?)
+    }
+
+    async fn send(self, sql: &str) -> Result<Vec<SimpleQueryMessage>, Error> {
+        let sent = self.0.client.simple_query(sql).await;
+        sent.map_err(|error| Error::sql(self.0, &error))
+    }
+
+    fn parse<T: DeserializeOwned>(self, messages: &[SimpleQueryMessage]) -> Result<Vec<T>, Error> {
+        let values = messages.iter().filter_map(|message| match message {
+            SimpleQueryMessage::Row(row) => Some(row.try_get(0).ok().flatten().unwrap_or("null")),
+            _ => None,
+        });
+        let parsed: Result<_, _> = values.map(serde_json::from_str).collect();
+        parsed.map_err(|error| Error::Sql {
+            shard: self.0.to_string(),
+            message: format!("unexpected result: {error}"),
+            hint: None,
+            state: None,
+        })
+    }
+}
+
+/// Runs `work` for each item, and returns the results in order. Each item must be another shard.
+/// A failure does not cancel the others, so it leaves no transaction open.
+pub(super) async fn each<I, T>(
+    items: impl IntoIterator<Item = I>,
+    work: impl AsyncFn(I) -> Result<T, Error>,
+) -> Result<Vec<T>, Error> {
+    let results = stream::iter(items).map(|item| work(item));
+    let results: Vec<_> = results.buffered(CONCURRENT_SHARDS).collect().await;
+    let mut values = Vec::new();
+    let mut problems = Vec::new();
+    for result in results {
+        match result {
+            Ok(value) => values.push(value),
+            Err(Error::Problems(found)) => problems.extend(found),
+            Err(error) => return Err(error),
+        }
+    }
+    Error::unless_empty(problems).map(|()| values)
+}
