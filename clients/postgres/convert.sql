@@ -7,6 +7,30 @@
 ----------------------------------------------------------------------------------------------------
 -- The link to the cluster
 
+-- Gives the schema and its objects to the current role. The application's role may have created them with
+-- the stand-in or a restore, but the routines that read the token must belong to the foreign server's owner.
+CREATE OR REPLACE FUNCTION highwater.take_ownership() RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    schema CONSTANT oid := 'highwater'::regnamespace;
+    object text;
+BEGIN
+    FOR object IN
+        SELECT name FROM (
+            SELECT 'SCHEMA highwater', nspowner FROM pg_namespace WHERE oid = schema
+            UNION ALL
+            SELECT 'ROUTINE ' || oid::regprocedure, proowner FROM pg_proc WHERE pronamespace = schema
+            UNION ALL
+            SELECT CASE relkind WHEN 'S' THEN 'SEQUENCE ' ELSE 'TYPE ' END || oid::regclass, relowner
+            FROM pg_class WHERE relnamespace = schema AND relkind IN ('S', 'c')
+            UNION ALL
+            SELECT 'DOMAIN ' || oid::regtype, typowner FROM pg_type WHERE typnamespace = schema AND typtype = 'd'
+        ) AS objects (name, owner) WHERE owner <> quote_ident(current_user)::regrole
+    LOOP
+        EXECUTE format('ALTER %s OWNER TO CURRENT_USER', object);
+    END LOOP;
+END $$;
+
 -- Creates the foreign server if it is missing, and sets these options. A null value removes an option.
 CREATE OR REPLACE FUNCTION highwater.set_server(options jsonb) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
@@ -18,6 +42,7 @@ BEGIN
             RAISE insufficient_privilege USING MESSAGE = format('role %I may not use dblink_fdw', current_user),
                 HINT = format('as its owner, run GRANT USAGE ON FOREIGN DATA WRAPPER dblink_fdw TO %I;', current_user);
         END IF;
+        PERFORM highwater.take_ownership();
         CREATE SERVER highwater FOREIGN DATA WRAPPER dblink_fdw;
     END IF;
     FOR change IN

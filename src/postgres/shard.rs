@@ -28,6 +28,7 @@ const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED;
 
 const SETUP: &str = "SELECT json_build_object(
     'version', current_setting('server_version_num')::integer,
+    'role', quote_ident(current_user),
     'is_replica', pg_is_in_recovery(),
     'identity', concat(extract(epoch FROM pg_postmaster_start_time()), ' ', current_database()),
     'has_routines', to_regproc('highwater.is_shard') IS NOT NULL,
@@ -46,6 +47,8 @@ const SETUP: &str = "SELECT json_build_object(
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Setup {
     version: u32,
+    /// The connected role's quoted name.
+    pub(super) role: String,
     is_replica: bool,
     identity: String,
     /// Whether `convert` has run in this database or in its original.

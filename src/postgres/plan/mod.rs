@@ -131,9 +131,9 @@ fn select_counters<'a>(
                     let what = format!("{key} is skipped, but shares its sequence with {included}");
                     problems.push(Finding::new(what, "skip both or neither").on(&survey.shard));
                 } else if let Some(owner) = &key.other_owner {
+                    let role = &survey.shard.setup.role;
                     let what = format!("{key} belongs to the role {owner}");
-                    let hint =
-                        format!("add --skip for its table, or run GRANT {owner} TO CURRENT_USER;");
+                    let hint = format!("add --skip for its table, or run GRANT {owner} TO {role};");
                     problems.push(Finding::new(what, hint).on(&survey.shard));
                 }
             }

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::fs::{self, Permissions};
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
@@ -11,7 +12,6 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
 use crate::support::databases::postgres;
-use crate::support::examples::read_section;
 use crate::support::manual::{code_blocks, read_page};
 use crate::support::protocols::Server;
 
@@ -26,17 +26,22 @@ async fn relay(socket: TcpListener, target: SocketAddr, links: &Mutex<JoinSet<()
     }
 }
 
-/// Returns the guide's foreign server and the reference's default, with each placeholder replaced.
-fn recipe(replacements: [(&str, String); 4]) -> String {
-    let server = code_blocks(read_page("docs/guide/shards.md"), "sql")[0];
-    let default = read_section("docs/reference/postgres.md", "Column defaults");
+/// Returns the SQL that links a database to the listener at `port`, and sets the reference's default.
+fn recipe(port: u16, ca: &Path, token: &str) -> String {
     let script = read_page("clients/postgres/highwater.sql");
-    let mut sql = [script, server, code_blocks(default, "sql")[0]].concat();
-    for (placeholder, value) in replacements {
-        assert!(sql.contains(placeholder), "{placeholder}");
-        sql = sql.replace(placeholder, &value);
-    }
-    sql
+    let page = read_page("docs/reference/postgres.md");
+    let (_, section) = page.split_once("### Strict order").unwrap();
+    let default = code_blocks(section, "sql")[0];
+    let ca = ca.display();
+    format!(
+        "{script}
+        CREATE SERVER highwater FOREIGN DATA WRAPPER dblink_fdw OPTIONS (
+            host '127.0.0.1', port '{port}', dbname 'ids', sslmode 'verify-full', sslrootcert '{ca}');
+        CREATE USER MAPPING FOR PUBLIC SERVER highwater OPTIONS (user 'shards', password '{token}');
+        GRANT USAGE ON FOREIGN SERVER highwater TO app;
+        CALL highwater.test_connection();
+        {default}"
+    )
 }
 
 #[tokio::test]
@@ -47,19 +52,14 @@ async fn column_defaults_of_two_shards_share_a_sequence_across_a_cut_connection(
         postgres(directory.path(), "two"),
         Server::start_secure(&[])
     );
-    // The guide imports the sequence under this name.
+    // The reference's default names this sequence.
     server.cli("sequence create photos_id_seq").await;
     let token = server.create_token("shard", "--scope lease:*").await;
     let ca = directory.path().join("ca.crt");
     fs::copy(server.path("ca.crt"), &ca).unwrap();
     fs::set_permissions(&ca, Permissions::from_mode(0o644)).unwrap();
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let sql = recipe([
-        ("5432", socket.local_addr().unwrap().port().to_string()),
-        ("ids1,ids2,ids3", "127.0.0.1".to_owned()),
-        ("/etc/postgresql/highwater-ca.crt", ca.display().to_string()),
-        ("`cat shards.token`", token),
-    ]);
+    let sql = recipe(socket.local_addr().unwrap().port(), &ca, token.trim());
     let schema = "CREATE ROLE app; CREATE TABLE photos (id bigint PRIMARY KEY, title text);
         GRANT ALL ON photos TO app;";
     let links = Mutex::new(JoinSet::new());

@@ -1,0 +1,96 @@
+"""Kills `highwater postgres convert` before each of its commits, while writers insert into skewed shards."""
+
+import itertools
+import select
+import socket
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+
+from conversion import Conversion
+from nodes import wait_until
+from shards import value
+
+SOCKET = ".s.PGSQL.5432"
+SKEW = 5_000_000
+# Each of 2 shards commits its link, its buffer, its cap, its first range and its switch.
+COMMITS = 10
+
+
+class Interruptions(Conversion):
+    def convert_until(self, shards, commits):
+        """Runs the command through a proxy that kills it before one more commit. Returns whether it has finished."""
+        directory = self.directory()
+        addresses = [str(shard).replace(self.server.host, str(directory)) for shard in shards]
+        with ExitStack() as stack:
+            listener = stack.enter_context(socket.create_server(str(directory / SOCKET), family=socket.AF_UNIX))
+            command = self.cluster.postgres_command("convert", *addresses, "--yes", "--json")
+            process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL))
+            stack.callback(process.kill)
+            peers = {}
+            while process.poll() is None:
+                for ready in select.select([listener, *peers], [], [], 0.01)[0]:
+                    if ready is listener:
+                        client = stack.enter_context(listener.accept()[0])
+                        server = stack.enter_context(socket.socket(socket.AF_UNIX))
+                        server.connect(f"{self.server.host}/{SOCKET}")
+                        peers.update({client: server, server: client})
+                        continue
+                    with suppress(ConnectionError):
+                        data = ready.recv(1 << 20)
+                        commits -= data.startswith(b"Q") and data.endswith(b"COMMIT\0")
+                        if commits < 0:
+                            return False
+                        peers[ready].sendall(data)
+        self.assertEqual(process.returncode, 0)
+        return True
+
+    @contextmanager
+    def writers(self, shards):
+        """Inserts into each shard. Yields the ids of each, and a function that waits for more."""
+        stop = threading.Event()
+        ids = [[] for _ in shards]
+
+        def write(shard, own):
+            with shard.connect() as app:
+                while not stop.wait(0.005):
+                    own.append(value(app, f"INSERT INTO {self.table} DEFAULT VALUES RETURNING id"))
+
+        def wait_for_rows():
+            for own, future in zip(ids, futures):
+                goal = len(own) + 5
+                wait_until(lambda own=own, future=future, goal=goal: len(own) > goal or future.done())
+
+        with ThreadPoolExecutor(len(shards)) as pool:
+            futures = [pool.submit(write, *each) for each in zip(shards, ids)]
+            try:
+                wait_for_rows()
+                yield ids, wait_for_rows
+            finally:
+                stop.set()
+        for future in futures:
+            future.result()
+
+    def assert_no_local_sequence_can_reach_a_shared_id(self, shards):
+        maximums = [shard.value("SELECT max(max_value) FROM pg_sequences WHERE schemaname = 'public'") for shard in shards]
+        shared = [shard.insert() for shard, maximum in zip(shards, maximums) if maximum is None]
+        for maximum, id in itertools.product(filter(None, maximums), shared):
+            self.assertLess(maximum, id)
+
+    def test_another_run_finishes_without_a_repeated_id_or_a_failed_insert(self):
+        for commits in range(COMMITS + 1):
+            with self.subTest(commits=commits):
+                self.setUp()
+                shards = [self.shard(), self.shard(key=f"bigint GENERATED ALWAYS AS IDENTITY (START {SKEW})")]
+                with self.writers(shards) as (ids, wait_for_rows):
+                    self.assertEqual(self.convert_until(shards, commits), commits == COMMITS)
+                    wait_for_rows()
+                    self.assert_no_local_sequence_can_reach_a_shared_id(shards)
+
+                    self.assertEqual(self.convert(*shards)["warnings"], [])
+
+                    wait_for_rows()
+                self.assert_shared(*ids[0], *ids[1], above=0)
+                self.assertGreater(ids[0][-1], SKEW)
+                self.check(*shards)
