@@ -30,6 +30,7 @@ pub(crate) fn about(plan: &Plan, directory: &Path) -> Result<About, BenchError> 
         kernel: read("/proc/sys/kernel/osrelease")?.trim().to_owned(),
         filesystem: filesystem(directory, &read("/proc/self/mountinfo")?),
         versions: BTreeSet::new(),
+        build: plan.build.clone(),
         rounds: plan.rounds,
         warm_ms: plan.warm_ms,
         measured_ms: plan.measured_ms(),

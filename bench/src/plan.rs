@@ -36,6 +36,9 @@ pub(crate) struct Plan {
     /// The highwater binary to measure: the dist build
     #[arg(long, value_name = "FILE")]
     pub(crate) dist: PathBuf,
+    /// The Cargo profile of that binary, if it is not dist; the page states it
+    #[arg(long, value_name = "PROFILE")]
+    pub(crate) build: Option<String>,
     /// The dist build of the previous release, for the `configurations` part
     #[arg(long, value_name = "FILE")]
     pub(crate) previous: Option<PathBuf>,

@@ -1,9 +1,11 @@
-//! Measures inserts into PostgreSQL with the column default `highwater.next_id`, and with a local
-//! sequence. pgbench runs the statements, and a primary key rejects any repeated id.
+//! Measures inserts into a table that `highwater postgres convert` has converted, and into one with
+//! a local sequence. A primary key rejects any repeated id.
+//!
+//! pgbench runs and times the statements, so the build of this program does not affect the results.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -11,27 +13,36 @@ use crate::bench::{Bench, log_progress};
 use crate::error::BenchError;
 use crate::measurement::{rounded, u64_to_f64};
 use crate::peers::postgres::programs;
-use crate::peers::{self, SEQUENCE, Setup};
+use crate::peers::{self, Setup};
 use crate::process;
 use crate::report::data::Sample;
-use crate::report::shards::{BULK_ROWS, CONNECTIONS, Inserts, Workload};
+use crate::report::figures::Spread;
+use crate::report::shards::{BULK_ROWS, CONNECTIONS, Inserts, QUIET_RATE, Workload};
 
-const FUNCTION: &str = include_str!("../../clients/postgres/highwater.sql");
+const SUPERUSER: &str = "bench";
+/// The role that inserts. A superuser would skip the privilege checks.
+const WRITER: &str = "app";
+/// The timed inserts of one pgbench client in a round, for both tables together.
+const INSERTS_PER_CLIENT: u32 = 24;
+/// The connections in a round of [`Workload::ConnectionPerRequest`].
+const REQUESTS: u32 = 80;
 /// The number of rounds, as a multiple of `--rounds`.
 const ROUNDS_FACTOR: u32 = 2;
 /// The duration of a measurement of single rows, as a multiple of `--secs`.
 const LOAD_FACTOR: u32 = 2;
-/// The time in which the connections reach a node and their ranges grow. It is not measured.
+/// The time in which the connections fill their caches. It is not measured.
 const WARM_UP: Duration = Duration::from_secs(1);
 
 /// The source of a table's ids.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Table {
     Local,
     Highwater,
 }
 
 impl Table {
+    const ALL: [Self; 2] = [Self::Local, Self::Highwater];
+
     const fn name(self) -> &'static str {
         match self {
             Self::Local => "local_photos",
@@ -40,7 +51,7 @@ impl Table {
     }
 }
 
-/// Runs all workloads on both tables in each round, and alternates the order of the tables.
+/// Runs all workloads on both tables in each round.
 pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let mut cluster = peers::highwater(bench, Setup::Shards)?;
     let nodes = peers::start(&mut cluster).await?;
@@ -50,44 +61,18 @@ pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
         address: database.address(),
         seconds: (bench.plan.measured() * LOAD_FACTOR).as_secs().max(1),
     };
-    shard.execute(FUNCTION)?;
-    shard.execute(&cluster.foreign_server()?)?;
-    shard.execute(&schema())?;
+    shard.create_tables()?;
+    cluster.convert(&shard.url(SUPERUSER), Table::Highwater.name())?;
 
     for round in 1..=bench.plan.rounds * ROUNDS_FACTOR {
         for workload in Workload::ALL {
-            let measure = |table| shard.transactions_per_second(workload, table);
-            let local;
-            let highwater;
-            if round.is_multiple_of(2) {
-                local = measure(Table::Local)?;
-                highwater = measure(Table::Highwater)?;
-            } else {
-                highwater = measure(Table::Highwater)?;
-                local = measure(Table::Local)?;
-            }
-            let sample = Inserts {
-                round,
-                workload,
-                local,
-                highwater,
-            };
+            let sample = shard.measure(workload, round)?;
             log_progress(&format!("{sample:?}"));
             bench.record(Sample::Inserts(sample));
         }
     }
     peers::stop(&database, server).await?;
     peers::stop(&cluster, nodes).await
-}
-
-fn schema() -> String {
-    let local = Table::Local.name();
-    let shared = Table::Highwater.name();
-    format!(
-        "CREATE TABLE {local} (id bigserial PRIMARY KEY, title text NOT NULL);
-         CREATE TABLE {shared} (
-             id bigint PRIMARY KEY DEFAULT highwater.next_id('{SEQUENCE}'), title text NOT NULL)"
-    )
 }
 
 /// A running PostgreSQL server.
@@ -98,91 +83,147 @@ struct Shard {
 }
 
 impl Shard {
-    fn client(&self, program: impl AsRef<Path>) -> Command {
-        let mut command = Command::new(programs().join(program));
-        command.env("PGHOST", self.address.ip().to_string());
-        command.env("PGPORT", self.address.port().to_string());
-        command.env("PGUSER", "bench").env("PGDATABASE", "postgres");
-        command
+    fn url(&self, role: &str) -> String {
+        format!("postgresql://{role}@{}/postgres", self.address)
     }
 
     fn execute(&self, sql: &str) -> Result<(), BenchError> {
-        process::run("psql", self.client("psql").args(["-X", "-c", sql])).map(drop)
+        let mut psql = Command::new(programs().join("psql"));
+        process::run("psql", psql.args(["-X", "-c", sql, &self.url(SUPERUSER)])).map(drop)
     }
 
-    /// Empties the table, and runs the workload on new connections.
-    fn transactions_per_second(&self, workload: Workload, table: Table) -> Result<f64, BenchError> {
-        let table = table.name();
-        self.execute(&format!("TRUNCATE {table}"))?;
-        let single = format!("INSERT INTO {table} (title) VALUES ('sunset');");
-        let bulk = format!(
-            "INSERT INTO {table} (title) SELECT 'sunset' FROM generate_series(1, {BULK_ROWS});"
-        );
-        let rate = match workload {
-            Workload::BulkOnNewConnection => last_rate(&self.pgbench(&bulk, &["-t1"])?),
+    fn create_tables(&self) -> Result<(), BenchError> {
+        self.execute(&format!("CREATE ROLE {WRITER} LOGIN"))?;
+        for table in Table::ALL.map(Table::name) {
+            self.execute(&format!(
+                "CREATE TABLE {table} (id bigserial PRIMARY KEY, title text NOT NULL);
+                 ALTER TABLE {table} OWNER TO {WRITER}"
+            ))?;
+        }
+        Ok(())
+    }
+
+    /// Empties both tables, and runs the workload on them.
+    fn measure(&self, workload: Workload, round: u32) -> Result<Inserts, BenchError> {
+        let tables = Table::ALL.map(Table::name).join(", ");
+        self.execute(&format!("TRUNCATE {tables}"))?;
+        let transactions = self.run_workload(workload, round)?;
+        let rate = |table| {
+            let own = Vec::from_iter(transactions.iter().filter(|each| each.table == table));
+            let rate = match workload {
+                Workload::SingleRows => rate_after_warm_up(&own),
+                _ => median_seconds(&own).map(f64::recip),
+            };
+            rate.map(rounded).ok_or(BenchError::NoTransactions)
+        };
+        Ok(Inserts {
+            round,
+            workload,
+            local: rate(Table::Local)?,
+            highwater: rate(Table::Highwater)?,
+        })
+    }
+
+    fn run_workload(&self, workload: Workload, round: u32) -> Result<Vec<Transaction>, BenchError> {
+        let single = "VALUES ('sunset')";
+        let pool = format!("--client={CONNECTIONS}");
+        let quiet = format!("--rate={QUIET_RATE}");
+        let inserts = format!("--transactions={INSERTS_PER_CLIENT}");
+        match workload {
+            Workload::QuietPool => self.pgbench(&Table::ALL, single, &[&pool, &quiet, &inserts]),
+            Workload::ConnectionPerRequest => {
+                let requests = format!("--transactions={REQUESTS}");
+                self.pgbench(&Table::ALL, single, &["--connect", &quiet, &requests])
+            }
             Workload::Bulk => {
-                let script =
-                    format!("\\if :is_open\n{bulk}\n\\else\n{single}\n\\endif\n\\set is_open 1\n");
-                last_rate(&self.pgbench(&script, &["-t2", "--define=is_open=0"])?)
+                let rows = format!("SELECT 'sunset' FROM generate_series(1, {BULK_ROWS})");
+                self.pgbench(&Table::ALL, &rows, &[&inserts])
             }
             Workload::SingleRows => {
-                let clients = format!("--client={CONNECTIONS}");
                 let time = format!("--time={}", WARM_UP.as_secs() + self.seconds);
-                rate_after_warm_up(&self.pgbench(&single, &[&clients, &time])?)
+                let options = ["--protocol=prepared", &pool, &time];
+                // Each table needs the whole server, so they take turns to go first.
+                let mut tables = Table::ALL;
+                if round.is_multiple_of(2) {
+                    tables.reverse();
+                }
+                let mut transactions = Vec::new();
+                for table in tables {
+                    transactions.extend(self.pgbench(&[table], single, &options)?);
+                }
+                Ok(transactions)
             }
-        };
-        rate.map(rounded).ok_or(BenchError::NoTransactions)
+        }
     }
 
-    /// Runs a script, and returns its transactions in the order in which they ended.
-    fn pgbench(&self, script: &str, options: &[&str]) -> Result<Vec<Transaction>, BenchError> {
+    /// Runs transactions that each insert `rows` into a random one of `tables`. Returns them in the
+    /// order in which they ended.
+    fn pgbench(
+        &self,
+        tables: &[Table],
+        rows: &str,
+        options: &[&str],
+    ) -> Result<Vec<Transaction>, BenchError> {
         let directory = tempfile::tempdir().map_err(BenchError::file("a directory", "create"))?;
-        let file = directory.path().join("script");
-        fs::write(&file, script).map_err(BenchError::file(&file, "write"))?;
-        let mut pgbench = self.client("pgbench");
-        pgbench.args([
-            "--no-vacuum",
-            "--protocol=prepared",
-            "--log",
-            "--file=script",
-        ]);
-        process::run("pgbench", pgbench.args(options).current_dir(&directory))?;
+        let mut pgbench = Command::new(programs().join("pgbench"));
+        pgbench.args(["--no-vacuum", "--log"]).args(options);
+        let mut scripts = Vec::new();
+        for table in tables {
+            let file = directory.path().join(table.name());
+            let insert = format!("INSERT INTO {} (title) {rows};", table.name());
+            fs::write(&file, insert).map_err(BenchError::file(&file, "write"))?;
+            pgbench.arg("--file").arg(&file);
+            scripts.push(file);
+        }
+        pgbench.arg(self.url(WRITER)).current_dir(&directory);
+        process::run("pgbench", &mut pgbench)?;
         // The log's name ends with pgbench's process id.
         let entries = directory.path().read_dir().into_iter().flatten().flatten();
-        let log = entries.map(|entry| entry.path()).find(|path| *path != file);
+        let mut paths = entries.map(|entry| entry.path());
+        let log = paths.find(|path| !scripts.contains(path));
         let log = log.ok_or(BenchError::NoTransactions)?;
         let text = fs::read_to_string(&log).map_err(BenchError::file(&log, "read"))?;
-        let transactions: Option<_> = text.lines().map(Transaction::parse).collect();
-        transactions.ok_or(BenchError::NoTransactions)
+        text.lines()
+            .map(|line| Transaction::parse(line, tables).ok_or(BenchError::NoTransactions))
+            .collect()
     }
 }
 
 /// One line of pgbench's log.
 struct Transaction {
+    client: u64,
+    table: Table,
+    /// The time of the statement and its commit, without the time to connect.
     latency: Duration,
     /// The Unix time.
     ended: Duration,
 }
 
 impl Transaction {
-    fn parse(line: &str) -> Option<Self> {
-        let fields: Option<Vec<u64>> = line.split(' ').map(|field| field.parse().ok()).collect();
-        let [_client, _number, latency_us, _script, seconds, micros] = *fields?.as_slice() else {
-            return None;
-        };
+    fn parse(line: &str, tables: &[Table]) -> Option<Self> {
+        let fields = line.split(' ').map(|field| field.parse().ok());
+        let fields: Vec<u64> = fields.collect::<Option<_>>()?;
+        let (required, optional) = fields.split_first_chunk()?;
+        let [client, _number, elapsed_us, script, seconds, micros] = *required;
+        // With `--rate`, the time counts from the scheduled start. The lag includes connecting.
+        let lag_us = optional.first().copied().unwrap_or(0);
         Some(Self {
-            latency: Duration::from_micros(latency_us),
+            client,
+            table: *tables.get(usize::try_from(script).ok()?)?,
+            latency: Duration::from_micros(elapsed_us.checked_sub(lag_us)?),
             ended: Duration::from_secs(seconds) + Duration::from_micros(micros),
         })
     }
 }
 
-/// Returns the inverse of the last transaction's latency.
-fn last_rate(transactions: &[Transaction]) -> Option<f64> {
-    Some(transactions.last()?.latency.as_secs_f64().recip())
+/// Returns the median latency. Each client's first transaction is its warm-up.
+fn median_seconds(transactions: &[&Transaction]) -> Option<f64> {
+    let mut warm = BTreeSet::new();
+    let measured = transactions.iter().filter(|each| !warm.insert(each.client));
+    Some(Spread::of(measured.map(|each| each.latency.as_secs_f64()))?.median)
 }
 
-fn rate_after_warm_up(transactions: &[Transaction]) -> Option<f64> {
+fn rate_after_warm_up(transactions: &[&Transaction]) -> Option<f64> {
     let begin = transactions.first()?.ended + WARM_UP;
     let time = transactions.last()?.ended.checked_sub(begin)?;
     let measured = transactions.iter().filter(|each| each.ended > begin);

@@ -164,9 +164,15 @@ impl Highwater {
         addresses.map(|api| format!("http://{api}")).collect()
     }
 
-    /// Returns the SQL that connects a PostgreSQL server to the listeners of this secured cluster.
-    pub(crate) fn foreign_server(&self) -> Result<String, BenchError> {
-        production::foreign_server(&self.directory, &self.nodes.map(|node| node.postgres))
+    /// Makes a table of the database at the URL `shard` take its ids from this secured cluster.
+    pub(crate) fn convert(&self, shard: &str, table: &str) -> Result<(), BenchError> {
+        let listeners = self.nodes.map(|node| node.postgres.to_string()).join(",");
+        let mut convert = process::command(&self.program, User::Own);
+        convert.args(["postgres", "convert", shard, "--table", table, "--yes"]);
+        convert.args(["--listener", &listeners, "--listener-ca"]);
+        convert.arg(production::publish_ca(&self.directory)?);
+        production::connect_as_admin(&mut convert, &self.directory, self.api(0));
+        process::run("postgres convert", &mut convert).map(drop)
     }
 
     /// Starts an agent for the nodes at `urls`, and waits until it is ready.

@@ -51,34 +51,26 @@ pub(super) fn create_token(
     let ca = directory.join(CA);
     let token = directory.join(WORKER_TOKEN);
     let mut create = Command::new(program);
-    create.args(["token", "create", "worker", &format!("--url=https://{api}")]);
+    create.args(["token", "create", "worker"]);
     create.args([SEQUENCE, CACHED_SEQUENCE].map(|name| format!("--scope=lease:{name}")));
-    create.arg("--token-file").arg(directory.join(ADMIN_TOKEN));
-    create.arg("--ca-cert").arg(&ca).arg("--out").arg(&token);
+    create.arg("--out").arg(&token);
+    connect_as_admin(&mut create, directory, api);
     process::run("token create", &mut create)?;
     Credentials::read(&ca, &token)
 }
 
-/// Returns the SQL that defines the foreign server `highwater` with the workers' token.
-pub(super) fn foreign_server(
-    directory: &Path,
-    listeners: &[SocketAddr],
-) -> Result<String, BenchError> {
-    // PostgreSQL runs as another user, who cannot read the nodes' directory.
+/// Adds the options with which a subcommand calls the node at `api` as the admin.
+pub(super) fn connect_as_admin(command: &mut Command, directory: &Path, api: SocketAddr) {
+    command.arg(format!("--url=https://{api}"));
+    command.arg("--token-file").arg(directory.join(ADMIN_TOKEN));
+    command.arg("--ca-cert").arg(directory.join(CA));
+}
+
+/// Copies the CA certificate for PostgreSQL, whose user cannot read the nodes' directory. Returns
+/// the path of the copy.
+pub(super) fn publish_ca(directory: &Path) -> Result<PathBuf, BenchError> {
     let ca = directory.with_extension("crt");
     let text = fs::read(directory.join(CA)).map_err(BenchError::file(CA, "read"))?;
     fs::write(&ca, text).map_err(BenchError::file(&ca, "write"))?;
-    let token = directory.join(WORKER_TOKEN);
-    let token = fs::read_to_string(&token).map_err(BenchError::file(&token, "read"))?;
-    let hosts = Vec::from_iter(listeners.iter().map(|address| address.ip().to_string()));
-    let ports = Vec::from_iter(listeners.iter().map(|address| address.port().to_string()));
-    Ok(format!(
-        "CREATE SERVER highwater FOREIGN DATA WRAPPER dblink_fdw OPTIONS (
-             host '{}', port '{}', dbname 'ids', sslmode 'verify-full', sslrootcert '{}');
-         CREATE USER MAPPING FOR PUBLIC SERVER highwater OPTIONS (user 'bench', password '{}')",
-        hosts.join(","),
-        ports.join(","),
-        ca.display(),
-        token.trim(),
-    ))
+    Ok(ca)
 }

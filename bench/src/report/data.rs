@@ -103,9 +103,18 @@ pub(crate) struct About {
     pub(crate) filesystem: String,
     /// The name and version of each measured program.
     pub(crate) versions: BTreeSet<String>,
+    /// The Cargo profile of Highwater's binary, if it is not `dist`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) build: Option<String>,
     pub(crate) rounds: u32,
     pub(crate) warm_ms: u64,
     pub(crate) measured_ms: u64,
+}
+
+impl About {
+    pub(crate) fn profile(&self) -> &str {
+        self.build.as_deref().unwrap_or("dist")
+    }
 }
 
 /// A system under test and the operation used to get numbers from it.

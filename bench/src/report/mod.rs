@@ -4,7 +4,7 @@ mod availability;
 mod clients;
 pub(crate) mod data;
 pub(crate) mod fairness;
-mod figures;
+pub(crate) mod figures;
 mod headlines;
 mod markdown;
 mod plot;

@@ -10,8 +10,11 @@ use super::markdown::{captioned, cell, row};
 pub(crate) const BULK_ROWS: u64 = 10_000;
 /// The connections that insert single rows.
 pub(crate) const CONNECTIONS: u64 = 8;
+/// The inserts per second of a quiet application.
+pub(crate) const QUIET_RATE: u64 = 40;
 
-/// The transactions per second of one workload, with each source of ids.
+/// The transactions per second of one workload, with each source of ids. If the workload
+/// measures a time, they are the inverse of its median.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Inserts {
     pub(crate) round: u32,
@@ -24,21 +27,27 @@ pub(crate) struct Inserts {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Workload {
-    /// On a connection that has inserted one row.
+    QuietPool,
+    ConnectionPerRequest,
+    /// The alias keeps the data files of release 0.6.0 readable. Their samples are not reported.
+    #[serde(alias = "bulk-on-new-connection")]
     Bulk,
-    BulkOnNewConnection,
     SingleRows,
 }
 
 impl Workload {
-    pub(crate) const ALL: [Self; 3] = [Self::Bulk, Self::BulkOnNewConnection, Self::SingleRows];
+    pub(crate) const ALL: [Self; 4] = [
+        Self::QuietPool,
+        Self::ConnectionPerRequest,
+        Self::Bulk,
+        Self::SingleRows,
+    ];
 
     fn title(self) -> String {
         match self {
-            Self::Bulk => format!("Time for one `INSERT` of {} rows, ms", count(BULK_ROWS)),
-            Self::BulkOnNewConnection => {
-                "The same as a connection's first statement, ms".to_owned()
-            }
+            Self::QuietPool => format!("A quiet pool of {CONNECTIONS} connections, ms per insert"),
+            Self::ConnectionPerRequest => "A connection per request, ms per insert".to_owned(),
+            Self::Bulk => format!("A bulk insert of {} rows, ms", count(BULK_ROWS)),
             Self::SingleRows => format!("Single-row transactions/s, {CONNECTIONS} connections"),
         }
     }
@@ -46,7 +55,7 @@ impl Workload {
     /// Converts transactions per second to the unit of the title.
     fn figure(self, rate: f64) -> f64 {
         match self {
-            Self::Bulk | Self::BulkOnNewConnection => 1000.0 / rate,
+            Self::QuietPool | Self::ConnectionPerRequest | Self::Bulk => 1000.0 / rate,
             Self::SingleRows => rate,
         }
     }
@@ -67,14 +76,19 @@ fn ratio(results: &Results, workload: Workload) -> Option<Spread> {
 }
 
 pub(super) fn headline(results: &Results) -> Option<String> {
-    let single = number(ratio(results, Workload::SingleRows)?.median);
+    let pool = number(ratio(results, Workload::QuietPool)?.median);
+    let request = number(ratio(results, Workload::ConnectionPerRequest)?.median);
     let bulk = number(ratio(results, Workload::Bulk)?.median);
     Some(format!(
-        "{single} × the single-row throughput of a local sequence. A bulk insert takes {bulk} × as long."
+        "{pool} × the time with a local sequence in a quiet pool, {request} × on a new connection, {bulk} × in bulk"
     ))
 }
 
 pub(super) fn shards(results: &Results) -> String {
+    // Results without this workload come from another method than the caption describes.
+    if ratio(results, Workload::QuietPool).is_none() {
+        return "The stored results are outdated. Run the `shards` part again.\n".to_owned();
+    }
     let mut rows = vec![row([
         "Measurement",
         "Local sequence",
@@ -92,7 +106,13 @@ pub(super) fn shards(results: &Results) -> String {
             cell(ratio(results, workload)),
         ]);
     }
-    let caption = "A PostgreSQL table has a primary key and one text column. Its ids come from a `bigserial`, or from\n\
-        the [column default for shards](../guide/shards.md) over TLS. A connection's first statement also connects to a node.";
-    captioned(caption, &rows)
+    let build = results.about.profile();
+    let caption = format!(
+        "Two PostgreSQL tables have a `bigserial` primary key and one text column. One is [converted](../guide/shards.md) with the default\n\
+        reserve, and leases over TLS from the `{build}` build of the nodes. Only an insert that refills the buffer waits for a node.\n\n\
+        pgbench inserts as an ordinary role, with durable commits. A round's time is the median of unprepared statements, which pick a table at\n\
+        random. The first two rows run at {QUIET_RATE} inserts per second, and exclude the time to connect. The last row saturates one table at a\n\
+        time with prepared statements."
+    );
+    captioned(&caption, &rows)
 }

@@ -111,10 +111,21 @@ fn environment(run: &Run) -> String {
     format!("{environment}\n{}", parts(run))
 }
 
+/// Returns the version and the build of Highwater, which can differ between parts.
+fn binary(about: &About) -> String {
+    // The previous release, which one part also runs, sorts first.
+    let mut versions = about.versions.iter().rev();
+    let version = versions.find_map(|version| version.strip_prefix("Highwater "));
+    version.map_or_else(String::new, |version| {
+        format!("{version}, `{}`", about.profile())
+    })
+}
+
 fn parts(run: &Run) -> String {
     let mut rows = vec![row([
         "Part",
         "Date",
+        "Highwater",
         "Duration, s",
         "Grants verified",
         "Rounds",
@@ -136,6 +147,7 @@ fn parts(run: &Run) -> String {
         rows.push(vec![
             format!("`{}`", part.name()),
             results.about.date.clone(),
+            binary(&results.about),
             count(results.seconds),
             count(results.verified),
             rounds.map_or_else(String::new, |rounds| rounds.to_string()),
